@@ -30,7 +30,13 @@ fn main() -> ExitCode {
     let done = run(&arguments);
     match report::end(&done).and(done) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(error) if is_broken_pipe(&error) => ExitCode::SUCCESS,
+        Err(error) if is_broken_pipe(&error) && only_prints(&arguments.command) => ExitCode::SUCCESS,
+        Err(error) if is_broken_pipe(&error) => {
+            output::prompt::note(
+                "Error: the output was closed, so the command may not have done all of its work: check the cluster, and run it again without the pipe",
+            );
+            ExitCode::FAILURE
+        }
         Err(error) => {
             output::prompt::note(format!("Error: {error:#}"));
             ExitCode::FAILURE
@@ -38,7 +44,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// True if the program that reads our output has closed the pipe. This is not an error.
+/// True if the program that reads our output has closed the pipe.
 fn is_broken_pipe(error: &anyhow::Error) -> bool {
     error
         .downcast_ref::<std::io::Error>()
@@ -46,9 +52,31 @@ fn is_broken_pipe(error: &anyhow::Error) -> bool {
         .is_some_and(|error| error.kind() == std::io::ErrorKind::BrokenPipe)
 }
 
+/// False for a command that may print before it has changed the cluster.
+fn only_prints(command: &CtlCommand) -> bool {
+    use CtlCommand as C;
+    !matches!(
+        command,
+        C::EditConfig { .. }
+            | C::Switchover { .. }
+            | C::Failover { .. }
+            | C::Restart { .. }
+            | C::Reload { .. }
+            | C::Reinit { .. }
+            | C::Pause { .. }
+            | C::Resume { .. }
+            | C::DemoteCluster { .. }
+            | C::PromoteCluster { .. }
+            | C::Flush { .. }
+            | C::Handover { .. }
+            | C::Restore { .. }
+            | C::Remove { .. }
+    )
+}
+
 fn run(arguments: &CtlArgs) -> anyhow::Result<()> {
-    if let CtlCommand::Why(wanted @ cli::WhyArgs { file: Some(file), .. }) = &arguments.command {
-        return commands::why::of_file(file, wanted);
+    if let CtlCommand::Why(args @ cli::WhyArgs { file: Some(file), .. }) = &arguments.command {
+        return commands::why::of_file(file, args);
     }
     if matches!(arguments.command, CtlCommand::HashPassword) {
         return hash_password();
@@ -85,17 +113,17 @@ async fn run_command(settings: &CtlSettings, command: &CtlCommand) -> anyhow::Re
         async move { ClusterAccess::open(settings, cluster.as_deref()).await }
     };
     match command {
-        CtlCommand::List(wanted) => commands::list::list(settings, wanted, false).await,
-        CtlCommand::Topology(wanted) => {
-            let clusters = wanted.clusters.clone();
-            let wanted = ListArgs {
+        CtlCommand::List(args) => commands::list::list(settings, args, false).await,
+        CtlCommand::Topology(args) => {
+            let clusters = args.clusters.clone();
+            let args = ListArgs {
                 clusters,
                 extended: false,
                 timestamp: false,
                 format: OutputFormat::Pretty,
-                watch: wanted.watch,
+                watch: args.watch,
             };
-            commands::list::list(settings, &wanted, true).await
+            commands::list::list(settings, &args, true).await
         }
         CtlCommand::Top { cluster, batch } => {
             commands::top::top(&open(&cluster.cluster).await?, *batch).await
@@ -109,37 +137,34 @@ async fn run_command(settings: &CtlSettings, command: &CtlCommand) -> anyhow::Re
         CtlCommand::Dsn { cluster, member_choice } => {
             commands::list::dsn(&open(&cluster.cluster).await?, member_choice).await
         }
-        CtlCommand::ConnectionString(wanted) => {
-            let access = open(&wanted.cluster.cluster).await?;
-            commands::connection_string::connection_string(&access, wanted).await
+        CtlCommand::ConnectionString(args) => {
+            let access = open(&args.cluster.cluster).await?;
+            commands::connection_string::connection_string(&access, args).await
         }
-        CtlCommand::Haproxy(wanted) => {
-            commands::haproxy::haproxy(&open(&wanted.cluster.cluster).await?, settings, wanted).await
+        CtlCommand::Haproxy(args) => {
+            commands::haproxy::haproxy(&open(&args.cluster.cluster).await?, settings, args).await
         }
-        CtlCommand::Query(wanted) => {
-            commands::query::query(&open(&wanted.cluster.cluster).await?, wanted).await
-        }
+        CtlCommand::Query(args) => commands::query::query(&open(&args.cluster.cluster).await?, args).await,
         CtlCommand::ShowConfig { cluster } => {
             commands::edit_config::show(&open(&cluster.cluster).await?).await
         }
-        CtlCommand::EditConfig(wanted) => {
-            commands::edit_config::edit(&open(&wanted.cluster.cluster).await?, wanted).await
+        CtlCommand::EditConfig(args) => {
+            commands::edit_config::edit(&open(&args.cluster.cluster).await?, args).await
         }
-        CtlCommand::Why(wanted) if wanted.last.is_some() || wanted.since.is_some() => {
-            commands::why::history(&open(&wanted.cluster.cluster).await?, wanted).await
+        CtlCommand::Why(args) if args.last.is_some() || args.since.is_some() => {
+            commands::why::history(&open(&args.cluster.cluster).await?, args).await
         }
-        CtlCommand::Why(wanted) => {
-            commands::why::why(&open(&wanted.cluster.cluster).await?, wanted.member.as_deref(), wanted.format)
-                .await
+        CtlCommand::Why(args) => {
+            commands::why::why(&open(&args.cluster.cluster).await?, args.member.as_deref(), args.format).await
         }
-        CtlCommand::Switchover(wanted) => {
-            commands::switchover::switchover(&open(&wanted.cluster.cluster).await?, wanted).await
+        CtlCommand::Switchover(args) => {
+            commands::switchover::switchover(&open(&args.cluster.cluster).await?, args).await
         }
         CtlCommand::Failover { cluster, candidate, force } => {
             commands::switchover::failover(&open(&cluster.cluster).await?, candidate.clone(), force).await
         }
-        CtlCommand::Restart(wanted) => {
-            commands::restart::restart(&open(&wanted.members.cluster).await?, wanted).await
+        CtlCommand::Restart(args) => {
+            commands::restart::restart(&open(&args.members.cluster).await?, args).await
         }
         CtlCommand::Reload { members, role, force } => {
             commands::maintenance::reload(&open(&members.cluster).await?, members, *role, force).await
@@ -150,17 +175,17 @@ async fn run_command(settings: &CtlSettings, command: &CtlCommand) -> anyhow::Re
             commands::list_rows::note_result(&access).await;
             done
         }
-        CtlCommand::Pause(wanted) => {
-            commands::pause::set(&open(&wanted.cluster.cluster).await?, true, wanted).await
+        CtlCommand::Pause(args) => {
+            commands::pause::set(&open(&args.cluster.cluster).await?, true, args).await
         }
-        CtlCommand::Resume(wanted) => {
-            commands::pause::set(&open(&wanted.cluster.cluster).await?, false, wanted).await
+        CtlCommand::Resume(args) => {
+            commands::pause::set(&open(&args.cluster.cluster).await?, false, args).await
         }
-        CtlCommand::DemoteCluster(wanted) => {
-            commands::standby_cluster::demote(&open(&wanted.cluster.cluster).await?, wanted).await
+        CtlCommand::DemoteCluster(args) => {
+            commands::standby_cluster::demote(&open(&args.cluster.cluster).await?, args).await
         }
-        CtlCommand::PromoteCluster(wanted) => {
-            commands::standby_cluster::promote(&open(&wanted.cluster.cluster).await?, wanted).await
+        CtlCommand::PromoteCluster(args) => {
+            commands::standby_cluster::promote(&open(&args.cluster.cluster).await?, args).await
         }
         CtlCommand::Flush { words, role, force } => flush(settings, words, *role, force).await,
         CtlCommand::Handover { members, force } => {
@@ -170,11 +195,11 @@ async fn run_command(settings: &CtlSettings, command: &CtlCommand) -> anyhow::Re
         CtlCommand::Backup { verb } => {
             commands::backup::backup(&ClusterAccess::open(settings, verb.cluster()).await?, verb).await
         }
-        CtlCommand::Restore(wanted) => {
-            commands::restore::restore(&open(&wanted.cluster.cluster).await?, wanted).await
+        CtlCommand::Restore(args) => {
+            commands::restore::restore(&open(&args.cluster.cluster).await?, args).await
         }
         CtlCommand::Quarantine { verb } => commands::quarantine::quarantine(settings, verb).await,
-        CtlCommand::Audit(wanted) => commands::audit::audit(settings, wanted).await,
+        CtlCommand::Audit(args) => commands::audit::audit(settings, args).await,
         CtlCommand::Approvals { verb } => commands::approvals::approvals(settings, verb).await,
         CtlCommand::HashPassword => hash_password(),
         CtlCommand::Remove { cluster, format } => {

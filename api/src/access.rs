@@ -77,7 +77,7 @@ impl IpNetwork {
         let (address, bits) = match text.split_once('/') {
             Some((address, bits)) => {
                 let address = address.parse::<IpAddr>().ok()?;
-                (address, bits.parse().ok().or_else(|| dotted(bits).filter(|_| address.is_ipv4()))?)
+                (address, bits.parse().ok().or_else(|| netmask_bits(bits).filter(|_| address.is_ipv4()))?)
             }
             None => return text.parse::<IpAddr>().ok().map(Self::host),
         };
@@ -106,10 +106,10 @@ impl IpNetwork {
 
 /// Reads a netmask such as `255.255.255.0`, or its inverse as in router configurations:
 /// `0.0.0.255`. Returns its number of bits.
-fn dotted(mask: &str) -> Option<u32> {
+fn netmask_bits(mask: &str) -> Option<u32> {
     let mask = mask.parse::<Ipv4Addr>().ok()?.to_bits();
-    let whole = |mask: &u32| mask.leading_ones() + mask.trailing_zeros() == u32::BITS;
-    [mask, !mask].iter().find(|mask| whole(mask)).map(|mask| mask.leading_ones())
+    let is_contiguous = |mask: &u32| mask.leading_ones() + mask.trailing_zeros() == u32::BITS;
+    [mask, !mask].iter().find(|mask| is_contiguous(mask)).map(|mask| mask.leading_ones())
 }
 
 /// The credentials of a call.
@@ -156,9 +156,9 @@ impl AccessRules {
         let mut allowed: Vec<IpNetwork> =
             allowlist.iter().filter_map(|entry| IpNetwork::read(entry)).collect();
         let names = allowlist.iter().filter(|entry| IpNetwork::read(entry).is_none());
-        let asked: Vec<_> = names.map(|name| (name, resolving(name.clone()))).collect();
+        let lookups: Vec<_> = names.map(|name| (name, resolving(name.clone()))).collect();
         let end = Moment::now() + RESOLVE_TIMEOUT;
-        for (entry, answer) in asked {
+        for (entry, answer) in lookups {
             let found = answer.recv_timeout(Moment::now().until(end));
             match found.unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into())) {
                 Ok(addresses) => allowed.extend(addresses),
@@ -193,7 +193,7 @@ impl AccessRules {
         &self,
         endpoint: Endpoint,
         caller: Caller,
-        shown: CallCredentials<'_>,
+        credentials: CallCredentials<'_>,
         view: Option<&ClusterView>,
     ) -> Result<AllowedCaller, AccessDenied> {
         let address = caller.address.to_canonical();
@@ -206,15 +206,17 @@ impl AccessRules {
             return Err(AccessDenied::Certificate);
         }
         let shared = |how| Ok(AllowedCaller { identity: CallerIdentity::anonymous(), how });
-        let given = shown.authorization.map(|header| header.strip_prefix(b"Basic ").unwrap_or_default());
+        let given =
+            credentials.authorization.map(|header| header.strip_prefix(b"Basic ").unwrap_or_default());
         if self.password.as_ref().zip(given).is_some_and(|(known, given)| is_equal(known.as_bytes(), given)) {
             return shared("with the login of restapi.authentication");
         }
         // A known user name is checked only with that user's password, even if other credentials
         // are valid.
-        let login = shown.authorization.and_then(identity::basic);
+        let login = credentials.authorization.and_then(identity::basic);
         let named = login.as_ref().and_then(|(name, _)| self.users.iter().find(|user| user.name == *name));
-        let shows = |user: &&RestUser| caller.certificate.is_some() && user.certificate == caller.certificate;
+        let has_certificate =
+            |user: &&RestUser| caller.certificate.is_some() && user.certificate == caller.certificate;
         let user = match (&login, named) {
             (Some((_, password)), Some(user)) => {
                 if !self.passwords.check_password(password, user.password.as_ref(), address).await? {
@@ -222,7 +224,7 @@ impl AccessRules {
                 }
                 Some(user)
             }
-            _ => self.users.iter().find(shows),
+            _ => self.users.iter().find(has_certificate),
         };
         if let Some(user) = user {
             return Ok(AllowedCaller {
@@ -230,7 +232,7 @@ impl AccessRules {
                 how: "as a user of matriarch.users",
             });
         }
-        if has_secret(shown, view) {
+        if has_secret(credentials, view) {
             return shared("with the secret of the members");
         }
         let runs_patroni = view.is_some_and(|view| view.patroni_members().next().is_some());
@@ -288,8 +290,8 @@ pub(crate) async fn guard(
     next: Next,
 ) -> Result<HttpResponse, AccessDenied> {
     let what = format!("{} {}", request.method(), request.uri().path());
-    let (address, looks) = (caller.address.to_canonical(), is_read_only(request.method()));
-    let passed = admit(&node, endpoint, caller, request.headers(), looks).await;
+    let (address, only_reads) = (caller.address.to_canonical(), is_read_only(request.method()));
+    let passed = admit(&node, endpoint, caller, request.headers(), only_reads).await;
     let AllowedCaller { identity, how } = passed.inspect_err(|why| {
         let mut refusals = node.refusals.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(line) = refusals.line_to_log(&format!("a REST call was refused: {why}"), Moment::now()) {
@@ -298,7 +300,7 @@ pub(crate) async fn guard(
     })?;
     let name = identity.name.clone();
     request.extensions_mut().insert(identity);
-    if looks || endpoint.is_among_members() {
+    if only_reads || endpoint.is_among_members() {
         return Ok(next.run(request).await);
     }
     let who = name.map(|name| format!("{name}, ")).unwrap_or_default();
@@ -315,45 +317,45 @@ async fn admit(
     endpoint: Endpoint,
     caller: Caller,
     headers: &HeaderMap,
-    looks: bool,
+    only_reads: bool,
 ) -> Result<AllowedCaller, AccessDenied> {
     let (policy, view) = (node.policy.load_full(), node.view());
-    if !looks && is_of_another_site(headers) {
+    if !only_reads && is_of_another_site(headers) {
         return Err(AccessDenied::OtherSite);
     }
     let header = |name: &str| headers.get(name).map(http::HeaderValue::as_bytes);
-    let shown =
+    let credentials =
         CallCredentials { authorization: header(AUTHORIZATION.as_str()), secret: header(MEMBER_SECRET) };
     // Count only passwords. The secret is too long to be guessed, and members must always get through.
     let failed_logins = Some(&node.failed_logins)
-        .filter(|_| shown.authorization.is_some() && !has_secret(shown, view.as_deref()));
-    let known = |failed_logins: &std::sync::Mutex<FailedLogins>| {
+        .filter(|_| credentials.authorization.is_some() && !has_secret(credentials, view.as_deref()));
+    let is_blocked = |failed_logins: &std::sync::Mutex<FailedLogins>| {
         failed_logins
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .are_too_many(caller.address, Moment::now())
     };
     // A member that runs Patroni has only the password, and needs this answer to stay the leader.
-    if failed_logins.is_some_and(known)
+    if failed_logins.is_some_and(is_blocked)
         && !(endpoint.is_among_members() && is_member(caller.address.to_canonical(), view.as_deref()).await)
     {
         return Err(AccessDenied::Guessing);
     }
-    let passed = policy.access.check(endpoint, caller, shown, view.as_deref()).await;
+    let passed = policy.access.check(endpoint, caller, credentials, view.as_deref()).await;
     if let (Some(failed_logins), Err(AccessDenied::WrongPassword)) = (failed_logins, &passed) {
         failed_logins.lock().unwrap_or_else(PoisonError::into_inner).add(caller.address, Moment::now());
     }
     let passed = passed?;
-    if !looks && passed.identity.right < UserRight::Operate {
+    if !only_reads && passed.identity.right < UserRight::Operate {
         return Err(AccessDenied::MayOnlyLook);
     }
     Ok(passed)
 }
 
 /// True if the call has the secret of the members.
-fn has_secret(shown: CallCredentials<'_>, view: Option<&ClusterView>) -> bool {
+fn has_secret(credentials: CallCredentials<'_>, view: Option<&ClusterView>) -> bool {
     let secret = view.and_then(|view| view.protection.secret.as_ref());
-    secret.zip(shown.secret).is_some_and(|(known, given)| is_equal(known.reveal().as_bytes(), given))
+    secret.zip(credentials.secret).is_some_and(|(known, given)| is_equal(known.reveal().as_bytes(), given))
 }
 
 fn is_read_only(method: &Method) -> bool {

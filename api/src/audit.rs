@@ -30,10 +30,10 @@ impl AuditEvent {
     /// True if both entries are equal except for the time. Repeated refusals are logged only once.
     #[must_use]
     pub fn repeats(&self, other: &Self) -> bool {
-        let tells = |act: &Self| {
+        let fields = |act: &Self| {
             [&act.node, &act.act, &act.who, &act.what, &act.why, &act.outcome].map(String::clone)
         };
-        tells(self) == tells(other)
+        fields(self) == fields(other)
     }
 }
 
@@ -61,8 +61,8 @@ impl AuditHead {
     #[must_use]
     pub fn read(text: &str) -> Option<Self> {
         let (number, hash) = text.split_once(' ')?;
-        let whole = hash.len() == 64 && hash.bytes().all(|byte| byte.is_ascii_hexdigit());
-        Some(Self { number: number.parse().ok().filter(|_| whole)?, hash: hash.to_owned() })
+        let is_hash = hash.len() == 64 && hash.bytes().all(|byte| byte.is_ascii_hexdigit());
+        Some(Self { number: number.parse().ok().filter(|_| is_hash)?, hash: hash.to_owned() })
     }
 }
 
@@ -132,25 +132,25 @@ pub fn verify(text: &str, remembered: Option<&AuditHead>) -> AuditVerdict {
     let mut verdict = AuditVerdict::default();
     let mut found = None;
     for (index, raw) in text.split_inclusive('\n').enumerate() {
-        let mut blame = |flaw| verdict.breaks.push(AuditBreak { line: index + 1, flaw });
-        let Some(whole) = raw.strip_suffix('\n') else {
-            blame(AuditFlaw::Torn);
+        let mut report = |flaw| verdict.breaks.push(AuditBreak { line: index + 1, flaw });
+        let Some(content) = raw.strip_suffix('\n') else {
+            report(AuditFlaw::Torn);
             break;
         };
-        let Some((hash, json)) = whole.split_once(' ') else {
-            blame(AuditFlaw::Unreadable);
+        let Some((hash, json)) = content.split_once(' ') else {
+            report(AuditFlaw::Unreadable);
             continue;
         };
         let Ok(entry) = serde_json::from_str::<AuditLine>(json) else {
-            blame(AuditFlaw::Unreadable);
+            report(AuditFlaw::Unreadable);
             continue;
         };
         if digest(json) != hash {
-            blame(AuditFlaw::Altered);
+            report(AuditFlaw::Altered);
             continue;
         }
         if entry.before != verdict.head.hash || entry.n != verdict.head.number + 1 {
-            blame(AuditFlaw::Unchained);
+            report(AuditFlaw::Unchained);
         }
         if remembered.is_some_and(|head| head.number == entry.n) {
             found = Some((index + 1, hash.to_owned()));

@@ -53,8 +53,8 @@ async fn object(request: Request, optional: bool) -> Result<Map<String, Value>, 
         Some(_) => {}
     }
     let wanted = wanted(request.uri().path());
-    let whole = axum::body::to_bytes(request.into_body(), LIMIT);
-    let bytes = match tokio::time::timeout(TIMEOUT, whole).await {
+    let reading = axum::body::to_bytes(request.into_body(), LIMIT);
+    let bytes = match tokio::time::timeout(TIMEOUT, reading).await {
         Err(_) => return refuse(408),
         Ok(Err(_)) => return refuse(400),
         Ok(Ok(bytes)) => bytes,

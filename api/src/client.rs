@@ -29,7 +29,7 @@ const ANSWER_LIMIT: usize = 16 * 1024 * 1024;
 /// Maximum timeout for opening a connection.
 const MAX_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Number of open connections to keep per host.
-const KEPT: usize = 2;
+const MAX_IDLE: usize = 2;
 
 /// The settings for calls.
 #[derive(Debug, Clone, Default)]
@@ -128,10 +128,10 @@ struct ClientPool {
     idle: Mutex<BTreeMap<String, Vec<HttpConnection>>>,
 }
 
-/// An open connection. `drive` must be polled for its input and output.
+/// An open connection. `io_task` must be polled for its input and output.
 struct HttpConnection {
     sender: SendRequest<Full<Bytes>>,
-    drive: Pin<Box<dyn Future<Output = ()> + Send>>,
+    io_task: Pin<Box<dyn Future<Output = ()> + Send>>,
 }
 
 impl RestClient {
@@ -217,16 +217,16 @@ impl ClientPool {
         let request = || self.request(&uri, authority, &method, body, secret).map_err(|_| bad());
         let origin = format!("{}{authority}", if secure { "s:" } else { "p:" });
         if method == Method::GET
-            && let Some(line) = self.idle_connection(&origin)
-            && let Ok(answer) = self.exchange(&origin, line, request()?).await
+            && let Some(connection) = self.idle_connection(&origin)
+            && let Ok(answer) = self.exchange(&origin, connection, request()?).await
         {
             return Ok(answer);
         }
-        let line = self
+        let connection = self
             .connect(host, port, secure)
             .await
             .map_err(|source| CallError::Connect { url: url.to_owned(), source })?;
-        self.exchange(&origin, line, request()?)
+        self.exchange(&origin, connection, request()?)
             .await
             .map_err(|source| CallError::Exchange { url: url.to_owned(), source })
     }
@@ -274,22 +274,22 @@ impl ClientPool {
     async fn exchange(
         &self,
         origin: &str,
-        mut line: HttpConnection,
+        mut connection: HttpConnection,
         request: Request<Full<Bytes>>,
     ) -> Result<RestResponse, Box<dyn std::error::Error + Send + Sync>> {
         let (answer, alive) = {
-            let mut work = std::pin::pin!(roundtrip(&mut line.sender, request));
+            let mut work = std::pin::pin!(roundtrip(&mut connection.sender, request));
             tokio::select! {
                 biased;
                 answer = &mut work => (answer?, true),
-                () = &mut line.drive => (work.await?, false),
+                () = &mut connection.io_task => (work.await?, false),
             }
         };
-        if alive && !line.sender.is_closed() {
+        if alive && !connection.sender.is_closed() {
             let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
-            let lines = idle.entry(origin.to_owned()).or_default();
-            if lines.len() < KEPT {
-                lines.push(line);
+            let connections = idle.entry(origin.to_owned()).or_default();
+            if connections.len() < MAX_IDLE {
+                connections.push(connection);
             }
         }
         Ok(answer)
@@ -316,9 +316,9 @@ where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(std::io::Error::other)?;
-    let drive = Box::pin(async move {
+    let io_task = Box::pin(async move {
         // Ignore the result, because the running request gets the error itself.
         let _ = connection.await;
     });
-    Ok(HttpConnection { sender, drive })
+    Ok(HttpConnection { sender, io_task })
 }

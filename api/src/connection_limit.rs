@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use tokio::task::{AbortHandle, JoinError, JoinSet};
+use tokio::task::{AbortHandle, JoinSet};
 
 /// Maximum number of open connections. One more closes the oldest one, so that slow clients cannot
 /// block health checks.
-const CONNECTIONS: usize = 512;
+const MAX_CONNECTIONS: usize = 512;
 
-/// True once a request on the connection was answered.
+/// True once the headers of a request have arrived on the connection.
 pub(crate) type Answered = Arc<AtomicBool>;
 
 /// All connections by number. The lowest is the oldest.
@@ -29,7 +29,7 @@ impl OpenConnections {
         connection: impl Future<Output = ()> + Send + 'static,
         answered: Answered,
     ) {
-        if self.open.len() >= CONNECTIONS {
+        if self.open.len() >= MAX_CONNECTIONS {
             let idle = self.open.iter().find(|(_, (_, answered))| !answered.load(Ordering::Relaxed));
             let oldest = idle.or_else(|| self.open.first_key_value()).map(|(number, _)| *number);
             if let Some((task, _)) = oldest.and_then(|number| self.open.remove(&number)) {
@@ -48,17 +48,12 @@ impl OpenConnections {
     /// Waits until a connection has ended. Returns `false` if there is none.
     pub(crate) async fn ended(&mut self) -> bool {
         match self.tasks.join_next().await {
-            // Remove its handle, to free the memory.
-            Some(Ok(number)) => self.open.remove(&number).is_some(),
-            Some(Err(error)) => self.is_over(&error),
-            None => false,
-        }
-    }
-
-    /// Handles a task that was closed or panicked. A closed one was already removed.
-    fn is_over(&mut self, error: &JoinError) -> bool {
-        if error.is_panic() {
-            self.open.retain(|_, (task, _)| !task.is_finished());
+            // Remove its handle, to free the memory. It is gone already if a new connection took its place.
+            Some(Ok(number)) => drop(self.open.remove(&number)),
+            Some(Err(error)) if error.is_panic() => self.open.retain(|_, (task, _)| !task.is_finished()),
+            // It was closed and removed for a new connection.
+            Some(Err(_)) => {}
+            None => return false,
         }
         true
     }
@@ -73,7 +68,7 @@ mod tests {
     #[tokio::test]
     async fn closed_connections_are_forgotten_and_the_oldest_is_evicted() {
         let mut open_connections = OpenConnections::default();
-        for _ in 0..CONNECTIONS * 2 {
+        for _ in 0..MAX_CONNECTIONS * 2 {
             open_connections.admit(ready(()), Answered::default());
             assert!(open_connections.ended().await);
         }
@@ -83,13 +78,25 @@ mod tests {
         assert!(open_connections.ended().await && open_connections.open.is_empty());
 
         open_connections.admit(pending(), Answered::new(true.into()));
-        for _ in 0..CONNECTIONS {
+        for _ in 0..MAX_CONNECTIONS {
             open_connections.admit(pending(), Answered::default());
         }
         let mut numbers = open_connections.open.keys().copied();
-        let useful = CONNECTIONS as u64 * 2 + 2;
+        let useful = MAX_CONNECTIONS as u64 * 2 + 2;
         assert_eq!((numbers.next(), numbers.next()), (Some(useful), Some(useful + 2)));
-        assert_eq!(open_connections.open.len(), CONNECTIONS);
+        assert_eq!(open_connections.open.len(), MAX_CONNECTIONS);
         assert!(open_connections.ended().await, "the oldest was closed");
+    }
+
+    /// Otherwise a server that stops would not wait for the other connections.
+    #[tokio::test]
+    async fn a_connection_that_ended_before_its_eviction_counts_as_ended() {
+        let mut open_connections = OpenConnections::default();
+        open_connections.admit(ready(()), Answered::default());
+        tokio::task::yield_now().await;
+        for _ in 0..MAX_CONNECTIONS {
+            open_connections.admit(pending(), Answered::default());
+        }
+        assert!(open_connections.ended().await);
     }
 }

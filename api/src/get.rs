@@ -55,23 +55,23 @@ pub(crate) async fn health(State(node): GetState, uri: Uri, headers: HeaderMap) 
     node.refresh_if_primary().await;
     let (status, now) = (node.status.borrow().clone(), Moment::now());
     let code = check(&status);
-    let sentence = (code != health::OK).then(|| status_page::wrong_path(uri.path(), &headers)).flatten();
-    sentence.unwrap_or_else(|| response::json(code, node.document(status, now)))
+    let path_hint = (code != health::OK).then(|| status_page::wrong_path(uri.path(), &headers)).flatten();
+    path_hint.unwrap_or_else(|| response::json(code, node.document(status, now)))
 }
 
-pub(crate) async fn liveness(known: StatusAndView) -> HttpResponse {
-    response::bare(health::liveness(&known.status, known.now))
+pub(crate) async fn liveness(current: StatusAndView) -> HttpResponse {
+    response::bare(health::liveness(&current.status, current.now))
 }
 
-pub(crate) async fn readiness(known: StatusAndView, uri: Uri) -> HttpResponse {
-    response::bare(health::readiness(query(&uri), &known.status, known.now))
+pub(crate) async fn readiness(current: StatusAndView, uri: Uri) -> HttpResponse {
+    response::bare(health::readiness(query(&uri), &current.status, current.now))
 }
 
 pub(crate) async fn patroni(State(node): GetState, method: Method, uri: Uri) -> HttpResponse {
     // Without a leader, Patroni's members ask for these positions too, and do not write `?fresh`.
-    let elects = query(&uri) == "fresh" || node.view().is_none_or(|view| view.leader.is_none());
+    let is_election = query(&uri) == "fresh" || node.view().is_none_or(|view| view.leader.is_none());
     match method {
-        Method::GET if elects => node.refresh_now().await,
+        Method::GET if is_election => node.refresh_now().await,
         Method::GET => node.refresh().await,
         _ => {}
     }
@@ -80,45 +80,45 @@ pub(crate) async fn patroni(State(node): GetState, method: Method, uri: Uri) -> 
 }
 
 /// While the store is down, returns the last known state with status 503.
-pub(crate) async fn cluster(known: StatusAndView) -> HttpResponse {
-    let code = if health::store_is_fresh(&known.status, known.now) { 200 } else { 503 };
-    match known.view {
-        Some(view) => response::json(code, documents::cluster(&view, &known.status.scope)),
+pub(crate) async fn cluster(current: StatusAndView) -> HttpResponse {
+    let code = if health::store_is_fresh(&current.status, current.now) { 200 } else { 503 };
+    match current.view {
+        Some(view) => response::json(code, documents::cluster(&view, &current.status.scope)),
         None => document(503, None),
     }
 }
 
-pub(crate) async fn members(known: StatusAndView) -> HttpResponse {
-    document(503, known.view.as_deref().map(documents::members))
+pub(crate) async fn members(current: StatusAndView) -> HttpResponse {
+    document(503, current.view.as_deref().map(documents::members))
 }
 
-pub(crate) async fn history(known: StatusAndView) -> HttpResponse {
-    response::json(200, known.view.as_deref().map_or_else(|| "[]".to_owned(), documents::history))
+pub(crate) async fn history(current: StatusAndView) -> HttpResponse {
+    response::json(200, current.view.as_deref().map_or_else(|| "[]".to_owned(), documents::history))
 }
 
-pub(crate) async fn config(known: StatusAndView) -> HttpResponse {
-    document(502, known.view.as_deref().and_then(documents::config))
+pub(crate) async fn config(current: StatusAndView) -> HttpResponse {
+    document(502, current.view.as_deref().and_then(documents::config))
 }
 
-pub(crate) async fn failsafe(known: StatusAndView) -> HttpResponse {
-    document(502, known.view.as_deref().and_then(documents::failsafe))
+pub(crate) async fn failsafe(current: StatusAndView) -> HttpResponse {
+    document(502, current.view.as_deref().and_then(documents::failsafe))
 }
 
-pub(crate) async fn metrics(State(node): GetState, known: StatusAndView) -> HttpResponse {
+pub(crate) async fn metrics(State(node): GetState, current: StatusAndView) -> HttpResponse {
     let requests = node.requests.load(Ordering::Relaxed);
-    response::metrics(metrics::page(&known.status, known.view.as_deref(), requests, known.now))
+    response::metrics(metrics::page(&current.status, current.view.as_deref(), requests, current.now))
 }
 
-pub(crate) async fn role(State(node): GetState, known: StatusAndView) -> HttpResponse {
+pub(crate) async fn role(State(node): GetState, current: StatusAndView) -> HttpResponse {
     let time = wall_clock::epoch(wall_clock::now());
-    response::json(200, documents::role_document(&known.status, &node.hostname, time, known.now))
+    response::json(200, documents::role_document(&current.status, &node.hostname, time, current.now))
 }
 
 /// With `?last=` or `?since=`, also returns earlier decisions.
-pub(crate) async fn why(State(node): GetState, known: StatusAndView, uri: Uri) -> HttpResponse {
-    let asked = |key: &str| health::first(query(&uri), key);
-    let last = asked("last").map(|text| text.parse::<usize>().ok().filter(|last| *last > 0));
-    let since = asked("since").map(|text| wall_clock::schedule(&text).ok().map(|(since, _)| since));
+pub(crate) async fn why(State(node): GetState, current: StatusAndView, uri: Uri) -> HttpResponse {
+    let parameter = |key: &str| health::first(query(&uri), key);
+    let last = parameter("last").map(|text| text.parse::<usize>().ok().filter(|last| *last > 0));
+    let since = parameter("since").map(|text| wall_clock::schedule(&text).ok().map(|(since, _)| since));
     let history = match (last, since) {
         (None, None) => None,
         (Some(None), _) => return response::text(400, "last must be a number from 1, such as ?last=20"),
@@ -130,7 +130,7 @@ pub(crate) async fn why(State(node): GetState, known: StatusAndView, uri: Uri) -
         }
         (last, since) => Some(node.recent_decisions.latest(last.flatten(), since.flatten())),
     };
-    response::json(200, documents::why(&known.status, history.as_deref()))
+    response::json(200, documents::why(&current.status, history.as_deref()))
 }
 
 /// Returns the last known status, so that an open page causes no query in PostgreSQL.
@@ -149,8 +149,8 @@ pub(crate) async fn overview(State(node): GetState) -> HttpResponse {
     response::json(200, overview::document(&status, view.as_deref(), others, Moment::now()))
 }
 
-pub(crate) async fn backups(known: StatusAndView) -> HttpResponse {
-    response::json(200, serde_json::to_string(&*known.status.backups).unwrap_or_default())
+pub(crate) async fn backups(current: StatusAndView) -> HttpResponse {
+    response::json(200, serde_json::to_string(&*current.status.backups).unwrap_or_default())
 }
 
 /// Returns the user who is logged in, for the status page.

@@ -41,11 +41,12 @@ pub fn check(path: &str, query: &str, status: &NodeStatus, now: Moment) -> u16 {
         return code(held.primary && !status.postgres.disk_full && status.postgres.untested.is_empty());
     }
     let replica = || !held.hides_replica && is_replica(query, status, now);
-    let writer_or = |standby: bool| held.primary || held.standby_leader || standby && replica();
-    let fine = if has("replica") {
+    let leader_serves = held.primary || held.standby_leader && is_running(status, now);
+    let leader_or = |standby: bool| leader_serves || standby && replica();
+    let is_ok = if has("replica") {
         replica()
     } else if has("read-only") && !has("sync") && !has("quorum") {
-        writer_or(true)
+        leader_or(true)
     } else if has("health") {
         is_running(status, now)
     } else if store_is_fresh(status, now) {
@@ -55,14 +56,14 @@ pub fn check(path: &str, query: &str, status: &NodeStatus, now: Moment) -> u16 {
             "/async" | "/asynchronous" => {
                 !status.replication.sync_standby && !status.replication.quorum_standby && replica()
             }
-            "/read-only-sync" | "/read-only-synchronous" => writer_or(status.replication.sync_standby),
-            "/read-only-quorum" => writer_or(status.replication.quorum_standby),
+            "/read-only-sync" | "/read-only-synchronous" => leader_or(status.replication.sync_standby),
+            "/read-only-quorum" => leader_or(status.replication.quorum_standby),
             _ => false,
         }
     } else {
         false
     };
-    code(fine && tags_match(query, status))
+    code(is_ok && tags_match(query, status))
 }
 
 /// `/liveness`: succeeds if the node's main loop is running, or if the cluster is paused.
@@ -119,8 +120,8 @@ impl LeaseRole {
     fn read(status: &NodeStatus, now: Moment) -> Self {
         let writes = status.postgres.writable && now.since(status.postgres.checked_at) <= PRIMARY_STALE;
         let held = status.lease.is_some_and(|lease| now < lease.until) && !status.failover.cut_off;
-        let lapsed = status.lease.is_some() && !held;
-        if status.settings.pause && (lapsed || !store_is_fresh(status, now)) {
+        let expired = status.lease.is_some() && !held;
+        if status.settings.pause && (expired || !store_is_fresh(status, now)) {
             let (primary, standby) = (
                 status.postgres.role == PostgresRole::Primary,
                 status.postgres.role == PostgresRole::StandbyLeader,
@@ -143,8 +144,8 @@ impl LeaseRole {
     }
 }
 
-fn code(fine: bool) -> u16 {
-    if fine { OK } else { UNAVAILABLE }
+fn code(is_ok: bool) -> u16 {
+    if is_ok { OK } else { UNAVAILABLE }
 }
 
 /// True if PostgreSQL answered a query recently.

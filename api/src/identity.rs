@@ -9,7 +9,7 @@ use config::{PasswordHash, RestUser, Secret, UserRight};
 const COST: (u32, u32, u32) = (19 * 1024, 2, 1);
 /// Allocate at least this many blocks. Then malloc uses separate memory and returns it to the
 /// system at once.
-const MAPPED: usize = 33 * 1024;
+const MIN_BLOCKS: usize = 33 * 1024;
 
 /// The identity of a client.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -62,7 +62,7 @@ pub fn fingerprint(certificate: &[u8]) -> [u8; 32] {
 /// Checks a password. The hash defines how much memory and time this needs.
 #[must_use]
 pub fn matches_password(password: &str, known: &PasswordHash) -> bool {
-    made(password, known).is_some_and(|made| is_equal(&made, &known.hash))
+    compute_hash(password, known).is_some_and(|computed| is_equal(&computed, &known.hash))
 }
 
 /// Returns a hash that matches no password, and needs the same time to check as a new one.
@@ -80,15 +80,15 @@ pub fn hash(password: &str) -> Option<PasswordHash> {
     let mut salt = vec![0; 16];
     ring::rand::SecureRandom::fill(&ring::rand::SystemRandom::new(), &mut salt).ok()?;
     let mut hash = PasswordHash { memory, passes, lanes, salt, hash: vec![0; 32] };
-    hash.hash = made(password, &hash)?;
+    hash.hash = compute_hash(password, &hash)?;
     Some(hash)
 }
 
-fn made(password: &str, known: &PasswordHash) -> Option<Vec<u8>> {
+fn compute_hash(password: &str, known: &PasswordHash) -> Option<Vec<u8>> {
     let mut made = vec![0; known.hash.len()];
     let params = Params::new(known.memory, known.passes, known.lanes, Some(made.len())).ok()?;
     let count = params.block_count();
-    let mut blocks = Vec::with_capacity(count.max(MAPPED));
+    let mut blocks = Vec::with_capacity(count.max(MIN_BLOCKS));
     blocks.resize(count, Block::new());
     let argon2 = Argon2::new(Algorithm::Argon2id, Version::V0x13, params);
     argon2

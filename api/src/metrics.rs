@@ -44,11 +44,17 @@ fn server(page: &mut MetricsPage, status: &NodeStatus) {
     let (mut location, mut received, mut replayed, mut at, mut paused) = (0, 0, 0, "0".to_owned(), false);
     match server.map(|server| &server.position) {
         Some(WalPosition::Primary(lsn)) => location = lsn.0,
-        Some(WalPosition::Standby { received: r, replayed: p, replayed_at, paused: held, .. }) => {
-            received = r.or(*p).unwrap_or_default().0;
-            replayed = p.unwrap_or_default().0;
+        Some(WalPosition::Standby {
+            received: receive_lsn,
+            replayed: replay_lsn,
+            replayed_at,
+            paused: is_paused,
+            ..
+        }) => {
+            received = receive_lsn.or(*replay_lsn).unwrap_or_default().0;
+            replayed = replay_lsn.unwrap_or_default().0;
             at = replayed_at.as_ref().map_or(at, |(_, epoch)| format!("{epoch:?}"));
-            paused = *held;
+            paused = *is_paused;
         }
         None => {}
     }
@@ -244,7 +250,7 @@ fn own(page: &mut MetricsPage, status: &NodeStatus, requests: u64, now: Moment) 
         seconds(status.postgres.foreign_senders.longest),
     );
     page.counter("matriarch_http_requests_total", "Requests answered since the daemon started.", requests);
-    guard(page, status);
+    fencer(page, status);
 }
 
 /// Returns how far a standby is behind its upstream server, in bytes and seconds. The time is 0 if it
@@ -268,74 +274,74 @@ fn lag(page: &mut MetricsPage, status: &NodeStatus) {
     );
 }
 
-fn statistics(page: &mut MetricsPage, read: &Statistics) {
-    if read.connections_max > 0 {
-        page.gauge("matriarch_connections", "Client connections in use.", read.connections);
+fn statistics(page: &mut MetricsPage, stats: &Statistics) {
+    if stats.connections_max > 0 {
+        page.gauge("matriarch_connections", "Client connections in use.", stats.connections);
         page.gauge(
             "matriarch_connections_max",
             "Client connections that are possible.",
-            read.connections_max,
+            stats.connections_max,
         );
-        page.counter("matriarch_blocks_hit_total", "Blocks found in shared buffers.", read.blocks_hit);
+        page.counter("matriarch_blocks_hit_total", "Blocks found in shared buffers.", stats.blocks_hit);
         page.counter(
             "matriarch_blocks_read_total",
             "Blocks that were not in shared buffers.",
-            read.blocks_read,
+            stats.blocks_read,
         );
         page.gauge(
             "matriarch_unarchived_segments",
             "WAL segments that are not archived yet.",
-            read.unarchived,
+            stats.unarchived,
         );
         page.gauge(
             "matriarch_unarchived_bytes",
             "WAL of a primary that is not archived yet, with the current segment.",
-            read.unarchived_bytes,
+            stats.unarchived_bytes,
         );
     }
-    let slots = read.slots.iter().map(|(name, bytes)| (name, bytes.to_string()));
+    let slots = stats.slots.iter().map(|(name, bytes)| (name, bytes.to_string()));
     page.series("matriarch_slot_retained_bytes", "WAL that a replication slot keeps.", "slot", slots);
-    let live = read.rows.iter().map(|(name, (live, _))| (name, live.to_string()));
+    let live = stats.rows.iter().map(|(name, (live, _))| (name, live.to_string()));
     page.series("matriarch_live_rows", "Live rows in all tables of a database.", "database", live);
-    let dead = read.rows.iter().map(|(name, (_, dead))| (name, dead.to_string()));
+    let dead = stats.rows.iter().map(|(name, (_, dead))| (name, dead.to_string()));
     page.series("matriarch_dead_rows", "Dead rows in all tables of a database.", "database", dead);
-    let disks = read.disks.iter().map(|(path, used)| (path, format!("{used:.4}")));
+    let disks = stats.disks.iter().map(|(path, used)| (path, format!("{used:.4}")));
     page.series("matriarch_disk_used_ratio", "The used part of the disk, from 0 to 1.", "path", disks);
-    let ends = read.certificates.iter().map(|(path, end)| (path, end.to_string()));
+    let ends = stats.certificates.iter().map(|(path, end)| (path, end.to_string()));
     page.series("matriarch_certificate_end_time", "Epoch seconds at which a certificate ends.", "path", ends);
-    page.gauge("matriarch_approvals_waiting", "Requests that wait for a second person.", read.approvals);
+    page.gauge("matriarch_approvals_waiting", "Requests that wait for a second person.", stats.approvals);
 }
 
-/// Only the leader knows the backups.
-fn backups(page: &mut MetricsPage, known: &BackupCatalog) {
-    if known.read_at.is_none() && known.error.is_empty() {
+/// Writes the metrics of the backups. Only the leader knows them.
+fn backups(page: &mut MetricsPage, catalog: &BackupCatalog) {
+    if catalog.read_at.is_none() && catalog.error.is_empty() {
         return;
     }
-    let last = known.backups.last().map_or(0, |backup| backup.stop);
+    let last = catalog.backups.last().map_or(0, |backup| backup.stop);
     page.gauge("matriarch_last_backup_time", "Epoch seconds of the last backup, 0 if there is none.", last);
-    let archived = known.archived_at.unwrap_or_default();
+    let archived = catalog.archived_at.unwrap_or_default();
     page.gauge("matriarch_last_archived_time", "Epoch seconds of the last archived WAL segment.", archived);
-    let verified = known.verified.as_ref();
+    let verified = catalog.verified.as_ref();
     let at = verified.filter(|verified| verified.problems.is_empty()).map_or(0, |verified| verified.at);
     page.gauge(
         "matriarch_last_verified_time",
         "Epoch seconds of the last verification without a problem.",
         at,
     );
-    let good = known.good_drill_at.unwrap_or_default();
+    let good = catalog.good_drill_at.unwrap_or_default();
     page.gauge(
         "matriarch_last_good_drill_time",
         "Epoch seconds of the last restore drill that passed.",
         good,
     );
-    if let Some(next) = known.next_drill_at {
+    if let Some(next) = catalog.next_drill_at {
         page.gauge(
             "matriarch_next_drill_time",
             "Epoch seconds at which the next restore drill is due.",
             next,
         );
     }
-    let Some(drill) = &known.drill else { return };
+    let Some(drill) = &catalog.drill else { return };
     let failed = u8::from(!drill.problems.is_empty());
     page.gauge("matriarch_drill_failed", "1 if the last restore drill failed or took too long.", failed);
     if let Some(seconds) = drill.restore_seconds {
@@ -365,44 +371,44 @@ fn retrying(page: &mut MetricsPage, status: &NodeStatus) {
     }
 }
 
-fn guard(page: &mut MetricsPage, status: &NodeStatus) {
-    let guard = &status.failover.fencer;
+fn fencer(page: &mut MetricsPage, status: &NodeStatus) {
+    let fencer = &status.failover.fencer;
     page.gauge(
         "matriarch_fencer_running",
         "Value is 1 if the fencer runs beside the daemon, 0 otherwise: without it this node does not lead.",
-        u8::from(guard.running),
+        u8::from(fencer.running),
     );
     page.gauge(
         "matriarch_fencer_armed",
         "Value is 1 if the fencer will kill Postgres at the end of the lease, 0 otherwise.",
-        u8::from(guard.armed),
+        u8::from(fencer.armed),
     );
     page.gauge(
         "matriarch_fencer_wakeup_seconds",
         "How much later than asked the fencer last woke.",
-        seconds(guard.woke),
+        seconds(fencer.woke),
     );
     page.gauge(
         "matriarch_fencer_wakeup_worst_seconds",
         "How much later than asked the fencer woke at worst since it started.",
-        seconds(guard.woke_worst),
+        seconds(fencer.woke_worst),
     );
     page.counter(
         "matriarch_fencer_kills_total",
         "How often the fencer killed Postgres since it started.",
-        guard.kills,
+        fencer.kills,
     );
     page.gauge(
         "matriarch_watchdog_timeout_seconds",
         "Without a ping the kernel's watchdog resets the host after so long, 0 if it is not active.",
-        seconds(guard.watchdog.unwrap_or_default()),
+        seconds(fencer.watchdog.unwrap_or_default()),
     );
     page.gauge(
         "matriarch_lease_firewall",
         "Value is 1 if the kernel closes the port of Postgres at the end of the lease, 0 otherwise.",
-        u8::from(guard.firewall),
+        u8::from(fencer.firewall),
     );
-    let last = guard.last.unwrap_or_default();
+    let last = fencer.last.unwrap_or_default();
     page.gauge(
         "matriarch_fencer_kill_time",
         "Epoch seconds of the last kill at the end of a lease, 0 if there was none.",

@@ -11,7 +11,7 @@ use crate::schemas::{self, EndpointBodies};
 /// Returns the OpenAPI document.
 #[must_use]
 pub fn openapi() -> String {
-    // It is part of the route /quarantine, but has another answer.
+    // Add /quarantine/{entry}: it is part of the route /quarantine, but has another answer.
     let entry = ROUTES.iter().find(|route| route.endpoint == Endpoint::Quarantine).cloned();
     let entry = entry.map(|route| Route { path: "/quarantine/{entry}", ..route });
     let mut paths: Map<String, Value> = Map::new();
@@ -47,8 +47,8 @@ fn operation(route: &Route) -> Value {
         "summary": route.summary,
         "responses": answers.collect::<Map<_, _>>(),
     });
-    let query = bodies.query.iter().map(|(name, kind, says)| {
-        json!({"name": name, "in": "query", "schema": schemas::schema(kind), "description": says})
+    let query = bodies.query.iter().map(|(name, kind, description)| {
+        json!({"name": name, "in": "query", "schema": schemas::schema(kind), "description": description})
     });
     let path = route.path.split_once('{').and_then(|(_, rest)| rest.strip_suffix('}'));
     let path =

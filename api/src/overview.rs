@@ -21,7 +21,7 @@ use crate::{documents, health, metrics, wall_clock};
 /// The other members are asked at most once in this time, however many pages are open.
 const MIN_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The same while the leader does not serve clients yet. That usually ends at once.
-const SHORT_PAUSE: Duration = Duration::from_secs(1);
+const SHORT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for the answer of a member.
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// A day, in seconds.
@@ -100,10 +100,10 @@ impl MemberReport {
     /// Creates the report of this member.
     #[must_use]
     pub fn of(status: &NodeStatus, now: Moment) -> Self {
-        let (read, known) = (&status.postgres.statistics, &status.backups);
-        let waits = known.why_unread.as_ref().is_some_and(|why| why != NOT_SET_UP);
-        let backups = (known.read_at.is_some() || !known.error.is_empty() || waits).then(|| {
-            let mut last = BackupCatalog::clone(known);
+        let (stats, catalog) = (&status.postgres.statistics, &status.backups);
+        let waits = catalog.why_unread.as_ref().is_some_and(|why| why != NOT_SET_UP);
+        let backups = (catalog.read_at.is_some() || !catalog.error.is_empty() || waits).then(|| {
+            let mut last = BackupCatalog::clone(catalog);
             last.backups.drain(..last.backups.len().saturating_sub(BACKUPS));
             last
         });
@@ -117,10 +117,10 @@ impl MemberReport {
             untested: status.postgres.untested.clone(),
             failsafe: health::failsafe_is_active(status, now),
             warnings: warnings(status),
-            connections: (read.connections, read.connections_max),
-            disks: read.disks.clone(),
-            slots: read.slots.clone(),
-            inactive_slots: read.inactive_slots.clone(),
+            connections: (stats.connections, stats.connections_max),
+            disks: stats.disks.clone(),
+            slots: stats.slots.clone(),
+            inactive_slots: stats.inactive_slots.clone(),
             logical_slots: status.replication.logical_slots.clone().unwrap_or_default(),
             backups,
         }
@@ -140,12 +140,12 @@ impl MemberReport {
     }
 }
 
-/// Returns what is wrong on this member, each with the page by symptom that helps. The limits are
+/// Returns the warnings of this member, most with the name of a page that helps. The limits are
 /// those of the alerts.
 fn warnings(status: &NodeStatus) -> Vec<String> {
-    let (name, read) = (&status.name, &status.postgres.statistics);
+    let (name, stats) = (&status.name, &status.postgres.statistics);
     let mut list = Vec::new();
-    let fullest = read.disks.values().copied().fold(0.0, f64::max);
+    let fullest = stats.disks.values().copied().fold(0.0, f64::max);
     if status.postgres.disk_full {
         list.push(format!("The disk of {name} is full. See the page: The disk fills."));
     } else if fullest > 0.8 {
@@ -154,13 +154,13 @@ fn warnings(status: &NodeStatus) -> Vec<String> {
             fullest * 100.0
         ));
     }
-    if read.unarchived > 10 {
+    if stats.unarchived > 10 {
         list.push(format!(
             "{} WAL segments on {name} are not archived. See the page: The disk fills.",
-            read.unarchived
+            stats.unarchived
         ));
     }
-    let (used, possible) = (read.connections, read.connections_max);
+    let (used, possible) = (stats.connections, stats.connections_max);
     if used.saturating_mul(10) > possible.saturating_mul(8) {
         list.push(format!(
             "{used} of {possible} connections to {name} are in use. See the page: Connections are exhausted."
@@ -177,14 +177,14 @@ fn warnings(status: &NodeStatus) -> Vec<String> {
             "{name} is more than 5 s or 100 MB behind the leader. See the page: A replica is behind, or gone."
         ));
     }
-    if read.approvals > 0 {
+    if stats.approvals > 0 {
         list.push(format!(
             "A request on {name} waits for a second person. Log in on the status page of {name}."
         ));
     }
-    let today = u64::try_from(wall_clock::now().as_second()).unwrap_or_default();
-    for (path, end) in read.certificates.iter().filter(|(_, end)| **end < today + 30 * DAY) {
-        let when = match end.checked_sub(today) {
+    let now_seconds = u64::try_from(wall_clock::now().as_second()).unwrap_or_default();
+    for (path, end) in stats.certificates.iter().filter(|(_, end)| **end < now_seconds + 30 * DAY) {
+        let when = match end.checked_sub(now_seconds) {
             Some(left) => format!("ends in {} days", left / DAY),
             None => "has ended".to_owned(),
         };
@@ -228,7 +228,7 @@ impl ReportCache {
             return last.2.clone();
         }
         let members = view.members.iter().filter(|(name, _)| *name != me);
-        let asked = members.filter_map(|(name, member)| {
+        let requests = members.filter_map(|(name, member)| {
             let url = format!("{}/report", member.api_url.as_deref()?.trim_end_matches("/patroni"));
             Some(async move { (name, client.ask("GET", &url, None, TIMEOUT).await) })
         });
@@ -237,14 +237,16 @@ impl ReportCache {
             view.leader.as_ref().is_some_and(|leader| leader.name == *name)
                 && view.members.get(name).is_some_and(|member| member.role != "standby_leader")
         };
-        for (name, answer) in join_all(asked).await {
+        for (name, answer) in join_all(requests).await {
             match answer {
                 Ok(answer) => {
                     let report = answer.json().and_then(|json| MemberReport::read(&json, name.as_str()));
                     if is_primary(name)
-                        && report.as_ref().is_some_and(|told| !told.writable || !told.untested.is_empty())
+                        && report.as_ref().is_some_and(|leader_report| {
+                            !leader_report.writable || !leader_report.untested.is_empty()
+                        })
                     {
-                        pause = SHORT_PAUSE;
+                        pause = SHORT_POLL_INTERVAL;
                     }
                     others.reports.extend(report.map(|report| report.json()));
                 }

@@ -11,8 +11,8 @@ use crate::access::AccessDenied;
 use crate::identity;
 
 /// Maximum number of passwords that wait to be checked: in total, and per client.
-const MOST: usize = 32;
-const MOST_OF_ONE: usize = 8;
+const MAX_WAITING: usize = 32;
+const MAX_PER_CLIENT: usize = 8;
 
 /// The queue of password checks. Clones share it.
 #[derive(Debug, Clone, Default)]
@@ -48,11 +48,11 @@ impl PasswordQueue {
         Ok(is_valid.await.unwrap_or(false) && known.is_some())
     }
 
-    /// A client that does not wait yet always gets a place. So many busy clients keep out no other.
+    /// Takes a place in the queue. A client's first request always gets one, so others cannot block it.
     fn enter(&self, client: IpAddr) -> Option<QueuePlace> {
         let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
-        let of_this = waiting.iter().filter(|other| **other == client).count();
-        if of_this >= MOST_OF_ONE || (of_this > 0 && waiting.len() >= MOST) {
+        let of_client = waiting.iter().filter(|other| **other == client).count();
+        if of_client >= MAX_PER_CLIENT || (of_client > 0 && waiting.len() >= MAX_WAITING) {
             return None;
         }
         waiting.push(client);
@@ -105,10 +105,10 @@ mod tests {
         let enter = |address: &str| queue.enter(client_network(address.parse().unwrap()));
         // A single host can have all these addresses.
         let places: Vec<_> = (0..100).filter_map(|n| enter(&format!("2001:db8::{n:x}"))).collect();
-        assert_eq!(places.len(), MOST_OF_ONE);
-        let hosts = (0..3).flat_map(|host| (0..MOST_OF_ONE).map(move |_| format!("10.0.0.{host}")));
+        assert_eq!(places.len(), MAX_PER_CLIENT);
+        let hosts = (0..3).flat_map(|host| (0..MAX_PER_CLIENT).map(move |_| format!("10.0.0.{host}")));
         let more: Vec<_> = hosts.filter_map(|host| enter(&host)).collect();
-        assert_eq!(places.len() + more.len(), MOST);
+        assert_eq!(places.len() + more.len(), MAX_WAITING);
         assert!(enter("10.0.0.0").is_none());
         assert!(enter("10.9.9.9").is_some(), "an operator from another host");
         drop((places, more));

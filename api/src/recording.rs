@@ -139,8 +139,8 @@ fn read_file(file: &Path) -> Result<Option<Recording>, RecordingError> {
     let first = lines.next().unwrap_or_default();
     let Some(header) = header(first) else {
         // The process ended before it had written the first line.
-        let begun = lines.next().is_none() && !first.ends_with(b"\n");
-        return if begun { Ok(None) } else { Err(RecordingError::Foreign { file: file.to_owned() }) };
+        let is_incomplete = lines.next().is_none() && !first.ends_with(b"\n");
+        return if is_incomplete { Ok(None) } else { Err(RecordingError::Foreign { file: file.to_owned() }) };
     };
     if header.matriarch_decisions != FORMAT {
         let (format, version) = (header.matriarch_decisions, header.version);

@@ -32,7 +32,7 @@ pub(crate) struct ResponseHeaders {
 
 impl ResponseHeaders {
     /// Adds the headers to a response.
-    pub(crate) fn print(&self, answer: &mut HttpResponse) {
+    pub(crate) fn add_to(&self, answer: &mut HttpResponse) {
         let headers = answer.headers_mut();
         headers.insert(SERVER, self.server.clone());
         for (name, value) in &self.extra {
@@ -102,7 +102,7 @@ impl IntoResponse for CommandReply {
         if let Some(lsn) = self.lsn {
             answer.headers_mut().insert(HeaderName::from_static("lsn"), HeaderValue::from(lsn.0));
         }
-        if let Some(promise) = self.promise.and_then(|words| HeaderValue::try_from(words).ok()) {
+        if let Some(promise) = self.promise.and_then(|header| HeaderValue::try_from(header).ok()) {
             answer.headers_mut().insert(HeaderName::from_static(crate::PROMISE), promise);
         }
         answer

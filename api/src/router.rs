@@ -43,7 +43,7 @@ fn methods_of(route: &Route, node: &RouterState) -> Methods {
         Method::DELETE => MethodFilter::DELETE,
         _ => READING,
     };
-    let methods = function(route.endpoint, filter);
+    let methods = handler(route.endpoint, filter);
     if route.protected {
         methods.route_layer(from_fn_with_state((node.clone(), route.endpoint), access::guard))
     } else {
@@ -51,7 +51,7 @@ fn methods_of(route: &Route, node: &RouterState) -> Methods {
     }
 }
 
-fn function(endpoint: Endpoint, filter: MethodFilter) -> Methods {
+fn handler(endpoint: Endpoint, filter: MethodFilter) -> Methods {
     match endpoint {
         Endpoint::Health => on(filter, get::health),
         Endpoint::Liveness => on(filter, get::liveness),
@@ -100,7 +100,7 @@ async fn generic(State(node): State<RouterState>, request: Request) -> HttpRespo
     let methods = match *method {
         Method::GET | Method::HEAD | Method::OPTIONS => match routes::acting(&Method::GET, path) {
             Some(route) => methods_of(route, &node),
-            None => function(Endpoint::Health, READING),
+            None => handler(Endpoint::Health, READING),
         },
         _ => match routes::acting(method, path) {
             Some(route) => methods_of(route, &node),
@@ -114,11 +114,11 @@ async fn generic(State(node): State<RouterState>, request: Request) -> HttpRespo
 /// headers.
 async fn finish(State(node): State<RouterState>, request: Request, next: Next) -> HttpResponse {
     node.requests.fetch_add(1, Ordering::Relaxed);
-    let bare = *request.method() == Method::OPTIONS;
+    let is_options = *request.method() == Method::OPTIONS;
     let mut answer = next.run(request).await;
-    if bare {
+    if is_options {
         answer = response::bare(answer.status().as_u16());
     }
-    node.policy.load().response_headers.print(&mut answer);
+    node.policy.load().response_headers.add_to(&mut answer);
     answer
 }

@@ -565,10 +565,10 @@ pub(crate) fn schema(kind: &str) -> Value {
 
 /// Returns the schemas of all named types.
 pub(crate) fn named() -> Value {
-    let all = TYPES.iter().map(|(name, says, fields)| {
+    let all = TYPES.iter().map(|(name, description, fields)| {
         let mut properties = Map::new();
         let mut required = Vec::new();
-        for (name, kind, says) in *fields {
+        for (name, kind, description) in *fields {
             let name = match name.strip_suffix('?') {
                 Some(name) => name,
                 None => {
@@ -576,9 +576,9 @@ pub(crate) fn named() -> Value {
                     name
                 }
             };
-            properties.insert(name.to_owned(), described(schema(kind), says));
+            properties.insert(name.to_owned(), described(schema(kind), description));
         }
-        let mut schema = json!({"type": "object", "description": says});
+        let mut schema = json!({"type": "object", "description": description});
         if let (Some(schema), false) = (schema.as_object_mut(), properties.is_empty()) {
             schema.insert("properties".to_owned(), Value::Object(properties));
             schema.insert("required".to_owned(), json!(required));
@@ -589,9 +589,9 @@ pub(crate) fn named() -> Value {
 }
 
 /// Adds a sentence to a schema.
-pub(crate) fn described(mut schema: Value, says: &str) -> Value {
+pub(crate) fn described(mut schema: Value, description: &str) -> Value {
     if let Some(schema) = schema.as_object_mut() {
-        schema.insert("description".to_owned(), json!(says));
+        schema.insert("description".to_owned(), json!(description));
     }
     schema
 }

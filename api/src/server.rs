@@ -41,13 +41,13 @@ use crate::status::NodeStatus;
 use crate::tls::{self, ServerFiles, TlsError};
 
 /// Timeout for the headers of a request, and for an idle connection.
-const HEAD_DEADLINE: Duration = Duration::from_secs(10);
+const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout of a TLS handshake.
-const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(5);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a failed health check waits after another daemon was replaced.
 const START_GRACE: Duration = Duration::from_secs(5);
 /// Timeout for running requests when the server stops.
-const STOP_DEADLINE: Duration = Duration::from_secs(5);
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The settings of the server (section `restapi`).
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -69,7 +69,7 @@ pub struct ServerSettings {
     pub http_extra_headers: BTreeMap<String, String>,
     /// Additional headers of responses over TLS.
     pub https_extra_headers: BTreeMap<String, String>,
-    /// The `RestServer` header.
+    /// The `Server` header.
     pub server_tokens: ServerTokens,
     /// The users with their own login.
     pub users: Vec<RestUser>,
@@ -268,8 +268,8 @@ impl RestServer {
                         failing = false;
                         let (tls, stop) = (reload.tls.load_full(), shutdown.clone());
                         let answered = Answered::default();
-                        let served = ConnectionContext { router: router.clone(), answered: answered.clone(), stop };
-                        open_connections.admit(connection(socket, peer, tls, served), answered);
+                        let context = ConnectionContext { router: router.clone(), answered: answered.clone(), stop };
+                        open_connections.admit(connection(socket, peer, tls, context), answered);
                     }
                     Err(error) => {
                         // Probably too many open files. Wait, to avoid a fast loop.
@@ -289,7 +289,7 @@ impl RestServer {
         }
         drop(listener);
         let rest = async { while open_connections.ended().await {} };
-        let _ = tokio::time::timeout(STOP_DEADLINE, rest).await;
+        let _ = tokio::time::timeout(STOP_TIMEOUT, rest).await;
     }
 }
 
@@ -327,31 +327,31 @@ async fn connection(
     socket: TcpStream,
     peer: SocketAddr,
     tls: Option<Arc<ServerConfig>>,
-    served: ConnectionContext,
+    context: ConnectionContext,
 ) {
     let _ = socket.set_nodelay(true);
     let _ = rustix::net::sockopt::set_socket_keepalive(&socket, true);
     let Some(tls) = tls else {
         let caller = Caller { address: peer.ip(), certificate: None };
-        return serve(socket, caller, served).await;
+        return serve(socket, caller, context).await;
     };
     let handshake = tokio_rustls::TlsAcceptor::from(tls).accept(socket);
-    match tokio::time::timeout(HANDSHAKE_DEADLINE, handshake).await {
+    match tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await {
         Ok(Ok(stream)) => {
-            let shown = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
-            let certificate = shown.map(|shown| identity::fingerprint(shown));
-            serve(stream, Caller { address: peer.ip(), certificate }, served).await;
+            let presented = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
+            let certificate = presented.map(|presented| identity::fingerprint(presented));
+            serve(stream, Caller { address: peer.ip(), certificate }, context).await;
         }
         Ok(Err(error)) => tracing::debug!("TLS handshake with {peer} failed: {error}"),
         Err(_) => tracing::debug!("TLS handshake with {peer} took too long"),
     }
 }
 
-async fn serve<S>(stream: S, caller: Caller, served: ConnectionContext)
+async fn serve<S>(stream: S, caller: Caller, context: ConnectionContext)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let ConnectionContext { router, answered, mut stop } = served;
+    let ConnectionContext { router, answered, mut stop } = context;
     let service = service_fn(|mut request: Request<Incoming>| {
         answered.store(true, Ordering::Relaxed);
         request.extensions_mut().insert(caller);
@@ -359,7 +359,7 @@ where
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(HEAD_DEADLINE)
+        .header_read_timeout(HEADER_TIMEOUT)
         .max_headers(64)
         .max_buf_size(64 * 1024)
         .serve_connection(TokioIo::new(stream), service);

@@ -126,27 +126,27 @@ impl ApiState {
         self.refresh_within(MAX_STATUS_AGE, ELECTION_REFRESH_TIMEOUT).await;
     }
 
-    /// Asks the node to check PostgreSQL if the status is old, and hardly waits.
+    /// Asks the node to check PostgreSQL if the status is old. Waits only [`REFRESH_TIMEOUT`].
     pub(crate) async fn refresh(&self) {
         self.refresh_within(health::REFRESH_AFTER, REFRESH_TIMEOUT).await;
     }
 
     async fn refresh_within(&self, age: Duration, time_limit: Duration) {
-        let asked = Moment::now();
+        let requested_at = Moment::now();
         let Some(refresh) = &self.refresh else { return };
         let mut status = self.status.clone();
-        if status.borrow_and_update().postgres.checked_at + age >= asked {
+        if status.borrow_and_update().postgres.checked_at + age >= requested_at {
             return;
         }
         refresh.notify_one();
-        let fresh = status.wait_for(|status| status.postgres.checked_at + MAX_STATUS_AGE >= asked);
+        let fresh = status.wait_for(|status| status.postgres.checked_at + MAX_STATUS_AGE >= requested_at);
         let _ = tokio::time::timeout(time_limit, fresh).await;
     }
 
     /// Refreshes the status if the node reports that it accepts writes.
     pub(crate) async fn refresh_if_primary(&self) {
-        let claims = self.status.borrow().postgres.writable;
-        if claims {
+        let is_writable = self.status.borrow().postgres.writable;
+        if is_writable {
             self.refresh().await;
         }
     }

@@ -155,8 +155,8 @@ pub fn client(files: &ClientFiles) -> Result<ClientConfig, TlsError> {
     let builder = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .map_err(|source| TlsError::Unusable { path: own.clone(), source })?;
-    let believed = server_verifier(files)?;
-    let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(believed));
+    let verifier = server_verifier(files)?;
+    let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
     match &files.certfile {
         None => Ok(builder.with_no_client_auth()),
         Some((certfile, keyfile)) => {

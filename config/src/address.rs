@@ -19,12 +19,13 @@ impl Address {
         let (host, port) = text.trim().rsplit_once(':')?;
         let host = host.trim();
         let bare = host.strip_prefix('[').and_then(|h| h.strip_suffix(']')).unwrap_or(host);
-        let one =
+        let is_one_host =
             !bare.contains(':') || bare.split('%').next().is_some_and(|ip| ip.parse::<Ipv6Addr>().is_ok());
-        let sane =
-            one && !bare.is_empty() && !bare.contains(|c: char| c.is_whitespace() || c == ',' || c == '/');
+        let is_valid = is_one_host
+            && !bare.is_empty()
+            && !bare.contains(|c: char| c.is_whitespace() || c == ',' || c == '/');
         let port = port.parse::<u16>().ok().filter(|p| *p > 0)?;
-        sane.then(|| Self { host: bare.to_owned(), port })
+        is_valid.then(|| Self { host: bare.to_owned(), port })
     }
 
     /// Like [`Address::parse`], but a port alone (`:8008`) means all addresses, as in Patroni.
@@ -91,8 +92,8 @@ impl Listen {
             .map(|a| a.trim().trim_start_matches('[').trim_end_matches(']').to_owned())
             .collect();
         let is_port = |a: &String| a.bytes().all(|b| b.is_ascii_digit());
-        let sane = addresses.iter().all(|a| !is_port(a) && !a.contains(char::is_whitespace));
-        (sane && port > 0).then_some(Self { addresses, port })
+        let is_valid = addresses.iter().all(|a| !is_port(a) && !a.contains(char::is_whitespace));
+        (is_valid && port > 0).then_some(Self { addresses, port })
     }
 
     /// The value of Postgres's `listen_addresses`.

@@ -17,9 +17,9 @@ use crate::{quantity, read};
 const NIGHTLY: &str = "0 2 * * *";
 /// When the backups are verified, if the settings do not say it.
 const VERIFY: &str = "0 5 * * *";
-/// Without an archive there are no backups.
+/// The path of `archive_mode`. It must not be off, because backups need the archive.
 const ARCHIVE_MODE: &str = "postgresql.parameters.archive_mode";
-/// A lost host should lose at most a minute. The rest of it is for archiving the segment.
+/// The default of `archive_timeout`. With 10 s for archiving, a lost host loses at most a minute of WAL.
 const ARCHIVE_TIMEOUT: &str = "50s";
 /// Gives a backup about a tenth of the CPU time of one busy session. With 19 it would be 1.5 percent, and
 /// a backup on a host that is always busy would hardly advance.

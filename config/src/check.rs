@@ -26,15 +26,15 @@ impl DocumentKind {
         if self == Self::Bootstrap { "bootstrap.dcs." } else { "" }
     }
 
-    fn applies(self, reach: KeyScope) -> bool {
+    fn applies(self, scope: KeyScope) -> bool {
         match self {
-            Self::Local => reach != KeyScope::Dynamic,
-            Self::Bootstrap | Self::Store => reach != KeyScope::Local,
+            Self::Local => scope != KeyScope::Dynamic,
+            Self::Bootstrap | Self::Store => scope != KeyScope::Local,
         }
     }
 
     /// In the store, a wrong value is only a warning, because the cluster must continue.
-    fn wrong(self) -> Severity {
+    fn wrong_value_severity(self) -> Severity {
         if self == Self::Store { Severity::Warning } else { Severity::Error }
     }
 }
@@ -48,17 +48,17 @@ pub(crate) struct CheckedDocument {
     pub(crate) unsafe_to_ignore: Vec<String>,
 }
 
-/// Checks the whole tree. `free` lists sections whose names the operator chooses (methods).
-pub(crate) fn check(tree: &YamlNode, document: DocumentKind, free: &[String]) -> CheckedDocument {
+/// Checks the whole tree. `custom_sections` have names that the operator chooses (methods).
+pub(crate) fn check(tree: &YamlNode, document: DocumentKind, custom_sections: &[String]) -> CheckedDocument {
     let found = CheckedDocument { problems: Vec::new(), wrong: Vec::new(), unsafe_to_ignore: Vec::new() };
-    let mut walk = DocumentChecker { document, free, found };
-    walk.section(tree, &mut Vec::new());
-    walk.found
+    let mut checker = DocumentChecker { document, custom_sections, found };
+    checker.section(tree, &mut Vec::new());
+    checker.found
 }
 
 struct DocumentChecker<'a> {
     document: DocumentKind,
-    free: &'a [String],
+    custom_sections: &'a [String],
     found: CheckedDocument,
 }
 
@@ -74,14 +74,14 @@ impl<'a> DocumentChecker<'a> {
     fn entry(&mut self, entry: &'a YamlEntry, path: &mut Vec<&'a str>) {
         let node = &entry.node;
         let written = format!("{}{}", self.document.prefix(), path.join("."));
-        if node.shape == YamlValue::Null || self.free.contains(&path.join(".")) {
+        if node.shape == YamlValue::Null || self.custom_sections.contains(&path.join(".")) {
             return;
         }
         let canonical = canonical(path);
         if let Some(key) = keys::find(&canonical) {
             self.known(entry, key, path, &written);
             if key.kind == ValueType::Dynamic {
-                let shared = check(node, DocumentKind::Bootstrap, self.free);
+                let shared = check(node, DocumentKind::Bootstrap, self.custom_sections);
                 self.found.problems.extend(shared.problems);
                 self.found.unsafe_to_ignore.extend(shared.unsafe_to_ignore);
             }
@@ -121,11 +121,11 @@ impl<'a> DocumentChecker<'a> {
             }
             _ => {}
         }
-        if let Some(belongs) = misplaced::valid_places(canonical, node, self.document) {
-            if belongs.safety {
+        if let Some(correct_place) = misplaced::valid_places(canonical, node, self.document) {
+            if correct_place.safety {
                 self.found.unsafe_to_ignore.push(written.to_owned());
             }
-            return belongs.advice;
+            return correct_place.advice;
         }
         match (nearest, canonical) {
             (Some(name), _) if name != written => format!("did you mean {name}? It is ignored as it is"),
@@ -137,8 +137,8 @@ impl<'a> DocumentChecker<'a> {
     }
 
     fn known(&mut self, entry: &'a YamlEntry, key: &ConfigKey, path: &[&str], written: &str) {
-        if !self.document.applies(key.reach) {
-            self.found.problems.push(elsewhere(entry, key, written));
+        if !self.document.applies(key.scope) {
+            self.found.problems.push(wrong_scope(entry, key, written));
             if misplaced::is_safety_setting(key.path, &entry.node) {
                 self.found.unsafe_to_ignore.push(written.to_owned());
             }
@@ -154,8 +154,8 @@ impl<'a> DocumentChecker<'a> {
             _ => {}
         }
         // Do not check the value of a key without effect.
-        let acts = !matches!(key.acts, KeyEffect::Never(_));
-        if let Some((part, name)) = key.kind.wrong_part(&entry.node).filter(|_| acts) {
+        let has_effect = !matches!(key.effect, KeyEffect::Never(_));
+        if let Some((part, name)) = key.kind.wrong_part(&entry.node).filter(|_| has_effect) {
             match name {
                 Some(name) => {
                     let path = [path, &[name]].concat();
@@ -168,7 +168,7 @@ impl<'a> DocumentChecker<'a> {
         if is_default(&entry.node, key) {
             return;
         }
-        let (found, advice) = match key.acts {
+        let (found, advice) = match key.effect {
             KeyEffect::Now => return,
             KeyEffect::Later => {
                 ("is known, but matriarch does not act on it yet", "nothing follows from it on this node")
@@ -183,7 +183,7 @@ impl<'a> DocumentChecker<'a> {
         let advice = format!("write {}", key.kind.wanted());
         let mut problem =
             Problem::error(&entry.node.place, written, "is still the placeholder #FIXME", advice);
-        problem.severity = self.document.wrong();
+        problem.severity = self.document.wrong_value_severity();
         self.found.problems.push(problem);
         self.found.wrong.push(path.iter().map(|part| (*part).to_owned()).collect());
     }
@@ -214,13 +214,13 @@ impl<'a> DocumentChecker<'a> {
             advice.push_str("; until then its last good value stays in force");
         }
         let mut problem = Problem::error(&node.place, written, found, advice);
-        problem.severity = self.document.wrong();
+        problem.severity = self.document.wrong_value_severity();
         self.found.problems.push(problem);
         self.found.wrong.push(path.iter().map(|part| (*part).to_owned()).collect());
     }
 }
 
-/// The sections `etcd` and `etcd3` have the same keys.
+/// Replaces `etcd` by `etcd3` at the start of a path, because both sections have the same keys.
 fn canonical<'p>(path: &[&'p str]) -> Vec<&'p str> {
     let mut canonical = path.to_vec();
     if let Some(first) = canonical.first_mut().filter(|first| **first == "etcd") {
@@ -229,8 +229,8 @@ fn canonical<'p>(path: &[&'p str]) -> Vec<&'p str> {
     canonical
 }
 
-fn elsewhere(entry: &YamlEntry, key: &ConfigKey, written: &str) -> Problem {
-    match key.reach {
+fn wrong_scope(entry: &YamlEntry, key: &ConfigKey, written: &str) -> Problem {
+    match key.scope {
         KeyScope::Dynamic => Problem::warning(
             &entry.place,
             written,

@@ -16,7 +16,7 @@ pub(crate) fn problems(tree: &YamlNode, base: &str) -> Vec<Problem> {
             let Some(value) = entry.node.as_text() else { continue };
             // Parameters that matriarch sets itself were already reported.
             if managed_parameters::find(&entry.key.to_ascii_lowercase())
-                .is_some_and(|owned| owned.default.is_empty())
+                .is_some_and(|managed| managed.default.is_empty())
             {
                 continue;
             }

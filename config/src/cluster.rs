@@ -195,10 +195,10 @@ impl ClusterConfig {
     }
 
     /// Reads the document after a restart. Wrong values are replaced by those of the saved copy
-    /// `kept`. That copy may be too old for safety settings.
+    /// `saved`. That copy may be too old for safety settings.
     #[must_use]
-    pub fn from_document_since(document: &Value, kept: &Value) -> (Self, Vec<Problem>) {
-        let good = Self { unreadable: SAFETY.map(str::to_owned).to_vec(), ..Self::from_document(kept).0 };
+    pub fn from_document_since(document: &Value, saved: &Value) -> (Self, Vec<Problem>) {
+        let good = Self { unreadable: SAFETY.map(str::to_owned).to_vec(), ..Self::from_document(saved).0 };
         Self::from_document_after(document, &good)
     }
 
@@ -289,7 +289,7 @@ impl ClusterConfig {
         let history = read::integer(tree, "max_timelines_history").and_then(|n| usize::try_from(n).ok());
         let synchronous = read::text(tree, "synchronous_mode");
         Self {
-            ttl: read::seconds(tree, "ttl").map_or(default.ttl, whole),
+            ttl: read::seconds(tree, "ttl").map_or(default.ttl, whole_seconds),
             loop_wait: read::seconds(tree, "loop_wait").unwrap_or(default.loop_wait),
             retry_timeout: read::seconds(tree, "retry_timeout").unwrap_or(default.retry_timeout),
             failover: FailoverSettings {
@@ -340,8 +340,8 @@ impl ClusterConfig {
         let mut document = bootstrap_dcs.cloned().filter(Value::is_object).unwrap_or_else(|| json!({}));
         let is_asynchronous = Self::from_document(&document).0.synchronous.mode == SynchronousMode::Off;
         // A `loop_wait` or `retry_timeout` of the operator would not fit into the short `ttl`.
-        let is_timed = ["loop_wait", "retry_timeout"].iter().any(|key| document.get(key).is_some());
-        let ttl = if is_timed { NEW_TTL } else { new_cluster_ttl(is_embedded, is_asynchronous) };
+        let has_timing = ["loop_wait", "retry_timeout"].iter().any(|key| document.get(key).is_some());
+        let ttl = if has_timing { NEW_TTL } else { new_cluster_ttl(is_embedded, is_asynchronous) };
         if let Value::Object(map) = &mut document {
             for (key, value) in [("ttl", Value::from(ttl)), ("failsafe_mode", Value::Bool(true))] {
                 if map.get(key).is_none_or(Value::is_null) {
@@ -361,7 +361,7 @@ fn synchronous_mode(text: &str) -> SynchronousMode {
     }
 }
 
-/// Leases use whole seconds.
-fn whole(ttl: Duration) -> Duration {
+/// Rounds down to whole seconds, because leases have no fractions.
+fn whole_seconds(ttl: Duration) -> Duration {
     Duration::from_secs(ttl.as_secs())
 }

@@ -1,6 +1,6 @@
 //! Finds settings that decide which commands run as the server's user: commands, libraries, access
-//! rules and the names of files. If users with the role `approve` exist, only they may change these settings over
-//! REST.
+//! rules and the names of files. If users with the role `approve` exist, only they may change
+//! these settings over REST.
 
 use serde_json::Value;
 
@@ -40,8 +40,8 @@ fn collect(before: &Value, after: &Value, path: &str, found: &mut Vec<String>) {
 #[must_use]
 pub fn privileged_change(before: &Value, after: &Value) -> Option<String> {
     // Without a source, the cluster follows no other server and runs no command for it.
-    let follows = after.get("standby_cluster").is_some_and(Value::is_object);
-    let is_removed = |path: &str| !follows && path.starts_with("standby_cluster.");
+    let is_standby_cluster = after.get("standby_cluster").is_some_and(Value::is_object);
+    let is_removed = |path: &str| !is_standby_cluster && path.starts_with("standby_cluster.");
     let is_changed = |path: &String| (is_privileged(path) || loads_file(path, after)) && !is_removed(path);
     differences(before, after).into_iter().find(is_changed)
 }
@@ -60,7 +60,7 @@ const WRITES_FILES: [&str; 5] =
 fn is_privileged(path: &str) -> bool {
     let path = path.to_lowercase();
     let mut words = path.split('.');
-    let (section, below) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
+    let (section, key) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
     let last = path.rsplit('.').next().unwrap_or_default();
     let by_name = last.contains("command")
         || last.contains("librar")
@@ -78,19 +78,19 @@ fn is_privileged(path: &str) -> bool {
         // Its options name programs, and where the WAL and its keys go.
         "backup" => true,
         // A superuser runs its queries.
-        "drill" => ["queries", "directory"].contains(&below),
+        "drill" => ["queries", "directory"].contains(&key),
         "postgresql" => {
             let harmless = ["parameters", "use_slots", "use_pg_rewind", "use_unix_socket", "pg_ctl_timeout"];
-            let is_parameter = below.starts_with("parameters") || below == "recovery_conf";
+            let is_parameter = key.starts_with("parameters") || key == "recovery_conf";
             // The other keys are callbacks, replica methods and access rules.
             by_name
                 || !(is_parameter
-                    || harmless.contains(&below)
-                    || below.starts_with("remove_data_directory")
-                    || below == "maximum_lag_on_syncnode")
+                    || harmless.contains(&key)
+                    || key.starts_with("remove_data_directory")
+                    || key == "maximum_lag_on_syncnode")
         }
         // The members send the replication password to this server.
-        "standby_cluster" => by_name || ["host", "port", "create_replica_methods"].contains(&below),
+        "standby_cluster" => by_name || ["host", "port", "create_replica_methods"].contains(&key),
         _ => by_name,
     }
 }

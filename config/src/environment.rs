@@ -24,7 +24,7 @@ pub(crate) struct Environment {
     pub(crate) credentials: Option<String>,
 }
 
-const PLAIN: &[&str] = &["name", "namespace", "scope", "thread_pool_size", "thread_stack_size"];
+const TOP_LEVEL: &[&str] = &["name", "namespace", "scope", "thread_pool_size", "thread_stack_size"];
 
 const SECTIONS: &[(&str, &[&str])] = &[
     (
@@ -207,11 +207,11 @@ impl Environment {
 
     fn node(&self, path: &str, value: &str, place: &ValueOrigin) -> Result<YamlNode, Problem> {
         let parts: Vec<&str> = path.split('.').collect();
-        let normal: Vec<&str> = match parts.split_first() {
+        let canonical: Vec<&str> = match parts.split_first() {
             Some((&"etcd", rest)) => [&["etcd3"], rest].concat(),
             _ => parts,
         };
-        let kind = keys::find(&normal).map(|key| key.kind);
+        let kind = keys::find(&canonical).map(|key| key.kind);
         match kind {
             Some(ValueType::Texts | ValueType::Section) => inline(value, '{', '}', path, place),
             // "%(message)s" is a template. Everything else is a list of fields.
@@ -256,15 +256,15 @@ fn inline(
 
 /// All variables for single keys, for the reference page.
 pub(crate) fn variables() -> Vec<(String, String)> {
-    let plain = PLAIN.iter().map(|key| (*key).to_owned());
+    let top_level = TOP_LEVEL.iter().map(|key| (*key).to_owned());
     let sections = SECTIONS.iter().flat_map(|(s, keys)| keys.iter().map(move |key| format!("{s}_{key}")));
     let logins = ["restapi", "ctl", "etcd3"];
     let logins = logins.into_iter().flat_map(|s| [format!("{s}_username"), format!("{s}_password")]);
     let roles = ["superuser", "replication", "rewind"].into_iter();
-    let roles = roles.flat_map(|whose| CREDENTIALS.iter().map(move |key| format!("{whose}_{key}")));
+    let roles = roles.flat_map(|role| CREDENTIALS.iter().map(move |key| format!("{role}_{key}")));
     let binaries = BINARIES.iter().map(|name| format!("postgresql_bin_{name}"));
     let store = STORE.iter().map(|suffix| format!("etcd3_{}", suffix.to_ascii_lowercase()));
-    let patroni = plain.chain(sections).chain(logins).chain(roles).chain(binaries).chain(store);
+    let patroni = top_level.chain(sections).chain(logins).chain(roles).chain(binaries).chain(store);
     let own = keys::all().filter_map(|key| key.path.strip_prefix("matriarch."));
     let own = own.filter(|path| !path.contains('*'));
     patroni
@@ -280,7 +280,7 @@ fn path_of(name: &str) -> Option<String> {
     if let Some(own) = name.strip_prefix("MATRIARCH_") {
         let path = format!("matriarch.{}", own.to_ascii_lowercase().replace("__", "."));
         let parts: Vec<&str> = path.split('.').collect();
-        return keys::find(&parts).filter(|key| key.reach != KeyScope::Dynamic).map(|_| path);
+        return keys::find(&parts).filter(|key| key.scope != KeyScope::Dynamic).map(|_| path);
     }
     let rest = name.strip_prefix("PATRONI_")?;
     match rest {
@@ -290,17 +290,17 @@ fn path_of(name: &str) -> Option<String> {
         _ => {}
     }
     let lower = rest.to_ascii_lowercase();
-    if PLAIN.contains(&lower.as_str()) {
+    if TOP_LEVEL.contains(&lower.as_str()) {
         return Some(lower);
     }
     section_path(&lower).or_else(|| store_path(rest))
 }
 
 fn section_path(lower: &str) -> Option<String> {
-    for whose in ["superuser", "replication", "rewind"] {
-        let key = lower.strip_prefix(whose).and_then(|r| r.strip_prefix('_'));
+    for role in ["superuser", "replication", "rewind"] {
+        let key = lower.strip_prefix(role).and_then(|r| r.strip_prefix('_'));
         if let Some(key) = key.filter(|key| CREDENTIALS.contains(key)) {
-            return Some(format!("postgresql.authentication.{whose}.{key}"));
+            return Some(format!("postgresql.authentication.{role}.{key}"));
         }
     }
     for section in ["restapi", "ctl"] {

@@ -68,8 +68,8 @@ fn refusal_of_line(line: &str) -> Option<String> {
     if method == "cert" && connection != "hostssl" {
         return Some("has the method cert, which only hostssl connections can have".to_owned());
     }
-    let loose = fields.find(|option| !option.contains('='))?;
-    Some(format!("has {loose:?} after its method, where only options such as map=name can stand"))
+    let bad_option = fields.find(|option| !option.contains('='))?;
+    Some(format!("has {bad_option:?} after its method, where only options such as map=name can stand"))
 }
 
 /// A role that must be able to log in.
@@ -87,10 +87,10 @@ pub struct RequiredLogin<'a> {
 /// line matches. Groups, regular expressions, host names and included files count as access,
 /// because only the server can evaluate them.
 #[must_use]
-pub fn rejects(lines: &[String], who: &RequiredLogin<'_>) -> bool {
+pub fn rejects(lines: &[String], login: &RequiredLogin<'_>) -> bool {
     for line in lines.iter().flat_map(|item| item.lines()) {
         let Ok(fields) = fields(line) else { return false };
-        match of_line(&fields, who) {
+        match line_matches(&fields, login) {
             Some(true) => return fields.iter().any(|field| field == "reject"),
             Some(false) => {}
             None => return false,
@@ -100,31 +100,31 @@ pub fn rejects(lines: &[String], who: &RequiredLogin<'_>) -> bool {
 }
 
 /// Returns true if a line matches this role. `None` if only the server can decide.
-fn of_line(fields: &[String], who: &RequiredLogin<'_>) -> Option<bool> {
+fn line_matches(fields: &[String], login: &RequiredLogin<'_>) -> Option<bool> {
     let [connection, databases, roles, rest @ ..] = fields else {
         // An empty line or a comment.
         return if fields.is_empty() { Some(false) } else { None };
     };
-    if (connection == "local") != who.address.is_none() || connection == "hostgssenc" {
+    if (connection == "local") != login.address.is_none() || connection == "hostgssenc" {
         return Some(false);
     }
-    let database = match who.database {
-        Some(name) => {
-            named(databases, |word| word == "all" || word == name || (word == "sameuser" && name == who.role))
-        }
-        None => named(databases, |word| word == "replication"),
+    let database = match login.database {
+        Some(name) => list_matches(databases, |word| {
+            word == "all" || word == name || (word == "sameuser" && name == login.role)
+        }),
+        None => list_matches(databases, |word| word == "replication"),
     };
-    let role = named(roles, |word| word == "all" || word == who.role);
-    let address = who.address.map_or(Some(true), |address| covers(rest, address));
+    let role = list_matches(roles, |word| word == "all" || word == login.role);
+    let address = login.address.map_or(Some(true), |address| covers(rest, address));
     let all = [database, role, address];
     if all.contains(&Some(false)) { Some(false) } else { all.iter().all(Option::is_some).then_some(true) }
 }
 
 /// Returns true if the list contains a matching word. `None` if it contains a word that only the
 /// server can evaluate.
-fn named(list: &str, is: impl Fn(&str) -> bool) -> Option<bool> {
+fn list_matches(list: &str, is_match: impl Fn(&str) -> bool) -> Option<bool> {
     let mut words = list.split(',').map(str::trim);
-    if words.clone().any(is) {
+    if words.clone().any(is_match) {
         return Some(true);
     }
     let unclear =
@@ -156,21 +156,22 @@ fn covers(rest: &[String], address: IpAddr) -> Option<bool> {
 
 fn address_refusal<'a>(address: &str, rest: &mut impl Iterator<Item = &'a str>) -> Option<String> {
     if let Some((ip, bits)) = address.split_once('/') {
-        let most = match ip.split('%').next().unwrap_or_default().parse() {
+        let max_bits = match ip.split('%').next().unwrap_or_default().parse() {
             Ok(IpAddr::V4(_)) => 32,
             Ok(IpAddr::V6(_)) => 128,
-            Err(_) if is_short(ip) => 32,
+            Err(_) if is_short_ipv4(ip) => 32,
             Err(_) => {
                 return Some(format!("has the address {address:?}, which is no IP address with a mask"));
             }
         };
-        let is_valid = bits.parse::<u8>().is_ok_and(|bits| bits <= most);
-        return (!is_valid).then(|| format!("has the address {address:?}, whose mask is not 0 to {most}"));
+        let is_valid = bits.parse::<u8>().is_ok_and(|bits| bits <= max_bits);
+        return (!is_valid)
+            .then(|| format!("has the address {address:?}, whose mask is not 0 to {max_bits}"));
     }
     let ip = address.parse::<IpAddr>().ok()?;
     let mask = rest.next().and_then(|mask| mask.parse::<IpAddr>().ok());
-    let same = mask.is_some_and(|mask| mask.is_ipv4() == ip.is_ipv4());
-    (!same).then(|| {
+    let has_mask = mask.is_some_and(|mask| mask.is_ipv4() == ip.is_ipv4());
+    (!has_mask).then(|| {
         format!(
             "has the address {address:?} without a mask: write {address}/{}",
             if ip.is_ipv4() { 32 } else { 128 }
@@ -179,7 +180,7 @@ fn address_refusal<'a>(address: &str, rest: &mut impl Iterator<Item = &'a str>) 
 }
 
 /// A short IPv4 address such as `10/8`, which the C library also accepts.
-fn is_short(ip: &str) -> bool {
+fn is_short_ipv4(ip: &str) -> bool {
     let numbers: Vec<&str> = ip.split('.').collect();
     numbers.len() < 4 && numbers.iter().all(|number| number.parse::<u8>().is_ok())
 }

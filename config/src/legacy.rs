@@ -14,17 +14,17 @@ pub(crate) fn rename(tree: &mut YamlNode) {
     postgresql.take("name");
     let old: Vec<(&str, Option<YamlNode>)> = ["replication", "superuser", "pg_rewind"]
         .into_iter()
-        .map(|whose| {
-            let is_login = postgresql.get(whose).is_some_and(|node| node.get("username").is_some());
-            (whose, if is_login { postgresql.take(whose) } else { None })
+        .map(|role| {
+            let is_login = postgresql.get(role).is_some_and(|node| node.get("username").is_some());
+            (role, if is_login { postgresql.take(role) } else { None })
         })
         .collect();
     if has_authentication {
         return;
     }
-    for (whose, login) in old {
+    for (role, login) in old {
         let Some(login) = login else { continue };
-        if whose == "pg_rewind" {
+        if role == "pg_rewind" {
             // In old versions this section enabled pg_rewind and contained the superuser.
             let on = YamlNode::text(&login.place, "on");
             if postgresql.get("use_pg_rewind").is_none() {
@@ -34,7 +34,7 @@ pub(crate) fn rename(tree: &mut YamlNode) {
                 postgresql.put("authentication.superuser", login);
             }
         } else {
-            postgresql.put(&format!("authentication.{whose}"), login);
+            postgresql.put(&format!("authentication.{role}"), login);
         }
     }
 }

@@ -57,8 +57,11 @@ pub fn examine(
     for problem in problems.0.iter_mut().filter(|problem| unsafe_to_ignore.contains(&problem.path)) {
         problem.severity = Severity::Error;
     }
-    let open = RaftConfig::open(&tree);
-    (sorted([problems.0, ignored_settings(&tree), missing_files::problems(&tree), open].concat()), node)
+    let raft_warnings = RaftConfig::access_warnings(&tree);
+    (
+        sorted([problems.0, ignored_settings(&tree), missing_files::problems(&tree), raft_warnings].concat()),
+        node,
+    )
 }
 
 /// Finds settings that give access without a password.
@@ -149,9 +152,9 @@ pub(crate) fn merge_sources(
         if let Some(text) = whole {
             // If this variable contains the whole configuration, the others are ignored.
             let source = YamlSource::Variable(Arc::from("PATRONI_CONFIGURATION"));
-            let (tree, twice) = yaml::parse(&text, &source)?;
-            problems.extend(twice);
-            let mut tree = section(tree)?;
+            let (tree, duplicates) = yaml::parse(&text, &source)?;
+            problems.extend(duplicates);
+            let mut tree = require_map(tree)?;
             problems.extend(password_file::insert(&mut tree, credentials.as_deref()));
             return Ok(tree);
         }
@@ -171,7 +174,7 @@ pub(crate) fn merge_sources(
     let mut tree = YamlNode { place: place.unwrap_or(ValueOrigin::Missing), ..YamlNode::empty() };
     let mut unreadable = None;
     for file in files {
-        match document(Arc::new(file), problems) {
+        match parse_file(Arc::new(file), problems) {
             Ok(next) => tree.merge(next),
             // Read the other files too, to report all errors.
             Err(problem) => problems.extend(unreadable.replace(problem)),
@@ -194,18 +197,18 @@ pub(crate) fn merge_sources(
 }
 
 /// Parses one file.
-fn document(file: Arc<PathBuf>, problems: &mut Vec<Problem>) -> Result<YamlNode, Problem> {
+fn parse_file(file: Arc<PathBuf>, problems: &mut Vec<Problem>) -> Result<YamlNode, Problem> {
     let text = std::fs::read_to_string(file.as_path()).map_err(|error| {
         let found = format!("the file cannot be read: {error}");
         let advice = "check its owner and permissions, and that it is UTF-8 text";
         Problem::error(&ValueOrigin::Whole(file.clone()), "", found, advice)
     })?;
-    let (tree, twice) = yaml::parse(&text, &YamlSource::File(file))?;
-    problems.extend(twice);
-    section(tree)
+    let (tree, duplicates) = yaml::parse(&text, &YamlSource::File(file))?;
+    problems.extend(duplicates);
+    require_map(tree)
 }
 
-fn section(tree: YamlNode) -> Result<YamlNode, Problem> {
+fn require_map(tree: YamlNode) -> Result<YamlNode, Problem> {
     use crate::tree::YamlValue;
     match tree.shape {
         YamlValue::Map(_) => Ok(tree),
@@ -248,19 +251,19 @@ fn files(argument: &Path) -> Result<Vec<PathBuf>, Problem> {
 
 /// Sections whose names the operator chooses (methods).
 pub(crate) fn methods(tree: &YamlNode) -> Vec<String> {
-    let mut free = Vec::new();
+    let mut custom_sections = Vec::new();
     if let Some(method) = read::text(tree, "bootstrap.method").filter(|m| m != "initdb") {
-        free.push(format!("bootstrap.{method}"));
+        custom_sections.push(format!("bootstrap.{method}"));
     }
     let sections = ["postgresql", "standby_cluster"];
     for base in sections.into_iter().flat_map(|name| [name.to_owned(), format!("bootstrap.dcs.{name}")]) {
         for key in ["create_replica_methods", "create_replica_method"] {
             let named = read::names(tree, &format!("{base}.{key}"));
             let own = named.into_iter().filter(|name| name != "basebackup");
-            free.extend(own.map(|name| format!("postgresql.{name}")));
+            custom_sections.extend(own.map(|name| format!("postgresql.{name}")));
         }
     }
-    free
+    custom_sections
 }
 
 fn machine(environment: &Environment) -> MachineInfo {

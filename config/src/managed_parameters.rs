@@ -25,28 +25,28 @@ pub(crate) struct ManagedParameter {
     pub(crate) accepts: AcceptedValues,
 }
 
-const fn owned(name: &'static str, default: &'static str, accepts: AcceptedValues) -> ManagedParameter {
+const fn managed(name: &'static str, default: &'static str, accepts: AcceptedValues) -> ManagedParameter {
     ManagedParameter { name, default, accepts }
 }
 
 /// The parameters that only the dynamic configuration can set, with Patroni's defaults and minimum
 /// values.
-pub(crate) const OWNED: &[ManagedParameter] = &[
-    owned("listen_addresses", "", AcceptedValues::Nothing),
-    owned("port", "", AcceptedValues::Nothing),
-    owned("cluster_name", "", AcceptedValues::Nothing),
-    owned("wal_level", "replica", AcceptedValues::WalLevel),
-    owned("hot_standby", "on", AcceptedValues::On),
-    owned("max_connections", "100", AcceptedValues::AtLeast(25)),
-    owned("max_wal_senders", "10", AcceptedValues::AtLeast(3)),
-    owned("wal_keep_segments", "8", AcceptedValues::AtLeast(1)),
-    owned("wal_keep_size", "128MB", AcceptedValues::Mebibytes(16)),
-    owned("max_prepared_transactions", "0", AcceptedValues::AtLeast(0)),
-    owned("max_locks_per_transaction", "64", AcceptedValues::AtLeast(32)),
-    owned("track_commit_timestamp", "off", AcceptedValues::Boolean),
-    owned("max_replication_slots", "10", AcceptedValues::AtLeast(4)),
-    owned("max_worker_processes", "8", AcceptedValues::AtLeast(2)),
-    owned("wal_log_hints", "on", AcceptedValues::Boolean),
+pub(crate) const MANAGED: &[ManagedParameter] = &[
+    managed("listen_addresses", "", AcceptedValues::Nothing),
+    managed("port", "", AcceptedValues::Nothing),
+    managed("cluster_name", "", AcceptedValues::Nothing),
+    managed("wal_level", "replica", AcceptedValues::WalLevel),
+    managed("hot_standby", "on", AcceptedValues::On),
+    managed("max_connections", "100", AcceptedValues::AtLeast(25)),
+    managed("max_wal_senders", "10", AcceptedValues::AtLeast(3)),
+    managed("wal_keep_segments", "8", AcceptedValues::AtLeast(1)),
+    managed("wal_keep_size", "128MB", AcceptedValues::Mebibytes(16)),
+    managed("max_prepared_transactions", "0", AcceptedValues::AtLeast(0)),
+    managed("max_locks_per_transaction", "64", AcceptedValues::AtLeast(32)),
+    managed("track_commit_timestamp", "off", AcceptedValues::Boolean),
+    managed("max_replication_slots", "10", AcceptedValues::AtLeast(4)),
+    managed("max_worker_processes", "8", AcceptedValues::AtLeast(2)),
+    managed("wal_log_hints", "on", AcceptedValues::Boolean),
 ];
 
 /// Recovery parameters that operators can set for replicas.
@@ -60,7 +60,7 @@ pub(crate) const RECOVERY: &[&str] = &[
 ];
 
 /// Recovery parameters that only matriarch sets.
-pub(crate) const FOLLOWING: &[&str] = &[
+pub(crate) const UPSTREAM: &[&str] = &[
     "primary_conninfo",
     "primary_slot_name",
     "standby_mode",
@@ -76,11 +76,11 @@ pub(crate) const FOLLOWING: &[&str] = &[
 
 /// The managed parameter with this name.
 pub(crate) fn find(name: &str) -> Option<&'static ManagedParameter> {
-    OWNED.iter().find(|owned| owned.name == name)
+    MANAGED.iter().find(|managed| managed.name == name)
 }
 
 /// Returns true if only the dynamic configuration can set this parameter.
-pub(crate) fn is_ours(name: &str) -> bool {
+pub(crate) fn is_managed(name: &str) -> bool {
     find(name).is_some()
 }
 

@@ -116,7 +116,7 @@ impl MergedSettings {
         logical_slots(&mut parameters, node, cluster, server_major, &mut warnings);
         let merged = merged(&document, node);
         for (name, value) in read::texts(&merged, "postgresql.recovery_conf") {
-            if !managed_parameters::FOLLOWING.contains(&name.to_ascii_lowercase().as_str()) {
+            if !managed_parameters::UPSTREAM.contains(&name.to_ascii_lowercase().as_str()) {
                 recovery_conf.insert(name.to_ascii_lowercase(), value);
             }
         }
@@ -134,16 +134,21 @@ impl MergedSettings {
         };
         let mut basebackup = arguments("basebackup", PostgresTool::Basebackup);
         let rewind = arguments("rewind", PostgresTool::Rewind);
-        compressible(&mut basebackup, server_major, &mut warnings);
+        remove_client_compression(&mut basebackup, server_major, &mut warnings);
         let flag = |key: &str| read::boolean(&merged, &format!("postgresql.{key}"), false);
         let mut overlays = SettingsByRole::read(&document, &node.postgresql.section, &mut warnings);
-        let mut pg_hba = unless(&parameters, "hba_file", read::lines(&merged, "postgresql.pg_hba"));
+        let mut pg_hba =
+            unless_file_is_set(&parameters, "hba_file", read::lines(&merged, "postgresql.pg_hba"));
         for rules in std::iter::once(&mut pg_hba).chain(overlays.rules_mut()) {
-            readable(rules, &mut warnings);
+            clear_if_unreadable(rules, &mut warnings);
         }
         Self {
             pg_hba,
-            pg_ident: unless(&parameters, "ident_file", read::lines(&merged, "postgresql.pg_ident")),
+            pg_ident: unless_file_is_set(
+                &parameters,
+                "ident_file",
+                read::lines(&merged, "postgresql.pg_ident"),
+            ),
             overlays,
             recovery: RecoverySettings {
                 standby_leader: standby_recovery(&document),
@@ -211,18 +216,18 @@ fn merged(document: &YamlNode, node: &NodeConfig) -> YamlNode {
     merged
 }
 
-/// If the operator names a file, matriarch does not write it.
-fn unless(
+/// Returns `None` if `parameter` names the operator's own file, because matriarch does not write that.
+fn unless_file_is_set(
     parameters: &BTreeMap<String, String>,
-    file: &str,
+    parameter: &str,
     lines: Option<Vec<String>>,
 ) -> Option<Vec<String>> {
-    lines.filter(|_| !parameters.contains_key(file))
+    lines.filter(|_| !parameters.contains_key(parameter))
 }
 
-/// If Postgres cannot read one line, no line is written and the file stays. The server would not
-/// start with that line, and without it the other lines could allow too much.
-fn readable(rules: &mut Option<Vec<String>>, warnings: &mut Vec<Problem>) {
+/// Clears the rules if Postgres cannot read one of them, so that the file stays as it is. The server
+/// would not start with that line, and without it the other lines could allow too much.
+fn clear_if_unreadable(rules: &mut Option<Vec<String>>, warnings: &mut Vec<Problem>) {
     let lines = rules.iter().flatten().enumerate();
     let Some((index, wrong)) = lines.filter_map(|(index, line)| Some((index, hba::refusal(line)?))).next()
     else {
@@ -240,7 +245,7 @@ fn readable(rules: &mut Option<Vec<String>>, warnings: &mut Vec<Problem>) {
 /// The value of a parameter in the form that Postgres reads.
 fn value_of(node: &YamlNode) -> Option<String> {
     match (&node.place, &node.shape) {
-        // Postgres uses on and off for booleans in JSON.
+        // Write the booleans of the JSON document as on and off.
         (ValueOrigin::Document, YamlValue::Text { text, plain: true }) if text == "true" => {
             Some("on".to_owned())
         }
@@ -262,12 +267,12 @@ fn dynamic_parameters(document: &YamlNode, warnings: &mut Vec<Problem>) -> BTree
         let name = entry.key.to_ascii_lowercase();
         let Some(value) = value_of(&entry.node) else { continue };
         match managed_parameters::find(&name) {
-            Some(owned) if !owned.accepts.accepts(&value) => {
+            Some(managed) if !managed.accepts.accepts(&value) => {
                 let path = format!("postgresql.parameters.{name}");
-                warnings.push(owned.refusal(&entry.node.place, &path, &value));
+                warnings.push(managed.refusal(&entry.node.place, &path, &value));
             }
-            Some(owned) => {
-                given.insert(name, owned.accepts.normalize(value));
+            Some(managed) => {
+                given.insert(name, managed.accepts.normalize(value));
             }
             None => {
                 let path = format!("postgresql.parameters.{name}");
@@ -291,11 +296,11 @@ fn standby_recovery(document: &YamlNode) -> BTreeMap<String, String> {
     standby::RECOVERY.iter().filter_map(of).collect()
 }
 
-/// Managed parameters in a node's file were already reported.
+/// Applies the parameters of the node's file. Managed ones are skipped; they were already reported.
 fn overlay_local(given: &mut BTreeMap<String, String>, local: &YamlNode) {
     for entry in local.at("parameters").map(YamlNode::entries).unwrap_or_default() {
         let name = entry.key.to_ascii_lowercase();
-        if managed_parameters::is_ours(&name) {
+        if managed_parameters::is_managed(&name) {
             continue;
         }
         match value_of(&entry.node) {
@@ -311,7 +316,7 @@ fn take_recovery(
     given: &mut BTreeMap<String, String>,
     warnings: &mut Vec<Problem>,
 ) -> BTreeMap<String, String> {
-    for name in managed_parameters::FOLLOWING {
+    for name in managed_parameters::UPSTREAM {
         if given.remove(*name).is_some() {
             warnings.push(Problem::warning(
                 &ValueOrigin::Missing,
@@ -335,10 +340,10 @@ fn complete(
     warnings: &mut Vec<Problem>,
 ) -> BTreeMap<String, String> {
     wal_keep(&mut given, server_major);
-    for owned in managed_parameters::OWNED.iter().filter(|o| !o.default.is_empty()) {
-        let other_version = matches!(owned.name, "wal_keep_segments" | "wal_keep_size");
+    for managed in managed_parameters::MANAGED.iter().filter(|o| !o.default.is_empty()) {
+        let other_version = matches!(managed.name, "wal_keep_segments" | "wal_keep_size");
         if !other_version {
-            given.entry(owned.name.to_owned()).or_insert_with(|| owned.default.to_owned());
+            given.entry(managed.name.to_owned()).or_insert_with(|| managed.default.to_owned());
         }
     }
     if given.get("wal_level").is_some_and(|level| level == "hot_standby") {
@@ -349,8 +354,8 @@ fn complete(
     given.insert("cluster_name".to_owned(), node.scope.clone());
     // Postgres must not restart itself after a crash, because the node first needs a valid lease
     // and the fencer.
-    let restarts = given.insert("restart_after_crash".to_owned(), "off".to_owned());
-    if restarts.is_some_and(|text| quantity::boolean(&text) == Some(true)) {
+    let previous = given.insert("restart_after_crash".to_owned(), "off".to_owned());
+    if previous.is_some_and(|text| quantity::boolean(&text) == Some(true)) {
         warnings.push(Problem::warning(
             &ValueOrigin::Missing,
             "postgresql.parameters.restart_after_crash",
@@ -358,12 +363,14 @@ fn complete(
             "matriarch restarts Postgres itself after a crash, once it is sure that this node still leads",
         ));
     }
-    for (parameter, usual) in [("hba_file", "pg_hba.conf"), ("ident_file", "pg_ident.conf")] {
+    for (parameter, default_file) in [("hba_file", "pg_hba.conf"), ("ident_file", "pg_ident.conf")] {
         let Some(written) = given.remove(parameter) else { continue };
-        let (usual, named) =
-            (node.postgresql.conf.config_dir.join(usual), node.postgresql.conf.config_dir.join(written));
+        let (default_file, named) = (
+            node.postgresql.conf.config_dir.join(default_file),
+            node.postgresql.conf.config_dir.join(written),
+        );
         // `patroni --generate-config` also names the default files.
-        if named != usual {
+        if named != default_file {
             given.insert(parameter.to_owned(), named.display().to_string());
         }
     }
@@ -383,8 +390,8 @@ fn logical_slots(
     if !logical || !cluster.slots.enabled || cluster.standby_cluster.is_some() || node.tags.nostream {
         return;
     }
-    let decodes = parameters.get("wal_level").is_some_and(|level| level == "logical");
-    if !decodes {
+    let can_decode = parameters.get("wal_level").is_some_and(|level| level == "logical");
+    if !can_decode {
         warnings.push(Problem::warning(
             &ValueOrigin::Missing,
             "postgresql.parameters.wal_level",
@@ -393,7 +400,7 @@ fn logical_slots(
         ));
     }
     let syncs =
-        decodes && VersionFeature::SyncsSlots.of_major(server_major) && node.tags.replicatefrom.is_none();
+        can_decode && VersionFeature::SyncsSlots.of_major(server_major) && node.tags.replicatefrom.is_none();
     let needed = [("hot_standby_feedback", true), ("sync_replication_slots", syncs)];
     for (name, _) in needed.into_iter().filter(|(_, needed)| *needed) {
         let before = parameters.insert(name.to_owned(), "on".to_owned());
@@ -408,8 +415,8 @@ fn logical_slots(
     }
 }
 
-/// Postgres 13 replaced the number of segments by a size. One segment counts as 16 MB, as in
-/// Patroni.
+/// Sets `wal_keep_size` (Postgres 13 and later) or `wal_keep_segments`. One segment counts as 16 MB, as
+/// in Patroni.
 fn wal_keep(given: &mut BTreeMap<String, String>, server_major: u32) {
     let segments = given.remove("wal_keep_segments");
     let size = given.remove("wal_keep_size");
@@ -422,13 +429,13 @@ fn wal_keep(given: &mut BTreeMap<String, String>, server_major: u32) {
     }
 }
 
-/// Only compression on the server is possible (Postgres 15 and later), because pg_basebackup must
-/// write plain files.
-fn compressible(arguments: &mut ToolArguments, server_major: u32, warnings: &mut Vec<Problem>) {
-    let can = VersionFeature::CompressesOnServer.of_major(server_major);
+/// Removes `--compress`, unless the server does it (Postgres 15 and later), because pg_basebackup
+/// must write plain files.
+fn remove_client_compression(arguments: &mut ToolArguments, server_major: u32, warnings: &mut Vec<Problem>) {
+    let is_supported = VersionFeature::CompressesOnServer.of_major(server_major);
     let refused = arguments.keep_only(|argument| {
         let compresses = argument == "--compress" || argument.starts_with("--compress=");
-        !compresses || (can && argument.starts_with("--compress=server"))
+        !compresses || (is_supported && argument.starts_with("--compress=server"))
     });
     for argument in refused {
         warnings.push(Problem::warning(

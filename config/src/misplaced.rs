@@ -55,7 +55,8 @@ pub(crate) fn valid_places(path: &[&str], node: &YamlNode, document: DocumentKin
         return parameter(name, node, document);
     }
     let below_bootstrap = path.first() == Some(&"bootstrap");
-    let written: Vec<String> = places.iter().map(|place| said(place, document, below_bootstrap)).collect();
+    let written: Vec<String> =
+        places.iter().map(|place| describe_place(place, document, below_bootstrap)).collect();
     let safety = places.iter().any(|place| is_safety_setting(place, node));
     Some(CorrectPlace { advice: format!("it is ignored here: it belongs {}", written.join(", or ")), safety })
 }
@@ -90,13 +91,13 @@ fn accepts(place: &str, node: &YamlNode) -> bool {
 
 /// Returns true if the key at `place` is allowed in the dynamic configuration (`Dynamic`) or in a
 /// node's file (`Local`).
-fn is_allowed_in(place: &str, reach: KeyScope) -> bool {
+fn is_allowed_in(place: &str, scope: KeyScope) -> bool {
     let path: Vec<&str> = place.split('.').collect();
     let mut keys = keys::all().filter(|key| key.matches(&path) || key.is_below(&path));
-    keys.any(|key| key.reach == reach || key.reach == KeyScope::Both)
+    keys.any(|key| key.scope == scope || key.scope == KeyScope::Both)
 }
 
-fn said(place: &str, document: DocumentKind, below_bootstrap: bool) -> String {
+fn describe_place(place: &str, document: DocumentKind, below_bootstrap: bool) -> String {
     let shared = is_allowed_in(place, KeyScope::Dynamic);
     match (document, place) {
         (DocumentKind::Store, _) if shared => format!("to {place}"),

@@ -22,14 +22,14 @@ const FILES: [&str; 12] = [
 ];
 
 /// The files that libpq reads for a login.
-const OF_A_LOGIN: [&str; 4] = ["sslrootcert", "sslcert", "sslkey", "sslcrl"];
+const LOGIN_FILES: [&str; 4] = ["sslrootcert", "sslcert", "sslkey", "sslcrl"];
 
 /// The keys of login files. The value `system` means the certificates of the machine, not a file.
-fn of_logins(tree: &YamlNode) -> Vec<String> {
+fn login_file_keys(tree: &YamlNode) -> Vec<String> {
     let logins = ["superuser", "replication", "rewind"];
     let keys = logins
         .iter()
-        .flat_map(|whose| OF_A_LOGIN.map(|file| format!("postgresql.authentication.{whose}.{file}")));
+        .flat_map(|role| LOGIN_FILES.map(|file| format!("postgresql.authentication.{role}.{file}")));
     keys.filter(|key| read::text(tree, key).is_some_and(|file| file != "system")).collect()
 }
 
@@ -45,7 +45,7 @@ pub(crate) fn problems(tree: &YamlNode) -> Vec<Problem> {
         let advice = "write the directory of PostgreSQL's programs, such as /usr/lib/postgresql/17/bin";
         Problem::error(&tree.place_of(key), key, found, advice)
     });
-    let keys = FILES.map(str::to_owned).into_iter().chain(of_logins(tree));
+    let keys = FILES.map(str::to_owned).into_iter().chain(login_file_keys(tree));
     let unreadable = keys.filter_map(|key| {
         let file = read::path(tree, &key)?;
         let error = File::open(&file).err()?;

@@ -199,7 +199,7 @@ impl NodeConfig {
             }
         }
         let store = StoreConfig::from_tree(tree, problems);
-        if store.is_none() && !StoreConfig::is_another(tree) {
+        if store.is_none() && !StoreConfig::is_unsupported(tree) {
             problems.push(Problem::warning(
                 &tree.place,
                 "raft",
@@ -338,7 +338,7 @@ fn name(tree: &YamlNode, problems: &mut Vec<Problem>) -> Option<NodeName> {
     }
     match NodeName::new(&text) {
         Ok(name) => {
-            problems.extend(not_as_a_standby(&place, &name));
+            problems.extend(standby_name_warning(&place, &name));
             Some(name)
         }
         Err(bad) => {
@@ -348,9 +348,9 @@ fn name(tree: &YamlNode, problems: &mut Vec<Problem>) -> Option<NodeName> {
     }
 }
 
-/// Postgres truncates the name of a standby to 63 bytes and replaces non-ASCII characters. Such a
-/// name cannot match `synchronous_standby_names`.
-fn not_as_a_standby(place: &ValueOrigin, name: &NodeName) -> Option<Problem> {
+/// Warns about a name that cannot match `synchronous_standby_names`. Postgres truncates the name of a
+/// standby to 63 bytes and replaces non-ASCII characters.
+fn standby_name_warning(place: &ValueOrigin, name: &NodeName) -> Option<Problem> {
     let found = match name.as_str() {
         text if !text.is_ascii() => {
             "has letters beyond ASCII, which Postgres replaces in the names of standbys"
@@ -381,13 +381,13 @@ fn rest_addresses(
 ) -> Option<(Address, Address)> {
     let listen = required(tree, "restapi.listen", "for example listen: 0.0.0.0:8008", problems);
     let listen = listen.and_then(|text| Address::parse_own(&text))?;
-    let connect_address = reachable(tree, "restapi", &listen, machine, problems);
+    let connect_address = published_address(tree, "restapi", &listen, machine, problems);
     Some((listen, connect_address))
 }
 
 /// The address for other members: the configured one, otherwise one derived from the listen
 /// address.
-fn reachable(
+fn published_address(
     tree: &YamlNode,
     section: &str,
     listen: &Address,
@@ -420,7 +420,7 @@ fn places(tree: &YamlNode, machine: &MachineInfo, problems: &mut Vec<Problem>) -
     let written = required(tree, "postgresql.data_dir", what, problems).map(PathBuf::from);
     let connect_address = listen.as_ref().map(|listen| {
         let from = Address { host: listen.published_host().to_owned(), port: listen.port };
-        reachable(tree, "postgresql", &from, machine, problems)
+        published_address(tree, "postgresql", &from, machine, problems)
     });
     let data_dir = written.map(|written| {
         let absolute = std::path::absolute(&written).unwrap_or_else(|_| written.clone());

@@ -30,7 +30,7 @@ pub(crate) fn problems(tree: &YamlNode) -> Vec<Problem> {
         .chain(
             rules.chain(["bootstrap.pg_hba".to_owned()]).flat_map(|path| rules_without_password(tree, &path)),
         )
-        .chain(rules_of_others(tree))
+        .chain(unmanaged_rules(tree))
         .chain(pgpass(tree))
         .collect()
 }
@@ -46,7 +46,7 @@ fn short_password(tree: &YamlNode) -> Option<Problem> {
     })
 }
 
-/// A member sends the REST password to each other member.
+/// Warns if members do not check each other's certificates, because they send the REST password.
 fn unchecked_members(tree: &YamlNode) -> Option<Problem> {
     let key = "ctl.cacert";
     let is_open = tree.at("restapi.certfile").is_some() && !CtlSection::from_tree(tree).checks_members;
@@ -58,7 +58,7 @@ fn unchecked_members(tree: &YamlNode) -> Option<Problem> {
 }
 
 /// Access rules that matriarch does not write: those of an existing `pg_hba.conf`, or of initdb.
-fn rules_of_others(tree: &YamlNode) -> Vec<Problem> {
+fn unmanaged_rules(tree: &YamlNode) -> Vec<Problem> {
     let is_written = |path: &str| tree.at(path).and_then(YamlNode::as_list).is_some();
     if is_written("postgresql.pg_hba") || is_written("bootstrap.dcs.postgresql.pg_hba") {
         return Vec::new();
@@ -73,8 +73,8 @@ fn rules_of_others(tree: &YamlNode) -> Vec<Problem> {
     let key = "bootstrap.initdb";
     let options =
         tree.at(key).map(|node| ToolArguments::read(node, key, PostgresTool::Initdb).0).unwrap_or_default();
-    let runs = read::text(tree, "bootstrap.method").is_none_or(|method| method == "initdb");
-    if !runs || !options.trust_the_host() {
+    let runs_initdb = read::text(tree, "bootstrap.method").is_none_or(|method| method == "initdb");
+    if !runs_initdb || !options.trust_the_host() {
         return Vec::new();
     }
     let found = "lets every user of this host into a new cluster without a password, also as the superuser, whatever \
@@ -83,7 +83,7 @@ fn rules_of_others(tree: &YamlNode) -> Vec<Problem> {
     vec![Problem::warning(&tree.place_of(key), key, found, advice)]
 }
 
-/// Without a login, REST accepts changes only from members, or from everyone.
+/// Warns if REST has no login. It then accepts changes only from members, or from everyone.
 fn rest(tree: &YamlNode) -> Option<Problem> {
     let key = "restapi.authentication";
     let certificate = tree.at("restapi.certfile").is_some()
@@ -94,11 +94,11 @@ fn rest(tree: &YamlNode) -> Option<Problem> {
     {
         return None;
     }
-    let open = "matriarch.rest_without_login";
-    Some(if read::boolean(tree, open, false) {
+    let opt_out_key = "matriarch.rest_without_login";
+    Some(if read::boolean(tree, opt_out_key, false) {
         Problem::warning(
-            &tree.place_of(open),
-            open,
+            &tree.place_of(opt_out_key),
+            opt_out_key,
             "is on: every client that reaches the REST port may change the cluster, and run commands as the server's user",
             "set restapi.authentication on every member, and remove this",
         )
@@ -136,7 +136,7 @@ fn trust(place: &ValueOrigin, path: &str, rule: &str) -> Problem {
     )
 }
 
-/// If other users can write to the directory, they can block the password file.
+/// Warns if other users can write to the directory of the password file, because they can block it.
 fn pgpass(tree: &YamlNode) -> Option<Problem> {
     let key = "postgresql.pgpass";
     let folder = read::path(tree, key)?.parent()?.to_owned();

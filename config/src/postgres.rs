@@ -1,5 +1,5 @@
 //! The section `postgresql` of a node's file: settings that belong only to this node. The merged
-//! settings are in [`Effective`](crate::MergedSettings).
+//! settings are in [`MergedSettings`](crate::MergedSettings).
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -37,9 +37,9 @@ const OPTIONS: &[&str] = &[
 ];
 
 impl Credentials {
-    /// Reads the login section `whose`. The default of the username is `default`.
-    fn from_tree(tree: &YamlNode, whose: &str, default: Option<&str>) -> Option<Self> {
-        let base = format!("postgresql.authentication.{whose}");
+    /// Reads the login section of `role`. The default of the username is `default`.
+    fn from_tree(tree: &YamlNode, role: &str, default: Option<&str>) -> Option<Self> {
+        let base = format!("postgresql.authentication.{role}");
         tree.at(&base)?;
         let at = |key: &str| format!("{base}.{key}");
         Some(Self {

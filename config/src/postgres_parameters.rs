@@ -17,9 +17,9 @@ enum ParameterType {
 
 fn rows() -> impl Iterator<Item = (&'static str, ParameterType)> {
     TABLE.lines().filter(|line| !line.starts_with('#')).filter_map(|line| {
-        let (name, takes) = line.split_once(' ')?;
-        let (kind, rest) = takes.split_once(' ').unwrap_or((takes, ""));
-        let takes = match kind {
+        let (name, value_type) = line.split_once(' ')?;
+        let (kind, rest) = value_type.split_once(' ').unwrap_or((value_type, ""));
+        let value_type = match kind {
             "integer" | "real" => {
                 let mut words = rest.split(' ');
                 let mut number = || words.next()?.parse().ok();
@@ -35,7 +35,7 @@ fn rows() -> impl Iterator<Item = (&'static str, ParameterType)> {
             "bool" => ParameterType::Switch,
             _ => ParameterType::Text,
         };
-        Some((name, takes))
+        Some((name, value_type))
     })
 }
 
@@ -55,9 +55,9 @@ pub fn refusal(name: &str, value: &str) -> Option<(String, String)> {
         let advice = "use letters, digits, _, $ and dots, and begin with a letter";
         return Some(("is no name that a parameter can have".to_owned(), advice.to_owned()));
     }
-    let (_, takes) = rows().find(|(known, _)| known.eq_ignore_ascii_case(name))?;
+    let (_, value_type) = rows().find(|(known, _)| known.eq_ignore_ascii_case(name))?;
     let unreadable = |advice: String| Some((format!("is {value:?}, which Postgres cannot read"), advice));
-    match takes {
+    match value_type {
         ParameterType::Text => None,
         ParameterType::Switch if quantity::switch(value).is_none() => {
             unreadable("write on or off".to_owned())
@@ -76,12 +76,12 @@ pub fn refusal(name: &str, value: &str) -> Option<(String, String)> {
             None => unreadable(format!("write {}", wanted_number(unit))),
             Some(number) => {
                 let number = if whole { quantity::whole(number) } else { number };
-                let out = !(least..=most).contains(&number);
+                let is_out_of_range = !(least..=most).contains(&number);
                 let range = match most < 1e300 {
                     true => format!("write {least} to {most}{}", in_words(unit)),
                     false => format!("write at least {least}"),
                 };
-                out.then(|| (format!("is {value:?}, which is out of its range"), range))
+                is_out_of_range.then(|| (format!("is {value:?}, which is out of its range"), range))
             }
         },
     }
@@ -105,9 +105,9 @@ pub fn similar_name(name: &str) -> Option<&'static str> {
 
 /// The warning for a misspelt parameter name.
 pub(crate) fn mistyped(place: &ValueOrigin, path: &str, name: &str) -> Option<Problem> {
-    let meant = similar_name(name)?;
+    let suggestion = similar_name(name)?;
     let found = "is no parameter of Postgres, so members leave it out";
-    Some(Problem::warning(place, path, found, format!("did you mean {meant}?")))
+    Some(Problem::warning(place, path, found, format!("did you mean {suggestion}?")))
 }
 
 fn wanted_number(unit: &str) -> &'static str {

@@ -128,7 +128,7 @@ pub fn in_unit(text: &str, unit: &str) -> Option<f64> {
     }
     let start = unit.find(|c: char| c.is_ascii_alphabetic())?;
     let (blocks, unit) = unit.split_at(start);
-    let ((of, scale), (in_force, unit)) = (measure(given)?, measure(unit)?);
+    let ((given_kind, scale), (target_kind, unit)) = (unit_size(given)?, unit_size(unit)?);
     let smaller = match given {
         "B" | "us" => scale,
         "min" | "h" => scale / 60.0,
@@ -137,7 +137,7 @@ pub fn in_unit(text: &str, unit: &str) -> Option<f64> {
         _ => scale / 1024.0,
     };
     let amount = (number * scale / smaller).round_ties_even() * smaller;
-    (of == in_force).then(|| amount / (blocks.parse::<f64>().unwrap_or(1.0) * unit))
+    (given_kind == target_kind).then(|| amount / (blocks.parse::<f64>().unwrap_or(1.0) * unit))
 }
 
 /// Rounds like Postgres for whole-number parameters: a half is rounded to the even number.
@@ -183,7 +183,7 @@ pub(crate) fn plain_number(text: &str) -> Option<String> {
 }
 
 /// The kind of a Postgres unit, and its size in bytes or microseconds.
-fn measure(unit: &str) -> Option<(char, f64)> {
+fn unit_size(unit: &str) -> Option<(char, f64)> {
     Some(match unit {
         "B" => ('b', 1.0),
         "kB" => ('b', 1024.0),
@@ -223,8 +223,8 @@ pub(crate) fn yaml_json(text: &str) -> Value {
         unsigned.len() > 1 && unsigned.starts_with('0') && unsigned.bytes().all(|b| b.is_ascii_digit());
     if octal {
         let sign = if text.starts_with('-') { -1_i128 } else { 1 };
-        let mode = parse_radix(unsigned, 8).and_then(|n| i64::try_from(sign * n).ok());
-        return mode.map_or_else(|| Value::String(text.to_owned()), Value::from);
+        let value = parse_radix(unsigned, 8).and_then(|n| i64::try_from(sign * n).ok());
+        return value.map_or_else(|| Value::String(text.to_owned()), Value::from);
     }
     let is_whole = unsigned.starts_with(|c: char| c.is_ascii_digit())
         && !unsigned.contains('.')

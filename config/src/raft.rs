@@ -159,16 +159,16 @@ impl RaftConfig {
         }
         // Without a password, other users of this host could change the settings, and so run
         // commands as the user of Postgres.
-        let is_here = |address: &Address| address.is_loopback();
+        let is_local = |address: &Address| address.is_loopback();
         let alone = partner_addrs.is_empty()
-            && self_addr.as_ref().is_some_and(is_here)
-            && bind_addr.as_ref().is_none_or(is_here);
-        let own = password.is_none() && tls.is_none() && alone;
+            && self_addr.as_ref().is_some_and(is_local)
+            && bind_addr.as_ref().is_none_or(is_local);
+        let generates_password = password.is_none() && tls.is_none() && alone;
         Self {
             bind_addr,
             password,
             old_password,
-            password_file: data_dir.as_ref().filter(|_| own).map(|dir| dir.join(PASSWORD)),
+            password_file: data_dir.as_ref().filter(|_| generates_password).map(|dir| dir.join(PASSWORD)),
             scope: read::text(tree, "scope"),
             name: read::text(tree, "name"),
             data_dir: data_dir.unwrap_or_default(),
@@ -180,7 +180,7 @@ impl RaftConfig {
         }
     }
     /// Warns if others than the members could use the store, for `matriarch check`.
-    pub(crate) fn open(tree: &YamlNode) -> Vec<Problem> {
+    pub(crate) fn access_warnings(tree: &YamlNode) -> Vec<Problem> {
         if tree.get("raft").is_none() {
             return Vec::new();
         }
@@ -188,7 +188,8 @@ impl RaftConfig {
         let warning = |key: &str, found: String, advice: &str| {
             Problem::warning(&tree.place_of(key), key, found, advice)
         };
-        let long = "write the same long random text for all members, such as openssl rand -hex 24 prints";
+        let password_advice =
+            "write the same long random text for all members, such as openssl rand -hex 24 prints";
         let mut problems = Vec::new();
         for (key, password) in [("raft.password", &raft.password), ("raft.old_password", &raft.old_password)]
         {
@@ -197,7 +198,7 @@ impl RaftConfig {
                 let found = format!(
                     "has {length} characters, and who guesses it can run commands as the user of Postgres"
                 );
-                problems.push(warning(key, found, long));
+                problems.push(warning(key, found, password_advice));
             }
         }
         match (&raft.password, &raft.tls) {
@@ -211,7 +212,7 @@ impl RaftConfig {
                 "has no password: every user of this host can change the cluster's settings, and so run commands as the user of \
                  Postgres"
                     .to_owned(),
-                long,
+                password_advice,
             )),
             _ => {}
         }

@@ -49,9 +49,9 @@ set one of the two, a warning says which times are used. From a `ttl` of 20 s on
 #[must_use]
 pub fn reference() -> String {
     let mut page = HEAD.to_owned();
-    table(&mut page, "The node's file", |key| key.reach == KeyScope::Local);
-    table(&mut page, "The node's file or the cluster's settings", |key| key.reach == KeyScope::Both);
-    table(&mut page, "The cluster's settings", |key| key.reach == KeyScope::Dynamic);
+    table(&mut page, "The node's file", |key| key.scope == KeyScope::Local);
+    table(&mut page, "The node's file or the cluster's settings", |key| key.scope == KeyScope::Both);
+    table(&mut page, "The cluster's settings", |key| key.scope == KeyScope::Dynamic);
     page.push_str(TIMING);
     page.push_str(&parameters());
     page.push_str(&variables());
@@ -62,12 +62,18 @@ fn table(page: &mut String, title: &str, belongs: impl Fn(&ConfigKey) -> bool) {
     let _ = write!(page, "\n## {title}\n\n| key | type | default | |\n|---|---|---|---|\n");
     for key in keys::all().filter(|key| belongs(key)) {
         let default = if key.default.is_empty() { String::new() } else { format!("`{}`", key.default) };
-        let acts = match key.acts {
+        let effect = match key.effect {
             KeyEffect::Now => String::new(),
             KeyEffect::Later => " *Not yet.*".to_owned(),
             KeyEffect::Never(why) => format!(" No effect: {why}."),
         };
-        let _ = writeln!(page, "| `{}` | {} | {default} | {}{acts} |", key.path, key.kind.name(), key.says);
+        let _ = writeln!(
+            page,
+            "| `{}` | {} | {default} | {}{effect} |",
+            key.path,
+            key.kind.name(),
+            key.description
+        );
     }
 }
 
@@ -79,8 +85,9 @@ These are taken only from the settings of the cluster. If a value is not accepte
 always off.\n
 | parameter | default | accepted |\n|---|---|---|\n"
         .to_owned();
-    for owned in crate::managed_parameters::OWNED.iter().filter(|owned| !owned.default.is_empty()) {
-        let _ = writeln!(page, "| `{}` | `{}` | {} |", owned.name, owned.default, owned.accepts.wanted());
+    for managed in crate::managed_parameters::MANAGED.iter().filter(|managed| !managed.default.is_empty()) {
+        let _ =
+            writeln!(page, "| `{}` | `{}` | {} |", managed.name, managed.default, managed.accepts.wanted());
     }
     page
 }

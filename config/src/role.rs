@@ -99,13 +99,13 @@ impl SettingsByRole {
 
 /// Why a parameter cannot depend on the role.
 fn refusal(name: &str) -> Option<&'static str> {
-    if managed_parameters::is_ours(name) {
+    if managed_parameters::is_managed(name) {
         return Some("is ignored, because all members must agree on it in every role");
     }
     if name == "restart_after_crash" {
         return Some("is kept off, because matriarch restarts Postgres itself after a crash");
     }
-    let recovers =
-        managed_parameters::FOLLOWING.contains(&name) || managed_parameters::RECOVERY.contains(&name);
-    recovers.then_some("is ignored, because it belongs to recovery")
+    let is_recovery =
+        managed_parameters::UPSTREAM.contains(&name) || managed_parameters::RECOVERY.contains(&name);
+    is_recovery.then_some("is ignored, because it belongs to recovery")
 }

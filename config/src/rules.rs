@@ -19,8 +19,8 @@ pub(crate) fn check(tree: &YamlNode, problems: &mut Vec<Problem>) {
     tags(tree, problems);
     ports(tree, problems);
     programs(tree, problems);
-    parameters_of_ours(tree, problems);
-    first_settings(tree, problems);
+    parameters(tree, problems);
+    bootstrap_dcs(tree, problems);
     recorder(tree, problems);
     quarantine(tree, problems);
     users::check(tree, problems);
@@ -54,14 +54,14 @@ fn logins(tree: &YamlNode, problems: &mut Vec<Problem>) {
 }
 
 fn authentication(tree: &YamlNode, problems: &mut Vec<Problem>) {
-    for (whose, default) in [("superuser", "postgres"), ("replication", "replicator")] {
-        let path = format!("postgresql.authentication.{whose}");
+    for (role, default) in [("superuser", "postgres"), ("replication", "replicator")] {
+        let path = format!("postgresql.authentication.{role}");
         let section = tree.at(&path);
         let username = read::text(tree, &format!("{path}.username"));
         let place = tree.place_of(&path);
         if section.is_some_and(YamlNode::is_section) && username.is_none() {
             let advice = format!("write username: {default}");
-            problems.push(match whose {
+            problems.push(match role {
                 // Use the same default as libpq. Patroni leaves this to libpq.
                 "superuser" => Problem::warning(
                     &place,
@@ -91,17 +91,17 @@ fn authentication(tree: &YamlNode, problems: &mut Vec<Problem>) {
     let section = tree.at("postgresql.authentication").map(YamlNode::entries).unwrap_or_default();
     for entry in section.iter().filter(|e| !known.contains(&e.key.as_str())) {
         let advice = match keys::near(&entry.key, known.into_iter()) {
-            Some(meant) => format!("did you mean {meant}?"),
+            Some(suggestion) => format!("did you mean {suggestion}?"),
             None => "only superuser, replication and rewind have a meaning here".to_owned(),
         };
         let path = format!("postgresql.authentication.{}", entry.key);
         problems.push(Problem::warning(&entry.place, &path, "is ignored", advice));
     }
-    for whose in section {
+    for role in section {
         let empty =
-            whose.node.entries().iter().find(|e| e.key == "password" && e.node.shape == YamlValue::Null);
+            role.node.entries().iter().find(|e| e.key == "password" && e.node.shape == YamlValue::Null);
         if let Some(entry) = empty {
-            let path = format!("postgresql.authentication.{}.password", whose.key);
+            let path = format!("postgresql.authentication.{}.password", role.key);
             let advice = "put it in quotes, since # begins a comment; or remove the line if there is none";
             problems.push(Problem::warning(&entry.place, &path, "is empty", advice));
         }
@@ -145,30 +145,30 @@ fn certificates(tree: &YamlNode, problems: &mut Vec<Problem>) {
 }
 
 fn tags(tree: &YamlNode, problems: &mut Vec<Problem>) {
-    for (flag, rank) in [("nofailover", "failover_priority"), ("nosync", "sync_priority")] {
-        let (flag, rank) = (format!("tags.{flag}"), format!("tags.{rank}"));
+    for (flag, priority_key) in [("nofailover", "failover_priority"), ("nosync", "sync_priority")] {
+        let (flag, priority_key) = (format!("tags.{flag}"), format!("tags.{priority_key}"));
         let on = tree.at(&flag).and_then(YamlNode::as_text).and_then(quantity::boolean);
-        let (Some(on), Some(priority)) = (on, read::integer(tree, &rank)) else { continue };
+        let (Some(on), Some(priority)) = (on, read::integer(tree, &priority_key)) else { continue };
         if on == (priority > 0) {
             // Keep Patroni's sentence, because operators search for it in their logs.
             let short = |path: &str| path.trim_start_matches("tags.").to_owned();
             let (name, value) = (short(&flag), if on { "True" } else { "False" });
             let found = format!(
-                "wins over {rank}. Conflicting configuration between {name}: {value} and {}: {priority}. \
+                "wins over {priority_key}. Conflicting configuration between {name}: {value} and {}: {priority}. \
                  Defaulting to {name}: {value}",
-                short(&rank)
+                short(&priority_key)
             );
-            let advice = format!("keep one of the two: {rank} 0 means the same as {flag} on");
+            let advice = format!("keep one of the two: {priority_key} 0 means the same as {flag} on");
             problems.push(Problem::warning(&tree.place_of(&flag), &flag, found, advice));
         }
     }
     for entry in tree.at("tags").map(YamlNode::entries).unwrap_or_default() {
-        let meant =
-            keys::nearest(&["tags", &entry.key]).filter(|meant| *meant != format!("tags.{}", entry.key));
-        if let Some(meant) = meant {
+        let suggestion = keys::nearest(&["tags", &entry.key])
+            .filter(|suggestion| *suggestion != format!("tags.{}", entry.key));
+        if let Some(suggestion) = suggestion {
             let (found, advice) = (
                 "is a tag that matriarch does not know and only publishes",
-                format!("did you mean {meant}?"),
+                format!("did you mean {suggestion}?"),
             );
             problems.push(Problem::warning(&entry.place, &format!("tags.{}", entry.key), found, advice));
         }
@@ -201,7 +201,8 @@ fn ports(tree: &YamlNode, problems: &mut Vec<Problem>) {
     }
 }
 
-/// Options that matriarch sets itself are only a warning, so that the node can start.
+/// Checks the options of pg_basebackup and pg_rewind, and `custom_conf`. Options that matriarch sets
+/// itself are only a warning, so that the node can start.
 fn programs(tree: &YamlNode, problems: &mut Vec<Problem>) {
     for base in ["", "bootstrap.dcs."] {
         for (key, tool) in [("basebackup", PostgresTool::Basebackup), ("rewind", PostgresTool::Rewind)] {
@@ -224,14 +225,14 @@ fn programs(tree: &YamlNode, problems: &mut Vec<Problem>) {
     }
 }
 
-fn parameters_of_ours(tree: &YamlNode, problems: &mut Vec<Problem>) {
+fn parameters(tree: &YamlNode, problems: &mut Vec<Problem>) {
     let synchronous = unsafe_parameters::is_synchronous(tree, "bootstrap.dcs.");
     for entry in tree.at("postgresql.parameters").map(YamlNode::entries).unwrap_or_default() {
         let name = entry.key.to_ascii_lowercase();
         let path = format!("postgresql.parameters.{name}");
         match managed_parameters::find(&name) {
-            Some(owned) if owned.default.is_empty() => {
-                problems.push(owned.refusal(&entry.place, &path, ""));
+            Some(managed) if managed.default.is_empty() => {
+                problems.push(managed.refusal(&entry.place, &path, ""));
             }
             Some(_) => problems.push(Problem::warning(
                 &entry.place,
@@ -257,8 +258,10 @@ fn parameters_of_ours(tree: &YamlNode, problems: &mut Vec<Problem>) {
             (&name, value),
             synchronous,
         ));
-        if let Some(owned) = managed_parameters::find(&name).filter(|owned| !owned.accepts.accepts(value)) {
-            problems.push(owned.refusal(&entry.node.place, &format!("{base}.{name}"), value));
+        if let Some(managed) =
+            managed_parameters::find(&name).filter(|managed| !managed.accepts.accepts(value))
+        {
+            problems.push(managed.refusal(&entry.node.place, &format!("{base}.{name}"), value));
         }
     }
 }
@@ -287,22 +290,22 @@ fn quarantine(tree: &YamlNode, problems: &mut Vec<Problem>) {
     else {
         return;
     };
-    let within = data.join("pgsql_tmp/pgsql_tmp.quarantine");
-    if quarantine.starts_with(&data) && quarantine != within {
+    let allowed = data.join("pgsql_tmp/pgsql_tmp.quarantine");
+    if quarantine.starts_with(&data) && quarantine != allowed {
         problems.push(Problem::error(
             &tree.place_of(key),
             key,
             "is within the data directory, which every backup and clone copies as a whole",
             format!(
                 "leave it out: <data_dir>.quarantine is used then. Only for a data directory that is a mount point itself, write {}",
-                within.display()
+                allowed.display()
             ),
         ));
     }
 }
 
-/// Checks the timing settings of a new cluster. A missing `ttl` gives no warning.
-fn first_settings(tree: &YamlNode, problems: &mut Vec<Problem>) {
+/// Checks the slots, backups and timing of a new cluster. A missing `ttl` is not reported as too short.
+fn bootstrap_dcs(tree: &YamlNode, problems: &mut Vec<Problem>) {
     let Some(dcs) = tree.at("bootstrap.dcs") else { return };
     problems.extend(
         slots::problems(dcs).into_iter().chain(backup::problems(dcs)).map(|problem| Problem {

@@ -15,7 +15,7 @@ use crate::write;
 pub const PLACEHOLDER: &str = "#FIXME";
 
 /// Commands and paths of this machine. They are not written to the shared settings.
-const OF_THIS_NODE: [&str; 6] = [
+const NODE_PARAMETERS: [&str; 6] = [
     "archive_command",
     "restore_command",
     "archive_cleanup_command",
@@ -25,7 +25,7 @@ const OF_THIS_NODE: [&str; 6] = [
 ];
 
 /// Settings that have their own keys, or that matriarch sets itself.
-const ELSEWHERE: [&str; 10] = [
+const SKIPPED_PARAMETERS: [&str; 10] = [
     "data_directory",
     "external_pid_file",
     "config_file",
@@ -39,7 +39,7 @@ const ELSEWHERE: [&str; 10] = [
 ];
 
 /// The comment in a configuration for a running server.
-const RUNS: &str = "The server of this node, which runs already: each password is the one that the role has now; a role that is missing is made with it.";
+const RUNNING_COMMENT: &str = "The server of this node, which runs already: each password is the one that the role has now; a role that is missing is made with it.";
 
 /// What is known about the machine and its server.
 #[derive(Debug, Clone, PartialEq)]
@@ -93,10 +93,14 @@ pub struct SampleConfig {
 }
 
 impl SampleInput {
-    /// Returns the configuration as YAML. With `secrets`, known passwords are included, otherwise
+    /// Returns the configuration as YAML. With `with_secrets`, known passwords are included, otherwise
     /// placeholders.
     #[must_use]
-    pub fn write(&self, variables: impl Iterator<Item = (String, String)>, secrets: bool) -> SampleConfig {
+    pub fn write(
+        &self,
+        variables: impl Iterator<Item = (String, String)>,
+        with_secrets: bool,
+    ) -> SampleConfig {
         let Environment { tree: given, .. } = environment::read(variables);
         let mut tree = YamlNode::empty();
         put(&mut tree, "scope", PLACEHOLDER);
@@ -119,7 +123,7 @@ impl SampleInput {
             put(&mut tree, "postgresql.bin_dir", &dir.display().to_string());
         }
         tree.merge(given);
-        if !secrets {
+        if !with_secrets {
             write::hide_secrets(&mut tree, PLACEHOLDER);
         }
         SampleConfig { text: lines(&tree, self.server.is_some()), left_out }
@@ -163,34 +167,36 @@ impl SampleInput {
             put(tree, "postgresql.config_dir", &config_dir.display().to_string());
         }
         logins(tree, &server.login, server.password.as_ref());
-        for (setting_of, file, key, rules) in [
+        for (parameter, file, key, rules) in [
             ("hba_file", "pg_hba.conf", "postgresql.pg_hba", &server.hba),
             ("ident_file", "pg_ident.conf", "postgresql.pg_ident", &server.ident),
         ] {
-            match setting(setting_of) {
+            match setting(parameter) {
                 // The file stays under the operator's control.
                 Some(place) if Path::new(place) != config_dir.join(file) => {
-                    put(tree, &format!("postgresql.parameters.{setting_of}"), place);
+                    put(tree, &format!("postgresql.parameters.{parameter}"), place);
                 }
                 _ if !rules.is_empty() => tree.put(key, list(rules)),
                 _ => {}
             }
         }
         for (name, value) in &server.settings {
-            if ELSEWHERE.contains(&name.as_str()) || managed_parameters::FOLLOWING.contains(&name.as_str()) {
+            if SKIPPED_PARAMETERS.contains(&name.as_str())
+                || managed_parameters::UPSTREAM.contains(&name.as_str())
+            {
                 continue;
             }
-            let ours = managed_parameters::find(name);
-            if let Some(owned) = ours.filter(|owned| !owned.accepts.accepts(value)) {
-                left_out.push(owned.refusal(&ValueOrigin::Missing, name, value).to_string());
+            let definition = managed_parameters::find(name);
+            if let Some(managed) = definition.filter(|managed| !managed.accepts.accepts(value)) {
+                left_out.push(managed.refusal(&ValueOrigin::Missing, name, value).to_string());
                 continue;
             }
-            let local = OF_THIS_NODE.contains(&name.as_str());
+            let local = NODE_PARAMETERS.contains(&name.as_str());
             let section = if local { "postgresql" } else { "bootstrap.dcs.postgresql" };
             // Parameter names of extensions contain dots.
             let section = format!("{section}.parameters");
             let mut all = tree.at(&section).cloned().unwrap_or_else(YamlNode::empty);
-            all.set(name, exactly(value));
+            all.set(name, exact_text(value));
             tree.put(&section, all);
         }
     }
@@ -207,12 +213,12 @@ fn logins(tree: &mut YamlNode, superuser: &BTreeMap<String, String>, password: O
 }
 
 pub(crate) fn put(tree: &mut YamlNode, path: &str, text: &str) {
-    let value = if text == "true" { YamlNode::text(&ValueOrigin::Missing, text) } else { exactly(text) };
+    let value = if text == "true" { YamlNode::text(&ValueOrigin::Missing, text) } else { exact_text(text) };
     tree.put(path, value);
 }
 
 /// Creates a text value. Only whole numbers are written without quotes.
-fn exactly(text: &str) -> YamlNode {
+fn exact_text(text: &str) -> YamlNode {
     let plain = text.parse::<u32>().is_ok_and(|number| number.to_string() == text);
     YamlNode { place: ValueOrigin::Missing, shape: YamlValue::Text { text: text.to_owned(), plain } }
 }
@@ -220,13 +226,13 @@ fn exactly(text: &str) -> YamlNode {
 pub(crate) fn list(items: &[String]) -> YamlNode {
     YamlNode {
         place: ValueOrigin::Missing,
-        shape: YamlValue::List(items.iter().map(|item| exactly(item)).collect()),
+        shape: YamlValue::List(items.iter().map(|item| exact_text(item)).collect()),
     }
 }
 
 /// Writes the draft with its comments.
-fn lines(tree: &YamlNode, runs: bool) -> String {
-    let explained = [
+fn lines(tree: &YamlNode, is_running: bool) -> String {
+    let comments = [
         ("scope", "The cluster, and this node in it: the same scope on every node, another name on each."),
         (
             "restapi",
@@ -234,11 +240,11 @@ fn lines(tree: &YamlNode, runs: bool) -> String {
         ),
         ("etcd3", "Where the cluster agrees: every member of etcd."),
         ("bootstrap", "Read once, when the cluster begins; later changes: matriarchctl edit-config."),
-        ("postgresql", if runs { RUNS } else { "The server of this node." }),
+        ("postgresql", if is_running { RUNNING_COMMENT } else { "The server of this node." }),
     ];
     format!(
         "# Write what is missing in the place of every {PLACEHOLDER}. The passwords are the same on every node of the cluster.\n\n{}",
-        with_comments(tree, &explained)
+        with_comments(tree, &comments)
     )
 }
 

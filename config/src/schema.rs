@@ -12,7 +12,7 @@ const OPEN: [&str; 2] = ["bootstrap", "postgresql"];
 /// The schema of a node's file, in draft 2020-12.
 #[must_use]
 pub fn schema() -> Value {
-    let mut schema = section(&|key| key.reach != KeyScope::Dynamic);
+    let mut schema = section(&|key| key.scope != KeyScope::Dynamic);
     if let Some(fields) = schema.as_object_mut() {
         fields.insert("$schema".to_owned(), json!("https://json-schema.org/draft/2020-12/schema"));
         fields.insert("title".to_owned(), json!("The configuration of a node of matriarch"));
@@ -63,14 +63,14 @@ fn put(section: &mut Value, path: &[&str], schema: Value) {
 
 fn of(key: &ConfigKey) -> Value {
     let mut schema = match key.kind {
-        ValueType::Dynamic => section(&|key| key.reach != KeyScope::Local),
+        ValueType::Dynamic => section(&|key| key.scope != KeyScope::Local),
         kind => value(kind),
     };
-    let mut text = key.says.to_owned();
+    let mut text = key.description.to_owned();
     if !key.default.is_empty() {
         text += &format!(" Default: {}.", key.default);
     }
-    let without_effect = match key.acts {
+    let without_effect = match key.effect {
         KeyEffect::Now => None,
         KeyEffect::Later => Some("It has no effect yet.".to_owned()),
         KeyEffect::Never(why) => Some(format!("It has no effect: {why}.")),
@@ -136,7 +136,7 @@ fn switch() -> Value {
     json!({"type": ["boolean", "string", "integer"], "minimum": 0, "maximum": 1, "pattern": words})
 }
 
-/// One of these words. Editors propose them in lower case.
+/// One of these words, in upper or lower case. Editors propose them as they are written here.
 fn one_of(words: &[&str]) -> Value {
     json!({"anyOf": [{"enum": words}, {"type": "string", "pattern": any_case(words)}]})
 }

@@ -145,7 +145,7 @@ fn unclear(item: &YamlNode) -> Vec<Problem> {
     let mut problems = Vec::new();
     for entry in item.entries().iter().filter(|entry| !fields.contains(&&*entry.key)) {
         let advice = match keys::near(&entry.key, fields.into_iter()) {
-            Some(meant) => format!("did you mean {meant}?"),
+            Some(suggestion) => format!("did you mean {suggestion}?"),
             None => format!("slots are known by {}", fields.join(", ")),
         };
         let found = format!("names {:?}, by which no slot is known", entry.key);

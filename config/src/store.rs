@@ -53,7 +53,7 @@ pub enum Endpoints {
 }
 
 /// Stores that Patroni supports and matriarch does not.
-const OTHERS: &[(&str, &str)] = &[
+const UNSUPPORTED: &[(&str, &str)] = &[
     ("consul", "Consul"),
     ("zookeeper", "ZooKeeper"),
     ("exhibitor", "Exhibitor"),
@@ -68,7 +68,7 @@ impl StoreConfig {
     /// (`matriarch.single`) gets its own embedded store. Other nodes get none, so that copies of
     /// one file cannot create several clusters.
     pub(crate) fn from_tree(tree: &YamlNode, problems: &mut Vec<Problem>) -> Option<Self> {
-        let others: Vec<_> = OTHERS.iter().filter(|(key, _)| tree.get(key).is_some()).collect();
+        let others: Vec<_> = UNSUPPORTED.iter().filter(|(key, _)| tree.get(key).is_some()).collect();
         let section = ["etcd3", "etcd", "raft"].into_iter().find(|key| tree.get(key).is_some());
         for (key, name) in others {
             let place = tree.place_of(key);
@@ -127,8 +127,8 @@ impl StoreConfig {
     }
 
     /// Returns true if the file names a store that matriarch does not support.
-    pub(crate) fn is_another(tree: &YamlNode) -> bool {
-        OTHERS.iter().any(|(key, _)| tree.get(key).is_some())
+    pub(crate) fn is_unsupported(tree: &YamlNode) -> bool {
+        UNSUPPORTED.iter().any(|(key, _)| tree.get(key).is_some())
     }
 
     /// etcd on this machine, the default of the command line program.
@@ -211,7 +211,7 @@ fn endpoints(tree: &YamlNode, section: &str, tls: bool, problems: &mut Vec<Probl
     let url = |host: &str| with_scheme(host, &scheme, port);
     let fixed = read::boolean(tree, &at("use_proxies"), false);
     for key in ["proxy", "hosts", "host", "url"] {
-        for wrong in read::names(tree, &at(key)).iter().filter(|host| !names_a_port(host)) {
+        for wrong in read::names(tree, &at(key)).iter().filter(|host| !port_is_valid(host)) {
             // Do not repeat the whole URL, because it may contain a password.
             let found =
                 format!("ends in {:?}, which is no port", wrong.rsplit(':').next().unwrap_or_default());
@@ -242,7 +242,7 @@ fn endpoints(tree: &YamlNode, section: &str, tls: bool, problems: &mut Vec<Probl
 }
 
 /// Returns true if the host has no port or a valid one.
-fn names_a_port(host: &str) -> bool {
+fn port_is_valid(host: &str) -> bool {
     let bare = host.trim().split_once("://").map_or(host.trim(), |(_, rest)| rest);
     let bare = bare.rsplit_once('@').map_or(bare, |(_, rest)| rest).split('/').next().unwrap_or_default();
     if bare.parse::<std::net::Ipv6Addr>().is_ok() {

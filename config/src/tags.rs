@@ -33,7 +33,7 @@ pub struct Tags {
 }
 
 /// Tags that are not published if they are off.
-const QUIET: &[&str] = &["clonefrom", "nofailover", "noloadbalance", "nosync", "nostream"];
+const OMITTED_IF_OFF: &[&str] = &["clonefrom", "nofailover", "noloadbalance", "nosync", "nostream"];
 
 impl Tags {
     /// Reads the section `tags` of a checked tree.
@@ -42,8 +42,8 @@ impl Tags {
         let priority = |name: &str| read::integer(tree, &format!("tags.{name}"));
         let given = |name: &str| tree.at("tags").is_some_and(|t| t.get(name).is_some());
         // A boolean takes precedence over the priority, as in Patroni.
-        let never = |flag: &str, rank: &str| {
-            if given(flag) { on(flag) } else { priority(rank).is_some_and(|p| p <= 0) }
+        let is_excluded = |flag: &str, priority_key: &str| {
+            if given(flag) { on(flag) } else { priority(priority_key).is_some_and(|p| p <= 0) }
         };
         // If all nodes share one file, a node may find its own name here. It then follows the
         // leader.
@@ -55,14 +55,14 @@ impl Tags {
             let contradicted = (entry.key == "nofailover" && given("failover_priority"))
                 || (entry.key == "nosync" && given("sync_priority"));
             let itself = entry.key == "replicatefrom" && from.is_none();
-            !itself && (!QUIET.contains(&entry.key.as_str()) || !off || contradicted)
+            !itself && (!OMITTED_IF_OFF.contains(&entry.key.as_str()) || !off || contradicted)
         });
         Self {
-            nofailover: never("nofailover", "failover_priority"),
+            nofailover: is_excluded("nofailover", "failover_priority"),
             failover_priority: priority("failover_priority"),
             noloadbalance: on("noloadbalance"),
             clonefrom: on("clonefrom"),
-            nosync: never("nosync", "sync_priority"),
+            nosync: is_excluded("nosync", "sync_priority"),
             sync_priority: priority("sync_priority"),
             replicatefrom: from.as_ref().and_then(|t| NodeName::new(t).ok()),
             nostream: on("nostream"),
@@ -84,6 +84,6 @@ impl Tags {
 }
 
 fn publishable(name: &str, node: &YamlNode) -> serde_json::Value {
-    let flag = QUIET.contains(&name).then(|| node.as_text().and_then(quantity::boolean)).flatten();
+    let flag = OMITTED_IF_OFF.contains(&name).then(|| node.as_text().and_then(quantity::boolean)).flatten();
     flag.map_or_else(|| node.to_json(), serde_json::Value::Bool)
 }

@@ -9,33 +9,34 @@ use crate::quantity;
 use crate::tree::YamlNode;
 
 /// The minimum `ttl` in Patroni. From this value on, Patroni's rules are used exactly.
-const PATRONI: Duration = Duration::from_secs(20);
+const PATRONI_MIN_TTL: Duration = Duration::from_secs(20);
 const SECOND: Duration = Duration::from_secs(1);
 /// The minimum `failure_timeout`. A network loses packets, and the first one is repeated after 1 s.
-const SHORTEST_SILENCE: Duration = Duration::from_millis(300);
+const MIN_FAILURE_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// Adjusts the three values (as in Patroni). Below 20 s, each gets about a third.
+/// Fits `loop_wait` and `retry_timeout` into `ttl` (as in Patroni), and raises a short `failure_timeout`.
+/// With a `ttl` below 20 s, each of the two gets about a third of it.
 pub(crate) fn adjust(config: &mut ClusterConfig, tree: &YamlNode, prefix: &str, problems: &mut Vec<Problem>) {
-    let silence = config.failover.failure_timeout;
-    if !silence.is_zero() && silence < SHORTEST_SILENCE {
-        config.failover.failure_timeout = SHORTEST_SILENCE;
+    let failure_timeout = config.failover.failure_timeout;
+    if !failure_timeout.is_zero() && failure_timeout < MIN_FAILURE_TIMEOUT {
+        config.failover.failure_timeout = MIN_FAILURE_TIMEOUT;
         problems.push(Problem::warning(
             &tree.place_of("failure_timeout"),
             &format!("{prefix}failure_timeout"),
             format!(
                 "is {}, and a healthy network can be silent for longer than that, so 0.3 s is the least",
-                shown(silence)
+                shown(failure_timeout)
             ),
             "write at least 300ms, or 0 to always wait for the end of the lease",
         ));
     }
-    if silence >= config.ttl && tree.get("failure_timeout").is_some() {
+    if failure_timeout >= config.ttl && tree.get("failure_timeout").is_some() {
         problems.push(Problem::warning(
             &tree.place_of("failure_timeout"),
             &format!("{prefix}failure_timeout"),
             format!(
                 "is {}, and has no effect: the lease ends after {} (ttl)",
-                shown(silence),
+                shown(failure_timeout),
                 shown(config.ttl)
             ),
             "write less than ttl, or 0 to always wait for the end of the lease",
@@ -43,11 +44,11 @@ pub(crate) fn adjust(config: &mut ClusterConfig, tree: &YamlNode, prefix: &str, 
     }
     let (place, path) = (tree.place_of("ttl"), format!("{prefix}ttl"));
     let written = (config.loop_wait, config.retry_timeout);
-    let patroni = config.ttl >= PATRONI;
+    let as_patroni = config.ttl >= PATRONI_MIN_TTL;
     config.loop_wait = config.loop_wait.max(SECOND);
-    config.retry_timeout = config.retry_timeout.max(if patroni { 3 * SECOND } else { SECOND / 2 });
+    config.retry_timeout = config.retry_timeout.max(if as_patroni { 3 * SECOND } else { SECOND / 2 });
     let is_valid = config.loop_wait + 2 * config.retry_timeout <= config.ttl;
-    if patroni {
+    if as_patroni {
         fit_as_patroni(config);
     } else {
         fit_short(config);
@@ -86,7 +87,7 @@ fn fit_as_patroni(config: &mut ClusterConfig) {
     let ttl = config.ttl;
     if SECOND + 2 * config.retry_timeout > ttl {
         config.loop_wait = SECOND;
-        config.retry_timeout = Duration::from_secs((ttl - SECOND).as_secs() / 2);
+        config.retry_timeout = Duration::from_secs(ttl.saturating_sub(SECOND).as_secs() / 2);
     } else if config.loop_wait + 2 * config.retry_timeout > ttl {
         config.loop_wait = ttl - 2 * config.retry_timeout;
     }
@@ -97,7 +98,7 @@ fn fit_short(config: &mut ClusterConfig) {
     if config.loop_wait + 2 * config.retry_timeout <= ttl {
         return;
     }
-    config.retry_timeout = config.retry_timeout.min(ttl / 3).min((ttl - SECOND) / 2);
+    config.retry_timeout = config.retry_timeout.min(ttl / 3).min(ttl.saturating_sub(SECOND) / 2);
     config.loop_wait = config.loop_wait.min(ttl - 2 * config.retry_timeout);
 }
 
@@ -126,7 +127,7 @@ fn leader_time_text(ttl: Duration) -> String {
 
 /// Warns about a short `ttl`, if it causes problems with this store.
 pub(crate) fn short_ttl(ttl: Duration, embedded: bool, place: &ValueOrigin, path: &str) -> Option<Problem> {
-    let cannot = match ttl.as_secs() {
+    let cause = match ttl.as_secs() {
         10.. => return None,
         // An election of the embedded store takes less than twice its `max_timeout`.
         2.. if embedded => return None,
@@ -140,7 +141,7 @@ pub(crate) fn short_ttl(ttl: Duration, embedded: bool, place: &ValueOrigin, path
             "write at least 10 to ride out a change of etcd's leader; a Patroni member of the cluster counts with 20 s"
         }
     };
-    let found = format!("is {}: the leader is demoted by {cannot} ({})", shown(ttl), leader_time_text(ttl));
+    let found = format!("is {}: the leader is demoted by {cause} ({})", shown(ttl), leader_time_text(ttl));
     Some(Problem::warning(place, path, found, advice))
 }
 

@@ -11,7 +11,7 @@ use crate::{quantity, read};
 /// The name of the section.
 const USERS: &str = "matriarch.users";
 /// The maximum memory for checking a password, in KiB.
-const MEMORY: u32 = 64 * 1024;
+const MAX_MEMORY: u32 = 64 * 1024;
 
 /// The permissions of a user. Each level includes the ones before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
@@ -75,11 +75,12 @@ impl PasswordHash {
         let (memory, passes, lanes) = (number("m=")?, number("t=")?, number("p=")?);
         let salt = STANDARD_NO_PAD.decode(parts.next()?).ok()?;
         let hash = STANDARD_NO_PAD.decode(parts.next()?).ok()?;
-        let whole = numbers.next().is_none() && parts.next().is_none();
+        let is_complete = numbers.next().is_none() && parts.next().is_none();
         let is_valid =
-            (8..=MEMORY).contains(&memory) && (1..=16).contains(&passes) && (1..=4).contains(&lanes);
-        let sizes = (8..=64).contains(&salt.len()) && (16..=64).contains(&hash.len()) && memory >= 8 * lanes;
-        (whole && is_valid && sizes).then_some(Self { memory, passes, lanes, salt, hash })
+            (8..=MAX_MEMORY).contains(&memory) && (1..=16).contains(&passes) && (1..=4).contains(&lanes);
+        let sizes_are_valid =
+            (8..=64).contains(&salt.len()) && (16..=64).contains(&hash.len()) && memory >= 8 * lanes;
+        (is_complete && is_valid && sizes_are_valid).then_some(Self { memory, passes, lanes, salt, hash })
     }
 }
 

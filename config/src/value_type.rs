@@ -160,11 +160,11 @@ impl ValueType {
     /// The number after the colon, if it is not a valid port.
     pub(crate) fn wrong_port(self, node: &YamlNode) -> Option<&str> {
         let (_, port) = node.as_text()?.trim().rsplit_once(':')?;
-        let number = !port.is_empty() && port.bytes().all(|b| b.is_ascii_digit());
-        let none = port.parse::<u16>().ok().is_none_or(|port| port == 0);
+        let is_number = !port.is_empty() && port.bytes().all(|b| b.is_ascii_digit());
+        let is_invalid = port.parse::<u16>().ok().is_none_or(|port| port == 0);
         (matches!(self, Self::Address | Self::OwnAddress | Self::AddressOrHost | Self::Listen)
-            && number
-            && none)
+            && is_number
+            && is_invalid)
             .then_some(port)
     }
 

@@ -24,24 +24,24 @@ impl Serialize for YamlNode {
 }
 
 /// Replaces every secret by `cover`.
-pub(crate) fn hide_secrets(tree: &mut YamlNode, cover: &str) {
-    walk(tree, &mut Vec::new(), cover);
+pub(crate) fn hide_secrets(tree: &mut YamlNode, mask: &str) {
+    walk(tree, &mut Vec::new(), mask);
 }
 
-fn walk(node: &mut YamlNode, path: &mut Vec<String>, cover: &str) {
+fn walk(node: &mut YamlNode, path: &mut Vec<String>, mask: &str) {
     match &mut node.shape {
         YamlValue::Map(list) => {
             for entry in list {
                 path.push(entry.key.clone());
-                walk(&mut entry.node, path, cover);
+                walk(&mut entry.node, path, mask);
                 path.pop();
             }
         }
-        YamlValue::List(list) => list.iter_mut().for_each(|item| walk(item, path, cover)),
-        YamlValue::Text { text, plain } if is_secret(path) => (*text, *plain) = (cover.to_owned(), false),
+        YamlValue::List(list) => list.iter_mut().for_each(|item| walk(item, path, mask)),
+        YamlValue::Text { text, plain } if is_secret(path) => (*text, *plain) = (mask.to_owned(), false),
         YamlValue::Text { text, .. } => {
-            if let Some(covered) = without_login(text, cover) {
-                *text = covered;
+            if let Some(masked) = without_login(text, mask) {
+                *text = masked;
             }
         }
         YamlValue::Null => {}
@@ -54,18 +54,21 @@ fn is_secret(path: &[String]) -> bool {
     let parts: Vec<&str> = path.iter().map(String::as_str).collect();
     let by_name = parts.last().is_some_and(|name| {
         let name = name.to_ascii_lowercase();
-        ["password", "passphrase", "secret", "token"].iter().any(|word| name.ends_with(word))
+        // pgBackRest has `repo1-cipher-pass` and `repo1-s3-key`. The path of a webhook often is its token.
+        ["password", "passphrase", "secret", "token", "-pass", "-key", "webhook"]
+            .iter()
+            .any(|word| name.ends_with(word))
     });
     by_name || keys::find(&parts).is_some_and(|key| key.kind.is_secret())
 }
 
 /// Replaces the login in a URL by `cover`. `None` if the URL has no login.
-fn without_login(text: &str, cover: &str) -> Option<String> {
+fn without_login(text: &str, mask: &str) -> Option<String> {
     let (scheme, rest) = text.split_once("://")?;
     let host = rest.split('/').next().unwrap_or(rest);
     let (_, after) = host.rsplit_once('@')?;
     let path = rest.get(host.len()..).unwrap_or_default();
-    Some(format!("{scheme}://{cover}@{after}{path}"))
+    Some(format!("{scheme}://{mask}@{after}{path}"))
 }
 
 #[cfg(test)]
@@ -92,7 +95,8 @@ mod tests {
     fn secrets_are_covered_wherever_they_stand() {
         let mut tree = read(
             "etcd3: {url: 'https://root:pw1@db/x', password: pw2}\nbootstrap: {own: {api_token: pw3}}\n\
-             postgresql: {authentication: {superuser: {username: postgres, password: pw4}}}\nraft: {password: 5}\n",
+             postgresql: {authentication: {superuser: {username: postgres, password: pw4}}}\nraft: {password: 5}\n\
+             backup: {options: {repo1-cipher-pass: pw6, repo1-azure-key: pw7}}\nmatriarch: {event_webhook: 'https://h/pw8'}\n",
         );
         hide_secrets(&mut tree, "covered");
         let shown = yaml(&tree);

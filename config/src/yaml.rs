@@ -55,9 +55,9 @@ pub(crate) fn parse(text: &str, source: &YamlSource) -> Result<(YamlNode, Vec<Pr
     let found: Spanned<RawYaml> = serde_saphyr::from_str_with_options(text, options)
         .map_err(|error| unreadable(text, source, &error))?;
     let mut tree = to_node(found, text, source);
-    let mut twice = Vec::new();
-    keep_the_last(&mut tree, &mut twice);
-    Ok((tree, twice))
+    let mut duplicates = Vec::new();
+    keep_the_last(&mut tree, &mut duplicates);
+    Ok((tree, duplicates))
 }
 
 /// Reads YAML for `edit-config` by the rules of YAML 1.1, as Patroni does: `y` and `12e3` are text.
@@ -65,8 +65,8 @@ pub(crate) fn parse(text: &str, source: &YamlSource) -> Result<(YamlNode, Vec<Pr
 /// # Errors
 /// Why the text cannot be read, or which key is written twice.
 pub fn yaml_value(text: &str) -> Result<Value, Problems> {
-    let (tree, twice) = parse(text, &YamlSource::File(Arc::new(PathBuf::from("text"))))?;
-    if twice.is_empty() { Ok(json(&tree)) } else { Err(Problems(twice)) }
+    let (tree, duplicates) = parse(text, &YamlSource::File(Arc::new(PathBuf::from("text"))))?;
+    if duplicates.is_empty() { Ok(json(&tree)) } else { Err(Problems(duplicates)) }
 }
 
 /// Unlike `YamlNode::to_json`, it converts Postgres parameters too.
@@ -81,7 +81,7 @@ fn json(node: &YamlNode) -> Value {
 }
 
 /// Keeps only the last of repeated keys in a section.
-fn keep_the_last(tree: &mut YamlNode, twice: &mut Vec<Problem>) {
+fn keep_the_last(tree: &mut YamlNode, duplicates: &mut Vec<Problem>) {
     match &mut tree.shape {
         YamlValue::Map(entries) => {
             for at in (0..entries.len()).rev() {
@@ -90,16 +90,16 @@ fn keep_the_last(tree: &mut YamlNode, twice: &mut Vec<Problem>) {
                 if before.iter().any(|earlier| earlier.key == entry.key) {
                     let (found, advice) =
                         ("is written twice in the same section", "the last one counts: remove the other");
-                    twice.push(Problem::warning(&entry.place, &entry.key, found, advice));
+                    duplicates.push(Problem::warning(&entry.place, &entry.key, found, advice));
                 }
             }
             let mut seen = BTreeSet::new();
             entries.reverse();
             entries.retain(|entry| seen.insert(entry.key.clone()));
             entries.reverse();
-            entries.iter_mut().for_each(|entry| keep_the_last(&mut entry.node, twice));
+            entries.iter_mut().for_each(|entry| keep_the_last(&mut entry.node, duplicates));
         }
-        YamlValue::List(list) => list.iter_mut().for_each(|item| keep_the_last(item, twice)),
+        YamlValue::List(list) => list.iter_mut().for_each(|item| keep_the_last(item, duplicates)),
         _ => {}
     }
 }
@@ -126,10 +126,10 @@ fn unreadable(text: &str, source: &YamlSource, error: &serde_saphyr::Error) -> P
     } else {
         "look at this line and the one above it: quotes, brackets and indentation".to_owned()
     };
-    Problem::error(&place, "", format!("this is not YAML: {}", plainly(message)), advice)
+    Problem::error(&place, "", format!("this is not YAML: {}", simplify_message(message)), advice)
 }
 
-fn plainly(message: &str) -> &str {
+fn simplify_message(message: &str) -> &str {
     match message {
         "multiple YAML documents detected; use from_str_multiple or from_str_multiple_with_options" => {
             "the file holds more than one document"
@@ -143,6 +143,7 @@ fn plainly(message: &str) -> &str {
 enum RawYaml {
     Null,
     Text(String),
+    /// A number, a boolean or binary data: any scalar that the library does not return as text.
     Number,
     List(Vec<Spanned<RawYaml>>),
     Map(Vec<(Spanned<String>, Spanned<RawYaml>)>),

@@ -444,3 +444,11 @@ fn a_name_that_no_synchronous_standby_can_have_is_told() {
     }
     assert_eq!(said(&with("name: n1", &format!("name: {}", "n".repeat(63)))), "loads\n");
 }
+
+#[test]
+fn a_ttl_below_one_second_is_an_error() {
+    for ttl in ["0", "500ms"] {
+        let text = said(&format!("{GOOD}bootstrap: {{dcs: {{ttl: {ttl}}}}}\n"));
+        assert!(text.contains("bootstrap.dcs.ttl"), "{text}");
+    }
+}

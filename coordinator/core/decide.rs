@@ -75,14 +75,14 @@ fn choose_rule(observation: &Observation, memory: Memory) -> Decision {
         LeaderKeyState::Paused => paused::decide(observation, memory),
         LeaderKeyState::HeldHere => leader::decide(observation, memory),
         LeaderKeyState::StaleOwnKey => stale_key::adopt(observation, memory),
-        LeaderKeyState::HeldBy(name) if store_rollback::by_old_key(observation, &observation.view()) => {
+        LeaderKeyState::HeldBy(name) if store_rollback::has_old_key(observation, &observation.view()) => {
             replica::wait_after_store_rollback(observation, memory, name)
         }
         LeaderKeyState::HeldBy(name) => match remote_fencing::fence_and_replace(observation, &memory, &name)
             .or_else(|| silent_leader::replace_leader(observation, &memory, &name))
         {
             Some(decision) => decision,
-            None => silent_leader::next_question_time(
+            None => silent_leader::wake_to_ask_again(
                 observation,
                 &name,
                 replica::decide(observation, memory, &name),

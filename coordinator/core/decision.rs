@@ -25,7 +25,7 @@ pub struct Decision {
     pub memory: Memory,
 }
 
-/// Shortest interval between decisions without news. Important events wake the node anyway, and
+/// Shortest interval between decisions while nothing changes. Important events wake the node anyway, and
 /// idle decisions cost CPU time.
 const MIN_IDLE_INTERVAL: Duration = Duration::from_secs(5);
 

@@ -25,8 +25,8 @@ use crate::{slots, step_down};
 
 /// Returns how often each member is asked: several times before its promise ends.
 fn request_interval(seen: &Observation) -> Duration {
-    let (least, most) = (Duration::from_millis(200), Duration::from_secs(2));
-    (seen.settings.ttl / 10).min(max_promise_time(seen) / 4).clamp(least, most)
+    let (min, max) = (Duration::from_millis(200), Duration::from_secs(2));
+    (seen.settings.ttl / 10).min(max_promise_time(seen) / 4).clamp(min, max)
 }
 
 /// Returns how long a leader continues after the question, at most.
@@ -40,12 +40,12 @@ pub fn keep_primary(seen: &Observation, memory: &Memory, epoch: Epoch) -> Option
     let held = seen.lease?;
     let view = seen.store.view.as_ref()?;
     let records = possible_records(seen, view)?;
-    let known =
+    let is_known_voter =
         view.revision >= held.revision && records.iter().all(|record| record.names.contains(&seen.me.name));
     // Without a fencer, for example, nothing would stop the server when the promises end.
     if seen.store.is_available()
         || !seen.settings.failsafe_mode
-        || !known
+        || !is_known_voter
         || !seen.me.leader_obstacles.is_empty()
     {
         return None;
@@ -55,25 +55,25 @@ pub fn keep_primary(seen: &Observation, memory: &Memory, epoch: Epoch) -> Option
         .chain(records.iter().flat_map(|record| &record.names))
         .filter(|name| **name != seen.me.name)
         .collect();
-    let promises_given = &seen.failsafe.answers;
+    let answers = &seen.failsafe.answers;
 
     // A Patroni member that agreed and now refuses has forgotten its answer, and may lead itself.
     // Then stop at once.
     let forgot = |name: &&NodeName| {
-        promises_given.get(*name).is_some_and(|promise_answer| {
-            let given = promise_answer.given.is_some_and(|given| given.epoch == epoch && given.forgetful);
-            given && matches!(promise_answer.reply, FailsafeReply::Refused(_))
+        answers.get(*name).is_some_and(|answer| {
+            let given = answer.given.is_some_and(|given| given.epoch == epoch && given.forgetful);
+            given && matches!(answer.reply, FailsafeReply::Refused(_))
         })
     };
-    let counts =
+    let must_agree =
         |name: &&NodeName| records.iter().any(|record| !record.majority && record.names.contains(*name));
-    if let Some(name) = to_ask.iter().copied().filter(counts).find(forgot) {
+    if let Some(name) = to_ask.iter().copied().filter(must_agree).find(forgot) {
         let because = Reason::FailsafeForgotten(name.clone());
         return Some(step_down::stop(seen, memory.clone(), because, StopMode::Fast));
     }
 
     let ask: BTreeSet<NodeName> =
-        to_ask.iter().filter(|name| is_due(seen, promises_given.get(**name))).copied().cloned().collect();
+        to_ask.iter().filter(|name| is_due(seen, answers.get(**name))).copied().cloned().collect();
     let mut memory = memory.clone();
     let mut steps = Vec::new();
     let needs_no_promise = records.iter().all(|record| record.promises_needed() == 0);
@@ -93,7 +93,7 @@ pub fn keep_primary(seen: &Observation, memory: &Memory, epoch: Epoch) -> Option
     }
     steps.extend(slots::advance_without_store(seen, &mut memory));
     let agrees = |name: &&NodeName| {
-        to_ask.contains(*name) && missing_promise(seen, name, promises_given.get(*name), epoch).is_none()
+        to_ask.contains(*name) && missing_promise(seen, name, answers.get(*name), epoch).is_none()
     };
     let because = match records
         .iter()
@@ -101,9 +101,8 @@ pub fn keep_primary(seen: &Observation, memory: &Memory, epoch: Epoch) -> Option
     {
         true => Reason::FailsafeLeads,
         false => {
-            let open = to_ask
-                .iter()
-                .filter_map(|name| missing_promise(seen, name, promises_given.get(*name), epoch));
+            let open =
+                to_ask.iter().filter_map(|name| missing_promise(seen, name, answers.get(*name), epoch));
             let open = open.collect::<Vec<_>>().join("; ");
             Reason::FailsafeAsks { all: records.iter().any(|record| !record.majority), open }
         }
@@ -118,8 +117,8 @@ fn possible_records(seen: &Observation, view: &ClusterView) -> Option<Vec<Failsa
     Some(core::iter::once(last).chain(seen.failsafe.unconfirmed.iter().cloned()).collect())
 }
 
-/// Returns the time of the oldest question and the shortest promised time, if the members promised
-/// enough by each record. Among more promises than needed, the newest count.
+/// Returns the time of the oldest question and the shortest promised time, if there are enough
+/// promises for each record. Among more promises than needed, the newest count.
 fn sufficient_promises(
     seen: &Observation,
     records: &[FailsafeVoters],
@@ -130,8 +129,8 @@ fn sufficient_promises(
         let others = record.names.iter().filter(|name| **name != seen.me.name);
         let given = others.filter_map(|name| seen.failsafe.answers.get(name)?.given);
         // Patroni forgets its answer in a restart, so a majority must not rely on it.
-        let lasts = |given: &MemberPromise| given.epoch == epoch && !(record.majority && given.forgetful);
-        let mut given: Vec<MemberPromise> = given.filter(lasts).collect();
+        let is_usable = |given: &MemberPromise| given.epoch == epoch && !(record.majority && given.forgetful);
+        let mut given: Vec<MemberPromise> = given.filter(is_usable).collect();
         given.sort_by_key(|given| core::cmp::Reverse(given.sent));
         counted.extend_from_slice(given.get(..record.promises_needed())?);
     }
@@ -156,7 +155,7 @@ fn is_due(seen: &Observation, answer: Option<&FailsafeAnswer>) -> bool {
 /// Returns true if the deadline must move: the promises belong to a new epoch, or are newer than the
 /// last ones by at least `pause`.
 fn is_newer(last: Option<(Epoch, Moment)>, (epoch, sent): (Epoch, Moment), pause: Duration) -> bool {
-    last.is_none_or(|(before, at)| before != epoch || (sent > at && sent.since(at) >= pause))
+    last.is_none_or(|(last_epoch, at)| last_epoch != epoch || (sent > at && sent.since(at) >= pause))
 }
 
 /// Returns what is missing from this member: a refusal or no answer. A promise that has ended, for
@@ -185,12 +184,12 @@ pub fn own_promise(seen: &Observation) -> Option<&OwnPromise> {
 /// node has received the lease in the meantime, it releases it.
 pub fn keep_promise(seen: &Observation, decision: Decision) -> Decision {
     let Some(promise) = own_promise(seen) else { return decision };
-    let breaks = |step: &Step| match step {
+    let breaks_promise = |step: &Step| match step {
         Step::Acquire(_) | Step::Adopt { .. } => true,
         Step::Begin(task) => task.makes_writable(),
         _ => false,
     };
-    if !decision.steps.iter().any(breaks) {
+    if !decision.steps.iter().any(breaks_promise) {
         return decision;
     }
     let because = Reason::Promised(promise.leader.clone());
@@ -203,9 +202,9 @@ pub fn keep_promise(seen: &Observation, decision: Decision) -> Decision {
 
 /// Lets a decision take the free lease only with enough votes. Otherwise asks for them.
 pub fn require_votes(seen: &Observation, decision: Decision) -> Decision {
-    let takes = decision.steps.iter().any(|step| matches!(step, Step::Acquire(_)));
-    let votes = if takes { ask_for_votes(seen, &decision.memory) } else { None };
-    votes.unwrap_or(decision)
+    let acquires = decision.steps.iter().any(|step| matches!(step, Step::Acquire(_)));
+    let vote_request = if acquires { ask_for_votes(seen, &decision.memory) } else { None };
+    vote_request.unwrap_or(decision)
 }
 
 /// Returns the decision to ask for votes, if this node needs more of them to lead.
@@ -241,7 +240,7 @@ fn votes_for(seen: &Observation, name: &NodeName, epoch: Epoch) -> bool {
     let vote = seen.failsafe.votes.get(name).and_then(|vote| vote.given);
     let vote =
         vote.is_some_and(|vote| vote.epoch >= epoch && seen.now.since(vote.sent) < seen.settings.ttl / 2);
-    let promise = seen.failsafe.answers.get(name).and_then(|promise_answer| promise_answer.given);
+    let promise = seen.failsafe.answers.get(name).and_then(|answer| answer.given);
     vote || promise.is_some_and(|given| {
         given.epoch == epoch && !given.forgetful && seen.now.since(given.sent) < given.span / 2
     })
@@ -268,9 +267,9 @@ pub fn obstacle(seen: &Observation, view: &ClusterView, name: &NodeName) -> Opti
     (seen.settings.failsafe_mode && is_outside_record(view, name)).then_some(Obstacle::OutsideFailsafe)
 }
 
-/// After `failsafe_mode` was turned off: how long a member outside the old record leaves a free
-/// lease alone. The old leader may continue, so an operator must name the next one. A record that
-/// Patroni left blocks for one `ttl` only.
+/// Returns until when a member outside the old record must not take the free lease, after
+/// `failsafe_mode` was turned off. The old leader may continue, so an operator must name the next one.
+/// A record with several members that Patroni left blocks for one `ttl` only.
 pub fn outsider_wait(
     seen: &Observation,
     memory: &Memory,
@@ -282,9 +281,9 @@ pub fn outsider_wait(
     }
     let because = Reason::NotEligible(Obstacle::OutsideFailsafe);
     // A leader that is alone in the record needs no promise, so it may continue without an end.
-    let lone = view.failsafe.members.as_ref().is_some_and(|record| record.len() == 1);
-    let ours = view.epoch.is_some_and(|epoch| epoch.0 <= view.failsafe.revision.0);
-    if !named && (lone || ours) {
+    let has_one_member = view.failsafe.members.as_ref().is_some_and(|record| record.len() == 1);
+    let written_in_epoch = view.epoch.is_some_and(|epoch| epoch.0 <= view.failsafe.revision.0);
+    if !named && (has_one_member || written_in_epoch) {
         return Some((seen.now + seen.settings.loop_wait, because));
     }
     let until = memory.election.lease_free_since.unwrap_or(seen.now) + seen.settings.ttl;

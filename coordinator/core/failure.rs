@@ -34,10 +34,10 @@ impl Failure {
     /// kind.
     #[must_use]
     pub fn new(ended: &JobOutcome, what: &str, before: Option<&Self>) -> Self {
-        let row = before.filter(|before| is_same_kind(&before.task, &ended.task));
-        let times = row.map_or(0, |before| before.times).saturating_add(1);
+        let previous = before.filter(|before| is_same_kind(&before.task, &ended.task));
+        let times = previous.map_or(0, |before| before.times).saturating_add(1);
         let rewound = u32::from(matches!(ended.task, Task::Rewind { .. }));
-        let rewinds = row.map_or(0, |before| before.rewinds).saturating_add(rewound);
+        let rewinds = previous.map_or(0, |before| before.rewinds).saturating_add(rewound);
         let pause = match ended.task {
             // Retry soon: until these tasks succeed, old processes may still write.
             Task::Stop(_) | Task::KillRemnants => {
@@ -62,7 +62,7 @@ impl Failure {
     pub fn is_of_joining(&self, leader: &NodeName) -> bool {
         match &self.task {
             Task::Rewind { from } | Task::Clone { from, .. } => from == leader,
-            Task::Reclone { leader: of, .. } => of == leader,
+            Task::Reclone { leader: source, .. } => source == leader,
             _ => false,
         }
     }

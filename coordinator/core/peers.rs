@@ -77,8 +77,8 @@ pub fn ask_again(seen: &Observation, age: Duration) -> Option<Step> {
     ask(seen, without_recent_answer(seen, &seen.view(), seen.now - age))
 }
 
-/// True if every reachable member was asked within this time. Until then, do not report that no
-/// member can lead.
+/// True if every other member with an API address was asked within this time. Until then, do not
+/// report that no member can lead.
 pub fn all_asked(seen: &Observation, within: Duration) -> bool {
     let view = seen.view();
     let mut others =
@@ -91,6 +91,7 @@ pub fn has_unasked_member(seen: &Observation) -> bool {
     !without_recent_answer(seen, &seen.view(), stopped_at(seen)).is_empty()
 }
 
+/// True if no other member has an API address.
 pub fn no_member_to_ask(seen: &Observation) -> bool {
     seen.view().members.iter().all(|(name, member)| *name == seen.me.name || member.api_url.is_none())
 }
@@ -100,7 +101,8 @@ pub fn stopped_at(seen: &Observation) -> Moment {
     seen.postgres.crashed.max(seen.postgres.down).unwrap_or_default()
 }
 
-pub fn was_asked_recently(seen: &Observation, name: &NodeName) -> bool {
+/// True if the member answered within twice `MAX_ANSWER_AGE`, and after the stop of this server.
+pub fn answered_recently(seen: &Observation, name: &NodeName) -> bool {
     match seen.peers.get(name).map(|peer| &peer.answer) {
         Some(PeerReply::Answered(at, _)) => *at >= (seen.now - MAX_ANSWER_AGE * 2).max(stopped_at(seen)),
         _ => false,

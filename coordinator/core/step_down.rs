@@ -44,10 +44,10 @@ pub fn give_up(seen: &Observation, mut memory: Memory, because: Reason) -> Decis
 /// Releases the lease after an unclean stop. If this server was never promoted, first restores the
 /// old sync record, so that the members named there can lead again.
 pub fn release_unpromoted(seen: &Observation, memory: Memory, because: Reason) -> Decision {
-    let put_back = candidate::restore_record(seen, &memory);
+    let restore_sync = candidate::restore_record(seen, &memory);
     let mut decision = release(seen, memory, because, None);
     if !decision.steps.is_empty() {
-        decision.steps.splice(0..0, put_back);
+        decision.steps.splice(0..0, restore_sync);
     }
     decision
 }

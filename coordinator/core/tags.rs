@@ -18,13 +18,13 @@ pub fn is_true(tag: Option<&serde_json::Value>) -> bool {
 }
 
 /// Longest slot name in bytes (Postgres's NAMEDATALEN - 1).
-const LONGEST: usize = 63;
+const MAX_NAME_LEN: usize = 63;
 
 /// Returns the slot name of a member: lower case, `-` and `.` become `_`. Any other character
 /// outside `[a-z0-9_]` becomes `u` and its code point (as in Patroni).
 #[must_use]
 pub fn slot_name(member: &str) -> Cow<'_, str> {
-    if member.len() <= LONGEST && member.bytes().all(|b| matches!(b, b'a'..=b'z' | b'0'..=b'9' | b'_')) {
+    if member.len() <= MAX_NAME_LEN && member.bytes().all(|b| matches!(b, b'a'..=b'z' | b'0'..=b'9' | b'_')) {
         return Cow::Borrowed(member);
     }
     let mut name = String::new();
@@ -35,7 +35,7 @@ pub fn slot_name(member: &str) -> Cow<'_, str> {
             other => name.push_str(&format!("u{:04}", u32::from(other))),
         }
     }
-    name.truncate(LONGEST);
+    name.truncate(MAX_NAME_LEN);
     Cow::Owned(name)
 }
 

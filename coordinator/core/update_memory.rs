@@ -24,7 +24,7 @@ use crate::timeline;
 const LEAVE_ANNOUNCEMENT: Duration = Duration::from_secs(5);
 
 /// How many former members are remembered.
-const FORMER_MEMBERS: usize = 16;
+const MAX_FORMER_MEMBERS: usize = 16;
 
 /// Updates the memory from a new observation.
 #[must_use]
@@ -113,8 +113,8 @@ fn update_lease(memory: &mut Memory, seen: &Observation) {
     let lease = &mut memory.lease;
     lease.held_since = lease.held_since.or(Some(seen.now)).filter(|_| seen.holds_lease());
     // This node created the key in this epoch, so it is not an old key.
-    let made = seen.lease.is_some_and(|held| held.revision.0 == held.epoch.0);
-    let certain = made || seen.is_primary() && seen.holds_lease();
+    let created_key = seen.lease.is_some_and(|held| held.revision.0 == held.epoch.0);
+    let certain = created_key || seen.is_primary() && seen.holds_lease();
     lease.old_key_adopted_at = lease.old_key_adopted_at.filter(|_| !certain);
 }
 
@@ -123,11 +123,12 @@ fn update_members(memory: &mut Memory, seen: &Observation, view: &ClusterView) {
     let listed = view.members.contains_key(&seen.me.name);
     let known = is_still_known(&mut memory.store, seen, view);
     // A key with this node's name, but without its lease, does not show who led during its absence.
-    let led = view.leader.as_ref().is_some_and(|leader| leader.name != seen.me.name || seen.holds_lease());
+    let has_leader =
+        view.leader.as_ref().is_some_and(|leader| leader.name != seen.me.name || seen.holds_lease());
     let election = &mut memory.election;
     election.registered_since =
         listed.then(|| election.registered_since.filter(|_| known).unwrap_or(seen.now));
-    election.members_complete = listed && (known && election.members_complete || led);
+    election.members_complete = listed && (known && election.members_complete || has_leader);
     let certain = memory.store.outage.is_none() && memory.lease.old_key_adopted_at.is_none();
     if election.members_complete && certain {
         list_members(election, view);
@@ -137,7 +138,7 @@ fn update_members(memory: &mut Memory, seen: &Observation, view: &ClusterView) {
 }
 
 /// Updates the list of members. Removed members are remembered, because one of them may have led
-/// last. If they are too many, the oldest are dropped.
+/// last. If they are too many, all that were removed earlier are forgotten.
 fn list_members(election: &mut ElectionMemory, view: &ClusterView) {
     let listed = |name: &NodeName| view.members.contains_key(name);
     election.former_members.retain(|name| !listed(name));
@@ -146,27 +147,27 @@ fn list_members(election: &mut ElectionMemory, view: &ClusterView) {
     }
     let before = core::mem::replace(&mut election.members, view.members.keys().cloned().collect());
     let gone: Vec<NodeName> = before.into_iter().filter(|name| !listed(name)).collect();
-    if election.former_members.len() + gone.len() > FORMER_MEMBERS {
+    if election.former_members.len() + gone.len() > MAX_FORMER_MEMBERS {
         election.former_members.clear();
     }
-    election.former_members.extend(gone.into_iter().take(FORMER_MEMBERS));
+    election.former_members.extend(gone.into_iter().take(MAX_FORMER_MEMBERS));
 }
 
 /// Returns false if the store lost its data, shows old data, or was unavailable for longer than
 /// `ttl`. Then the members must register again, and the list may be incomplete.
 fn is_still_known(store: &mut StoreMemory, seen: &Observation, view: &ClusterView) -> bool {
-    let kept = store.last_epoch <= view.epoch;
+    let is_intact = store.last_epoch <= view.epoch;
     store.last_epoch = view.epoch;
     let Some((since, revision)) = store.outage else {
         store.outage = (!seen.store.reachable).then_some((seen.store.last_answer_at, view.revision));
-        return kept;
+        return is_intact;
     };
     let short = seen.now.since(since) < seen.settings.ttl;
     if seen.store.reachable && (short || view.revision > revision) {
         store.outage = None;
-        return kept && short;
+        return is_intact && short;
     }
-    kept
+    is_intact
 }
 
 /// Notes when each member was last seen, because its slot is kept for `member_slots_ttl`.
@@ -191,13 +192,13 @@ fn update_slots(slots: &mut SlotMemory, seen: &Observation, view: &ClusterView) 
 /// Forgets what no longer applies to synchronous replication.
 fn update_sync(sync: &mut SyncMemory, seen: &Observation) {
     // End the announcement when the server has restarted, or when no stop is wanted any more.
-    let back = seen.jobs.ended.as_ref().is_some_and(|ended| {
+    let restarted = seen.jobs.ended.as_ref().is_some_and(|ended| {
         matches!(ended.task, Task::Restart { .. } | Task::CopySlots { .. } | Task::StartStandby { .. })
     });
     let wanted = |leaving: &LeavingStandby| {
         seen.jobs.running.is_some() || seen.now.since(leaving.wanted) < LEAVE_ANNOUNCEMENT
     };
-    sync.leaving = sync.leaving.filter(|leaving| !back && wanted(leaving));
+    sync.leaving = sync.leaving.filter(|leaving| !restarted && wanted(leaving));
     if seen.postgres.process != ProcessState::Postmaster {
         // The WAL of the next server process may end at another position.
         sync.closed_server = None;
@@ -211,12 +212,12 @@ fn update_sync(sync: &mut SyncMemory, seen: &Observation) {
         seen.holds_lease() && (primary::is_view_stale(seen, &view) || primary::is_write_pending(seen, &view))
     };
     sync.unseen_record = sync.unseen_record.take().filter(is_unseen);
-    let relied_on = silent_leader::is_switched_on(seen)
+    let is_uncovered = silent_leader::is_switched_on(seen)
         && seen.holds_lease()
         && primary::is_uncovered(seen, sync.unseen_record.as_ref());
-    sync.uncovered_since = sync.uncovered_since.or(Some(seen.now)).filter(|_| relied_on);
-    let kept = |before: &ReplacedSyncRecord| !seen.is_primary() && before.may_need_restore(seen);
-    sync.replaced_record = sync.replaced_record.take().filter(kept);
+    sync.uncovered_since = sync.uncovered_since.or(Some(seen.now)).filter(|_| is_uncovered);
+    let is_needed = |before: &ReplacedSyncRecord| !seen.is_primary() && before.may_need_restore(seen);
+    sync.replaced_record = sync.replaced_record.take().filter(is_needed);
 }
 
 /// Cancels what this node began as leader, because it does not hold the lease.

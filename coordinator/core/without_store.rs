@@ -26,18 +26,18 @@ pub fn decide(seen: &Observation, memory: Memory) -> Decision {
     }
     // Do not start a cluster that is still being created, or a server whose history diverged from
     // the leader's.
-    let strayed = memory.last_failure(is_rejoin).is_some() || memory.replica.diverged.is_some();
+    let diverged = memory.last_failure(is_rejoin).is_some() || memory.replica.diverged.is_some();
     let usable =
-        matches!(seen.storage.data, DataDirState::Present(_)) && !memory.bootstrap.running && !strayed;
-    let waits = memory.failure_in_backoff(seen.now, |task| matches!(task, Task::StartStandby { .. }));
-    if seen.postgres.process == ProcessState::Gone && usable && waits.is_none() {
+        matches!(seen.storage.data, DataDirState::Present(_)) && !memory.bootstrap.running && !diverged;
+    let backoff = memory.failure_in_backoff(seen.now, |task| matches!(task, Task::StartStandby { .. }));
+    if seen.postgres.process == ProcessState::Gone && usable && backoff.is_none() {
         let steps = [Step::Begin(Task::StartStandby { upstream: None })];
         return Decision::act(seen, memory, Reason::StoreAwayReplica, steps);
     }
     if let Some(decision) = advance_slots(seen, &memory) {
         return decision;
     }
-    let again = waits.map_or(seen.now + seen.settings.loop_wait, |failure| failure.again);
+    let again = backoff.map_or(seen.now + seen.settings.loop_wait, |failure| failure.again);
     Decision::wait(seen, memory, Reason::StoreAwayReplica).wake_by(again)
 }
 

@@ -75,7 +75,7 @@ impl Recorder {
         let (end, ended) = sync_channel(1);
         let lost = Arc::new(AtomicU64::new(0));
         let files = RecorderFiles::new(dir, size, header);
-        let recorder_thread = RecorderThread { files, lost: Arc::clone(&lost), complained: false, retries };
+        let recorder_thread = RecorderThread { files, lost: Arc::clone(&lost), has_warned: false, retries };
         let before = recent_decisions.clone();
         std::thread::Builder::new().name("recorder".to_owned()).spawn(move || {
             recorder_thread.run(&decisions, &before);
@@ -138,7 +138,7 @@ fn is_worth_recording(last: Option<&Decision>, observation: &Observation, decisi
 struct RecorderThread {
     files: RecorderFiles,
     lost: Arc<AtomicU64>,
-    complained: bool,
+    has_warned: bool,
     retries: Retries,
 }
 
@@ -153,18 +153,18 @@ impl RecorderThread {
         recent_decisions
             .prepend(earlier.into_iter().flat_map(|file| file.decisions).map(|(_, entry, _)| entry));
         for (entry, recorded) in decisions {
-            self.keep(entry, &recorded);
+            self.write_line(entry, &recorded);
         }
     }
 
-    fn keep(&mut self, mut entry: DecisionSummary, recorded: &RecordedDecision) {
+    fn write_line(&mut self, mut entry: DecisionSummary, recorded: &RecordedDecision) {
         entry.lost = self.lost.swap(0, Ordering::Relaxed);
         let line = serde_json::to_vec(&RecordedLine { entry: &entry, decision: recorded })
             .map_err(std::io::Error::from);
         match line.and_then(|line| self.files.append(line)) {
             Ok(()) => {
                 self.retries.succeeded(RECORD);
-                if std::mem::take(&mut self.complained) {
+                if std::mem::take(&mut self.has_warned) {
                     tracing::info!("decisions are recorded again; {} were not", entry.lost);
                 }
             }
@@ -172,7 +172,7 @@ impl RecorderThread {
                 self.lost.fetch_add(entry.lost + 1, Ordering::Relaxed);
                 let why = format!("{} cannot be written: {error}", self.files.dir().display());
                 self.retries.failed(RECORD, &why, WAY_OUT);
-                if !std::mem::replace(&mut self.complained, true) {
+                if !std::mem::replace(&mut self.has_warned, true) {
                     tracing::warn!(
                         "the node's decisions cannot be recorded, and nothing else follows from it: {why}; {WAY_OUT}"
                     );
@@ -226,7 +226,7 @@ impl RecorderFiles {
             None => self.open()?,
         };
         if open.len + length > half {
-            let first = self.first()?;
+            let first = self.header_line()?;
             if u64::try_from(first.len()).unwrap_or(u64::MAX) + length > half {
                 self.open = Some(open);
                 let why =
@@ -245,7 +245,7 @@ impl RecorderFiles {
         written
     }
 
-    fn first(&self) -> io::Result<Vec<u8>> {
+    fn header_line(&self) -> io::Result<Vec<u8>> {
         let mut first = serde_json::to_vec(&self.header)?;
         first.push(b'\n');
         Ok(first)
@@ -259,7 +259,7 @@ impl RecorderFiles {
         }
         let path = self.dir.join(NEW);
         let mut open = RecorderFile::at(&path)?;
-        match open.begins(&self.header)? {
+        match open.header_state(&self.header)? {
             HeaderState::Current => return Ok(open),
             // If the header is incomplete, the file contains nothing else.
             HeaderState::Unfinished if open.len > 0 => open.file.set_len(0)?,
@@ -270,7 +270,7 @@ impl RecorderFiles {
                 open = RecorderFile::at(&path)?;
             }
         }
-        open.write(&self.first()?)?;
+        open.write(&self.header_line()?)?;
         Ok(open)
     }
 }
@@ -300,7 +300,7 @@ impl RecorderFile {
         Ok(Self { file, len, torn })
     }
 
-    fn begins(&mut self, header: &RecordingHeader) -> io::Result<HeaderState> {
+    fn header_state(&mut self, header: &RecordingHeader) -> io::Result<HeaderState> {
         if self.len == 0 {
             return Ok(HeaderState::Unfinished);
         }
@@ -564,18 +564,18 @@ mod tests {
         let mut ring = RecorderFiles::new(dir.path().into(), 1 << 20, header("1"));
         assert_eq!(ring.append(line(1)).unwrap_err().kind(), std::io::ErrorKind::StorageFull);
         let (lost, retries) = (Arc::new(AtomicU64::new(2)), Retries::default());
-        let mut recorder_thread = RecorderThread { files: ring, lost, complained: false, retries };
+        let mut recorder_thread = RecorderThread { files: ring, lost, has_warned: false, retries };
         let seen = seen(ClusterView::default());
         let decision = coordinator::decide(&seen, Memory::default());
         let recorded = RecordedDecision { observation: seen, memory: Memory::default(), decision };
         let entry = DecisionSummary { at: "t".into(), quiet: 0, lost: 0, because: "b".into(), steps: vec![] };
-        recorder_thread.keep(entry.clone(), &recorded);
-        recorder_thread.keep(entry.clone(), &recorded);
-        assert!(recorder_thread.complained);
+        recorder_thread.write_line(entry.clone(), &recorded);
+        recorder_thread.write_line(entry.clone(), &recorded);
+        assert!(recorder_thread.has_warned);
         std::fs::remove_file(dir.path().join(NEW)).unwrap();
-        recorder_thread.keep(entry.clone(), &recorded);
-        assert!(!recorder_thread.complained);
-        recorder_thread.keep(entry, &recorded);
+        recorder_thread.write_line(entry.clone(), &recorded);
+        assert!(!recorder_thread.has_warned);
+        recorder_thread.write_line(entry, &recorded);
         let files = recording::read(dir.path()).unwrap();
         assert_eq!(files[0].decisions.iter().map(|recorded| recorded.1.lost).collect::<Vec<_>>(), [4, 0]);
     }

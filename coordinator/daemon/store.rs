@@ -202,13 +202,13 @@ fn advice_without_store(node: &NodeConfig) -> String {
     )
 }
 
-/// Runs as long as the node.
+/// Writes changes of the embedded store's members to the audit log. Runs as long as the node.
 pub async fn record(connection: StoreConnection, me: NodeName, paths: Paths) {
     loop {
-        let act = audit_event(&connection.member_change().await, &me, &paths);
+        let event = audit_event(&connection.member_change().await, &me, &paths);
         let paths = paths.clone();
         let written =
-            run_blocking(move || journal::append(&paths, &act).map_err(std::io::Error::other)).await;
+            run_blocking(move || journal::append(&paths, &event).map_err(std::io::Error::other)).await;
         if let Err(error) = written {
             tracing::error!("the audit lacks a change of the embedded store's members: {error}");
         }
@@ -222,8 +222,8 @@ fn audit_event(change: &MemberChange, me: &NodeName, paths: &Paths) -> AuditEven
         MemberAction::Votes => "store vote",
         MemberAction::Removed => "store remove",
     };
-    let act = journal::new_event(me.as_str(), name, paths);
-    AuditEvent { who: change.who(), what: change.member.clone(), why: format!("it {}", change.act), ..act }
+    let event = journal::new_event(me.as_str(), name, paths);
+    AuditEvent { who: change.who(), what: change.member.clone(), why: format!("it {}", change.act), ..event }
 }
 
 /// The records of the cluster, and the connection to their store.

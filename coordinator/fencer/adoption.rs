@@ -66,16 +66,16 @@ impl AdoptionSocket {
 
     /// Accepts a connection of the same user.
     pub fn accept(&self) -> Option<OwnedFd> {
-        let guest = accept_with(self.listener()?, SocketFlags::CLOEXEC | SocketFlags::NONBLOCK).ok()?;
-        let peer = socket_peercred(&guest).ok()?;
-        (peer.uid == rustix::process::geteuid()).then_some(guest)
+        let connection = accept_with(self.listener()?, SocketFlags::CLOEXEC | SocketFlags::NONBLOCK).ok()?;
+        let peer = socket_peercred(&connection).ok()?;
+        (peer.uid == rustix::process::geteuid()).then_some(connection)
     }
 
     /// Reads the first message of a connection.
-    pub fn first_message(guest: &OwnedFd) -> Option<FencerCommand> {
+    pub fn first_message(connection: &OwnedFd) -> Option<FencerCommand> {
         let mut buffer = [0; LARGEST];
-        let (said, _) = recv(guest, &mut buffer, RecvFlags::DONTWAIT).ok()?;
-        buffer.get(..said).and_then(FencerCommand::decode)
+        let (length, _) = recv(connection, &mut buffer, RecvFlags::DONTWAIT).ok()?;
+        buffer.get(..length).and_then(FencerCommand::decode)
     }
 
     /// Returns true if the first message contains the current nonce. Then a new nonce is written,
@@ -112,10 +112,10 @@ fn listen_here(opened: &OnceLock<OwnedFd>) -> io::Result<()> {
 /// Writes a nonce to a file that only its owner can read.
 #[allow(clippy::disallowed_methods, reason = "a file of the fencer's own, in its folder")]
 fn write(nonce: &[u8; NONCE]) -> io::Result<()> {
-    let unready = format!("{NONCE_FILE}.new");
-    let mut file = OpenOptions::new().create(true).truncate(true).write(true).mode(0o600).open(&unready)?;
+    let temporary = format!("{NONCE_FILE}.new");
+    let mut file = OpenOptions::new().create(true).truncate(true).write(true).mode(0o600).open(&temporary)?;
     file.write_all(nonce)?;
-    fs::rename(&unready, NONCE_FILE)
+    fs::rename(&temporary, NONCE_FILE)
 }
 
 fn random() -> io::Result<[u8; NONCE]> {

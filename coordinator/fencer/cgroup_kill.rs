@@ -16,9 +16,9 @@ const STACK: usize = 128 << 10;
 /// Messages to the thread.
 enum CgroupMessage {
     /// Sets the postmaster.
-    Guard(Option<u32>),
+    SetPostmaster(Option<u32>),
     /// Kills the control group of the postmaster.
-    Strike,
+    Kill,
 }
 
 /// Sends messages to the thread without waiting.
@@ -37,12 +37,12 @@ impl CgroupKiller {
 
     /// Sets the postmaster of the control group to kill.
     pub fn set_postmaster(&self, postmaster: Option<&OwnedFd>) {
-        let _ = self.0.try_send(CgroupMessage::Guard(postmaster.and_then(pid_of)));
+        let _ = self.0.try_send(CgroupMessage::SetPostmaster(postmaster.and_then(pid_of)));
     }
 
     /// Kills the control group.
     pub fn kill(&self) {
-        let _ = self.0.try_send(CgroupMessage::Strike);
+        let _ = self.0.try_send(CgroupMessage::Kill);
     }
 }
 
@@ -50,9 +50,9 @@ fn serve(receiver: &Receiver<CgroupMessage>) {
     let mut group = None;
     while let Ok(message) = receiver.recv() {
         match message {
-            CgroupMessage::Guard(postmaster) => group = postmaster.and_then(Cgroup::of),
+            CgroupMessage::SetPostmaster(postmaster) => group = postmaster.and_then(Cgroup::of),
             // If there is no control group, the event loop kills the processes one by one.
-            CgroupMessage::Strike => drop(group.take().map(|group| group.kill())),
+            CgroupMessage::Kill => drop(group.take().map(|group| group.kill())),
         }
     }
 }

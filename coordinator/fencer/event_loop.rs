@@ -34,7 +34,7 @@ use fencing::test_faults::{self, Safety};
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 /// After this share of the remaining time, in percent, the deadline is checked again. Linux slews a
 /// clock by at most 10 %, so the deadline cannot pass earlier.
-const CERTAIN: u32 = 85;
+const SAFE_PERCENT: u32 = 85;
 /// Pause between two checks shortly before the deadline.
 const INTERVAL_NEAR_DEADLINE: Duration = Duration::from_millis(1);
 /// Pause between two attempts to kill the instance.
@@ -45,8 +45,10 @@ const KILL_ATTEMPT_TIMEOUT: Duration = Duration::from_millis(500);
 /// The state of the fencer.
 struct FencerState {
     armed: Option<(Deadline, DataDirIdentity)>,
+    /// A new daemon has taken this fencer over, and has not sent a lease yet.
+    is_inherited: bool,
     postmaster: Option<OwnedFd>,
-    groups: CgroupKiller,
+    cgroup_killer: CgroupKiller,
     /// The postmaster was alive at the deadline and was killed.
     has_killed: bool,
     watchdog: Watchdog,
@@ -57,7 +59,7 @@ struct FencerState {
     rest_port: RestPort,
     remote: RemotePort,
     report: FencerReport,
-    sample: Moment,
+    next_sample: Moment,
     buffer: Vec<u8>,
 }
 
@@ -73,26 +75,27 @@ pub fn run(daemon: OwnedFd) -> io::Result<()> {
     let granted = privileges::request();
     let timer = timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC)?;
     let report = FencerReport { pid: std::process::id(), granted, ..FencerReport::default() };
-    let (sample, buffer) = (Moment::default(), vec![0; LARGEST]);
+    let (next_sample, buffer) = (Moment::default(), vec![0; LARGEST]);
     let (watchdog, leftovers, rest_port) = (Watchdog::default(), Vec::new(), RestPort::default());
-    let (armed, postmaster, struck) = (None, None, false);
-    let (groups, firewall) = (CgroupKiller::start()?, Firewall::start()?);
+    let (armed, postmaster, has_killed) = (None, None, false);
+    let (cgroup_killer, firewall) = (CgroupKiller::start()?, Firewall::start()?);
     let mut fencer = FencerState {
         armed,
+        is_inherited: false,
         postmaster,
-        groups,
-        has_killed: struck,
+        cgroup_killer,
+        has_killed,
         watchdog,
         firewall,
         leftovers,
         rest_port,
         remote: RemotePort::default(),
         report,
-        sample,
+        next_sample,
         buffer,
     };
     let mut daemon = Some(daemon);
-    let mut guest = None;
+    let mut pending = None;
     fencer.send_report(daemon.as_ref());
     let mut now = Moment::now();
     loop {
@@ -102,7 +105,7 @@ pub fn run(daemon: OwnedFd) -> io::Result<()> {
             [&timer, fencer.firewall.changed()],
             daemon.as_ref(),
             &adoption_socket,
-            guest.as_ref(),
+            pending.as_ref(),
             standbys,
         )?;
         if ready.timer {
@@ -116,9 +119,9 @@ pub fn run(daemon: OwnedFd) -> io::Result<()> {
             fencer.remote.note_daemon_end(Moment::now());
         }
         if ready.adoption_socket {
-            guest = adoption_socket.accept();
-        } else if ready.guest
-            && let Some(successor) = guest.take()
+            pending = adoption_socket.accept();
+        } else if ready.pending
+            && let Some(successor) = pending.take()
         {
             let first = AdoptionSocket::first_message(&successor);
             if first == Some(FencerCommand::RestPort) {
@@ -127,7 +130,7 @@ pub fn run(daemon: OwnedFd) -> io::Result<()> {
             } else if adoption_socket.has_valid_nonce(first.as_ref()) {
                 daemon = Some(successor);
                 fencer.remote.set(None);
-                fencer.report.number = 0;
+                (fencer.report.number, fencer.is_inherited) = (0, true);
                 fencer.send_report(daemon.as_ref());
             }
         }
@@ -156,7 +159,8 @@ struct ReadySources {
     firewall: bool,
     daemon: bool,
     adoption_socket: bool,
-    guest: bool,
+    /// An accepted connection has sent its first message.
+    pending: bool,
     standby: bool,
 }
 
@@ -165,7 +169,7 @@ fn wait(
     [timer, firewall]: [&OwnedFd; 2],
     daemon: Option<&OwnedFd>,
     adoption_socket: &AdoptionSocket,
-    guest: Option<&OwnedFd>,
+    pending: Option<&OwnedFd>,
     standbys: Option<&UdpSocket>,
 ) -> io::Result<ReadySources> {
     let mut sources = vec![PollFd::new(timer, PollFlags::IN), PollFd::new(firewall, PollFlags::IN)];
@@ -179,7 +183,7 @@ fn wait(
             |first| PollFd::new(first, PollFlags::IN),
         ),
     );
-    sources.extend(guest.map(|guest| PollFd::new(guest, PollFlags::IN)));
+    sources.extend(pending.map(|pending| PollFd::new(pending, PollFlags::IN)));
     sources.extend(standbys.map(|socket| PollFd::new(socket, PollFlags::IN)));
     match poll(&mut sources, first.is_none().then_some(&pause)) {
         Ok(_) | Err(rustix::io::Errno::INTR) => {}
@@ -191,8 +195,8 @@ fn wait(
         firewall: ready(1),
         daemon: daemon.is_some() && ready(2),
         adoption_socket: daemon.is_none() && ready(2),
-        guest: guest.is_some() && ready(3),
-        standby: ready(3 + usize::from(guest.is_some())),
+        pending: pending.is_some() && ready(3),
+        standby: ready(3 + usize::from(pending.is_some())),
     })
 }
 
@@ -205,16 +209,16 @@ impl FencerState {
     fn set_timer(&mut self, timer: &OwnedFd, since: Moment) -> io::Result<Moment> {
         let zero = Timespec { tv_sec: 0, tv_nsec: 0 };
         let now = Now::read();
-        if now.boot >= self.sample {
-            self.sample = now.boot + SAMPLE_INTERVAL;
+        if now.boot >= self.next_sample {
+            self.next_sample = now.boot + SAMPLE_INTERVAL;
         }
         let next = self.armed.as_ref().map(|(deadline, _)| {
             if deadline.has_passed(now) {
                 return now.boot + KILL_RETRY_DELAY;
             }
             let left = Duration::from_nanos(deadline.raw.saturating_sub(now.raw));
-            let look = now.boot + (left * CERTAIN / 100).max(INTERVAL_NEAR_DEADLINE);
-            deadline.boot.min(look).min(self.sample)
+            let next_check = now.boot + (left * SAFE_PERCENT / 100).max(INTERVAL_NEAR_DEADLINE);
+            deadline.boot.min(next_check).min(self.next_sample)
         });
         let next_kill = (!self.leftovers.is_empty()).then(|| now.boot + KILL_RETRY_DELAY);
         let watchdog_check =
@@ -243,9 +247,9 @@ impl FencerState {
     fn read_daemon(&mut self, daemon: Option<&OwnedFd>) -> bool {
         let Some(daemon) = daemon else { return false };
         let mut buffer = std::mem::take(&mut self.buffer);
-        let is_there = self.read_messages(daemon, &mut buffer);
+        let is_connected = self.read_messages(daemon, &mut buffer);
         self.buffer = buffer;
-        is_there
+        is_connected
     }
 
     fn read_messages(&mut self, daemon: &OwnedFd, buffer: &mut [u8]) -> bool {
@@ -264,20 +268,29 @@ impl FencerState {
                 RecvAncillaryMessage::ScmRights(mut rights) => rights.next(),
                 _ => None,
             });
-            if let Some(order) = buffer.get(..received).and_then(FencerCommand::decode) {
-                self.handle_command(order, descriptor, daemon);
+            if let Some(command) = buffer.get(..received).and_then(FencerCommand::decode) {
+                self.handle_command(command, descriptor, daemon);
             }
         }
     }
 
-    fn handle_command(&mut self, order: FencerCommand, descriptor: Option<OwnedFd>, daemon: &OwnedFd) {
+    /// Returns the deadline after this order. The first lease of a new daemon counts even with a lower epoch,
+    /// because the epochs begin again in a store that was restored or emptied.
+    fn next_deadline(&mut self, ordered: Deadline) -> Deadline {
+        let is_first_lease = ordered.epoch != Epoch(0) && std::mem::take(&mut self.is_inherited);
+        match &self.armed {
+            Some((before, _)) if !(is_first_lease && ordered.epoch < before.epoch) => before.updated(ordered),
+            _ => ordered,
+        }
+    }
+
+    fn handle_command(&mut self, command: FencerCommand, descriptor: Option<OwnedFd>, daemon: &OwnedFd) {
         self.remote.note_daemon_message();
-        match order {
+        match command {
             FencerCommand::Arm { number, deadline, home } => {
                 // The daemon may start a server next, so no standby may hear that all have ended.
                 self.remote.set(None);
-                let deadline = self.armed.take().map_or(deadline, |(before, _)| before.updated(deadline));
-                self.armed = Some((deadline, home));
+                self.armed = Some((self.next_deadline(deadline), home));
                 if descriptor.is_some() {
                     self.set_postmaster(descriptor);
                 }
@@ -285,8 +298,9 @@ impl FencerState {
                 self.send_report(Some(daemon));
             }
             FencerCommand::Extend { number, deadline } => {
+                let deadline = self.next_deadline(deadline);
                 if let Some((before, _)) = &mut self.armed {
-                    *before = before.updated(deadline);
+                    *before = deadline;
                 }
                 self.report.number = number;
                 self.send_report(Some(daemon));
@@ -322,7 +336,7 @@ impl FencerState {
     }
 
     fn set_postmaster(&mut self, postmaster: Option<OwnedFd>) {
-        self.groups.set_postmaster(postmaster.as_ref());
+        self.cgroup_killer.set_postmaster(postmaster.as_ref());
         self.postmaster = postmaster;
     }
 
@@ -351,13 +365,13 @@ impl FencerState {
         if test_faults::lacks(Safety::Fencer) {
             return;
         }
-        self.groups.kill();
+        self.cgroup_killer.kill();
         // Kill the postmaster first: it then forks no more, and this needs no scan of the process
         // table.
-        let struck = self.postmaster.as_ref().is_some_and(|postmaster| {
+        let was_signalled = self.postmaster.as_ref().is_some_and(|postmaster| {
             !has_ended(postmaster) && pidfd_send_signal(postmaster, Signal::KILL).is_ok()
         });
-        self.has_killed |= struck;
+        self.has_killed |= was_signalled;
         // If something cannot be killed, the next round tries again.
         if let Ok(mut killed) = kill(data_dir, KILL_ATTEMPT_TIMEOUT) {
             // All processes may have ended before the scan could count them.
@@ -390,10 +404,10 @@ impl FencerState {
                 self.firewall.keep_open(*deadline, now);
             }
             None => {
-                let is_there = |(pid, started): &(u32, u64)| {
+                let is_alive = |(pid, started): &(u32, u64)| {
                     ProcessStat::read(*pid).is_some_and(|stat| stat.started == *started)
                 };
-                self.leftovers.retain(is_there);
+                self.leftovers.retain(is_alive);
                 if self.leftovers.is_empty() {
                     self.watchdog.close();
                     self.firewall.remove();
@@ -423,7 +437,7 @@ impl FencerState {
         // Close the watchdog before writing to the disk, because a disk that hangs would make it
         // reset the host.
         self.maintain_guards(daemon);
-        let fired = LastKill {
+        let record = LastKill {
             at: wall_clock(),
             epoch: due.epoch.0,
             processes: killed.processes,
@@ -432,7 +446,7 @@ impl FencerState {
             daemon: daemon.is_some(),
         };
         // Write to the disk last, because it may hang.
-        let _ = std::fs::write(FILE, fired.line());
+        let _ = std::fs::write(FILE, record.line());
         self.send_report(daemon);
     }
 

@@ -23,9 +23,9 @@ use crate::nftables::Nftables;
 const STACK: usize = 128 << 10;
 /// Linux slews the clock of the timeout by at most 10 %, so the timeout is this share of the
 /// remaining time, in percent. A fencer that runs renews it again before it ends.
-const CERTAIN: u32 = 90;
+const SAFE_PERCENT: u32 = 90;
 /// The timeout is renewed after this share of it, in percent.
-const RENEWED: u32 = 80;
+const RENEW_PERCENT: u32 = 80;
 /// Shorter timeouts are not set: the deadline is about to pass.
 const MIN_TIMEOUT: Duration = Duration::from_millis(20);
 /// If a transaction takes longer, it is repeated, because the timeout began late.
@@ -56,7 +56,7 @@ pub struct Firewall {
     installed: bool,
     served: Option<Deadline>,
     /// When the timeout must be renewed, even without a new deadline.
-    again: Moment,
+    renew_at: Moment,
     /// Closed when the thread has ended.
     ended: Receiver<()>,
 }
@@ -71,14 +71,14 @@ impl Firewall {
         let (end, ended) = channel();
         let state = Arc::new(AtomicU64::new(FirewallState::Off.encode()));
         let changed = Arc::new(eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?);
-        let (theirs, bell) = (Arc::clone(&state), Arc::clone(&changed));
+        let (thread_state, thread_event) = (Arc::clone(&state), Arc::clone(&changed));
         let work = move || {
             let _end: Sender<()> = end;
-            serve(&receiver, &theirs, &bell);
+            serve(&receiver, &thread_state, &thread_event);
         };
         thread::Builder::new().name("firewall".to_owned()).stack_size(STACK).spawn(work)?;
-        let again = Moment::default();
-        Ok(Self { sender, state, changed, filter: None, installed: false, served: None, again, ended })
+        let renew_at = Moment::default();
+        Ok(Self { sender, state, changed, filter: None, installed: false, served: None, renew_at, ended })
     }
 
     /// Sets the port. If the firewall is off, a table of an earlier run is still removed.
@@ -121,14 +121,15 @@ impl Firewall {
         if !filter.wanted {
             return self.remove();
         }
-        if self.served == Some(deadline) && now.boot < self.again {
+        if self.served == Some(deadline) && now.boot < self.renew_at {
             return;
         }
         let span = open_time(deadline, now);
         if span < MIN_TIMEOUT {
             return;
         }
-        (self.served, self.again, self.installed) = (Some(deadline), now.boot + span * RENEWED / 100, true);
+        (self.served, self.renew_at, self.installed) =
+            (Some(deadline), now.boot + span * RENEW_PERCENT / 100, true);
         self.send(FirewallMessage::Open(filter, deadline));
     }
 
@@ -155,7 +156,7 @@ impl Firewall {
 /// How long the port may stay open after `now`.
 fn open_time(deadline: Deadline, now: Now) -> Duration {
     let left = Duration::from_nanos(deadline.raw.saturating_sub(now.raw));
-    now.boot.until(deadline.boot).min(left) * CERTAIN / 100
+    now.boot.until(deadline.boot).min(left) * SAFE_PERCENT / 100
 }
 
 /// Tests if the rules can be used, for `matriarch doctor`. Returns 0 or the error number (errno).
@@ -174,11 +175,11 @@ fn serve(receiver: &Receiver<FirewallMessage>, state: &AtomicU64, changed: &Owne
             Ok(tables) => apply(tables, message, &mut current),
             Err(error) => Err(io::Error::from_raw_os_error(error.raw_os_error().unwrap_or(libc::EIO))),
         };
-        let now = done.unwrap_or_else(|error| {
+        let new_state = done.unwrap_or_else(|error| {
             current = None;
             FirewallState::Failed(error.raw_os_error().unwrap_or(libc::EIO))
         });
-        if state.swap(now.encode(), Ordering::SeqCst) != now.encode() {
+        if state.swap(new_state.encode(), Ordering::SeqCst) != new_state.encode() {
             let _ = rustix::io::write(changed, &1u64.to_ne_bytes());
         }
     }

@@ -16,7 +16,7 @@
 //! }
 //! ```
 //!
-//! The second rule makes a reset of each packet that Postgres sends. So a client that waits for an
+//! The second rule turns each packet of Postgres into a TCP reset. So a client that waits for an
 //! answer gets an error at once, and never the confirmation of a commit.
 
 use std::io;
@@ -79,7 +79,7 @@ impl Nftables {
     /// If it is not permitted, or the kernel lacks a module.
     pub fn install(&self, filter: &FirewallPort, span: Duration) -> io::Result<()> {
         let mut batch = NetlinkBatch::new();
-        batch.without_table(&filter.table);
+        batch.delete_table(&filter.table);
         batch.table(filter, span);
         self.run(batch)
     }
@@ -128,7 +128,7 @@ impl Nftables {
     /// If it is not permitted.
     pub fn remove(&self, filter: &FirewallPort) -> io::Result<()> {
         let mut batch = NetlinkBatch::new();
-        batch.without_table(&filter.table);
+        batch.delete_table(&filter.table);
         self.run(batch)
     }
 
@@ -212,7 +212,7 @@ impl NetlinkBatch {
     }
 
     /// Deletes a table. Creates it first, because deleting a missing one is an error.
-    fn without_table(&mut self, name: &str) {
+    fn delete_table(&mut self, name: &str) {
         self.add(NEW_TABLE, CREATE, &[text(1, name)]);
         self.add(DELETE_TABLE, 0, &[text(1, name)]);
     }
@@ -229,10 +229,10 @@ impl NetlinkBatch {
             let hook = nested(4, &[number(1, hook), number(2, 0)]);
             self.add(NEW_CHAIN, CREATE, &[table.clone(), text(3, chain), hook, text(7, "filter")]);
             let to_server = chain == "from_clients";
-            let addresses = filter.addresses.iter().map(|address| at(*address, to_server));
+            let addresses = filter.addresses.iter().map(|address| match_address(*address, to_server));
             let addresses = if filter.addresses.is_empty() { vec![Vec::new()] } else { addresses.collect() };
             for mut rule in addresses {
-                rule.extend(closed(filter.port, to_server));
+                rule.extend(match_closed_port(filter.port, to_server));
                 rule.extend(if to_server { reject() } else { reset() });
                 self.add(NEW_RULE, CREATE, &[table.clone(), text(2, chain), nested(4, &rule)]);
             }
@@ -252,7 +252,7 @@ impl NetlinkBatch {
 }
 
 /// Matches packets to or from an address of the server.
-fn at(address: IpAddr, to_server: bool) -> Vec<Vec<u8>> {
+fn match_address(address: IpAddr, to_server: bool) -> Vec<Vec<u8>> {
     let (family, offset, bytes) = match address {
         IpAddr::V4(address) => (FAMILIES[0], if to_server { 16 } else { 12 }, address.octets().to_vec()),
         IpAddr::V6(address) => (FAMILIES[1], if to_server { 24 } else { 8 }, address.octets().to_vec()),
@@ -263,7 +263,7 @@ fn at(address: IpAddr, to_server: bool) -> Vec<Vec<u8>> {
 }
 
 /// Matches TCP packets of the port if it is not in the set.
-fn closed(port: u16, to_server: bool) -> Vec<Vec<u8>> {
+fn match_closed_port(port: u16, to_server: bool) -> Vec<Vec<u8>> {
     let offset = if to_server { 2 } else { 0 };
     // NFT_META_L4PROTO, and the transport header (2). The register still has the port for the lookup.
     let lookup = [text(1, LEASE), number(2, REGISTER), number(5, 1)];

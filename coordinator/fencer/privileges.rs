@@ -11,7 +11,7 @@ use fencing::protocol::Granted;
 
 /// Enough memory for the fencer, in bytes. If the limit is lower, only the current memory is
 /// locked, because later allocations could fail.
-const AMPLE: u64 = 64 << 20;
+const ENOUGH_MEMORY: u64 = 64 << 20;
 
 /// Blocks all signals, so that a terminal or a service stop does not end the fencer. It ends when
 /// its socket is closed.
@@ -23,7 +23,7 @@ pub fn ignore_signals() {
 pub fn request() -> Granted {
     let spared = std::fs::write("/proc/self/oom_score_adj", "-1000").is_ok();
     warm_up();
-    let has_enough = getrlimit(Resource::Memlock).current.is_none_or(|limit| limit >= AMPLE);
+    let has_enough = getrlimit(Resource::Memlock).current.is_none_or(|limit| limit >= ENOUGH_MEMORY);
     let locked = if has_enough {
         mlockall(MlockAllFlags::CURRENT | MlockAllFlags::FUTURE)
     } else {

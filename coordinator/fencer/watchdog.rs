@@ -37,19 +37,19 @@ struct OpenWatchdog {
     timeout: Duration,
     pinged: Moment,
     /// The lease deadline at the last ping.
-    served: Moment,
+    deadline_at_ping: Moment,
 }
 
 impl Watchdog {
     /// Sets the wanted device and timeout. `None` closes the watchdog.
-    pub fn configure(&mut self, request: Option<WatchdogSettings>) {
-        if self.settings != request {
-            (self.settings, self.tried) = (request, None);
+    pub fn configure(&mut self, config: Option<WatchdogSettings>) {
+        if self.settings != config {
+            (self.settings, self.tried) = (config, None);
         }
-        let moved = |open: &OpenWatchdog| {
-            self.settings.as_ref().is_none_or(|request| request.device != open.settings.device)
+        let is_other_device = |open: &OpenWatchdog| {
+            self.settings.as_ref().is_none_or(|config| config.device != open.settings.device)
         };
-        if self.open.as_ref().is_some_and(moved) {
+        if self.open.as_ref().is_some_and(is_other_device) {
             self.close();
         }
     }
@@ -67,8 +67,8 @@ impl Watchdog {
     /// Maintains the watchdog for this deadline: opens the device, sets its timeout, and pings it
     /// if it then fires before the deadline.
     pub fn maintain(&mut self, deadline: Deadline, now: Now) {
-        let Some(request) = &self.settings else { return };
-        let wanted = Duration::from_secs(request.timeout.into());
+        let Some(config) = &self.settings else { return };
+        let wanted = Duration::from_secs(config.timeout.into());
         match &mut self.open {
             None => {
                 let waits = self.tried.is_some_and(|tried| now.boot.since(tried) < REOPEN_DELAY);
@@ -77,25 +77,25 @@ impl Watchdog {
                     return;
                 }
                 self.tried = Some(now.boot);
-                self.state = match open(request.clone(), now) {
+                self.state = match open(config.clone(), now) {
                     Ok(open) => {
                         let seconds = open.timeout.as_secs();
                         self.open = Some(open);
                         WatchdogState::Active(seconds)
                     }
-                    Err(watch) => watch,
+                    Err(failure) => failure,
                 };
             }
             Some(open)
-                if open.settings.timeout != request.timeout && would_fire_in_time(wanted, deadline, now) =>
+                if open.settings.timeout != config.timeout && would_fire_in_time(wanted, deadline, now) =>
             {
-                match open.set(request.clone(), now) {
+                match open.set(config.clone(), now) {
                     Ok(()) => self.state = WatchdogState::Active(open.timeout.as_secs()),
-                    Err(watch) => {
+                    Err(failure) => {
                         // With the old timeout it would get no more pings, and the instance would
                         // be killed before it fires.
                         self.close();
-                        (self.state, self.tried) = (watch, Some(now.boot));
+                        (self.state, self.tried) = (failure, Some(now.boot));
                     }
                 }
             }
@@ -125,10 +125,10 @@ impl Watchdog {
 
     /// The latest time for the next check.
     pub fn next_check(&self, deadline: Option<Deadline>, now: Now) -> Option<Moment> {
-        let (deadline, request) = (deadline?, self.settings.as_ref()?);
+        let (deadline, config) = (deadline?, self.settings.as_ref()?);
         let Some(open) = &self.open else {
             let again = self.tried? + REOPEN_DELAY;
-            return would_fire_in_time(Duration::from_secs(request.timeout.into()), deadline, now)
+            return would_fire_in_time(Duration::from_secs(config.timeout.into()), deadline, now)
                 .then_some(again.max(now.boot));
         };
         let kill = open.kill_time();
@@ -152,46 +152,46 @@ impl OpenWatchdog {
 
     /// Returns true if a ping is due: for each new deadline, and at the calculated time.
     fn is_due(&self, deadline: Deadline, now: Now) -> bool {
-        self.served != deadline.boot || self.next_ping(deadline).is_some_and(|due| now.boot >= due)
+        self.deadline_at_ping != deadline.boot || self.next_ping(deadline).is_some_and(|due| now.boot >= due)
     }
 
     fn ping(&mut self, deadline: Deadline, now: Now) -> io::Result<()> {
         self.device.write_all(b"1")?;
-        (self.pinged, self.served) = (now.boot, deadline.boot);
+        (self.pinged, self.deadline_at_ping) = (now.boot, deadline.boot);
         Ok(())
     }
 
-    fn set(&mut self, request: WatchdogSettings, now: Now) -> Result<(), WatchdogState> {
-        let timeout = if request.testing {
+    fn set(&mut self, config: WatchdogSettings, now: Now) -> Result<(), WatchdogState> {
+        let timeout = if config.testing {
             self.device
-                .write_all(format!("Ctimeout={}\n", request.timeout).as_bytes())
-                .map(|()| request.timeout.into())
+                .write_all(format!("Ctimeout={}\n", config.timeout).as_bytes())
+                .map(|()| config.timeout.into())
         } else {
-            watchdog_ioctl::set_timeout(self.device.as_fd(), request.timeout)
+            watchdog_ioctl::set_timeout(self.device.as_fd(), config.timeout)
         };
-        self.settings = request;
+        self.settings = config;
         let seconds = timeout.map_err(|error| failed(&error))?;
         (self.timeout, self.pinged) = (Duration::from_secs(seconds), now.boot);
         if seconds > self.settings.limit.into() { Err(WatchdogState::TooLong(seconds)) } else { Ok(()) }
     }
 }
 
-fn open(request: WatchdogSettings, now: Now) -> Result<OpenWatchdog, WatchdogState> {
+fn open(config: WatchdogSettings, now: Now) -> Result<OpenWatchdog, WatchdogState> {
     // Do not block if the device is a named pipe without a reader.
-    let device = OpenOptions::new().write(true).custom_flags(libc::O_NONBLOCK).open(&request.device);
+    let device = OpenOptions::new().write(true).custom_flags(libc::O_NONBLOCK).open(&config.device);
     let device = device.map_err(|error| failed(&error))?;
     let mut open = OpenWatchdog {
         device,
-        settings: request.clone(),
+        settings: config.clone(),
         timeout: Duration::ZERO,
         pinged: now.boot,
-        served: Moment::default(),
+        deadline_at_ping: Moment::default(),
     };
-    match open.set(request, now) {
+    match open.set(config, now) {
         Ok(()) => Ok(open),
-        Err(watch) => {
+        Err(failure) => {
             let _ = open.device.write_all(b"V");
-            Err(watch)
+            Err(failure)
         }
     }
 }

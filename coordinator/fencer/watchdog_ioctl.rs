@@ -14,13 +14,13 @@ const GET_TIMEOUT: Opcode = opcode::read::<libc::c_int>(b'W', 7);
 /// # Errors
 /// If the device does not support setting the timeout.
 pub fn set_timeout(device: BorrowedFd<'_>, seconds: u16) -> io::Result<u64> {
-    number(device, SET_TIMEOUT, seconds.into())?;
-    let inforce = number(device, GET_TIMEOUT, 0)?;
-    u64::try_from(inforce).map_err(io::Error::other)
+    ioctl_int(device, SET_TIMEOUT, seconds.into())?;
+    let actual = ioctl_int(device, GET_TIMEOUT, 0)?;
+    u64::try_from(actual).map_err(io::Error::other)
 }
 
 #[allow(unsafe_code, reason = "no library offers the ioctls of a watchdog")]
-fn number(device: BorrowedFd<'_>, code: Opcode, mut value: libc::c_int) -> io::Result<libc::c_int> {
+fn ioctl_int(device: BorrowedFd<'_>, code: Opcode, mut value: libc::c_int) -> io::Result<libc::c_int> {
     // SAFETY: both codes access only the int behind the pointer, which is valid during the call.
     let done = unsafe { libc::ioctl(device.as_raw_fd(), code as _, &raw mut value) };
     if done < 0 { Err(io::Error::last_os_error()) } else { Ok(value) }

@@ -21,12 +21,12 @@ pub fn install(place: &InstallRoot, config: &Path) -> anyhow::Result<ExitCode> {
     let node = GuardedNode::of(config)?;
     let program = std::env::current_exe().context("where this program is")?;
     if place.root == Path::new("/")
-        && let Some(open) = replaceable(&program)
+        && let Some(unsafe_path) = replaceable(&program)
     {
         bail!(
             "{} can be changed by others than root, and every login shell, root's too, would run {}: install the program in \
              /usr/bin first; nothing was changed",
-            open.display(),
+            unsafe_path.display(),
             program.display()
         );
     }
@@ -36,9 +36,9 @@ pub fn install(place: &InstallRoot, config: &Path) -> anyhow::Result<ExitCode> {
             bail!("{} is not the guard's: move it away first; nothing was changed", path.display());
         }
     }
-    let register = (place.nodes().join(node.file()), serde_json::to_string_pretty(&node)? + "\n", 0o644);
-    for (path, text, mode) in files.into_iter().chain([register]) {
-        put(&path, &text, mode).with_context(|| format!("write {}", path.display()))?;
+    let node_file = (place.nodes().join(node.file()), serde_json::to_string_pretty(&node)? + "\n", 0o644);
+    for (path, text, mode) in files.into_iter().chain([node_file]) {
+        write_atomically(&path, &text, mode).with_context(|| format!("write {}", path.display()))?;
     }
     println!("{} of {} is guarded in every login shell that begins from now on", node.name, node.scope);
     if node.closed {
@@ -51,14 +51,14 @@ pub fn install(place: &InstallRoot, config: &Path) -> anyhow::Result<ExitCode> {
 
 /// The program, or the nearest directory above it, that other users than root can replace.
 fn replaceable(program: &Path) -> Option<PathBuf> {
-    let is_open = |path: &&Path| {
+    let is_replaceable = |path: &&Path| {
         fs::metadata(path).is_ok_and(|found| {
             // In a sticky directory, other users cannot replace files of root.
             let writable = found.mode() & 0o022 != 0 && found.mode() & 0o1000 == 0;
             found.uid() != 0 || writable
         })
     };
-    program.ancestors().find(is_open).map(Path::to_owned)
+    program.ancestors().find(is_replaceable).map(Path::to_owned)
 }
 
 /// Removes everything that `install` has written.
@@ -68,17 +68,17 @@ fn replaceable(program: &Path) -> Option<PathBuf> {
 pub fn remove(place: &InstallRoot) -> anyhow::Result<ExitCode> {
     let mut paths: Vec<PathBuf> = TOOLS.iter().map(|tool| place.bin().join(tool)).collect();
     paths.push(place.profile());
-    let mut left = Vec::new();
+    let mut foreign = Vec::new();
     for path in paths {
         if !is_ours(&path)? {
-            left.push(path);
+            foreign.push(path);
         } else if path.exists() {
             fs::remove_file(&path).with_context(|| format!("remove {}", path.display()))?;
         }
     }
     if let Ok(entries) = fs::read_dir(place.nodes()) {
         for path in entries.flatten().map(|entry| entry.path()) {
-            if path.extension().is_some_and(|is| is == "json") {
+            if path.extension().is_some_and(|extension| extension == "json") {
                 fs::remove_file(&path).with_context(|| format!("remove {}", path.display()))?;
             }
         }
@@ -87,7 +87,7 @@ pub fn remove(place: &InstallRoot) -> anyhow::Result<ExitCode> {
         // The kernel refuses this if the directory is not empty.
         let _ = unlinkat(CWD, &folder, AtFlags::REMOVEDIR);
     }
-    for path in left {
+    for path in foreign {
         println!("{} is not the guard's and stays", path.display());
     }
     println!("the guard is removed; shells that are open keep its PATH until they end");
@@ -145,14 +145,14 @@ fn files(place: &InstallRoot, program: &Path) -> anyhow::Result<Vec<InstalledFil
 }
 
 /// Writes a file atomically.
-fn put(path: &Path, text: &str, mode: u32) -> io::Result<()> {
+fn write_atomically(path: &Path, text: &str, mode: u32) -> io::Result<()> {
     if let Some(folder) = path.parent() {
         fs::create_dir_all(folder)?;
     }
-    let fresh = path.with_extension("matriarch-new");
-    fs::write(&fresh, text)?;
-    fs::set_permissions(&fresh, fs::Permissions::from_mode(mode))?;
-    rustix::fs::rename(&fresh, path)?;
+    let temporary = path.with_extension("matriarch-new");
+    fs::write(&temporary, text)?;
+    fs::set_permissions(&temporary, fs::Permissions::from_mode(mode))?;
+    rustix::fs::rename(&temporary, path)?;
     Ok(())
 }
 

@@ -8,8 +8,8 @@ use anyhow::bail;
 use rustix::io::Errno;
 
 /// The first version that can forbid truncation (Linux 6.2).
-const TRUNCATES: i64 = 3;
-const VERSION: libc::c_uint = 1;
+const MIN_VERSION: i64 = 3;
+const GET_VERSION: libc::c_uint = 1;
 const PATH_BENEATH: libc::c_int = 1;
 
 const WRITE_FILE: u64 = 1 << 1;
@@ -50,7 +50,12 @@ pub struct Ruleset(OwnedFd);
 pub fn kernel_version() -> anyhow::Result<i64> {
     // SAFETY: with this flag the kernel reads no structure, and expects a null pointer with size 0.
     let version = unsafe {
-        libc::syscall(libc::SYS_landlock_create_ruleset, std::ptr::null::<RulesetAttr>(), 0_usize, VERSION)
+        libc::syscall(
+            libc::SYS_landlock_create_ruleset,
+            std::ptr::null::<RulesetAttr>(),
+            0_usize,
+            GET_VERSION,
+        )
     };
     if version < 0 {
         let error = io::Error::last_os_error();
@@ -58,7 +63,7 @@ pub fn kernel_version() -> anyhow::Result<i64> {
             "this kernel has no Landlock ({error}): it needs CONFIG_SECURITY_LANDLOCK and lsm=landlock,… at boot"
         );
     }
-    if version < TRUNCATES {
+    if version < MIN_VERSION {
         bail!(
             "this kernel's Landlock (version {version}) cannot stop a truncation: it needs Linux 6.2 or newer"
         );

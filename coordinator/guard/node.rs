@@ -65,29 +65,29 @@ impl GuardedNode {
 
     /// Name of the node's file.
     pub fn file(&self) -> String {
-        let plain = |text: &str| text.replace(|c: char| !c.is_ascii_alphanumeric() && c != '-', "_");
-        format!("{}.{}.json", plain(&self.scope), plain(&self.name))
+        let sanitize = |text: &str| text.replace(|c: char| !c.is_ascii_alphanumeric() && c != '-', "_");
+        format!("{}.{}.json", sanitize(&self.scope), sanitize(&self.name))
     }
 
     /// All protected paths of the node, including the current targets of links.
     pub fn protected_paths(&self) -> Vec<ProtectedPath> {
         let reinit = format!("matriarchctl reinit {} {}", self.scope, self.name);
-        let mut kept = Vec::new();
-        let mut keep = |path: &Path, what: &'static str, instead: &str| {
+        let mut protected = Vec::new();
+        let mut protect = |path: &Path, what: &'static str, instead: &str| {
             let real = path.canonicalize().ok().filter(|real| real != path);
             for path in [Some(path.to_owned()), real].into_iter().flatten() {
-                kept.push(ProtectedPath { path, what, instead: instead.to_owned() });
+                protected.push(ProtectedPath { path, what, instead: instead.to_owned() });
             }
         };
-        keep(&self.data_dir, "the data directory", &reinit);
-        keep(&self.quarantine, "the quarantine", "matriarchctl quarantine");
+        protect(&self.data_dir, "the data directory", &reinit);
+        protect(&self.quarantine, "the quarantine", "matriarchctl quarantine");
         for tablespace in links(&self.data_dir.join("pg_tblspc")) {
-            keep(&tablespace, "a tablespace", &reinit);
+            protect(&tablespace, "a tablespace", &reinit);
         }
         if let Ok(wal) = fs::read_link(self.data_dir.join("pg_wal")) {
-            keep(&self.data_dir.join(wal), "the WAL", &reinit);
+            protect(&self.data_dir.join(wal), "the WAL", &reinit);
         }
-        kept
+        protected
     }
 }
 

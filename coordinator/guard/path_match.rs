@@ -10,8 +10,8 @@ pub fn interpretations(given: &Path) -> Vec<PathBuf> {
     let Ok(absolute) = std::path::absolute(given) else { return Vec::new() };
     let mut found = vec![lexical(&absolute)];
     let bytes = given.as_os_str().as_bytes();
-    let whole = bytes.ends_with(b"/") || bytes.ends_with(b"/.") || absolute.file_name().is_none();
-    let real = if whole {
+    let follows_last_link = bytes.ends_with(b"/") || bytes.ends_with(b"/.") || absolute.file_name().is_none();
+    let real = if follows_last_link {
         absolute.canonicalize().ok()
     } else {
         let parent = absolute.parent().and_then(|parent| parent.canonicalize().ok());
@@ -23,39 +23,39 @@ pub fn interpretations(given: &Path) -> Vec<PathBuf> {
 }
 
 fn lexical(path: &Path) -> PathBuf {
-    let mut plain = PathBuf::new();
+    let mut normalized = PathBuf::new();
     for part in path.components() {
         match part {
             Component::ParentDir => {
-                plain.pop();
+                normalized.pop();
             }
-            other => plain.push(other),
+            other => normalized.push(other),
         }
     }
-    plain
+    normalized
 }
 
-/// Returns true if `path` is `kept`, contains it, or is inside it.
-pub fn overlaps(path: &Path, kept: &Path) -> bool {
-    is_in(path, kept) || kept.starts_with(path) || is_link_to_way(path, kept)
+/// Returns true if `path` is `protected`, contains it, or is inside it.
+pub fn overlaps(path: &Path, protected: &Path) -> bool {
+    is_in(path, protected) || protected.starts_with(path) || is_alias_of_ancestor(path, protected)
 }
 
-/// Returns true if `path` is `kept` or inside it, by name or by device and inode.
-pub fn is_in(path: &Path, kept: &Path) -> bool {
-    if path.starts_with(kept) {
+/// Returns true if `path` is `protected` or inside it, by name or by device and inode.
+pub fn is_in(path: &Path, protected: &Path) -> bool {
+    if path.starts_with(protected) {
         return true;
     }
-    let Some(wanted) = identity(kept) else { return false };
+    let Some(wanted) = identity(protected) else { return false };
     // Do not follow the last link, because removing a link does not remove its target.
     let last = fs::symlink_metadata(path).ok().map(|found| (found.dev(), found.ino()));
     last == Some(wanted) || path.ancestors().skip(1).any(|above| identity(above) == Some(wanted))
 }
 
-/// Returns true if `path` is another name (bind mount) of a directory above `kept`.
-fn is_link_to_way(path: &Path, kept: &Path) -> bool {
+/// Returns true if `path` is another name (bind mount) of a directory above `protected`.
+fn is_alias_of_ancestor(path: &Path, protected: &Path) -> bool {
     let Ok(found) = fs::symlink_metadata(path) else { return false };
     let own = (found.dev(), found.ino());
-    found.is_dir() && kept.ancestors().skip(1).any(|above| identity(above) == Some(own))
+    found.is_dir() && protected.ancestors().skip(1).any(|above| identity(above) == Some(own))
 }
 
 fn identity(path: &Path) -> Option<(u64, u64)> {

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 
-/// The first line of each script that the guard writes. Files without it are not changed.
+/// A comment in each script that the guard writes. Files without it are not changed.
 pub const MARK: &str = "# Written by matriarch guard install";
 /// The tools that the guard replaces.
 pub const TOOLS: [&str; 2] = ["rm", "mv"];

@@ -17,7 +17,7 @@ use crate::paths::InstallRoot;
 /// Timeout for all daemons together.
 const TIMEOUT: Duration = Duration::from_millis(250);
 /// Maximum size of an answer.
-const LARGEST: usize = 16 << 10;
+const MAX_ANSWER_SIZE: usize = 16 << 10;
 
 /// The role that the daemon reports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,15 +61,15 @@ pub fn roles(place: &InstallRoot) -> Vec<(GuardedNode, ReportedRole)> {
         .collect();
     found.extend(broken.into_iter().map(|file| {
         let name = file.file_stem().map(|stem| stem.to_string_lossy().into_owned()).unwrap_or_default();
-        let nowhere = std::path::PathBuf::new();
+        let empty_path = std::path::PathBuf::new();
         let node = GuardedNode {
             scope: String::new(),
             name,
             rest: String::new(),
             https: false,
             closed: false,
-            data_dir: nowhere.clone(),
-            quarantine: nowhere,
+            data_dir: empty_path.clone(),
+            quarantine: empty_path,
         };
         (node, ReportedRole::Unknown)
     }));
@@ -90,7 +90,7 @@ pub fn prompt(place: &InstallRoot) -> String {
 /// The text that is shown at login.
 pub fn banner(place: &InstallRoot) -> String {
     let line = |(node, role): &(GuardedNode, ReportedRole)| {
-        let say = match role {
+        let advice = match role {
             ReportedRole::Primary => "takes every write of the cluster; its data cannot be replaced",
             ReportedRole::Replica => {
                 "follows the primary; to replace its data by a new copy, run matriarchctl reinit, never rm"
@@ -100,7 +100,7 @@ pub fn banner(place: &InstallRoot) -> String {
             }
         };
         format!(
-            "\u{1b}[1;97;{}m {} \u{1b}[0m {} of {}: {say}\n",
+            "\u{1b}[1;97;{}m {} \u{1b}[0m {} of {}: {advice}\n",
             role.colour(),
             role.text(),
             node.name,
@@ -171,7 +171,7 @@ fn exchange(mut stream: impl Read + Write) -> Option<Vec<u8>> {
         if read == 0 {
             return Some(answer);
         }
-        if answer.len() > LARGEST {
+        if answer.len() > MAX_ANSWER_SIZE {
             return None;
         }
     }
@@ -184,12 +184,12 @@ fn parse_answer(answer: &[u8], node: &GuardedNode) -> Option<ReportedRole> {
         return None;
     }
     let document: serde_json::Value = serde_json::from_str(body).ok()?;
-    let said = |key: &str| document.get(key).and_then(serde_json::Value::as_str);
+    let field = |key: &str| document.get(key).and_then(serde_json::Value::as_str);
     // Another daemon may use this port now.
-    if said("name") != Some(node.name.as_str()) || said("scope") != Some(node.scope.as_str()) {
+    if field("name") != Some(node.name.as_str()) || field("scope") != Some(node.scope.as_str()) {
         return None;
     }
-    match said("role") {
+    match field("role") {
         Some("primary") => Some(ReportedRole::Primary),
         Some("replica") => Some(ReportedRole::Replica),
         _ => None,

@@ -29,9 +29,9 @@ pub fn run(arguments: &[OsString]) -> anyhow::Result<ExitCode> {
     };
     kernel_version().context("matriarch shell does not start")?;
     let node = GuardedNode::of(Path::new(config))?;
-    let kept = protected_paths(&node)?;
+    let protected = protected_paths(&node)?;
     let rules = Ruleset::new().context("make a Landlock ruleset")?;
-    grant(&rules, Path::new("/"), &kept).context("matriarch shell does not start")?;
+    grant(&rules, Path::new("/"), &protected).context("matriarch shell does not start")?;
     rules.enforce().context("matriarch shell does not start: Landlock")?;
     let mut program = match command.split_first() {
         Some((program, given)) => {
@@ -61,14 +61,14 @@ fn login(node: &GuardedNode) -> Command {
 /// The real paths to protect. If a path does not exist yet, it is built from its directory.
 fn protected_paths(node: &GuardedNode) -> anyhow::Result<Vec<PathBuf>> {
     let mut real = Vec::new();
-    for kept in node.protected_paths() {
-        match kept.path.canonicalize() {
+    for protected in node.protected_paths() {
+        match protected.path.canonicalize() {
             Ok(path) => real.push(path),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                let parent = kept.path.parent().and_then(|parent| parent.canonicalize().ok());
-                real.extend(parent.zip(kept.path.file_name()).map(|(parent, name)| parent.join(name)));
+                let parent = protected.path.parent().and_then(|parent| parent.canonicalize().ok());
+                real.extend(parent.zip(protected.path.file_name()).map(|(parent, name)| parent.join(name)));
             }
-            Err(error) => return Err(error).with_context(|| kept.path.display().to_string()),
+            Err(error) => return Err(error).with_context(|| protected.path.display().to_string()),
         }
     }
     if real.is_empty() {
@@ -82,8 +82,8 @@ fn protected_paths(node: &GuardedNode) -> anyhow::Result<Vec<PathBuf>> {
 
 /// Allows changes everywhere except in the protected paths. In the directories above them, each
 /// other entry is allowed separately.
-fn grant(rules: &Ruleset, path: &Path, kept: &[PathBuf]) -> io::Result<()> {
-    if kept.iter().any(|kept| path.starts_with(kept)) {
+fn grant(rules: &Ruleset, path: &Path, protected: &[PathBuf]) -> io::Result<()> {
+    if protected.iter().any(|protected| path.starts_with(protected)) {
         return Ok(());
     }
     let Ok(found) = fs::symlink_metadata(path) else { return Ok(()) };
@@ -91,11 +91,12 @@ fn grant(rules: &Ruleset, path: &Path, kept: &[PathBuf]) -> io::Result<()> {
     if kind.is_symlink() || kind.is_block_device() {
         return Ok(());
     }
-    let is_way = kept.iter().any(|kept| kept.starts_with(path)) || path.starts_with(DEVICES);
-    if kind.is_dir() && is_way {
+    let must_descend =
+        protected.iter().any(|protected| protected.starts_with(path)) || path.starts_with(DEVICES);
+    if kind.is_dir() && must_descend {
         // If a directory cannot be listed, changes in it stay forbidden, which is safe.
         let Ok(entries) = fs::read_dir(path) else { return Ok(()) };
-        return entries.flatten().try_for_each(|entry| grant(rules, &entry.path(), kept));
+        return entries.flatten().try_for_each(|entry| grant(rules, &entry.path(), protected));
     }
     let Ok(open) = open(path, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty()) else {
         return Ok(());

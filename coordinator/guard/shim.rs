@@ -14,7 +14,7 @@ use crate::paths::InstallRoot;
 /// Exit status of `rm` and `mv` on errors.
 const REFUSED: u8 = 1;
 /// Exit status of a shell if a program is not found.
-const ABSENT: u8 = 127;
+const NOT_FOUND: u8 = 127;
 
 /// The parsed arguments.
 #[derive(Debug, Default)]
@@ -23,7 +23,7 @@ struct ShimArgs {
     /// `mv -t DIR`.
     into: Option<OsString>,
     /// `mv -T`.
-    plain: bool,
+    no_target_dir: bool,
 }
 
 /// Refuses the operation, or replaces this process with the real tool.
@@ -35,58 +35,64 @@ pub fn run(place: &InstallRoot, tool: &OsStr, given: &[OsString]) -> ExitCode {
             file.display()
         );
     }
-    let kept: Vec<ProtectedPath> = nodes.iter().flat_map(node::GuardedNode::protected_paths).collect();
+    let protected: Vec<ProtectedPath> = nodes.iter().flat_map(node::GuardedNode::protected_paths).collect();
     let strict = std::env::var_os("POSIXLY_CORRECT").is_some();
-    let parsed = read(given, tool == "mv", strict);
-    let refusal = if tool == "mv" { moved(&parsed, &kept) } else { removed(&parsed.operands, &kept) };
-    if let Some((operand, kept)) = refusal {
+    let parsed = parse_args(given, tool == "mv", strict);
+    let refusal =
+        if tool == "mv" { check_mv(&parsed, &protected) } else { check_rm(&parsed.operands, &protected) };
+    if let Some((operand, protected)) = refusal {
         eprintln!(
             "{}: refused: {} is, holds or lies in {} {}; nothing was changed. Use `{}` instead",
             tool.display(),
             operand.display(),
-            kept.what,
-            kept.path.display(),
-            kept.instead
+            protected.what,
+            protected.path.display(),
+            protected.instead
         );
         return ExitCode::from(REFUSED);
     }
-    let Some(real) = real(place, tool) else {
+    let Some(real) = real_tool(place, tool) else {
         eprintln!("matriarch guard: there is no {} in PATH besides the guard's", tool.display());
-        return ExitCode::from(ABSENT);
+        return ExitCode::from(NOT_FOUND);
     };
     let error = Command::new(&real).arg0(tool).args(given).exec();
     eprintln!("matriarch guard: {}: {error}", real.display());
-    ExitCode::from(ABSENT - 1)
+    ExitCode::from(NOT_FOUND - 1)
 }
 
-fn removed<'a>(operands: &[OsString], kept: &'a [ProtectedPath]) -> Option<(PathBuf, &'a ProtectedPath)> {
+fn check_rm<'a>(
+    operands: &[OsString],
+    protected: &'a [ProtectedPath],
+) -> Option<(PathBuf, &'a ProtectedPath)> {
     for operand in operands {
-        let means = interpretations(Path::new(operand));
-        let hit = kept.iter().find(|kept| means.iter().any(|path| overlaps(path, &kept.path)));
-        if let Some(kept) = hit {
-            return Some((PathBuf::from(operand), kept));
+        let paths = interpretations(Path::new(operand));
+        let hit = protected.iter().find(|protected| paths.iter().any(|path| overlaps(path, &protected.path)));
+        if let Some(protected) = hit {
+            return Some((PathBuf::from(operand), protected));
         }
     }
     None
 }
 
-fn moved<'a>(parsed: &ShimArgs, kept: &'a [ProtectedPath]) -> Option<(PathBuf, &'a ProtectedPath)> {
+fn check_mv<'a>(parsed: &ShimArgs, protected: &'a [ProtectedPath]) -> Option<(PathBuf, &'a ProtectedPath)> {
     let (sources, target) = match (&parsed.into, parsed.operands.split_last()) {
         (Some(into), _) => (parsed.operands.as_slice(), into),
         (None, Some((last, rest))) => (rest, last),
         (None, None) => return None,
     };
-    if let Some(refusal) = removed(sources, kept) {
+    if let Some(refusal) = check_rm(sources, protected) {
         return Some(refusal);
     }
     let target = Path::new(target);
     let real = target.canonicalize().ok();
-    let means = || interpretations(target).into_iter().chain(real.clone());
-    if let Some(kept) = kept.iter().find(|kept| means().any(|path| is_in(&path, &kept.path))) {
-        return Some((target.to_owned(), kept));
+    let paths = || interpretations(target).into_iter().chain(real.clone());
+    if let Some(protected) =
+        protected.iter().find(|protected| paths().any(|path| is_in(&path, &protected.path)))
+    {
+        return Some((target.to_owned(), protected));
     }
     // In a target directory, a moved file keeps its name. That may be the name of a protected path.
-    let landing: Vec<OsString> = if target.is_dir() && !parsed.plain {
+    let destinations: Vec<OsString> = if target.is_dir() && !parsed.no_target_dir {
         sources
             .iter()
             .filter_map(|from| Path::new(from).file_name())
@@ -95,11 +101,11 @@ fn moved<'a>(parsed: &ShimArgs, kept: &'a [ProtectedPath]) -> Option<(PathBuf, &
     } else {
         vec![target.into()]
     };
-    removed(&landing, kept)
+    check_rm(&destinations, protected)
 }
 
 /// Separates options and operands like the GNU tools.
-fn read(given: &[OsString], moves: bool, strict: bool) -> ShimArgs {
+fn parse_args(given: &[OsString], is_mv: bool, strict: bool) -> ShimArgs {
     let mut parsed = ShimArgs::default();
     let mut words = given.iter();
     while let Some(word) = words.next() {
@@ -114,7 +120,7 @@ fn read(given: &[OsString], moves: bool, strict: bool) -> ShimArgs {
                 parsed.operands.extend(words.cloned());
                 break;
             }
-        } else if moves && let Some(long) = bytes.strip_prefix(b"--") {
+        } else if is_mv && let Some(long) = bytes.strip_prefix(b"--") {
             let mut halves = long.splitn(2, |byte| *byte == b'=');
             let name = halves.next().unwrap_or_default();
             let mut value = || {
@@ -125,10 +131,10 @@ fn read(given: &[OsString], moves: bool, strict: bool) -> ShimArgs {
             } else if b"suffix".starts_with(name) && name.len() > 1 {
                 value();
             }
-            parsed.plain |= b"no-target-directory".starts_with(name) && name.len() > 3;
-        } else if moves {
+            parsed.no_target_dir |= b"no-target-directory".starts_with(name) && name.len() > 3;
+        } else if is_mv {
             for (at, letter) in bytes.iter().enumerate().skip(1) {
-                parsed.plain |= *letter == b'T';
+                parsed.no_target_dir |= *letter == b'T';
                 if matches!(letter, b't' | b'S') {
                     let rest = bytes.get(at + 1..).filter(|rest| !rest.is_empty());
                     let value =
@@ -145,7 +151,7 @@ fn read(given: &[OsString], moves: bool, strict: bool) -> ShimArgs {
 }
 
 /// The path of the real tool.
-fn real(place: &InstallRoot, tool: &OsStr) -> Option<PathBuf> {
+fn real_tool(place: &InstallRoot, tool: &OsStr) -> Option<PathBuf> {
     let own = place.bin().canonicalize().ok();
     let path = std::env::var_os("PATH").unwrap_or_else(|| "/usr/bin:/bin".into());
     let elsewhere = |folder: &PathBuf| folder.canonicalize().ok() != own;

@@ -326,6 +326,23 @@ fn one_successor_takes_over() {
     assert!(dummy.alive().is_empty());
 }
 
+/// The runbook recommends a handover after a restore of the store. The next epoch is lower then.
+#[test]
+fn the_first_lease_of_a_successor_counts_with_a_lower_epoch() {
+    let dir = tempfile::tempdir().unwrap();
+    let (dummy, mut fencer) = (FakeServer::start(dir.path()), FencerProcess::start(dir.path()));
+    fencer.arm(&dummy, within(5000, Duration::from_secs(60)));
+    wait("the socket", || fencer.folder.join("socket").exists());
+    let nonce: [u8; 16] = fs::read(fencer.folder.join("nonce")).unwrap().try_into().unwrap();
+    fencer.socket = probe(&fencer.folder);
+    fencer.say(&FencerCommand::Claim(nonce));
+    fencer.hear().unwrap();
+    for (ordered, in_force) in [(0, 5000), (7, 7), (6, 7)] {
+        fencer.extend(within(ordered, Duration::from_secs(90)));
+        assert_eq!(fencer.hear().unwrap().epoch, Epoch(in_force), "after epoch {ordered}");
+    }
+}
+
 /// Sends a message with the pidfd of a process.
 fn say_with(socket: &OwnedFd, order: &FencerCommand, handle: &OwnedFd) {
     let handles = [handle.as_fd()];

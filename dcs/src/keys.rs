@@ -90,9 +90,9 @@ impl ClusterKeys {
 
     /// Returns the full key of a record.
     #[must_use]
-    pub fn path(&self, place: &RecordKey) -> String {
+    pub fn path(&self, record_key: &RecordKey) -> String {
         let base = &self.base;
-        match place {
+        match record_key {
             RecordKey::Member(name) => format!("{base}/members/{name}"),
             RecordKey::Leader => format!("{base}/leader"),
             RecordKey::Initialize => format!("{base}/initialize"),

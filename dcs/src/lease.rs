@@ -312,8 +312,8 @@ impl Dcs {
     async fn release_with(&self, leadership: Leadership, mut then: Vec<Write>) -> Result<bool, StoreError> {
         let key = self.path(&RecordKey::Leader);
         then.push(Write::Delete(key.clone()));
-        // This leader has stopped, so the next one needs no votes against it. A key that another node
-        // may have written for us proves less.
+        // Delete the voters too: this leader has stopped, so the next one needs no votes against it.
+        // Keep them if the key was written again, because another node may have written it for us.
         if leadership.revision().0 == leadership.epoch().0 {
             then.push(Write::Delete(self.path(&RecordKey::Voters)));
         }

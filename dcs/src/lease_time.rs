@@ -40,12 +40,12 @@ pub struct WriteAuthority {
 #[must_use]
 pub fn authority(ttl: Duration, sent: Moment, store_clock: u64) -> WriteAuthority {
     let nanos = ttl.as_nanos();
-    let most = nanos * u128::from(1_000_000 - OUR_CLOCK) / u128::from(1_000_000 + store_clock);
-    let most = Duration::from_nanos(u64::try_from(most).unwrap_or(u64::MAX));
+    let longest = nanos * u128::from(1_000_000 - OUR_CLOCK) / u128::from(1_000_000 + store_clock);
+    let longest = Duration::from_nanos(u64::try_from(longest).unwrap_or(u64::MAX));
     let guard = (ttl / 17).clamp(Duration::from_millis(200), Duration::from_millis(500));
-    let hard = most.saturating_sub(guard);
-    let stop = (ttl * 3 / 20).clamp(Duration::from_millis(200), Duration::from_millis(1500));
-    WriteAuthority { soft: sent + hard.saturating_sub(stop), hard: sent + hard }
+    let hard = longest.saturating_sub(guard);
+    let stop_time = (ttl * 3 / 20).clamp(Duration::from_millis(200), Duration::from_millis(1500));
+    WriteAuthority { soft: sent + hard.saturating_sub(stop_time), hard: sent + hard }
 }
 
 #[cfg(test)]

@@ -9,24 +9,24 @@ use crate::Moment;
 /// Time after which the same text is logged again.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum number of different texts in this time.
-const MOST: usize = 8;
+const MAX_TEXTS: usize = 8;
 
 /// The texts that were logged in the last minute.
 #[derive(Debug, Default)]
 pub struct LogLimit {
-    told: BTreeMap<String, Moment>,
+    logged: BTreeMap<String, Moment>,
     left_out: u64,
 }
 
 impl LogLimit {
     /// Returns the line to log now, if any.
     pub fn line_to_log(&mut self, text: &str, now: Moment) -> Option<String> {
-        self.told.retain(|_, at| now.since(*at) < REPEAT_INTERVAL);
-        if self.told.contains_key(text) || self.told.len() >= MOST {
+        self.logged.retain(|_, at| now.since(*at) < REPEAT_INTERVAL);
+        if self.logged.contains_key(text) || self.logged.len() >= MAX_TEXTS {
             self.left_out += 1;
             return None;
         }
-        self.told.insert(text.to_owned(), now);
+        self.logged.insert(text.to_owned(), now);
         Some(match std::mem::take(&mut self.left_out) {
             0 => text.to_owned(),
             more => format!("{text} ({more} lines like this were left out before)"),
@@ -53,7 +53,7 @@ mod tests {
         // Many different texts, as connections from many addresses would cause.
         said.forget();
         let many = (0..60_000).filter(|n| said.line_to_log(&n.to_string(), at(*n)).is_some()).count();
-        assert_eq!(many, MOST);
+        assert_eq!(many, MAX_TEXTS);
         // Two texts in turn result in two log lines.
         said.forget();
         let turns =

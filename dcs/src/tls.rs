@@ -17,12 +17,12 @@ use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, 
 /// already checked, and the handshake proves that the server has the key.
 fn is_trusted_itself(
     refused: &Error,
-    shown: &CertificateDer<'_>,
+    presented: &CertificateDer<'_>,
     trusted: &[CertificateDer<'static>],
 ) -> bool {
     let Error::InvalidCertificate(CertificateError::Other(cause)) = refused else { return false };
-    let may_sign = cause.0.downcast_ref() == Some(&webpki::Error::CaUsedAsEndEntity);
-    may_sign && trusted.iter().any(|certificate| certificate.as_ref() == shown.as_ref())
+    let is_ca = cause.0.downcast_ref() == Some(&webpki::Error::CaUsedAsEndEntity);
+    is_ca && trusted.iter().any(|certificate| certificate.as_ref() == presented.as_ref())
 }
 
 /// True if a certificate was refused only because it is X.509 version 1, which rustls does not
@@ -48,7 +48,7 @@ pub struct ServerVerifier {
 
 impl ServerVerifier {
     /// Accepts the signature of an X.509 version 1 certificate if certificates are not checked.
-    fn believe(
+    fn allow_version_1(
         &self,
         verdict: Result<HandshakeSignatureValid, Error>,
     ) -> Result<HandshakeSignatureValid, Error> {
@@ -96,7 +96,7 @@ impl ServerCertVerifier for ServerVerifier {
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         let algorithms = &self.provider.signature_verification_algorithms;
-        self.believe(verify_tls12_signature(message, certificate, signature, algorithms))
+        self.allow_version_1(verify_tls12_signature(message, certificate, signature, algorithms))
     }
 
     fn verify_tls13_signature(
@@ -106,7 +106,7 @@ impl ServerCertVerifier for ServerVerifier {
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         let algorithms = &self.provider.signature_verification_algorithms;
-        self.believe(verify_tls13_signature(message, certificate, signature, algorithms))
+        self.allow_version_1(verify_tls13_signature(message, certificate, signature, algorithms))
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

@@ -18,14 +18,14 @@ const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Replaces the last known state of each member by its own answer.
 pub async fn update_from_members(rest: &MemberClient, member_list: &mut MemberList) {
     let answers = join_all(member_list.members.iter().map(|member| reported_status(rest, member))).await;
-    let at = |answers: &Value, key: &str| answers.pointer(key).and_then(Value::as_u64).map(Lsn);
-    let end = answers.iter().flatten().filter_map(|answers| at(answers, "/xlog/location")).max();
-    for (member, answers) in member_list.members.iter_mut().zip(&answers) {
-        let Some(answers) = answers else {
+    let lsn_at = |status: &Value, key: &str| status.pointer(key).and_then(Value::as_u64).map(Lsn);
+    let leader_lsn = answers.iter().flatten().filter_map(|status| lsn_at(status, "/xlog/location")).max();
+    for (member, status) in member_list.members.iter_mut().zip(&answers) {
+        let Some(status) = status else {
             mark_silent(member);
             continue;
         };
-        let text = |key: &str| answers.get(key).and_then(Value::as_str);
+        let text = |key: &str| status.get(key).and_then(Value::as_str);
         let role = text("role").unwrap_or_default();
         let leads = matches!(role, "primary" | "master" | "standby_leader");
         if leads != member.is_leader() {
@@ -38,16 +38,18 @@ pub async fn update_from_members(rest: &MemberClient, member_list: &mut MemberLi
             }
             .to_owned();
         }
-        let streams = text("replication_state").filter(|_| !leads);
-        member.state = streams.or(text("state")).unwrap_or("unknown").to_owned();
-        let timeline = answers.get("timeline").and_then(Value::as_u64);
+        let replication_state = text("replication_state").filter(|_| !leads);
+        member.state = replication_state.or(text("state")).unwrap_or("unknown").to_owned();
+        let timeline = status.get("timeline").and_then(Value::as_u64);
         member.timeline = timeline.and_then(|timeline| u32::try_from(timeline).ok());
-        let place = |key: &str| {
-            let known = at(answers, key).filter(|lsn| *lsn != Lsn(0));
-            (!leads).then(|| LsnAndLag(known.map(|lsn| (lsn.to_string(), end.unwrap_or(lsn).ahead_of(lsn)))))
+        let lsn_and_lag = |key: &str| {
+            let known = lsn_at(status, key).filter(|lsn| *lsn != Lsn(0));
+            (!leads).then(|| {
+                LsnAndLag(known.map(|lsn| (lsn.to_string(), leader_lsn.unwrap_or(lsn).ahead_of(lsn))))
+            })
         };
         (member.wal.receive, member.wal.replay) =
-            (place("/xlog/received_location"), place("/xlog/replayed_location"));
+            (lsn_and_lag("/xlog/received_location"), lsn_and_lag("/xlog/replayed_location"));
         member.wal.position = None;
     }
 }
@@ -64,19 +66,20 @@ pub async fn single_member(rest: &MemberClient, url: &str) -> Option<ListedMembe
 
 /// Adds data that is not in the store: the progress of a copy, and actions that fail repeatedly.
 pub async fn complete(rest: &MemberClient, member_list: &mut MemberList) {
-    let asked = member_list.members.iter_mut().map(|member| async {
+    let requests = member_list.members.iter_mut().map(|member| async {
         let reported = reported_status(rest, member).await;
-        let own = |key: &str| reported.as_ref().and_then(|reported| reported.get("patroni")?.get(key));
-        let copying = own("copying").filter(|_| member.state == "creating replica");
+        let patroni_field =
+            |key: &str| reported.as_ref().and_then(|reported| reported.get("patroni")?.get(key));
+        let copying = patroni_field("copying").filter(|_| member.state == "creating replica");
         member.copying = copying.and_then(Value::as_str).map(str::to_owned);
         member.is_second_primary = !member.is_leader()
             && reported
                 .as_ref()
                 .and_then(|reported| reported.get("role"))
                 .is_some_and(|role| role == "primary");
-        member.retrying = retrying::read(own("retrying"));
+        member.retrying = retrying::read(patroni_field("retrying"));
     });
-    join_all(asked).await;
+    join_all(requests).await;
 }
 
 /// Returns the status that a member reports.

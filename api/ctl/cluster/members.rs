@@ -128,11 +128,11 @@ impl MemberList {
             members: members.collect(),
             pause: modes.pause,
             switchover: view.failover.as_ref().and_then(|failover| {
-                let wanted = &failover.value;
-                wanted.scheduled_at.as_ref().map(|at| ScheduledSwitchover {
+                let request = &failover.value;
+                request.scheduled_at.as_ref().map(|at| ScheduledSwitchover {
                     at: api::wall_clock::schedule(at).map_or_else(|_| at.clone(), |(_, text)| text),
-                    from: wanted.leader.clone(),
-                    to: wanted.candidate.clone(),
+                    from: request.leader.clone(),
+                    to: request.candidate.clone(),
                 })
             }),
         }
@@ -147,11 +147,11 @@ impl MemberList {
             identity: "store unreachable".to_owned(),
             members: members.into_iter().flatten().map(entry_from_json).collect(),
             pause: body.get("pause").and_then(Value::as_bool).unwrap_or(false),
-            switchover: body.get("scheduled_switchover").and_then(|wanted| {
+            switchover: body.get("scheduled_switchover").and_then(|request| {
                 Some(ScheduledSwitchover {
-                    at: text(wanted, "at")?,
-                    from: text(wanted, "from"),
-                    to: text(wanted, "to"),
+                    at: text(request, "at")?,
+                    from: text(request, "from"),
+                    to: text(request, "to"),
                 })
             }),
         }
@@ -221,11 +221,11 @@ fn is_synchronous(view: &ClusterView, name: &str) -> bool {
     })
 }
 
-fn entry(name: &str, member: &Member, role: &str, leads: bool, optime: Lsn) -> ListedMember {
+fn entry(name: &str, member: &Member, role: &str, is_leader: bool, optime: Lsn) -> ListedMember {
     let (host, port) = member.conn_url.as_deref().and_then(address).unzip();
-    let place = |lsn: Option<Lsn>| {
+    let lsn_and_lag = |lsn: Option<Lsn>| {
         let known = lsn.filter(|lsn| *lsn != Lsn(0));
-        (!leads).then(|| LsnAndLag(known.map(|lsn| (lsn.to_string(), optime.ahead_of(lsn)))))
+        (!is_leader).then(|| LsnAndLag(known.map(|lsn| (lsn.to_string(), optime.ahead_of(lsn)))))
     };
     let replication = member.wal.replication_state.as_deref().filter(|_| role != "leader");
     ListedMember {
@@ -248,9 +248,9 @@ fn entry(name: &str, member: &Member, role: &str, leads: bool, optime: Lsn) -> L
         },
         tags: member.tags.clone(),
         wal: ListedWal {
-            receive: place(member.wal.receive_lsn),
-            replay: place(member.wal.replay_lsn),
-            position: place(member.wal.xlog_location),
+            receive: lsn_and_lag(member.wal.receive_lsn),
+            replay: lsn_and_lag(member.wal.replay_lsn),
+            position: lsn_and_lag(member.wal.xlog_location),
         },
         copying: None,
         is_second_primary: false,
@@ -266,9 +266,9 @@ fn scheduled_restart(value: &Value) -> Option<(String, Option<String>)> {
 
 fn entry_from_json(member: &Value) -> ListedMember {
     let text = |key: &str| member.get(key).and_then(Value::as_str).map(str::to_owned);
-    let place = |location: &str| {
-        let lsn = member.get(format!("{location}lsn"))?.as_str()?.to_owned();
-        let lag = member.get(format!("{location}lag")).and_then(Value::as_u64);
+    let lsn_and_lag = |prefix: &str| {
+        let lsn = member.get(format!("{prefix}lsn"))?.as_str()?.to_owned();
+        let lag = member.get(format!("{prefix}lag")).and_then(Value::as_u64);
         Some(LsnAndLag((lsn != "unknown").then_some((lsn, lag.unwrap_or_default()))))
     };
     let reasons = member.get("pending_restart_reason").and_then(Value::as_object);
@@ -297,7 +297,11 @@ fn entry_from_json(member: &Value) -> ListedMember {
             .and_then(Value::as_object)
             .map(|tags| tags.iter().map(|(key, value)| (key.clone(), value.clone())).collect())
             .unwrap_or_default(),
-        wal: ListedWal { receive: place("receive_"), replay: place("replay_"), position: place("") },
+        wal: ListedWal {
+            receive: lsn_and_lag("receive_"),
+            replay: lsn_and_lag("replay_"),
+            position: lsn_and_lag(""),
+        },
         copying: None,
         is_second_primary: false,
         old_data: 0,

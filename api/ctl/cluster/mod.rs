@@ -28,11 +28,11 @@ use crate::output::time;
 /// Timeout of the store.
 pub const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout of the store if a member can be asked instead.
-const STORE_OR_MEMBER: Duration = Duration::from_millis(1500);
+const SHORT_STORE_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Timeout of a member if the store is unreachable.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(5);
 /// If the member list is older than this number of seconds, the title shows its age.
-const OLD: i64 = 5;
+const STALE_SECONDS: i64 = 5;
 /// If the store did not answer, members are asked for this time, and then the store again.
 const STORE_RETRY_DELAY: Duration = Duration::from_secs(10);
 /// Pause between two checks while waiting.
@@ -44,12 +44,12 @@ const LOOP_WAIT: Duration = Duration::from_secs(10);
 pub struct ClusterAccess {
     cluster: String,
     store: Dcs,
-    place: String,
+    store_address: String,
     section: &'static str,
     /// When the store did not answer. For a while, members are then asked at once.
-    gone: Cell<Option<Moment>>,
+    store_failed_at: Cell<Option<Moment>>,
     /// True if a message already said that the store does not know the cluster.
-    told: Cell<bool>,
+    warned_unknown: Cell<bool>,
     rest: MemberClient,
     urls: Vec<String>,
 }
@@ -110,8 +110,8 @@ impl ClusterSnapshot {
     }
 }
 
-fn is_recent(gone: Moment) -> bool {
-    Moment::now().since(gone) < STORE_RETRY_DELAY
+fn is_recent(store_failed_at: Moment) -> bool {
+    Moment::now().since(store_failed_at) < STORE_RETRY_DELAY
 }
 
 fn loop_wait(settings: Option<&Value>) -> Duration {
@@ -128,7 +128,7 @@ impl ClusterAccess {
 
     /// Returns the members of the Raft store. Empty if another store is used or it does not answer.
     pub async fn store_members(&self) -> Vec<StoreMember> {
-        if self.section != "raft" || self.gone.get().is_some() {
+        if self.section != "raft" || self.store_failed_at.get().is_some() {
             return Vec::new();
         }
         self.store.store_members().await.unwrap_or_default()
@@ -143,7 +143,7 @@ impl ClusterAccess {
     /// The address of the store, for messages.
     #[must_use]
     pub fn store_address(&self) -> &str {
-        &self.place
+        &self.store_address
     }
 
     /// Connects to `cluster`. By default, uses the cluster from the configuration.
@@ -154,7 +154,7 @@ impl ClusterAccess {
         let Some(cluster) = cluster.or(settings.scope.as_deref()) else {
             bail!("which cluster? name it, or give a configuration file with scope: NAME (-c FILE)");
         };
-        let time_limit = if settings.urls.is_empty() { STORE_TIMEOUT } else { STORE_OR_MEMBER };
+        let time_limit = if settings.urls.is_empty() { STORE_TIMEOUT } else { SHORT_STORE_TIMEOUT };
         let keys = ClusterKeys::new(&settings.namespace, cluster);
         let store = Dcs::connect(&settings.store, keys, time_limit).await?;
         let rest = MemberClient::new(&settings.client)?;
@@ -164,10 +164,10 @@ impl ClusterAccess {
         Ok(Self {
             cluster: cluster.to_owned(),
             store,
-            place: settings.store.place(),
+            store_address: settings.store.place(),
             section: settings.store.section(),
-            gone: Cell::new(None),
-            told: Cell::new(false),
+            store_failed_at: Cell::new(None),
+            warned_unknown: Cell::new(false),
             rest,
             urls: settings.urls.clone(),
         })
@@ -190,17 +190,17 @@ impl ClusterAccess {
     /// # Errors
     /// If the store is unreachable.
     pub async fn view(&self) -> anyhow::Result<ClusterView> {
-        let unread = || format!("cluster {} cannot be read at {}", self.cluster, self.place);
-        let view = self.store.load().await.with_context(unread)?;
+        let read_failed = || format!("cluster {} cannot be read at {}", self.cluster, self.store_address);
+        let view = self.store.load().await.with_context(read_failed)?;
         if let Some(secret) = &view.protection.secret {
             self.rest.set_secret(secret);
         }
         let known =
             !view.members.is_empty() || view.config.is_some() || view.initialize != Initialize::Absent;
-        if !known && !self.told.replace(true) {
+        if !known && !self.warned_unknown.replace(true) {
             note(format!(
                 "{} knows no cluster {}: check its name and the namespace",
-                self.place, self.cluster
+                self.store_address, self.cluster
             ));
         }
         Ok(view)
@@ -211,54 +211,60 @@ impl ClusterAccess {
     /// # Errors
     /// If neither the store nor a member answers.
     pub async fn read_state(&self) -> anyhow::Result<ClusterSnapshot> {
-        let failed = if self.gone.get().is_some_and(is_recent) {
-            anyhow::anyhow!("cluster {} could not be read at {}", self.cluster, self.place)
+        let store_error = if self.store_failed_at.get().is_some_and(is_recent) {
+            anyhow::anyhow!("cluster {} could not be read at {}", self.cluster, self.store_address)
         } else {
             match self.view().await {
                 Ok(view) => {
-                    self.gone.set(None);
+                    self.store_failed_at.set(None);
                     return Ok(ClusterSnapshot::of(view));
                 }
-                Err(failed) => failed,
+                Err(store_error) => store_error,
             }
         };
-        let (mut old, mut alone) = (None, Vec::new());
+        let (mut stale, mut isolated) = (None, Vec::new());
         for url in &self.urls {
             match self.rest.ask(url, Method::GET, "cluster", None, MEMBER_TIMEOUT).await {
                 Ok(answer) => match serde_json::from_str::<Value>(&answer.body) {
-                    Ok(body) if answer.code == 200 => return self.ask_about(url, &body, &failed).await,
+                    Ok(body) if answer.code == 200 => {
+                        return self.snapshot_from_member(url, &body, &store_error).await;
+                    }
                     // A member that has not reached the store for longer than the ttl answers with
                     // an error code. Use its data only if no other member answers.
-                    Ok(body) if body.get("members").is_some() => old = old.or(Some((url, body))),
+                    Ok(body) if body.get("members").is_some() => stale = stale.or(Some((url, body))),
                     _ => match from_members::single_member(&self.rest, url).await {
-                        Some(member) => alone.push(member),
+                        Some(member) => isolated.push(member),
                         None => note(format!("{url} answered {}", answer.code)),
                     },
                 },
                 Err(error) => note(error.to_string()),
             }
         }
-        match old {
-            Some((url, body)) => self.ask_about(url, &body, &failed).await,
-            None if alone.is_empty() => Err(failed),
-            None => Ok(self.only(alone, &failed)),
+        match stale {
+            Some((url, body)) => self.snapshot_from_member(url, &body, &store_error).await,
+            None if isolated.is_empty() => Err(store_error),
+            None => Ok(self.snapshot_of_isolated(isolated, &store_error)),
         }
     }
 
-    /// Remembers that the store did not answer. Returns true if it answered before.
-    fn store_is_gone(&self) -> bool {
-        let before = self.gone.get();
+    /// Records that the store did not answer. Returns true for the first failure of an outage.
+    fn record_store_failure(&self) -> bool {
+        let before = self.store_failed_at.get();
         if !before.is_some_and(is_recent) {
-            self.gone.set(Some(Moment::now()));
+            self.store_failed_at.set(Some(Moment::now()));
         }
         before.is_none()
     }
 
-    /// Shows members that have not reached the store since they started. They do not know the
-    /// others.
-    fn only(&self, members: Vec<members::ListedMember>, failed: &anyhow::Error) -> ClusterSnapshot {
-        if self.store_is_gone() {
-            note(format!("{failed:#}; the members below have not reached it since they started"));
+    /// Returns a snapshot of members that have not reached the store since they started. They do not
+    /// know the other members.
+    fn snapshot_of_isolated(
+        &self,
+        members: Vec<members::ListedMember>,
+        store_error: &anyhow::Error,
+    ) -> ClusterSnapshot {
+        if self.record_store_failure() {
+            note(format!("{store_error:#}; the members below have not reached it since they started"));
         }
         ClusterSnapshot {
             member_list: MemberList {
@@ -274,25 +280,30 @@ impl ClusterAccess {
 
     /// Uses the member list of one member with its age, and updates it with the answers of all
     /// members.
-    async fn ask_about(
+    async fn snapshot_from_member(
         &self,
         url: &str,
         body: &Value,
-        failed: &anyhow::Error,
+        store_error: &anyhow::Error,
     ) -> anyhow::Result<ClusterSnapshot> {
         let ask = async |endpoint| {
-            let asked = self.rest.ask(url, Method::GET, endpoint, None, MEMBER_TIMEOUT).await;
-            asked.ok().and_then(|answer| serde_json::from_str::<Value>(&answer.body).ok())
+            let response = self.rest.ask(url, Method::GET, endpoint, None, MEMBER_TIMEOUT).await;
+            response.ok().and_then(|answer| serde_json::from_str::<Value>(&answer.body).ok())
         };
         let (settings, status) = (ask("config").await, ask("patroni").await);
-        let last = status.and_then(|status| status.get("dcs_last_seen")?.as_i64()).filter(|last| *last > 0);
-        let age = last.map(|last| api::wall_clock::now().as_second().saturating_sub(last).max(0));
-        if self.store_is_gone() {
+        let last_seen = status
+            .and_then(|status| status.get("dcs_last_seen")?.as_i64())
+            .filter(|last_seen| *last_seen > 0);
+        let age =
+            last_seen.map(|last_seen| api::wall_clock::now().as_second().saturating_sub(last_seen).max(0));
+        if self.record_store_failure() {
             let when = age.map_or(String::new(), |age| format!(", as the store said {} ago", time::age(age)));
-            note(format!("{failed:#}; {url} listed the members{when}, and this is what each member reports"));
+            note(format!(
+                "{store_error:#}; {url} listed the members{when}, and this is what each member reports"
+            ));
         }
         let mut member_list = MemberList::from_json(body);
-        if let Some(age) = age.filter(|age| *age >= OLD) {
+        if let Some(age) = age.filter(|age| *age >= STALE_SECONDS) {
             member_list.identity = format!("store unreachable for {}", time::age(age));
         }
         from_members::update_from_members(&self.rest, &mut member_list).await;
@@ -317,22 +328,22 @@ impl ClusterAccess {
         None
     }
 
-    /// Waits until the condition `awaited` is true in the store. Returns `None` after `limit`.
+    /// Waits until `condition` is true in the store. Returns `None` after `limit`.
     ///
     /// # Errors
     /// If the store could not be read.
     pub async fn wait_until(
         &self,
         limit: Duration,
-        awaited: impl Fn(&ClusterView) -> bool,
+        condition: impl Fn(&ClusterView) -> bool,
     ) -> anyhow::Result<Option<ClusterView>> {
-        let end = Moment::now() + limit;
+        let deadline = Moment::now() + limit;
         loop {
             let view = self.view().await?;
-            if awaited(&view) {
+            if condition(&view) {
                 return Ok(Some(view));
             }
-            if Moment::now() >= end {
+            if Moment::now() >= deadline {
                 return Ok(None);
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -346,9 +357,9 @@ impl ClusterAccess {
     pub async fn settings_document(&self) -> anyhow::Result<Option<Value>> {
         match self.view().await {
             Ok(view) => Ok(view.config.map(|config| config.value)),
-            Err(failed) => match self.of_any_member("config").await {
+            Err(store_error) => match self.of_any_member("config").await {
                 Some(document) => Ok(Some(document)),
-                None => Err(failed),
+                None => Err(store_error),
             },
         }
     }

@@ -12,31 +12,33 @@ pub type PgpassKey<'a> = [&'a str; 4];
 #[must_use]
 pub fn password(login: PgpassKey<'_>) -> Option<String> {
     let named = std::env::var_os("PGPASSFILE").filter(|file| !file.is_empty()).map(PathBuf::from);
-    let usual = || std::env::var_os("HOME").map(|home| Path::new(&home).join(".pgpass"));
-    in_file(&named.or_else(usual)?, login)
+    let default_file = || std::env::var_os("HOME").map(|home| Path::new(&home).join(".pgpass"));
+    in_file(&named.or_else(default_file)?, login)
 }
 
 fn in_file(file: &Path, login: PgpassKey<'_>) -> Option<String> {
-    let about = std::fs::metadata(file).ok()?;
-    let ignored = if !about.is_file() {
+    let metadata = std::fs::metadata(file).ok()?;
+    let reason = if !metadata.is_file() {
         "it is no plain file"
-    } else if about.mode() & 0o077 != 0 {
+    } else if metadata.mode() & 0o077 != 0 {
         "others may read it: run chmod 600 on it"
     } else {
         let text = std::fs::read(file).ok()?;
         return find(&String::from_utf8_lossy(&text), login);
     };
-    note(format!("the password file {} is ignored, since {ignored}", file.display()));
+    note(format!("the password file {} is ignored, since {reason}", file.display()));
     None
 }
 
 fn find(text: &str, login: PgpassKey<'_>) -> Option<String> {
     let mut lines = text.lines().filter(|line| !line.starts_with('#'));
-    lines.find_map(|line| login.into_iter().try_fold(line, rest_if_fits).map(|password| field(password).0))
+    lines.find_map(|line| {
+        login.into_iter().try_fold(line, strip_matching_field).map(|password| field(password).0)
+    })
 }
 
 /// Returns the rest of the line if its first field is `*` or `wanted`.
-fn rest_if_fits<'a>(line: &'a str, wanted: &str) -> Option<&'a str> {
+fn strip_matching_field<'a>(line: &'a str, wanted: &str) -> Option<&'a str> {
     line.strip_prefix("*:").or_else(|| match field(line) {
         (found, Some(rest)) if found == wanted => Some(rest),
         _ => None,

@@ -24,7 +24,7 @@ pub async fn with_progress<T>(access: &ClusterAccess, work: impl Future<Output =
             now = read(access) => {
                 let Some(now) = now else { continue };
                 if let Some(before) = &before {
-                    now.since(before).into_iter().for_each(|line| note(format!("{} {line}", time::stamp(false))));
+                    now.changes_since(before).into_iter().for_each(|line| note(format!("{} {line}", time::stamp(false))));
                 }
                 before = Some(now);
             }
@@ -51,7 +51,7 @@ impl ClusterProgress {
         Self { leader: view.leader.as_ref().map(|l| l.name.to_string()), members: members.collect() }
     }
 
-    fn since(&self, before: &Self) -> Vec<String> {
+    fn changes_since(&self, before: &Self) -> Vec<String> {
         let mut lines = Vec::new();
         if self.leader != before.leader {
             lines.push(match &self.leader {

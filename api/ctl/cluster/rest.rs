@@ -81,16 +81,16 @@ impl MemberClient {
         method: Method,
         endpoint: &str,
         body: Option<&Value>,
-        deadline: Duration,
+        timeout: Duration,
     ) -> Result<MemberResponse, RestError> {
-        let url = at(api_url, endpoint).ok_or_else(|| RestError::Url(api_url.to_owned()))?;
-        let answer = self.0.ask(method.as_str(), &url, body, deadline).await?;
+        let url = endpoint_url(api_url, endpoint).ok_or_else(|| RestError::Url(api_url.to_owned()))?;
+        let answer = self.0.ask(method.as_str(), &url, body, timeout).await?;
         Ok(MemberResponse { code: answer.code, body: answer.text() })
     }
 }
 
 /// Returns the URL of another endpoint of the same member.
-fn at(api_url: &str, endpoint: &str) -> Option<String> {
+fn endpoint_url(api_url: &str, endpoint: &str) -> Option<String> {
     let (scheme, rest) = api_url.split_once("://")?;
     let authority = rest.split(['/', '?']).next().filter(|authority| !authority.is_empty())?;
     Some(format!("{scheme}://{authority}/{endpoint}"))
@@ -102,9 +102,12 @@ mod tests {
 
     #[test]
     fn endpoints_replace_the_path() {
-        assert_eq!(at("http://a:8008/patroni", "switchover").as_deref(), Some("http://a:8008/switchover"));
-        assert_eq!(at("https://[::1]:1", "why").as_deref(), Some("https://[::1]:1/why"));
-        assert_eq!(at("a:8008", "why"), None);
-        assert_eq!(at("http:///x", "why"), None);
+        assert_eq!(
+            endpoint_url("http://a:8008/patroni", "switchover").as_deref(),
+            Some("http://a:8008/switchover")
+        );
+        assert_eq!(endpoint_url("https://[::1]:1", "why").as_deref(), Some("https://[::1]:1/why"));
+        assert_eq!(endpoint_url("a:8008", "why"), None);
+        assert_eq!(endpoint_url("http:///x", "why"), None);
     }
 }

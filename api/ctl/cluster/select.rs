@@ -67,29 +67,29 @@ pub fn named<'a>(
     if member_list.members.is_empty() {
         bail!("cluster {cluster} has no members in this store: check its name, and the store's address");
     }
-    let fitting = with_role(member_list, role);
-    if let Some(stranger) = names.iter().find(|name| member_list.member(name).is_none()) {
-        bail!("{}", unknown(member_list, cluster, stranger));
+    let matching = with_role(member_list, role);
+    if let Some(unknown_name) = names.iter().find(|name| member_list.member(name).is_none()) {
+        bail!("{}", unknown(member_list, cluster, unknown_name));
     }
-    if names.is_empty() && fitting.is_empty() {
+    if names.is_empty() && matching.is_empty() {
         bail!("{cluster} cluster doesn't have any members with this role; see matriarchctl list");
     }
     if names.is_empty() {
-        return Ok(fitting);
+        return Ok(matching);
     }
     let named = member_list.members.iter().filter(|member| names.contains(&member.name));
-    let (meant, others): (Vec<&ListedMember>, Vec<&ListedMember>) =
-        named.partition(|member| fitting.contains(member));
+    let (selected, others): (Vec<&ListedMember>, Vec<&ListedMember>) =
+        named.partition(|member| matching.contains(member));
     for ListedMember { name, role, .. } in others {
         note(format!("{name} has not the role that was asked for, it is {role}: left out"));
     }
-    if meant.is_empty() && role == RoleArg::Replica {
+    if selected.is_empty() && role == RoleArg::Replica {
         bail!("none of the named members is a replica, so nothing was changed; see matriarchctl list");
     }
-    if meant.is_empty() {
+    if selected.is_empty() {
         bail!("none of the named members has this role, so nothing was changed; see matriarchctl list");
     }
-    Ok(meant)
+    Ok(selected)
 }
 
 /// Asks the user to confirm `action` for `members`. With `force`, does not ask.

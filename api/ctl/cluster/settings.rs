@@ -35,8 +35,8 @@ impl CtlSettings {
     /// All problems of the configuration, with their place and solution.
     pub fn read(arguments: &CtlArgs) -> anyhow::Result<Self> {
         // Our own variable comes first, because a host can have both matriarchctl and patronictl.
-        let own = std::env::var_os("MATRIARCHCTL_CONFIG_FILE").filter(|value| !value.is_empty());
-        let file = arguments.config_file.clone().or_else(|| own.map(PathBuf::from));
+        let from_env = std::env::var_os("MATRIARCHCTL_CONFIG_FILE").filter(|value| !value.is_empty());
+        let file = arguments.config_file.clone().or_else(|| from_env.map(PathBuf::from));
         let environment = std::env::vars_os().filter_map(|(name, value)| {
             let name = name.into_string().ok().filter(|name| name != "DCS_URL")?;
             Some((name, value.into_string().ok()?))

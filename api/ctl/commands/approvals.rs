@@ -90,7 +90,7 @@ pub async fn approvals(settings: &CtlSettings, verb: &ApprovalsCommand) -> anyho
 /// # Errors
 /// If the member does not answer or refuses.
 pub async fn ask(access: &ClusterAccess, member: &ListedMember, body: &Value) -> anyhow::Result<()> {
-    let request = called(access, member, Method::POST, "approvals", Some(body), 202).await?;
+    let request = request_json(access, member, Method::POST, "approvals", Some(body), 202).await?;
     let ticket = text(&request, "ticket");
     if text(&request, "takes") == "confirm" {
         return agree(access, member, ticket, &ForceArg { force: false }).await;
@@ -113,7 +113,7 @@ async fn list(access: &ClusterAccess, names: &[String], format: OutputFormat) ->
     let mut tally = FailureCount::new("asking for approvals");
     let mut rows = Vec::new();
     for member in select::named(&seen.member_list, access.cluster(), names, RoleArg::Any)? {
-        let document = called(access, member, Method::GET, "approvals", None, 200).await;
+        let document = request_json(access, member, Method::GET, "approvals", None, 200).await;
         tally.count(document.is_ok());
         match document {
             Ok(document) => {
@@ -151,10 +151,10 @@ async fn agree(
     ticket: &str,
     force: &ForceArg,
 ) -> anyhow::Result<()> {
-    let document = called(access, member, Method::GET, "approvals", None, 200).await?;
-    let fitting: Vec<&Value> =
+    let document = request_json(access, member, Method::GET, "approvals", None, 200).await?;
+    let matching: Vec<&Value> =
         requests(&document).iter().filter(|request| text(request, "ticket").starts_with(ticket)).collect();
-    let request = match fitting[..] {
+    let request = match matching[..] {
         [one] => one,
         [] => bail!("{} has no such request: see matriarchctl approvals list", member.name),
         _ => bail!("{} has more than one request that begins so: write more of the ticket", member.name),
@@ -163,38 +163,39 @@ async fn agree(
     for key in shown {
         note(format!("{key}: {}", text(request, key)));
     }
-    let reply =
+    let echoed =
         ["ticket", "act", "place", "object"].map(|key| (key.to_owned(), Value::from(text(request, key))));
-    let mut body = serde_json::Map::from_iter(reply);
+    let mut body = serde_json::Map::from_iter(echoed);
     if text(request, "takes") == "confirm" {
         let question = format!("The three words that the log of {} shows", member.name);
         body.insert("words".to_owned(), Value::from(prompt(&question, None, TYPE)?));
     } else if !force.force && !confirm(&format!("Do you agree that {} does this?", member.name))? {
         bail!("not confirmed, so nothing was changed");
     }
-    let done = called(access, member, Method::POST, "approvals/agree", Some(&body.into()), 200).await?;
-    say(format!("{}: {}", member.name, text(&done, "outcome")))
+    let response =
+        request_json(access, member, Method::POST, "approvals/agree", Some(&body.into()), 200).await?;
+    say(format!("{}: {}", member.name, text(&response, "outcome")))
 }
 
 fn requests(document: &Value) -> &[Value] {
     document.get("requests").and_then(Value::as_array).map_or(&[], Vec::as_slice)
 }
 
-fn text<'a>(of: &'a Value, key: &str) -> &'a str {
-    of.get(key).and_then(Value::as_str).unwrap_or_default()
+fn text<'a>(object: &'a Value, key: &str) -> &'a str {
+    object.get(key).and_then(Value::as_str).unwrap_or_default()
 }
 
-async fn called(
+async fn request_json(
     access: &ClusterAccess,
     member: &ListedMember,
     method: Method,
     endpoint: &str,
     body: Option<&Value>,
-    wanted: u16,
+    expected_code: u16,
 ) -> anyhow::Result<Value> {
     let url = select::api_url(member)?;
     let answer = access.rest().ask(url, method, endpoint, body, TIMEOUT).await?;
-    if answer.code != wanted {
+    if answer.code != expected_code {
         bail!("{} answered {answer}", member.name);
     }
     serde_json::from_str(&answer.body).context("it answered no JSON: it runs Patroni, or an older version")

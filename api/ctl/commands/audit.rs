@@ -45,14 +45,14 @@ enum AuditCommand {
 ///
 /// # Errors
 /// If a member does not answer, or an audit log was changed.
-pub async fn audit(settings: &CtlSettings, wanted: &AuditArgs) -> anyhow::Result<()> {
+pub async fn audit(settings: &CtlSettings, args: &AuditArgs) -> anyhow::Result<()> {
     let open = |members: &MembersArgs| {
         let cluster = members.cluster.clone();
         async move { ClusterAccess::open(settings, cluster.as_deref()).await }
     };
-    match &wanted.verb {
+    match &args.verb {
         Some(AuditCommand::Verify { members }) => verify(&open(members).await?, &members.members).await,
-        None => list(&open(&wanted.members).await?, &wanted.members.members, wanted.format).await,
+        None => list(&open(&args.members).await?, &args.members.members, args.format).await,
     }
 }
 
@@ -61,7 +61,7 @@ async fn list(access: &ClusterAccess, names: &[String], format: OutputFormat) ->
     let mut tally = FailureCount::new("reading the audit");
     let mut acts = Vec::new();
     for member in select::named(&seen.member_list, access.cluster(), names, RoleArg::Any)? {
-        let log = of(access, member).await;
+        let log = fetch_log(access, member).await;
         tally.count(log.is_ok());
         match log {
             Ok(text) => {
@@ -94,9 +94,9 @@ async fn verify(access: &ClusterAccess, names: &[String]) -> anyhow::Result<()> 
     }
     let mut tally = FailureCount::new("checking the audit");
     for member in select::named(&seen.member_list, access.cluster(), names, RoleArg::Any)? {
-        let whole = check(access, member, view.as_ref().ok()).await;
-        tally.count(matches!(whole, Ok(true)));
-        if let Err(error) = whole {
+        let is_intact = check(access, member, view.as_ref().ok()).await;
+        tally.count(matches!(is_intact, Ok(true)));
+        if let Err(error) = is_intact {
             note(format!("{}: {error:#}", member.name));
         }
     }
@@ -109,29 +109,29 @@ async fn check(
     member: &ListedMember,
     view: Option<&ClusterView>,
 ) -> anyhow::Result<bool> {
-    let remembered =
+    let stored_head =
         match view.and_then(|view| view.protection.audits.get(&NodeName::new(&member.name).ok()?)) {
             Some(text) => {
                 Some(AuditHead::read(text).context("what the store remembers of its audit cannot be read")?)
             }
             None => None,
         };
-    let text = of(access, member).await?;
-    let verdict = journal::verify(&text, remembered.as_ref());
-    for found in &verdict.breaks {
-        say(format!("{}: {found}", member.name))?;
+    let text = fetch_log(access, member).await?;
+    let verdict = journal::verify(&text, stored_head.as_ref());
+    for problem in &verdict.breaks {
+        say(format!("{}: {problem}", member.name))?;
     }
-    let whole = verdict.breaks.is_empty();
-    if whole {
+    let is_intact = verdict.breaks.is_empty();
+    if is_intact {
         let count = verdict.acts.len();
-        let known = if remembered.is_some() { ", and the store remembers it" } else { "" };
+        let known = if stored_head.is_some() { ", and the store remembers it" } else { "" };
         say(format!("{}: whole, {count} lines{known}", member.name))?;
     }
-    Ok(whole)
+    Ok(is_intact)
 }
 
 /// Returns the text of a member's audit log.
-async fn of(access: &ClusterAccess, member: &ListedMember) -> anyhow::Result<String> {
+async fn fetch_log(access: &ClusterAccess, member: &ListedMember) -> anyhow::Result<String> {
     let document = list::ask(access, member, "audit").await?;
     match document.get("journal").and_then(Value::as_str) {
         Some(text) => Ok(text.to_owned()),

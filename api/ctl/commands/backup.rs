@@ -17,7 +17,7 @@ use crate::output::{Cell, OutputFormat, OutputTable, report, time};
 
 /// Time limit for one answer of the leader.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// Time between two questions while the work runs.
+/// Time between two status requests while the work runs.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How often a leader is asked that has not read the catalogue yet.
 const TRIES: u32 = 120;
@@ -105,10 +105,11 @@ pub async fn backup(access: &ClusterAccess, verb: &BackupCommand) -> anyhow::Res
         BackupCommand::Run { incremental, .. } => {
             let work = if *incremental { "incr" } else { "full" };
             let done = run(access, leader, work).await?;
-            let made = done.backups.last().context("the leader shows no backup")?;
+            let newest = done.backups.last().context("the leader shows no backup")?;
             let source = done.source.as_ref().map(|source| format!(", {source}")).unwrap_or_default();
-            let text = format!("{} is complete: {} in the repository{source}", made.label, size(made.stored));
-            report::result(|| json!(made), text)
+            let text =
+                format!("{} is complete: {} in the repository{source}", newest.label, size(newest.stored));
+            report::result(|| json!(newest), text)
         }
         BackupCommand::Verify { .. } => {
             let verified = run(access, leader, "verify").await?.verified;
@@ -152,11 +153,11 @@ pub async fn backup(access: &ClusterAccess, verb: &BackupCommand) -> anyhow::Res
 /// Reads the backups as this member knows them.
 pub(super) async fn read(
     access: &ClusterAccess,
-    leader: &members::ListedMember,
+    member: &members::ListedMember,
 ) -> anyhow::Result<BackupCatalog> {
-    let answer = access.rest().ask(select::api_url(leader)?, Method::GET, "backups", None, TIMEOUT).await?;
+    let answer = access.rest().ask(select::api_url(member)?, Method::GET, "backups", None, TIMEOUT).await?;
     if answer.code != 200 {
-        bail!("{} answered {answer}", leader.name);
+        bail!("{} answered {answer}", member.name);
     }
     serde_json::from_str(&answer.body)
         .context("the leader answered no list of backups: it runs Patroni, or an older version")
@@ -177,7 +178,7 @@ async fn catalog(access: &ClusterAccess, leader: &members::ListedMember) -> anyh
     bail!("{} has not read the backups yet: run matriarchctl backup check", leader.name)
 }
 
-/// Says which times cannot be restored.
+/// Prints which times cannot be restored.
 fn print_gaps(verified: &BackupVerification) -> anyhow::Result<()> {
     verified.gaps.iter().try_for_each(|gap| {
         say(format!("After the backup {}, {gap}. Later times need a later backup.", gap.after))
@@ -219,7 +220,7 @@ pub(super) async fn copies<'a>(
     copies
 }
 
-/// Says how to read the copy, or why that is not possible.
+/// Returns how to read the copy, or why that is not possible.
 fn usage_text(copy: &RestoredCopy) -> String {
     match &copy.socket {
         _ if !copy.problem.is_empty() => copy.problem.clone(),
@@ -249,14 +250,14 @@ async fn discard(access: &ClusterAccess, member: &members::ListedMember) -> anyh
 /// Prints the progress of long work in steps of 10 %, with the time that is left.
 #[derive(Debug, Default)]
 pub(super) struct PercentReport {
-    told: f64,
+    last_percent: f64,
 }
 
 impl PercentReport {
     /// `since` is the beginning of the work, in seconds since 1970.
     pub(super) fn print_progress(&mut self, since: u64, percent: Option<f64>) {
-        if let Some(percent) = percent.filter(|percent| *percent >= self.told + 10.0) {
-            self.told = percent;
+        if let Some(percent) = percent.filter(|percent| *percent >= self.last_percent + 10.0) {
+            self.last_percent = percent;
             note(progress(since, percent));
         }
     }
@@ -272,7 +273,7 @@ fn progress(since: u64, percent: f64) -> String {
     }
 }
 
-/// Says what a drill has found, after "has".
+/// Describes the result of a drill, as the end of "the drill has …".
 fn outcome(drill: &DrillResult) -> String {
     if !drill.problems.is_empty() {
         return format!("failed: {}", drill.problems.join("; "));
@@ -402,6 +403,7 @@ fn row(entry: &BackupEntry, is_damaged: bool, format: OutputFormat) -> Vec<Cell>
     ]
 }
 
+/// Formats seconds since 1970 as a local time.
 pub(super) fn at(seconds: u64) -> String {
     let time = jiff::Timestamp::from_second(i64::try_from(seconds).unwrap_or(i64::MAX));
     time.map(|time| time::local(&time.to_string())).unwrap_or_default()

@@ -58,7 +58,7 @@ const TOKIO: [(&str, &str); 6] = [
     ("keepalives_retries", "2"),
 ];
 
-const ONE_BY_ONE: &str = "this driver takes one host at a time: connect to them one after the other, with a limit of 1 s \
+const SINGLE_HOST_ADVICE: &str = "this driver takes one host at a time: connect to them one after the other, with a limit of 1 s \
                           each, until one answers false to SELECT pg_is_in_recovery()";
 
 impl ClientDriver {
@@ -72,7 +72,7 @@ impl ClientDriver {
                 "socketTimeout also ends every statement that takes longer than 2 s: raise it if yours do"
             }
             Self::Pgx => "give each statement a context with a time limit",
-            Self::Sqlx | Self::NodePostgres => ONE_BY_ONE,
+            Self::Sqlx | Self::NodePostgres => SINGLE_HOST_ADVICE,
             Self::PostgresJs => "do not write read-write here: this driver then stays on a standby",
         }
     }
@@ -86,17 +86,17 @@ struct ConnectionTarget<'a> {
 }
 
 impl ConnectionTarget<'_> {
-    fn words(&self, settings: &[(&str, &str)]) -> String {
-        let each =
+    fn keyword_value(&self, settings: &[(&str, &str)]) -> String {
+        let joined =
             |part: fn(&(String, u16)) -> String| self.hosts.iter().map(part).collect::<Vec<_>>().join(",");
         let mut text =
-            format!("host={} port={}", each(|host| host.0.clone()), each(|host| host.1.to_string()));
-        let own = [("dbname", Some(self.dbname)), ("user", self.user)];
-        let own = own.into_iter().filter_map(|(key, value)| Some((key, value?)));
-        for (key, value) in own.chain(settings.iter().copied()) {
-            let plain =
+            format!("host={} port={}", joined(|host| host.0.clone()), joined(|host| host.1.to_string()));
+        let login = [("dbname", Some(self.dbname)), ("user", self.user)];
+        let login = login.into_iter().filter_map(|(key, value)| Some((key, value?)));
+        for (key, value) in login.chain(settings.iter().copied()) {
+            let is_bare =
                 !value.is_empty() && !value.contains(|c: char| c.is_whitespace() || "'\\".contains(c));
-            let value = match plain {
+            let value = match is_bare {
                 true => value.to_owned(),
                 false => format!("'{}'", value.replace('\\', "\\\\").replace('\'', "\\'")),
             };
@@ -123,11 +123,14 @@ impl ConnectionTarget<'_> {
             urls.collect::<Vec<_>>().join("\n")
         };
         match driver {
-            ClientDriver::Libpq | ClientDriver::Psycopg => self.words(&LIBPQ),
-            ClientDriver::TokioPostgres => self.words(&TOKIO),
+            ClientDriver::Libpq | ClientDriver::Psycopg => self.keyword_value(&LIBPQ),
+            ClientDriver::TokioPostgres => self.keyword_value(&TOKIO),
             ClientDriver::Sqlalchemy => {
-                let hosts: Vec<String> = self.hosts.iter().map(authority).collect();
-                let hosts = hosts.iter().map(|host| ("host", host.as_str()));
+                // SQLAlchemy splits `host=host:port` at each colon, also in an IPv6 address.
+                let (hosts, ports): (Vec<_>, Vec<_>) =
+                    self.hosts.iter().map(|(host, port)| (host.as_str(), port.to_string())).unzip();
+                let (hosts, ports) = (hosts.join(","), ports.join(","));
+                let hosts = [("host", hosts.as_str()), ("port", ports.as_str())].into_iter();
                 self.url("postgresql+psycopg", &[], &hosts.chain(LIBPQ).collect::<Vec<_>>())
             }
             ClientDriver::Asyncpg => one_by_one(&[("target_session_attrs", "primary")]),
@@ -161,15 +164,17 @@ fn authority((host, port): &(String, u16)) -> String {
 
 /// Encodes a text for a URL.
 fn encoded(text: &str) -> String {
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
-    text.bytes().map(|b| if plain(b) { char::from(b).to_string() } else { format!("%{b:02X}") }).collect()
+    let is_unreserved = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
+    text.bytes()
+        .map(|b| if is_unreserved(b) { char::from(b).to_string() } else { format!("%{b:02X}") })
+        .collect()
 }
 
 /// `connection-string`.
 ///
 /// # Errors
 /// If the members cannot be read, or none has published an address.
-pub async fn connection_string(access: &ClusterAccess, wanted: &ConnectionStringArgs) -> anyhow::Result<()> {
+pub async fn connection_string(access: &ClusterAccess, args: &ConnectionStringArgs) -> anyhow::Result<()> {
     let seen = access.read_state().await?;
     let address = |member: &ListedMember| Some((member.host.clone()?, member.port.unwrap_or(5432)));
     let hosts: Vec<(String, u16)> = seen.member_list.members.iter().filter_map(address).collect();
@@ -177,11 +182,11 @@ pub async fn connection_string(access: &ClusterAccess, wanted: &ConnectionString
         bail!("no member of {} has published the address of its Postgres yet", access.cluster());
     }
     super::list::warn_about_missing_members(access, &seen.member_list).await;
-    let target = ConnectionTarget { hosts: &hosts, user: wanted.username.as_deref(), dbname: &wanted.dbname };
-    let text = target.write(wanted.driver);
+    let target = ConnectionTarget { hosts: &hosts, user: args.username.as_deref(), dbname: &args.dbname };
+    let text = target.write(args.driver);
     report::result(|| text.clone().into(), &text)?;
-    if !wanted.driver.advice().is_empty() {
-        note(wanted.driver.advice());
+    if !args.driver.advice().is_empty() {
+        note(args.driver.advice());
     }
     Ok(())
 }
@@ -216,7 +221,7 @@ mod tests {
         );
         assert!(
             of(ClientDriver::Sqlalchemy)
-                .starts_with("postgresql+psycopg://app@/my%20shop?host=10.0.0.1:5432&host=")
+                .starts_with("postgresql+psycopg://app@/my%20shop?host=10.0.0.1,fd00::2&port=5432,5433&")
         );
     }
 }

@@ -39,7 +39,7 @@ pub async fn show(access: &ClusterAccess) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// If the change could not be written.
-pub async fn edit(access: &ClusterAccess, wanted: &EditConfigArgs) -> anyhow::Result<()> {
+pub async fn edit(access: &ClusterAccess, args: &EditConfigArgs) -> anyhow::Result<()> {
     let view = access.view().await?;
     let Some(config) = view.config.clone() else {
         bail!(
@@ -48,7 +48,7 @@ pub async fn edit(access: &ClusterAccess, wanted: &EditConfigArgs) -> anyhow::Re
         );
     };
     let before = config.value;
-    let after = match changed(&before, wanted)? {
+    let after = match changed(&before, args)? {
         Some(after) => after,
         None => in_editor(&before, access.cluster())?,
     };
@@ -56,7 +56,7 @@ pub async fn edit(access: &ClusterAccess, wanted: &EditConfigArgs) -> anyhow::Re
         bail!("settings are a YAML mapping such as \"ttl: 30\": nothing was changed");
     }
     if before == after {
-        return if wanted.quiet { Ok(()) } else { say("Not changed") };
+        return if args.quiet { Ok(()) } else { say("Not changed") };
     }
     if let Some(refusal) = api::keeps_protection(&view, &after) {
         bail!("{refusal}");
@@ -64,19 +64,19 @@ pub async fn edit(access: &ClusterAccess, wanted: &EditConfigArgs) -> anyhow::Re
     if let Some(problem) = ClusterConfig::new_problem(&before, &after) {
         bail!("{problem}");
     }
-    for (name, meant) in mistyped(&before, &after) {
+    for (name, suggestion) in mistyped(&before, &after) {
         prompt::note(format!(
-            "Postgres has no parameter {name}, so members leave it out: did you mean {meant}?"
+            "Postgres has no parameter {name}, so members leave it out: did you mean {suggestion}?"
         ));
     }
-    if !wanted.quiet {
+    if !args.quiet {
         show_difference(&yaml::block(&before), &yaml::block(&after))?;
     }
-    let from_input = [&wanted.apply, &wanted.replace].into_iter().flatten().any(|file| file == "-");
-    if from_input && !wanted.force.force {
+    let from_stdin = [&args.apply, &args.replace].into_iter().flatten().any(|file| file == "-");
+    if from_stdin && !args.force.force {
         bail!("Use --force option to apply changes: standard input was already read, so you cannot be asked");
     }
-    if !wanted.force.force && !prompt::confirm("Apply these changes?")? {
+    if !args.force.force && !prompt::confirm("Apply these changes?")? {
         bail!("nothing was changed");
     }
     let written = through_a_member(access, &after, config.revision).await?;
@@ -89,8 +89,8 @@ pub async fn edit(access: &ClusterAccess, wanted: &EditConfigArgs) -> anyhow::Re
 /// Writes the settings through a member, which first tests them with its PostgreSQL, refuses invalid
 /// ones, and logs who has changed them. Returns false if no member can write.
 async fn through_a_member(access: &ClusterAccess, after: &Value, revision: Revision) -> anyhow::Result<bool> {
-    let now = access.view().await?.config.map(|config| config.revision);
-    if now != Some(revision) {
+    let current = access.view().await?.config.map(|config| config.revision);
+    if current != Some(revision) {
         return Ok(false);
     }
     let seen = access.read_state().await?;
@@ -121,20 +121,20 @@ fn mistyped<'a>(before: &Value, after: &'a Value) -> Vec<(&'a str, &'static str)
 }
 
 /// Applies the command line options to the settings. Returns `None` if there are no such options.
-fn changed(before: &Value, wanted: &EditConfigArgs) -> anyhow::Result<Option<Value>> {
+fn changed(before: &Value, args: &EditConfigArgs) -> anyhow::Result<Option<Value>> {
     let mut after = None;
-    if let Some(file) = &wanted.replace {
+    if let Some(file) = &args.replace {
         let mut empty = Value::Object(Map::new());
         patch(&mut empty, read_file(file)?);
         after = Some(empty);
     }
-    if let Some(file) = &wanted.apply {
+    if let Some(file) = &args.apply {
         let mut document = after.unwrap_or_else(|| before.clone());
         patch(&mut document, read_file(file)?);
         after = Some(document);
     }
-    let parameters = wanted.pg.iter().map(|pair| format!("postgresql.parameters.{}", pair.trim_start()));
-    for pair in wanted.set.iter().cloned().chain(parameters) {
+    let parameters = args.pg.iter().map(|pair| format!("postgresql.parameters.{}", pair.trim_start()));
+    for pair in args.set.iter().cloned().chain(parameters) {
         let Some((path, text)) = pair.split_once('=') else {
             bail!("Invalid parameter setting {pair}: write it as key=value");
         };
@@ -152,9 +152,9 @@ fn changed(before: &Value, wanted: &EditConfigArgs) -> anyhow::Result<Option<Val
 }
 
 /// Sets the value at a path. null removes it, and also sections that become empty.
-fn put(section: &mut Value, path: &[&str], value: Value, above: &[&str]) {
+fn put(section: &mut Value, path: &[&str], value: Value, parent_path: &[&str]) {
     // Names of PostgreSQL parameters can contain dots.
-    let joined = (above == ["postgresql", "parameters"]).then(|| path.join("."));
+    let joined = (parent_path == ["postgresql", "parameters"]).then(|| path.join("."));
     let (key, rest) = match (&joined, path) {
         (Some(name), _) => (name.as_str(), [].as_slice()),
         (None, [key, rest @ ..]) => (*key, rest),
@@ -173,8 +173,8 @@ fn put(section: &mut Value, path: &[&str], value: Value, above: &[&str]) {
         return;
     }
     let inner = fields.entry(key).or_insert_with(|| Value::Object(Map::new()));
-    let below: Vec<&str> = above.iter().copied().chain([key]).collect();
-    put(inner, rest, value, &below);
+    let inner_path: Vec<&str> = parent_path.iter().copied().chain([key]).collect();
+    put(inner, rest, value, &inner_path);
     if inner.as_object().is_some_and(Map::is_empty) {
         fields.remove(key);
     }
@@ -216,8 +216,8 @@ fn in_editor(before: &Value, cluster: &str) -> anyhow::Result<Value> {
     let editor = std::env::var("EDITOR").ok().filter(|editor| !editor.is_empty());
     let choices = editor.into_iter().chain(["editor".to_owned(), "vi".to_owned()]);
     // Only this user may read the file, because the settings can contain secrets.
-    let chance = api::identity::random().context("the system gives no random numbers")?;
-    let name = format!("{}-config-{chance:032x}.yaml", cluster.replace('/', "_"));
+    let suffix = api::identity::random().context("the system gives no random numbers")?;
+    let name = format!("{}-config-{suffix:032x}.yaml", cluster.replace('/', "_"));
     let path = std::env::temp_dir().join(name);
     let mut file = std::fs::File::options()
         .write(true)

@@ -37,9 +37,9 @@ impl FromStr for HaproxyListener {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let wanted = || format!("{text:?} is not PORT=CHECK, such as 5002=/replica?lag=10MB");
-        let (port, check) = text.split_once('=').ok_or_else(wanted)?;
-        let port = port.parse().ok().filter(|port| *port != 0).ok_or_else(wanted)?;
+        let format_error = || format!("{text:?} is not PORT=CHECK, such as 5002=/replica?lag=10MB");
+        let (port, check) = text.split_once('=').ok_or_else(format_error)?;
+        let port = port.parse().ok().filter(|port| *port != 0).ok_or_else(format_error)?;
         let path = check.split('?').next().unwrap_or_default();
         let mut checks = ROUTES
             .iter()
@@ -92,9 +92,9 @@ impl HaproxyServer {
         };
         let tls = url.starts_with("https:");
         // HAProxy allows only these characters in names.
-        let plain = |c: char| if c.is_ascii_alphanumeric() || "-_.:".contains(c) { c } else { '_' };
+        let sanitize = |c: char| if c.is_ascii_alphanumeric() || "-_.:".contains(c) { c } else { '_' };
         Ok(Self {
-            name: member.name.chars().map(plain).collect(),
+            name: member.name.chars().map(sanitize).collect(),
             postgres: format!("{}:{}", bracketed(host), member.port.unwrap_or(5432)),
             rest_host: (rest_host != *host).then_some(rest_host),
             rest_port: rest_port.unwrap_or(if tls { 443 } else { 80 }),
@@ -104,8 +104,9 @@ impl HaproxyServer {
 
     fn line(&self) -> String {
         let Self { name, postgres, rest_port, .. } = self;
-        let elsewhere = self.rest_host.as_ref().map(|host| format!(" addr {host}")).unwrap_or_default();
-        format!("    server {name} {postgres}{elsewhere} port {rest_port}")
+        let check_addr =
+            self.rest_host.as_ref().map(|host| format!(" addr {}", bracketed(host))).unwrap_or_default();
+        format!("    server {name} {postgres}{check_addr} port {rest_port}")
     }
 }
 
@@ -114,13 +115,13 @@ fn bracketed(host: &str) -> String {
 }
 
 /// The options with which HAProxy reads health checks over TLS.
-fn tls(authority: Option<&Path>, certificate: Option<&Path>) -> String {
-    let verify = match authority {
+fn tls(ca_file: Option<&Path>, certificate: Option<&Path>) -> String {
+    let verify = match ca_file {
         Some(file) => format!("verify required ca-file {}", file.display()),
         None => "verify none".to_owned(),
     };
-    let own = certificate.map(|file| format!(" crt {}", file.display())).unwrap_or_default();
-    format!(" check-ssl {verify}{own}")
+    let crt = certificate.map(|file| format!(" crt {}", file.display())).unwrap_or_default();
+    format!(" check-ssl {verify}{crt}")
 }
 
 /// `haproxy`.
@@ -130,34 +131,34 @@ fn tls(authority: Option<&Path>, certificate: Option<&Path>) -> String {
 pub async fn haproxy(
     access: &ClusterAccess,
     settings: &CtlSettings,
-    wanted: &HaproxyArgs,
+    args: &HaproxyArgs,
 ) -> anyhow::Result<()> {
     let seen = access.read_state().await?;
     ensure!(!seen.member_list.members.is_empty(), "cluster {} has no members", access.cluster());
-    let has_port = wanted.listen.contains(':') && wanted.listen.parse::<std::net::Ipv6Addr>().is_err();
+    let has_port = args.listen.contains(':') && args.listen.parse::<std::net::Ipv6Addr>().is_err();
     ensure!(!has_port, "--listen takes an address without a port: give the ports with --write and --read");
     list::warn_about_missing_members(access, &seen.member_list).await;
     let servers: Vec<HaproxyServer> =
         seen.member_list.members.iter().map(HaproxyServer::new).collect::<Result<_, _>>()?;
-    let authority = wanted.ca_file.as_deref().or(settings.client.tls.cacert.as_deref());
+    let ca_file = args.ca_file.as_deref().or(settings.client.tls.cacert.as_deref());
     let mut text =
         format!("# The cluster {}, by matriarchctl haproxy. Print it again when", access.cluster());
     text += " a member is added or moved.\n";
     text += DEFAULTS;
     if servers.iter().any(|server| server.tls) {
-        text += &tls(authority, wanted.cert.as_deref());
-        if authority.is_none() {
+        text += &tls(ca_file, args.cert.as_deref());
+        if ca_file.is_none() {
             note("HAProxy will not check the members' certificates: name their authority with --ca-file");
         }
-        if wanted.cert.is_none() && settings.client.tls.certfile.is_some() {
+        if args.cert.is_none() && settings.client.tls.certfile.is_some() {
             note(
                 "if restapi.verify_client is required, HAProxy needs a certificate too: name it with --cert",
             );
         }
     }
-    let writes = HaproxyListener { port: wanted.write, check: "/primary".to_owned() };
+    let writes = HaproxyListener { port: args.write, check: "/primary".to_owned() };
     let mut ports = Vec::new();
-    for group in [&writes].into_iter().chain(&wanted.read) {
+    for group in [&writes].into_iter().chain(&args.read) {
         let HaproxyListener { port, check } = group;
         ensure!(!ports.contains(port), "port {port} is given twice: choose another for {check}");
         let name = match ports.len() {
@@ -167,7 +168,7 @@ pub async fn haproxy(
         };
         ports.push(*port);
         let balance = if name == "write" { "" } else { "    balance roundrobin\n" };
-        let address = bracketed(&wanted.listen);
+        let address = bracketed(&args.listen);
         // Writing to a text cannot fail.
         let _ = write!(
             text,
@@ -214,6 +215,7 @@ mod tests {
             line("fd00::1", "https://db1:8008/patroni"),
             "server node_1 [fd00::1]:5433 addr db1 port 8008"
         );
+        assert_eq!(line("db1", "http://[fd00::1]:8008/"), "server node_1 db1:5433 addr [fd00::1] port 8008");
         assert!(HaproxyServer::new(&ListedMember { host: None, ..member("", "http://a:1/") }).is_err());
     }
 }

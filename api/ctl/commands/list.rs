@@ -43,31 +43,31 @@ impl WatchArgs {
 ///
 /// # Errors
 /// If the state of a cluster cannot be read.
-pub async fn list(settings: &CtlSettings, wanted: &ListArgs, tree: bool) -> anyhow::Result<()> {
-    let shape = if tree { ListLayout::Tree } else { ListLayout::Rows(wanted.format) };
-    let interval = wanted.watch.interval()?;
-    let mut reaches = Vec::new();
-    for cluster in &wanted.clusters {
-        reaches.push(ClusterAccess::open(settings, Some(cluster)).await?);
+pub async fn list(settings: &CtlSettings, args: &ListArgs, tree: bool) -> anyhow::Result<()> {
+    let layout = if tree { ListLayout::Tree } else { ListLayout::Rows(args.format) };
+    let interval = args.watch.interval()?;
+    let mut connections = Vec::new();
+    for cluster in &args.clusters {
+        connections.push(ClusterAccess::open(settings, Some(cluster)).await?);
     }
-    if reaches.is_empty() {
-        reaches.push(ClusterAccess::open(settings, None).await?);
+    if connections.is_empty() {
+        connections.push(ClusterAccess::open(settings, None).await?);
     }
     loop {
         if interval.is_some() && std::io::stdout().is_terminal() {
             say("\u{1b}[2J\u{1b}[1;1H")?;
         }
-        if wanted.timestamp {
+        if args.timestamp {
             say(time::stamp(false))?;
         }
-        for access in &reaches {
+        for access in &connections {
             match access.read_state().await {
                 Ok(mut seen) => {
-                    if shape.is_table() {
+                    if layout.is_table() {
                         from_members::complete(access.rest(), &mut seen.member_list).await;
                     }
                     let (member_list, cluster) = (&seen.member_list, access.cluster());
-                    let text = list_rows::write(member_list, cluster, wanted.extended, shape);
+                    let text = list_rows::write(member_list, cluster, args.extended, layout);
                     if tree {
                         report::result(|| list_rows::rows(member_list, cluster), text)?;
                     } else {
@@ -103,9 +103,9 @@ pub async fn history(access: &ClusterAccess, format: OutputFormat) -> anyhow::Re
                 ]);
             }
         }
-        Err(failed) => {
+        Err(store_error) => {
             let body = access.of_any_member("history").await;
-            let Some(Value::Array(lines)) = body else { return Err(failed) };
+            let Some(Value::Array(lines)) = body else { return Err(store_error) };
             for line in lines {
                 let line = line.as_array().cloned().unwrap_or_default();
                 let cells = line.into_iter().map(|value| match value {
@@ -145,13 +145,13 @@ pub async fn dsn(access: &ClusterAccess, member_choice: &MemberChoice) -> anyhow
 /// # Errors
 /// If the cluster cannot be read, or a member does not answer.
 pub async fn version(settings: &CtlSettings, cluster: Option<&str>, names: &[String]) -> anyhow::Result<()> {
-    let own = env!("CARGO_PKG_VERSION");
-    report::result(|| json!({"matriarchctl": own}), format!("matriarchctl version {own}"))?;
+    let ctl_version = env!("CARGO_PKG_VERSION");
+    report::result(|| json!({"matriarchctl": ctl_version}), format!("matriarchctl version {ctl_version}"))?;
     let Some(cluster) = cluster else { return Ok(()) };
     say("")?;
     let access = ClusterAccess::open(settings, Some(cluster)).await?;
     let seen = access.read_state().await?;
-    let (mut silent, mut found) = (0, serde_json::Map::new());
+    let (mut failures, mut found) = (0, serde_json::Map::new());
     for member in select::named(&seen.member_list, cluster, names, RoleArg::Any)? {
         match ask(&access, member, "patroni").await {
             Ok(body) => {
@@ -165,16 +165,16 @@ pub async fn version(settings: &CtlSettings, cluster: Option<&str>, names: &[Str
                     keys.iter().map(|(key, path)| (*key, body.pointer(path).cloned())).collect(),
                 );
                 let text = format!("{}: {}", member.name, versions(&body));
-                report::result(|| json!({"matriarchctl": own, "members": found}), text)?;
+                report::result(|| json!({"matriarchctl": ctl_version, "members": found}), text)?;
             }
             Err(error) => {
-                silent += 1;
+                failures += 1;
                 say(format!("{}: failed to get version: {error:#}", member.name))?;
             }
         }
     }
-    if silent > 0 {
-        bail!("{silent} members did not answer, see above");
+    if failures > 0 {
+        bail!("{failures} members did not answer, see above");
     }
     Ok(())
 }
@@ -197,7 +197,7 @@ pub async fn ask(
 }
 
 /// Warns about members that are down. The store does not have their addresses, so a configuration for
-/// clients lacks them. Prints nothing if the leader does not tell.
+/// clients lacks them. Prints nothing if the leader does not answer.
 pub async fn warn_about_missing_members(
     access: &ClusterAccess,
     members: &crate::cluster::members::MemberList,
@@ -221,7 +221,7 @@ fn versions(body: &Value) -> String {
             format!(" PostgreSQL {major}.{}", version % 10_000)
         }
     });
-    let own = body.pointer("/patroni/matriarch").and_then(Value::as_str);
-    let own = own.map(|version| format!("matriarch {version}, as ")).unwrap_or_default();
-    format!("{own}Patroni {patroni}{}", postgres.unwrap_or_default())
+    let matriarch = body.pointer("/patroni/matriarch").and_then(Value::as_str);
+    let matriarch = matriarch.map(|version| format!("matriarch {version}, as ")).unwrap_or_default();
+    format!("{matriarch}Patroni {patroni}{}", postgres.unwrap_or_default())
 }

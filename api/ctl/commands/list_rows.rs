@@ -34,14 +34,14 @@ impl ListLayout {
 
 /// Returns the output of `list` for one cluster, without a line break at the end.
 #[must_use]
-pub fn write(member_list: &MemberList, cluster: &str, extended: bool, shape: ListLayout) -> String {
-    let table = shape.is_table();
-    let output_table = member_table(member_list, cluster, extended, shape, table);
-    let text = match shape {
+pub fn write(member_list: &MemberList, cluster: &str, extended: bool, layout: ListLayout) -> String {
+    let is_table = layout.is_table();
+    let output_table = member_table(member_list, cluster, extended, layout, is_table);
+    let text = match layout {
         ListLayout::Tree => output_table.table(false),
         ListLayout::Rows(format) => output_table.write(format, "\t"),
     };
-    if table { format!("{text}{}", notes(member_list)) } else { text }
+    if is_table { format!("{text}{}", notes(member_list)) } else { text }
 }
 
 /// Prints the members as the result of a command that changes something.
@@ -75,13 +75,13 @@ fn member_table(
     member_list: &MemberList,
     cluster: &str,
     extended: bool,
-    shape: ListLayout,
-    table: bool,
+    layout: ListLayout,
+    is_table: bool,
 ) -> OutputTable {
     let hosts: Vec<&ListedMember> =
         member_list.members.iter().filter(|member| member.host.is_some()).collect();
     let distinct: BTreeSet<_> = hosts.iter().map(|member| &member.host).collect();
-    let ports = hosts.iter().any(|member| member.port.is_some_and(|port| port != 5432))
+    let show_ports = hosts.iter().any(|member| member.port.is_some_and(|port| port != 5432))
         || distinct.len() < hosts.len();
     let extra: [(&str, HasColumnValue); 4] = [
         ("Pending restart", |member| member.restart.pending),
@@ -95,31 +95,31 @@ fn member_table(
         .map(|(name, _)| name)
         .collect();
 
-    let mut columns: Vec<&str> = if table { Vec::new() } else { vec!["Cluster"] };
+    let mut columns: Vec<&str> = if is_table { Vec::new() } else { vec!["Cluster"] };
     columns.extend(["Member", "Host", "Role", "State", "TL", "Receive LSN"]);
-    columns.push(if table { "Lag" } else { "Receive Lag" });
+    columns.push(if is_table { "Lag" } else { "Receive Lag" });
     columns.push("Replay LSN");
-    columns.push(if table { "Lag" } else { "Replay Lag" });
+    columns.push(if is_table { "Lag" } else { "Replay Lag" });
     columns.extend(&shown);
     // Only in tables for people: Patroni has no such column, and programs may depend on the number
     // of columns.
-    let copies = table && member_list.members.iter().any(|member| member.copying.is_some());
-    columns.extend(copies.then_some("Copying"));
+    let show_copying = is_table && member_list.members.iter().any(|member| member.copying.is_some());
+    columns.extend(show_copying.then_some("Copying"));
     // Only in JSON and YAML, where programs read columns by name. Tables for people have an extra
     // line for it.
-    let by_name = matches!(shape, ListLayout::Rows(OutputFormat::Json | OutputFormat::Yaml));
-    let old_data = by_name && member_list.members.iter().any(|member| member.old_data > 0);
-    columns.extend(old_data.then_some("Old data in MB"));
+    let by_name = matches!(layout, ListLayout::Rows(OutputFormat::Json | OutputFormat::Yaml));
+    let show_old_data = by_name && member_list.members.iter().any(|member| member.old_data > 0);
+    columns.extend(show_old_data.then_some("Old data in MB"));
 
     let order =
-        if shape == ListLayout::Tree { tree(&member_list.members) } else { flat(&member_list.members) };
+        if layout == ListLayout::Tree { tree(&member_list.members) } else { flat(&member_list.members) };
     let rows = order.into_iter().map(|(label, member)| {
-        let mut row = if table { Vec::new() } else { vec![Cell::text(cluster)] };
-        row.extend(cells(&label, member, ports));
-        row.extend(shown.iter().map(|column| extra_cell(column, member, table)));
-        row.extend(copies.then(|| member.copying.as_deref().map_or(Cell::Empty, Cell::text)));
+        let mut row = if is_table { Vec::new() } else { vec![Cell::text(cluster)] };
+        row.extend(cells(&label, member, show_ports));
+        row.extend(shown.iter().map(|column| extra_cell(column, member, is_table)));
+        row.extend(show_copying.then(|| member.copying.as_deref().map_or(Cell::Empty, Cell::text)));
         let size = Some(member.old_data).filter(|bytes| *bytes > 0).map(megabytes);
-        row.extend(old_data.then(|| size.map_or(Cell::Empty, Cell::Number)));
+        row.extend(show_old_data.then(|| size.map_or(Cell::Empty, Cell::Number)));
         row
     });
     OutputTable {
@@ -130,9 +130,9 @@ fn member_table(
     }
 }
 
-fn cells(label: &str, member: &ListedMember, ports: bool) -> Vec<Cell> {
+fn cells(label: &str, member: &ListedMember, show_ports: bool) -> Vec<Cell> {
     let host = match (&member.host, member.port) {
-        (Some(host), Some(port)) if ports => format!("{host}:{port}"),
+        (Some(host), Some(port)) if show_ports => format!("{host}:{port}"),
         (Some(host), _) => host.clone(),
         (None, _) => String::new(),
     };
@@ -169,8 +169,8 @@ fn positions(member: &ListedMember) -> (Option<&LsnAndLag>, Option<&LsnAndLag>) 
     }
 }
 
-fn position_cells(place: Option<&LsnAndLag>) -> (Cell, Cell) {
-    match place {
+fn position_cells(position: Option<&LsnAndLag>) -> (Cell, Cell) {
+    match position {
         None => (Cell::Empty, Cell::Empty),
         Some(LsnAndLag(None)) => (Cell::text("unknown"), Cell::Empty),
         Some(LsnAndLag(Some((lsn, lag)))) => (Cell::text(&**lsn), Cell::Number(megabytes(*lag))),
@@ -193,13 +193,13 @@ fn titled(role: &str) -> String {
     role.split('_').map(word).collect::<Vec<String>>().join(" ")
 }
 
-fn extra_cell(column: &str, member: &ListedMember, table: bool) -> Cell {
+fn extra_cell(column: &str, member: &ListedMember, is_table: bool) -> Cell {
     match column {
         "Pending restart" => Cell::text(if member.restart.pending { "*" } else { "" }),
         "Pending restart reason" => {
             let reasons = member.restart.reasons.iter().map(|(parameter, old, new)| {
                 let change = format!("{parameter}: {old}->{new}");
-                if table && change.chars().count() > LONGEST_REASON {
+                if is_table && change.chars().count() > LONGEST_REASON {
                     format!("{parameter}: [hidden - too long]")
                 } else {
                     change
@@ -225,23 +225,29 @@ fn tree(members: &[ListedMember]) -> Vec<(String, &ListedMember)> {
     let leader = members.iter().find(|member| member.is_leader());
     let replicas: BTreeSet<&str> =
         members.iter().filter(|member| !member.is_leader()).map(|member| member.name.as_str()).collect();
-    let mut below: BTreeMap<Option<&str>, Vec<&ListedMember>> = BTreeMap::new();
+    let mut children: BTreeMap<Option<&str>, Vec<&ListedMember>> = BTreeMap::new();
     for member in members.iter().filter(|member| !member.is_leader()) {
         let source = member.tags.get("replicatefrom").and_then(serde_json::Value::as_str);
         let source = source.filter(|source| *source != member.name && replicas.contains(source));
-        below.entry(source.or(leader.map(|leader| leader.name.as_str()))).or_default().push(member);
+        children.entry(source.or(leader.map(|leader| leader.name.as_str()))).or_default().push(member);
     }
     let mut rows = Vec::new();
     if let Some(leader) = leader {
         rows.push((leader.name.clone(), leader));
     }
-    let top = below.get(&leader.map(|leader| leader.name.as_str()));
-    let mut left: Vec<(usize, &ListedMember)> =
+    let top = children.get(&leader.map(|leader| leader.name.as_str()));
+    let mut stack: Vec<(usize, &ListedMember)> =
         top.into_iter().flatten().rev().map(|member| (1, *member)).collect();
-    while let Some((level, member)) = left.pop() {
+    while let Some((level, member)) = stack.pop() {
         rows.push((format!("{}+ {}", "  ".repeat(level - 1), member.name), member));
-        let lower = below.get(&Some(member.name.as_str()));
-        left.extend(lower.into_iter().flatten().rev().map(|member| (level + 1, *member)));
+        let downstream = children.get(&Some(member.name.as_str()));
+        stack.extend(downstream.into_iter().flatten().rev().map(|member| (level + 1, *member)));
+    }
+    // Replicas that name each other as their source are below no other member.
+    for member in members {
+        if !rows.iter().any(|(_, shown)| shown.name == member.name) {
+            rows.push((format!("+ {}", member.name), member));
+        }
     }
     rows
 }
@@ -252,8 +258,8 @@ fn notes(member_list: &MemberList) -> String {
         if member.is_second_primary {
             text.push_str(&format!("\n {} runs as a primary, but it is not the leader", member.name));
         }
-        for one in &member.retrying {
-            text.push_str(&format!("\n {} {}", member.name, retrying::line(one)));
+        for retry in &member.retrying {
+            text.push_str(&format!("\n {} {}", member.name, retrying::line(retry)));
         }
     }
     if member_list.pause {
@@ -315,10 +321,10 @@ mod tests {
             ..ListedMember::default()
         };
         let member_list = MemberList { members: vec![copy], ..MemberList::default() };
-        for shape in [ListLayout::Tree, ListLayout::Rows(OutputFormat::Pretty)] {
+        for layout in [ListLayout::Tree, ListLayout::Rows(OutputFormat::Pretty)] {
             assert!(
-                write(&member_list, "batman", false, shape).contains("| 10 MB/s, 5 s left |"),
-                "{shape:?}"
+                write(&member_list, "batman", false, layout).contains("| 10 MB/s, 5 s left |"),
+                "{layout:?}"
             );
         }
         for format in [OutputFormat::Tsv, OutputFormat::Json, OutputFormat::Yaml] {

@@ -20,7 +20,7 @@ use crate::output::{OutputFormat, prompt, time};
 /// Timeout of a request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// Interval for checking the progress of a copy.
-const CLONE_PAUSE: Duration = Duration::from_secs(1);
+const CLONE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a member may fail to answer while it copies.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -93,10 +93,10 @@ pub async fn ask_member(
     method: Method,
     endpoint: &str,
     body: Option<&Value>,
-    deadline: Duration,
+    timeout: Duration,
 ) -> anyhow::Result<MemberResponse> {
     let url = select::api_url(member)?;
-    Ok(access.rest().ask(url, method, endpoint, body, deadline).await?)
+    Ok(access.rest().ask(url, method, endpoint, body, timeout).await?)
 }
 
 /// Prints the cluster and returns the selected members.
@@ -204,8 +204,8 @@ async fn start_clone(
             ask_member(access, member, Method::POST, "reinitialize", Some(&body), REQUEST_TIMEOUT).await;
         let accepted = report("reinitialize", member, &answer, false)?;
         let busy = matches!(&answer, Ok(answer) if answer.body.trim_end().ends_with(" already in progress"));
-        let again = !accepted && busy && body.get("force") == Some(&Value::Bool(false));
-        if !again || !prompt::confirm_further("Do you want to cancel it and reinitialize anyway?")? {
+        let can_force = !accepted && busy && body.get("force") == Some(&Value::Bool(false));
+        if !can_force || !prompt::confirm_further("Do you want to cancel it and reinitialize anyway?")? {
             return Ok(accepted);
         }
         body = json!({ "force": true, "from_leader": from_leader });
@@ -215,29 +215,29 @@ async fn start_clone(
 /// Waits for the copies and prints their progress. Counts failures.
 async fn await_clones(
     access: &ClusterAccess,
-    mut left: Vec<&ListedMember>,
+    mut pending: Vec<&ListedMember>,
     tally: &mut FailureCount,
 ) -> anyhow::Result<()> {
-    let mut shown = 0;
+    let mut shown_count = 0;
     let mut progress: BTreeMap<&str, (Moment, String)> = BTreeMap::new();
-    while !left.is_empty() {
-        if shown != left.len() {
-            shown = left.len();
-            let names: Vec<&str> = left.iter().map(|member| member.name.as_str()).collect();
+    while !pending.is_empty() {
+        if shown_count != pending.len() {
+            shown_count = pending.len();
+            let names: Vec<&str> = pending.iter().map(|member| member.name.as_str()).collect();
             say(format!("Waiting for reinitialize to complete on: {}", names.join(", ")))?;
         }
-        tokio::time::sleep(CLONE_PAUSE).await;
-        let mut still = Vec::new();
-        for member in left {
+        tokio::time::sleep(CLONE_POLL_INTERVAL).await;
+        let mut still_pending = Vec::new();
+        for member in pending {
             let answer = ask_member(access, member, Method::GET, "patroni", None, REQUEST_TIMEOUT).await;
             let body = answer.ok().and_then(|answer| serde_json::from_str::<Value>(&answer.body).ok());
-            let word = |path: &str| body.as_ref()?.pointer(path)?.as_str();
-            let (last_answer, far) =
+            let text_at = |path: &str| body.as_ref()?.pointer(path)?.as_str();
+            let (last_answer, last_progress) =
                 progress.entry(&member.name).or_insert_with(|| (Moment::now(), String::new()));
             if body.is_some() {
                 *last_answer = Moment::now();
             }
-            match (word("/state"), word("/patroni/copy_failed")) {
+            match (text_at("/state"), text_at("/patroni/copy_failed")) {
                 // The member may be restarting, so keep waiting.
                 (None, _) if Moment::now().since(*last_answer) > SILENCE_TIMEOUT => {
                     say(format!(
@@ -248,12 +248,12 @@ async fn await_clones(
                     tally.fail();
                 }
                 (None | Some("creating replica"), _) => {
-                    let now = word("/patroni/copying").unwrap_or_default();
-                    if !now.is_empty() && now != far {
-                        note(format!("{} {}: {now}", time::stamp(false), member.name));
-                        now.clone_into(far);
+                    let copying = text_at("/patroni/copying").unwrap_or_default();
+                    if !copying.is_empty() && copying != last_progress {
+                        note(format!("{} {}: {copying}", time::stamp(false), member.name));
+                        copying.clone_into(last_progress);
                     }
-                    still.push(member);
+                    still_pending.push(member);
                 }
                 (Some(_), Some(why)) => {
                     say(format!("Reinitialize failed on: {} ({why}); its old data are kept", member.name))?;
@@ -262,7 +262,7 @@ async fn await_clones(
                 (Some(_), None) => say(format!("Reinitialize is completed on: {}", member.name))?,
             }
         }
-        left = still;
+        pending = still_pending;
     }
     Ok(())
 }

@@ -14,14 +14,14 @@ use crate::output::prompt::say;
 ///
 /// # Errors
 /// If nothing was changed, or with `--wait`, if a member did not react in time.
-pub async fn set(access: &ClusterAccess, on: bool, wanted: &PauseArgs) -> anyhow::Result<()> {
+pub async fn set(access: &ClusterAccess, on: bool, args: &PauseArgs) -> anyhow::Result<()> {
     let seen = access.read_state().await?;
     if seen.modes.pause == on {
         bail!("Cluster is {} paused", if on { "already" } else { "not" });
     }
     let what = format!("{} cluster management", if on { "pause" } else { "resume" });
     patch_config::send(access, &seen, "pause", &json!(on.then_some(true)), &what).await?;
-    if wanted.wait { wait(access, on, &seen).await } else { done(on) }
+    if args.wait { wait(access, on, &seen).await } else { done(on) }
 }
 
 fn done(on: bool) -> anyhow::Result<()> {

@@ -26,23 +26,23 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// # Errors
 /// If there is no such member, or PostgreSQL returns an error. With `--watch`, errors are printed
 /// and the query is repeated.
-pub async fn query(access: &ClusterAccess, wanted: &QueryArgs) -> anyhow::Result<()> {
-    let sql = match (&wanted.command, &wanted.file) {
+pub async fn query(access: &ClusterAccess, args: &QueryArgs) -> anyhow::Result<()> {
+    let sql = match (&args.command, &args.file) {
         (Some(sql), _) => sql.clone(),
         (None, Some(file)) => input_file::read(file)?,
         (None, None) => bail!("You need to specify either --command or --file"),
     };
-    let password = match wanted.password {
+    let password = match args.password {
         true => Some(prompt::password("leave --password out and set PGPASSWORD")?),
         false => variable("PGPASSWORD"),
     };
-    let interval = wanted.watch.interval()?;
+    let interval = args.watch.interval()?;
     let mut session = None;
     loop {
         let round = async {
             let open = match session.take() {
                 Some(open) => open,
-                None => QuerySession::open(access, wanted, password.as_deref()).await?,
+                None => QuerySession::open(access, args, password.as_deref()).await?,
             };
             let output_table = open.run(&sql).await?;
             // After an error, select the member again, because the leader may have changed.
@@ -51,7 +51,7 @@ pub async fn query(access: &ClusterAccess, wanted: &QueryArgs) -> anyhow::Result
         };
         match round.await {
             Ok(output_table) if output_table.columns.is_empty() => {}
-            Ok(output_table) => say(output_table.write(wanted.format, &wanted.delimiter))?,
+            Ok(output_table) => say(output_table.write(args.format, &args.delimiter))?,
             // With `--watch`, continue after an error.
             Err(error) if interval.is_some() => note(format!("{} {error:#}", time::stamp(false))),
             Err(error) => return Err(error),
@@ -69,21 +69,17 @@ struct QuerySession {
 }
 
 impl QuerySession {
-    async fn open(
-        access: &ClusterAccess,
-        wanted: &QueryArgs,
-        password: Option<&str>,
-    ) -> anyhow::Result<Self> {
+    async fn open(access: &ClusterAccess, args: &QueryArgs, password: Option<&str>) -> anyhow::Result<Self> {
         let seen = access.read_state().await?;
-        let role = wanted.member_choice.role;
+        let role = args.member_choice.role;
         let member =
-            select::one(&seen.member_list, access.cluster(), role, wanted.member_choice.member.as_deref())?;
+            select::one(&seen.member_list, access.cluster(), role, args.member_choice.member.as_deref())?;
         let Some(host) = &member.host else {
             bail!("{} publishes no address of its Postgres yet: look at its log", member.name);
         };
-        let user = wanted.username.clone().or_else(|| variable("PGUSER")).or_else(|| whoami::username().ok());
+        let user = args.username.clone().or_else(|| variable("PGUSER")).or_else(|| whoami::username().ok());
         let user = user.unwrap_or_else(|| "postgres".to_owned());
-        let dbname = wanted.dbname.clone().or_else(|| variable("PGDATABASE")).unwrap_or_else(|| user.clone());
+        let dbname = args.dbname.clone().or_else(|| variable("PGDATABASE")).unwrap_or_else(|| user.clone());
         let port = member.port.unwrap_or(5432);
         let mut settings = tokio_postgres::Config::new();
         settings
@@ -96,8 +92,8 @@ impl QuerySession {
         let (mode, files) = tls(variable("PGSSLMODE").as_deref())?;
         settings.ssl_mode(mode);
         let tls = MakeRustlsConnect::new(api::tls::client(&files)?);
-        let kept = || pgpass::password([host, &port.to_string(), &dbname, &user]);
-        if let Some(password) = password.map(str::to_owned).or_else(kept) {
+        let from_pgpass = || pgpass::password([host, &port.to_string(), &dbname, &user]);
+        if let Some(password) = password.map(str::to_owned).or_else(from_pgpass) {
             settings.password(password);
         }
         let failed = || format!("No connection to member {} is available", member.name);
@@ -121,12 +117,12 @@ impl QuerySession {
         };
         let row =
             self.client.query_one("SELECT pg_catalog.pg_is_in_recovery()", &[]).await.map_err(error_text)?;
-        let recovers: bool = row.try_get(0).map_err(error_text)?;
-        if recovers == wants_recovery {
+        let in_recovery: bool = row.try_get(0).map_err(error_text)?;
+        if in_recovery == wants_recovery {
             return Ok(());
         }
-        let is = if recovers { "still a standby" } else { "no standby any more" };
-        bail!("{} is {is}: the cluster is changing its leader, try again in a moment", self.member)
+        let state = if in_recovery { "still a standby" } else { "no standby any more" };
+        bail!("{} is {state}: the cluster is changing its leader, try again in a moment", self.member)
     }
 
     async fn run(&self, sql: &str) -> anyhow::Result<OutputTable> {
@@ -193,7 +189,7 @@ fn cell(text: &str, kind: Option<&Type>) -> Cell {
 /// Formats an error of PostgreSQL with its code in one line.
 fn error_text(error: tokio_postgres::Error) -> anyhow::Error {
     match error.as_db_error() {
-        Some(answer) => anyhow::anyhow!("{} (SQLSTATE {})", answer.message(), answer.code().code()),
+        Some(db_error) => anyhow::anyhow!("{} (SQLSTATE {})", db_error.message(), db_error.code().code()),
         None => anyhow::Error::new(error),
     }
 }

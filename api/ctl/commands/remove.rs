@@ -60,10 +60,10 @@ pub async fn remove(access: &ClusterAccess, format: OutputFormat) -> anyhow::Res
 
 /// Returns the members whose daemon answers.
 async fn running_members(access: &ClusterAccess, member_list: &MemberList) -> Vec<String> {
-    let asked = member_list.members.iter().map(|member| async {
+    let requests = member_list.members.iter().map(|member| async {
         let url = member.api_url.as_deref()?;
         let answer = access.rest().ask(url, Method::GET, "liveness", None, MEMBER_TIMEOUT).await;
         answer.is_ok().then(|| member.name.clone())
     });
-    join_all(asked).await.into_iter().flatten().collect()
+    join_all(requests).await.into_iter().flatten().collect()
 }

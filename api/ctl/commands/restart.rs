@@ -34,11 +34,11 @@ const LIMITS: [&str; 5] = [
 ///
 /// # Errors
 /// If a member was not restarted.
-pub async fn restart(access: &ClusterAccess, wanted: &RestartArgs) -> anyhow::Result<()> {
-    let force = wanted.force.force;
+pub async fn restart(access: &ClusterAccess, args: &RestartArgs) -> anyhow::Result<()> {
+    let force = args.force.force;
     let seen = access.read_state().await?;
-    let mut members = choose(access, &seen, &wanted.members.members, wanted.role)?;
-    let scheduled = match &wanted.scheduled {
+    let mut members = choose(access, &seen, &args.members.members, args.role)?;
+    let scheduled = match &args.scheduled {
         None if !force => {
             let question = format!("When should the restart take place (e.g. {}) ", time::in_an_hour());
             Some(prompt::prompt(&question, Some("now"), prompt::FORCE)?)
@@ -46,22 +46,22 @@ pub async fn restart(access: &ClusterAccess, wanted: &RestartArgs) -> anyhow::Re
         given => given.clone(),
     };
     let at = time::scheduled(scheduled.as_deref())?;
-    if wanted.pending && at.is_none() {
+    if args.pending && at.is_none() {
         members.retain(|member| member.restart.pending);
         if members.is_empty() {
             return say("No member waits for a restart");
         }
     }
-    if wanted.any {
+    if args.any {
         let chosen = any_index(members.len());
         members = members.into_iter().skip(chosen).take(1).collect();
     }
     let leader_first = members.iter().any(|member| member.is_leader() && lowers_a_limit(member));
     // Otherwise the leader is last, because then the others are ready to take its place.
     members.sort_by_key(|member| member.is_leader() != leader_first);
-    let mut content = Map::new();
-    agree_to_restart(&members, wanted, at.as_deref())?;
-    let version = match &wanted.pg_version {
+    let mut body = Map::new();
+    confirm_restart(&members, args, at.as_deref())?;
+    let version = match &args.pg_version {
         None if !force => {
             let question = "Restart if the PostgreSQL version is less than provided (e.g. 9.5.2) ";
             prompt::prompt(question, Some(""), prompt::FORCE)?
@@ -70,25 +70,24 @@ pub async fn restart(access: &ClusterAccess, wanted: &RestartArgs) -> anyhow::Re
     };
     if !version.is_empty() {
         check_version(&version)?;
-        content.insert("postgres_version".to_owned(), json!(version));
+        body.insert("postgres_version".to_owned(), json!(version));
     }
-    if wanted.pending {
-        content.insert("restart_pending".to_owned(), json!(true));
+    if args.pending {
+        body.insert("restart_pending".to_owned(), json!(true));
     }
     if let Some(at) = &at {
         if seen.modes.pause {
             bail!("Can't schedule restart in the paused state: run matriarchctl resume first");
         }
-        content.insert("schedule".to_owned(), json!(at));
+        body.insert("schedule".to_owned(), json!(at));
     }
-    if let Some(timeout) = &wanted.timeout {
-        content.insert("timeout".to_owned(), json!(timeout));
+    if let Some(timeout) = &args.timeout {
+        body.insert("timeout".to_owned(), json!(timeout));
     }
-    let is_whole = members.len() > 1 && members.len() == seen.member_list.members.len();
-    let is_plain = at.is_none() && version.is_empty() && !seen.modes.pause && !seen.modes.standby_cluster;
-    let hands_over = is_whole && is_plain && !leader_first;
-    let done =
-        restart_each(access, &members, Value::Object(content), force && at.is_some(), hands_over).await;
+    let is_whole_cluster = members.len() > 1 && members.len() == seen.member_list.members.len();
+    let can_switch = at.is_none() && version.is_empty() && !seen.modes.pause && !seen.modes.standby_cluster;
+    let switch_over = is_whole_cluster && can_switch && !leader_first;
+    let done = restart_each(access, &members, Value::Object(body), force && at.is_some(), switch_over).await;
     crate::commands::list_rows::note_result(access).await;
     done
 }
@@ -102,13 +101,13 @@ fn lowers_a_limit(leader: &ListedMember) -> bool {
     })
 }
 
-fn streams(member: &ListedMember) -> bool {
+fn is_streaming(member: &ListedMember) -> bool {
     member.state == "streaming"
 }
 
-/// Waits until the members are as wanted, at most [`SWITCHOVER_TIMEOUT`]. Returns false if they are not.
-async fn wait(access: &ClusterAccess, wanted: impl Fn(&MemberList) -> bool) -> anyhow::Result<bool> {
-    let found = access.wait_until(SWITCHOVER_TIMEOUT, |view| wanted(&MemberList::from_view(view)));
+/// Waits until `condition` is true for the members. Returns false after [`SWITCHOVER_TIMEOUT`].
+async fn wait(access: &ClusterAccess, condition: impl Fn(&MemberList) -> bool) -> anyhow::Result<bool> {
+    let found = access.wait_until(SWITCHOVER_TIMEOUT, |view| condition(&MemberList::from_view(view)));
     Ok(progress::with_progress(access, found).await?.is_some())
 }
 
@@ -120,7 +119,7 @@ async fn hand_over(access: &ClusterAccess, leader: &ListedMember) -> anyhow::Res
     let synchronous = access.read_state().await?.modes.synchronous;
     wait(access, |member_list| {
         let may_lead = |member: &ListedMember| !synchronous || member.role.ends_with("_standby");
-        member_list.members.iter().any(|member| streams(member) && may_lead(member))
+        member_list.members.iter().any(|member| is_streaming(member) && may_lead(member))
     })
     .await?;
     let body = json!({ "leader": name });
@@ -154,18 +153,18 @@ async fn restart_each(
     access: &ClusterAccess,
     members: &[&ListedMember],
     content: Value,
-    replace: bool,
-    hands_over: bool,
+    replace_scheduled: bool,
+    switch_over: bool,
 ) -> anyhow::Result<()> {
     let mut tally = FailureCount::new("restart");
-    let mut left = members.iter();
-    while let Some(member) = left.next() {
-        if hands_over && member.is_leader() && hand_over(access, member).await? {
+    let mut remaining = members.iter();
+    while let Some(member) = remaining.next() {
+        if switch_over && member.is_leader() && hand_over(access, member).await? {
             say(format!("Success: restart on member {}", member.name))?;
             tally.count(true);
             continue;
         }
-        if replace && member.restart.scheduled.is_some() {
+        if replace_scheduled && member.restart.scheduled.is_some() {
             let answer = ask_member(access, member, Method::DELETE, "restart", None, REQUEST_TIMEOUT).await;
             report("flush scheduled restart", member, &answer, true)?;
         }
@@ -191,13 +190,15 @@ async fn restart_each(
         let done = done?;
         tally.count(done);
         // One replica at a time, so that the others can replace the leader.
-        let must_stream = done && hands_over && !member.is_leader();
-        if must_stream && !wait(access, |member_list| member_list.member(name).is_none_or(streams)).await? {
+        let must_stream = done && switch_over && !member.is_leader();
+        if must_stream
+            && !wait(access, |member_list| member_list.member(name).is_none_or(is_streaming)).await?
+        {
             bail!(
                 "stopped at {name}, which does not stream after {SWITCHOVER_TIMEOUT:?}: look at matriarchctl why"
             );
         }
-        let names: Vec<&str> = left.clone().map(|member| member.name.as_str()).collect();
+        let names: Vec<&str> = remaining.clone().map(|member| member.name.as_str()).collect();
         // If a restart is already scheduled there, continue with the next member.
         let harmless = matches!(&answer, Ok(MemberResponse { code: 409, .. }));
         if !done && !harmless && !names.is_empty() {
@@ -211,9 +212,9 @@ async fn restart_each(
     tally.end()
 }
 
-fn agree_to_restart(members: &[&ListedMember], wanted: &RestartArgs, at: Option<&str>) -> anyhow::Result<()> {
-    let Some(at) = at else { return select::confirm(members, wanted.force.force, "restart") };
-    let question = if wanted.pending {
+fn confirm_restart(members: &[&ListedMember], args: &RestartArgs, at: Option<&str>) -> anyhow::Result<()> {
+    let Some(at) = at else { return select::confirm(members, args.force.force, "restart") };
+    let question = if args.pending {
         "The nodes needing a restart will be identified at the scheduled time, and might be different from the \
          ones showing pending restart right now. Is this fine?"
             .to_owned()
@@ -221,7 +222,7 @@ fn agree_to_restart(members: &[&ListedMember], wanted: &RestartArgs, at: Option<
         let names: Vec<&str> = members.iter().map(|member| member.name.as_str()).collect();
         format!("Are you sure you want to schedule restart of members {} at {at}?", names.join(", "))
     };
-    if wanted.force.force || prompt::confirm(&question)? {
+    if args.force.force || prompt::confirm(&question)? {
         return Ok(());
     }
     bail!("Aborted scheduled restart: nothing was done")
@@ -229,8 +230,8 @@ fn agree_to_restart(members: &[&ListedMember], wanted: &RestartArgs, at: Option<
 
 /// Selects one of `count` members at random for `--any`.
 fn any_index(count: usize) -> usize {
-    let nanos = usize::try_from(dcs::Moment::now().0 / 1000).unwrap_or_default();
-    nanos.checked_rem(count).unwrap_or_default()
+    let seed = usize::try_from(dcs::Moment::now().0 / 1000).unwrap_or_default();
+    seed.checked_rem(count).unwrap_or_default()
 }
 
 fn check_version(text: &str) -> anyhow::Result<()> {

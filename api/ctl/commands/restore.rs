@@ -31,13 +31,13 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 ///
 /// # Errors
 /// If there is no leader, or a check refuses. Then the cluster goes on with its present data.
-pub async fn restore(access: &ClusterAccess, wanted: &RestoreArgs) -> anyhow::Result<()> {
+pub async fn restore(access: &ClusterAccess, args: &RestoreArgs) -> anyhow::Result<()> {
     let seen = access.read_state().await?;
     let leader = select::one(&seen.member_list, access.cluster(), None, None)?;
-    if !wanted.accept && !wanted.undo {
-        return make_copy(access, leader, wanted).await;
+    if !args.accept && !args.undo {
+        return make_copy(access, leader, args).await;
     }
-    let since = if wanted.accept {
+    let since = if args.accept {
         let copy = readable_copy(access, leader).await?;
         copy.reached.unwrap_or(copy.target)
     } else {
@@ -51,13 +51,13 @@ pub async fn restore(access: &ClusterAccess, wanted: &RestoreArgs) -> anyhow::Re
          its quarantine. Continue?",
         leader.name
     );
-    if !wanted.force.force && !confirm(&question)? {
+    if !args.force.force && !confirm(&question)? {
         bail!("nothing was changed");
     }
-    let work = if wanted.accept { "accept" } else { "undo" };
+    let work = if args.accept { "accept" } else { "undo" };
     let body = json!({"work": work});
-    let asked = ask_member(access, leader, Method::POST, "backups", Some(&body), EXCHANGE_TIMEOUT);
-    let answer = progress::with_progress(access, asked).await?;
+    let request = ask_member(access, leader, Method::POST, "backups", Some(&body), EXCHANGE_TIMEOUT);
+    let answer = progress::with_progress(access, request).await?;
     if answer.code != 200 {
         bail!("{} answered {answer}", leader.name);
     }
@@ -134,29 +134,29 @@ async fn readable_copy(
 async fn make_copy(
     access: &ClusterAccess,
     leader: &members::ListedMember,
-    wanted: &RestoreArgs,
+    args: &RestoreArgs,
 ) -> anyhow::Result<()> {
-    let step = wanted.back.as_ref().or(wanted.forward.as_ref());
-    let to = match (step, &wanted.to) {
-        (Some(step), _) => Some(moved(&readable_copy(access, leader).await?, step, wanted.back.is_some())?),
+    let step = args.back.as_ref().or(args.forward.as_ref());
+    let to = match (step, &args.to) {
+        (Some(step), _) => Some(moved(&readable_copy(access, leader).await?, step, args.back.is_some())?),
         (None, Some(to)) => Some(target(to, &TimeZone::system())?),
         (None, None) => None,
     };
     let mut body = json!({"work": "restore", "reuse": step.is_some()});
-    let texts = [("to", &to), ("backup", &wanted.backup), ("into", &wanted.into)];
+    let texts = [("to", &to), ("backup", &args.backup), ("into", &args.into)];
     if let Some(fields) = body.as_object_mut() {
         fields
             .extend(texts.iter().filter_map(|(key, text)| Some(((*key).to_owned(), json!(text.as_ref()?)))));
     }
     backup::begin(access, leader, &body).await?;
     let ready = async {
-        let (mut report, mut is_told) = (PercentReport::default(), false);
+        let (mut report, mut is_announced) = (PercentReport::default(), false);
         loop {
             let copy = backup::read(access, leader).await?.copy.context("the copy was removed")?;
             if !copy.problem.is_empty() {
                 bail!("{}", copy.problem);
             }
-            if !std::mem::replace(&mut is_told, true) {
+            if !std::mem::replace(&mut is_announced, true) {
                 let RestoredCopy { target, backup, .. } = &copy;
                 note(format!(
                     "restoring {target} from the backup {backup} on {}; the cluster is not changed",
@@ -203,9 +203,9 @@ fn target(to: &str, zone: &TimeZone) -> anyhow::Result<String> {
     if to == "latest" || to.starts_with("point:") || to.parse::<dcs::Lsn>().is_ok() {
         return Ok(to.to_owned());
     }
-    let plain = to.trim().replace('/', "-");
-    if plain.parse::<Timestamp>().is_err()
-        && let Ok(local) = plain.parse::<DateTime>()
+    let normalized = to.trim().replace('/', "-");
+    if normalized.parse::<Timestamp>().is_err()
+        && let Ok(local) = normalized.parse::<DateTime>()
     {
         let found = zone.to_ambiguous_timestamp(local);
         let (earlier, later) = (found.earlier()?, found.later()?);

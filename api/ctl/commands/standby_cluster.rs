@@ -14,7 +14,7 @@ use crate::output::{prompt, time};
 
 /// Timeout in multiples of `loop_wait`. It is long, because the leader's PostgreSQL must stop with
 /// a checkpoint.
-const ROUNDS: u32 = 30;
+const TIMEOUT_CYCLES: u32 = 30;
 
 /// `demote-cluster`.
 #[derive(Debug, Args)]
@@ -70,7 +70,7 @@ impl ClusterRoleChange {
     }
 
     /// True if the leader has the role that this change should produce.
-    fn fits(self, leader: &Member) -> bool {
+    fn has_target_role(self, leader: &Member) -> bool {
         match self {
             Self::Demote => leader.role == "standby_leader",
             Self::Promote => leader.takes_writes(),
@@ -78,10 +78,10 @@ impl ClusterRoleChange {
     }
 
     /// True if the change is complete. After a demotion, the old leader must also be running again.
-    fn is_done(self, view: &ClusterView, before: &NodeName) -> bool {
+    fn is_done(self, view: &ClusterView, old_leader: &NodeName) -> bool {
         let runs = |member: &Member| member.state == "running";
-        view.leader_member().is_some_and(|leader| self.fits(leader) && runs(leader))
-            && (self == Self::Promote || view.members.get(before).is_some_and(runs))
+        view.leader_member().is_some_and(|leader| self.has_target_role(leader) && runs(leader))
+            && (self == Self::Promote || view.members.get(old_leader).is_some_and(runs))
     }
 
     /// Returns what the user can do after a timeout.
@@ -103,33 +103,33 @@ impl ClusterRoleChange {
 ///
 /// # Errors
 /// If the cluster did not become a standby cluster.
-pub async fn demote(access: &ClusterAccess, wanted: &DemoteClusterArgs) -> anyhow::Result<()> {
-    let WalSourceArgs { host, port, restore_command } = &wanted.source;
+pub async fn demote(access: &ClusterAccess, args: &DemoteClusterArgs) -> anyhow::Result<()> {
+    let WalSourceArgs { host, port, restore_command } = &args.source;
     let source = [
         ("host", host.as_ref().map(|host| json!(host))),
         ("port", port.map(|port| json!(port))),
         ("restore_command", restore_command.as_ref().map(|command| json!(command))),
-        ("primary_slot_name", wanted.primary_slot_name.as_ref().map(|slot| json!(slot))),
+        ("primary_slot_name", args.primary_slot_name.as_ref().map(|slot| json!(slot))),
     ];
     let given = source.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?)));
-    change(access, ClusterRoleChange::Demote, Value::Object(Map::from_iter(given)), &wanted.force).await
+    change(access, ClusterRoleChange::Demote, Value::Object(Map::from_iter(given)), &args.force).await
 }
 
 /// `promote-cluster`.
 ///
 /// # Errors
 /// If the cluster does not accept writes.
-pub async fn promote(access: &ClusterAccess, wanted: &PromoteClusterArgs) -> anyhow::Result<()> {
-    change(access, ClusterRoleChange::Promote, Value::Null, &wanted.force).await
+pub async fn promote(access: &ClusterAccess, args: &PromoteClusterArgs) -> anyhow::Result<()> {
+    change(access, ClusterRoleChange::Promote, Value::Null, &args.force).await
 }
 
 async fn change(
     access: &ClusterAccess,
-    way: ClusterRoleChange,
+    direction: ClusterRoleChange,
     source: Value,
     force: &ForceArg,
 ) -> anyhow::Result<()> {
-    let (cluster, stem) = (access.cluster(), way.stem());
+    let (cluster, stem) = (access.cluster(), direction.stem());
     let (seen, view) = (switchover::show(access).await?, access.view().await?);
     let Some(leader) = view.leader.as_ref().map(|leader| &leader.name) else {
         bail!(
@@ -137,11 +137,11 @@ async fn change(
         );
     };
     // A change that was requested but is not complete yet can be reverted.
-    let is_set = seen.modes.standby_cluster == (way == ClusterRoleChange::Demote);
-    if is_set && view.leader_member().is_some_and(|leader| way.fits(leader)) {
+    let is_set = seen.modes.standby_cluster == (direction == ClusterRoleChange::Demote);
+    if is_set && view.leader_member().is_some_and(|leader| direction.has_target_role(leader)) {
         bail!("Cluster is already in the required state: see matriarchctl show-config");
     }
-    if way == ClusterRoleChange::Promote && seen.modes.pause {
+    if direction == ClusterRoleChange::Promote && seen.modes.pause {
         bail!("no member is promoted in a paused cluster: run matriarchctl resume first");
     }
     if !force.force && !prompt::confirm(&format!("Are you sure you want to {stem}e {cluster} cluster?"))? {
@@ -149,11 +149,11 @@ async fn change(
     }
     patch_config::send(access, &seen, "standby_cluster", &source, &format!("{stem}e {cluster} cluster"))
         .await?;
-    let limit = seen.loop_wait * ROUNDS;
-    let reached = access.wait_until(limit, |view| way.is_done(view, leader));
-    let reached = progress::with_progress(access, reached).await.with_context(|| way.advice())?;
+    let limit = seen.loop_wait * TIMEOUT_CYCLES;
+    let reached = access.wait_until(limit, |view| direction.is_done(view, leader));
+    let reached = progress::with_progress(access, reached).await.with_context(|| direction.advice())?;
     if reached.is_none() {
-        bail!("cluster {cluster} is not {stem}ed after {} seconds: {}", limit.as_secs(), way.advice());
+        bail!("cluster {cluster} is not {stem}ed after {} seconds: {}", limit.as_secs(), direction.advice());
     }
     say(format!("{} cluster is successfully {stem}ed", time::stamp(false)))?;
     switchover::table(access, &access.read_state().await?)

@@ -77,19 +77,19 @@ pub async fn store(settings: &CtlSettings, verb: &StoreCommand) -> anyhow::Resul
         StoreCommand::NewSecret => return new_secret(settings).await,
         StoreCommand::Members { .. } | StoreCommand::Add { .. } | StoreCommand::Remove { .. } => {}
     }
-    let embedded = &settings.store;
-    if !embedded.is_embedded() {
+    let store_config = &settings.store;
+    if !store_config.is_embedded() {
         bail!(
             "the configuration names etcd at {}, whose members are changed with etcdctl: these verbs are for the embedded \
              store (section raft)",
-            embedded.place()
+            store_config.place()
         );
     }
     // The store's members do not belong to a cluster, so any cluster name works.
     let keys = ClusterKeys::new(&settings.namespace, settings.scope.as_deref().unwrap_or_default());
-    let dcs = Dcs::connect(embedded, keys, STORE_TIMEOUT).await?;
-    let unread = || format!("the embedded store cannot be read at {}", embedded.place());
-    let members = dcs.store_members().await.with_context(unread)?;
+    let dcs = Dcs::connect(store_config, keys, STORE_TIMEOUT).await?;
+    let read_failed = || format!("the embedded store cannot be read at {}", store_config.place());
+    let members = dcs.store_members().await.with_context(read_failed)?;
     match verb {
         StoreCommand::Members { format } => say(table(&members).write(*format, "\t")),
         StoreCommand::Add { address } => add(&dcs, &members, address).await,
@@ -153,12 +153,12 @@ async fn add(dcs: &Dcs, members: &[StoreMember], text: &str) -> anyhow::Result<(
         "{address} may join. Start it with an empty raft.data_dir and the present members as raft.partner_addrs; it votes \
          when it has caught up (matriarchctl store members)"
     ))?;
-    for gone in members.iter().filter(|member| member.votes && !member.reachable) {
+    for voter in members.iter().filter(|member| member.votes && !member.reachable) {
         note(format!(
             "{} is a voter that cannot be reached. A node that comes back at another address under the same name takes its place by \
              itself; if it is gone for good otherwise, remove it: matriarchctl store remove {}",
-            describe(gone),
-            gone.address
+            describe(voter),
+            voter.address
         ));
     }
     Ok(())
@@ -190,14 +190,14 @@ const WARN_AFTER: Duration = Duration::from_secs(60);
 /// the quorum.
 pub fn warn_about_silent_voters(members: &[StoreMember]) {
     let voters = members.iter().filter(|member| member.votes).count();
-    for gone in members.iter().filter(|member| member.votes && member.silent >= WARN_AFTER) {
+    for voter in members.iter().filter(|member| member.votes && member.silent >= WARN_AFTER) {
         note(format!(
             "{} is a voter of the embedded store and has been silent for {}; {} of {voters} voters are needed. Start it, or if it is \
              gone for good: matriarchctl store remove {}",
-            describe(gone),
-            dcs::format_duration(&Duration::from_secs(gone.silent.as_secs())),
+            describe(voter),
+            dcs::format_duration(&Duration::from_secs(voter.silent.as_secs())),
             voters / 2 + 1,
-            gone.address
+            voter.address
         ));
     }
 }

@@ -26,12 +26,24 @@ const LEASE_MARGIN: Duration = Duration::from_secs(5);
 /// The default ttl in seconds.
 const TTL: u64 = 30;
 
+/// Fails if the file exists, or if its directory cannot be written.
+fn check_can_create(file: &Path) -> anyhow::Result<()> {
+    anyhow::ensure!(file.symlink_metadata().is_err(), "it exists already");
+    let directory = file.parent().filter(|parent| !parent.as_os_str().is_empty());
+    Ok(rustix::fs::access(directory.unwrap_or(Path::new(".")), rustix::fs::Access::WRITE_OK)?)
+}
+
 /// `store dump`.
 ///
 /// # Errors
 /// If the store cannot be read or the file cannot be written. With `close`, if the cluster is not
 /// paused.
 pub async fn dump(settings: &CtlSettings, file: Option<&Path>, close: bool) -> anyhow::Result<()> {
+    let file = file.filter(|file| *file != Path::new("-"));
+    // Before the store is closed, because the records would then be in no file.
+    if let Some(file) = file.filter(|_| close) {
+        check_can_create(file).with_context(|| format!("{} cannot be written", file.display()))?;
+    }
     let access = ClusterAccess::open(settings, None).await?;
     let dumped = match close {
         true => access.store().dump_and_close(access.section()).await,
@@ -39,8 +51,9 @@ pub async fn dump(settings: &CtlSettings, file: Option<&Path>, close: bool) -> a
     };
     let dump = dumped.map_err(|error| match error {
         DumpError::Store(error) => {
-            let unread = format!("cluster {} cannot be read at {}", access.cluster(), access.store_address());
-            anyhow::Error::new(error).context(unread)
+            let read_failed =
+                format!("cluster {} cannot be read at {}", access.cluster(), access.store_address());
+            anyhow::Error::new(error).context(read_failed)
         }
         refusal => anyhow::Error::new(refusal),
     })?;
@@ -51,15 +64,16 @@ pub async fn dump(settings: &CtlSettings, file: Option<&Path>, close: bool) -> a
             access.cluster()
         );
     }
-    let Some(file) = file.filter(|file| *file != Path::new("-")) else {
+    let Some(file) = file else {
         let text = dump.text();
         return report::result(|| serde_json::from_str(&text).unwrap_or_default(), text.trim_end());
     };
-    let unwritten = || format!("{} cannot be written", file.display());
+    let write_failed = || format!("{} cannot be written", file.display());
     // Only this user may read the file, because the settings can contain secrets.
-    let mut open = std::fs::OpenOptions::new();
-    let mut to = open.write(true).create_new(true).mode(0o600).open(file).with_context(unwritten)?;
-    to.write_all(dump.text().as_bytes()).and_then(|()| to.sync_all()).with_context(unwritten)?;
+    let mut options = std::fs::OpenOptions::new();
+    let mut output =
+        options.write(true).create_new(true).mode(0o600).open(file).with_context(write_failed)?;
+    output.write_all(dump.text().as_bytes()).and_then(|()| output.sync_all()).with_context(write_failed)?;
     note(format!(
         "{} records of cluster {}, timeline {}, are in {}",
         dump.records.len(),
@@ -133,8 +147,8 @@ async fn wait_for_leases(settings: &CtlSettings, dcs: &Dcs, leader: String) -> a
         "{leader} held the leader lease when its daemon was stopped: waiting until it has run out, at most {} s",
         limit.as_secs()
     ));
-    let end = Moment::now() + limit;
-    while Moment::now() < end {
+    let deadline = Moment::now() + limit;
+    while Moment::now() < deadline {
         tokio::time::sleep(POLL_INTERVAL).await;
         let view = dcs.load().await?;
         // A running daemon that we cannot reach would renew its lease.

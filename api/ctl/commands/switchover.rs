@@ -62,13 +62,13 @@ impl HandoverPlan {
 ///
 /// # Errors
 /// If it was refused or failed, or if the result is unknown.
-pub async fn switchover(access: &ClusterAccess, wanted: &SwitchoverArgs) -> anyhow::Result<()> {
+pub async fn switchover(access: &ClusterAccess, args: &SwitchoverArgs) -> anyhow::Result<()> {
     let seen = show(access).await?;
     let Some(leader) = seen.member_list.leader() else {
         bail!("This cluster has no leader: use matriarchctl failover --candidate MEMBER");
     };
-    let force = wanted.force.force;
-    let given = match &wanted.leader {
+    let force = args.force.force;
+    let given = match &args.leader {
         Some(given) => given.clone(),
         None if force => leader.name.clone(),
         None => {
@@ -83,8 +83,8 @@ pub async fn switchover(access: &ClusterAccess, wanted: &SwitchoverArgs) -> anyh
     if given != leader.name {
         bail!("Member {given} is not the leader of cluster {}; {} is", access.cluster(), leader.name);
     }
-    let candidate = candidate(access, &seen, HandoverKind::Switchover, wanted.candidate.clone(), force)?;
-    let scheduled = match &wanted.scheduled {
+    let candidate = candidate(access, &seen, HandoverKind::Switchover, args.candidate.clone(), force)?;
+    let scheduled = match &args.scheduled {
         None if !force => {
             let question = format!("When should the switchover take place (e.g. {} ) ", time::in_an_hour());
             Some(prompt::prompt(&question, Some("now"), prompt::FORCE)?)
@@ -121,12 +121,12 @@ pub async fn without_questions(
 /// If it was refused or failed, or if the result is unknown.
 pub async fn failover(
     access: &ClusterAccess,
-    wanted: Option<String>,
+    requested: Option<String>,
     force: &ForceArg,
 ) -> anyhow::Result<()> {
     let force = force.force;
     let seen = show(access).await?;
-    let candidate = candidate(access, &seen, HandoverKind::Failover, wanted, force)?;
+    let candidate = candidate(access, &seen, HandoverKind::Failover, requested, force)?;
     let Some(candidate) = candidate else {
         bail!("Failover could be performed only to a specific candidate: name it with --candidate");
     };
@@ -155,16 +155,16 @@ pub async fn failover(
 /// positions. `None` if no loss is expected.
 fn loss(seen: &ClusterSnapshot, candidate: &ListedMember) -> Option<String> {
     let name = &candidate.name;
-    let known = candidate.wal.position.as_ref().and_then(|place| place.0.as_ref());
+    let known = candidate.wal.position.as_ref().and_then(|position| position.0.as_ref());
     let asynchronous = seen.modes.synchronous && !seen.is_synchronous(name);
     match known {
         None => Some(format!("How much {name} lacks is not known: it has published no position.")),
-        Some((at, lacks)) if *lacks > 0 => Some(format!(
-            "{name} lacks at least {lacks} bytes of the log that the leader has published ({name} is at {at}). \
+        Some((lsn, lag)) if *lag > 0 => Some(format!(
+            "{name} lacks at least {lag} bytes of the log that the leader has published ({name} is at {lsn}). \
              Unless the leader can still send them, they are lost."
         )),
-        Some((at, _)) if asynchronous => Some(format!(
-            "{name} is at {at}, as far as the leader has published. It is no synchronous standby: what was committed since may be lost."
+        Some((lsn, _)) if asynchronous => Some(format!(
+            "{name} is at {lsn}, as far as the leader has published. It is no synchronous standby: what was committed since may be lost."
         )),
         Some(_) => None,
     }
@@ -298,8 +298,8 @@ async fn request(
     let ask =
         |endpoint: &'static str| access.rest().ask(url, Method::POST, endpoint, Some(&body), time_limit);
     let answer = progress::with_progress(access, ask(handover_plan.kind.text())).await?;
-    let old = answer.code == 501 && answer.body.contains("Server does not support this operation");
-    if old && handover_plan.kind == HandoverKind::Switchover {
+    let unsupported = answer.code == 501 && answer.body.contains("Server does not support this operation");
+    if unsupported && handover_plan.kind == HandoverKind::Switchover {
         return Ok(progress::with_progress(access, ask("failover")).await?);
     }
     if answer.code == 503 && answer.body.trim().ends_with(" failed") {
@@ -308,7 +308,7 @@ async fn request(
     Ok(answer)
 }
 
-/// Prints why the leader has just refused a request, if it tells that.
+/// Prints why the leader has just refused a request, if its last decisions contain the reason.
 async fn print_refusal(access: &ClusterAccess, seen: &ClusterSnapshot) {
     let Some(leader) = seen.member_list.leader() else { return };
     let decisions = super::list::ask(access, leader, "why?last=4").await.unwrap_or_default();
@@ -354,21 +354,21 @@ async fn through_store(
     if handover_plan.at.is_some() {
         return say(format!("{} {title} scheduled", time::stamp(true)));
     }
-    let before = seen.member_list.leader().map(|leader| leader.name.clone());
+    let old_leader = seen.member_list.leader().map(|leader| leader.name.clone());
     let decided = access.wait_until(result_timeout(seen), |view| {
-        let now = view.leader.as_ref().map(|leader| leader.name.as_str());
-        view.failover.is_none() && now.is_some()
+        let new_leader = view.leader.as_ref().map(|leader| leader.name.as_str());
+        view.failover.is_none() && new_leader.is_some()
     });
-    let gone = progress::with_progress(access, decided).await?;
-    let Some(view) = gone else {
+    let final_view = progress::with_progress(access, decided).await?;
+    let Some(view) = final_view else {
         bail!(
             "{title} was requested through the store but is not decided yet: look at matriarchctl list and the members' logs"
         );
     };
     match view.leader.as_ref().map(|leader| leader.name.to_string()) {
-        Some(now) if Some(&now) != before.as_ref() => {
+        Some(new_leader) if Some(&new_leader) != old_leader.as_ref() => {
             let done = if handover_plan.kind == HandoverKind::Switchover { "switched" } else { "failed" };
-            say(format!("{} Successfully {done} over to \"{now}\"", time::stamp(true)))
+            say(format!("{} Successfully {done} over to \"{new_leader}\"", time::stamp(true)))
         }
         _ => bail!(
             "{title} failed: the members refused it; their logs and matriarchctl why say what was missing"

@@ -16,11 +16,11 @@ use crate::output::{Cell, OutputFormat, OutputTable};
 use crate::output::{retrying, time};
 
 /// Maximum number of decisions if only `--since` is given.
-const MANY: usize = recording::REMEMBERED;
+const MAX_DECISIONS: usize = recording::REMEMBERED;
 
 impl WhyArgs {
     fn last(&self) -> usize {
-        self.last.and_then(|last| usize::try_from(last).ok()).unwrap_or(MANY)
+        self.last.and_then(|last| usize::try_from(last).ok()).unwrap_or(MAX_DECISIONS)
     }
 }
 
@@ -31,19 +31,19 @@ type MemberDecision = (String, DecisionSummary);
 ///
 /// # Errors
 /// If the cluster cannot be read, or no member answers.
-pub async fn history(access: &ClusterAccess, wanted: &WhyArgs) -> anyhow::Result<()> {
-    let since = wanted.since.as_deref().map(time::since).transpose()?;
-    let mut question = format!("why?last={}", wanted.last());
+pub async fn history(access: &ClusterAccess, args: &WhyArgs) -> anyhow::Result<()> {
+    let since = args.since.as_deref().map(time::since).transpose()?;
+    let mut endpoint = format!("why?last={}", args.last());
     if let Some(since) = since {
-        question.push_str(&format!("&since={}", since.strftime("%Y-%m-%dT%H:%M:%S%.fZ")));
+        endpoint.push_str(&format!("&since={}", since.strftime("%Y-%m-%dT%H:%M:%S%.fZ")));
     }
     let seen = access.read_state().await?;
-    let names: Vec<String> = wanted.member.iter().cloned().collect();
+    let names: Vec<String> = args.member.iter().cloned().collect();
     let mut decisions: Vec<MemberDecision> = Vec::new();
     let (mut asked, mut silent) = (0, 0);
     for member in select::named(&seen.member_list, access.cluster(), &names, RoleArg::Any)? {
         asked += 1;
-        let entries = list::ask(access, member, &question).await.and_then(|mut body| {
+        let entries = list::ask(access, member, &endpoint).await.and_then(|mut body| {
             let history = body.get_mut("history").map(Value::take);
             let history =
                 history.context("it does not keep its decisions: it runs Patroni, or an older version")?;
@@ -63,41 +63,41 @@ pub async fn history(access: &ClusterAccess, wanted: &WhyArgs) -> anyhow::Result
         );
     }
     let title = format!(" Cluster: {} ({}) ", access.cluster(), seen.member_list.identity);
-    show_history(decisions, wanted, title)
+    show_history(decisions, args, title)
 }
 
 /// `why --file`: prints the decisions from a node's files.
 ///
 /// # Errors
 /// If the files cannot be read.
-pub fn of_file(file: &Path, wanted: &WhyArgs) -> anyhow::Result<()> {
-    let since = wanted.since.as_deref().map(time::since).transpose()?;
+pub fn of_file(file: &Path, args: &WhyArgs) -> anyhow::Result<()> {
+    let since = args.since.as_deref().map(time::since).transpose()?;
     let files = recording::read(file)?;
     let torn: usize = files.iter().map(|file| file.torn).sum();
     if torn > 0 {
         note(format!("{torn} decisions were not written to their end and are left out"));
     }
     let mut title = String::new();
-    let mut told: Vec<MemberDecision> = Vec::new();
+    let mut all_decisions: Vec<MemberDecision> = Vec::new();
     for file in files {
         let name = file.header.name;
         title = format!(" Cluster: {} ", file.header.scope);
         let decisions = file.decisions.into_iter().map(|(_, entry, _)| (name.clone(), entry));
-        told.extend(decisions.filter(|(_, entry)| since.is_none_or(|since| entry.is_since(since))));
+        all_decisions.extend(decisions.filter(|(_, entry)| since.is_none_or(|since| entry.is_since(since))));
     }
-    show_history(told, wanted, title)
+    show_history(all_decisions, args, title)
 }
 
-fn show_history(mut decisions: Vec<MemberDecision>, wanted: &WhyArgs, title: String) -> anyhow::Result<()> {
+fn show_history(mut decisions: Vec<MemberDecision>, args: &WhyArgs, title: String) -> anyhow::Result<()> {
     decisions.sort_by(|(_, a), (_, b)| a.at.cmp(&b.at));
     // Each member returned the requested number, so there may be too many in total.
-    let over = wanted.last.map_or(0, |_| decisions.len().saturating_sub(wanted.last()));
-    decisions.drain(..over);
+    let excess = args.last.map_or(0, |_| decisions.len().saturating_sub(args.last()));
+    decisions.drain(..excess);
     let lost: u64 = decisions.iter().map(|(_, entry)| entry.lost).sum();
     if lost > 0 {
         note(format!("{lost} decisions in this time were not recorded: the disk did not take them in"));
     }
-    let pretty = wanted.format == OutputFormat::Pretty;
+    let pretty = args.format == OutputFormat::Pretty;
     let rows = decisions.into_iter().map(|(name, entry)| {
         let at = if pretty { time::local(&entry.at) } else { entry.at };
         vec![
@@ -110,7 +110,7 @@ fn show_history(mut decisions: Vec<MemberDecision>, wanted: &WhyArgs, title: Str
     });
     let columns = ["Time", "Member", "Because", "Steps", "Quiet cycles before"].map(str::to_owned).to_vec();
     let output_table = OutputTable { title, columns, rows: rows.collect(), sparse: true };
-    say(output_table.write(wanted.format, "\t"))
+    say(output_table.write(args.format, "\t"))
 }
 
 /// `why`.
@@ -139,9 +139,9 @@ pub async fn why(access: &ClusterAccess, only: Option<&str>, format: OutputForma
         }
     }
     let leader = seen.member_list.leader().map(|leader| leader.name.as_str());
-    let judge = rows.iter().find(|(member, ..)| Some(member.name.as_str()) == leader).or(rows.first());
+    let reporter = rows.iter().find(|(member, ..)| Some(member.name.as_str()) == leader).or(rows.first());
     let obstacles =
-        judge.and_then(|(_, _, body)| body.as_ref()?.get("obstacles")).cloned().unwrap_or_default();
+        reporter.and_then(|(_, _, body)| body.as_ref()?.get("obstacles")).cloned().unwrap_or_default();
     let mut columns = vec!["Member", "Role", "Because", "Last steps", "Keeps it from leading"];
     let mut cells: Vec<Vec<Cell>> = rows
         .iter()

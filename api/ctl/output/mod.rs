@@ -50,7 +50,7 @@ impl Cell {
         if text.is_empty() { Self::Empty } else { Self::Text(text) }
     }
 
-    fn plain(&self, pretty: bool) -> String {
+    fn to_text(&self, block: bool) -> String {
         match self {
             Self::Empty => String::new(),
             Self::Text(text) => text.clone(),
@@ -59,7 +59,7 @@ impl Cell {
             Self::Tree(Value::Bool(true)) => "True".to_owned(),
             Self::Tree(Value::Bool(false)) => "False".to_owned(),
             Self::Tree(Value::Number(number)) => number.to_string(),
-            Self::Tree(tree) if pretty => yaml::block(tree).trim().to_owned(),
+            Self::Tree(tree) if block => yaml::block(tree).trim().to_owned(),
             Self::Tree(tree) => yaml::flow(tree),
         }
     }
@@ -109,7 +109,7 @@ impl OutputTable {
         let columns: Vec<(String, Align)> =
             self.columns.iter().map(|name| (name.clone(), alignment(name))).collect();
         let rows: Vec<Vec<String>> =
-            self.rows.iter().map(|row| row.iter().map(|cell| cell.plain(block)).collect()).collect();
+            self.rows.iter().map(|row| row.iter().map(|cell| cell.to_text(block)).collect()).collect();
         table::draw(&self.title, &columns, &rows)
     }
 
@@ -118,7 +118,7 @@ impl OutputTable {
         let rows = self
             .rows
             .iter()
-            .map(|row| row.iter().map(|cell| cell.plain(false)).collect::<Vec<_>>().join(delimiter));
+            .map(|row| row.iter().map(|cell| cell.to_text(false)).collect::<Vec<_>>().join(delimiter));
         head.into_iter().chain(rows).collect::<Vec<_>>().join("\n")
     }
 

@@ -74,7 +74,7 @@ pub fn ask_always(question: &str) -> anyhow::Result<String> {
 /// # Errors
 /// If standard input ends.
 pub fn confirm(question: &str) -> anyhow::Result<bool> {
-    agrees(question)?.with_context(|| no_answer(FORCE))
+    ask_yes_no(question)?.with_context(|| no_answer(FORCE))
 }
 
 /// Asks for yes or no after the requested action. If there is no answer, this means no.
@@ -82,10 +82,10 @@ pub fn confirm(question: &str) -> anyhow::Result<bool> {
 /// # Errors
 /// If the question cannot be shown or the answer cannot be read.
 pub fn confirm_further(question: &str) -> anyhow::Result<bool> {
-    Ok(agrees(question)?.unwrap_or(false))
+    Ok(ask_yes_no(question)?.unwrap_or(false))
 }
 
-fn agrees(question: &str) -> anyhow::Result<Option<bool>> {
+fn ask_yes_no(question: &str) -> anyhow::Result<Option<bool>> {
     loop {
         let Some(answer) = line(&format!("{question} [y/N]: "))? else { return Ok(None) };
         match answer.to_lowercase().as_str() {
@@ -103,9 +103,9 @@ fn agrees(question: &str) -> anyhow::Result<Option<bool>> {
 pub fn password(advice: &str) -> anyhow::Result<String> {
     let input = io::stdin();
     let before = input.is_terminal().then(|| rustix::termios::tcgetattr(&input).ok()).flatten();
-    if let Some(mut quiet) = before.clone() {
-        quiet.local_modes.remove(rustix::termios::LocalModes::ECHO);
-        let _ = rustix::termios::tcsetattr(&input, rustix::termios::OptionalActions::Now, &quiet);
+    if let Some(mut no_echo) = before.clone() {
+        no_echo.local_modes.remove(rustix::termios::LocalModes::ECHO);
+        let _ = rustix::termios::tcsetattr(&input, rustix::termios::OptionalActions::Now, &no_echo);
     }
     let answer = answer("Password: ", advice);
     if let Some(before) = before {
@@ -125,12 +125,12 @@ fn no_answer(advice: &str) -> String {
 
 /// Reads a line; `None` at the end of standard input.
 fn line(question: &str) -> anyhow::Result<Option<String>> {
-    let mut error = io::stderr().lock();
-    write!(error, "{question}").and_then(|()| error.flush()).context("the question cannot be shown")?;
+    let mut stderr = io::stderr().lock();
+    write!(stderr, "{question}").and_then(|()| stderr.flush()).context("the question cannot be shown")?;
     let mut answer = String::new();
     let read = io::stdin().lock().read_line(&mut answer).context("the answer cannot be read")?;
     if read == 0 {
-        let _ = writeln!(error);
+        let _ = writeln!(stderr);
         return Ok(None);
     }
     Ok(Some(answer.trim_end_matches(['\n', '\r']).to_owned()))

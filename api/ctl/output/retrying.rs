@@ -12,13 +12,13 @@ pub fn read(list: Option<&Value>) -> Vec<Retrying> {
 
 /// Returns one line with start time, action, cause and solution.
 #[must_use]
-pub fn line(one: &Retrying) -> String {
-    let since = i64::try_from(one.since).ok().and_then(|since| Timestamp::from_second(since).ok());
+pub fn line(retry: &Retrying) -> String {
+    let since = i64::try_from(retry.since).ok().and_then(|since| Timestamp::from_second(since).ok());
     let since = since.unwrap_or_default().to_zoned_datetime(TimeZone::system()).strftime("%Y-%m-%d %H:%M:%S");
-    let times = if one.tries > 0 { format!(" ({} times)", one.tries) } else { String::new() };
-    let cause = one.cause.trim_end_matches('.');
+    let times = if retry.tries > 0 { format!(" ({} times)", retry.tries) } else { String::new() };
+    let cause = retry.cause.trim_end_matches('.');
     format!(
         "has tried since {since}{times} to {}, without success: {cause}. Solution: {}",
-        one.what, one.way_out
+        retry.what, retry.way_out
     )
 }

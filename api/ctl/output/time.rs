@@ -37,7 +37,7 @@ pub fn scheduled(text: Option<&str>) -> anyhow::Result<Option<String>> {
     let Some(text) = text.map(str::trim).filter(|text| !text.is_empty() && *text != "now") else {
         return Ok(None);
     };
-    let found = point(text).or_else(|| hour(now().date(), text));
+    let found = parse_date_time(text).or_else(|| parse_time_on(now().date(), text));
     found.map(Some).with_context(|| {
         format!(
             "Unable to parse scheduled timestamp ({text}). It should be in an unambiguous format (e.g. ISO 8601): write for \
@@ -47,7 +47,7 @@ pub fn scheduled(text: Option<&str>) -> anyhow::Result<Option<String>> {
     })
 }
 
-/// Reads a time in the past: a time as for [`scheduled`], an hour within the last day, or a
+/// Reads a time in the past: a time as for [`scheduled`], a time of day in the last 24 hours, or a
 /// duration.
 ///
 /// # Errors
@@ -63,10 +63,10 @@ pub fn since(text: &str) -> anyhow::Result<Timestamp> {
     }
     let read = |at: Option<String>| at?.parse::<Timestamp>().ok();
     let days = [Some(now.date()), now.date().yesterday().ok()];
-    let mut hours = days.into_iter().flatten().filter_map(|day| read(hour(day, text)));
-    let found = read(point(text))
-        .or_else(|| read(point(&text.replace('/', "-"))))
-        .or_else(|| hours.find(|at| *at <= now.timestamp()));
+    let mut times = days.into_iter().flatten().filter_map(|day| read(parse_time_on(day, text)));
+    let found = read(parse_date_time(text))
+        .or_else(|| read(parse_date_time(&text.replace('/', "-"))))
+        .or_else(|| times.find(|at| *at <= now.timestamp()));
     found.with_context(|| {
         format!(
             "{text:?} is no time: write for example 2026-11-20T22:00, 22:00, or how long ago, 90min or 12h"
@@ -76,7 +76,7 @@ pub fn since(text: &str) -> anyhow::Result<Timestamp> {
 
 /// Reads a date with or without a time. Without a time zone, it is local. Returns ISO 8601 with an
 /// offset.
-fn point(text: &str) -> Option<String> {
+fn parse_date_time(text: &str) -> Option<String> {
     match api::wall_clock::schedule(text) {
         Ok((_, at)) => Some(at),
         Err(BadSchedule::NoZone) => {
@@ -88,8 +88,8 @@ fn point(text: &str) -> Option<String> {
 }
 
 /// Reads a time without a date, on `day`.
-fn hour(day: Date, text: &str) -> Option<String> {
-    point(&format!("{day}T{text}"))
+fn parse_time_on(day: Date, text: &str) -> Option<String> {
+    parse_date_time(&format!("{day}T{text}"))
 }
 
 /// Converts a recorded time to local time with milliseconds. Returns other texts unchanged.

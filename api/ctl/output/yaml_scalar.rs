@@ -62,11 +62,11 @@ fn has_indicator(characters: &[char], flow: bool) -> bool {
 fn means_something_else(text: &str) -> bool {
     const WORDS: &[&str] =
         &["yes", "no", "true", "false", "on", "off", "null", ".inf", "-.inf", "+.inf", ".nan"];
-    let cased = text.to_lowercase();
-    let usual_case = text == cased
+    let lower = text.to_lowercase();
+    let usual_case = text == lower
         || text == text.to_uppercase()
-        || text.chars().skip(1).collect::<String>() == cased.chars().skip(1).collect::<String>();
-    if matches!(text, "~" | "=" | "<<") || WORDS.contains(&cased.as_str()) && usual_case {
+        || text.chars().skip(1).collect::<String>() == lower.chars().skip(1).collect::<String>();
+    if matches!(text, "~" | "=" | "<<") || WORDS.contains(&lower.as_str()) && usual_case {
         return true;
     }
     number(text) || timestamp(text)
@@ -76,19 +76,19 @@ fn number(text: &str) -> bool {
     let digits = text.strip_prefix(['-', '+']).unwrap_or(text);
     let all = |part: &str, of: fn(char) -> bool| !part.is_empty() && part.chars().all(|c| of(c) || c == '_');
     let decimal: fn(char) -> bool = |c| c.is_ascii_digit();
-    let leads = digits.starts_with(|c: char| c.is_ascii_digit());
+    let starts_with_digit = digits.starts_with(|c: char| c.is_ascii_digit());
     if let Some(rest) = digits.strip_prefix("0x") {
         return all(rest, |c| c.is_ascii_hexdigit());
     }
     if let Some(rest) = digits.strip_prefix("0b") {
         return all(rest, |c| matches!(c, '0' | '1'));
     }
-    if leads && all(digits, decimal) {
+    if starts_with_digit && all(digits, decimal) {
         return !digits.starts_with('0')
             || digits.len() == 1
             || digits.chars().all(|c| matches!(c, '0'..='7' | '_'));
     }
-    if leads && digits.contains(':') {
+    if starts_with_digit && digits.contains(':') {
         let mut parts = digits.split(':');
         let head = parts.next().unwrap_or_default();
         let sixty = |part: &str| {
@@ -104,7 +104,7 @@ fn number(text: &str) -> bool {
     let is_valid = |p: &str| p.is_empty() || all(p, decimal);
     exponent_fits
         && is_valid(part)
-        && (leads && is_valid(whole) || whole.is_empty() && part.starts_with(decimal))
+        && (starts_with_digit && is_valid(whole) || whole.is_empty() && part.starts_with(decimal))
 }
 
 fn timestamp(text: &str) -> bool {

@@ -152,6 +152,28 @@ fn topology_is_a_tree() {
     let names: Vec<&str> = shown.lines().skip(3).filter_map(|line| line.split('|').nth(1)).collect();
     assert_eq!(names, [" node1       ", " + node2     ", "   + node3   ", "     + node4 ", " + node5     "]);
     assert!(shown.contains("{datacenter: dc1}"), "{shown}");
+    stage.put("members/node2", &cascading("node3"));
+    let shown = stage.shown(&["topology"]);
+    assert!(["node2 ", "node3 ", "node4 "].iter().all(|name| shown.contains(name)), "a circle: {shown}");
+}
+
+#[test]
+fn a_switchover_that_a_closed_pipe_ends_is_an_error() {
+    let stage = CtlFixture::new();
+    let (reader, writer) = std::io::pipe().unwrap();
+    drop(reader);
+    let output = stage.command(&["switchover", "--force"]).stdout(writer).output().unwrap();
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("the output was closed"), "{output:?}");
+}
+
+#[test]
+fn the_file_of_a_dump_is_checked_before_the_store_is_closed() {
+    let stage = CtlFixture::new();
+    for file in [stage.write("dump.json", ""), stage.home().join("no/such/folder")] {
+        let refusal = stage.refused(&["store", "dump", "--close", file.to_str().unwrap()]);
+        assert!(refusal.contains("cannot be written"), "{refusal}");
+    }
 }
 
 /// P170: rows of old versions have fewer columns. The missing ones are left empty.

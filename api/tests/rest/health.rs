@@ -67,6 +67,12 @@ fn a_standby_leader_leads_without_being_primary() {
     );
 }
 
+#[test]
+fn a_standby_leader_without_its_server_gets_no_readers() {
+    let crashed = changed(standby_leader(NOW), |s| s.postgres.server = None);
+    all(&crashed, &[("/standby-leader", 200), ("/read-only", 503), ("/read-only-sync", 503)]);
+}
+
 /// P058, P059, P060, P061.
 #[test]
 fn synchronous_and_quorum_standbys_are_told_apart() {

@@ -142,7 +142,8 @@ async fn unarchived_wal_of_a_lost_leader_reaches_the_archive() {
     let cluster = Cluster::in_slot(Spec::new(HaProgram::Matriarch, 2)).await.unwrap();
     let archive = shared(&cluster, "archive");
     let (place, away) = (archive.display(), archive.join("away"));
-    let command = format!("test ! -e {place}/away && test ! -f {place}/%f && cp %p {place}/%f");
+    // Like pgBackRest and WAL-G, this command takes the name of the file from `%p`.
+    let command = format!("test ! -e {place}/away && test ! -f {place}/%f && cp %p {place}/");
     for node in &cluster.nodes {
         node.edit(&json!({"postgresql": {"parameters": {"archive_mode": "on", "archive_command": command}}}))
             .unwrap();
@@ -301,4 +302,24 @@ async fn a_standby_keeps_the_wal_that_the_archive_lacks() {
     cluster.explain(archived.await).unwrap();
     cluster.wait_answer(n1, "show wal_keep_size", "16MB", TIMEOUT).await.unwrap();
     n1.checkpoint().await.unwrap();
+}
+
+/// `pg_rewind` also copies the marks of the files that the new leader has not archived yet.
+#[tokio::test]
+async fn a_rewound_server_does_not_archive_the_files_of_its_source() {
+    let settings = json!({"postgresql": {"parameters": {"archive_mode": "on", "archive_command": "false"}}});
+    let cluster = Cluster::healthy(Spec::new(HaProgram::Matriarch, 2).dcs(&settings)).await.unwrap();
+    let (old, standbys) = cluster.roles().await.unwrap();
+    let new = standbys[0];
+    new.kill();
+    old.sql("create table lost ()").await.unwrap();
+    old.kill();
+    new.start().unwrap();
+    cluster.wait_leader(&[&old.name], TIMEOUT).await.unwrap();
+    old.start().unwrap();
+    cluster.wait_log(old, "running pg_rewind", TIMEOUT).await.unwrap();
+    cluster.wait_streaming(old, new, TIMEOUT).await.unwrap();
+    let waits =
+        |node: &ClusterNode| node.data().join("pg_wal/archive_status/00000002.history.ready").exists();
+    assert_eq!((waits(new), waits(old)), (true, false));
 }

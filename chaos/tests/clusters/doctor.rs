@@ -109,7 +109,7 @@ async fn a_silent_member_and_a_failing_archive_are_reported() {
         cluster.explain(said.await).unwrap()
     };
     leader.cell("select pg_switch_wal()").await.unwrap();
-    let said = says("problem  WAL archiving fails since ").await;
+    let said = says("problem  WAL archiving fails, the last time at ").await;
     assert!(
         said.code == Some(1) && said.out.contains(&format!("answer: {}", others[0].name)),
         "{}",

@@ -7,6 +7,7 @@ use std::time::Duration;
 use chaos::{Cluster, ClusterNode, Spec, until};
 use serde_json::json;
 
+use crate::custom_methods::as_operator;
 use crate::quarantine::{entries, free, reinitialize, users};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -246,4 +247,25 @@ async fn the_old_directory_stays_until_the_copy_is_verified() {
     let (entries, unfinished) = quarantine(replica).unwrap();
     assert_eq!((entries.len(), unfinished), (1, 0));
     assert_eq!(inode(&entries[0].join("data")).unwrap(), old);
+}
+
+/// The evidence for an exchange is valid for 30 s, and the archive takes longer here.
+#[tokio::test]
+async fn a_slow_archive_does_not_prevent_the_exchange() {
+    let command = "test %f != 00000009.history || { sleep 32; false; }";
+    let settings = json!({"postgresql": {"parameters": {"archive_mode": "on", "archive_command": command}}});
+    let cluster = Cluster::healthy(Spec::tested(2).dcs(&settings)).await.unwrap();
+    let (leader, replicas) = cluster.roles().await.unwrap();
+    let wal = replicas[0].data().join("pg_wal");
+    as_operator(&format!(
+        "cd {} && touch 00000009.history archive_status/00000009.history.ready",
+        wal.display()
+    ))
+    .await;
+    let old = inode(&replicas[0].data()).unwrap();
+    replicas[0].reinitialize(&json!({})).await.unwrap();
+    let exchanged =
+        until(TIMEOUT * 2, "the exchange", async || Ok((inode(&replicas[0].data())? != old).then_some(())));
+    cluster.explain(exchanged.await).unwrap();
+    cluster.wait_streaming(replicas[0], leader, TIMEOUT).await.unwrap();
 }

@@ -79,9 +79,9 @@ async fn tablespaces_and_wal_elsewhere_go_where_the_data_directory_goes() {
 }
 
 /// A new file system has a directory `lost+found` that `pg_basebackup` cannot read.
-#[allow(clippy::disallowed_methods, reason = "an empty folder of a file system that was just made")]
+/// If it can, the copy has one too.
 fn make_readable(volume: &Path) {
-    std::fs::remove_dir(volume.join("lost+found")).unwrap();
+    RunAs::choose().unwrap().own(&volume.join("lost+found")).unwrap();
 }
 
 /// A mount point cannot be moved, so its contents move into a quarantine inside it. If the

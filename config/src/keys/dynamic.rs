@@ -8,13 +8,18 @@ const fn dynamic(
     path: &'static str,
     kind: ValueType,
     default: &'static str,
-    says: &'static str,
+    description: &'static str,
 ) -> ConfigKey {
-    ConfigKey::new(KeyScope::Dynamic, path, kind, default, says)
+    ConfigKey::new(KeyScope::Dynamic, path, kind, default, description)
 }
 
-const fn both(path: &'static str, kind: ValueType, default: &'static str, says: &'static str) -> ConfigKey {
-    ConfigKey::new(KeyScope::Both, path, kind, default, says)
+const fn both(
+    path: &'static str,
+    kind: ValueType,
+    default: &'static str,
+    description: &'static str,
+) -> ConfigKey {
+    ConfigKey::new(KeyScope::Both, path, kind, default, description)
 }
 
 pub(super) const KEYS: &[ConfigKey] = &[

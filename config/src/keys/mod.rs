@@ -37,28 +37,28 @@ pub(crate) struct ConfigKey {
     /// The default as an operator would write it. Empty if there is none.
     pub(crate) default: &'static str,
     /// The description, one sentence.
-    pub(crate) says: &'static str,
-    pub(crate) reach: KeyScope,
-    pub(crate) acts: KeyEffect,
+    pub(crate) description: &'static str,
+    pub(crate) scope: KeyScope,
+    pub(crate) effect: KeyEffect,
 }
 
 impl ConfigKey {
     const fn new(
-        reach: KeyScope,
+        scope: KeyScope,
         path: &'static str,
         kind: ValueType,
         default: &'static str,
-        says: &'static str,
+        description: &'static str,
     ) -> Self {
-        Self { path, kind, default, says, reach, acts: KeyEffect::Now }
+        Self { path, kind, default, description, scope, effect: KeyEffect::Now }
     }
 
     const fn later(self) -> Self {
-        Self { acts: KeyEffect::Later, ..self }
+        Self { effect: KeyEffect::Later, ..self }
     }
 
     const fn never(self, why: &'static str) -> Self {
-        Self { acts: KeyEffect::Never(why), ..self }
+        Self { effect: KeyEffect::Never(why), ..self }
     }
 
     pub(crate) fn matches(&self, path: &[&str]) -> bool {
@@ -90,17 +90,17 @@ pub(crate) fn is_section(path: &[&str]) -> bool {
 
 /// The known key that is most similar to `path`, if it is similar enough.
 pub(crate) fn nearest(path: &[&str]) -> Option<String> {
-    let (wrong, above) = path.split_last()?;
-    let depth = above.len();
+    let (wrong, parent) = path.split_last()?;
+    let depth = parent.len();
     let mut names: Vec<&str> = all()
-        .filter(|key| above.is_empty() || key.is_below(above))
+        .filter(|key| parent.is_empty() || key.is_below(parent))
         .filter_map(|key| key.path.split('.').nth(depth))
         .filter(|name| *name != "*")
         .collect();
     names.sort_unstable();
     names.dedup();
     let name = near(wrong, names.into_iter())?;
-    Some(above.iter().copied().chain([name]).collect::<Vec<_>>().join("."))
+    Some(parent.iter().copied().chain([name]).collect::<Vec<_>>().join("."))
 }
 
 /// The most similar of these names, if it is similar enough.
@@ -130,7 +130,7 @@ mod tests {
     #[test]
     fn every_key_has_one_sentence() {
         for key in all() {
-            assert!(key.says.ends_with('.') && key.says.len() > 10, "{}", key.path);
+            assert!(key.description.ends_with('.') && key.description.len() > 10, "{}", key.path);
         }
     }
 

@@ -3,8 +3,13 @@
 use super::{ConfigKey, KeyScope};
 use crate::value_type::{ANY_INTEGER, COUNT, ValueType};
 
-const fn key(path: &'static str, kind: ValueType, default: &'static str, says: &'static str) -> ConfigKey {
-    ConfigKey::new(KeyScope::Local, path, kind, default, says)
+const fn key(
+    path: &'static str,
+    kind: ValueType,
+    default: &'static str,
+    description: &'static str,
+) -> ConfigKey {
+    ConfigKey::new(KeyScope::Local, path, kind, default, description)
 }
 
 const NO_THREADS: &str = "matriarch has no thread pool";

@@ -70,8 +70,8 @@ pub fn decide(
 
 /// Returns true if an operator requested a failover to this node, without naming the old leader.
 fn is_named_candidate(seen: &Observation, view: &ClusterView) -> bool {
-    view.failover.as_ref().is_some_and(|asked| {
-        asked.value.leader.is_none() && asked.value.candidate.as_deref() == Some(seen.me.name.as_str())
+    view.failover.as_ref().is_some_and(|request| {
+        request.value.leader.is_none() && request.value.candidate.as_deref() == Some(seen.me.name.as_str())
     })
 }
 

@@ -52,9 +52,9 @@ pub fn without_leader(seen: &Observation, mut memory: Memory, view: &ClusterView
         }
         Initialize::Absent if seen.me.may_lead() && seen.me.bootstrap == BootstrapPermission::Initdb => {
             if let Some(member_with_data) = member_with_data(seen, &memory, view) {
-                let asked = ask(seen, without_recent_answer(seen, view, seen.now - MAX_ANSWER_AGE));
+                let ask_step = ask(seen, without_recent_answer(seen, view, seen.now - MAX_ANSWER_AGE));
                 memory.bootstrap.member_with_data = Some(member_with_data.clone());
-                return Decision::act(seen, memory, Reason::DataElsewhere(member_with_data), asked)
+                return Decision::act(seen, memory, Reason::DataElsewhere(member_with_data), ask_step)
                     .wake_by(seen.now + MAX_ANSWER_AGE);
             }
             let (because, task) = match seen.settings.standby_cluster {
@@ -77,9 +77,9 @@ pub fn take_first_lease(seen: &Observation, mut memory: Memory, view: &ClusterVi
         // This view is too old to show members that registered at the same time.
         return Decision::wait(seen, memory, Reason::CreatedCluster);
     }
-    let open = without_recent_answer(seen, view, memory.election.lease_free_since.unwrap_or(seen.now));
-    if !open.is_empty() {
-        return Decision::act(seen, memory, Reason::AskOthers, ask(seen, open));
+    let to_ask = without_recent_answer(seen, view, memory.election.lease_free_since.unwrap_or(seen.now));
+    if !to_ask.is_empty() {
+        return Decision::act(seen, memory, Reason::AskOthers, ask(seen, to_ask));
     }
     if let Some(member_with_data) = member_with_data(seen, &memory, view) {
         (memory.bootstrap.member_with_data, memory.bootstrap.running) = (Some(member_with_data), false);
@@ -112,7 +112,7 @@ fn member_with_data(seen: &Observation, memory: &Memory, view: &ClusterView) -> 
 /// The cluster exists but has no leader: creates a replica with the operator's method (P198). An
 /// election later compares its WAL position like that of any replica.
 fn create_replica_from_backup(seen: &Observation, memory: Memory, view: &ClusterView) -> Decision {
-    if is_known_source(seen, view) {
+    if is_in_sync_record(seen, view) {
         return Decision::wait(seen, memory, Reason::NoLeaderAndNoData);
     }
     if let Some(failure) = memory.failure_in_backoff(seen.now, |task| matches!(task, Task::Restore)) {
@@ -205,7 +205,7 @@ fn clone_source(
     // An operator who asks for a copy of the leader gets one from its server, not from a backup
     // (P197).
     let asked = matches!(memory.intent, Some(StopIntent::Reinitialize { from_leader: true, .. }));
-    match asked || is_known_source(seen, view) {
+    match asked || is_in_sync_record(seen, view) {
         true => (leader.clone(), true),
         false => (preferred_source(seen, view, leader), false),
     }
@@ -213,7 +213,7 @@ fn clone_source(
 
 /// Returns true if the `sync` record says that this node has every commit. Then it must not be
 /// restored from an older backup (F140).
-fn is_known_source(seen: &Observation, view: &ClusterView) -> bool {
+fn is_in_sync_record(seen: &Observation, view: &ClusterView) -> bool {
     candidate::sync_record(seen, view)
         .is_some_and(|record| candidate::is_in_record(record, seen.me.name.as_str()))
 }

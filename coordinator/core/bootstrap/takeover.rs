@@ -69,10 +69,10 @@ fn obstacle(seen: &Observation) -> Option<String> {
 
 fn wait(seen: &Observation, memory: &Memory, because: Reason) -> Decision {
     let why = because.to_string();
-    let text =
+    let refusals =
         seen.requests.open.iter().map(|request| Step::Answer(request.id, RequestReply::Refused(why.clone())));
-    let text: Vec<Step> = text.collect();
-    Decision::act(seen, memory.clone(), because, text).wake_by(seen.now + RECHECK_INTERVAL)
+    let refusals: Vec<Step> = refusals.collect();
+    Decision::act(seen, memory.clone(), because, refusals).wake_by(seen.now + RECHECK_INTERVAL)
 }
 
 /// Replaces any decision that would stop, restart or change such a server. Only writes to the store

@@ -93,7 +93,7 @@ pub struct AffectedData {
 #[must_use]
 pub fn level(action: ProtectedAction, affected: &AffectedData) -> ApprovalLevel {
     match action {
-        // One person is enough if other copies have all of the data, which `weigh` has checked.
+        // One person is enough if other copies have all of the data, which `purge.rs` checks.
         ProtectedAction::Purge if affected.unique == WalAtRisk::Nothing => return ApprovalLevel::Confirm,
         ProtectedAction::Purge
         | ProtectedAction::Unprotect

@@ -252,8 +252,8 @@ pub enum CommitGuarantee {
     LeftByRestore,
 }
 
-/// Like proof 3, but this node may be the leader too.
-pub fn has_confirmed_leader(
+/// Checks that the leader answers, leads this cluster and did not change (proof 3). It may be this node.
+pub fn check_leader(
     found: Option<&LeaderEvidence>,
     ours: Option<SystemId>,
     now: Moment,
@@ -275,7 +275,7 @@ pub fn has_confirmed_leader(
 }
 
 /// Proof 4, for the cluster: this node holds the cluster-wide lock.
-pub fn holds_cluster_lock(
+pub fn check_cluster_lock(
     cluster_lock: Option<&ClusterLockState>,
     now: Moment,
 ) -> Result<(), RemovalRefusal> {

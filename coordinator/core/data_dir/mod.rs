@@ -15,7 +15,7 @@ mod tests;
 
 use dcs::Initialize;
 
-use crate::data_dir::evidence::{check_age, has_confirmed_leader, holds_cluster_lock};
+use crate::data_dir::evidence::{check_age, check_cluster_lock, check_leader};
 use crate::task::RemovalReason;
 pub use evidence::{
     ClusterLockState, CommitGuarantee, DataDirEvidence, DataDirUsage, Evidence, LeaderAnswer, LeaderEvidence,
@@ -50,21 +50,21 @@ pub fn check_removal(evidence: &Evidence) -> Result<(), RemovalRefusal> {
         // cluster, so only its leader may do this.
         check_own_leadership(evidence)?;
         free_space::check_space(evidence)?;
-        return holds_cluster_lock(evidence.cluster_lock.as_ref(), evidence.now);
+        return check_cluster_lock(evidence.cluster_lock.as_ref(), evidence.now);
     }
     check_other_leader(evidence)?;
     check_new_copy(evidence)?;
-    unreplicated::promise_is_kept(evidence)?;
+    unreplicated::check_no_commit_lost(evidence)?;
     free_space::check_space(evidence)?;
-    holds_cluster_lock(evidence.cluster_lock.as_ref(), evidence.now)
+    check_cluster_lock(evidence.cluster_lock.as_ref(), evidence.now)
 }
 
 /// Checks if a repair may overwrite WAL that only this directory has, after a copy was made.
 /// Nothing is moved, so only the proofs about the leader, the WAL and the lock are needed.
 pub fn check_repair(evidence: &Evidence) -> Result<(), RemovalRefusal> {
     check_other_leader(evidence)?;
-    unreplicated::promise_is_kept(evidence)?;
-    holds_cluster_lock(evidence.cluster_lock.as_ref(), evidence.now)
+    unreplicated::check_no_commit_lost(evidence)?;
+    check_cluster_lock(evidence.cluster_lock.as_ref(), evidence.now)
 }
 
 /// Proof 1: it is the configured directory, it belongs to Postgres, and it was not exchanged since
@@ -88,11 +88,11 @@ fn check_directory(evidence: &Evidence) -> Result<(), RemovalRefusal> {
         return Err(RemovalRefusal::UnknownFiles(name.clone()));
     }
     // Any file may be missing after an interrupted bootstrap.
-    let half_made = evidence.permission.removal_reason == RemovalReason::UnfinishedBootstrap;
-    if !half_made && !directory.has_version {
+    let unfinished = evidence.permission.removal_reason == RemovalReason::UnfinishedBootstrap;
+    if !unfinished && !directory.has_version {
         return Err(RemovalRefusal::NotPostgres);
     }
-    if !half_made && directory.system_id.is_none() {
+    if !unfinished && directory.system_id.is_none() {
         return Err(RemovalRefusal::UnreadableControl);
     }
     if !directory.quarantine_is_near {
@@ -104,8 +104,8 @@ fn check_directory(evidence: &Evidence) -> Result<(), RemovalRefusal> {
 /// Proof 2: no Postgres process is left, and no other daemon uses the directory.
 fn check_unused(evidence: &Evidence) -> Result<(), RemovalRefusal> {
     let usage = &evidence.usage;
-    let Some(seen) = usage.found_unused_at else { return Err(RemovalRefusal::InUse) };
-    check_age(evidence, seen, "the proof that Postgres has stopped")?;
+    let Some(unused_at) = usage.found_unused_at else { return Err(RemovalRefusal::InUse) };
+    check_age(evidence, unused_at, "the proof that Postgres has stopped")?;
     if usage.pid_file_alive {
         return Err(RemovalRefusal::PidFileAlive);
     }
@@ -122,7 +122,7 @@ fn check_other_leader(evidence: &Evidence) -> Result<(), RemovalRefusal> {
     if found.is_some_and(|found| found.leader == found.me) {
         return Err(RemovalRefusal::IamLeader);
     }
-    has_confirmed_leader(found, evidence.directory.system_id, evidence.now)
+    check_leader(found, evidence.directory.system_id, evidence.now)
 }
 
 /// Proof 3, for a restore of the cluster: this node is the leader, and took writes until it was
@@ -132,7 +132,7 @@ fn check_own_leadership(evidence: &Evidence) -> Result<(), RemovalRefusal> {
     if found.is_some_and(|found| found.leader != found.me) {
         return Err(RemovalRefusal::LeaderChanged);
     }
-    has_confirmed_leader(found, evidence.directory.system_id, evidence.now)
+    check_leader(found, evidence.directory.system_id, evidence.now)
 }
 
 /// Proof 4, for the replacement: it is a copy of this cluster, on the leader's history.

@@ -89,8 +89,8 @@ fn is_verified(copies: &Copies, backup: &BackupCopy) -> bool {
 fn covers(copies: &Copies, (timeline, reached): (Timeline, Lsn)) -> bool {
     let (needed, at) = copies.needs;
     let passed = |wanted: Timeline| copies.leaders.iter().find(|(passed, _)| *passed == wanted);
-    let (Some((_, left)), Some(_)) = (passed(needed), passed(timeline)) else { return false };
-    at <= *left && (timeline > needed || (timeline == needed && reached >= at))
+    let (Some((_, switch_point)), Some(_)) = (passed(needed), passed(timeline)) else { return false };
+    at <= *switch_point && (timeline > needed || (timeline == needed && reached >= at))
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use dcs::{Lsn, Moment, SystemId, Timeline};
 
 use crate::data_dir::approval::ApprovalLevel;
 use crate::data_dir::evidence::{
-    ClusterLockState, LeaderEvidence, WalEvidence, check_fresh, has_confirmed_leader, holds_cluster_lock,
+    ClusterLockState, LeaderEvidence, WalEvidence, check_cluster_lock, check_fresh, check_leader,
 };
 use crate::data_dir::other_copies;
 use crate::data_dir::other_copies::{BackupCopy, Copies, MemberCopy};
@@ -114,7 +114,7 @@ impl From<RemovalRefusal> for PurgeObstacle {
 /// Checks if the entry may be deleted now. Returns the first missing proof.
 pub fn check_purge(purge: &PurgeEvidence) -> Result<(), PurgeObstacle> {
     let fork = check_evidence(purge)?;
-    holds_cluster_lock(purge.cluster_lock.as_ref(), purge.now)?;
+    check_cluster_lock(purge.cluster_lock.as_ref(), purge.now)?;
     match (fork, purge.authorization) {
         (_, PurgeAuthorization::TwoPeople) | (None, PurgeAuthorization::OnePerson) => Ok(()),
         (None, PurgeAuthorization::Age { .. }) if purge.paused => Err(RemovalRefusal::Paused.into()),
@@ -184,7 +184,7 @@ fn check_evidence(purge: &PurgeEvidence) -> Result<Option<Fork>, PurgeObstacle> 
     if purge.protected {
         return Err(RemovalRefusal::Protected.into());
     }
-    has_confirmed_leader(purge.leadership.as_ref(), Some(cluster), purge.now)?;
+    check_leader(purge.leadership.as_ref(), Some(cluster), purge.now)?;
     let (needs, leaders, fork) = compare(purge)?;
     other_copies::check_remaining(&Copies {
         now: purge.now,

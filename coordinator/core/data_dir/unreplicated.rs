@@ -40,9 +40,9 @@ impl WalEvidence {
         };
         // If the end is unknown, assume the worst.
         let end = self.end.unwrap_or(Lsn(u64::MAX));
-        let parted = compare_histories(self.timeline, end, self.was_primary, &self.switches, &history);
-        let left = leaders.switches.iter().find(|(passed, _)| *passed == self.timeline);
-        Some(match parted {
+        let comparison = compare_histories(self.timeline, end, self.was_primary, &self.switches, &history);
+        let left = leaders.switches.iter().find(|(past, _)| *past == self.timeline);
+        Some(match comparison {
             // WAL that ends before the position where the leader left is part of the leader's
             // history.
             HistoryComparison::Diverged { fork } if left.is_some_and(|(_, at)| end <= *at && fork == end) => {
@@ -69,7 +69,7 @@ fn loss_is_agreed(evidence: &Evidence) -> bool {
 }
 
 /// Checks that no acknowledged commit is lost, or that two people agreed to the loss.
-pub(super) fn promise_is_kept(evidence: &Evidence) -> Result<(), RemovalRefusal> {
+pub(super) fn check_no_commit_lost(evidence: &Evidence) -> Result<(), RemovalRefusal> {
     let Some(content) = &evidence.content else { return Err(RemovalRefusal::HistoryUnknown) };
     check_age(evidence, content.at, "the check of its content")?;
     if content.is_being_rewound {

@@ -11,7 +11,7 @@ use dcs::{ClusterView, Lsn, Timeline};
 
 use crate::observation::{Observation, PeerReply};
 use crate::obstacle::Obstacle;
-use crate::peers::was_asked_recently;
+use crate::peers::answered_recently;
 use crate::postgres::DataDirState;
 use crate::sync::candidate;
 use crate::tags::{forbids_leading, priority};
@@ -21,7 +21,7 @@ use crate::{failsafe, slots};
 const MAX_ANSWER_AGE: core::time::Duration = core::time::Duration::from_secs(5);
 
 /// Returns the obstacle for this node, without a comparison with others. The lag is measured
-/// against the leader's last published position, unless an operator named a candidate.
+/// against the leader's last published position. `ignore_lag` is set if an operator named this node.
 pub fn own_obstacle(seen: &Observation, view: &ClusterView, ignore_lag: bool) -> Option<Obstacle> {
     if !seen.me.tags.may_lead() {
         return Some(Obstacle::Nofailover);
@@ -241,7 +241,7 @@ pub fn candidate_with_all_wal(seen: &Observation) -> Option<NodeName> {
     let DataDirState::Present(control) = &seen.storage.data else { return None };
     members_with_wal(seen, control.timeline, control.end?)
         .into_iter()
-        .find(|name| was_asked_recently(seen, name))
+        .find(|name| answered_recently(seen, name))
 }
 
 /// True if another member answered recently and can lead.
@@ -249,14 +249,14 @@ pub fn has_candidate(seen: &Observation) -> bool {
     let view = seen.view();
     view.members
         .keys()
-        .filter(|name| **name != seen.me.name && was_asked_recently(seen, name))
+        .filter(|name| **name != seen.me.name && answered_recently(seen, name))
         .any(|name| obstacle_of_peer(seen, &view, name, false).is_none())
 }
 
 /// True if another member answered recently, can take over at once and has free disk space.
 pub fn candidate_has_space(seen: &Observation) -> bool {
     let view = seen.view();
-    view.members.keys().filter(|name| **name != seen.me.name && was_asked_recently(seen, name)).any(|name| {
+    view.members.keys().filter(|name| **name != seen.me.name && answered_recently(seen, name)).any(|name| {
         obstacle_of_peer(seen, &view, name, false).or_else(|| switchover_obstacle(seen, name)).is_none()
     })
 }
@@ -282,7 +282,7 @@ pub fn has_stopped_candidate(seen: &Observation) -> bool {
     let view = seen.view();
     view.members
         .keys()
-        .filter(|name| **name != seen.me.name && was_asked_recently(seen, name))
+        .filter(|name| **name != seen.me.name && answered_recently(seen, name))
         .any(|name| matches!(obstacle_of_peer(seen, &view, name, false), Some(Obstacle::NotRunning(_))))
 }
 

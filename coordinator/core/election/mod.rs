@@ -72,25 +72,25 @@ fn start_as_standby(seen: &Observation, memory: Memory) -> Decision {
         return Decision::wait(seen, memory, because).wake_by(again);
     }
     // Restore the `sync` record that this node replaced before a promotion that failed.
-    let put_back = candidate::restore_record(seen, &memory);
-    let steps = put_back.into_iter().chain([Step::Begin(Task::StartStandby { upstream: None })]);
+    let restore_sync = candidate::restore_record(seen, &memory);
+    let steps = restore_sync.into_iter().chain([Step::Begin(Task::StartStandby { upstream: None })]);
     Decision::act(seen, memory, Reason::StartFirst, steps)
 }
 
 /// Takes the free lease again for a running primary, unless the cluster continued without it.
 fn reacquire_as_primary(seen: &Observation, memory: Memory, view: &ClusterView) -> Decision {
     // The store lost its data, and another member may have led after this node. Then step down.
-    let led_before = seen.store.restored.as_ref().is_some_and(|restored| {
+    let outdated = seen.store.restored.as_ref().is_some_and(|restored| {
         !restored.led_last && (restored.old.epoch.is_some() || !restored.possible_leaders.is_empty())
     });
-    if later_leader_in_store(seen, view).is_some() || !seen.me.leader_obstacles.is_empty() || led_before {
+    if later_leader_in_store(seen, view).is_some() || !seen.me.leader_obstacles.is_empty() || outdated {
         return step_down::step_down(seen, memory, Reason::LeaseLost);
     }
     // Another member may have led in the meantime without a trace in the store. Ask the others
     // (F51).
-    let open = members_to_ask(seen, &memory, view);
-    if !open.is_empty() {
-        return Decision::act(seen, memory, Reason::AskOthers, ask(seen, open));
+    let to_ask = members_to_ask(seen, &memory, view);
+    if !to_ask.is_empty() {
+        return Decision::act(seen, memory, Reason::AskOthers, ask(seen, to_ask));
     }
     if later_timeline_of_member(seen).is_some() {
         return step_down::step_down(seen, memory, Reason::LeaseLost);
@@ -184,8 +184,8 @@ fn wait_after_store_rollback(
     let because = Reason::NotEligible(
         store_rollback::member_with_later_timeline(seen, &memory, view).unwrap_or(obstacle),
     );
-    let asked = ask(seen, to_ask);
-    Decision::act(seen, memory, because, asked).wake_by(seen.now + MAX_ANSWER_AGE)
+    let ask_step = ask(seen, to_ask);
+    Decision::act(seen, memory, because, ask_step).wake_by(seen.now + MAX_ANSWER_AGE)
 }
 
 /// How long a member that released the lease leaves it to the others, as in Patroni.
@@ -194,9 +194,9 @@ const WAIT_AFTER_RELEASE: Duration = Duration::from_secs(2);
 /// Returns the member that should take the lease that this node just released, and until when.
 fn member_to_wait_for(seen: &Observation, memory: &Memory, view: &ClusterView) -> Option<(NodeName, Moment)> {
     let until = memory.lease.released_at? + WAIT_AFTER_RELEASE;
-    let able =
+    let can_lead =
         |name: &&NodeName| **name != seen.me.name && obstacle_of_peer(seen, view, name, false).is_none();
-    (seen.now < until).then(|| view.members.keys().find(able)).flatten().map(|name| (name.clone(), until))
+    (seen.now < until).then(|| view.members.keys().find(can_lead)).flatten().map(|name| (name.clone(), until))
 }
 
 /// Returns until when the election waits for an old primary that still sends WAL
@@ -204,8 +204,8 @@ fn member_to_wait_for(seen: &Observation, memory: &Memory, view: &ClusterView) -
 /// arrives for one `loop_wait`.
 fn race_backoff_end(seen: &Observation, memory: &Memory) -> Option<Moment> {
     let (since, (_, standby)) = (memory.election.lease_free_since?, seen.standby()?);
-    let flowed = memory.election.last_wal.map_or(since, |(_, when)| when.max(since));
-    let until = (flowed + seen.settings.loop_wait).min(since + seen.settings.failover.primary_race_backoff);
+    let wal_at = memory.election.last_wal.map_or(since, |(_, when)| when.max(since));
+    let until = (wal_at + seen.settings.loop_wait).min(since + seen.settings.failover.primary_race_backoff);
     (standby.streaming && seen.now < until).then_some(until)
 }
 
@@ -213,11 +213,11 @@ fn race_backoff_end(seen: &Observation, memory: &Memory) -> Option<Moment> {
 /// another member must not answer as a primary.
 pub fn acquire_as_named_candidate(seen: &Observation, memory: Memory, view: &ClusterView) -> Decision {
     let mut to_ask = without_recent_answer(seen, view, memory.election.lease_free_since.unwrap_or(seen.now));
-    let asks = |name: &NodeName| {
+    let in_record = |name: &NodeName| {
         candidate::sync_record(seen, view)
             .is_some_and(|record| candidate::is_in_record(record, name.as_str()))
     };
-    to_ask.retain(|name| asks(name) || view.members.get(name).is_some_and(dcs::Member::takes_writes));
+    to_ask.retain(|name| in_record(name) || view.members.get(name).is_some_and(dcs::Member::takes_writes));
     if !to_ask.is_empty() {
         return Decision::act(seen, memory, Reason::AskOthers, ask(seen, to_ask));
     }

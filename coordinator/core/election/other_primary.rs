@@ -65,9 +65,9 @@ pub fn primary_silent(seen: &Observation, memory: &Memory) -> Option<Obstacle> {
 /// Returns until when the election waits because this node has just registered. Other members may
 /// not be in the list yet, so the comparison would be incomplete.
 pub fn wait_after_registration(seen: &Observation, memory: &Memory) -> Option<Moment> {
-    let back = |name: &NodeName| seen.view().members.contains_key(name);
+    let is_listed = |name: &NodeName| seen.view().members.contains_key(name);
     if memory.election.members_complete
-        || (!memory.election.members.is_empty() && memory.election.members.iter().all(back))
+        || (!memory.election.members.is_empty() && memory.election.members.iter().all(is_listed))
     {
         return None;
     }
@@ -87,10 +87,10 @@ pub fn runs_on_after_pause(seen: &Observation, memory: &Memory) -> bool {
 /// member list may be incomplete, this includes members that the store no longer lists.
 pub fn members_to_ask(seen: &Observation, memory: &Memory, view: &ClusterView) -> BTreeSet<NodeName> {
     let since = memory.election.lease_free_since.unwrap_or(seen.now);
-    let mut open = without_recent_answer(seen, view, since);
+    let mut to_ask = without_recent_answer(seen, view, since);
     // After a pause, a primary that lost the store may still run. The store does not list it.
     if !memory.election.members_complete || memory.election.free_in_pause.is_some() {
-        open.extend(unlisted(seen, memory, view, since));
+        to_ask.extend(unlisted(seen, memory, view, since));
     }
-    open
+    to_ask
 }

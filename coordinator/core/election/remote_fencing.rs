@@ -55,9 +55,9 @@ pub fn fence_and_replace(seen: &Observation, memory: &Memory, name: &NodeName) -
     }
     let because = Reason::LeaderDaemonAbsent(name.clone());
     if candidate::votes_needed(seen, &view) > 0 {
-        let open = without_recent_answer(seen, &view, seen.now - MAX_ANSWER_AGE * 4);
-        if !open.is_empty() {
-            return Some(Decision::act(seen, memory.clone(), because, ask(seen, open)));
+        let to_ask = without_recent_answer(seen, &view, seen.now - MAX_ANSWER_AGE * 4);
+        if !to_ask.is_empty() {
+            return Some(Decision::act(seen, memory.clone(), because, ask(seen, to_ask)));
         }
         if !has_quorum(seen, &view) {
             return None;

@@ -38,9 +38,9 @@ pub fn without_leader(
         return Decision::wait(seen, memory, because).wake_by(again);
     }
     let excluded = if seen.me.tags.may_lead() { None } else { Some(Obstacle::Nofailover) };
-    let withheld = || seen.me.leader_obstacles.first().cloned().map(Obstacle::UnsafeToLead);
+    let unsafe_to_lead = || seen.me.leader_obstacles.first().cloned().map(Obstacle::UnsafeToLead);
     let obstacle = excluded
-        .or_else(withheld)
+        .or_else(unsafe_to_lead)
         .or_else(|| store_rollback::obstacle(seen, view, None))
         .or_else(|| failsafe::obstacle(seen, view, &seen.me.name))
         .or_else(|| candidate::membership_obstacle(seen, view, &seen.me.name));
@@ -50,11 +50,11 @@ pub fn without_leader(
     if let Some(until) = other_primary::wait_after_registration(seen, &memory) {
         return Decision::wait(seen, memory, Reason::WaitForMembers).wake_by(until);
     }
-    let open = other_primary::members_to_ask(seen, &memory, view);
-    if !open.is_empty() {
+    let to_ask = other_primary::members_to_ask(seen, &memory, view);
+    if !to_ask.is_empty() {
         // While the members are asked again, show the result of their last answers as the reason.
         let because = memory.election.why_not_taken.clone().unwrap_or(Reason::AskOthers);
-        return Decision::act(seen, memory, because, ask(seen, open));
+        return Decision::act(seen, memory, because, ask(seen, to_ask));
     }
     // If an operator names this node, the cluster continues from the backup.
     let named =
@@ -86,15 +86,15 @@ pub fn recover_as_leader(seen: &Observation, memory: Memory, epoch: Epoch) -> De
         None => (Reason::RecoverBackup, seen.now),
     };
     if peers::has_unasked_member(seen) {
-        let asked = peers::poll_members(seen);
-        return Decision::act(seen, memory, because, asked).wake_by(seen.now + Duration::from_secs(1));
+        let ask_step = peers::poll_members(seen);
+        return Decision::act(seen, memory, because, ask_step).wake_by(seen.now + Duration::from_secs(1));
     }
     if candidates::has_candidate(seen) {
         return step_down::give_up(seen, memory, Reason::CannotStart(String::from(RESTORED)));
     }
     if seen.now < again || !seen.store.reachable {
-        let asked = peers::ask_again(seen, MAX_ANSWER_AGE);
-        return Decision::act(seen, memory, because, asked).wake_by(again.max(seen.now + MAX_ANSWER_AGE));
+        let ask_step = peers::ask_again(seen, MAX_ANSWER_AGE);
+        return Decision::act(seen, memory, because, ask_step).wake_by(again.max(seen.now + MAX_ANSWER_AGE));
     }
     let task = Task::RestartInPlace { epoch, closed: false };
     Decision::act(seen, memory, Reason::RecoverBackup, [Step::Begin(task)])

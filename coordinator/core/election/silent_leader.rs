@@ -24,7 +24,7 @@ use crate::task::Task;
 use crate::{failsafe, step_down, store_rollback, timeline};
 
 /// The smallest cluster in which a standby can ask another one about the leader.
-const MEMBERS: usize = 3;
+const MIN_MEMBERS: usize = 3;
 
 /// Returns the observation in which a leader counts as asked, without an answer, if its host is
 /// silent or its daemon does not act. No decision then waits for it.
@@ -52,15 +52,15 @@ pub fn timeout_end(seen: &Observation, name: &NodeName) -> Option<Moment> {
 /// Replaces the leader `name` if its host is silent, enough other members confirm this, and this
 /// standby is the best candidate. Returns `None` if the leader must be followed.
 pub fn replace_leader(seen: &Observation, memory: &Memory, name: &NodeName) -> Option<Decision> {
-    let silent_since = timeout_end(seen, name).filter(|due| seen.now >= *due)?;
+    let timeout_at = timeout_end(seen, name).filter(|due| seen.now >= *due)?;
     let view = seen.view();
     let key = view.leader.as_ref().filter(|key| key.name == *name && key.lease != 0)?;
     let sync = record_for_replacement(seen, memory, &view, name)?;
-    let mut open = without_recent_answer(seen, &view, silent_since);
-    open.remove(name);
-    if !open.is_empty() {
-        let asked = ask(seen, open);
-        return Some(Decision::act(seen, memory.clone(), Reason::LeaderSilent(name.clone()), asked));
+    let mut to_ask = without_recent_answer(seen, &view, timeout_at);
+    to_ask.remove(name);
+    if !to_ask.is_empty() {
+        let ask_step = ask(seen, to_ask);
+        return Some(Decision::act(seen, memory.clone(), Reason::LeaderSilent(name.clone()), ask_step));
     }
     let better = || better_candidate(seen, &view).or_else(|| candidate::quorum_obstacle(seen, &view));
     if !is_silence_confirmed(seen, &view, name, key.epoch) || better().is_some() {
@@ -87,13 +87,13 @@ fn record_for_replacement<'a>(
     // Without votes, the old leader may continue for longer than its lease in failsafe mode.
     let failsafe = failsafe::own_promise(seen).is_some()
         || FailsafeVoters::of(view).is_some_and(|voters| !voters.majority);
-    let usual = primary::mode(seen) != SynchronousMode::Off
+    let cluster_allows = primary::mode(seen) != SynchronousMode::Off
         && seen.store.reachable
         && seen.store.restored.is_none()
         && view.failover.is_none()
-        && view.members.len() >= MEMBERS
+        && view.members.len() >= MIN_MEMBERS
         && view.patroni_members().next().is_none();
-    let able = || {
+    let can_lead = || {
         seen.standby().is_some()
             && own_obstacle(seen, view, false).is_none()
             && memory.failure_in_backoff(seen.now, |task| matches!(task, Task::Promote { .. })).is_none()
@@ -102,7 +102,7 @@ fn record_for_replacement<'a>(
     };
     let sync =
         view.sync.as_ref().filter(|sync| candidate::is_leader_in_record(&sync.value, name.as_str()))?;
-    (usual && !failsafe && able()).then_some(sync)
+    (cluster_allows && !failsafe && can_lead()).then_some(sync)
 }
 
 /// True if a majority of the members hears nothing from the leader of this epoch, and no member that
@@ -119,8 +119,9 @@ fn is_silence_confirmed(seen: &Observation, view: &ClusterView, name: &NodeName,
     silent * 2 > view.members.len()
 }
 
-/// How soon the members are asked again if they did not confirm the silence.
-pub fn next_question_time(seen: &Observation, name: &NodeName, decision: Decision) -> Decision {
+/// Sets the wake time of the decision: the end of the leader's timeout, or after that the time to ask
+/// the members again.
+pub fn wake_to_ask_again(seen: &Observation, name: &NodeName, decision: Decision) -> Decision {
     match timeout_end(seen, name) {
         Some(due) if seen.now < due => decision.wake_by(due),
         Some(_) => decision.wake_by(seen.now + MAX_ANSWER_AGE),
@@ -134,7 +135,7 @@ pub fn next_question_time(seen: &Observation, name: &NodeName, decision: Decisio
 pub fn is_replaceable(seen: &Observation) -> bool {
     seen.holds_lease()
         && is_switched_on(seen)
-        && seen.view().members.len() >= MEMBERS
+        && seen.view().members.len() >= MIN_MEMBERS
         && !failsafe::may_continue(seen)
 }
 

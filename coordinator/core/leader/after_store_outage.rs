@@ -27,13 +27,13 @@ pub fn stop_standby(seen: &Observation, memory: &Memory, epoch: Epoch) -> Option
     // Not for the leader of a standby cluster, which replicated from another server. If the sync
     // record was replaced for a promotion, promote: without a new timeline the old record could be
     // restored later.
-    let alone = seen.postgres.upstream.is_none()
+    let is_unchanged = seen.postgres.upstream.is_none()
         && seen.store.restored.is_none()
         && memory.sync.replaced_record.is_none();
     // In pause, a stopped server would not be started again.
-    let free = memory.store.known.led == Some(epoch)
+    let may_resume = memory.store.known.led == Some(epoch)
         && !seen.settings.pause
-        && memory.intent != previous_attempt(epoch);
+        && memory.intent != resume_intent(epoch);
     let latest = view.claim.timeline == running.timeline
         && timeline::highest_used(seen, memory, Some(epoch)) <= running.timeline;
     // A data directory restored from an old copy lacks WAL that others have on the same timeline.
@@ -45,9 +45,9 @@ pub fn stop_standby(seen: &Observation, memory: &Memory, epoch: Epoch) -> Option
     // The restart repeats recovery from the last redo point, so it must be short. A promotion needs
     // none.
     let quick = matches!(&seen.storage.data, DataDirState::Present(control) if crash::estimated_recovery_time(control) <= crash::MAX_RESTART_TIME);
-    (free && alone && latest && complete && quick).then(|| {
+    (may_resume && is_unchanged && latest && complete && quick).then(|| {
         let mut memory = memory.clone();
-        memory.intent = previous_attempt(epoch);
+        memory.intent = resume_intent(epoch);
         let mut decision = step_down::stop(seen, memory, Reason::ContinueAsPrimary, StopMode::Fast);
         decision.steps.splice(0..0, set_standby_names(seen, &view));
         decision
@@ -63,7 +63,7 @@ fn set_standby_names(seen: &Observation, view: &ClusterView) -> Option<Step> {
     Some(Step::SetStandbyNames(text(&RequiredAcks::of(names, count), any)))
 }
 
-const fn previous_attempt(epoch: Epoch) -> Option<StopIntent> {
+const fn resume_intent(epoch: Epoch) -> Option<StopIntent> {
     Some(StopIntent::Resume(epoch))
 }
 

@@ -49,8 +49,8 @@ pub fn handle_stopped_server(seen: &Observation, memory: Memory, epoch: Epoch) -
             return give_up(seen, memory, because);
         }
         if peers::has_unasked_member(seen) {
-            let asked = peers::poll_members(seen);
-            return Decision::act(seen, memory, because, asked).wake_by(seen.now + Duration::from_secs(1));
+            let ask_step = peers::poll_members(seen);
+            return Decision::act(seen, memory, because, ask_step).wake_by(seen.now + Duration::from_secs(1));
         }
         let again = failure.again;
         if seen.now < again {
@@ -59,8 +59,8 @@ pub fn handle_stopped_server(seen: &Observation, memory: Memory, epoch: Epoch) -
     }
     if control.backup_label && peers::has_unasked_member(seen) {
         let because = Reason::CannotStart(String::from(RESTORED));
-        let asked = peers::poll_members(seen);
-        return Decision::act(seen, memory, because, asked).wake_by(seen.now + Duration::from_secs(1));
+        let ask_step = peers::poll_members(seen);
+        return Decision::act(seen, memory, because, ask_step).wake_by(seen.now + Duration::from_secs(1));
     }
     if control.backup_label && candidates::has_candidate(seen) {
         return give_up(seen, memory, Reason::CannotStart(String::from(RESTORED)));
@@ -68,7 +68,7 @@ pub fn handle_stopped_server(seen: &Observation, memory: Memory, epoch: Epoch) -
     if control.standby_signal {
         return restart_standby(seen, memory);
     }
-    let asked = peers::poll_members(seen);
+    let ask_step = peers::poll_members(seen);
     if is_recovery_too_slow(seen, control) {
         if let Some(name) = candidates::candidate_with_all_wal(seen) {
             return give_up(seen, memory, Reason::CandidateReady(name));
@@ -80,7 +80,7 @@ pub fn handle_stopped_server(seen: &Observation, memory: Memory, epoch: Epoch) -
         }
         // Wait for the answers: they show if another member can lead.
         if peers::has_unasked_member(seen) {
-            return Decision::act(seen, memory, because, asked);
+            return Decision::act(seen, memory, because, ask_step);
         }
     }
     if !seen.store.reachable {
@@ -98,7 +98,7 @@ pub fn handle_stopped_server(seen: &Observation, memory: Memory, epoch: Epoch) -
         }
         _ => Task::RestartInPlace { epoch, closed: client_gate::must_close(seen) },
     };
-    let steps = [Step::Begin(start)].into_iter().chain(asked);
+    let steps = [Step::Begin(start)].into_iter().chain(ask_step);
     Decision::act(seen, memory, because, steps)
 }
 
@@ -142,27 +142,27 @@ pub fn handle_silent_server(seen: &Observation, memory: Memory) -> Decision {
     let recovers = matches!(&seen.storage.data, DataDirState::Present(control) if control.state == ControlState::InCrashRecovery);
     let since = seen.postgres.down.filter(|_| recovers).or(seen.postgres.silent_since).unwrap_or(seen.now);
     let time_limit = seen.settings.failover.primary_start_timeout.max(Duration::from_secs(1));
-    let budget = match frozen {
+    let timeout = match frozen {
         true => FROZEN_TIMEOUT,
         false if recovers && primary => time_limit,
         false => time_limit.min(seen.settings.ttl),
     };
-    let spent = seen.now.since(since) >= budget;
-    if spent && candidates::has_candidate(seen) {
+    let timed_out = seen.now.since(since) >= timeout;
+    if timed_out && candidates::has_candidate(seen) {
         return give_up(seen, memory, if frozen { Reason::PostmasterFrozen } else { Reason::PrimarySilent });
     }
     // A standby may need a primary to become consistent, and other members may wait for this
     // leader. Release the lease, so that they can elect the best standby.
     let standby = matches!(&seen.storage.data, DataDirState::Present(control) if control.standby_signal);
-    if spent && standby && candidates::has_stopped_candidate(seen) {
+    if timed_out && standby && candidates::has_stopped_candidate(seen) {
         return give_up(seen, memory, Reason::NeverConsistent);
     }
-    if spent && frozen && !peers::has_unasked_member(seen) {
+    if timed_out && frozen && !peers::has_unasked_member(seen) {
         // No other member can lead. Kill the stopped postmaster; it is then restarted here.
         return step_down::stop(seen, memory, Reason::PostmasterFrozen, StopMode::Immediate);
     }
-    let asked = peers::poll_members(seen);
+    let ask_step = peers::poll_members(seen);
     let because = Reason::Busy(String::from("waiting for Postgres to answer"));
-    let again = if spent { seen.now + Duration::from_secs(1) } else { since + budget };
-    Decision::act(seen, memory, because, asked).wake_by(again.min(seen.now + Duration::from_secs(1)))
+    let again = if timed_out { seen.now + Duration::from_secs(1) } else { since + timeout };
+    Decision::act(seen, memory, because, ask_step).wake_by(again.min(seen.now + Duration::from_secs(1)))
 }

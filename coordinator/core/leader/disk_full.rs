@@ -16,8 +16,7 @@ use crate::step::Step;
 
 /// Pause before the other members are asked again for free disk space.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// After this node gave leadership away, it waits this long before it does so again for the same
-/// reason.
+/// After this node released the lease for any reason, a full disk causes no handover for this time.
 const MIN_HANDOVER_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Hands leadership to a member that has free disk space, if there is one.

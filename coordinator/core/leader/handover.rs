@@ -50,8 +50,8 @@ pub fn next_step(
         None => reason_without_request(seen),
     };
     if seen.postgres.process != ProcessState::Gone {
-        let kept = seen.jobs.ended.as_ref().and_then(|ended| ended.stop_refused.clone());
-        if let (Some(revision), Some(why)) = (revision, kept) {
+        let stop_refused = seen.jobs.ended.as_ref().and_then(|ended| ended.stop_refused.clone());
+        if let (Some(revision), Some(why)) = (revision, stop_refused) {
             // The clients go on with their transactions, so the switchover does not take place.
             memory.intent = None;
             memory.leader.failed_switchover = Some(revision);
@@ -65,8 +65,8 @@ pub fn next_step(
         let failed = memory.last_failure(|task| matches!(task, Task::Stop(_))).is_some();
         // A node that must not lead stops at once, without the checkpoint before it: clients could
         // write meanwhile.
-        let withheld = revision.is_none() && !seen.me.leader_obstacles.is_empty();
-        let mode = if failed || withheld { StopMode::Fast } else { StopMode::Handover };
+        let must_not_lead = revision.is_none() && !seen.me.leader_obstacles.is_empty();
+        let mode = if failed || must_not_lead { StopMode::Fast } else { StopMode::Handover };
         return Decision::act(seen, memory, because, [Step::Begin(Task::Stop(mode))]);
     }
     let control = match &seen.storage.data {
@@ -127,7 +127,7 @@ fn after_unclean_stop(
 }
 
 /// No member confirmed the last checkpoint. Abandons a switchover. A shutdown writes its position
-/// to the store and releases the lease, so that no member behind that position can lead.
+/// to the store and releases the lease, so that the election measures each member's lag from there.
 fn without_confirmation(
     seen: &Observation,
     memory: Memory,

@@ -25,8 +25,8 @@ const MAX_ANSWER_AGE: Duration = Duration::from_secs(2);
 /// deleted or its lease revoked, it can write until that lease would have expired. Empty if enough
 /// other voters have switched to this node.
 fn voters_on_old_leader(seen: &Observation, memory: &Memory, view: &ClusterView) -> BTreeSet<NodeName> {
-    let outlived = memory.lease.held_since.is_some_and(|since| seen.now.since(since) >= seen.settings.ttl);
-    let Some(held) = seen.lease.filter(|_| !outlived) else { return BTreeSet::new() };
+    let ttl_passed = memory.lease.held_since.is_some_and(|since| seen.now.since(since) >= seen.settings.ttl);
+    let Some(held) = seen.lease.filter(|_| !ttl_passed) else { return BTreeSet::new() };
     // Patroni members do not report which leader they replicate from. Count them as already
     // switched.
     let replicates_from_epoch = |name: &&NodeName| {

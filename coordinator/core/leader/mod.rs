@@ -127,10 +127,10 @@ fn run(seen: &Observation, mut memory: Memory, epoch: Epoch) -> Decision {
 /// Returns until when a primary keeps the lease although this node must not lead. After a restart of
 /// the daemon on a loaded host, its fencer may need some time to start, and Postgres to answer.
 fn fencer_start_deadline(seen: &Observation, memory: &Memory) -> Option<Moment> {
-    let taken_back = seen.lease.is_some_and(|held| held.revision.0 != held.epoch.0);
+    let adopted = seen.lease.is_some_and(|held| held.revision.0 != held.epoch.0);
     let until = memory.lease.held_since? + seen.settings.ttl / 3;
     let may_serve = seen.postgres.process == ProcessState::Postmaster && seen.standby().is_none();
-    (taken_back && may_serve && seen.now < until).then_some(until)
+    (adopted && may_serve && seen.now < until).then_some(until)
 }
 
 /// How long a running server continues normally although its data directory cannot be read. The
@@ -185,8 +185,8 @@ fn run_as_primary(
     let without_store =
         failsafe::keep_primary(seen, &memory, epoch).or_else(|| (!seen.store.reachable).then(waits));
     if let Some(mut decision) = without_store {
-        let evict = primary::terminate_foreign_walsenders(seen, &mut decision.memory, &view, running);
-        decision.steps.splice(0..0, evict);
+        let terminate = primary::terminate_foreign_walsenders(seen, &mut decision.memory, &view, running);
+        decision.steps.splice(0..0, terminate);
         return decision;
     }
     if let Some(failover) = &view.failover {
@@ -198,7 +198,7 @@ fn run_as_primary(
     if let Some(decision) = disk_full::hand_over(seen, &memory) {
         return decision;
     }
-    let held_back = match client_gate::check_opening(seen, &mut memory, &view, epoch, running) {
+    let why_closed = match client_gate::check_opening(seen, &mut memory, &view, epoch, running) {
         Some(GateVerdict::Admit) => return client_gate::open(seen, memory),
         Some(GateVerdict::Hold(because)) => Some(because),
         None => None,
@@ -208,7 +208,7 @@ fn run_as_primary(
     steps.extend(maintenance::maintain(seen, &mut memory, epoch, &view, running));
     steps.extend(disk_full::ask_for_space(seen));
     let decision =
-        match (held_back.or_else(|| disk_full::reason_without_candidate(seen)), seen.store.failover_due) {
+        match (why_closed.or_else(|| disk_full::reason_without_candidate(seen)), seen.store.failover_due) {
             (Some(because), _) => Decision::act(seen, memory, because, steps),
             (None, _) if seen.postgres.locked_out.is_some() => {
                 let why = seen.postgres.locked_out.clone().unwrap_or_default();

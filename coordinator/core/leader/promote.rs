@@ -1,6 +1,6 @@
 //! Promotes a standby whose node holds the lease. The store must confirm the lease first, and no
 //! other member may have acknowledged commits that this standby lacks. After a store outage,
-//! `resume` can continue the old timeline.
+//! `after_store_outage.rs` can continue the old timeline.
 
 use core::time::Duration;
 
@@ -30,8 +30,8 @@ const DETACH_REQUEST_DELAY: Duration = Duration::from_millis(100);
 pub fn stop_failed_promotion(seen: &Observation, memory: &Memory) -> Option<Decision> {
     let ended = seen.jobs.ended.as_ref()?;
     let failed = matches!(ended.task, Task::Promote { .. }) && ended.failure.is_some();
-    let lives = seen.postgres.process != ProcessState::Gone;
-    let stops = failed && lives && !seen.holds_lease() && !seen.settings.pause;
+    let is_running = seen.postgres.process != ProcessState::Gone;
+    let stops = failed && is_running && !seen.holds_lease() && !seen.settings.pause;
     let stop = [Step::Begin(Task::Stop(StopMode::Immediate))];
     stops.then(|| Decision::act(seen, memory.clone(), Reason::CancelJob, stop))
 }
@@ -86,21 +86,21 @@ pub fn promote_if_allowed(seen: &Observation, mut memory: Memory, epoch: Epoch) 
         }
         PromotionCheck::Wait => Decision::wait(seen, memory, Reason::PromoteWithLease),
         PromotionCheck::AskMembers => {
-            let asked = peers::ask_again(seen, Duration::from_secs(1));
-            Decision::act(seen, memory, Reason::AskOthers, asked)
+            let ask_step = peers::ask_again(seen, Duration::from_secs(1));
+            Decision::act(seen, memory, Reason::AskOthers, ask_step)
                 .wake_by(seen.now + Duration::from_millis(500))
         }
-        PromotionCheck::WaitForVoters(mut turning) => {
-            let held = memory.lease.held_since.map_or(Duration::ZERO, |since| seen.now.since(since));
-            let pause = (held / 5).max(FIRST_POLL_INTERVAL);
+        PromotionCheck::WaitForVoters(mut voters) => {
+            let held_for = memory.lease.held_since.map_or(Duration::ZERO, |since| seen.now.since(since));
+            let pause = (held_for / 5).max(FIRST_POLL_INTERVAL);
             let is_recent =
                 |name: &NodeName| seen.peers.get(name).is_some_and(|peer| seen.now.since(peer.asked) < pause);
-            turning.retain(|name| !is_recent(name));
-            let asked = match peers::ask(seen, turning) {
-                Some(Step::Ask(names)) if held >= DETACH_REQUEST_DELAY => Some(Step::AskToDetach(names)),
-                asked => asked,
+            voters.retain(|name| !is_recent(name));
+            let ask_step = match peers::ask(seen, voters) {
+                Some(Step::Ask(names)) if held_for >= DETACH_REQUEST_DELAY => Some(Step::AskToDetach(names)),
+                ask_step => ask_step,
             };
-            Decision::act(seen, memory, Reason::PromoteWithLease, asked).wake_by(seen.now + pause)
+            Decision::act(seen, memory, Reason::PromoteWithLease, ask_step).wake_by(seen.now + pause)
         }
         PromotionCheck::Refused(obstacle) => {
             step_down::release(seen, memory, Reason::LeaseWithoutRight(obstacle), None)

@@ -91,12 +91,12 @@ pub fn key_obstacle(seen: &Observation, view: &ClusterView, control: &ControlDat
         return Some(obstacle);
     }
     // A server promoted a moment ago may not have a checkpoint on its new timeline yet.
-    let last = view.history.as_ref().and_then(|rows| rows.last()?.leader.as_deref());
+    let last_leader = view.history.as_ref().and_then(|rows| rows.last()?.leader.as_deref());
     // A restored backup may be older than the last failover. This was checked before the node took
     // the lease (see `restored_backup::without_leader`).
     let restored = control.recovery_signal && seen.holds_lease();
     let behind =
-        !restored && !ran_as_standby(control) && own < cluster && last != Some(seen.me.name.as_str());
+        !restored && !ran_as_standby(control) && own < cluster && last_leader != Some(seen.me.name.as_str());
     behind
         .then_some(Obstacle::OldTimeline { own, cluster })
         .or_else(|| candidate::membership_obstacle(seen, view, &seen.me.name))
@@ -107,22 +107,22 @@ pub fn key_obstacle(seen: &Observation, view: &ClusterView, control: &ControlDat
 /// standby that lags too far; a manual failover does.
 pub fn ask_members_first(seen: &Observation, memory: &mut Memory) -> Option<Decision> {
     let since = memory.lease.old_key_adopted_at?;
-    let later = store_rollback::member_with_later_timeline(seen, memory, &seen.view())
+    let objection = store_rollback::member_with_later_timeline(seen, memory, &seen.view())
         .or_else(|| lag_obstacle(seen, &seen.view()));
-    let later = later.map(Reason::LeaseWithoutRight);
-    let mut open = peers::without_recent_answer(seen, &seen.view(), since);
-    open.extend(peers::unlisted(seen, memory, &seen.view(), since));
+    let objection = objection.map(Reason::LeaseWithoutRight);
+    let mut to_ask = peers::without_recent_answer(seen, &seen.view(), since);
+    to_ask.extend(peers::unlisted(seen, memory, &seen.view(), since));
     let silent =
         if seen.now.since(since) < SILENT_MEMBER_TIMEOUT { peers::silent(seen) } else { BTreeSet::new() };
-    match (open.is_empty(), later) {
+    match (to_ask.is_empty(), objection) {
         (true, None) if !silent.is_empty() => {
-            let rested = |name: &NodeName| {
+            let is_due = |name: &NodeName| {
                 seen.peers.get(name).is_some_and(|peer| seen.now.since(peer.asked) >= POLL_INTERVAL)
             };
-            let due = silent.into_iter().filter(rested).collect();
-            let asked = peers::ask(seen, due);
+            let due = silent.into_iter().filter(is_due).collect();
+            let ask_step = peers::ask(seen, due);
             Some(
-                Decision::act(seen, memory.clone(), Reason::TakeBackOwnKey, asked)
+                Decision::act(seen, memory.clone(), Reason::TakeBackOwnKey, ask_step)
                     .wake_by(seen.now + POLL_INTERVAL),
             )
         }
@@ -133,10 +133,10 @@ pub fn ask_members_first(seen: &Observation, memory: &mut Memory) -> Option<Deci
             None
         }
         (true, Some(because)) => Some(release(seen, memory.clone(), because, None)),
-        (false, later) => {
-            let because = later.unwrap_or(Reason::TakeBackOwnKey);
+        (false, objection) => {
+            let because = objection.unwrap_or(Reason::TakeBackOwnKey);
             let again = seen.now + Duration::from_secs(1);
-            Some(Decision::act(seen, memory.clone(), because, peers::ask(seen, open)).wake_by(again))
+            Some(Decision::act(seen, memory.clone(), because, peers::ask(seen, to_ask)).wake_by(again))
         }
     }
 }

@@ -64,8 +64,8 @@ fn start(seen: &Observation, memory: Memory) -> Decision {
             return step_down::give_up(seen, memory, because);
         }
         if seen.now < failure.again {
-            let asked = peers::poll_members(seen);
-            return Decision::act(seen, memory, because, asked).wake_by(failure.again);
+            let ask_step = peers::poll_members(seen);
+            return Decision::act(seen, memory, because, ask_step).wake_by(failure.again);
         }
     }
     let task = Task::StartStandby { upstream: wal_source(seen) };

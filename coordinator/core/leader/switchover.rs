@@ -74,7 +74,7 @@ pub fn handle_request(
     let checkpoints = memory
         .leader
         .switchover_checkpoints
-        .filter(|ready| ready.request == failover.revision && is_recent(ready.ended));
+        .filter(|done| done.request == failover.revision && is_recent(done.ended));
     match is_due(seen, failover, waiting.is_some() || checkpoints.is_some()) {
         Ok(true) => {}
         Ok(false) => return None,
@@ -96,9 +96,9 @@ pub fn handle_request(
     if !to_ask.is_empty() {
         return Some(Decision::act(seen, memory, Reason::AskCandidates, ask(seen, to_ask)));
     }
-    let waited = seen.now.since(checkpoints.map_or(since, |ready| ready.ended.max(since)));
+    let waited = seen.now.since(checkpoints.map_or(since, |done| done.ended.max(since)));
     let obstacles = why_impossible(seen, request);
-    let arrives = match &obstacles {
+    let ready_soon = match &obstacles {
         Some(_) => waited < CANDIDATE_READY_TIMEOUT && candidate_is_ready_soon(seen, request),
         None => waited < STREAMING_TIMEOUT && !candidate_streams(seen, request),
     };
@@ -112,10 +112,10 @@ pub fn handle_request(
         None if lacking.is_some() && checkpoints.is_none() => {
             clear(Reason::HandOverImpossible(lacking.unwrap_or_default()))
         }
-        None if !arrives && !candidate_streams(seen, request) => clear(Reason::HandOverImpossible(
+        None if !ready_soon && !candidate_streams(seen, request) => clear(Reason::HandOverImpossible(
             String::from("no member that could take over streams from here, so none would get the last WAL"),
         )),
-        _ if arrives => {
+        _ if ready_soon => {
             let to_ask = without_recent_answer(seen, &view, seen.now - POLL_INTERVAL);
             let decision = Decision::act(seen, memory, Reason::AskCandidates, ask(seen, to_ask));
             Some(decision.wake_by(seen.now + POLL_INTERVAL))
@@ -147,14 +147,14 @@ fn run_checkpoint(
     if failover.value.leader.is_none() || !seen.is_primary() {
         return None;
     }
-    if before.is_some_and(|ready| ready.took < SHORT_CHECKPOINT || ready.count >= MAX_CHECKPOINTS) {
+    if before.is_some_and(|done| done.took < SHORT_CHECKPOINT || done.count >= MAX_CHECKPOINTS) {
         return None;
     }
-    let count = before.map_or(0, |ready| ready.count) + 1;
-    let ready =
+    let count = before.map_or(0, |done| done.count) + 1;
+    let done =
         SwitchoverCheckpoints { request: failover.revision, ended: seen.now, took: Duration::ZERO, count };
     let mut memory = memory.clone();
-    memory.leader.switchover_checkpoints = Some(ready);
+    memory.leader.switchover_checkpoints = Some(done);
     // Wait for a checkpoint that already runs. If it has run for long, another one follows.
     let checkpoint = (!is_checkpoint_running(seen)).then_some(Step::Begin(Task::Checkpoint));
     Some(Decision::act(seen, memory, Reason::HandOverCheckpoint, checkpoint))
@@ -180,8 +180,8 @@ fn is_due(seen: &Observation, failover: &Versioned<Failover>, begun: bool) -> Re
 /// Returns the reason to report while a switchover waits for a checkpoint. This can take minutes,
 /// and the leader serves clients meanwhile.
 pub fn checkpoint_reason(seen: &Observation, memory: &Memory) -> Option<Reason> {
-    let asked = seen.view().failover.as_ref().map(|failover| failover.revision);
-    let ours = asked.is_some() && asked == memory.leader.switchover_checkpoints.map(|ready| ready.request);
+    let request = seen.view().failover.as_ref().map(|failover| failover.revision);
+    let ours = request.is_some() && request == memory.leader.switchover_checkpoints.map(|done| done.request);
     (ours && is_checkpoint_running(seen)).then_some(Reason::HandOverCheckpoint)
 }
 
@@ -192,7 +192,7 @@ pub fn checkpoints_so_far(
 ) -> Option<SwitchoverCheckpoints> {
     let running = seen.jobs.running.as_ref().filter(|_| is_checkpoint_running(seen));
     let Some(job) = running else { return before };
-    before.map(|ready| SwitchoverCheckpoints { ended: seen.now, took: seen.now.since(job.since), ..ready })
+    before.map(|done| SwitchoverCheckpoints { ended: seen.now, took: seen.now.since(job.since), ..done })
 }
 
 fn is_checkpoint_running(seen: &Observation) -> bool {
@@ -242,12 +242,12 @@ fn why_impossible(seen: &Observation, request: &Failover) -> Option<String> {
     Some(obstacles.join("; "))
 }
 
-/// True if a candidate is missing only in the sync record.
+/// True if the first obstacle of a candidate is that the sync record does not name it.
 fn candidate_is_not_synchronous(seen: &Observation, request: &Failover) -> bool {
     let view = seen.view();
-    let unnamed =
+    let is_async =
         |name| matches!(obstacle_of_peer(seen, &view, name, false), Some(Obstacle::NotSynchronous { .. }));
-    candidates(seen, &view, request).any(unnamed)
+    candidates(seen, &view, request).any(is_async)
 }
 
 /// True if a candidate may be ready soon. It is not yet on the leader's timeline, as after a leader

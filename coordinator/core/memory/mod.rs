@@ -125,8 +125,8 @@ impl Memory {
 
     /// Returns the last failure of such a task, if a new try must wait.
     #[must_use]
-    pub fn failure_in_backoff(&self, now: Moment, is: fn(&Task) -> bool) -> Option<&Failure> {
-        self.failure.as_ref().filter(|failure| is(&failure.task) && now < failure.again)
+    pub fn failure_in_backoff(&self, now: Moment, is_kind: fn(&Task) -> bool) -> Option<&Failure> {
+        self.failure.as_ref().filter(|failure| is_kind(&failure.task) && now < failure.again)
     }
 
     /// Returns the last failure of exactly this task, with the same source, if a new try must wait.
@@ -137,7 +137,7 @@ impl Memory {
 
     /// Returns the last failure of such a task, even if a new try is allowed.
     #[must_use]
-    pub fn last_failure(&self, is: fn(&Task) -> bool) -> Option<&Failure> {
-        self.failure.as_ref().filter(|failure| is(&failure.task))
+    pub fn last_failure(&self, is_kind: fn(&Task) -> bool) -> Option<&Failure> {
+        self.failure.as_ref().filter(|failure| is_kind(&failure.task))
     }
 }

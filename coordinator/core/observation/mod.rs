@@ -283,7 +283,7 @@ pub enum PeerReply {
 /// The state of the leader key, as this node sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LeaderKeyState {
-    /// The store cannot be reached.
+    /// The store cannot be reached, or was not read yet.
     Unknown,
     /// The cluster is paused.
     Paused,
@@ -391,7 +391,7 @@ impl Observation {
     }
 }
 
-/// The state of such a takeover.
+/// The state of the takeover of a running server that an operator started.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TakeoverState {
     /// The problem that an operator must correct first. `None` if every login works.

@@ -120,23 +120,24 @@ fn without_leader(seen: &Observation, mut memory: Memory) -> Decision {
         .or_else(|| candidate::membership_obstacle(seen, &view, &seen.me.name))
         .or_else(|| candidate::quorum_obstacle(seen, &view));
     if named_standby && let Some(obstacle) = obstacle {
-        let again = core::time::Duration::from_secs(1);
-        let asked = peers::ask_again(seen, again);
-        return Decision::act(seen, memory, Reason::NotEligible(obstacle), asked).wake_by(seen.now + again);
+        let pause = core::time::Duration::from_secs(1);
+        let ask_step = peers::ask_again(seen, pause);
+        return Decision::act(seen, memory, Reason::NotEligible(obstacle), ask_step)
+            .wake_by(seen.now + pause);
     }
     if named_standby {
         return election::acquire_as_named_candidate(seen, memory, &view);
     }
-    let takes = named.is_none_or(|named| named == seen.me.name.as_str());
-    if !seen.is_primary() || !takes {
+    let may_acquire = named.is_none_or(|named| named == seen.me.name.as_str());
+    if !seen.is_primary() || !may_acquire {
         return Decision::wait(seen, memory, Reason::Paused);
     }
     // There may be another primary. Then the operator must choose the leader.
     if named.is_none() {
-        let open = other_primary::members_to_ask(seen, &memory, &view);
-        if !open.is_empty() {
+        let to_ask = other_primary::members_to_ask(seen, &memory, &view);
+        if !to_ask.is_empty() {
             let because = memory.election.why_not_taken.clone().unwrap_or(Reason::AskOthers);
-            return Decision::act(seen, memory, because, ask(seen, open));
+            return Decision::act(seen, memory, because, ask(seen, to_ask));
         }
         if let Some(obstacle) = other_primary::later_leader_in_store(seen, &view)
             .or_else(|| other_primary::later_timeline_of_member(seen))

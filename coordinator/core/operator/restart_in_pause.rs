@@ -20,7 +20,7 @@ use crate::task::Task;
 use crate::{failsafe, peers, replica, system_id, timeline};
 
 /// Minimum time before a start request in pause is answered with "still starting".
-const A_START: Duration = Duration::from_secs(60);
+const MIN_START_TIME: Duration = Duration::from_secs(60);
 /// How soon the other members are asked again while one of them is an obstacle.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -47,7 +47,8 @@ pub fn decide(seen: &Observation, memory: &Memory, id: u64, timeout: Option<Dura
     if !seen.settings.pause || seen.postgres.running.is_some() {
         return None;
     }
-    let time_limit = timeout.unwrap_or_else(|| seen.settings.failover.primary_start_timeout.max(A_START));
+    let time_limit =
+        timeout.unwrap_or_else(|| seen.settings.failover.primary_start_timeout.max(MIN_START_TIME));
     let starts = |task: &Task| {
         matches!(task, Task::StartStandby { .. } | Task::RestartInPlace { .. } | Task::KillRemnants)
     };
@@ -96,21 +97,21 @@ fn as_leader(seen: &Observation, memory: Memory, control: &ControlData) -> Decis
 /// another member may still take writes.
 fn without_leader(seen: &Observation, memory: Memory, control: &ControlData) -> Decision {
     let view = seen.view();
-    let ours = system_id::mismatch(&view, control).is_none() && seen.me.may_lead();
-    if !ours || !was_primary(control) || stale_key::key_obstacle(seen, &view, control).is_some() {
+    let eligible = system_id::mismatch(&view, control).is_none() && seen.me.may_lead();
+    if !eligible || !was_primary(control) || stale_key::key_obstacle(seen, &view, control).is_some() {
         return as_standby(seen, memory);
     }
-    let open =
+    let to_ask =
         peers::without_recent_answer(seen, &view, memory.election.lease_free_since.unwrap_or(seen.now));
-    if !open.is_empty() {
-        return Decision::act(seen, memory, Reason::AskOthers, peers::ask(seen, open));
+    if !to_ask.is_empty() {
+        return Decision::act(seen, memory, Reason::AskOthers, peers::ask(seen, to_ask));
     }
     let obstacle = failsafe::obstacle(seen, &view, &seen.me.name)
         .or_else(|| other_primary::primary_alive(seen))
         .or_else(|| candidate::quorum_obstacle(seen, &view));
     if let Some(obstacle) = obstacle {
-        let asked = peers::ask_again(seen, POLL_INTERVAL);
-        return Decision::act(seen, memory, Reason::NotEligible(obstacle), asked)
+        let ask_step = peers::ask_again(seen, POLL_INTERVAL);
+        return Decision::act(seen, memory, Reason::NotEligible(obstacle), ask_step)
             .wake_by(seen.now + POLL_INTERVAL);
     }
     let steps = [timeline::acquire_step(seen, &memory)];

@@ -39,7 +39,7 @@ pub fn decide(seen: &Observation, memory: &Memory) -> Option<Decision> {
         }
         return Some(Decision::act(seen, memory.clone(), Reason::CancelJob, steps));
     }
-    if let Some(because) = start_given_up(seen, job) {
+    if let Some(because) = reason_to_give_up(seen, job) {
         // The server may continue to start without the job. Stop it before the lease is released.
         let mut memory = memory.clone();
         memory.intent = Some(StopIntent::GiveUp(because.clone()));
@@ -47,7 +47,7 @@ pub fn decide(seen: &Observation, memory: &Memory) -> Option<Decision> {
         return Some(Decision::act(seen, memory, because, [Step::Cancel].into_iter().chain(reply_step)));
     }
     let mut steps = Vec::new();
-    if is_held_up(seen, job) {
+    if stop_waits_for_standby(seen, job) {
         if let Some(to) = handover::next_leader(seen, memory) {
             // Another member has the complete WAL, so this server can be killed.
             let steps = [Step::Cancel, Step::Begin(Task::KillRemnants)];
@@ -77,7 +77,7 @@ pub fn decide(seen: &Observation, memory: &Memory) -> Option<Decision> {
             RequestedAction::Stop | RequestedAction::LeaveRunning => {}
         }
     }
-    if interrupted_by_ending(seen, job) {
+    if is_cancelled_by_shutdown(seen, job) {
         steps.push(Step::Cancel);
     }
     let because = match job.task {
@@ -88,8 +88,8 @@ pub fn decide(seen: &Observation, memory: &Memory) -> Option<Decision> {
         return Some(Decision::act(seen, memory.clone(), because, steps));
     };
     steps.extend(peers::poll_members(seen));
-    let budget = since + start_timeout(seen, &job.task);
-    let again = if seen.now < budget { budget } else { seen.now + Duration::from_secs(1) };
+    let deadline = since + start_timeout(seen, &job.task);
+    let again = if seen.now < deadline { deadline } else { seen.now + Duration::from_secs(1) };
     Some(Decision::act(seen, memory.clone(), because, steps).wake_by(again))
 }
 
@@ -98,12 +98,12 @@ pub fn decide(seen: &Observation, memory: &Memory) -> Option<Decision> {
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Returns true if the leader's shutdown only waits for a standby that does not answer.
-fn is_held_up(seen: &Observation, job: &Job) -> bool {
+fn stop_waits_for_standby(seen: &Observation, job: &Job) -> bool {
     let stops = matches!(job.task, Task::Stop(StopMode::Handover | StopMode::Fast));
     // When this cluster becomes a standby cluster, the other cluster may read only the WAL archive.
     // The last checkpoint is archived at the end of the shutdown.
-    let ends_here = seen.holds_lease() && seen.settings.standby_cluster.is_none();
-    stops && ends_here && seen.postgres.waits_for_standbys
+    let is_normal_leader = seen.holds_lease() && seen.settings.standby_cluster.is_none();
+    stops && is_normal_leader && seen.postgres.waits_for_standbys
 }
 
 /// A repeated repair that has run for less than this may still fail at once, as it did before.
@@ -137,7 +137,7 @@ fn needs_lease(task: &Task) -> bool {
 
 /// Returns true if the job is cancelled when the daemon stops. A stop or restart of Postgres
 /// finishes first. So does a promotion, if Postgres continues without the daemon.
-fn interrupted_by_ending(seen: &Observation, job: &Job) -> bool {
+fn is_cancelled_by_shutdown(seen: &Observation, job: &Job) -> bool {
     match job.task {
         // Cancel a rewind only before it has changed the data directory.
         Task::Rewind { .. } => {
@@ -177,13 +177,13 @@ fn leader_starting_since(seen: &Observation, job: &Job) -> Option<Moment> {
 }
 
 fn start_timeout(seen: &Observation, task: &Task) -> Duration {
-    let least = match task {
+    let minimum = match task {
         // A promotion first replays the received WAL and runs the operator's script
         // (`pre_promote`).
         Task::Promote { .. } => Duration::from_secs(60),
         _ => Duration::from_secs(1),
     };
-    seen.settings.failover.primary_start_timeout.max(least)
+    seen.settings.failover.primary_start_timeout.max(minimum)
 }
 
 /// Returns another member that can lead, if an operator has asked for a failover to it since this node got
@@ -198,15 +198,15 @@ fn named_successor(seen: &Observation) -> Option<NodeName> {
 
 /// Returns a reason to release the lease, if the leader's server starts for too long or another
 /// member has its complete WAL.
-fn start_given_up(seen: &Observation, job: &Job) -> Option<Reason> {
+fn reason_to_give_up(seen: &Observation, job: &Job) -> Option<Reason> {
     let since = leader_starting_since(seen, job)?;
-    let spent = seen.now.since(since);
+    let elapsed = seen.now.since(since);
     // This applies only after a crash. A promotion or a requested restart should finish on this
     // node.
     let crashed = !matches!(job.task, Task::Restart { .. } | Task::Promote { .. });
     if crashed
         && let DataDirState::Present(control) = &seen.storage.data
-        && spent.max(crash::estimated_recovery_time(control)) > crash::MAX_RESTART_TIME
+        && elapsed.max(crash::estimated_recovery_time(control)) > crash::MAX_RESTART_TIME
         && let Some(name) = candidates::candidate_with_all_wal(seen)
     {
         return Some(Reason::CandidateReady(name));
@@ -218,7 +218,7 @@ fn start_given_up(seen: &Observation, job: &Job) -> Option<Reason> {
             "the promotion does not end, and an operator has named {name}"
         )));
     }
-    let overdue = spent >= start_timeout(seen, &job.task);
+    let overdue = elapsed >= start_timeout(seen, &job.task);
     (overdue && candidates::has_candidate(seen))
         .then(|| Reason::CannotStart(String::from("it did not take writes within primary_start_timeout")))
 }

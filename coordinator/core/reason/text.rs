@@ -68,7 +68,7 @@ impl fmt::Display for Reason {
             Self::NoSynchronousStandby => f.write_str(
                 "I am the leader with the lock, and commits wait: no standby can acknowledge them (synchronous_mode_strict)",
             ),
-            Self::ClosedToClients { standbys, lacks } => not_admitted(f, standbys, *lacks),
+            Self::ClosedToClients { standbys, lacks } => closed_to_clients(f, standbys, *lacks),
             Self::OpeningToClients { failed: true } => f.write_str("restarting Postgres to let clients in has failed, as the log says, and is tried again in a moment; so far only replication and the superuser are let in"),
             Self::OpeningToClients { failed: false } => f.write_str("restarting Postgres to let clients in: what they may read is on the synchronous standbys as well, or synchronous_mode_strict is off"),
             Self::LeaseWithoutRight(obstacle) => {
@@ -189,7 +189,7 @@ fn wrong_cluster(f: &mut fmt::Formatter<'_>, here: SystemId, cluster: SystemId) 
     )
 }
 
-fn not_admitted(f: &mut fmt::Formatter<'_>, standbys: &str, lacks: Option<u64>) -> fmt::Result {
+fn closed_to_clients(f: &mut fmt::Formatter<'_>, standbys: &str, lacks: Option<u64>) -> fmt::Result {
     write!(
         f,
         "I am the leader with the lock; clients are not let in before what they may read after the crash is on {standbys} as well (synchronous_mode_strict): "

@@ -34,16 +34,15 @@ pub fn compare_histories(
     if timeline == leader.timeline && !was_primary {
         return HistoryComparison::Agrees;
     }
-    let left = leader.switches.iter().find(|(passed, _)| *passed == timeline).map(|(_, at)| *at);
-    match left {
+    let switch_point = leader.switches.iter().find(|(past, _)| *past == timeline).map(|(_, at)| *at);
+    match switch_point {
         Some(at) if was_primary && end == at => HistoryComparison::Agrees,
         Some(at) if !was_primary && end <= at => HistoryComparison::Agrees,
         Some(at) => HistoryComparison::Diverged { fork: at.min(end) },
         None => {
             // This server may have left the timeline on which the leader still is.
-            let promoted = own.iter().find(|(passed, _)| *passed == leader.timeline);
-            let fork =
-                promoted.or(leader.switches.iter().take_while(|(passed, _)| *passed < timeline).last());
+            let promoted = own.iter().find(|(past, _)| *past == leader.timeline);
+            let fork = promoted.or(leader.switches.iter().take_while(|(past, _)| *past < timeline).last());
             HistoryComparison::Diverged { fork: fork.map(|(_, at)| *at).unwrap_or_default() }
         }
     }
@@ -53,14 +52,14 @@ pub fn compare_histories(
 /// ended at different positions is not the same timeline (F103). `None` if they agree or this is
 /// unknown.
 fn divergence_point(timeline: Timeline, own: &[(Timeline, Lsn)], leader: &LeaderHistory) -> Option<Lsn> {
-    let same = |(passed, _): &&(Timeline, Lsn)| *passed < timeline.min(leader.timeline);
-    let (mine, theirs) = (own.iter().filter(same), leader.switches.iter().filter(same));
-    let unlike = mine.zip(theirs).find(|(one, other)| one != other);
-    if let Some(((_, one), (_, other))) = unlike {
+    let is_earlier = |(past, _): &&(Timeline, Lsn)| *past < timeline.min(leader.timeline);
+    let (mine, theirs) = (own.iter().filter(is_earlier), leader.switches.iter().filter(is_earlier));
+    let difference = mine.zip(theirs).find(|(one, other)| one != other);
+    if let Some(((_, one), (_, other))) = difference {
         return Some(*one.min(other));
     }
-    let shorter = !own.is_empty() && timeline == leader.timeline && own.len() != leader.switches.len();
-    shorter.then(|| own.iter().chain(&leader.switches).map(|(_, at)| *at).min().unwrap_or_default())
+    let lengths_differ = !own.is_empty() && timeline == leader.timeline && own.len() != leader.switches.len();
+    lengths_differ.then(|| own.iter().chain(&leader.switches).map(|(_, at)| *at).min().unwrap_or_default())
 }
 
 /// True if the cluster's `history` describes `timeline` in the same way as this server's history

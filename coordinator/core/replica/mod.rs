@@ -34,7 +34,7 @@ pub fn decide(seen: &Observation, memory: Memory, name: &NodeName) -> Decision {
     {
         return Decision::act(seen, memory, because, [Step::Exit { code: 1 }]);
     }
-    // First check: a server that can take writes without the lease must stop.
+    // A server that can take writes without the lease must stop.
     if seen.may_write() {
         return step_down(seen, memory, Reason::StepDown(name.clone()));
     }
@@ -76,16 +76,16 @@ pub fn wait_after_store_rollback(seen: &Observation, memory: Memory, name: NodeN
     }
     let is_recent = |asked: Moment| asked >= since && seen.now.since(asked) < seen.settings.loop_wait;
     if !peer.is_some_and(|peer| is_recent(peer.asked)) {
-        let asked = Step::Ask([name.clone()].into_iter().collect());
-        return Decision::act(seen, memory, Reason::OldKey(name), [asked]);
+        let ask_step = Step::Ask([name.clone()].into_iter().collect());
+        return Decision::act(seen, memory, Reason::OldKey(name), [ask_step]);
     }
-    let waits =
+    let in_backoff =
         memory.failure_in_backoff(seen.now, |task| matches!(task, Task::StartStandby { .. })).is_some();
-    let answers = peer.is_none_or(|peer| peer.answer != PeerReply::Waiting);
+    let ask_finished = peer.is_none_or(|peer| peer.answer != PeerReply::Waiting);
     if seen.postgres.process == ProcessState::Gone
         && matches!(seen.storage.data, DataDirState::Present(_))
-        && !waits
-        && answers
+        && !in_backoff
+        && ask_finished
     {
         let start = Step::Begin(Task::StartStandby { upstream: None });
         return Decision::act(seen, memory, Reason::OldKey(name), [start]);
@@ -107,8 +107,8 @@ fn wait_for_server(seen: &Observation, mut memory: Memory, name: &NodeName) -> D
         return Decision::wait(seen, memory, Reason::LoginRefusedOnStandby(why));
     }
     let epoch = view.leader.as_ref().map(|key| (name.clone(), key.epoch));
-    let doubtful = seen.postgres.silent_since.map(|since| since + CONSISTENCY_TIMEOUT);
-    match doubtful.filter(|_| {
+    let deadline = seen.postgres.silent_since.map(|since| since + CONSISTENCY_TIMEOUT);
+    match deadline.filter(|_| {
         standby && memory.replica.inconsistent != epoch && history::leader_takes_writes(&view, name)
     }) {
         Some(at) if seen.now >= at => {
@@ -168,7 +168,7 @@ fn restart_if_stuck(
         Reason::SettingsTooLow
     } else {
         let (timeline, leader) = (running.stuck_before?, history::leader_history(seen, view, name)?);
-        let mut timelines = leader.switches.iter().map(|(passed, _)| *passed).chain([leader.timeline]);
+        let mut timelines = leader.switches.iter().map(|(past, _)| *past).chain([leader.timeline]);
         timelines.any(|of_leader| of_leader == timeline).then_some(Reason::StuckBeforeTimeline(timeline))?
     };
     if memory.failure_in_backoff(seen.now, |task| matches!(task, Task::Restart { .. })).is_some() {
@@ -192,10 +192,11 @@ fn copy_slots(seen: &Observation, memory: &Memory, name: &NodeName, view: &Clust
         .leader
         .as_ref()
         .is_some_and(|key| memory.replica.same_history == Some((name.clone(), key.epoch)));
-    let waits = memory.failure_in_backoff(seen.now, |task| matches!(task, Task::CopySlots { .. })).is_some();
+    let in_backoff =
+        memory.failure_in_backoff(seen.now, |task| matches!(task, Task::CopySlots { .. })).is_some();
     let slots = slots::to_copy(seen, memory);
     if !agrees
-        || waits
+        || in_backoff
         || slots.is_empty()
         || !history::leader_takes_writes(view, name)
         || !seen.store.reachable

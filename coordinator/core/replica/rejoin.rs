@@ -24,7 +24,7 @@ use crate::{bootstrap, step_down};
 /// Minimum pause between two reads of the leader's history.
 const READ_PAUSE: Duration = Duration::from_millis(200);
 /// Pause before the leader's history is read again if nothing changed in the store.
-const READ_LATER: Duration = Duration::from_secs(2);
+const IDLE_READ_PAUSE: Duration = Duration::from_secs(2);
 
 /// Reads the leader's history. Repeats it after a pause, because a read can fail or the leader may
 /// not have a checkpoint yet.
@@ -36,7 +36,7 @@ pub fn read_leader_history(
 ) -> Decision {
     let revision = seen.view().revision;
     let pause = match memory.replica.history_read {
-        Some((_, read)) if read == revision => READ_LATER,
+        Some((_, read)) if read == revision => IDLE_READ_PAUSE,
         _ => READ_PAUSE,
     };
     let again = memory.replica.history_read.map_or(seen.now, |(at, _)| at + pause);
@@ -45,7 +45,7 @@ pub fn read_leader_history(
     }
     memory.replica.history_read = Some((seen.now, revision));
     Decision::act(seen, memory, because, [Step::ReadLeaderHistory(leader.clone())])
-        .wake_by(seen.now + READ_LATER)
+        .wake_by(seen.now + IDLE_READ_PAUSE)
 }
 
 /// Compares the history of a stopped server, repairs it if needed, and starts it as a standby.
@@ -53,25 +53,25 @@ pub fn start(seen: &Observation, mut memory: Memory, leader: &NodeName) -> Decis
     let DataDirState::Present(control) = &seen.storage.data else {
         return Decision::wait(seen, memory, Reason::LeaderNotReady(leader.clone()));
     };
-    let waits = memory.failure_in_backoff(seen.now, |task| {
+    let backoff = memory.failure_in_backoff(seen.now, |task| {
         matches!(task, Task::StartStandby { .. } | Task::RecoverCrash | Task::Reclone { .. })
     });
-    if let Some(failure) = waits {
+    if let Some(failure) = backoff {
         let (again, because) = (failure.again, Reason::RejoinFailed(failure.what.clone()));
         return Decision::wait(seen, memory, because).wake_by(again);
     }
     let view = seen.view();
     let epoch = view.leader.as_ref().map(|leader| leader.epoch);
-    let verdict =
+    let diverged =
         memory.replica.diverged.clone().filter(|(of, when, _)| of == leader && Some(*when) == epoch);
-    if control.backup_label && verdict.is_none() {
+    if control.backup_label && diverged.is_none() {
         // Crash recovery would start at the wrong position (P231). As a standby it recovers from
         // the start of the backup.
         let because = Reason::RestoredCopy(leader.clone());
         return Decision { because, ..start_standby(seen, memory, &view, leader) };
     }
     let has_failed_to_follow = failed_to_follow(&memory, epoch.map(|epoch| (leader.clone(), epoch)).as_ref());
-    if ran_as_standby(control) && verdict.is_none() && !has_failed_to_follow {
+    if ran_as_standby(control) && diverged.is_none() && !has_failed_to_follow {
         return start_standby(seen, memory, &view, leader);
     }
     if !leader_serves(&view, leader) {
@@ -86,7 +86,7 @@ pub fn start(seen: &Observation, mut memory: Memory, leader: &NodeName) -> Decis
     let Some(history) = known.filter(enough) else {
         return read_leader_history(seen, memory, leader, Reason::ReadLeaderHistory(leader.clone()));
     };
-    if let Some((.., fork)) = verdict {
+    if let Some((.., fork)) = diverged {
         return handle_divergence(seen, memory, leader, control, history, fork);
     }
     if ran_as_standby(control) {
@@ -100,7 +100,7 @@ pub fn start(seen: &Observation, mut memory: Memory, leader: &NodeName) -> Decis
     // timeline. All of its WAL there is its own.
     let passed = |timeline| history.switches.iter().any(|(passed, _)| *passed == timeline);
     let leader_never_on_timeline = reached != control.timeline && !passed(reached);
-    let found = match control.end {
+    let comparison = match control.end {
         // After a clean stop, the shutdown checkpoint must be where the leader left this timeline.
         // After a crash, the WAL only must not go past that position.
         Some(end) => Some(compare_histories(
@@ -115,7 +115,7 @@ pub fn start(seen: &Observation, mut memory: Memory, leader: &NodeName) -> Decis
         }
         None => None,
     };
-    match found {
+    match comparison {
         Some(HistoryComparison::Agrees) => {
             memory.replica.same_history = epoch.map(|epoch| (leader.clone(), epoch));
             start_standby(seen, memory, &view, leader)
@@ -148,9 +148,9 @@ fn handle_failed_start(
     control: &ControlData,
     history: &LeaderHistory,
 ) -> Decision {
-    let (timeline, least) = control.minimum_recovery.unwrap_or((control.timeline, control.checkpoint));
+    let (timeline, min_lsn) = control.minimum_recovery.unwrap_or((control.timeline, control.checkpoint));
     let own = if timeline == control.timeline { seen.storage.timelines.own.as_slice() } else { &[] };
-    match compare_histories(timeline, least, false, own, history) {
+    match compare_histories(timeline, min_lsn, false, own, history) {
         // `pg_rewind` needs a server that was stopped cleanly.
         HistoryComparison::Diverged { .. }
             if control.state == ControlState::InArchiveRecovery && can_rewind(seen, control) =>
@@ -208,14 +208,14 @@ fn handle_divergence(
     }
     // `pg_rewind` compares timeline numbers. If they are equal, it changes nothing and reports
     // success.
-    let twins = control.wal_end_timeline() == history.timeline;
-    if can_rewind(seen, control) && !twins {
+    let same_number = control.wal_end_timeline() == history.timeline;
+    if can_rewind(seen, control) && !same_number {
         return rewind(seen, memory, leader, because, 1);
     }
     if seen.me.repair.when_diverged {
         return bootstrap::reclone(seen, memory, leader, RemovalReason::Diverged, because);
     }
-    let why = if twins {
+    let why = if same_number {
         "this node and the leader have each made a timeline of the same number, which pg_rewind cannot tell apart; reinitialize this node by name (matriarchctl reinit) to clone it again"
     } else if seen.me.repair.rewind {
         "histories diverged, and pg_rewind needs wal_log_hints or data checksums; reinitialize this node by name (matriarchctl reinit) to clone it again"

@@ -19,7 +19,7 @@ use crate::memory::Memory;
 use crate::observation::{Observation, PeerReply};
 use crate::postgres::{ReplicationSlot, RunningPostgres};
 use crate::slots::ownership::{
-    has_slot_consumers, is_kept_by_postgres, is_member_slot, is_postgres_own, was_lost_in_failover,
+    has_slot_consumers, is_member_slot, is_postgres_own, is_synced_copy, was_lost_in_failover,
 };
 use crate::slots::wanted::{SlotConsumer, SlotKind, WantedSlot};
 use crate::step::{SlotChange, SlotDropReason, Step};
@@ -41,7 +41,7 @@ pub fn changes(seen: &Observation, memory: &Memory) -> Vec<SlotChange> {
             None if matches!(wanted.kind, SlotKind::Logical { .. })
                 && was_lost_in_failover(memory, view, running, name) => {}
             None => changes.extend(create(name, wanted, running)),
-            Some(slot) if is_kept_by_postgres(slot, running) => {}
+            Some(slot) if is_synced_copy(slot, running) => {}
             Some(slot) => {
                 let Some(drop) = drop_if_unusable(seen, view, running, wanted, slot) else {
                     changes.extend(advance(slot, wanted, running));
@@ -122,7 +122,7 @@ fn create(name: &str, wanted: &WantedSlot, running: &RunningPostgres) -> Option<
 
 /// True if a slot on a standby prevents Postgres 17 from synchronizing the leader's slot of the
 /// same name. One such slot stops the synchronization of all slots.
-fn is_in_the_way(
+fn blocks_slot_sync(
     seen: &Observation,
     view: &ClusterView,
     running: &RunningPostgres,
@@ -186,10 +186,10 @@ pub fn missing_on_member(
     leader: Option<&BTreeSet<String>>,
     member: Option<&BTreeSet<String>>,
 ) -> Vec<String> {
-    let Some(there) = member else { return Vec::new() };
-    let here = |name: &String| leader.is_none_or(|leader| leader.contains(name));
+    let Some(on_member) = member else { return Vec::new() };
+    let on_leader = |name: &String| leader.is_none_or(|leader| leader.contains(name));
     published_logical_slots(settings, view)
-        .filter(|name| here(name) && !there.contains(*name))
+        .filter(|name| on_leader(name) && !on_member.contains(*name))
         .cloned()
         .collect()
 }
@@ -249,19 +249,19 @@ fn reason_to_drop(
     running: &RunningPostgres,
     slot: &ReplicationSlot,
 ) -> Option<SlotDropReason> {
-    if is_in_the_way(seen, view, running, slot) {
+    if blocks_slot_sync(seen, view, running, slot) {
         return Some(SlotDropReason::Blocks);
     }
-    let original = has_slot_consumers(seen, running);
-    if slot.failover || is_kept_by_postgres(slot, running) || (original && is_postgres_own(&slot.name)) {
+    let has_consumers = has_slot_consumers(seen, running);
+    if slot.failover || is_synced_copy(slot, running) || (has_consumers && is_postgres_own(&slot.name)) {
         return None;
     }
     // The settings name it for a standby cluster and this is none, or the other way round.
-    let elsewhere = matches!(
+    let other_kind = matches!(
         seen.settings.slots.permanent.get(&slot.name),
         Some(PermanentSlot::Physical { only: Some(_) })
     );
-    if elsewhere || is_member_slot(view, slot) {
+    if other_kind || is_member_slot(view, slot) {
         return Some(SlotDropReason::Unknown);
     }
     let used = memory.slots.last_used.get(&slot.name)?;
@@ -269,8 +269,8 @@ fn reason_to_drop(
 }
 
 /// Returns a drop if the slot has the right name but cannot be used; it is then created again. A
-/// slot from the settings stays if it is in use or the leader has no better one: a new slot would
-/// hide missing changes.
+/// lost or different slot from the settings stays if clients use this server's slots, or if the leader
+/// does not have it: a new slot would hide missing changes.
 fn drop_if_unusable(
     seen: &Observation,
     view: &ClusterView,
@@ -280,7 +280,7 @@ fn drop_if_unusable(
 ) -> Option<SlotChange> {
     // Before its promotion, this node does not know yet what the other members need.
     let settled = !seen.holds_lease() || seen.is_primary();
-    let why = if is_in_the_way(seen, view, running, slot) {
+    let why = if blocks_slot_sync(seen, view, running, slot) {
         SlotDropReason::Blocks
     } else if !wanted.has_type(slot) {
         SlotDropReason::Different
@@ -293,16 +293,16 @@ fn drop_if_unusable(
     } else {
         return None;
     };
-    let last = wanted.permanent
+    let must_keep = wanted.permanent
         && matches!(why, SlotDropReason::Different | SlotDropReason::Lost)
         && (has_slot_consumers(seen, running) || !view.status.slots.contains_key(&slot.name));
-    (!slot.active && !last).then(|| SlotChange::Drop(slot.name.clone(), why))
+    (!slot.active && !must_keep).then(|| SlotChange::Drop(slot.name.clone(), why))
 }
 
 /// Advances an unused slot to the position of its consumer elsewhere, but not past the local WAL.
 fn advance(slot: &ReplicationSlot, wanted: &WantedSlot, running: &RunningPostgres) -> Option<SlotChange> {
-    let here = running.standby.as_ref().map_or(running.position, |standby| standby.replayed);
-    let to = wanted.to?.min(here);
+    let local_end = running.standby.as_ref().map_or(running.position, |standby| standby.replayed);
+    let to = wanted.to?.min(local_end);
     if slot.active || slot.lost || wanted.user == SlotConsumer::Here {
         return None;
     }
@@ -340,10 +340,10 @@ pub fn to_copy(seen: &Observation, memory: &Memory) -> BTreeSet<String> {
     let missing = |name: &str| {
         // Postgres 17 synchronizes the slot without a restart, unless it was not read since this
         // standby was created.
-        let comes = running.syncs_slots && view.status.failover_slots.contains(name);
+        let will_sync = running.syncs_slots && view.status.failover_slots.contains(name);
         let since = memory.slots.missing_since.get(name);
         let late = since.is_some_and(|since| seen.now.since(*since) >= SLOT_SYNC_TIMEOUT);
-        running.slots.iter().all(|slot| slot.name != name) && (!comes || late)
+        running.slots.iter().all(|slot| slot.name != name) && (!will_sync || late)
     };
     wanted::wanted(seen, memory, view)
         .into_iter()
@@ -373,7 +373,7 @@ pub fn advance_in_failsafe_mode(seen: &Observation, slots: &BTreeMap<String, Lsn
         advance(slot, &WantedSlot { kind, user: SlotConsumer::Elsewhere, to, permanent: false }, running)
     };
     let ours = |slot: &&ReplicationSlot| {
-        !wanted::is_ignored(slot, &seen.settings.slots.ignored) && !is_kept_by_postgres(slot, running)
+        !wanted::is_ignored(slot, &seen.settings.slots.ignored) && !is_synced_copy(slot, running)
     };
     running.slots.iter().filter(ours).filter_map(moved).collect()
 }

@@ -14,7 +14,7 @@ pub fn has_slot_consumers(seen: &Observation, running: &RunningPostgres) -> bool
 }
 
 /// True if Postgres 17 synchronizes this slot. Then no command can change it on a standby.
-pub fn is_kept_by_postgres(slot: &ReplicationSlot, running: &RunningPostgres) -> bool {
+pub fn is_synced_copy(slot: &ReplicationSlot, running: &RunningPostgres) -> bool {
     slot.synced && running.standby.is_some()
 }
 

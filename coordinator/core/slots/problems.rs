@@ -12,7 +12,7 @@ use crate::memory::Memory;
 use crate::observation::Observation;
 use crate::postgres::{ReplicationSlot, RunningPostgres};
 use crate::slots::ownership::{
-    has_slot_consumers, is_kept_by_postgres, is_member_slot, is_postgres_own, was_lost_in_failover,
+    has_slot_consumers, is_member_slot, is_postgres_own, is_synced_copy, was_lost_in_failover,
 };
 use crate::slots::wanted::{SlotKind, WantedSlot, is_ignored, wanted};
 use crate::tags::slot_name;
@@ -46,16 +46,16 @@ pub fn problems(seen: &Observation, memory: &Memory) -> Vec<SlotProblem> {
     if seen.settings.standby_cluster.is_some() {
         return found;
     }
-    let original = has_slot_consumers(seen, running);
+    let in_use_here = has_slot_consumers(seen, running);
     let wanted = wanted(seen, memory, view);
-    for (name, wanted) in wanted.iter().filter(|(_, wanted)| wanted.permanent && original) {
+    for (name, wanted) in wanted.iter().filter(|(_, wanted)| wanted.permanent && in_use_here) {
         match running.slots.iter().find(|slot| slot.name == **name) {
             None => found.extend(missing_slot(seen, memory, view, running, name)),
             Some(slot) => found.extend(unusable_slot(wanted, slot)),
         }
     }
     let unknown = running.slots.iter().filter(|slot| !wanted.contains_key(slot.name.as_str()));
-    found.extend(unknown.filter_map(|slot| unconfigured_slot(seen, view, running, slot, original)));
+    found.extend(unknown.filter_map(|slot| unconfigured_slot(seen, view, running, slot, in_use_here)));
     found
 }
 
@@ -103,11 +103,11 @@ fn missing_slot(
 fn unusable_slot(wanted: &WantedSlot, slot: &ReplicationSlot) -> Option<SlotProblem> {
     let name = &slot.name;
     if !wanted.has_type(slot) {
-        let is = match (&slot.database, &slot.plugin) {
+        let actual = match (&slot.database, &slot.plugin) {
             (Some(database), Some(plugin)) => format!("of database {database} and plugin {plugin}"),
             _ => String::from("physical"),
         };
-        let says = match &wanted.kind {
+        let configured = match &wanted.kind {
             SlotKind::Physical => String::from("physical"),
             SlotKind::Logical { database, plugin } => format!("of database {database} and plugin {plugin}"),
         };
@@ -116,7 +116,7 @@ fn unusable_slot(wanted: &WantedSlot, slot: &ReplicationSlot) -> Option<SlotProb
         );
         return Some(problem(
             name,
-            format!("it is {is}, and the cluster's settings (slots) say {says}"),
+            format!("it is {actual}, and the cluster's settings (slots) say {configured}"),
             way_out,
         ));
     }
@@ -140,20 +140,20 @@ fn unconfigured_slot(
     view: &ClusterView,
     running: &RunningPostgres,
     slot: &ReplicationSlot,
-    original: bool,
+    in_use_here: bool,
 ) -> Option<SlotProblem> {
     let name = &slot.name;
-    if original && slot.failover && !running.syncs_slots {
+    if in_use_here && slot.failover && !running.syncs_slots {
         let way_out = "set sync_replication_slots and hot_standby_feedback to on in the cluster's settings (postgresql.parameters)";
         let cause = String::from("standbys do not take the slot over, and it would be lost with this server");
         return Some(problem(name, cause, String::from(way_out)));
     }
-    if slot.active || is_ignored(slot, &seen.settings.slots.ignored) || is_kept_by_postgres(slot, running) {
+    if slot.active || is_ignored(slot, &seen.settings.slots.ignored) || is_synced_copy(slot, running) {
         return None;
     }
     if slot.failover {
-        let last = !original && !view.status.slots.contains_key(name);
-        return last.then(|| {
+        let is_last_copy = !in_use_here && !view.status.slots.contains_key(name);
+        return is_last_copy.then(|| {
             let cause = "the leader lacks the slot, and only this member has it, from the time when it led";
             let way_out = "switch back to this member, or drop the slot here if nothing reads it any more";
             problem(name, String::from(cause), String::from(way_out))
@@ -161,7 +161,7 @@ fn unconfigured_slot(
     }
     let kept = view.status.retain_slots.contains(name)
         || is_member_slot(view, slot)
-        || (original && is_postgres_own(name));
+        || (in_use_here && is_postgres_own(name));
     (!kept).then(|| {
         let way_out = format!(
             "name it there, or it is dropped {} s after it was last used (member_slots_ttl)",

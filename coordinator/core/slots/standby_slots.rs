@@ -10,7 +10,7 @@ use config::NodeName;
 use dcs::Member;
 
 use crate::observation::Observation;
-use crate::tags::{is_true, slot_name};
+use crate::tags::{forbids_leading, is_true, slot_name};
 
 /// Name of the Postgres parameter.
 pub const STANDBY_SLOTS: &str = "synchronized_standby_slots";
@@ -21,12 +21,12 @@ pub fn standby_slots(seen: &Observation, listed: &str) -> Option<String> {
     let view = seen.store.view.as_ref().filter(|view| !view.members.is_empty())?;
     let running = seen.postgres.running.as_ref();
     // Keep slots that do not belong to members, such as those of a backup tool or another site.
-    let others = |name: &str| {
+    let keep_foreign = |name: &str| {
         let here =
             running.is_none_or(|running| running.slots.iter().any(|slot| slot.physical && slot.name == name));
         here && !view.status.retain_slots.contains(name)
     };
-    Some(compute_list(listed, &seen.me.name, &view.members, others))
+    Some(compute_list(listed, &seen.me.name, &view.members, keep_foreign))
 }
 
 /// Computes the list. If the operator's list names this member, the list includes all members that
@@ -35,7 +35,7 @@ fn compute_list(
     listed: &str,
     me: &NodeName,
     members: &BTreeMap<NodeName, Member>,
-    others: impl Fn(&str) -> bool,
+    keep_foreign: impl Fn(&str) -> bool,
 ) -> String {
     let listed: Vec<&str> =
         listed.split(',').map(|name| name.trim().trim_matches('"')).filter(|name| !name.is_empty()).collect();
@@ -43,16 +43,16 @@ fn compute_list(
     let mut names = BTreeSet::new();
     for (name, member) in members.iter().filter(|(name, _)| *name != me) {
         let slot = slot_name(name.as_str());
-        let meant = match listed.contains(&&*slot) {
+        let selected = match listed.contains(&&*slot) {
             true => true,
-            false => listed.contains(&&*mine) && !is_true(member.tags.get("nofailover")),
+            false => listed.contains(&&*mine) && !forbids_leading(&member.tags),
         };
-        if meant && streams_from_here(member, me, members) {
+        if selected && streams_from_here(member, me, members) {
             names.insert(slot.to_string());
         }
     }
     let is_member = |name: &str| members.keys().any(|member| slot_name(member.as_str()) == name);
-    let foreign = listed.iter().filter(|name| !is_member(name) && **name != mine && others(name));
+    let foreign = listed.iter().filter(|name| !is_member(name) && **name != mine && keep_foreign(name));
     names.extend(foreign.map(ToString::to_string));
     names.into_iter().collect::<Vec<_>>().join(",")
 }
@@ -90,6 +90,15 @@ mod tests {
         assert_eq!(on("node-3", "\"n2\""), "n2", "the others were not meant");
         assert_eq!(on("n1", "n1,n2,node_3"), "n2,node_3");
         assert_eq!(on("n1", ""), "");
+    }
+
+    #[test]
+    fn a_member_that_cannot_lead_is_not_added() {
+        for (tag, value) in [("nofailover", json!(true)), ("failover_priority", json!(0))] {
+            let mut three = members(&["n1", "n2", "n3"]);
+            three.get_mut(&name("n3")).unwrap().tags = [(tag.to_string(), value)].into();
+            assert_eq!(compute_list("n2", &name("n2"), &three, |_| false), "n1", "{tag}");
+        }
     }
 
     #[test]

@@ -38,7 +38,7 @@ pub enum SlotConsumer {
 }
 
 impl SlotConsumer {
-    fn is_here(here: bool) -> Self {
+    fn here_if(here: bool) -> Self {
         if here { Self::Here } else { Self::Elsewhere }
     }
 }
@@ -108,7 +108,7 @@ pub fn wanted<'a>(
         }
         let follower = view.members.iter().find(|(member, _)| slot_name(member.as_str()) == *name);
         let cascades = follower.is_some_and(|(_, member)| upstream(member).is_some());
-        let user = SlotConsumer::is_here(kind == SlotKind::Physical && is_upstream(seen) && !cascades);
+        let user = SlotConsumer::here_if(kind == SlotKind::Physical && is_upstream(seen) && !cascades);
         // On the leader, the slot of a cascading standby is not used. Advance it to the position
         // that the standby reports.
         let reported = follower.filter(|_| cascades).and_then(|(_, member)| member.wal.xlog_location);
@@ -122,7 +122,7 @@ pub fn wanted<'a>(
 fn member_slots<'a>(seen: &Observation, view: &'a ClusterView) -> BTreeMap<Cow<'a, str>, WantedSlot> {
     let me = seen.me.name.as_str();
     let mine = slot_name(me);
-    let keeps = !seen.settings.slots.member_ttl.is_zero();
+    let retains = !seen.settings.slots.member_ttl.is_zero();
     let mut wanted = BTreeMap::new();
     for (name, member) in view.members.iter().filter(|(name, _)| name.as_str() != me) {
         let from = upstream(member);
@@ -134,19 +134,19 @@ fn member_slots<'a>(seen: &Observation, view: &'a ClusterView) -> BTreeMap<Cow<'
             false => from == Some(me) && view.leader.as_ref().is_none_or(|leader| leader.name != *name),
         };
         // Only members with `replicatefrom` stream from a member that can never lead.
-        let follows = match keeps {
+        let needs_slot = match retains {
             true => seen.me.tags.may_lead() || from == Some(me),
             false => used,
         };
-        if !follows || is_true(member.tags.get("nostream")) || slot == mine {
+        if !needs_slot || is_true(member.tags.get("nostream")) || slot == mine {
             continue;
         }
         // The leader's slot of a cascading standby is not used. Advance it to the position that the
         // standby reports.
-        let asked = seen.failsafe.answers.get(name).and_then(|promise_answer| promise_answer.at);
-        let reported = from.and(member.wal.xlog_location.max(asked));
+        let answered_lsn = seen.failsafe.answers.get(name).and_then(|answer| answer.at);
+        let reported = from.and(member.wal.xlog_location.max(answered_lsn));
         let to = view.status.slots.get(&*slot).copied().max(reported);
-        let user = SlotConsumer::is_here(used);
+        let user = SlotConsumer::here_if(used);
         wanted.insert(slot, WantedSlot { kind: SlotKind::Physical, user, to, permanent: false });
     }
     wanted
@@ -181,7 +181,7 @@ fn permanent_slot_type(seen: &Observation, view: &ClusterView, slot: &PermanentS
         // Logical decoding needs old catalog rows. The primary keeps them only for standbys that
         // report their needs through streaming.
         PermanentSlot::Logical { database, plugin } => {
-            let is_connected = is_upstream(seen) || streams_to_the_leader(seen, view);
+            let is_connected = is_upstream(seen) || streams_from_leader(seen, view);
             (cluster == ClusterKind::Primary && is_connected)
                 .then(|| SlotKind::Logical { database: database.clone(), plugin: plugin.clone() })
         }
@@ -190,16 +190,16 @@ fn permanent_slot_type(seen: &Observation, view: &ClusterView, slot: &PermanentS
 
 /// True if every server between this one and the leader streams, so that the leader knows what this
 /// one needs.
-fn streams_to_the_leader(seen: &Observation, view: &ClusterView) -> bool {
+fn streams_from_leader(seen: &Observation, view: &ClusterView) -> bool {
     if seen.me.tags.nostream {
         return false;
     }
-    let mut passed = alloc::collections::BTreeSet::from([seen.me.name.as_str()]);
+    let mut visited = alloc::collections::BTreeSet::from([seen.me.name.as_str()]);
     let mut next = seen.me.tags.replicatefrom.as_ref().map(NodeName::as_str);
     while let Some((name, member)) =
         next.and_then(|next| view.members.iter().find(|(name, _)| name.as_str() == next))
     {
-        if is_true(member.tags.get("nostream")) || !passed.insert(name.as_str()) {
+        if is_true(member.tags.get("nostream")) || !visited.insert(name.as_str()) {
             return false;
         }
         next = upstream(member);
@@ -211,8 +211,9 @@ fn streams_to_the_leader(seen: &Observation, view: &ClusterView) -> bool {
 #[must_use]
 pub fn is_ignored(slot: &ReplicationSlot, matchers: &[SlotMatcher]) -> bool {
     let kind = if slot.physical { "physical" } else { "logical" };
-    let same =
-        |wanted: &Option<String>, is: Option<&str>| wanted.as_deref().is_none_or(|name| is == Some(name));
+    let same = |wanted: &Option<String>, actual: Option<&str>| {
+        wanted.as_deref().is_none_or(|name| actual == Some(name))
+    };
     matchers.iter().any(|matcher| {
         same(&matcher.name, Some(&slot.name))
             && same(&matcher.kind, Some(kind))

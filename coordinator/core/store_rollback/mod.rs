@@ -42,17 +42,17 @@ impl KnownStore {
         let sync = view.sync.as_ref().map(|sync| sync.revision);
         let highest = timeline::highest_in_view(view, None);
         // The sync record is deleted only when synchronous mode is switched off.
-        let waits = primary::mode(seen) != SynchronousMode::Off;
+        let is_sync = primary::mode(seen) != SynchronousMode::Off;
         let rewritten = view.epoch == self.epoch
-            && sync.map_or(waits && self.sync > Revision(0), |sync| sync < self.sync);
+            && sync.map_or(is_sync && self.sync > Revision(0), |sync| sync < self.sync);
         // Timeline 1 has no history, and a Patroni leader claims no timeline.
         let older = highest.max(Timeline(1)) < self.timeline || view.claim.timeline < self.claim || rewritten;
-        let over = self.old.is_none_or(|old| {
+        let rollback_ended = self.old.is_none_or(|old| {
             // The view may show that synchronous mode was switched off before the settings do.
             let ended = sync.is_none() && old.epoch == self.epoch;
-            if waits { sync != old.sync } else { view.epoch != old.epoch || sync != old.sync || ended }
+            if is_sync { sync != old.sync } else { view.epoch != old.epoch || sync != old.sync || ended }
         });
-        if !older && over {
+        if !older && rollback_ended {
             let sync = sync.unwrap_or_default();
             let (claim, epoch) = (view.claim.timeline, view.epoch);
             *self = Self { timeline: highest, claim, epoch, sync, led: self.led, old: None };
@@ -92,14 +92,14 @@ impl KnownStore {
 
 /// True if the leader key is from an epoch before the restore.
 #[must_use]
-pub fn by_old_key(seen: &Observation, view: &ClusterView) -> bool {
+pub fn has_old_key(seen: &Observation, view: &ClusterView) -> bool {
     is_old_key(seen, view, view.leader.as_ref().map(|leader| leader.epoch))
 }
 
-/// Patroni or a person writes a leader key without an epoch. A key newer than the view did not come
-/// from the backup.
+/// True if the key with this epoch came back with the backup. Patroni or a person writes a leader key
+/// without an epoch. A key newer than the view did not come from the backup.
 fn is_old_key(seen: &Observation, view: &ClusterView, key: Option<Epoch>) -> bool {
-    let key = key.filter(|made| made.0 <= view.revision.0);
+    let key = key.filter(|epoch| epoch.0 <= view.revision.0);
     let unchanged = |restored: &RestoredStore| restored.earlier && view.epoch == restored.old.epoch;
     key.is_some()
         && (key == view.epoch || view.epoch.is_none())
@@ -118,8 +118,8 @@ pub fn needs_protection(seen: &Observation) -> bool {
 #[must_use]
 pub fn obstacle(seen: &Observation, view: &ClusterView, key: Option<Epoch>) -> Option<Obstacle> {
     let restored = seen.store.restored.as_ref()?;
-    let since = view.failover.as_ref().is_some_and(|failover| failover.revision > restored.old.asked);
-    let named = since && candidate::loss_accepted(view, seen.me.name.as_str());
+    let is_new = view.failover.as_ref().is_some_and(|failover| failover.revision > restored.old.asked);
+    let named = is_new && candidate::loss_accepted(view, seen.me.name.as_str());
     let entitled = restored.led_last || named;
     if is_old_key(seen, view, key) {
         return Some(Obstacle::OldRecords);
@@ -158,14 +158,14 @@ pub fn member_with_later_timeline(
     })
 }
 
-/// Like `member_with_later_timeline`, but only in a synchronous or failsafe mode. In other modes it applies only if
-/// `patient` is set, which gives that member time to start its server.
+/// Like `member_with_later_timeline`, but only in a synchronous or failsafe mode. With `in_any_mode` it
+/// also applies in other modes, which gives that member time to start its server.
 #[must_use]
 pub fn outdated_timeline(
     seen: &Observation,
     memory: &Memory,
     view: &ClusterView,
-    patient: bool,
+    in_any_mode: bool,
 ) -> Option<Obstacle> {
-    member_with_later_timeline(seen, memory, view).filter(|_| needs_protection(seen) || patient)
+    member_with_later_timeline(seen, memory, view).filter(|_| needs_protection(seen) || in_any_mode)
 }

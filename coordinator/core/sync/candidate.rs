@@ -91,16 +91,16 @@ pub fn votes_needed(seen: &Observation, view: &ClusterView) -> u32 {
 /// Returns the members of the sync record that have no newer WAL than this node.
 pub fn voters<'a>(seen: &'a Observation, view: &'a ClusterView) -> impl Iterator<Item = &'a NodeName> {
     let (record, running) = (sync_record(seen, view), seen.postgres.running.as_ref());
-    let gives = move |name: &&NodeName| {
+    let votes = move |name: &&NodeName| {
         let (Some(own), Some(answer)) = (running, answer(seen, name)) else { return false };
-        let (Some(at), Some(on)) = (answer.position, answer.timeline) else { return false };
-        let nothing_more = on < own.timeline || (on == own.timeline && at <= own.position);
+        let (Some(position), Some(timeline)) = (answer.position, answer.timeline) else { return false };
+        let nothing_more = timeline < own.timeline || (timeline == own.timeline && position <= own.position);
         // A member with `nosync` may have been rewound or cloned, and so lost commits that it had
         // acknowledged.
         nothing_more && !is_true(answer.tags.get("nosync"))
     };
     let others = view.members.keys().filter(|name| **name != seen.me.name);
-    others.filter(move |name| record.is_some_and(|record| is_in_record(record, name.as_str()))).filter(gives)
+    others.filter(move |name| record.is_some_and(|record| is_in_record(record, name.as_str()))).filter(votes)
 }
 
 /// Returns the last answer of this member.
@@ -112,7 +112,7 @@ pub fn answer<'a>(seen: &'a Observation, name: &NodeName) -> Option<&'a PeerAnsw
 }
 
 impl ReplacedSyncRecord {
-    /// Stores the record that is replaced now. If an earlier one was not restored yet, keeps that
+    /// Returns the record that is replaced now. If an earlier one was not restored yet, keeps that
     /// one.
     #[must_use]
     pub fn note(seen: &Observation, memory: &Memory, view: &ClusterView) -> Option<Self> {
@@ -143,7 +143,7 @@ pub fn restore_record(seen: &Observation, memory: &Memory) -> Option<Step> {
     // Before its first write, a promoted Postgres removes `standby.signal` and records the new
     // timeline.
     let reached = |control: &ControlData| {
-        control.minimum_recovery.map_or(control.timeline, |(at, _)| at.max(control.timeline))
+        control.minimum_recovery.map_or(control.timeline, |(timeline, _)| timeline.max(control.timeline))
     };
     let unpromoted = matches!(&seen.storage.data, DataDirState::Present(control) if control.standby_signal && reached(control) <= before.timeline);
     if !unpromoted || seen.postgres.process != ProcessState::Gone || primary::is_view_stale(seen, &view) {

@@ -126,12 +126,12 @@ fn reason_to_stay_closed(
     until: Lsn,
 ) -> Option<Reason> {
     let quorum = usize::try_from(record.quorum).unwrap_or(usize::MAX);
-    let all = record.standbys.len().saturating_sub(quorum).max(1);
+    let needed = record.standbys.len().saturating_sub(quorum).max(1);
     let listed = match standby_names::read(&running.standby_names) {
         RequiredAcks::For { names, count } => Some((names, count)),
         _ => None,
     };
-    let wanted = core::iter::once((record.standbys.clone(), all)).chain(listed);
+    let wanted = core::iter::once((record.standbys.clone(), needed)).chain(listed);
     wanted.filter_map(|(names, count)| too_few_standbys(seen, running, &names, count, until)).next()
 }
 

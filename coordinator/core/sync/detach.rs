@@ -12,8 +12,8 @@ use crate::step::Step;
 /// then gets no acknowledgement from this standby, even if its clock is wrong.
 pub fn handle_request(seen: &Observation, memory: &Memory) -> Option<Decision> {
     let request = seen.requests.detach.as_ref()?;
-    let stands = request.is_pending(seen.view().epoch(), seen.now, seen.settings.ttl);
-    if !stands || seen.settings.pause || seen.holds_lease() || seen.standby().is_none() {
+    let is_pending = request.is_pending(seen.view().epoch(), seen.now, seen.settings.ttl);
+    if !is_pending || seen.settings.pause || seen.holds_lease() || seen.standby().is_none() {
         return None;
     }
     let because = Reason::AskedToDetach(request.leader.clone());

@@ -63,8 +63,8 @@ pub fn next_steps(
 ) -> SyncSteps {
     let mut sync_steps = advance(seen, memory, view, epoch, running);
     if mode(seen) != SynchronousMode::Off {
-        let watch = seen.now + CONNECTION_CHECK_INTERVAL;
-        sync_steps.wake = Some(sync_steps.wake.map_or(watch, |wake| wake.min(watch)));
+        let next_check = seen.now + CONNECTION_CHECK_INTERVAL;
+        sync_steps.wake = Some(sync_steps.wake.map_or(next_check, |wake| wake.min(next_check)));
     }
     sync_steps
 }
@@ -87,8 +87,8 @@ fn advance(
         return sync_steps;
     }
     let in_force = track_active_names(seen, memory, epoch, running);
-    if let Some(evict) = terminate_foreign_walsenders(seen, memory, view, running) {
-        sync_steps.steps.push(evict);
+    if let Some(terminate) = terminate_foreign_walsenders(seen, memory, view, running) {
+        sync_steps.steps.push(terminate);
         sync_steps.wake = Some(seen.now + CONFIRM_INTERVAL);
     }
     let Some(record) = own_record(seen, view) else {
@@ -105,11 +105,11 @@ fn advance(
     let mut situation = situation(seen, view, running, &in_force, record);
     // The last list may be in the configuration file but not loaded; the next start would load it.
     // Until the list is certain, no standby counts as confirmed.
-    let unread = match &in_force.asked {
+    let not_loaded = match &in_force.asked {
         Some((text, _)) => *text != in_force.text,
         None => matches!(situation.wait, RequiredAcks::For { .. }),
     };
-    if unread {
+    if not_loaded {
         situation.settled = false;
         situation.confirmed.clear();
     }
@@ -133,7 +133,7 @@ fn advance(
         None if situation.wait != RequiredAcks::Foreign => standby_names::text(&situation.wait, any),
         None => in_force.text.clone(),
     };
-    if wanted != in_force.text || unread {
+    if wanted != in_force.text || not_loaded {
         set_standby_names(seen, memory, &mut sync_steps, wanted);
     } else if !situation.settled {
         sync_steps.wake = Some((in_force.since + RELOAD_TIME).max(seen.now + CONFIRM_INTERVAL));
@@ -145,13 +145,13 @@ fn advance(
 
 /// Sets the list, unless the same list was set a moment ago.
 fn set_standby_names(seen: &Observation, memory: &mut Memory, sync_steps: &mut SyncSteps, wanted: String) {
-    let Some(noted) = &mut memory.sync.active_names else { return };
-    let recent = noted.asked.as_ref().filter(|(text, at)| *text == wanted && seen.now < *at + RETRY_DELAY);
+    let Some(active) = &mut memory.sync.active_names else { return };
+    let recent = active.asked.as_ref().filter(|(text, at)| *text == wanted && seen.now < *at + RETRY_DELAY);
     if let Some((_, at)) = recent {
         sync_steps.wake = Some(*at + RETRY_DELAY);
         return;
     }
-    noted.asked = Some((wanted.clone(), seen.now));
+    active.asked = Some((wanted.clone(), seen.now));
     sync_steps.steps.push(Step::SetStandbyNames(wanted));
 }
 
@@ -164,8 +164,8 @@ pub fn is_view_stale(seen: &Observation, view: &ClusterView) -> bool {
 /// True if a write of the sync record with an unknown result may still arrive. If the record has
 /// changed since, the write has arrived or can no longer succeed.
 pub fn is_write_pending(seen: &Observation, view: &ClusterView) -> bool {
-    let there = view.sync.as_ref().map(|sync| sync.revision).unwrap_or_default();
-    seen.sync.uncertain && there == seen.sync.replaces
+    let stored = view.sync.as_ref().map(|sync| sync.revision).unwrap_or_default();
+    seen.sync.uncertain && stored == seen.sync.replaces
 }
 
 /// Returns the sync record if it names this node as leader.
@@ -192,18 +192,14 @@ fn track_active_names(
 ) -> ActiveNames {
     let known = memory.sync.active_names.take().filter(|known| known.epoch == epoch);
     let asked = known.as_ref().and_then(|known| known.asked.clone());
-    let mut now = known.filter(|known| known.text == running.standby_names).unwrap_or_else(|| ActiveNames {
-        epoch,
-        text: running.standby_names.clone(),
-        since: seen.now,
-        barrier: None,
-        asked,
+    let mut active = known.filter(|known| known.text == running.standby_names).unwrap_or_else(|| {
+        ActiveNames { epoch, text: running.standby_names.clone(), since: seen.now, barrier: None, asked }
     });
-    if now.barrier.is_none() && running.is_checkpointer_idle && running.at >= now.since + RELOAD_TIME {
-        now.barrier = Some(running.position);
+    if active.barrier.is_none() && running.is_checkpointer_idle && running.at >= active.since + RELOAD_TIME {
+        active.barrier = Some(running.position);
     }
-    memory.sync.active_names = Some(now.clone());
-    now
+    memory.sync.active_names = Some(active.clone());
+    active
 }
 
 fn situation(
@@ -310,9 +306,9 @@ fn usable_standbys(
         let senders = || running.senders.iter().filter(|sender| sender.is_for(&name));
         // A foreign server that uses a member's name will be disconnected. Meanwhile the member
         // itself keeps its place.
-        let strange = senders().any(|sender| !is_members_walsender(seen, &name, sender))
+        let foreign = senders().any(|sender| !is_members_walsender(seen, &name, sender))
             && !senders().any(|sender| is_members_walsender(seen, &name, sender));
-        if alike > 1 || priority <= 0 || strange {
+        if alike > 1 || priority <= 0 || foreign {
             barred.insert(name);
             continue;
         }
@@ -336,8 +332,8 @@ fn usable_standbys(
         };
         let behind = |able: &EligibleStandby| best.ahead_of(able.awaited) > limit;
         // In strict mode a slow standby is better than none.
-        let lacking = seen.settings.synchronous.strict && able.iter().all(behind);
-        let lags = |able: &EligibleStandby| !lacking && behind(able);
+        let keep_all = seen.settings.synchronous.strict && able.iter().all(behind);
+        let lags = |able: &EligibleStandby| !keep_all && behind(able);
         barred.extend(able.iter().filter(|able| lags(able)).map(|able| able.name.clone()));
         able.retain(|able| !lags(able));
     }
@@ -396,10 +392,10 @@ pub fn terminate_foreign_walsenders(
     let found: BTreeMap<i32, bool> = others
         .flat_map(|name| {
             let of_name = running.senders.iter().filter(move |sender| sender.is_for(name.as_str()));
-            let (own, strange): (Vec<&WalSender>, Vec<&WalSender>) =
+            let (own, foreign): (Vec<&WalSender>, Vec<&WalSender>) =
                 of_name.partition(|sender| is_members_walsender(seen, name.as_str(), sender));
-            let beside = own.iter().any(|sender| sender.streaming);
-            strange.into_iter().map(move |sender| (sender.pid, beside))
+            let member_streams = own.iter().any(|sender| sender.streaming);
+            foreign.into_iter().map(move |sender| (sender.pid, member_streams))
         })
         .collect();
     memory.sync.foreign_walsenders.retain(|pid, _| found.contains_key(pid));
@@ -407,14 +403,14 @@ pub fn terminate_foreign_walsenders(
         memory.sync.foreign_walsenders.entry(*pid).or_insert(seen.now);
     }
     let certain = |pid: &i32, since: &Moment| {
-        found.get(pid).is_some_and(|beside| *beside) || seen.now.since(*since) >= FOREIGN_WALSENDER_DELAY
+        found.get(pid).is_some_and(|at_once| *at_once) || seen.now.since(*since) >= FOREIGN_WALSENDER_DELAY
     };
-    let ended: Vec<i32> = memory
+    let pids: Vec<i32> = memory
         .sync
         .foreign_walsenders
         .iter()
         .filter(|(pid, since)| certain(pid, since))
         .map(|(pid, _)| *pid)
         .collect();
-    (!ended.is_empty()).then_some(Step::TerminateWalSenders(ended))
+    (!pids.is_empty()).then_some(Step::TerminateWalSenders(pids))
 }

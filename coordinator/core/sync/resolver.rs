@@ -145,81 +145,81 @@ pub enum SyncChange<N: Ord> {
 
 /// Returns the next change, if one is needed now.
 #[must_use]
-pub fn next_change<N: Ord + Clone>(now: &SyncSituation<N>) -> Option<SyncChange<N>> {
-    let target = target(now);
-    if !now.voters.covers(&now.wait) {
+pub fn next_change<N: Ord + Clone>(state: &SyncSituation<N>) -> Option<SyncChange<N>> {
+    let target = target(state);
+    if !state.voters.covers(&state.wait) {
         // Another process has changed the list (F132). From now on only the leader certainly has
         // all commits.
         return Some(SyncChange::Record(SyncVoters::empty()));
     }
-    if now.wait == target {
-        return grow(now).map(SyncChange::Record);
+    if state.wait == target {
+        return grow(state).map(SyncChange::Record);
     }
-    if now.voters.covers(&target) {
+    if state.voters.covers(&target) {
         return Some(SyncChange::Names(target));
     }
-    Some(SyncChange::Record(widened(now, &target).unwrap_or_else(|| narrowed(now, &target))))
+    Some(SyncChange::Record(widened(state, &target).unwrap_or_else(|| narrowed(state, &target))))
 }
 
 /// Returns the list that Postgres should use in the end.
-fn target<N: Ord + Clone>(now: &SyncSituation<N>) -> RequiredAcks<N> {
-    if !now.wanted.is_empty() {
-        let count = if now.any { now.count } else { now.wanted.len() };
-        return RequiredAcks::of(now.wanted.clone(), count.max(1));
+fn target<N: Ord + Clone>(state: &SyncSituation<N>) -> RequiredAcks<N> {
+    if !state.wanted.is_empty() {
+        let count = if state.any { state.count } else { state.wanted.len() };
+        return RequiredAcks::of(state.wanted.clone(), count.max(1));
     }
-    match &now.wait {
-        _ if !now.strict => RequiredAcks::NoStandby,
+    match &state.wait {
+        _ if !state.strict => RequiredAcks::NoStandby,
         // No standby is connected. Those that acknowledged last have every commit, so keep them in
         // the list.
-        RequiredAcks::For { names, .. } if names.is_disjoint(&now.barred) => now.wait.clone(),
+        RequiredAcks::For { names, .. } if names.is_disjoint(&state.barred) => state.wait.clone(),
         _ => RequiredAcks::Forever,
     }
 }
 
 /// Returns a record of all old and all wanted members, if it allows the list to change and at least
 /// one member can lead.
-fn widened<N: Ord + Clone>(now: &SyncSituation<N>, target: &RequiredAcks<N>) -> Option<SyncVoters<N>> {
-    if !now.any || now.voters.names.is_empty() {
+fn widened<N: Ord + Clone>(state: &SyncSituation<N>, target: &RequiredAcks<N>) -> Option<SyncVoters<N>> {
+    if !state.any || state.voters.names.is_empty() {
         return None;
     }
-    let names: BTreeSet<N> = now.voters.names.union(&now.wanted).cloned().collect();
-    let holders = guaranteed_copies(now, &names).min(target.min_copies(&names));
+    let names: BTreeSet<N> = state.voters.names.union(&state.wanted).cloned().collect();
+    let holders = guaranteed_copies(state, &names).min(target.min_copies(&names));
     let voters = SyncVoters { quorum: names.len().saturating_sub(holders), names };
-    (holders > 0 && voters != now.voters).then_some(voters)
+    (holders > 0 && voters != state.voters).then_some(voters)
 }
 
 /// Returns a record of only the members that stay, so that the list can change. It is always safe
 /// to allow fewer members to lead.
-fn narrowed<N: Ord + Clone>(now: &SyncSituation<N>, target: &RequiredAcks<N>) -> SyncVoters<N> {
+fn narrowed<N: Ord + Clone>(state: &SyncSituation<N>, target: &RequiredAcks<N>) -> SyncVoters<N> {
     let stay = target.names();
-    let names: BTreeSet<N> = now.voters.names.intersection(&stay).cloned().collect();
-    let quorum = now.voters.quorum.max(names.len().saturating_sub(target.min_copies(&names)));
+    let names: BTreeSet<N> = state.voters.names.intersection(&stay).cloned().collect();
+    let quorum = state.voters.quorum.max(names.len().saturating_sub(target.min_copies(&names)));
     if quorum < names.len() { SyncVoters { quorum, names } } else { SyncVoters::empty() }
 }
 
 /// Minimum number of `names` that have every acknowledged commit, including future ones.
-fn guaranteed_copies<N: Ord + Clone>(now: &SyncSituation<N>, names: &BTreeSet<N>) -> usize {
-    let old = now.voters.guaranteed_copies(names);
-    if !now.settled {
+fn guaranteed_copies<N: Ord + Clone>(state: &SyncSituation<N>, names: &BTreeSet<N>) -> usize {
+    let old = state.voters.guaranteed_copies(names);
+    if !state.settled {
         return old;
     }
-    now.wait.min_copies(names).min(old.max(now.confirmed.intersection(names).count()))
+    state.wait.min_copies(names).min(old.max(state.confirmed.intersection(names).count()))
 }
 
 /// The list has its final value. Extends the record to the members that certainly have all commits.
-fn grow<N: Ord + Clone>(now: &SyncSituation<N>) -> Option<SyncVoters<N>> {
-    if now.wanted.is_empty() || !now.settled {
+fn grow<N: Ord + Clone>(state: &SyncSituation<N>) -> Option<SyncVoters<N>> {
+    if state.wanted.is_empty() || !state.settled {
         return None;
     }
-    let voters = if now.any {
-        let holders = guaranteed_copies(now, &now.wanted);
-        SyncVoters { quorum: now.wanted.len().saturating_sub(holders), names: now.wanted.clone() }
+    let voters = if state.any {
+        let holders = guaranteed_copies(state, &state.wanted);
+        SyncVoters { quorum: state.wanted.len().saturating_sub(holders), names: state.wanted.clone() }
     } else {
-        let trusted = if now.voters.quorum == 0 { now.voters.names.clone() } else { BTreeSet::new() };
-        let holds = |name: &&N| now.confirmed.contains(*name) || trusted.contains(*name);
-        SyncVoters { quorum: 0, names: now.wanted.iter().filter(holds).cloned().collect() }
+        let trusted = if state.voters.quorum == 0 { state.voters.names.clone() } else { BTreeSet::new() };
+        let holds = |name: &&N| state.confirmed.contains(*name) || trusted.contains(*name);
+        SyncVoters { quorum: 0, names: state.wanted.iter().filter(holds).cloned().collect() }
     };
     // Do not write a record that allows no standby to lead. Wait until one qualifies.
     let usable = !voters.names.is_empty() && voters.quorum < voters.names.len();
-    (usable && voters != now.voters).then_some(voters)
+    (usable && voters != state.voters).then_some(voters)
 }

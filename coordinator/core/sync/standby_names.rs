@@ -94,7 +94,7 @@ fn parse(text: &str) -> Option<RequiredAcks<String>> {
     loop {
         match words.next()? {
             NamesToken::Bare(name) if name == "*" => return None,
-            // Names are compared without regard to case.
+            // A list that has the same name twice is foreign.
             NamesToken::Bare(name) | NamesToken::Quoted(name) => names.insert(name).then_some(())?,
             _ => return None,
         }

@@ -18,8 +18,8 @@ use crate::jobs::point_in_time::Ancestry;
 use crate::postgres::{Paths, controldata, files, promote, run_blocking, waldump};
 
 /// How many timeline numbers below the present one are checked, at most.
-const NUMBERS: u32 = 200;
-/// Time between two looks at the archiver.
+const MAX_TIMELINES: u32 = 200;
+/// Time between two checks of the archiver.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Time to wait until Postgres has archived the history file of its new timeline.
 const HISTORY_FILE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -27,9 +27,9 @@ const HISTORY_FILE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The archive, as `archive_command` and `restore_command` reach it.
 struct WalArchive<'a> {
     paths: &'a Paths,
-    push: String,
-    fetch: String,
-    /// A private directory for files on their way.
+    archive_command: String,
+    restore_command: String,
+    /// A private directory for temporary files.
     folder: PathBuf,
 }
 
@@ -43,8 +43,13 @@ pub(super) async fn fill(
     present: &Ancestry,
     backups: &[BackupEntry],
 ) -> anyhow::Result<Option<String>> {
-    let (push, fetch) = backup.archive_commands(&paths.data_dir);
-    let archive = WalArchive { paths, push, fetch, folder: config::backup_folder(&paths.data_dir) };
+    let (archive_command, restore_command) = backup.archive_commands(&paths.data_dir);
+    let archive = WalArchive {
+        paths,
+        archive_command,
+        restore_command,
+        folder: config::backup_folder(&paths.data_dir),
+    };
     let mut lost = None;
     if let Some(newest) = backups.iter().rfind(|entry| present.contains(entry)) {
         let size = controldata::read(paths).await?.wal_segment_size.max(1);
@@ -132,8 +137,8 @@ pub(super) async fn find_skipped(
     backup: &BackupEntry,
 ) -> anyhow::Result<Option<ArchiveGap>> {
     // In this order, because the archiver goes on meanwhile.
-    let own = paths.clone();
-    let waiting = BTreeSet::from_iter(run_blocking(move || archive::unarchived(&own)).await?);
+    let owned_paths = paths.clone();
+    let waiting = BTreeSet::from_iter(run_blocking(move || archive::unarchived(&owned_paths)).await?);
     let Some(archived) = ArchivedSegments::list(paths, tool, Lsn(backup.lsn), BTreeSet::new()).await? else {
         return Ok(None);
     };
@@ -150,27 +155,27 @@ fn segment_name(present: &Ancestry, number: u64, size: u64) -> String {
 }
 
 impl WalArchive<'_> {
-    /// Archives segments, from the newest back to one that is there. Returns the first one that this
+    /// Archives segments, back to one that is there. `names` begins with the newest. Returns one that this
     /// server does not have either.
     async fn archive_segments(&self, names: impl Iterator<Item = String>) -> anyhow::Result<Option<String>> {
-        for name in names {
-            if self.has(&name).await? {
-                break;
-            }
+        let (missing, mut lost) =
+            archive::missing_segments(self.paths, &self.restore_command, names, &self.folder).await?;
+        for name in missing {
             if !archive::copy_segment(self.paths, &name, self.folder.join(&name)).await? {
-                return Ok(Some(name));
+                lost = Some(name);
+                continue;
             }
             self.send(&name).await?;
             tracing::info!("archived {name}, which the old primary had not archived");
         }
-        Ok(None)
+        Ok(lost)
     }
 
     /// Gives each timeline number a history file. Postgres looks for these files one by one, and
     /// takes the last one before a gap for the newest timeline.
     async fn archive_history_files(&self, oldest: u32, present: u32) -> anyhow::Result<()> {
         // From the top down, because the newest file in the archive must be a real history.
-        for number in (oldest.max(present.saturating_sub(NUMBERS)).max(2)..=present).rev() {
+        for number in (oldest.max(present.saturating_sub(MAX_TIMELINES)).max(2)..=present).rev() {
             let name = format!("{number:08X}.history");
             self.wait_for_postgres(&name).await?;
             if self.has(&name).await? {
@@ -207,13 +212,13 @@ impl WalArchive<'_> {
 
     /// Returns true if the archive has this file.
     async fn has(&self, name: &str) -> anyhow::Result<bool> {
-        archive::has(self.paths, &self.fetch, name, self.folder.join("fetched")).await
+        archive::has(self.paths, &self.restore_command, name, self.folder.join("fetched")).await
     }
 
     /// Archives a file of the private directory, and removes it.
     async fn send(&self, name: &str) -> anyhow::Result<()> {
         let file = self.folder.join(name);
-        let output = archive::shell(self.paths, &self.push, name, &file.display().to_string())
+        let output = archive::shell(self.paths, &self.archive_command, name, &file.display().to_string())
             .run(SHORT_TIMEOUT)
             .await;
         run_blocking(move || files::remove(&file)).await?;

@@ -1,4 +1,4 @@
-//! Asks the archiver of the local primary how far it is.
+//! Reads the progress of the WAL archiver of the local primary.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use anyhow::{Context as _, anyhow};
 use crate::postgres::ConnectTarget;
 use crate::postgres::query::{PostgresSession, SessionTimeouts};
 
-/// Time between two questions.
+/// Time between two queries.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Time limits for short statements. A commit may wait for a synchronous standby.
 pub(super) const LONG_TIMEOUTS: SessionTimeouts =

@@ -137,26 +137,26 @@ fn require_success(name: &str, output: Output) -> anyhow::Result<Output> {
 }
 
 /// Reads the output of `backup.commands.list`. Returns the backups, oldest first.
-fn parse(printed: &[u8], repository: &str, cluster: SystemId) -> anyhow::Result<Vec<BackupEntry>> {
-    let listed: Vec<ListedBackup> = serde_json::from_slice(printed).context(
+fn parse(output: &[u8], repository: &str, cluster: SystemId) -> anyhow::Result<Vec<BackupEntry>> {
+    let listed: Vec<ListedBackup> = serde_json::from_slice(output).context(
         "backup.commands.list must print a JSON array of objects with label, start, stop, timeline and lsn",
     )?;
     let mut backups = Vec::new();
-    for one in listed {
-        if let Some(theirs) = one.system_id.filter(|theirs| *theirs != cluster.to_string()) {
+    for entry in listed {
+        if let Some(theirs) = entry.system_id.filter(|theirs| *theirs != cluster.to_string()) {
             return Err(other_cluster(repository, &theirs, cluster));
         }
-        let lsn = one.lsn.as_u64().map(Lsn).or_else(|| one.lsn.as_str()?.parse().ok());
-        let lsn = lsn.with_context(|| format!("backup.commands.list printed {} as an LSN", one.lsn))?;
+        let lsn = entry.lsn.as_u64().map(Lsn).or_else(|| entry.lsn.as_str()?.parse().ok());
+        let lsn = lsn.with_context(|| format!("backup.commands.list printed {} as an LSN", entry.lsn))?;
         backups.push(BackupEntry {
-            label: one.label,
+            label: entry.label,
             kind: "full".to_owned(),
-            start: one.start,
-            stop: one.stop,
-            timeline: one.timeline,
+            start: entry.start,
+            stop: entry.stop,
+            timeline: entry.timeline,
             start_lsn: 0,
             lsn: lsn.0,
-            size: one.size.unwrap_or_default(),
+            size: entry.size.unwrap_or_default(),
             ..BackupEntry::default()
         });
     }

@@ -13,7 +13,7 @@ use config::BackupConfig;
 use dcs::Moment;
 
 use super::archiver::{self, query_value};
-use super::drill_checks::{self, CHECKING, TableSample};
+use super::drill_checks::{self, CHECK_TIMEOUTS, TableSample};
 use super::now;
 use super::scratch::{self, ScratchServer, SourceCluster};
 use super::target::{RecoveryTarget, RestorePlan};
@@ -25,7 +25,7 @@ use crate::settings::Settings;
 
 /// Port in the name of the socket.
 const PORT: u16 = 5433;
-/// Time between two looks at the size of the copy.
+/// Time between two checks of the size of the copy.
 const SIZE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The file that names the directory of a drill. It exists as long as that directory.
@@ -39,12 +39,12 @@ fn note_file(settings: &Settings) -> PathBuf {
 /// If its server does not end, or a file cannot be removed.
 pub(super) async fn clean_up(settings: &Settings) -> anyhow::Result<()> {
     let file = note_file(settings);
-    let place = match run_blocking(move || std::fs::read(&file)).await {
-        Ok(place) => PathBuf::from(OsString::from_vec(place)),
+    let directory = match run_blocking(move || std::fs::read(&file)).await {
+        Ok(directory) => PathBuf::from(OsString::from_vec(directory)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(error).context("reading where the last drill ran"),
     };
-    let server = ScratchServer::new(settings, place, PORT, CpuPriority::NORMAL);
+    let server = ScratchServer::new(settings, directory, PORT, CpuPriority::NORMAL);
     ensure!(
         server.paths.data_dir.ends_with(name(settings)),
         "{} is damaged: remove it",
@@ -95,7 +95,7 @@ impl RestoreDrill<'_> {
         let samples = self.write_restore_point(&point, result).await?;
         let plan = RestorePlan { target: RecoveryTarget::Point(point), ..plan };
         let checked = async {
-            let began = Moment::now();
+            let started_at = Moment::now();
             let command = scratch::restore_command(settings, self.backup);
             server.restore((self.tool, command), &plan, self.source, progress).await?;
             let running = server.run(LONG_TIMEOUT);
@@ -108,13 +108,13 @@ impl RestoreDrill<'_> {
                 ),
                 _ = server.wait_for_target() => {}
             }
-            let took = Moment::now().since(began);
+            let took = Moment::now().since(started_at);
             result.restore_seconds = Some(took.as_secs_f64());
             if took > drill.max_duration {
-                let (took, most) = (took.as_secs_f64(), drill.max_duration.as_secs());
+                let (took, limit) = (took.as_secs_f64(), drill.max_duration.as_secs());
                 result
                     .problems
-                    .push(format!("the restore took {took:.1} s, and drill.max_duration is {most} s"));
+                    .push(format!("the restore took {took:.1} s, and drill.max_duration is {limit} s"));
             }
             let (live, copy) = (self.in_database(settings.local()), self.in_database(server.address.clone()));
             tokio::select! {
@@ -140,8 +140,9 @@ impl RestoreDrill<'_> {
         self.check_allowed(size)?;
         server.check_space(settings, size).await?;
         server.create(settings).await?;
-        let (file, place) = (note_file(settings), server.paths.data_dir.clone().into_os_string().into_vec());
-        run_blocking(move || files::write(&file, &place, 0o600))
+        let (file, directory) =
+            (note_file(settings), server.paths.data_dir.clone().into_os_string().into_vec());
+        run_blocking(move || files::write(&file, &directory, 0o600))
             .await
             .context("noting where the drill runs")?;
         Ok(server)
@@ -164,12 +165,12 @@ impl RestoreDrill<'_> {
     ) -> anyhow::Result<Vec<TableSample>> {
         let drill = &self.backup.drill;
         let reader = drill_checks::open(&self.in_database(self.settings.local())).await?;
-        let watcher = PostgresSession::open(&self.settings.local(), CHECKING).await?;
+        let watcher = PostgresSession::open(&self.settings.local(), CHECK_TIMEOUTS).await?;
         reader.simple("BEGIN ISOLATION LEVEL REPEATABLE READ").await?;
         let segment =
             query_value(&reader, &format!("SELECT pg_walfile_name(pg_create_restore_point('{point}'))"))
                 .await?;
-        let written = Moment::now();
+        let written_at = Moment::now();
         let sampled = async {
             let samples = drill_checks::sample(&reader, drill).await;
             // An open transaction would hold back VACUUM.
@@ -179,7 +180,7 @@ impl RestoreDrill<'_> {
         let archived = async {
             let waited = archiver::wait_for(&watcher, &segment, drill.max_loss).await;
             waited.context("more than drill.max_loss would be lost with this host")?;
-            anyhow::Ok(Moment::now().since(written))
+            anyhow::Ok(Moment::now().since(written_at))
         };
         let (samples, waited) = tokio::try_join!(sampled, archived)?;
         result.missing_seconds = Some(waited.as_secs_f64());
@@ -188,10 +189,10 @@ impl RestoreDrill<'_> {
 
     fn check_allowed(&self, size: u64) -> anyhow::Result<()> {
         match self.backup.drill.max_size {
-            Some(most) if size > most => bail!(
+            Some(limit) if size > limit => bail!(
                 "the copy needs at least {} MB, and drill.max_size is {} MB: raise it",
                 size >> 20,
-                most >> 20
+                limit >> 20
             ),
             _ => Ok(()),
         }
@@ -205,7 +206,7 @@ impl RestoreDrill<'_> {
             tokio::time::sleep(SIZE_CHECK_INTERVAL).await;
             let paths = server.paths.clone();
             let measured = run_blocking(move || {
-                // The server removes files while they are counted. The next look counts again.
+                // Ignore errors, because the server removes files while they are counted.
                 let size = |path: &PathBuf| list::size(path).map_or(0, |(bytes, _)| bytes);
                 let parts = [paths.data_dir.clone(), paths.beside(".tablespaces")];
                 Ok((if is_limited { parts.iter().map(size).sum() } else { 0 }, free_space(&paths.data_dir)?))

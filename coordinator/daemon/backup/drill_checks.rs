@@ -13,15 +13,15 @@ use crate::postgres::ConnectTarget;
 use crate::postgres::query::{PostgresSession, SessionTimeouts};
 
 /// Time limits for one check.
-pub(super) const CHECKING: SessionTimeouts =
+pub(super) const CHECK_TIMEOUTS: SessionTimeouts =
     SessionTimeouts { deadline: Duration::from_secs(3600), statement_timeout: Duration::from_secs(3600) };
 /// A row has the same text on both servers only with the same settings.
-const SAME_TEXT: &str = "SET TimeZone = 'UTC'; SET DateStyle = 'ISO, MDY'; SET IntervalStyle = 'postgres'; \
+const ROW_FORMAT: &str = "SET TimeZone = 'UTC'; SET DateStyle = 'ISO, MDY'; SET IntervalStyle = 'postgres'; \
      SET extra_float_digits = 3; SET bytea_output = 'hex'; SET lc_monetary = 'C'";
 /// How many rows may differ in a table that clients change during the drill, at least.
 const ROWS_IN_FLIGHT: u64 = 100;
 /// How many characters of the report of `pg_amcheck` are kept.
-const REPORT: usize = 600;
+const MAX_REPORT_CHARS: usize = 600;
 
 /// The content of a table, as far as a drill compares it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -40,8 +40,8 @@ pub(super) struct TableSample {
 
 /// Connects for the comparison of tables.
 pub(super) async fn open(server: &ConnectTarget) -> anyhow::Result<PostgresSession> {
-    let session = PostgresSession::open(server, CHECKING).await?;
-    session.simple(SAME_TEXT).await?;
+    let session = PostgresSession::open(server, CHECK_TIMEOUTS).await?;
+    session.simple(ROW_FORMAT).await?;
     Ok(session)
 }
 
@@ -126,17 +126,17 @@ async fn compare(
 /// Compares a table of the copy with the sample. A commit at the moment of the restore point can be
 /// in the copy and not in the sample. Then the table of the cluster has changed since the sample.
 fn compare_table(sample: &TableSample, restored: &TableContent, is_changing: bool) -> anyhow::Result<String> {
-    let (table, rows, live) = (&sample.table, restored.rows, sample.content.rows);
+    let (table, rows, live_rows) = (&sample.table, restored.rows, sample.content.rows);
     if *restored == sample.content {
         let checksum = if sample.with_checksum { ", the same checksum" } else { "" };
         return Ok(format!("{table}: {rows} rows as in the cluster{checksum}"));
     }
-    if is_changing && rows.abs_diff(live) <= ROWS_IN_FLIGHT.max(live / 100) {
+    if is_changing && rows.abs_diff(live_rows) <= ROWS_IN_FLIGHT.max(live_rows / 100) {
         return Ok(format!(
-            "{table}: {rows} rows, and {live} in the cluster; clients changed it at that moment"
+            "{table}: {rows} rows, and {live_rows} in the cluster; clients changed it at that moment"
         ));
     }
-    ensure!(rows == live, "{table} has {rows} rows in the copy, and had {live} in the cluster");
+    ensure!(rows == live_rows, "{table} has {rows} rows in the copy, and had {live_rows} in the cluster");
     bail!("{table} has another checksum in the copy than in the cluster")
 }
 
@@ -166,7 +166,7 @@ async fn amcheck(server: &ScratchServer) -> anyhow::Result<String> {
         .await?;
     let report = format!("{} {}", output.text(), output.errors());
     let report: String =
-        report.split_whitespace().collect::<Vec<_>>().join(" ").chars().take(REPORT).collect();
+        report.split_whitespace().collect::<Vec<_>>().join(" ").chars().take(MAX_REPORT_CHARS).collect();
     ensure!(output.code == Some(0), "pg_amcheck failed: {report}");
     Ok("pg_amcheck found no damage".to_owned())
 }

@@ -13,7 +13,7 @@ use super::pgbackrest::PgBackRest;
 use crate::jobs::JobContext;
 use crate::settings::Settings;
 
-/// Time between two questions to the replica, and the time limit for its answer.
+/// Time between two requests to the replica, and the time limit for its answer.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// A replica that has not answered for this time is given up. pgBackRest would wait for 30 minutes.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -74,17 +74,17 @@ async fn from_member(
     let answer = client.ask("GET", &url, None, SILENCE_TIMEOUT).await?.json();
     let files = answer.and_then(|answer| serde_json::from_value::<BackupCatalog>(answer).ok()?.replica_files);
     let files = files.context("it does not use backup.from_replica yet, which takes up to a minute")?;
-    let falls_silent = async {
-        let mut answered = Moment::now();
-        while Moment::now().since(answered) < SILENCE_TIMEOUT {
+    let stops_answering = async {
+        let mut last_reply_at = Moment::now();
+        while Moment::now().since(last_reply_at) < SILENCE_TIMEOUT {
             tokio::time::sleep(CHECK_INTERVAL).await;
             if client.ask("GET", &url, None, CHECK_INTERVAL).await.is_ok() {
-                answered = Moment::now();
+                last_reply_at = Moment::now();
             }
         }
     };
     tokio::select! {
         done = tool.backup(kind, Some((&host, &files)), progress) => done,
-        () = falls_silent => Err(anyhow!("it has not answered for {} s during the backup", SILENCE_TIMEOUT.as_secs())),
+        () = stops_answering => Err(anyhow!("it has not answered for {} s during the backup", SILENCE_TIMEOUT.as_secs())),
     }
 }

@@ -26,7 +26,7 @@ use crate::jobs::point_in_time::{self, Ancestry};
 use crate::log::retries::Retries;
 use crate::postgres::query::PostgresSession;
 
-/// Time until the next look, if Postgres cannot be backed up yet.
+/// Time until the next run, if Postgres cannot be backed up yet.
 const NOT_READY_DELAY: Duration = Duration::from_secs(2);
 /// Names in the list of retries.
 const ARCHIVE: &str = "archive the WAL";
@@ -39,21 +39,21 @@ pub(super) const RETRIED: [&str; 4] = [ARCHIVE, GAPS, DRILL, VERIFY];
 /// Time between two comparisons of the server's WAL with the archive.
 const COMPARE_SECONDS: u64 = 600;
 
-/// The obstacle that ends without an operator.
+/// The only obstacle that needs no action of an operator.
 const READ_ONLY: &str = "Postgres does not take writes yet: try again in a minute";
 
-/// A verification has found a damage. It is told until a later verification finds none.
+/// A verification has found damage. It is reported until a later verification finds none.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(super) struct DamagedRepository(String);
 
-/// What the leader knows beside the catalogue.
+/// What the leader knows about the WAL archive, in addition to the catalogue.
 #[derive(Debug, Clone, Default)]
 pub(super) struct ArchiveKnowledge {
     /// The timelines, from the time at which the catalogue was read.
     pub timelines: Option<ClusterTimelines>,
     /// The timeline up to which the gaps in the archive were closed.
-    filled: Option<u32>,
+    filled_timeline: Option<u32>,
     /// When a gap was found that cannot be closed, in seconds since 1970.
     gap_at: Option<u64>,
     /// The process ID and the timeline of the server whose WAL was compared with the archive, and when.
@@ -62,7 +62,7 @@ pub(super) struct ArchiveKnowledge {
     place: Option<String>,
 }
 
-/// One look of the leader at the backups.
+/// One run of the leader's work on the backups.
 pub(super) struct LeaderWork<'a> {
     pub context: &'a JobContext,
     pub backup: &'a BackupConfig,
@@ -73,7 +73,7 @@ pub(super) struct LeaderWork<'a> {
 
 impl LeaderWork<'_> {
     /// Reads the catalogue, and does the requested work, or else what the schedule asks for. Returns
-    /// the time until the next look.
+    /// the time until the next run.
     pub(super) async fn run(&self, requested: Option<BackupWork>) -> anyhow::Result<Duration> {
         let tool = BackupTool::prepare(&self.context.settings, self.backup).await?;
         let obstacle = obstacle(self.context).await?;
@@ -173,9 +173,11 @@ impl LeaderWork<'_> {
     ) -> anyhow::Result<()> {
         let known = self.archive_state.borrow().clone();
         let server = (self.context.postmaster.as_ref().map(|postmaster| postmaster.pid()), present.timeline);
-        let is_recent = known.compared.is_some_and(|(of, at)| of == server && now() < at + COMPARE_SECONDS);
+        let is_recent =
+            known.compared.is_some_and(|(checked, at)| checked == server && now() < at + COMPARE_SECONDS);
         let newest = backups.last().filter(|newest| present.contains(newest));
-        let Some(newest) = newest.filter(|_| !is_recent && known.filled == Some(present.timeline)) else {
+        let Some(newest) = newest.filter(|_| !is_recent && known.filled_timeline == Some(present.timeline))
+        else {
             return Ok(());
         };
         let written = (present, session.status().await?.flush);
@@ -198,7 +200,7 @@ impl LeaderWork<'_> {
     /// gaps in the archive before a restore can begin.
     async fn read(&self, tool: &BackupTool) -> anyhow::Result<ClusterTimelines> {
         let (context, state) = (self.context, self.state);
-        // While the store is down, the backups go on. The next look tries again.
+        // Errors of the store are only logged, so that backups go on. The next run tries again.
         let warn = |error: anyhow::Error| tracing::warn!("backups: {error:#}");
         let place = repository::place(&context.settings, self.backup);
         if self.archive_state.borrow().place.as_ref().is_some_and(|before| *before != place) {
@@ -209,11 +211,11 @@ impl LeaderWork<'_> {
         results::synchronize(context, state, &place).await.unwrap_or_else(warn);
         self.show_next_drill();
         let failed = state.borrow().drill.as_ref().map(|drill| drill.problems.join("; "));
-        let late = state.borrow().late_drill(now());
+        let overdue = state.borrow().late_drill(now());
         let way_out =
             "remove the cause, make a new backup if this one is damaged, and run matriarchctl backup drill";
         self.retries.state(VERIFY, state.borrow().damage(), AFTER_DAMAGE);
-        self.retries.state(DRILL, failed.filter(|problems| !problems.is_empty()).or(late), way_out);
+        self.retries.state(DRILL, failed.filter(|problems| !problems.is_empty()).or(overdue), way_out);
 
         let session = PostgresSession::open(&context.settings.local(), archiver::LONG_TIMEOUTS).await?;
         let known = Repositories::read(&context.dcs).await;
@@ -252,7 +254,7 @@ impl LeaderWork<'_> {
 
     /// Closes the gaps in the archive, once for each timeline.
     async fn close_gaps(&self, present: &Ancestry, backups: &[BackupEntry]) {
-        if self.archive_state.borrow().filled == Some(present.timeline) {
+        if self.archive_state.borrow().filled_timeline == Some(present.timeline) {
             return;
         }
         match archive_gaps::fill(&self.context.settings.paths, self.backup, present, backups).await {
@@ -264,7 +266,7 @@ impl LeaderWork<'_> {
                     );
                 }
                 self.archive_state.send_modify(|knowledge| {
-                    knowledge.filled = Some(present.timeline);
+                    knowledge.filled_timeline = Some(present.timeline);
                     knowledge.gap_at = lost.map(|_| now()).or(knowledge.gap_at);
                 });
             }
@@ -299,7 +301,8 @@ pub(super) fn restore_source(context: &JobContext, present: &Ancestry) -> anyhow
     Ok(SourceCluster { system_id: session.system_id(), used })
 }
 
-/// Returns why this server cannot be backed up yet. This ends without a change of the settings.
+/// Returns why this server cannot be backed up now: it is in a standby cluster, does not take writes
+/// yet, or needs a restart for `archive_mode`.
 ///
 /// # Errors
 /// If the settings exclude backups.
@@ -307,9 +310,9 @@ async fn obstacle(context: &JobContext) -> anyhow::Result<Option<&'static str>> 
     if context.settings.cluster.standby_cluster.is_some() {
         return Ok(Some("this is a standby cluster: make the backups in the cluster that it follows"));
     }
-    let asked = context.settings.postgres.parameters.get("archive_mode");
+    let archive_mode = context.settings.postgres.parameters.get("archive_mode");
     ensure!(
-        asked.is_none_or(|mode| config::quantity::boolean(mode) != Some(false)),
+        archive_mode.is_none_or(|mode| config::quantity::boolean(mode) != Some(false)),
         "there are no backups, because the settings have archive_mode: off; remove it from \
          postgresql.parameters, and restart Postgres"
     );
@@ -319,7 +322,7 @@ async fn obstacle(context: &JobContext) -> anyhow::Result<Option<&'static str>> 
         None => Vec::new(),
     };
     Ok(match rows.first().map(Vec::as_slice) {
-        Some([Some(recovers), Some(mode)]) if recovers == "f" => {
+        Some([Some(in_recovery), Some(mode)]) if in_recovery == "f" => {
             (mode == "off").then_some("archive_mode is off: restart Postgres first (matriarchctl restart)")
         }
         _ => Some(READ_ONLY),

@@ -38,7 +38,7 @@ use restored_copy::{CopyOrder, CopyStopped, ServedCopy};
 use target::ClusterTimelines;
 use tool::BackupTool;
 
-/// Time between two looks at the schedule.
+/// Time between two checks of the schedule.
 const SCHEDULE_INTERVAL: Duration = Duration::from_secs(60);
 /// Time until the next try after an error. A failed backup costs much, so it is repeated less often.
 const RETRY_DELAY: Duration = Duration::from_secs(600);
@@ -49,7 +49,7 @@ const REPOSITORY: &str = "use the repository of the backups";
 /// The name of other work in the same list.
 const CLEAN_UP: &str = "remove the copy of the last drill";
 
-/// The state of the backups, as the REST API shows it. Clones are the same.
+/// The state of the backups, as the REST API shows it. Clones share one state.
 type SharedBackups = watch::Sender<Arc<BackupCatalog>>;
 
 /// Something to do with the repository.
@@ -89,17 +89,17 @@ impl BackupWork {
 /// The state of the backups, and the work in progress.
 #[derive(Debug)]
 pub struct BackupWorker {
-    /// It returns when the schedule must be looked at again.
+    /// The running task. Its result is the time until the next check of the schedule.
     working: JoinSet<Duration>,
     requested: Option<BackupWork>,
     due: Moment,
     state: SharedBackups,
     changes: watch::Receiver<Arc<BackupCatalog>>,
     archive_state: watch::Sender<ArchiveKnowledge>,
-    /// The copy of an earlier state. It is removed when its sender is dropped.
+    /// The task that serves a restored copy. It removes the copy when `stop_sender` is dropped.
     copy: JoinSet<()>,
-    copy_ends: Option<oneshot::Sender<CopyStopped>>,
-    /// True after the look for a copy that an earlier daemon has left.
+    stop_sender: Option<oneshot::Sender<CopyStopped>>,
+    /// True after the check for a copy that an earlier daemon has left.
     has_checked_copy: bool,
 }
 
@@ -114,7 +114,7 @@ impl Default for BackupWorker {
             changes,
             archive_state: watch::Sender::default(),
             copy: JoinSet::new(),
-            copy_ends: None,
+            stop_sender: None,
             has_checked_copy: false,
         }
     }
@@ -134,7 +134,7 @@ impl BackupWorker {
         if let Some(running) = &self.state.borrow().running {
             return Err(format!("{} runs already: wait for its end", running.what));
         }
-        // It only reads the catalogue, or waits after an error.
+        // Abort the present task. It only reads the catalogue, or waits for its next run.
         self.working.abort_all();
         let running = RunningBackupWork { what: work.name().to_owned(), since: now(), percent: None };
         update_state(&self.state, |state| state.running = Some(running));
@@ -162,7 +162,7 @@ impl BackupWorker {
         &mut self,
         (context, timeline): (&JobContext, Option<Timeline>),
         backup: BackupConfig,
-        wanted: RestoreRequest,
+        request: RestoreRequest,
     ) -> Result<(), CommandReply> {
         let known = self.state();
         let timelines = self.archive_state.borrow().timelines.clone();
@@ -184,21 +184,22 @@ impl BackupWorker {
             }
             return Err(CommandReply::text(409, known.error.clone()));
         };
-        if wanted.into.as_ref().is_some_and(|into| !into.starts_with('/')) {
+        if request.into.as_ref().is_some_and(|into| !into.starts_with('/')) {
             return Err(CommandReply::text(
                 400,
                 "write the whole path of the directory, as it is on the leader's host",
             ));
         }
-        let asked = (wanted.to.as_deref(), wanted.backup.as_deref());
+        let asked = (request.to.as_deref(), request.backup.as_deref());
         // A damaged backup is used only if no other one leads to the target.
-        let whole: Vec<_> = known.backups.iter().filter(|entry| !known.is_damaged(entry)).cloned().collect();
-        let plan = target::plan(asked, &whole, &timelines, now())
+        let undamaged: Vec<_> =
+            known.backups.iter().filter(|entry| !known.is_damaged(entry)).cloned().collect();
+        let plan = target::plan(asked, &undamaged, &timelines, now())
             .or_else(|_| target::plan(asked, &known.backups, &timelines, now()))
             .map_err(|why| CommandReply::text(400, why))?;
         let source = leader::restore_source(context, &timelines.present)
             .map_err(|why| CommandReply::text(503, why.to_string()))?;
-        let (earlier, into) = if wanted.reuse {
+        let (earlier, into) = if request.reuse {
             let stopped = self.stop_copy().map_err(|why| CommandReply::text(409, why))?;
             (Some(stopped), known.copy.as_ref().and_then(|copy| copy.into.clone()))
         } else if known.copy.as_ref().is_some_and(|copy| copy.is_left || copy.problem.is_empty()) {
@@ -208,16 +209,16 @@ impl BackupWorker {
         } else if self.has_copy() {
             return Err(CommandReply::text(503, "the last copy is being removed: try again"));
         } else {
-            (None, wanted.into)
+            (None, request.into)
         };
         let label = plan.backup.label.clone();
-        let target = wanted.to.unwrap_or_else(|| format!("the end of the backup {label}"));
+        let target = request.to.unwrap_or_else(|| format!("the end of the backup {label}"));
         let copy = RestoredCopy { target, backup: label, into, since: now(), ..RestoredCopy::default() };
         update_state(&self.state, |state| state.copy = Some(copy.clone()));
-        let (end, ended) = oneshot::channel();
-        self.copy_ends = Some(end);
+        let (sender, receiver) = oneshot::channel();
+        self.stop_sender = Some(sender);
         let served = ServedCopy::new(context.settings.clone(), self.state.clone(), copy);
-        self.copy.spawn(served.run(CopyOrder { backup, plan, source, earlier }, ended));
+        self.copy.spawn(served.run(CopyOrder { backup, plan, source, earlier }, receiver));
         Ok(())
     }
 
@@ -252,7 +253,7 @@ impl BackupWorker {
     /// Stops the server of the copy, and keeps its files.
     fn stop_copy(&mut self) -> Result<watch::Receiver<bool>, String> {
         let is_ready = self.state.borrow().copy.as_ref().is_some_and(|copy| copy.socket.is_some());
-        let end = if is_ready { self.copy_ends.take() } else { None };
+        let end = if is_ready { self.stop_sender.take() } else { None };
         let (stopped, receiver) = watch::channel(false);
         match end.map(|end| end.send(stopped)) {
             Some(Ok(())) => Ok(receiver),
@@ -267,14 +268,14 @@ impl BackupWorker {
                 (copy.socket, copy.is_left, copy.problem) = (None, false, "it is being removed".to_owned());
             }
         });
-        self.copy_ends = None;
+        self.stop_sender = None;
         if !self.has_copy() {
             // A daemon that has ended may have left one.
             self.copy.spawn(ServedCopy::discard(settings, self.state.clone()));
         }
     }
 
-    /// Returns true when the schedule must be looked at again, and false when there is a new state to
+    /// Returns true when the schedule must be checked again, and false when there is a new state to
     /// publish.
     pub async fn due(&mut self) -> bool {
         loop {
@@ -294,9 +295,9 @@ impl BackupWorker {
         self.due = Moment::now() + SCHEDULE_INTERVAL;
         if !self.has_checked_copy && !self.has_copy() {
             self.has_checked_copy = true;
-            let (end, ended) = oneshot::channel();
-            self.copy_ends = Some(end);
-            self.copy.spawn(ServedCopy::take_over(context.settings.clone(), self.state.clone(), ended));
+            let (sender, receiver) = oneshot::channel();
+            self.stop_sender = Some(sender);
+            self.copy.spawn(ServedCopy::take_over(context.settings.clone(), self.state.clone(), receiver));
         }
         let backup = context.settings.postgres.backup.clone();
         let leads = context.lease.state.borrow().leading().is_some();
@@ -339,7 +340,7 @@ async fn clean_up(settings: &Settings, retries: &Retries) {
     }
 }
 
-/// The work of a member that makes no backups. Returns the time until the next look.
+/// The work of a member that makes no backups. Returns the time until the next run.
 async fn run_as_replica(context: JobContext, backup: Option<BackupConfig>, retries: Retries) -> Duration {
     clean_up(&context.settings, &retries).await;
     // The leader reports problems of the repository.
@@ -361,7 +362,8 @@ async fn run_as_replica(context: JobContext, backup: Option<BackupConfig>, retri
     }
 }
 
-/// Does the work of the leader while this node leads. Returns the time until the next look.
+/// Does the work of the leader, then waits until the next run is due or this node stops leading.
+/// So it always returns a delay of zero.
 async fn run_as_leader(work: LeaderWork<'_>, requested: Option<BackupWork>) -> Duration {
     let (state, retries) = (work.state, work.retries);
     let mut lease = work.context.lease.state.clone();
@@ -369,7 +371,7 @@ async fn run_as_leader(work: LeaderWork<'_>, requested: Option<BackupWork>) -> D
         done = work.run(requested) => done,
         // Dropping the work ends its programs.
         _ = lease.wait_for(|lease| lease.leading().is_none()) => {
-            // Without this time, a client sees that the work was ended.
+            // Clear `read_at`, so that a waiting client sees that the work was interrupted.
             update_state(state, |state| state.read_at = None);
             Ok(Duration::ZERO)
         }
@@ -388,7 +390,7 @@ async fn run_as_leader(work: LeaderWork<'_>, requested: Option<BackupWork>) -> D
                 // The result of the verification has its own entry in the list.
                 clear_problems(retries);
             } else if error.is::<WrongRepository>() {
-                // Only a person can end this, so it is told before the next try.
+                // Report it as a lasting state, before the next try, because only an operator can end it.
                 retries.state(REPOSITORY, Some(why), way_out);
             } else {
                 retries.failed(BACKUP, &why, way_out);
@@ -396,12 +398,12 @@ async fn run_as_leader(work: LeaderWork<'_>, requested: Option<BackupWork>) -> D
             RETRY_DELAY
         }
     };
-    // If another member leads meanwhile, the problems are its own.
+    // Stop waiting if this node stops leading, because then the new leader reports the problems.
     let _ = tokio::time::timeout(pause, lease.wait_for(|lease| lease.leading().is_none())).await;
     Duration::ZERO
 }
 
-/// Ends what was told about the backups.
+/// Removes the problems of the backups from the list of retries.
 fn clear_problems(retries: &Retries) {
     retries.succeeded(BACKUP);
     retries.succeeded(REPOSITORY);

@@ -22,14 +22,14 @@ const NO_STANZA: u32 = 1;
 /// Status of `info`: the folder of the stanza has no `backup.info`.
 const NO_INFO_FILE: u32 = 3;
 /// Status of `info`: the stanza has no backup yet.
-const EMPTY: u32 = 2;
+const NO_BACKUP: u32 = 2;
 /// Time without an answer of the storage after which `info` tries again, in seconds. It tries four
 /// times, which must end within [`SHORT_TIMEOUT`].
 const IO_TIMEOUT: u32 = 20;
-/// pgBackRest only warns about an option that it does not know, and goes on without it.
-const IGNORED: &str = "configuration file contains ";
+/// Text of the warning about an unknown option. pgBackRest goes on without that option.
+const IGNORED_OPTION: &str = "configuration file contains ";
 /// The password file beside the settings. SSH does not pass `PGPASSWORD` to a replica.
-const PASSWORDS: &str = "pgpass";
+const PGPASS_FILE: &str = "pgpass";
 
 /// pgBackRest with the settings of this cluster.
 #[derive(Clone)]
@@ -134,24 +134,24 @@ impl PgBackRest {
         let file = config::pgbackrest_file(&settings.paths.data_dir);
         let (text, credentials) = (settings_text(settings, backup, &file), backup.credentials_file.clone());
         let (to, draft) = (file.clone(), file.with_extension("new"));
-        let written = draft.clone();
+        let draft_file = draft.clone();
         let is_new = run_blocking(move || {
             let secrets = credentials.map(|path| {
-                let named =
+                let with_path =
                     |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
-                std::fs::read_to_string(&path).map_err(named)
+                std::fs::read_to_string(&path).map_err(with_path)
             });
             let text = text.replace("{credentials}", &secrets.transpose()?.unwrap_or_default());
             if std::fs::read_to_string(&to).is_ok_and(|before| before == text) {
                 return Ok(false);
             }
-            files::write(&written, text.as_bytes(), 0o600).map(|()| true)
+            files::write(&draft_file, text.as_bytes(), 0o600).map(|()| true)
         })
         .await
         .context("writing the settings of pgBackRest")?;
         if backup.from_replica {
             let (to, any_host) =
-                (file.with_file_name(PASSWORDS), ConnectTarget { host: String::new(), ..settings.local() });
+                (file.with_file_name(PGPASS_FILE), ConnectTarget { host: String::new(), ..settings.local() });
             run_blocking(move || conninfo::write_pgpass(&to, &[&any_host])).await?;
         }
         let password = settings.node.postgresql.roles.superuser.password.as_ref();
@@ -177,9 +177,9 @@ impl PgBackRest {
 
     /// Lets pgBackRest read the settings, with an empty folder as the storage.
     async fn check_settings(&self) -> anyhow::Result<()> {
-        let nowhere = format!("--repo1-path={}", self.file.with_file_name("none").display());
-        let read = self.command("info").args(["--repo=1", "--repo1-type=posix", "--log-level-stderr=warn"]);
-        let output = read.arg(nowhere).run(SHORT_TIMEOUT).await?;
+        let empty_path = format!("--repo1-path={}", self.file.with_file_name("none").display());
+        let info = self.command("info").args(["--repo=1", "--repo1-type=posix", "--log-level-stderr=warn"]);
+        let output = info.arg(empty_path).run(SHORT_TIMEOUT).await?;
         let ignored = ignored_settings(&format!("{}\n{}", output.text(), output.errors()));
         ensure!(
             ignored.is_empty(),
@@ -213,8 +213,8 @@ impl PgBackRest {
 
     /// Reads the stanza.
     async fn read_stanza(&self) -> anyhow::Result<Option<Stanza>> {
-        let wait = format!("--io-timeout={IO_TIMEOUT}");
-        let output = self.command("info").args(["--output=json", &wait]).succeed(SHORT_TIMEOUT).await?;
+        let io_timeout = format!("--io-timeout={IO_TIMEOUT}");
+        let output = self.command("info").args(["--output=json", &io_timeout]).succeed(SHORT_TIMEOUT).await?;
         let stanzas: Vec<Stanza> = serde_json::from_str(without_warnings(&output.text()))
             .context("the catalogue of pgBackRest cannot be read")?;
         Ok(stanzas.into_iter().next())
@@ -249,7 +249,7 @@ impl PgBackRest {
                 created.with_context(|| format!("pgBackRest does not show the stanza {}", self.stanza))?
             }
         };
-        if !matches!(found.status.code, 0 | EMPTY) {
+        if !matches!(found.status.code, 0 | NO_BACKUP) {
             let of_storage = found.repo.iter().map(|storage| &storage.status).find(|status| status.code != 0);
             let why = &of_storage.unwrap_or(&found.status).message;
             bail!("the storage of the backups cannot be reached or read: {why}");
@@ -283,8 +283,8 @@ impl PgBackRest {
         Ok(files.into_values().filter_map(|file| file.time).collect())
     }
 
-    /// Makes a backup, with the files of the replica on this host if there is one. `progress` receives
-    /// the finished part, in percent.
+    /// Makes a backup. With `replica` (its host and its paths), the files are read from that replica.
+    /// `progress` receives the finished part, in percent.
     pub(super) async fn backup(
         &self,
         kind: &str,
@@ -358,11 +358,11 @@ impl PgBackRest {
             .args(["--output=text", "--verbose", "--log-level-console=info"])
             .run(LONG_TIMEOUT)
             .await?;
-        let found = VerifyReport::parse(&output.text(), backups);
-        if found == VerifyReport::default() {
+        let report = VerifyReport::parse(&output.text(), backups);
+        if report == VerifyReport::default() {
             require_success(&output, "the verification")?;
         }
-        Ok(found)
+        Ok(report)
     }
 }
 
@@ -389,14 +389,14 @@ impl StanzaBackup {
 /// Returns the options with which a backup reads the files of a replica over SSH.
 fn replica_options(host: &str, files: &ReplicaFiles, priority: CpuPriority) -> anyhow::Result<Vec<String>> {
     // pgBackRest gives these values to the shell of the replica without quotes.
-    let is_plain =
+    let is_safe =
         |text: &str| text.chars().all(|letter| letter.is_alphanumeric() || "/-_.:+@".contains(letter));
     let ReplicaFiles { data_dir, port, socket_directory, system_user } = files;
     for text in [host, data_dir, system_user].into_iter().chain(socket_directory.as_deref()) {
-        ensure!(is_plain(text) && !text.starts_with('-'), "{text:?} has a character that SSH cannot pass");
+        ensure!(is_safe(text) && !text.starts_with('-'), "{text:?} has a character that SSH cannot pass");
     }
     let file = config::pgbackrest_file(Path::new(data_dir));
-    let passwords = file.with_file_name(PASSWORDS);
+    let passwords = file.with_file_name(PGPASS_FILE);
     let options = [
         "--backup-standby".to_owned(),
         format!("--pg2-host={host}"),
@@ -420,7 +420,7 @@ async fn run_with_progress(program: Program, mut progress: impl FnMut(f64)) -> a
 
 /// Returns what pgBackRest has ignored in its settings.
 fn ignored_settings(errors: &str) -> String {
-    let lines = errors.lines().filter_map(|line| Some(line.split_once(IGNORED)?.1));
+    let lines = errors.lines().filter_map(|line| Some(line.split_once(IGNORED_OPTION)?.1));
     lines.collect::<Vec<_>>().join(", ")
 }
 
@@ -435,7 +435,7 @@ fn require_success(output: &Output, what: &str) -> anyhow::Result<()> {
     if output.code == Some(0) {
         return Ok(());
     }
-    // The lines before are what it has done, and its version.
+    // Report only the lines with the cause. The others show its progress and its version.
     let text = format!("{}\n{}", output.text(), output.errors());
     // If a replica cannot be reached, the cause is only in a warning.
     let is_cause = |line: &&str| line.contains("ERROR") || line.contains("unable to check pg");

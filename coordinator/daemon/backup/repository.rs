@@ -64,14 +64,15 @@ impl Repositories {
     }
 
     /// Checks that the newest backup of this cluster was in this repository, though it is gone now.
-    /// `written` has the time of each manifest that the repository has ever had, in seconds since 1970.
+    /// `manifest_times` has the time of each manifest that it has ever had, in seconds since 1970.
     ///
     /// # Errors
     /// If it is another folder than before.
-    pub fn check_history(&self, repository: &str, written: &[u64]) -> Result<(), WrongRepository> {
+    pub fn check_history(&self, repository: &str, manifest_times: &[u64]) -> Result<(), WrongRepository> {
         let known = self.0.get(repository).copied().unwrap_or_default();
         // The files of a later copy of an old repository have later times.
-        let of_newest = written.iter().copied().find(|time| (known..known + MANIFEST_SECONDS).contains(time));
+        let of_newest =
+            manifest_times.iter().copied().find(|time| (known..known + MANIFEST_SECONDS).contains(time));
         self.check(repository, of_newest)
     }
 

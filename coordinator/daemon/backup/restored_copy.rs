@@ -89,7 +89,7 @@ impl ServedCopy {
         }
     }
 
-    /// Serves the copy until it ends. Returns `None` if another part takes it.
+    /// Serves the copy until it ends. Returns `None` if its server was stopped and its files must stay.
     async fn serve_until_end(
         &self,
         served: impl Future<Output = anyhow::Result<()>>,
@@ -98,11 +98,11 @@ impl ServedCopy {
         tokio::pin!(served);
         tokio::select! {
             served = &mut served => Some(served),
-            taker = end => {
+            notify = end => {
                 // `served` still holds the server, which is killed if this does not stop it.
                 let stopped = self.server.stop().await;
-                if let (Ok(taker), Ok(())) = (taker, &stopped) {
-                    taker.send_replace(true);
+                if let (Ok(notify), Ok(())) = (notify, &stopped) {
+                    notify.send_replace(true);
                     return None;
                 }
                 Some(stopped)
@@ -116,37 +116,37 @@ impl ServedCopy {
         state: SharedBackups,
         end: oneshot::Receiver<CopyStopped>,
     ) {
-        let Some(left) = Self::existing_copy(settings, state).await else { return };
-        let list = |problem: String| {
+        let Some(existing) = Self::existing_copy(settings, state).await else { return };
+        let show_problem = |problem: String| {
             let problem = format!("{problem}: run matriarchctl backup discard");
-            let copy = RestoredCopy { problem, is_left: true, socket: None, ..left.copy.clone() };
-            update_state(&left.state, |state| state.copy = Some(copy));
+            let copy = RestoredCopy { problem, is_left: true, socket: None, ..existing.copy.clone() };
+            update_state(&existing.state, |state| state.copy = Some(copy));
         };
-        if left.copy.socket.is_none() {
-            return list("the daemon ended before this copy was complete".to_owned());
+        if existing.copy.socket.is_none() {
+            return show_problem("the daemon ended before this copy was complete".to_owned());
         }
-        update_state(&left.state, |state| {
-            state.copy = Some(RestoredCopy { socket: None, ..left.copy.clone() });
+        update_state(&existing.state, |state| {
+            state.copy = Some(RestoredCopy { socket: None, ..existing.copy.clone() });
         });
         let served = async {
             // The server may have outlived its daemon.
-            left.server.stop().await?;
-            left.serve().await
+            existing.server.stop().await?;
+            existing.serve().await
         };
-        match left.serve_until_end(served, end).await {
+        match existing.serve_until_end(served, end).await {
             Some(Err(error)) => {
-                tracing::error!("the copy of {} cannot be served again: {error:#}", left.copy.target);
-                list(format!("it cannot be served again ({error:#})"));
+                tracing::error!("the copy of {} cannot be served again: {error:#}", existing.copy.target);
+                show_problem(format!("it cannot be served again ({error:#})"));
             }
-            Some(ended) => left.remove(ended).await,
+            Some(ended) => existing.remove(ended).await,
             None => {}
         }
     }
 
     /// Removes the copy of an earlier daemon.
     pub(super) async fn discard(settings: Arc<Settings>, state: SharedBackups) {
-        let left = Self::existing_copy(settings.clone(), state.clone()).await;
-        left.unwrap_or_else(|| Self::new(settings, state, RestoredCopy::default())).remove(Ok(())).await;
+        let existing = Self::existing_copy(settings.clone(), state.clone()).await;
+        existing.unwrap_or_else(|| Self::new(settings, state, RestoredCopy::default())).remove(Ok(())).await;
     }
 
     /// Removes the copy, and says why it could not be served.
@@ -173,7 +173,7 @@ impl ServedCopy {
         update_state(&self.state, |state| state.copy = copy);
     }
 
-    /// Writes what the copy is for the next daemon, and publishes it.
+    /// Saves the description of the copy in a file for the next daemon, and publishes it.
     async fn publish(&self, copy: RestoredCopy) -> anyhow::Result<()> {
         let (file, text) = (note_file(&self.settings), serde_json::to_vec(&copy)?);
         run_blocking(move || files::write(&file, &text, 0o600))
@@ -188,8 +188,8 @@ impl ServedCopy {
         let settings = &self.settings;
         let tool = BackupTool::prepare(settings, &order.backup).await?;
         // The catalogue that the plan has used can be a minute old.
-        let unasked: anyhow::Result<Repositories> = Err(anyhow::anyhow!("a restore creates no repository"));
-        let backups = tool.catalog(&unasked, order.source.system_id).await?;
+        let no_record: anyhow::Result<Repositories> = Err(anyhow::anyhow!("a restore creates no repository"));
+        let backups = tool.catalog(&no_record, order.source.system_id).await?;
         let label = &order.plan.backup.label;
         ensure!(backups.iter().any(|entry| entry.label == *label), "the backup {label} is gone: try again");
         self.server.check_space(settings, scratch::expected_size(settings, &order.plan).await).await?;

@@ -10,8 +10,8 @@ use super::BackupWork;
 /// Returns what the schedule asks for: a scheduled time has passed, and nothing was begun since.
 /// Without any full backup, the first one is due at once.
 pub(super) fn due(backup: &BackupConfig, known: &BackupCatalog, now: &ZonedDateTime) -> Option<BackupWork> {
-    let last = |is: fn(&str) -> bool| {
-        known.backups.iter().filter(|entry| is(&entry.kind)).map(|entry| entry.start).max()
+    let last = |has_kind: fn(&str) -> bool| {
+        known.backups.iter().filter(|entry| has_kind(&entry.kind)).map(|entry| entry.start).max()
     };
     let passed = |schedule: &CronSchedule, since: u64| {
         let at = schedule.last(now).map(|at| at.timestamp().as_second());
@@ -21,8 +21,8 @@ pub(super) fn due(backup: &BackupConfig, known: &BackupCatalog, now: &ZonedDateT
     if passed(&backup.schedule, full) {
         return Some(BackupWork::Full);
     }
-    let any = last(|_| true).unwrap_or(full);
-    if backup.incremental_schedule.as_ref().is_some_and(|schedule| passed(schedule, any)) {
+    let last_backup = last(|_| true).unwrap_or(full);
+    if backup.incremental_schedule.as_ref().is_some_and(|schedule| passed(schedule, last_backup)) {
         return Some(BackupWork::Incremental);
     }
     let can_verify = backup.commands.as_ref().is_none_or(|commands| commands.verify.is_some());

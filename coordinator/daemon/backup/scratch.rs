@@ -22,11 +22,11 @@ use crate::postgres::query::{PostgresSession, SessionTimeouts};
 use crate::postgres::{ConnectTarget, Paths, controldata, files, promote, run_blocking};
 use crate::settings::{Settings, login};
 
-/// Begins the reason if a recovery has replayed all WAL, and has not reached its target.
+/// The start of the error text if a recovery has replayed all WAL, and has not reached its target.
 pub(super) const END_OF_ARCHIVE: &str = "the WAL in the archive ends";
 /// Time to wait for processes of the copy to end.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
-/// Time between two looks at the recovery.
+/// Time between two checks of the recovery.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const CONF: &str = "matriarch.copy.conf";
 const HBA: &str = "matriarch.copy.hba.conf";
@@ -117,7 +117,7 @@ impl ScratchServer {
         let mut parameters = plan.parameters();
         parameters.push(("restore_command", restore_command));
         parameters.extend(control.limits.iter().map(|(name, value)| (*name, value.to_string())));
-        let (conf, paths, own) = (self.conf(&parameters), self.paths.clone(), Timeline(plan.timeline));
+        let (conf, paths, timeline) = (self.conf(&parameters), self.paths.clone(), Timeline(plan.timeline));
         run_blocking(move || {
             files::write(&paths.data_dir.join(CONF), conf.as_bytes(), 0o600)?;
             // The server reads this file last, so its settings would win.
@@ -128,7 +128,7 @@ impl ScratchServer {
             files::write(&paths.recovery_signal(), b"", 0o600)?;
             private_directory(&paths.wal())?;
             // The copy is promoted at its target, to a timeline that no member has used.
-            promote::reserve_timelines(&paths, own, source.used)
+            promote::reserve_timelines(&paths, timeline, source.used)
         })
         .await
         .context("writing the settings of the copy")
@@ -185,8 +185,8 @@ impl ScratchServer {
         loop {
             if let Ok(session) = PostgresSession::open(&self.address, SessionTimeouts::default()).await
                 && let Ok(rows) = session.simple(sql).await
-                && let Some([Some(stopped), at]) = rows.first().map(Vec::as_slice)
-                && stopped == "t"
+                && let Some([Some(promoted), at]) = rows.first().map(Vec::as_slice)
+                && promoted == "t"
             {
                 return at.clone();
             }
@@ -202,10 +202,10 @@ impl ScratchServer {
             let _ = tokio::time::timeout(STOP_TIMEOUT, postmaster.exited()).await;
         }
         process::kill_all(&self.paths, STOP_TIMEOUT).await?;
-        // A killed server leaves these files. The next one may take another process for it.
+        // Remove the lock files of a killed server. If its process ID is reused, no server could start.
         let lock = Path::new(&self.address.host).join(format!(".s.PGSQL.{}.lock", self.address.port));
-        for left in [self.paths.pid_file(), lock] {
-            files::remove(&left)?;
+        for file in [self.paths.pid_file(), lock] {
+            files::remove(&file)?;
         }
         Ok(())
     }

@@ -49,14 +49,14 @@ impl VerifyReport {
             .windows(2)
             .filter_map(|pair| <[&str; 2]>::try_from(pair).ok())
             .filter(|[_, counts]| counts.starts_with("missing: ") && is_bad(counts))
-            .filter(|[of, _]| damaged_segments.is_empty() || !of.starts_with("archiveId: "))
-            .map(|[of, counts]| format!("{} ({counts})", of.split(", ").next().unwrap_or(of)))
+            .filter(|[heading, _]| damaged_segments.is_empty() || !heading.starts_with("archiveId: "))
+            .map(|[heading, counts]| format!("{} ({counts})", heading.split(", ").next().unwrap_or(heading)))
             .collect();
         let mut problems = Vec::from_iter(counted);
         let has_report = lines.iter().any(|line| line.starts_with("stanza: "));
         for BackupEntry { label, .. } in backups.iter().filter(|_| has_report) {
-            let begin = format!("backup: {label}, status: ");
-            match lines.iter().find_map(|line| line.strip_prefix(&begin)?.split(", ").next()) {
+            let prefix = format!("backup: {label}, status: ");
+            match lines.iter().find_map(|line| line.strip_prefix(&prefix)?.split(", ").next()) {
                 Some("valid" | "invalid") => {}
                 Some(status) => problems.push(format!("backup: {label} ({status})")),
                 None => problems.push(format!("backup: {label} (its folder is missing)")),
@@ -70,7 +70,8 @@ impl VerifyReport {
     }
 }
 
-/// Finds the segment in a path of the archive, such as `15-1/0000000100000000/000000010000000000000005-9f3c.lz4`.
+/// Finds the segment in a path of the archive, such as
+/// `15-1/0000000100000000/000000010000000000000005-9f3c.lz4`.
 fn archived_segment(text: &str) -> Option<&str> {
     let names = text.split('/').skip(1).filter_map(|part| Some(part.split_once('-')?.0));
     names.into_iter().find(|name| name.len() == 24 && name.bytes().all(|digit| digit.is_ascii_hexdigit()))

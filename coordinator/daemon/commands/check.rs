@@ -63,13 +63,13 @@ fn without_failover(node: &NodeConfig) -> Option<&'static str> {
 fn failover_time(node: &NodeConfig) -> String {
     let document = node.first_document();
     let (cluster, _) = ClusterConfig::from_document(&document);
-    let (ttl, silence) = (cluster.ttl.as_secs(), cluster.failover.failure_timeout);
+    let (ttl, timeout) = (cluster.ttl.as_secs(), cluster.failover.failure_timeout);
     let why = match cluster.synchronous.mode {
         SynchronousMode::Off => "synchronous_mode is off",
-        _ if silence.is_zero() => "failure_timeout is 0",
-        _ if silence >= cluster.ttl => "failure_timeout is not less than ttl",
+        _ if timeout.is_zero() => "failure_timeout is 0",
+        _ if timeout >= cluster.ttl => "failure_timeout is not less than ttl",
         _ => {
-            let seconds = silence.as_secs_f64() + 1.0;
+            let seconds = timeout.as_secs_f64() + 1.0;
             return format!(
                 "if the leader's host dies, a new cluster takes writes again after about {seconds} s; with two members or a member of Patroni, after about {ttl} s"
             );
@@ -108,27 +108,28 @@ async fn check_host(node: NodeConfig) -> Vec<String> {
     let client = RestClient::new(&ClientSettings::for_peers(&node.ctl));
     found.extend(client.err().map(|error| format!("ctl: {error}")));
     let paths = settings::paths(&node);
-    // A missing program was already reported.
+    // Ignore the error, because a missing program was already reported.
     let installed = parameters::installed_version(&paths).await.unwrap_or_default();
     found.extend(parameters::version_mismatch(&paths, installed));
     let document = node.first_document();
     let (cluster, _) = ClusterConfig::from_document(&document);
     let settings = Settings::new(Arc::new(node), Arc::new(cluster), installed);
-    let own = &settings.postgres;
-    let commands = [("pre_promote", &own.commands.pre_promote), ("before_stop", &own.commands.before_stop)];
+    let postgres = &settings.postgres;
+    let commands =
+        [("pre_promote", &postgres.commands.pre_promote), ("before_stop", &postgres.commands.before_stop)];
     let commands = commands.into_iter().filter_map(|(key, line)| Some((key.to_owned(), line.as_deref()?)));
     let callbacks =
-        own.commands.callbacks.iter().map(|(name, line)| (format!("callbacks.{name}"), line.as_str()));
+        postgres.commands.callbacks.iter().map(|(name, line)| (format!("callbacks.{name}"), line.as_str()));
     found.extend(
         commands
             .chain(callbacks)
             .filter_map(|(key, line)| operator_command::refusal(&format!("postgresql.{key}"), line)),
     );
-    let test = own.hooks.smoke_test.as_ref().and_then(|test| test.command.as_deref());
-    let hooks = [("event_command", own.hooks.event_command.as_deref()), ("smoke_test.command", test)];
+    let test = postgres.hooks.smoke_test.as_ref().and_then(|test| test.command.as_deref());
+    let hooks = [("event_command", postgres.hooks.event_command.as_deref()), ("smoke_test.command", test)];
     let hooks = hooks.into_iter().filter_map(|(key, line)| Some((format!("matriarch.{key}"), line?)));
     found.extend(hooks.filter_map(|(key, line)| operator_command::refusal(&key, line)));
-    found.extend(paths::obstacles(&settings.paths, &own.parameters));
+    found.extend(paths::obstacles(&settings.paths, &postgres.parameters));
     found.extend(
         check_directories(&settings.node).iter().filter_map(|(key, place)| paths::obstacle(key, place)),
     );

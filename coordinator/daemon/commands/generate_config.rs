@@ -18,7 +18,7 @@ use crate::postgres::query::{PostgresSession, SessionTimeouts};
 use crate::postgres::{ConnectTarget, Conninfo, PostgresLogin};
 
 /// libpq keywords that are copied to the configuration, with their environment variables.
-const KEPT: [(&str, &str); 10] = [
+const COPIED_OPTIONS: [(&str, &str); 10] = [
     ("sslmode", "PGSSLMODE"),
     ("sslcert", "PGSSLCERT"),
     ("sslkey", "PGSSLKEY"),
@@ -57,9 +57,9 @@ pub async fn of_server(file: Option<&Path>, dsn: Option<&str>) -> anyhow::Result
     let session = PostgresSession::open(&target, SessionTimeouts::default()).await.context(
         "no superuser's session (for another port or login: --dsn port=5433, or PGPORT and PGUSER)",
     )?;
-    let told = session.simple("SELECT pg_catalog.current_setting('is_superuser')").await?;
+    let is_superuser = session.simple("SELECT pg_catalog.current_setting('is_superuser')").await?;
     ensure!(
-        told.first().and_then(|row| row.first()) == Some(&Some("on".to_owned())),
+        is_superuser.first().and_then(|row| row.first()) == Some(&Some("on".to_owned())),
         "this role is no superuser: give the login of one, by --dsn or PGUSER and PGPASSWORD"
     );
     let rows = session.simple(SETTINGS).await?;
@@ -155,17 +155,17 @@ fn write(file: Option<&Path>, draft: &SampleInput) -> anyhow::Result<i32> {
 
 /// Creates random passwords.
 fn passwords() -> anyhow::Result<Passwords> {
-    let one = || {
-        let chance = api::identity::random().context("the system gives no random numbers for passwords")?;
-        Ok::<_, anyhow::Error>(Secret::new(format!("{chance:032x}")))
+    let generate = || {
+        let random = api::identity::random().context("the system gives no random numbers for passwords")?;
+        Ok::<_, anyhow::Error>(Secret::new(format!("{random:032x}")))
     };
-    Ok(Passwords { rest: one()?, superuser: one()?, replication: one()? })
+    Ok(Passwords { rest: generate()?, superuser: generate()?, replication: generate()? })
 }
 
 /// The server of a connection string. Missing parts come from libpq variables and defaults.
 fn target(dsn: Option<&str>, variable: impl Fn(&str) -> Option<String>) -> anyhow::Result<ConnectTarget> {
     let given = match dsn {
-        Some(uri) if uri.contains("://") => words_of_uri(uri)?,
+        Some(uri) if uri.contains("://") => parse_uri(uri)?,
         Some(words) => Conninfo::parse(words).context("the connection string cannot be read")?,
         None => Conninfo::default(),
     };
@@ -174,7 +174,8 @@ fn target(dsn: Option<&str>, variable: impl Fn(&str) -> Option<String>) -> anyho
     let host = find("host", "PGHOST").or_else(socket).unwrap_or_else(|| "localhost".to_owned());
     let port = find("port", "PGPORT").unwrap_or_else(|| "5432".to_owned());
     let user = find("user", "PGUSER").or_else(own_user).context("who logs in? give --dsn or PGUSER")?;
-    let options = KEPT.iter().filter_map(|(word, name)| Some(((*word).to_owned(), find(word, name)?)));
+    let options =
+        COPIED_OPTIONS.iter().filter_map(|(word, name)| Some(((*word).to_owned(), find(word, name)?)));
     Ok(ConnectTarget {
         host,
         port: port.parse().with_context(|| format!("{port:?} is no port"))?,
@@ -189,32 +190,32 @@ fn target(dsn: Option<&str>, variable: impl Fn(&str) -> Option<String>) -> anyho
 }
 
 /// Converts `postgres://user:password@host:port/database?word=value` to keywords.
-fn words_of_uri(uri: &str) -> anyhow::Result<Conninfo> {
+fn parse_uri(uri: &str) -> anyhow::Result<Conninfo> {
     let (base, options) = uri.split_once('?').unwrap_or((uri, ""));
     // The error must not contain the text, because it includes a password.
-    let Ok(read) = base.parse::<tokio_postgres::Config>() else {
+    let Ok(parsed) = base.parse::<tokio_postgres::Config>() else {
         bail!("the connection string is no URL such as postgres://user:password@host:5432/postgres");
     };
-    let mut words = Conninfo::default();
+    let mut conninfo = Conninfo::default();
     for option in options.split('&').filter(|option| !option.is_empty()) {
-        let (word, value) = option.split_once('=').context("an option of the URL has no value")?;
+        let (keyword, value) = option.split_once('=').context("an option of the URL has no value")?;
         let value = percent_decode(value).context("an option of the URL has a % that begins no character")?;
-        words = words.with(word, &value);
+        conninfo = conninfo.with(keyword, &value);
     }
-    let host = read.get_hosts().first().map(|host| match host {
+    let host = parsed.get_hosts().first().map(|host| match host {
         tokio_postgres::config::Host::Tcp(name) => name.clone(),
         tokio_postgres::config::Host::Unix(dir) => dir.display().to_string(),
     });
-    let password = read.get_password().map(|password| String::from_utf8_lossy(password).into_owned());
+    let password = parsed.get_password().map(|password| String::from_utf8_lossy(password).into_owned());
     let found = [
         ("host", host),
-        ("port", read.get_ports().first().map(u16::to_string)),
-        ("user", read.get_user().map(str::to_owned)),
+        ("port", parsed.get_ports().first().map(u16::to_string)),
+        ("user", parsed.get_user().map(str::to_owned)),
         ("password", password),
-        ("dbname", read.get_dbname().map(str::to_owned)),
+        ("dbname", parsed.get_dbname().map(str::to_owned)),
     ];
-    let found = found.into_iter().filter_map(|(word, value)| Some((word, value?)));
-    Ok(found.fold(words, |words, (word, value)| words.with(word, &value)))
+    let found = found.into_iter().filter_map(|(keyword, value)| Some((keyword, value?)));
+    Ok(found.fold(conninfo, |conninfo, (keyword, value)| conninfo.with(keyword, &value)))
 }
 
 /// Decodes `%XX`. As in libpq, `+` stays.
@@ -245,10 +246,10 @@ pub fn bin_dir() -> Option<PathBuf> {
     if PROGRAMS.iter().all(on_path) {
         return None;
     }
-    let versions = |root: &str, before: &str| {
+    let versions = |root: &str, prefix: &str| {
         let entries = std::fs::read_dir(root).into_iter().flatten().flatten();
         let found = entries.filter_map(|entry| {
-            let version: u32 = entry.file_name().to_str()?.strip_prefix(before)?.parse().ok()?;
+            let version: u32 = entry.file_name().to_str()?.strip_prefix(prefix)?.parse().ok()?;
             Some((version, entry.path().join("bin")))
         });
         found.filter(|(_, dir)| dir.join("postgres").is_file()).collect::<Vec<_>>()

@@ -13,8 +13,8 @@ use config::{NewNode, PASSWORD_FILES};
 use super::generate_config::{bin_dir, own_host, own_user};
 use crate::postgres::files;
 
-/// The name of a cluster without one.
-const SCOPE: &str = "main";
+/// The name of the cluster if `--scope` is not given.
+const DEFAULT_SCOPE: &str = "main";
 /// The directory of the password files, next to the configuration.
 const PASSWORDS: &str = "passwords";
 /// The home directories of the user `postgres` on Debian and Red Hat.
@@ -56,9 +56,9 @@ fn member(text: &str) -> Result<NewMember, String> {
 /// Writes the configuration of this node. Without a file it is printed, without passwords.
 pub fn write(file: Option<&Path>, options: &NewClusterArgs) -> anyhow::Result<i32> {
     for (index, member) in options.members.iter().enumerate() {
-        let is_twice = |other: &NewMember| other.name == member.name || other.host == member.host;
+        let is_duplicate = |other: &NewMember| other.name == member.name || other.host == member.host;
         anyhow::ensure!(
-            !options.members.iter().take(index).any(is_twice),
+            !options.members.iter().take(index).any(is_duplicate),
             "--members has the name or the address of {}={} twice: each member needs its own",
             member.name,
             member.host
@@ -68,13 +68,13 @@ pub fn write(file: Option<&Path>, options: &NewClusterArgs) -> anyhow::Result<i3
     let others: Vec<&NewMember> = options.members.iter().filter(|member| **member != own).collect();
     let file = file.map(std::path::absolute).transpose()?;
     let dir = file.as_deref().and_then(Path::parent);
-    // Outside /etc the cluster is only tried. Then everything is in one directory.
+    // A file outside /etc is for a test cluster. Then everything is in one directory.
     let own_dir = dir.filter(|dir| !dir.starts_with("/etc")).map(|dir| dir.join(&own.name));
     // Each cluster of a host has its own file, such as /etc/matriarch/orders.yml.
     let cluster = file.as_deref().and_then(Path::file_stem).unwrap_or("matriarch".as_ref());
     let home = HOMES.into_iter().find(|home| Path::new(home).is_dir()).unwrap_or(HOMES[0]);
     let node = NewNode {
-        scope: options.scope.clone().unwrap_or_else(|| SCOPE.to_owned()),
+        scope: options.scope.clone().unwrap_or_else(|| DEFAULT_SCOPE.to_owned()),
         name: own.name.clone(),
         host: own.host,
         others: others.iter().map(|member| member.host.clone()).collect(),
@@ -183,9 +183,9 @@ impl FileOwner {
             if file.try_exists()? {
                 continue;
             }
-            let chance =
+            let random =
                 api::identity::random().context("the system gives no random numbers for passwords")?;
-            let written = files::write(&file, format!("{chance:032x}\n").as_bytes(), 0o600);
+            let written = files::write(&file, format!("{random:032x}\n").as_bytes(), 0o600);
             written
                 .and_then(|()| self.change_owner(&file))
                 .with_context(|| format!("{} is not written", file.display()))?;

@@ -20,11 +20,11 @@ pub async fn run(path: Option<&Path>) -> anyhow::Result<i32> {
     let mut config = config::load_witness(path, config::process_environment())
         .map_err(|problems| anyhow::anyhow!("{problems}"))?;
     config.warnings.extend(config::readable_files(path));
-    let elsewhere = config.log.dir.is_some();
+    let logs_to_file = config.log.dir.is_some();
     let log = log::start(&config.log)?;
-    let ended = watch(&config, path).await.or_else(|error| {
+    let ended = serve(&config, path).await.or_else(|error| {
         tracing::error!(target: log::CRITICAL, "{error:#}");
-        if elsewhere { Err(error) } else { Ok(1) }
+        if logs_to_file { Err(error) } else { Ok(1) }
     });
     log.flush();
     ended
@@ -32,12 +32,12 @@ pub async fn run(path: Option<&Path>) -> anyhow::Result<i32> {
 
 /// Reloads the password and the certificates from the file.
 fn reload(member: &EmbeddedMember, path: Option<&Path>) {
-    let read =
+    let loaded =
         config::load_witness(path, config::process_environment()).map_err(|problems| problems.to_string());
-    if let Ok(config) = &read {
+    if let Ok(config) = &loaded {
         log::change_level(config.log.level);
     }
-    match read.and_then(|config| member.reload(&config.raft).map_err(|error| error.to_string())) {
+    match loaded.and_then(|config| member.reload(&config.raft).map_err(|error| error.to_string())) {
         Ok(()) => tracing::info!("configuration reloaded"),
         Err(why) => {
             tracing::error!("the configuration was not reloaded, the running one stays in force: {why}");
@@ -45,7 +45,7 @@ fn reload(member: &EmbeddedMember, path: Option<&Path>) {
     }
 }
 
-async fn watch(config: &WitnessConfig, path: Option<&Path>) -> anyhow::Result<i32> {
+async fn serve(config: &WitnessConfig, path: Option<&Path>) -> anyhow::Result<i32> {
     for warning in &config.warnings {
         tracing::warn!("{warning:#}");
     }

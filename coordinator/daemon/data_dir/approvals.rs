@@ -28,7 +28,7 @@ const REQUEST_LIFETIME: Duration = Duration::from_secs(15 * 60);
 pub const UNPROTECTED_TIME: Duration = Duration::from_secs(60 * 60);
 /// Number of requests that the file keeps. If there are more, the oldest are removed and can no
 /// longer be approved.
-const KEPT: usize = 100;
+const MAX_STORED: usize = 100;
 
 /// A request and its approval.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -79,12 +79,12 @@ pub fn read(paths: &Paths) -> Result<Vec<StoredApproval>, DataDirError> {
 
 /// Returns the requests that wait for a second person. Empty if they cannot be read.
 pub fn waiting(paths: &Paths) -> Vec<ApprovalRequest> {
-    let (Ok(kept), Some(now)) = (read(paths), clocks()) else { return Vec::new() };
+    let (Ok(stored), Some(now)) = (read(paths), clocks()) else { return Vec::new() };
     let waits = |request: &ApprovalRequest| {
         request.level == ApprovalLevel::TwoPerson
             && approval::check_approval(request, None, &now) == Err(ApprovalDenial::Missing)
     };
-    kept.into_iter().map(|kept| kept.request).filter(waits).collect()
+    stored.into_iter().map(|stored| stored.request).filter(waits).collect()
 }
 
 fn load(paths: &Paths) -> Result<Vec<StoredApproval>, DataDirError> {
@@ -95,7 +95,7 @@ fn load(paths: &Paths) -> Result<Vec<StoredApproval>, DataDirError> {
         Err(error) => return Err(files("reading", path)(error)),
     };
     match serde_json::from_slice(&bytes) {
-        Ok(kept) => Ok(kept),
+        Ok(stored) => Ok(stored),
         Err(error) => {
             let aside = paths.beside(&format!(".approvals.damaged-{}", jiff::Timestamp::now().as_second()));
             rename(&path, &aside).map_err(files("putting aside", &path))?;
@@ -110,10 +110,10 @@ fn load(paths: &Paths) -> Result<Vec<StoredApproval>, DataDirError> {
     }
 }
 
-fn store(paths: &Paths, mut kept: Vec<StoredApproval>) -> Result<(), DataDirError> {
-    kept.drain(..kept.len().saturating_sub(KEPT));
+fn store(paths: &Paths, mut stored: Vec<StoredApproval>) -> Result<(), DataDirError> {
+    stored.drain(..stored.len().saturating_sub(MAX_STORED));
     let path = path(paths);
-    let text = serde_json::to_vec_pretty(&kept).map_err(|error| files("writing", &path)(error.into()))?;
+    let text = serde_json::to_vec_pretty(&stored).map_err(|error| files("writing", &path)(error.into()))?;
     write(&path, &text, 0o600).map_err(files("writing", &path))
 }
 
@@ -125,8 +125,8 @@ pub fn add_request(
     requester: VerifiedUser,
     reason: String,
 ) -> Result<ApprovalRequest, ApprovalError> {
-    let (now, chance) = (clocks().ok_or(ApprovalError::NoClock)?, api::identity::random());
-    let ticket = chance.ok_or(ApprovalError::NoClock)?;
+    let (now, random) = (clocks().ok_or(ApprovalError::NoClock)?, api::identity::random());
+    let ticket = random.ok_or(ApprovalError::NoClock)?;
     let words = three_random_words(api::identity::random().ok_or(ApprovalError::NoClock)?);
     let request = ApprovalRequest {
         ticket,
@@ -144,38 +144,38 @@ pub fn add_request(
         Err(denial) => return Err(ApprovalError::Denied(denial)),
     }
     let _locked = lock_file();
-    let mut kept = load(paths)?;
-    kept.push(StoredApproval { request: request.clone(), agreed: None });
-    store(paths, kept)?;
+    let mut stored = load(paths)?;
+    stored.push(StoredApproval { request: request.clone(), agreed: None });
+    store(paths, stored)?;
     Ok(request)
 }
 
 /// Approves a request. It is saved as used before this returns, so it cannot be used twice.
-pub fn approve(paths: &Paths, given: Approval, now: &Clocks) -> Result<ApprovalRequest, ApprovalError> {
+pub fn approve(paths: &Paths, answer: Approval, now: &Clocks) -> Result<ApprovalRequest, ApprovalError> {
     let _locked = lock_file();
-    let mut kept = load(paths)?;
-    let Some(found) = kept.iter_mut().find(|kept| kept.request.ticket == given.ticket) else {
+    let mut stored = load(paths)?;
+    let Some(found) = stored.iter_mut().find(|stored| stored.request.ticket == answer.ticket) else {
         return Err(ApprovalError::Denied(ApprovalDenial::Forged));
     };
-    approval::check_approval(&found.request, Some(&given), now).map_err(ApprovalError::Denied)?;
+    approval::check_approval(&found.request, Some(&answer), now).map_err(ApprovalError::Denied)?;
     found.request.spent = true;
-    found.agreed = Some((given.by, *now));
+    found.agreed = Some((answer.by, *now));
     let request = found.request.clone();
-    store(paths, kept)?;
+    store(paths, stored)?;
     Ok(request)
 }
 
 /// Returns the newest approval of this action on this object that is still valid: the request, the
 /// person and the time.
 pub fn valid_approval(
-    kept: &[StoredApproval],
+    stored: &[StoredApproval],
     action: ProtectedAction,
     object: &str,
     now: &Clocks,
 ) -> Option<(ApprovalRequest, VerifiedUser, Clocks)> {
-    kept.iter().rev().find_map(|kept| {
-        let request = &kept.request;
-        let (by, at) = kept.agreed.as_ref()?;
+    stored.iter().rev().find_map(|stored| {
+        let request = &stored.request;
+        let (by, at) = stored.agreed.as_ref()?;
         let about = request.subject.action == action && request.subject.object == object;
         (about && request.spent && approval::check_not_expired(at, UNPROTECTED_TIME, now).is_ok())
             .then(|| (request.clone(), by.clone(), *at))
@@ -188,16 +188,16 @@ pub fn is_protected(paths: &Paths, setting: bool) -> bool {
     if !setting {
         return false;
     }
-    let (Ok(kept), Some(now)) = (read(paths), clocks()) else { return true };
-    valid_approval(&kept, ProtectedAction::Unprotect, &data_directory(paths), &now).is_none()
+    let (Ok(stored), Some(now)) = (read(paths), clocks()) else { return true };
+    valid_approval(&stored, ProtectedAction::Unprotect, &data_directory(paths), &now).is_none()
 }
 
 /// Returns true if two people agreed to move this directory to the quarantine, although it may have
 /// committed data that no other member has. If the file or the clocks cannot be read, returns
 /// false.
 pub fn loss_agreed(paths: &Paths) -> bool {
-    let (Ok(kept), Some(now)) = (read(paths), clocks()) else { return false };
-    valid_approval(&kept, ProtectedAction::Lose, &data_directory(paths), &now).is_some()
+    let (Ok(stored), Some(now)) = (read(paths), clocks()) else { return false };
+    valid_approval(&stored, ProtectedAction::Lose, &data_directory(paths), &now).is_some()
 }
 
 /// Names the data directory in a request. The name contains the inode, so a new directory at the
@@ -224,9 +224,9 @@ const WORDS: [&str; 64] = [
 ];
 
 /// Returns three random words.
-pub fn three_random_words(chance: u128) -> String {
+pub fn three_random_words(random: u128) -> String {
     let word = |shift: u32| {
-        let index = usize::try_from((chance >> shift) % 64).unwrap_or_default();
+        let index = usize::try_from((random >> shift) % 64).unwrap_or_default();
         WORDS.get(index).copied().unwrap_or_default()
     };
     [word(0), word(6), word(12)].join(" ")

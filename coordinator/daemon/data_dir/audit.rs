@@ -45,17 +45,17 @@ pub fn read(paths: &Paths) -> Result<String, DataDirError> {
 
 /// Appends a line and syncs it. A repetition of the last line is not written again. Returns the
 /// number and the hash of the last line.
-pub fn append(paths: &Paths, act: &AuditEvent) -> Result<AuditHead, DataDirError> {
+pub fn append(paths: &Paths, event: &AuditEvent) -> Result<AuditHead, DataDirError> {
     // Lock the file: two lines written at the same time would contain the same previous hash.
-    static PEN: Mutex<()> = Mutex::new(());
-    let _pen = PEN.lock().unwrap_or_else(PoisonError::into_inner);
+    static LOCK: Mutex<()> = Mutex::new(());
+    let _locked = LOCK.lock().unwrap_or_else(PoisonError::into_inner);
     let text = read(paths)?;
     let AuditVerdict { acts, head, .. } = audit::verify(&text, None);
-    if acts.last().is_some_and(|last| act.repeats(last)) {
+    if acts.last().is_some_and(|last| event.repeats(last)) {
         return Ok(head);
     }
     let path = path(paths);
-    let (mut line, head) = audit::line(&head, act);
+    let (mut line, head) = audit::line(&head, event);
     if !text.is_empty() && !text.ends_with('\n') {
         // A crash left an incomplete line. Start a new line after it.
         line.insert(0, '\n');
@@ -96,14 +96,14 @@ pub fn retire(
     paths: &Paths,
     stopped: Stopped,
     request: RemovalRequest,
-    act: &AuditEvent,
+    event: &AuditEvent,
 ) -> Result<PathBuf, DataDirError> {
     let removal_permit = super::removal_permit(paths, stopped, request);
     with_audit_lines(
         paths,
-        act,
+        event,
         removal_permit,
-        |entry: &PathBuf| place(entry),
+        |entry: &PathBuf| location_text(entry),
         |removal_permit| super::retire(removal_permit).map(|emptied| emptied.entry().to_owned()),
     )
 }
@@ -113,16 +113,16 @@ pub fn exchange(
     paths: &Paths,
     stopped: Stopped,
     request: RemovalRequest,
-    (beside, complete, minimum_lsn): (PendingCopy, CompleteDataDir, Lsn),
-    act: &AuditEvent,
+    (new_copy, complete, minimum_lsn): (PendingCopy, CompleteDataDir, Lsn),
+    event: &AuditEvent,
 ) -> Result<PathBuf, DataDirError> {
     let removal_permit = super::removal_permit(paths, stopped, request);
     with_audit_lines(
         paths,
-        act,
+        event,
         removal_permit,
-        |entry: &PathBuf| place(entry),
-        |removal_permit| super::exchange(removal_permit, beside, complete, Some(minimum_lsn)),
+        |entry: &PathBuf| location_text(entry),
+        |removal_permit| super::exchange(removal_permit, new_copy, complete, Some(minimum_lsn)),
     )
 }
 
@@ -132,45 +132,45 @@ pub fn restore(
     stopped: Stopped,
     request: RemovalRequest,
     (entry, minimum_lsn): (&Path, Lsn),
-    act: &AuditEvent,
+    event: &AuditEvent,
 ) -> Result<PathBuf, DataDirError> {
     let removal_permit = super::removal_permit(paths, stopped, request);
     with_audit_lines(
         paths,
-        act,
+        event,
         removal_permit,
-        |entry: &PathBuf| place(entry),
+        |entry: &PathBuf| location_text(entry),
         |removal_permit| restore::restore(removal_permit, entry, minimum_lsn),
     )
 }
 
 /// Deletes an entry of the quarantine, and writes the same audit lines. Returns the freed bytes.
-pub fn purge(paths: &Paths, request: purge::PurgeRequest, act: &AuditEvent) -> Result<u64, DataDirError> {
+pub fn purge(paths: &Paths, request: purge::PurgeRequest, event: &AuditEvent) -> Result<u64, DataDirError> {
     let freed = |bytes: &u64| format!("{bytes} bytes are free");
-    with_audit_lines(paths, act, purge::removal_permit(paths, request), freed, purge::delete)
+    with_audit_lines(paths, event, purge::removal_permit(paths, request), freed, purge::delete)
 }
 
-fn place(entry: &Path) -> String {
+fn location_text(entry: &Path) -> String {
     format!("it is in {}", entry.display())
 }
 
 fn with_audit_lines<W, T>(
     paths: &Paths,
-    act: &AuditEvent,
+    event: &AuditEvent,
     removal_permit: Result<W, DataDirError>,
     describe: impl FnOnce(&T) -> String,
     perform: impl FnOnce(W) -> Result<T, DataDirError>,
 ) -> Result<T, DataDirError> {
-    let append_line = |outcome: String| append(paths, &AuditEvent { outcome, ..act.clone() });
-    let after = |outcome: String| {
+    let append_line = |outcome: String| append(paths, &AuditEvent { outcome, ..event.clone() });
+    let append_or_log = |outcome: String| {
         if let Err(error) = append_line(outcome) {
             tracing::error!("the audit lacks the end of an act: {error}");
         }
     };
-    let removal_permit = removal_permit.inspect_err(|error| after(format!("refused: {error}")))?;
+    let removal_permit = removal_permit.inspect_err(|error| append_or_log(format!("refused: {error}")))?;
     append_line("begun".to_owned())?;
     let done = perform(removal_permit);
-    after(match &done {
+    append_or_log(match &done {
         Ok(what) => format!("{DONE}: {}", describe(what)),
         Err(error) => format!("failed: {error}"),
     });
@@ -185,7 +185,7 @@ pub fn complete_interrupted(
 ) -> Result<Vec<PathBuf>, DataDirError> {
     let ended = super::complete_interrupted(quarantine, paths)?;
     for entry in &ended {
-        let outcome = format!("{DONE}: {}", place(entry));
+        let outcome = format!("{DONE}: {}", location_text(entry));
         append(
             paths,
             &AuditEvent {

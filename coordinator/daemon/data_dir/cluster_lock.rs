@@ -34,12 +34,12 @@ impl LockAttempt {
     ) -> anyhow::Result<Self> {
         let until = Moment::now() + time_limit;
         let text = format!("{me}: {what}");
-        let asking = "asking the store for the lock for data directories";
+        let action = "asking the store for the lock for data directories";
         let mut is_logged = false;
         loop {
             // Open a new session for each attempt, because the old one may have expired.
-            let session = dcs.open_session(ttl).await.context(asking)?;
-            let Some(holder) = dcs.take_cluster_lock(&session, &text).await.context(asking)? else {
+            let session = dcs.open_session(ttl).await.context(action)?;
+            let Some(holder) = dcs.take_cluster_lock(&session, &text).await.context(action)? else {
                 return Ok(Self { holder: text, session: Some(session) });
             };
             // If closing fails, the session expires.
@@ -82,9 +82,9 @@ impl LockAttempt {
 
     async fn renew(&self, dcs: &Dcs) -> Infallible {
         let Some(session) = &self.session else { return std::future::pending().await };
-        let mut pace = tokio::time::interval(session.renewal_interval());
+        let mut interval = tokio::time::interval(session.renewal_interval());
         loop {
-            pace.tick().await;
+            interval.tick().await;
             if let Err(error) = dcs.renew_session(session).await {
                 // The last step of the work checks the remaining time itself.
                 tracing::debug!(%error, "the cluster-wide lock was not renewed");

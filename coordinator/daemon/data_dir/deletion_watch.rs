@@ -26,7 +26,7 @@ use crate::postgres::{Paths, files, run_blocking};
 /// Files that every data directory has. Postgres overwrites them in place and never removes them.
 const FILES: [&str; 2] = ["PG_VERSION", "global/pg_control"];
 /// Upper limit for the size of these files, in bytes.
-const LARGEST: usize = 64 << 10;
+const MAX_FILE_SIZE: usize = 64 << 10;
 
 /// The server whose files are watched.
 #[derive(Debug, Clone, Default)]
@@ -38,7 +38,7 @@ struct WatchedServer {
 /// Watches one data directory until it is dropped.
 #[derive(Debug)]
 pub struct DeletionWatch {
-    of: watch::Sender<WatchedServer>,
+    server: watch::Sender<WatchedServer>,
     deleted: watch::Receiver<u64>,
     _watch: JoinSet<()>,
 }
@@ -46,23 +46,23 @@ pub struct DeletionWatch {
 impl DeletionWatch {
     /// Starts the watch task. It watches no server yet.
     pub fn new(paths: &Paths) -> Self {
-        let (of, receiver) = watch::channel(WatchedServer::default());
-        let (pull, pulled) = watch::channel(0);
+        let (server, receiver) = watch::channel(WatchedServer::default());
+        let (notify, notified) = watch::channel(0);
         let mut task = JoinSet::new();
-        task.spawn(watch_files(paths.clone(), receiver, pull));
-        Self { of, deleted: pulled, _watch: task }
+        task.spawn(watch_files(paths.clone(), receiver, notify));
+        Self { server, deleted: notified, _watch: task }
     }
 
     /// Watches the files of this server from now on. If `primary` is `None`, the last known role
     /// stays.
     pub fn watch(&self, postmaster: Option<Arc<Postmaster>>, primary: Option<bool>) {
-        self.of.send_if_modified(|of| {
-            let same = match (&of.postmaster, &postmaster) {
+        self.server.send_if_modified(|server| {
+            let same = match (&server.postmaster, &postmaster) {
                 (Some(one), Some(other)) => Arc::ptr_eq(one, other),
                 (one, other) => one.is_none() && other.is_none(),
             };
-            of.primary = primary.unwrap_or(same && of.primary);
-            of.postmaster = postmaster;
+            server.primary = primary.unwrap_or(same && server.primary);
+            server.postmaster = postmaster;
             !same
         });
     }
@@ -76,30 +76,30 @@ impl DeletionWatch {
     }
 }
 
-async fn watch_files(paths: Paths, mut of: watch::Receiver<WatchedServer>, pull: watch::Sender<u64>) {
+async fn watch_files(paths: Paths, mut server: watch::Receiver<WatchedServer>, notify: watch::Sender<u64>) {
     // Keep the deleted files open until another server runs on a complete directory.
-    let mut evidence = None;
+    let mut open_files = None;
     loop {
-        let postmaster = of.borrow_and_update().postmaster.clone();
+        let postmaster = server.borrow_and_update().postmaster.clone();
         if let Some(postmaster) = postmaster {
             match WatchedFiles::start(&paths).await {
-                Ok((wire, was_marked)) => {
-                    drop(evidence.take());
+                Ok((watched, was_marked)) => {
+                    drop(open_files.take());
                     if was_marked {
-                        pull.send_modify(|times| *times += 1);
+                        notify.send_modify(|times| *times += 1);
                     }
                     let what = tokio::select! {
                         biased;
                         // Ignore the deletion if the server has stopped: matriarch stops it before
                         // it moves the directory.
                         () = postmaster.exited() => None,
-                        what = wire.wait_for_deletion() => Some(what),
+                        what = watched.wait_for_deletion() => Some(what),
                     };
                     if let Some(what) = what {
-                        let primary = of.borrow().primary;
-                        report_deletion(&paths, &wire, what, primary).await;
-                        evidence = Some(wire);
-                        pull.send_modify(|times| *times += 1);
+                        let primary = server.borrow().primary;
+                        report_deletion(&paths, &watched, what, primary).await;
+                        open_files = Some(watched);
+                        notify.send_modify(|times| *times += 1);
                     }
                 }
                 Err(error) => tracing::warn!(
@@ -108,7 +108,7 @@ async fn watch_files(paths: Paths, mut of: watch::Receiver<WatchedServer>, pull:
                 ),
             }
         }
-        if of.changed().await.is_err() {
+        if server.changed().await.is_err() {
             return;
         }
     }
@@ -126,22 +126,23 @@ impl WatchedFiles {
     /// Starts the watch. Also returns true if the directory was marked as deleted and is complete
     /// again.
     async fn start(paths: &Paths) -> io::Result<(Self, bool)> {
-        let (of, data_dir) = (paths.clone(), paths.data_dir.clone());
+        let (own_paths, data_dir) = (paths.clone(), paths.data_dir.clone());
         let files = FILES.map(|name| data_dir.join(name));
-        let named = files.clone();
+        let file_paths = files.clone();
         // This may hang on a broken disk. It runs outside of the event loop, so nothing else is
         // blocked.
         let (open, events, was_marked) = run_blocking(move || {
-            let [version, control] = &named;
+            let [version, control] = &file_paths;
             let open = [File::open(version)?, File::open(control)?];
             let events = inotify::init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC)?;
-            for file in &named {
+            for file in &file_paths {
                 // `ATTRIB` also reports a deleted file that is still open, because its link count
                 // changes.
                 inotify::add_watch(&events, file, WatchFlags::ATTRIB | WatchFlags::MOVE_SELF)?;
             }
             inotify::add_watch(&events, &data_dir, WatchFlags::MOVE_SELF)?;
-            let was_marked = first_missing_file(&named).is_none() && UnfinishedWork::Vanished.clear(&of)?;
+            let was_marked =
+                first_missing_file(&file_paths).is_none() && UnfinishedWork::Vanished.clear(&own_paths)?;
             Ok((open, events, was_marked))
         })
         .await?;
@@ -151,8 +152,8 @@ impl WatchedFiles {
     /// Waits until a file is missing, and returns its name.
     async fn wait_for_deletion(&self) -> &'static str {
         loop {
-            let named = self.paths.clone();
-            if let Ok(Some(what)) = run_blocking(move || Ok(first_missing_file(&named))).await {
+            let file_paths = self.paths.clone();
+            if let Ok(Some(what)) = run_blocking(move || Ok(first_missing_file(&file_paths))).await {
                 return what;
             }
             let Ok(mut ready) = self.events.readable().await else {
@@ -175,9 +176,9 @@ fn first_missing_file(paths: &[PathBuf; 2]) -> Option<&'static str> {
 }
 
 /// Saves the open files, marks the directory if the server is a primary, and logs an error.
-async fn report_deletion(paths: &Paths, wire: &WatchedFiles, what: &'static str, primary: bool) {
-    let (of, open) = (paths.clone(), Arc::clone(&wire.open));
-    let saved = run_blocking(move || save_open_files(&of, &open, what, primary)).await;
+async fn report_deletion(paths: &Paths, watched: &WatchedFiles, what: &'static str, primary: bool) {
+    let (own_paths, open) = (paths.clone(), Arc::clone(&watched.open));
+    let saved = run_blocking(move || save_open_files(&own_paths, &open, what, primary)).await;
     let saved = match saved {
         Ok(()) => format!(
             "{} and pg_control were saved beside it ({}-*)",
@@ -201,7 +202,7 @@ fn save_open_files(paths: &Paths, open: &[File; 2], what: &str, primary: bool) -
         UnfinishedWork::Vanished.mark(paths, &mark)?;
     }
     for (file, name) in open.iter().zip(["PG_VERSION", "pg_control"]) {
-        let mut bytes = vec![0; LARGEST];
+        let mut bytes = vec![0; MAX_FILE_SIZE];
         let length = file.read_at(&mut bytes, 0)?;
         bytes.truncate(length);
         files::write(&paths.beside(&format!(".vanished-{name}")), &bytes, 0o600)?;

@@ -78,11 +78,7 @@ pub fn prepare(
     removal_reason: RemovalReason,
     why: &str,
 ) -> Result<PendingCopy, DataDirError> {
-    {
-        // A cancelled task may still be about to exchange. It then holds this lock.
-        let _lock = lock(&paths.data_dir).ok_or(DataDirError::Refused(RemovalRefusal::LockedByOthers))?;
-        super::complete_interrupted(quarantine, paths)?;
-    }
+    end_earlier_attempts(paths, quarantine)?;
     let now = jiff::Timestamp::now();
     let label = format!("{}-{removal_reason:?}", now.strftime("%Y%m%dT%H%M%S%.3fZ")).to_lowercase();
     let (entry, path) = (quarantine.join(&label), quarantine.join(INCOMING).join(&label));
@@ -106,18 +102,28 @@ pub fn prepare(
     Ok(PendingCopy { entry, ticket, path })
 }
 
+/// Removes the copies that were never exchanged, and completes an exchange that has begun.
+///
+/// # Errors
+/// If another task works on the data directory, or a file cannot be moved or removed.
+pub fn end_earlier_attempts(paths: &Paths, quarantine: &Path) -> Result<(), DataDirError> {
+    // A cancelled task may still be about to exchange. It then holds this lock.
+    let _lock = lock(&paths.data_dir).ok_or(DataDirError::Refused(RemovalRefusal::LockedByOthers))?;
+    super::complete_interrupted(quarantine, paths).map(drop)
+}
+
 /// Exchanges the data directory and the copy. Returns the quarantine entry with the old directory.
 #[allow(clippy::needless_pass_by_value, reason = "a permit can be used only once")]
 pub fn exchange(
     removal_permit: RemovalPermit,
-    beside: PendingCopy,
+    new_copy: PendingCopy,
     complete: CompleteDataDir,
     minimum_lsn: Option<Lsn>,
 ) -> Result<PathBuf, DataDirError> {
-    let PendingCopy { entry, mut ticket, path } = beside;
-    let made = ticket.renewal.as_ref().map(|renewal| (renewal.system, renewal.inode));
+    let PendingCopy { entry, mut ticket, path } = new_copy;
+    let expected = ticket.renewal.as_ref().map(|renewal| (renewal.system, renewal.inode));
     if complete.directory() != path
-        || persistent_identity(&path).ok() != made
+        || persistent_identity(&path).ok() != expected
         || removal_permit.evidence.copy.is_none()
     {
         return Err(DataDirError::NotOurs { path });
@@ -147,9 +153,9 @@ pub(super) fn resume(entry: &Path, ticket: &mut Ticket, paths: &Paths) -> Result
     let (Some(renewal), Some(old)) = (incoming(ticket), ticket.moves.first().cloned()) else {
         return Ok(false);
     };
-    let there = persistent_identity(&old.from).ok();
-    let moved = there.is_none() && persistent_identity(&old.to).ok() == Some(id(&old));
-    if renewal.exchanging && (there == Some((renewal.system, renewal.inode)) || moved) {
+    let current = persistent_identity(&old.from).ok();
+    let moved = current.is_none() && persistent_identity(&old.to).ok() == Some(id(&old));
+    if renewal.exchanging && (current == Some((renewal.system, renewal.inode)) || moved) {
         perform(entry, ticket, paths)?;
         return Ok(true);
     }
@@ -167,8 +173,8 @@ fn incoming(ticket: &Ticket) -> Option<ReplacementDir> {
     ticket.renewal.as_ref().or(ticket.restoration.as_ref()).cloned()
 }
 
-fn id(of: &PlannedMove) -> (u64, u64) {
-    (of.system, of.inode)
+fn id(step: &PlannedMove) -> (u64, u64) {
+    (step.system, step.inode)
 }
 
 /// Does the remaining steps. The inodes show which steps are done.

@@ -17,7 +17,8 @@ use crate::data_dir::{DataDirError, files, wal_backup};
 pub struct QuarantineEntry {
     /// Name of its folder.
     pub name: String,
-    /// `retired`, `snapshot`, `fork`, `outside`, `copying`, `incoming`, `unfinished`, `purging`, `damaged` or `unknown`.
+    /// `retired`, `snapshot`, `fork`, `outside`, `copying`, `incoming`, `unfinished`, `purging`, `damaged`
+    /// or `unknown`.
     pub kind: &'static str,
     /// What is wrong with it, and what the operator can do.
     pub problem: Option<String>,
@@ -36,8 +37,8 @@ pub fn list(quarantine: &Path) -> Result<Vec<QuarantineEntry>, DataDirError> {
     let mut found = Vec::new();
     for entry in entries {
         let entry = entry.map_err(files("reading", quarantine))?;
-        let is_place = entry.file_name() == "incoming";
-        if is_place && fs::read_dir(entry.path()).is_ok_and(|mut all| all.next().is_none()) {
+        let is_incoming = entry.file_name() == "incoming";
+        if is_incoming && fs::read_dir(entry.path()).is_ok_and(|mut all| all.next().is_none()) {
             continue;
         }
         found.push(read_entry(&entry.path(), &entry.file_name().to_string_lossy()));
@@ -55,9 +56,9 @@ pub fn sizes(
     quarantine: &Path,
     known: &BTreeMap<String, u64>,
 ) -> Result<BTreeMap<String, u64>, DataDirError> {
-    let passing = ["copying", "incoming", "unfinished", "purging"];
+    let transient = ["copying", "incoming", "unfinished", "purging"];
     let mut sizes = BTreeMap::new();
-    for found in list(quarantine)?.into_iter().filter(|found| !passing.contains(&found.kind)) {
+    for found in list(quarantine)?.into_iter().filter(|found| !transient.contains(&found.kind)) {
         let bytes = match known.get(&found.name) {
             Some(bytes) => *bytes,
             None => found.size(quarantine)?.0,
@@ -166,26 +167,28 @@ impl QuarantineEntry {
         // On btrfs a data directory is a subvolume, which has its own device number.
         let data = path.join("data");
         let device = |path: &Path| fs::symlink_metadata(path).ok().map(|found| found.dev());
-        let is_apart = self.has_data && device(&data) != device(&path);
-        let places =
-            is_apart.then_some(data.as_path()).into_iter().chain(outside_directories(&self.ticket, &path));
-        let (mut bytes, mut number) = (0, 0);
+        let is_subvolume = self.has_data && device(&data) != device(&path);
+        let places = is_subvolume
+            .then_some(data.as_path())
+            .into_iter()
+            .chain(outside_directories(&self.ticket, &path));
+        let (mut bytes, mut count) = (0, 0);
         for place in std::iter::once(path.as_path()).chain(places) {
             let found = size(place).map_err(files("reading", place))?;
-            (bytes, number) = (bytes + found.0, number + found.1);
+            (bytes, count) = (bytes + found.0, count + found.1);
         }
-        Ok((bytes, number))
+        Ok((bytes, count))
     }
 
     /// Returns all details of an entry. Reads the whole tree to measure its size.
     pub fn details(&self, quarantine: &Path) -> Result<Value, DataDirError> {
-        let (bytes, number) = self.size(quarantine)?;
+        let (bytes, count) = self.size(quarantine)?;
         let mut all = self.row();
         if let Some(all) = all.as_object_mut() {
             all.insert("path".to_owned(), json!(quarantine.join(&self.name)));
             all.insert("has_data".to_owned(), json!(self.has_data));
             all.insert("bytes".to_owned(), json!(bytes));
-            all.insert("files".to_owned(), json!(number));
+            all.insert("files".to_owned(), json!(count));
             all.insert("summary".to_owned(), json!(self.summary));
             all.insert("ticket".to_owned(), json!(self.ticket));
         }
@@ -200,10 +203,10 @@ impl QuarantineEntry {
 /// Fails if a directory cannot be read.
 pub fn size(root: &Path) -> io::Result<(u64, u64)> {
     let top = fs::symlink_metadata(root)?;
-    let (mut bytes, mut number) = (0, 0);
-    let mut open = vec![root.to_owned()];
-    let near = |found: &Metadata| found.dev() == top.dev();
-    while let Some(folder) = open.pop() {
+    let (mut bytes, mut count) = (0, 0);
+    let mut pending = vec![root.to_owned()];
+    let on_same_device = |found: &Metadata| found.dev() == top.dev();
+    while let Some(folder) = pending.pop() {
         if !fs::symlink_metadata(&folder)?.is_dir() {
             continue;
         }
@@ -211,14 +214,14 @@ pub fn size(root: &Path) -> io::Result<(u64, u64)> {
             let path = entry?.path();
             let found = fs::symlink_metadata(&path)?;
             bytes += found.blocks() * 512;
-            if found.is_dir() && near(&found) {
-                open.push(path);
+            if found.is_dir() && on_same_device(&found) {
+                pending.push(path);
             } else {
-                number += 1;
+                count += 1;
             }
         }
     }
-    Ok((bytes, number))
+    Ok((bytes, count))
 }
 
 #[cfg(test)]

@@ -24,7 +24,7 @@ mod wal_backup;
 pub(crate) mod tests;
 
 pub use cluster_lock::LockAttempt;
-pub use exchange::{PendingCopy, cannot_be_exchanged, exchange, prepare};
+pub use exchange::{PendingCopy, cannot_be_exchanged, end_earlier_attempts, exchange, prepare};
 pub use new_copy::{NewDataDir, create_empty, discard_leftovers, install, is_empty};
 pub use outside_parts::free_places;
 pub use permit::{

@@ -60,8 +60,8 @@ pub fn is_empty(paths: &Paths) -> io::Result<bool> {
     for entry in entries {
         let entry = entry?;
         let name = entry.file_name();
-        let is_nothing = name == "lost+found" || name == ".gitkeep" || name == TEMPORARY;
-        if !is_nothing && !is_ours(&name) && !paths::is_runtime_file(&entry) {
+        let is_ignored = name == "lost+found" || name == ".gitkeep" || name == TEMPORARY;
+        if !is_ignored && !is_ours(&name) && !paths::is_runtime_file(&entry) {
             return Ok(false);
         }
     }
@@ -124,9 +124,9 @@ fn discard(paths: &Paths, path: &Path) -> Result<(), DataDirError> {
     if !is_noted(&note_file(path), found) {
         return Err(DataDirError::NotOurs { path: path.to_owned() });
     }
-    let mut there = paths.clone();
-    path.clone_into(&mut there.data_dir);
-    if !matches!(process::find(&there)?, FoundProcesses::Nothing(_)) {
+    let mut copy_paths = paths.clone();
+    path.clone_into(&mut copy_paths.data_dir);
+    if !matches!(process::find(&copy_paths)?, FoundProcesses::Nothing(_)) {
         return Err(ProcessError::Alive { pids: Vec::new() }.into());
     }
     // If a data directory exists by now, these places may belong to it.
@@ -168,8 +168,9 @@ pub fn install(paths: &Paths, incoming: NewDataDir, complete: CompleteDataDir) -
     if !is_empty(paths).map_err(files("reading", &paths.data_dir))? {
         return Err(DataDirError::Occupied { path: paths.data_dir.clone() });
     }
-    let exchange = || {
+    let move_in = || {
         if path.starts_with(&paths.data_dir) {
+            remove_duplicates(&path, &paths.data_dir)?;
             // A mount point is often readable by all users, which Postgres refuses.
             fs::set_permissions(&paths.data_dir, fs::metadata(&path)?.permissions())?;
             // Mark it as unfinished meanwhile: after a crash, only a part of the files is there.
@@ -194,7 +195,25 @@ pub fn install(paths: &Paths, incoming: NewDataDir, complete: CompleteDataDir) -
             crate::postgres::files::remove(&note_file(&path)).map(drop)
         }
     };
-    exchange().map_err(files("putting the new directory in place of", &paths.data_dir))
+    move_in().map_err(files("putting the new directory in place of", &paths.data_dir))
+}
+
+/// Removes from a new copy what the empty data directory has too, such as `lost+found`. A move would fail.
+#[allow(
+    clippy::disallowed_methods,
+    reason = "the data directory module itself: only in our own new copy, and only names that are no data"
+)]
+fn remove_duplicates(copy: &Path, data_dir: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(data_dir)? {
+        let duplicate = copy.join(entry?.file_name());
+        match fs::symlink_metadata(&duplicate) {
+            Ok(found) if found.is_dir() => fs::remove_dir_all(&duplicate)?,
+            Ok(_) => fs::remove_file(&duplicate)?,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
 }
 
 #[allow(

@@ -15,10 +15,10 @@ use crate::postgres::{FoundProcesses, Paths, process};
 
 /// Returns true if another data directory links to this place.
 pub(super) fn is_used_by_others(paths: &Paths, place: &Path) -> bool {
-    let leads_there = |user: &PathBuf| {
+    let links_to_place = |user: &PathBuf| {
         outside_links(user).map_or(user.exists(), |places| places.iter().any(|used| used == place))
     };
-    data_dirs_using(place).iter().filter(|user| **user != paths.data_dir).any(leads_there)
+    data_dirs_using(place).iter().filter(|user| **user != paths.data_dir).any(links_to_place)
 }
 
 /// Empties these places for a new data directory: moves aside what the lost one left. Returns the

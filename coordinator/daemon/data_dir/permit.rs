@@ -8,7 +8,7 @@ use std::io;
 use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
-use coordinator::data_dir as judgement;
+use coordinator::data_dir as checks;
 use coordinator::data_dir::{
     BackupCopy, DataDirEvidence, DataDirUsage, Evidence, LeaderEvidence, PathKind, RegisteredCluster,
     RemovalSettings, SpaceEvidence, VerifiedCopy, WalEvidence,
@@ -111,7 +111,7 @@ pub struct RemovalRequest {
     pub space: Option<RequiredSpace>,
     /// What the store contains about the cluster.
     pub registered: Option<RegisteredCluster>,
-    /// Names in the data directory that the server's parameters use (`named`).
+    /// Names in the data directory that the server's parameters use (`paths::names_in_parameters`).
     pub known_names: Vec<OsString>,
     /// The reason for the removal, and what the configuration allows.
     pub permission: RemovalSettings,
@@ -161,7 +161,7 @@ pub fn check_without_stopping(paths: &Paths, request: &RemovalRequest) -> Result
     evidence.usage =
         DataDirUsage { found_unused_at: Some(evidence.now), pid_file_alive: false, locked_by_us: true };
     // The cluster-wide lock is only taken for the removal itself.
-    evidence.cluster_lock = Some(judgement::ClusterLockState {
+    evidence.cluster_lock = Some(checks::ClusterLockState {
         holder: String::new(),
         is_ours: true,
         until: evidence.now + LIFETIME,
@@ -175,7 +175,7 @@ pub fn may_repair(paths: &Paths, request: &RemovalRequest) -> Result<(), DataDir
     if test_faults::lacks(Safety::Proofs) {
         return Ok(());
     }
-    judgement::check_repair(&collect_evidence(paths, request, None, true)).map_err(DataDirError::Refused)
+    checks::check_repair(&collect_evidence(paths, request, None, true)).map_err(DataDirError::Refused)
 }
 
 impl RemovalPermit {
@@ -188,10 +188,10 @@ impl RemovalPermit {
             FoundProcesses::Nothing(stopped) => Some(stopped.seen()),
             _ => None,
         };
-        let mut now = collect_evidence(&self.paths, &self.request, seen, self._lock.is_some());
+        let mut evidence = collect_evidence(&self.paths, &self.request, seen, self._lock.is_some());
         // It must still be the same directory.
-        now.directory.identity_when_decided = self.evidence.directory.identity;
-        check(&now)
+        evidence.directory.identity_when_decided = self.evidence.directory.identity;
+        check(&evidence)
     }
 }
 
@@ -199,7 +199,7 @@ fn check(evidence: &Evidence) -> Result<(), DataDirError> {
     if test_faults::lacks(Safety::Proofs) {
         return Ok(());
     }
-    judgement::check_removal(evidence).map_err(DataDirError::Refused)
+    checks::check_removal(evidence).map_err(DataDirError::Refused)
 }
 
 fn collect_evidence(
@@ -274,21 +274,23 @@ fn is_system_directory(path: &Path) -> bool {
 }
 
 /// Returns the first names in the data directory that belong neither to Postgres nor to matriarch.
-fn unknown_names(paths: &Paths, named: &[OsString]) -> Vec<String> {
+fn unknown_names(paths: &Paths, known_names: &[OsString]) -> Vec<String> {
     let unreadable = || vec!["(unreadable)".to_owned()];
     let Ok(entries) = fs::read_dir(&paths.data_dir) else { return unreadable() };
     let Ok(entries) = entries.collect::<Result<Vec<_>, _>>() else { return unreadable() };
     let ours = [paths.conf(), paths.base_conf()].map(|path| path.file_name().map(ToOwned::to_owned));
     let is_known = |name: &OsString| {
         let text = name.to_string_lossy();
-        let plain = text.trim_end_matches(".matriarch-new").trim_end_matches(".backup");
-        let plain = plain.trim_end_matches(".pgbackrest.tmp");
-        KNOWN.contains(&plain)
-            || KNOWN_ENDS.iter().any(|end| plain.ends_with(end))
-            || plain == "core"
-            || plain.strip_prefix("core.").is_some_and(|pid| pid.bytes().all(|byte| byte.is_ascii_digit()))
+        let base_name = text.trim_end_matches(".matriarch-new").trim_end_matches(".backup");
+        let base_name = base_name.trim_end_matches(".pgbackrest.tmp");
+        KNOWN.contains(&base_name)
+            || KNOWN_ENDS.iter().any(|end| base_name.ends_with(end))
+            || base_name == "core"
+            || base_name
+                .strip_prefix("core.")
+                .is_some_and(|pid| pid.bytes().all(|byte| byte.is_ascii_digit()))
             || ours.iter().any(|ours| ours.as_ref() == Some(name))
-            || named.contains(name)
+            || known_names.contains(name)
             || super::new_copy::is_ours(name)
     };
     let unknown =
@@ -315,7 +317,7 @@ impl Drop for DirectoryLock {
     }
 }
 
-/// Content of the file.
+/// The restore tests of backups, as stored in the file `.restored` beside the data directory.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct RestoreTests {
     /// The last backup that passed the test, and the time in UTC.
@@ -344,8 +346,8 @@ fn read(paths: &Paths) -> RestoreTests {
     serde_json::from_slice(&text).unwrap_or_default()
 }
 
-fn record(paths: &Paths, trials: &RestoreTests) -> io::Result<()> {
-    write(&path(paths), &serde_json::to_vec(trials)?, 0o600)
+fn record(paths: &Paths, tests: &RestoreTests) -> io::Result<()> {
+    write(&path(paths), &serde_json::to_vec(tests)?, 0o600)
 }
 
 /// Notes that the data directory was restored from a backup and that no server has run on it yet.
@@ -356,14 +358,14 @@ pub fn note_restored_backup(paths: &Paths, control: &ControlFile) -> io::Result<
     let label = fs::read_to_string(paths.data_dir.join("backup_label")).ok();
     let (timeline, position) =
         label.as_deref().and_then(backup_start).unwrap_or((control.timeline, control.redo));
-    let trial = RestoreTest { system_id: control.system_id.0, timeline: timeline.0, position: position.0 };
-    record(paths, &RestoreTests { open: Some((persistent_identity(&paths.data_dir)?, trial)), ..read(paths) })
+    let test = RestoreTest { system_id: control.system_id.0, timeline: timeline.0, position: position.0 };
+    record(paths, &RestoreTests { open: Some((persistent_identity(&paths.data_dir)?, test)), ..read(paths) })
 }
 
 /// Returns the system identifier of the restored server that must still stream, if there is one.
 pub fn untested_backup(paths: &Paths) -> Option<SystemId> {
-    let (directory, trial) = read(paths).open?;
-    (persistent_identity(&paths.data_dir).ok()? == directory).then_some(SystemId(trial.system_id))
+    let (directory, test) = read(paths).open?;
+    (persistent_identity(&paths.data_dir).ok()? == directory).then_some(SystemId(test.system_id))
 }
 
 /// Notes that the restored server streams or is the leader: the backup passed the test.
@@ -371,17 +373,17 @@ pub fn untested_backup(paths: &Paths) -> Option<SystemId> {
 /// # Errors
 /// Fails if a file cannot be read or written.
 pub fn note_tested_backup(paths: &Paths) -> io::Result<()> {
-    let Some((_, trial)) = read(paths).open else { return Ok(()) };
-    record(paths, &RestoreTests { passed: Some((jiff::Timestamp::now().to_string(), trial)), open: None })
+    let Some((_, test)) = read(paths).open else { return Ok(()) };
+    record(paths, &RestoreTests { passed: Some((jiff::Timestamp::now().to_string(), test)), open: None })
 }
 
 /// Returns the last tested backup and its age. Returns `None` if the clock went back since then.
 pub(super) fn evidence(paths: &Paths) -> Option<BackupCopy> {
-    let (at, trial) = read(paths).passed?;
+    let (at, test) = read(paths).passed?;
     let at: jiff::Timestamp = at.parse().ok()?;
     let age: Duration = jiff::Timestamp::now().duration_since(at).try_into().ok()?;
-    let reaches = (Timeline(trial.timeline), Lsn(trial.position));
-    Some(BackupCopy { age, system_id: SystemId(trial.system_id), reaches })
+    let reaches = (Timeline(test.timeline), Lsn(test.position));
+    Some(BackupCopy { age, system_id: SystemId(test.system_id), reaches })
 }
 
 /// Reads the start of a backup from its label: `START WAL LOCATION: 0/2000028 (file …)` and, since

@@ -7,7 +7,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use coordinator::data_dir as judgement;
+use coordinator::data_dir as checks;
 use coordinator::data_dir::{
     LeaderEvidence, MemberCopy, PurgeAuthorization, PurgeEntry, PurgeEvidence, PurgeObstacle, WalEvidence,
 };
@@ -81,15 +81,15 @@ pub fn data_directory(entry: &Path) -> PathBuf {
 
 /// Returns the content of an entry: a data directory or saved WAL.
 pub fn content(entry: &Path) -> PathBuf {
-    let log = entry.join(wal_backup::PART);
-    if log.is_dir() { log } else { data_directory(entry) }
+    let wal = entry.join(wal_backup::PART);
+    if wal.is_dir() { wal } else { data_directory(entry) }
 }
 
 /// Returns the WAL directory of an entry. If `pg_wal` is a link, the ticket has its new path.
 /// `None` if the ticket does not contain it.
 pub fn wal_directory(entry: &Path) -> Option<PathBuf> {
-    let log = content(entry).join("pg_wal");
-    let Ok(place) = fs::read_link(&log) else { return Some(log) };
+    let wal = content(entry).join("pg_wal");
+    let Ok(place) = fs::read_link(&wal) else { return Some(wal) };
     read(entry)?.moves.into_iter().find(|step| step.from == place).map(|step| step.to)
 }
 
@@ -121,7 +121,7 @@ pub fn replaced(quarantine: &Path) -> Result<Vec<String>, DataDirError> {
 pub fn removal_permit(paths: &Paths, request: PurgeRequest) -> Result<PurgePermit, DataDirError> {
     let held = lock(&request.entry).ok_or(DataDirError::Kept(PurgeObstacle::InUse))?;
     let evidence = collect_evidence(paths, &request);
-    judgement::check_purge(&evidence).map_err(DataDirError::Kept)?;
+    checks::check_purge(&evidence).map_err(DataDirError::Kept)?;
     let ticket = read(&request.entry).ok_or(DataDirError::Kept(PurgeObstacle::NotWhole))?;
     Ok(PurgePermit { paths: paths.clone(), until: evidence.now + LIFETIME, request, ticket, _lock: held })
 }
@@ -130,9 +130,9 @@ pub fn removal_permit(paths: &Paths, request: PurgeRequest) -> Result<PurgePermi
 pub fn required_approval(
     paths: &Paths,
     request: &PurgeRequest,
-) -> Result<judgement::approval::ApprovalLevel, DataDirError> {
+) -> Result<checks::approval::ApprovalLevel, DataDirError> {
     let _held = lock(&request.entry).ok_or(DataDirError::Kept(PurgeObstacle::InUse))?;
-    judgement::required_approval(&collect_evidence(paths, request)).map_err(DataDirError::Kept)
+    checks::required_approval(&collect_evidence(paths, request)).map_err(DataDirError::Kept)
 }
 
 /// Deletes the entry. This cannot be undone. Returns the freed bytes.
@@ -142,7 +142,7 @@ pub fn delete(removal_permit: PurgePermit) -> Result<u64, DataDirError> {
         return Err(DataDirError::Expired { path: request.entry });
     }
     // Check the local evidence again, immediately before the deletion.
-    judgement::check_purge(&collect_evidence(&paths, &request)).map_err(DataDirError::Kept)?;
+    checks::check_purge(&collect_evidence(&paths, &request)).map_err(DataDirError::Kept)?;
     reached("purge-warrant");
     ticket.to_delete = directories(&request.entry, &ticket).map_err(files("examining", &request.entry))?;
     write_ticket(&request.entry, &ticket)?;
@@ -204,7 +204,7 @@ pub(super) fn read_entry(
     identity_when_decided: Option<(u64, u64)>,
 ) -> (PurgeEntry, Option<Ticket>) {
     let at = Moment::now();
-    let there = Paths { data_dir: data.to_owned(), ..paths.clone() };
+    let entry_paths = Paths { data_dir: data.to_owned(), ..paths.clone() };
     let ticket = read(entry);
     let places = ticket.as_ref().and_then(|ticket| directories(entry, ticket).ok());
     let on_one_device = |place: &ToDelete| matches!(rename::is_on_one_device(&place.path), Ok(true));
@@ -215,7 +215,7 @@ pub(super) fn read_entry(
         identity_when_decided,
         identity: identity(data).ok(),
         system_id: controldata::head(data).map(|head| head.system_id),
-        is_idle: matches!(process::find(&there), Ok(FoundProcesses::Nothing(_)))
+        is_idle: matches!(process::find(&entry_paths), Ok(FoundProcesses::Nothing(_)))
             && lock(data).is_some()
             && !is_needed_by_rewind(paths, entry),
         is_on_one_device: places.is_some_and(|places| places.iter().all(on_one_device)),
@@ -225,12 +225,12 @@ pub(super) fn read_entry(
 
 /// Returns true if an interrupted rewind still needs the WAL of this entry.
 fn is_needed_by_rewind(paths: &Paths, entry: &Path) -> bool {
-    let waits = |mark: Option<UnfinishedMark>| {
+    let needs_entry = |mark: Option<UnfinishedMark>| {
         mark.is_some_and(|mark| {
             !mark.done && mark.log.is_some_and(|log| log.file_name() == entry.file_name())
         })
     };
-    UnfinishedWork::Rewind.read(paths).map_or(true, waits)
+    UnfinishedWork::Rewind.read(paths).map_or(true, needs_entry)
 }
 
 /// Collects the local evidence and adds the evidence of the request.
@@ -242,7 +242,7 @@ fn collect_evidence(paths: &Paths, request: &PurgeRequest) -> PurgeEvidence {
             let kept = ticket.and_then(|ticket| age(&ticket));
             PurgeAuthorization::Age { kept, retention }
         }
-        people => people,
+        other => other,
     };
     PurgeEvidence {
         now: Moment::now(),
@@ -294,14 +294,14 @@ fn finish(entry: &Path, ticket: &Ticket) -> Result<u64, DataDirError> {
     if let Some(snapshot) = &ticket.snapshot {
         snapshot.release()?;
     }
-    let half = deleting_name(entry);
+    let renamed = deleting_name(entry);
     let mut bytes = 0;
     for place in &ticket.to_delete {
         let id = (place.system, place.inode);
         let is_within = place.path.starts_with(entry);
-        let path = if is_within { &half } else { &place.path };
+        let path = if is_within { &renamed } else { &place.path };
         if is_within && persistent_identity(&place.path).ok() == Some(id) {
-            rename(&place.path, &half).map_err(files("setting aside", &place.path))?;
+            rename(&place.path, &renamed).map_err(files("setting aside", &place.path))?;
             reached("purge-renamed");
         }
         bytes += rename::remove_tree(path, id).map_err(files("freeing", path))?;

@@ -19,7 +19,7 @@ use crate::postgres::files::{remove, sync_file_systems, sync_parent, write};
 use crate::postgres::paths::outside_links;
 use crate::postgres::{Paths, controldata};
 
-/// How the reason of an entry begins that comes from a backup, not from the data directory.
+/// Prefix of `Ticket::why` for an entry that comes from a backup, not from the data directory.
 pub const ADMITTED: &str = "restored from a backup";
 
 /// Proof that the path of the data directory is free, because the old one is in the quarantine.
@@ -289,13 +289,13 @@ pub(super) fn write_ticket(entry: &Path, ticket: &Ticket) -> Result<(), DataDirE
 
 /// Removes the ticket and the notes of an entry without data, then its folder if it is empty.
 pub(super) fn remove_empty_entry(entry: &Path) -> Result<(), DataDirError> {
-    let end = || {
+    let remove_all = || {
         for name in [wal_backup::SUMMARY, snapshot::RECOVERED, "ticket.json"] {
             remove(&entry.join(name))?;
         }
         rename::remove_empty(entry)
     };
-    end().map_err(files("removing the ticket of", entry))
+    remove_all().map_err(files("removing the ticket of", entry))
 }
 
 pub(super) fn make_private(directory: &Path) -> Result<(), DataDirError> {

@@ -54,9 +54,11 @@ pub fn is_noted(note: &Path, found: (u64, u64)) -> bool {
 
 /// Returns true if the directory is a mount point. A mount point cannot be renamed.
 pub fn is_mount_point(path: &Path) -> bool {
-    let known = StatxAttributes::MOUNT_ROOT;
+    let mount_root = StatxAttributes::MOUNT_ROOT;
     match statx(CWD, path, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::empty()) {
-        Ok(found) if found.stx_attributes_mask.contains(known) => found.stx_attributes.contains(known),
+        Ok(found) if found.stx_attributes_mask.contains(mount_root) => {
+            found.stx_attributes.contains(mount_root)
+        }
         // Kernels before 5.8 do not report this.
         _ => is_file_system_root(path),
     }
@@ -97,11 +99,11 @@ pub(super) fn existing_ancestor(path: &Path) -> io::Result<(&Path, fs::Metadata)
 /// Returns true if a rename between the two paths stays on one file system. For a mount point, the
 /// file system of its content counts.
 pub fn same_file_system(one: &Path, other: &Path) -> bool {
-    let home = |path: &Path| match path.parent().filter(|_| !is_mount_point(path)) {
+    let device = |path: &Path| match path.parent().filter(|_| !is_mount_point(path)) {
         Some(above) => device_of(above),
         None => device_of(path),
     };
-    matches!((home(one), home(other)), (Ok(one), Ok(other)) if one == other)
+    matches!((device(one), device(other)), (Ok(one), Ok(other)) if one == other)
 }
 
 /// Renames and syncs. Fails if `to` exists.
@@ -136,18 +138,18 @@ pub fn exchange(one: &Path, other: &Path) -> io::Result<bool> {
 /// step.
 pub fn can_exchange(paths: &Paths) -> io::Result<bool> {
     let names = [paths.beside(".probe-1"), paths.beside(".probe-2")];
-    let tried = || {
+    let probe = || {
         for name in &names {
             fs::File::create_new(name)?;
         }
         let [one, other] = &names;
         exchange(one, other)
     };
-    let can = tried();
+    let result = probe();
     for name in &names {
         remove(name)?;
     }
-    can
+    result
 }
 
 /// Moves the content of a directory into another one, except `keep`. Moves `last` at the end: if it
@@ -184,8 +186,8 @@ fn is_all_on(folder: &OwnedFd, device: u64) -> io::Result<bool> {
     Ok(true)
 }
 
-/// Deletes the directory with this file system and inode (`persistent_identity`). Returns the freed bytes, or 0
-/// if it does not exist.
+/// Deletes the directory with this file system and inode (`persistent_identity`). Returns the freed bytes,
+/// or 0 if it does not exist.
 pub fn remove_tree(root: &Path, id: (u64, u64)) -> io::Result<u64> {
     let (Some(above), Some(name)) = (root.parent(), root.file_name()) else {
         return Err(io::ErrorKind::InvalidInput.into());
@@ -198,7 +200,7 @@ pub fn remove_tree(root: &Path, id: (u64, u64)) -> io::Result<u64> {
     if persistent_identity_of(&folder)? != id {
         return Err(io::Error::other("it is not the directory that was to be removed"));
     }
-    let bytes = empty(&folder, fstat(&folder)?.st_dev, &|| reached("purge-half"))?;
+    let bytes = remove_contents(&folder, fstat(&folder)?.st_dev, &|| reached("purge-half"))?;
     unlinkat(&above, name, AtFlags::REMOVEDIR)?;
     sync_parent(root)?;
     Ok(bytes)
@@ -213,7 +215,7 @@ pub fn remove_empty(folder: &Path) -> io::Result<()> {
     }
 }
 
-fn empty(folder: &OwnedFd, device: u64, after_each: &dyn Fn()) -> io::Result<u64> {
+fn remove_contents(folder: &OwnedFd, device: u64, after_each: &dyn Fn()) -> io::Result<u64> {
     let mut bytes = 0;
     for name in names(folder)? {
         let found = stat_at(folder, &name)?;
@@ -222,7 +224,7 @@ fn empty(folder: &OwnedFd, device: u64, after_each: &dyn Fn()) -> io::Result<u64
             if fstat(&inner)?.st_dev != device {
                 return Err(io::ErrorKind::CrossesDevices.into());
             }
-            bytes += empty(&inner, device, &|| {})?;
+            bytes += remove_contents(&inner, device, &|| {})?;
             unlinkat(folder, &name, AtFlags::REMOVEDIR)?;
         } else {
             // A file with more hard links frees no space.

@@ -5,7 +5,7 @@
 use std::path::{Path, PathBuf};
 
 use coordinator::RemovalReason;
-use coordinator::data_dir as judgement;
+use coordinator::data_dir as checks;
 use coordinator::data_dir::PurgeObstacle;
 use dcs::{Lsn, Moment, SystemId};
 use serde::{Deserialize, Serialize};
@@ -40,13 +40,13 @@ fn steps(
     let (found, ticket) = purge::read_entry(paths, entry, &data, identity(&data).ok());
     let linked = |data: &Path| !outside_links(data).is_ok_and(|links| links.is_empty());
     let is_whole = found.is_whole;
-    let is_apart = is_mount_point(&paths.data_dir) || linked(&paths.data_dir) || linked(&data);
-    let steps = match ticket.filter(|ticket| is_whole && (is_apart || ticket.moves.len() != 1)) {
+    let needs_steps = is_mount_point(&paths.data_dir) || linked(&paths.data_dir) || linked(&data);
+    let steps = match ticket.filter(|ticket| is_whole && (needs_steps || ticket.moves.len() != 1)) {
         Some(ticket) => Some(plan(paths, entry, &ticket)?),
         None => None,
     };
-    let nowhere = matches!(steps, Some(None));
-    judgement::check_restore(&found, nowhere, cluster, Moment::now()).map_err(DataDirError::Kept)?;
+    let has_no_plan = matches!(steps, Some(None));
+    checks::check_restore(&found, has_no_plan, cluster, Moment::now()).map_err(DataDirError::Kept)?;
     Ok(steps.flatten())
 }
 
@@ -62,10 +62,10 @@ pub fn restore(
     let steps = steps(&removal_permit.paths, entry, cluster)?;
     removal_permit.check_again()?;
     let (data, now) = (purge::data_directory(entry), jiff::Timestamp::now());
-    let (place, quarantine) = (&removal_permit.paths.data_dir, &removal_permit.request.quarantine);
-    let goes_back = removal_permit.evidence.permission.removal_reason == RemovalReason::PointInTime;
-    let suffix = if goes_back { BEFORE_RESTORE } else { "-restored" };
-    let aside = quarantine.join(format!("{}{suffix}", now.strftime("%Y%m%dT%H%M%S%.3fZ")).to_lowercase());
+    let (data_dir, quarantine) = (&removal_permit.paths.data_dir, &removal_permit.request.quarantine);
+    let is_point_in_time = removal_permit.evidence.permission.removal_reason == RemovalReason::PointInTime;
+    let suffix = if is_point_in_time { BEFORE_RESTORE } else { "-restored" };
+    let new_entry = quarantine.join(format!("{}{suffix}", now.strftime("%Y%m%dT%H%M%S%.3fZ")).to_lowercase());
     let mut ticket = Ticket {
         at: now.to_string(),
         why: format!("{} was put back", entry.display()),
@@ -74,11 +74,11 @@ pub fn restore(
         ..Ticket::default()
     };
     if let Some(steps) = steps {
-        ticket.moves = plan_moves_to_entry(place, &aside)?;
+        ticket.moves = plan_moves_to_entry(data_dir, &new_entry)?;
         ticket.put_back = Some(PutBack::new(entry, steps, minimum_lsn));
     } else {
         let (system, inode) = persistent_identity(&data).map_err(files("examining", &data))?;
-        ticket.moves = vec![plan_move(place, &aside.join("data"))?];
+        ticket.moves = vec![plan_move(data_dir, &new_entry.join("data"))?];
         ticket.restoration = Some(ReplacementDir {
             incoming: data,
             system,
@@ -87,14 +87,14 @@ pub fn restore(
             exchanging: true,
         });
     }
-    make_private(&aside)?;
-    write_ticket(&aside, &ticket)?;
+    make_private(&new_entry)?;
+    write_ticket(&new_entry, &ticket)?;
     reached("restore-journal");
     match ticket.put_back {
-        Some(_) => perform(&aside, &mut ticket, &removal_permit.paths, quarantine)?,
-        None => exchange::perform(&aside, &mut ticket, &removal_permit.paths)?,
+        Some(_) => perform(&new_entry, &mut ticket, &removal_permit.paths, quarantine)?,
+        None => exchange::perform(&new_entry, &mut ticket, &removal_permit.paths)?,
     }
-    Ok(aside)
+    Ok(new_entry)
 }
 
 /// The second half of the restore: the moves back.
@@ -117,16 +117,16 @@ pub(super) fn plan(
     entry: &Path,
     ticket: &Ticket,
 ) -> Result<Option<Vec<PlannedMove>>, DataDirError> {
-    let (data, place) = (purge::data_directory(entry), &paths.data_dir);
+    let (data, data_dir) = (purge::data_directory(entry), &paths.data_dir);
     let links = links(&data).map_err(files("reading the links of", &data))?;
     // The links in the entry still have the old paths of its parts.
     let known =
         |(_, target): &(PathBuf, PathBuf)| ticket.moves.iter().skip(1).any(|step| step.from == *target);
-    let leaving = outside_links(place).map_err(files("reading the links of", place))?;
+    let leaving = outside_links(data_dir).map_err(files("reading the links of", data_dir))?;
     if !links.iter().all(known) || leaving.iter().any(|part| is_mount_point(part)) {
         return Ok(None);
     }
-    let mut moves = vec![PlannedMove { contents: is_mount_point(place), ..plan_move(&data, place)? }];
+    let mut moves = vec![PlannedMove { contents: is_mount_point(data_dir), ..plan_move(&data, data_dir)? }];
     for part in ticket.moves.iter().skip(1) {
         if !leaving.contains(&part.from) && persistent_identity(&part.from).is_ok() {
             return Ok(None);
@@ -145,22 +145,22 @@ impl PutBack {
 /// After a crash, completes a restore that has begun; otherwise cancels it. Returns true if the
 /// entry was restored.
 pub(super) fn resume(
-    aside: &Path,
+    new_entry: &Path,
     ticket: &mut Ticket,
     paths: &Paths,
     quarantine: &Path,
 ) -> Result<bool, DataDirError> {
     let is_emptied = ticket.put_back.as_ref().is_some_and(|back| back.emptied);
     if is_emptied || ticket.moves.first().is_some_and(has_begun) {
-        return perform(aside, ticket, paths, quarantine).map(|()| true);
+        return perform(new_entry, ticket, paths, quarantine).map(|()| true);
     }
     // The evidence is outdated.
-    remove_entry(aside).map(|()| false)
+    remove_entry(new_entry).map(|()| false)
 }
 
 /// Does the remaining steps.
 pub(super) fn perform(
-    aside: &Path,
+    new_entry: &Path,
     ticket: &mut Ticket,
     paths: &Paths,
     quarantine: &Path,
@@ -173,7 +173,7 @@ pub(super) fn perform(
         // again.
         back.emptied = true;
         ticket.put_back = Some(back.clone());
-        write_ticket(aside, ticket)?;
+        write_ticket(new_entry, ticket)?;
     }
     reached("restore-emptied");
     do_pending_moves(&back.moves, quarantine)?;
@@ -184,7 +184,7 @@ pub(super) fn perform(
     exchange::mark_as_replaced(paths, Some(back.minimum_lsn), true)?;
     remove_entry(&back.entry)?;
     ticket.done = true;
-    write_ticket(aside, ticket)
+    write_ticket(new_entry, ticket)
 }
 
 fn is_back(step: &PlannedMove) -> bool {

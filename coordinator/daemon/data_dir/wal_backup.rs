@@ -78,19 +78,19 @@ pub fn save(
     if let Some(directory) = existing_copy(paths, quarantine, &text) {
         return Ok(WalBackup { directory });
     }
-    let begun = UnfinishedEntry::new(quarantine, "fork", PART, "a repair could lose it")?;
-    let target = begun.path().join("pg_wal");
+    let unfinished = UnfinishedEntry::new(quarantine, "fork", PART, "a repair could lose it")?;
+    let target = unfinished.path().join("pg_wal");
     let copy_all = || {
         make_private(&target)?;
-        make_private(&begun.path().join("global"))?;
+        make_private(&unfinished.path().join("global"))?;
         names.iter().try_for_each(|name| copy(&wal.join(name), &target.join(name)))?;
-        copy(&paths.data_dir.join(CONTROL), &begun.path().join(CONTROL))?;
-        write(&begun.entry().join(SUMMARY), text.as_bytes(), 0o600)
+        copy(&paths.data_dir.join(CONTROL), &unfinished.path().join(CONTROL))?;
+        write(&unfinished.entry().join(SUMMARY), text.as_bytes(), 0o600)
     };
     if let Err(error) = copy_all() {
         // Delete the incomplete copy at once, because it may have taken the last free space.
-        let entry = begun.entry().to_owned();
-        drop(begun);
+        let entry = unfinished.entry().to_owned();
+        drop(unfinished);
         // If this fails too, the quarantine worker tries again.
         let _ = purge::resume_entry(&entry);
         let segments = names.iter().filter(|name| segment_number(name, size).is_some()).count();
@@ -98,7 +98,7 @@ pub fn save(
         let error = io::Error::new(error.kind(), format!("{error}; the copy needs {megabytes} MB"));
         return Err(files("copying the WAL that a repair may discard into", quarantine)(error));
     }
-    Ok(WalBackup { directory: begun.mark_complete(paths, None)? })
+    Ok(WalBackup { directory: unfinished.mark_complete(paths, None)? })
 }
 
 /// Returns the names of the history files, and of the segments from `from` on. Fails if a segment is
@@ -129,9 +129,9 @@ fn needed_files(wal: &Path, size: u64, own: Timeline, from: Option<Lsn>) -> io::
 fn existing_copy(paths: &Paths, quarantine: &Path, summary: &str) -> Option<PathBuf> {
     let control = fs::read(paths.data_dir.join(CONTROL)).ok()?;
     let is_same = |entry: &PathBuf| {
-        let there = |name: PathBuf, wanted: &[u8]| fs::read(name).is_ok_and(|found| found == wanted);
-        there(entry.join(SUMMARY), summary.as_bytes())
-            && there(entry.join(PART).join(CONTROL), &control)
+        let has_content = |name: PathBuf, wanted: &[u8]| fs::read(name).is_ok_and(|found| found == wanted);
+        has_content(entry.join(SUMMARY), summary.as_bytes())
+            && has_content(entry.join(PART).join(CONTROL), &control)
             && purge::read(entry).is_some_and(|ticket| ticket.done && ticket.to_delete.is_empty())
     };
     fs::read_dir(quarantine).ok()?.flatten().map(|entry| entry.path()).find(is_same)
@@ -149,21 +149,21 @@ pub fn resume(paths: &Paths, stopped: &Stopped) -> Result<Option<WalBackup>, Dat
     }
     let read = UnfinishedWork::Rewind.read(paths).map_err(files("reading the mark of", &paths.data_dir))?;
     let Some(directory) = read.filter(|mark| !mark.done).and_then(|mark| mark.log) else { return Ok(None) };
-    let kept = WalBackup { directory };
-    let log = kept.wal_directory();
-    if !log.is_dir() {
+    let backup = WalBackup { directory };
+    let saved_wal = backup.wal_directory();
+    if !saved_wal.is_dir() {
         return Ok(None);
     }
     let wal = paths.data_dir.join("pg_wal");
     let put_back = || {
-        for entry in fs::read_dir(&log)? {
+        for entry in fs::read_dir(&saved_wal)? {
             let entry = entry?;
             copy(&entry.path(), &wal.join(entry.file_name()))?;
         }
         sync_file_systems(std::slice::from_ref(&wal))
     };
     put_back().map_err(files("putting back the log of", &paths.data_dir))?;
-    Ok(Some(kept))
+    Ok(Some(backup))
 }
 
 /// Fails if a segment between the first and the last is missing. The timeline does not matter.

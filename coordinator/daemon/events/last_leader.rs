@@ -7,22 +7,22 @@ use api::wall_clock;
 use config::NodeName;
 use dcs::{ClusterView, Epoch, Failover, Moment, Timeline};
 
-/// Texts of `Member::state`, as Patroni writes them.
+/// The value of `Member::state` for a running server, as Patroni writes it.
 const RUNNING: &str = "running";
 
-/// The end of a leader.
+/// A time without a leader, and its cause.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Outage {
-    /// The leader.
+    /// The old leader.
     pub from: NodeName,
     /// An operator asked for another leader, or the leader itself did.
     pub planned: bool,
     /// Why the leader itself asked for it.
-    asked: Option<String>,
+    request_reason: Option<String>,
     /// When it was seen.
     at: Moment,
     /// How long before that the leader may have ended.
-    before: Duration,
+    unnoticed: Duration,
     /// Its last state.
     state: String,
     /// The lease ran out.
@@ -33,14 +33,14 @@ impl Outage {
     /// How long there was no leader, until `now`. If the lease ran out, this begins with its last
     /// renewal.
     pub fn duration(&self, now: Moment) -> Duration {
-        now.since(self.at) + self.before
+        now.since(self.at) + self.unnoticed
     }
 
-    /// The reason, as a sentence without its end.
+    /// The reason, as a sentence without a full stop.
     pub fn reason(&self) -> String {
         let from = &self.from;
         match self.state.as_str() {
-            _ if self.asked.is_some() => self.asked.clone().unwrap_or_default(),
+            _ if self.request_reason.is_some() => self.request_reason.clone().unwrap_or_default(),
             _ if self.planned => "an operator asked for it".to_owned(),
             RUNNING if self.expired => {
                 format!(
@@ -62,7 +62,7 @@ struct RecordedLeader {
     epoch: Epoch,
     state: String,
     /// Since when its server does not run.
-    down: Option<Moment>,
+    down_since: Option<Moment>,
     /// Its server did the work of a leader.
     served: bool,
     /// The history has the row of its promotion, or it leads without a promotion.
@@ -82,16 +82,16 @@ impl RecordedLeader {
         let has_row = last_row.is_none_or(|row| row.leader.as_deref() == Some(self.name.as_str()))
             && member.wal.timeline == Some(Timeline(next_timeline));
         self.in_history |= runs && (member.role == "standby_leader" || (member.role == "primary" && has_row));
-        self.down = if runs { None } else { self.down.or(Some(now)) };
+        self.down_since = if runs { None } else { self.down_since.or(Some(now)) };
     }
 
     fn end(self, view: &ClusterView, ttl: Duration, now: Moment) -> Outage {
         let expired = !view.members.contains_key(&self.name);
         Outage {
             planned: self.request.as_ref().is_some_and(is_due),
-            asked: self.request.and_then(|request| request.reason),
-            at: self.down.unwrap_or(now),
-            before: if expired && self.down.is_none() { ttl } else { Duration::ZERO },
+            request_reason: self.request.and_then(|request| request.reason),
+            at: self.down_since.unwrap_or(now),
+            unnoticed: if expired && self.down_since.is_none() { ttl } else { Duration::ZERO },
             from: self.name,
             state: self.state,
             expired,
@@ -134,7 +134,7 @@ impl LastLeader {
                 name: leader.name.clone(),
                 epoch: leader.epoch,
                 state: RUNNING.to_owned(),
-                down: None,
+                down_since: None,
                 served: false,
                 in_history: false,
                 request: None,
@@ -151,8 +151,8 @@ impl LastLeader {
     /// Why the leader has changed, until the history has it. A later promotion of the same leader,
     /// such as after a restore, has another cause.
     pub fn cause(&self) -> Option<String> {
-        let is_told = self.leading.as_ref().is_some_and(|leading| leading.in_history);
-        let outage = self.outage.as_ref().filter(|_| !is_told)?;
+        let is_recorded = self.leading.as_ref().is_some_and(|leading| leading.in_history);
+        let outage = self.outage.as_ref().filter(|_| !is_recorded)?;
         let kind = if outage.planned { "switchover" } else { "failover" };
         Some(format!("{kind} from {}: {}", outage.from, outage.reason()))
     }

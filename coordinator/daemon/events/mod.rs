@@ -28,7 +28,7 @@ use crate::log::retries::Retries;
 use crate::postgres::{Paths, files, run_blocking};
 use crate::settings::Settings;
 
-/// Longest time between two looks. Requests for an approval are in a file, so they wake nothing.
+/// Longest time between two checks. Requests for an approval are in a file, so they must be polled.
 const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// What the main loop knows about this node.
@@ -55,7 +55,7 @@ impl LocalState {
         if !hooks.has_receiver() {
             return Self::default();
         }
-        let works = match status.postgres.role {
+        let is_serving = match status.postgres.role {
             PostgresRole::StandbyLeader => status.postgres.state == PostgresState::Running,
             _ => status.postgres.writable,
         };
@@ -66,7 +66,7 @@ impl LocalState {
             hooks: hooks.clone(),
             scope: status.scope.clone(),
             name: Some(status.name.clone()),
-            leads: works && status.lease.is_some() && status.postgres.state == PostgresState::Running,
+            leads: is_serving && status.lease.is_some() && status.postgres.state == PostgresState::Running,
             timeline: server.and_then(|server| server.timeline).unwrap_or_default(),
             ttl: status.settings.ttl,
             backup_error: status.backups.error.clone(),
@@ -78,7 +78,7 @@ impl LocalState {
     }
 }
 
-/// The events of this node. Clones are the same.
+/// The events of this node. Clones share one state.
 #[derive(Debug, Clone, Default)]
 pub struct Events {
     local: watch::Sender<LocalState>,
@@ -88,10 +88,10 @@ pub struct Events {
 impl Events {
     /// Notes the settings and the state of this node. Called after each cycle; it never waits.
     pub fn note(&self, settings: &Settings, status: &NodeStatus) {
-        let now = LocalState::of(settings, status);
+        let current = LocalState::of(settings, status);
         self.local.send_if_modified(|local| {
-            let changed = *local != now;
-            *local = now;
+            let changed = *local != current;
+            *local = current;
             changed
         });
     }
@@ -129,16 +129,16 @@ impl Events {
                 // The sender is in `self`.
                 _ = changes.changed() => {}
                 Ok(()) = seen.changed() => {}
-                () = settle(dispatcher.as_mut()) => {}
+                () = wait_for_task(dispatcher.as_mut()) => {}
                 () = tokio::time::sleep(Moment::now().until(wake)), if is_on => {}
             }
         }
     }
 }
 
-async fn settle(dispatcher: Option<&mut EventDispatcher>) {
+async fn wait_for_task(dispatcher: Option<&mut EventDispatcher>) {
     match dispatcher {
-        Some(dispatcher) => dispatcher.settle().await,
+        Some(dispatcher) => dispatcher.wait_for_task().await,
         None => std::future::pending().await,
     }
 }
@@ -151,7 +151,7 @@ async fn waiting_approvals(paths: &Paths) -> Vec<ApprovalRequest> {
     tokio::time::timeout(MAX_CHECK_INTERVAL, read).await.ok().and_then(Result::ok).unwrap_or_default()
 }
 
-/// The notebook, with its file and the events on their way.
+/// The event queue, with the tasks that save it to its file and send its events.
 struct EventDispatcher {
     file: PathBuf,
     queue: EventQueue,
@@ -199,7 +199,7 @@ impl EventDispatcher {
     }
 
     /// Waits until an event was sent, or the file was written.
-    async fn settle(&mut self) {
+    async fn wait_for_task(&mut self) {
         tokio::select! {
             Some(written) = self.saving.join_next() => {
                 let what = "save the events that were not sent yet";

@@ -21,12 +21,12 @@ const MEMBER_LOST_DELAY: Duration = Duration::from_secs(30);
 /// After this time the leader has reported a lost member, and the others forget it.
 const MEMBER_FORGET_DELAY: Duration = Duration::from_secs(120);
 /// How often an event is sent at most. With the pauses this takes about an hour.
-const TRIES: u32 = 12;
+const MAX_TRIES: u32 = 12;
 /// The pause after the first try. It doubles with each try.
 const FIRST_PAUSE: Duration = Duration::from_secs(5);
 const LONGEST_PAUSE: Duration = Duration::from_secs(600);
 /// How many events wait at most for each receiver. If there are more, the oldest is dropped.
-const WAITING: usize = 100;
+const MAX_WAITING: usize = 100;
 
 /// A receiver of events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -70,7 +70,7 @@ pub(super) struct ClusterEvent {
     pub member: String,
     /// When it was noticed, in ISO 8601.
     pub time: String,
-    /// All of it in one or two sentences.
+    /// A description in one or two sentences.
     pub text: String,
     /// The fields of this kind.
     #[serde(flatten)]
@@ -86,7 +86,7 @@ struct UnsentEvent {
     #[serde(skip)]
     due: Moment,
     #[serde(skip)]
-    is_sent_now: bool,
+    is_sending: bool,
 }
 
 /// The state that events have reported already.
@@ -116,7 +116,7 @@ pub(super) struct EventQueue {
 }
 
 impl EventQueue {
-    /// Reads the file of an earlier run. Without one, all is as it should be.
+    /// Reads the file of an earlier run. Returns an empty queue if there is no usable file.
     pub fn load(file: &Path, scope: &str) -> Self {
         let read = std::fs::read(file).and_then(|text| Ok(serde_json::from_slice::<Self>(&text)?));
         match read {
@@ -130,7 +130,7 @@ impl EventQueue {
         Self { scope: scope.to_owned(), ..Self::default() }
     }
 
-    /// Compares the state of the cluster with what was told, and adds an event for each difference.
+    /// Compares the state of the cluster with the reported one, and adds an event for each difference.
     pub fn add_changes(
         &mut self,
         local: &LocalState,
@@ -140,16 +140,16 @@ impl EventQueue {
         now: Moment,
     ) {
         let Some(me) = &local.name else { return };
-        let mut news = Vec::new();
+        let mut new_events = Vec::new();
         if let Some(view) = view {
-            news.extend(self.leader_event(local, me, view, outage, now));
-            news.extend(self.member_events(local, me, view, now));
+            new_events.extend(self.leader_event(local, me, view, outage, now));
+            new_events.extend(self.member_events(local, me, view, now));
         }
-        news.extend(self.approval_events(me, waiting));
-        news.extend(self.backup_event(&local.backup_error));
-        news.extend(local.failed_drill.as_ref().and_then(|(ended, why)| self.drill_event(*ended, why)));
-        news.extend(self.problem_events(me, &local.problems));
-        for NewEvent { kind, key, text, details } in news {
+        new_events.extend(self.approval_events(me, waiting));
+        new_events.extend(self.backup_event(&local.backup_error));
+        new_events.extend(local.failed_drill.as_ref().and_then(|(ended, why)| self.drill_event(*ended, why)));
+        new_events.extend(self.problem_events(me, &local.problems));
+        for NewEvent { kind, key, text, details } in new_events {
             let event = ClusterEvent {
                 id: [&self.scope, kind, &key].map(|part| part.replace(' ', "_")).join("/"),
                 event: kind.to_owned(),
@@ -160,7 +160,7 @@ impl EventQueue {
                 details,
             };
             tracing::info!("event {}: {}", event.event, event.text);
-            // A receiver that fails cannot be told about that.
+            // Do not send a receiver the event about its own failure.
             let about = event.details.get("what").and_then(Value::as_str);
             for destination in
                 EventReceiver::ALL.into_iter().filter(|destination| about != Some(destination.retry_name()))
@@ -174,13 +174,13 @@ impl EventQueue {
 
     fn add(&mut self, destination: EventReceiver, event: &ClusterEvent) {
         let queue = self.waiting.entry(destination).or_default();
-        if queue.len() >= WAITING
+        if queue.len() >= MAX_WAITING
             && let Some(dropped) = queue.pop_front()
         {
-            tracing::error!("{WAITING} events wait, so this one is not sent: {}", dropped.event.text);
+            tracing::error!("{MAX_WAITING} events wait, so this one is not sent: {}", dropped.event.text);
         }
         let due = Moment::default();
-        queue.push_back(UnsentEvent { event: event.clone(), tries: 0, due, is_sent_now: false });
+        queue.push_back(UnsentEvent { event: event.clone(), tries: 0, due, is_sending: false });
     }
 
     /// A new leader reports itself. The others only note it.
@@ -282,17 +282,17 @@ impl EventQueue {
         let before = std::mem::replace(&mut self.told.approvals, waiting.iter().map(ticket).collect());
         let new = waiting.iter().filter(|request| !before.contains(&ticket(request)));
         new.map(|request| {
-            let by = request.requester.name.as_deref().unwrap_or("a program");
-            let (act, object) = (request.subject.action.command_name(), &request.subject.object);
+            let requester = request.requester.name.as_deref().unwrap_or("a program");
+            let (action, object) = (request.subject.action.command_name(), &request.subject.object);
             let short: String = ticket(request).chars().take(8).collect();
             let text = format!(
-                "{by} asks to {act} {object}, and a second person must agree within {} minutes. Reason: {}. To agree: \
+                "{requester} asks to {action} {object}, and a second person must agree within {} minutes. Reason: {}. To agree: \
                  matriarchctl approvals agree {} {me} {short}",
                 request.lasts.as_secs() / 60,
                 request.reason,
                 self.scope
             );
-            let details = json!({"ticket": ticket(request), "act": act, "object": object, "by": by, "reason": request.reason});
+            let details = json!({"ticket": ticket(request), "act": action, "object": object, "by": requester, "reason": request.reason});
             NewEvent::new("approval_waits", ticket(request), text, details)
         })
         .collect()
@@ -333,19 +333,19 @@ impl EventQueue {
         .collect()
     }
 
-    /// Returns the oldest event for each receiver, if it is due. It counts as on its way.
+    /// Returns the oldest event for each receiver, if it is due, and marks it as being sent.
     pub fn due(&mut self, now: Moment) -> Vec<(EventReceiver, ClusterEvent)> {
         let first = |(destination, queue): (&EventReceiver, &mut VecDeque<UnsentEvent>)| {
-            let first = queue.front_mut().filter(|first| !first.is_sent_now && first.due <= now)?;
-            first.is_sent_now = true;
+            let first = queue.front_mut().filter(|first| !first.is_sending && first.due <= now)?;
+            first.is_sending = true;
             Some((*destination, first.event.clone()))
         };
         self.waiting.iter_mut().filter_map(first).collect()
     }
 
-    /// When an event must be sent again. Far in the future if there is none.
+    /// When an event must be sent again. After [`LONGEST_PAUSE`] if there is none.
     pub fn next_try(&self) -> Moment {
-        let waiting = self.waiting.values().filter_map(VecDeque::front).filter(|first| !first.is_sent_now);
+        let waiting = self.waiting.values().filter_map(VecDeque::front).filter(|first| !first.is_sending);
         waiting.map(|first| first.due).min().unwrap_or(Moment::now() + LONGEST_PAUSE)
     }
 
@@ -354,21 +354,21 @@ impl EventQueue {
         &mut self,
         destination: EventReceiver,
         id: &str,
-        done: Result<(), String>,
+        result: Result<(), String>,
         now: Moment,
     ) {
         let Some(queue) = self.waiting.get_mut(&destination) else { return };
         let Some(first) = queue.front_mut().filter(|first| first.event.id == id) else { return };
-        first.is_sent_now = false;
+        first.is_sending = false;
         first.tries += 1;
-        match done {
-            Err(error) if first.tries < TRIES => {
+        match result {
+            Err(error) if first.tries < MAX_TRIES => {
                 let pause = FIRST_PAUSE.saturating_mul(1 << (first.tries - 1)).min(LONGEST_PAUSE);
                 first.due = now + pause;
                 tracing::warn!("an event was not sent, and is tried again in {pause:?}: {error}");
             }
             Err(error) => {
-                tracing::error!("an event was not sent in {TRIES} tries: {}: {error}", first.event.text);
+                tracing::error!("an event was not sent in {MAX_TRIES} tries: {}: {error}", first.event.text);
                 queue.pop_front();
             }
             Ok(()) => drop(queue.pop_front()),
@@ -513,7 +513,7 @@ mod tests {
             book.note_attempt(way, &event.id, Err("refused".to_owned()), now);
             (now, tries) = (now + LONGEST_PAUSE, tries + 1);
         }
-        assert_eq!((tries, kinds(&book).len()), (TRIES, 0));
+        assert_eq!((tries, kinds(&book).len()), (MAX_TRIES, 0));
         book.add_changes(&local(true, 1), None, &[], None, now);
         book.add_changes(&failing, None, &[], None, now);
         let (way, event) = book.due(now).pop().unwrap();
@@ -530,10 +530,10 @@ mod tests {
         both.problems.insert(EventReceiver::Webhook.retry_name().to_owned(), problem());
         book.add_changes(&both, None, &[], None, at(0));
         assert_eq!(book.waiting.keys().copied().collect::<Vec<_>>(), [EventReceiver::Command]);
-        for number in 0..WAITING {
+        for number in 0..MAX_WAITING {
             both.problems.insert(format!("write file {number}"), problem());
         }
         book.add_changes(&both, None, &[], None, at(1));
-        assert!(book.waiting.values().all(|queue| queue.len() == WAITING));
+        assert!(book.waiting.values().all(|queue| queue.len() == MAX_WAITING));
     }
 }

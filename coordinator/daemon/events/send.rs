@@ -36,9 +36,9 @@ pub(super) async fn send(
             // This client has no login: the address does not belong to a member.
             let client = RestClient::new(&ClientSettings::default()).map_err(|error| error.to_string())?;
             // An error has the URL, which may contain a secret.
-            let hidden = |text: String| text.replace(url.as_str(), "matriarch.event_webhook");
+            let hide_url = |text: String| text.replace(url.as_str(), "matriarch.event_webhook");
             let answer = client.ask("POST", url, Some(&body), WEBHOOK_TIMEOUT).await;
-            let answer = answer.map_err(|error| hidden(error.to_string()))?;
+            let answer = answer.map_err(|error| hide_url(error.to_string()))?;
             match answer.code {
                 200..=299 => Ok(()),
                 code => Err(format!("matriarch.event_webhook answered {code}")),

@@ -22,7 +22,7 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum age of a result while the server answers.
 const MAX_AGE: Duration = Duration::from_secs(3);
 /// The maximum age if there is little free space, or if the directory could not be read.
-const JUST_NOW: Duration = Duration::from_millis(500);
+const SHORT_MAX_AGE: Duration = Duration::from_millis(500);
 
 /// The result of one read of the data directory.
 #[derive(Debug, Clone)]
@@ -83,14 +83,14 @@ pub struct DataDirReader {
 }
 
 impl DataDirReader {
-    /// Reads the directory again if the last result is old, or if `now` is true.
-    pub async fn refresh(&mut self, paths: &Paths, now: bool) {
+    /// Reads the directory again if the last result is old, or if `force` is true.
+    pub async fn refresh(&mut self, paths: &Paths, force: bool) {
         let at = Moment::now();
         let before = self.free_space;
         let readable =
             self.last_result().is_none_or(|found| !matches!(found.contents, DataDirContents::Unreadable(_)));
-        let lately = if before == FreeSpace::Enough && readable { MAX_AGE } else { JUST_NOW };
-        if !now && self.found.as_ref().is_some_and(|(seen, _)| at.since(*seen) < lately) {
+        let max_age = if before == FreeSpace::Enough && readable { MAX_AGE } else { SHORT_MAX_AGE };
+        if !force && self.found.as_ref().is_some_and(|(read_at, _)| at.since(*read_at) < max_age) {
             return;
         }
         loop {
@@ -177,12 +177,12 @@ fn contents(paths: &Paths) -> DataDirContents {
 }
 
 /// Less free space than this counts as full, in bytes. A table can grow by half of it at once.
-const NOTHING: u64 = 1 << 20;
+const FULL_BYTES: u64 = 1 << 20;
 /// A full volume counts as full until this much is free, in bytes. Space from one removed WAL file
 /// is soon used again.
-const ENOUGH: u64 = 64 << 20;
+const RECOVERED_BYTES: u64 = 64 << 20;
 /// With less free space than this, in bytes, the space is checked more often.
-const LITTLE: u64 = 4 << 30;
+const LOW_BYTES: u64 = 4 << 30;
 
 /// The free space.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -210,9 +210,9 @@ impl FreeSpace {
 
     fn of(free: u64, before: Self) -> Self {
         match free {
-            0..NOTHING => Self::Nothing,
-            NOTHING..ENOUGH if before == Self::Nothing => Self::Nothing,
-            NOTHING..LITTLE => Self::Little,
+            0..FULL_BYTES => Self::Nothing,
+            FULL_BYTES..RECOVERED_BYTES if before == Self::Nothing => Self::Nothing,
+            FULL_BYTES..LOW_BYTES => Self::Little,
             _ => Self::Enough,
         }
     }
@@ -259,11 +259,11 @@ impl Instance {
     /// The current state of the data directory.
     pub fn data(&self, settings: &Settings, unfinished: Option<Unfinished>) -> DataDirState {
         let dir = settings.paths.data_dir.display();
-        let hangs = self.disk.read_duration();
-        if hangs >= settings.cluster.ttl.max(DISK_TIMEOUT) {
+        let read_time = self.disk.read_duration();
+        if read_time >= settings.cluster.ttl.max(DISK_TIMEOUT) {
             return DataDirState::Unreadable(format!(
                 "{dir}: the disk has not answered for {} s",
-                hangs.as_secs()
+                read_time.as_secs()
             ));
         }
         let Some(found) = self.disk.last_result() else { return DataDirState::NotRead };

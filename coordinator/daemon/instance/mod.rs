@@ -39,7 +39,7 @@ const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 const CONNECTION_TEST_INTERVAL: Duration = Duration::from_millis(300);
 /// How long the last status of a primary is valid without an event: almost two checks.
 const MAX_STATUS_AGE: Duration = Duration::from_millis(1900);
-/// The same if nothing is written. It is as long as the data directory check (`disk`).
+/// The same if nothing is written: almost two checks at `IDLE_QUERY_INTERVAL`.
 const MAX_IDLE_STATUS_AGE: Duration = Duration::from_millis(3900);
 /// Delay before a refused login is tried again.
 const LOGIN_RETRY_DELAY: Duration = Duration::from_secs(2);
@@ -60,7 +60,7 @@ pub struct Instance {
     /// The last status of this postmaster.
     known: Option<ServerStatus>,
     /// Process ID of the last known postmaster.
-    known_server: Option<u32>,
+    known_pid: Option<u32>,
     /// When the server stopped or began to stop.
     ending: ServerEnding,
     /// How far the server has written or replayed its WAL.
@@ -167,12 +167,12 @@ impl Instance {
     /// Returns true if a healthy primary needs no new status query.
     pub fn quick_check(&self, settings: &Settings) -> bool {
         let now = Moment::now();
-        let stands = if self.wal.unchanged {
+        let max_age = if self.wal.unchanged {
             MAX_IDLE_STATUS_AGE
         } else {
             MAX_STATUS_AGE.min(settings.cluster.loop_wait)
         };
-        let is_recent = now.since(self.health.last_asked) < stands;
+        let is_recent = now.since(self.health.last_asked) < max_age;
         let primary = self.status.as_ref().is_some_and(|(_, server_status)| !server_status.in_recovery);
         let usable = self.session.as_ref().is_some_and(|session| session.is_usable());
         let runs = self.postmaster.as_ref().is_some_and(|postmaster| !postmaster.is_frozen());
@@ -182,14 +182,14 @@ impl Instance {
     /// Interval until the next check without an event. `waits` means that commits wait for a
     /// standby, which may have failed.
     pub fn check_interval(&self, waits: bool) -> Duration {
-        let lets_in = self.health.refusing_since.is_none() && self.health.locked_out.is_none();
+        let accepts = self.health.refusing_since.is_none() && self.health.locked_out.is_none();
         match &self.status {
             Some((_, server_status))
-                if self.wal.unchanged && (server_status.in_recovery || (lets_in && !waits)) =>
+                if self.wal.unchanged && (server_status.in_recovery || (accepts && !waits)) =>
             {
                 IDLE_QUERY_INTERVAL
             }
-            Some(_) if lets_in => QUERY_INTERVAL,
+            Some(_) if accepts => QUERY_INTERVAL,
             _ => QUERY_INTERVAL_AFTER_FAILURE,
         }
     }
@@ -272,12 +272,12 @@ impl Instance {
     /// Returns true once for each new postmaster, when its `postmaster.pid` is complete.
     pub fn is_new(&mut self, settings: &Settings) -> bool {
         let Some(pid) = self.postmaster.as_ref().map(|postmaster| postmaster.pid()) else { return false };
-        if self.known_server == Some(pid) {
+        if self.known_pid == Some(pid) {
             return false;
         }
         let file = PidFile::read(&settings.paths.pid_file()).filter(|file| !file.status.is_empty());
         let Some(file) = file else { return false };
-        self.known_server = Some(pid);
+        self.known_pid = Some(pid);
         self.health.other_host =
             connection_test::other_host(&settings.server.host, &file, &settings.paths.data_dir);
         true
@@ -398,12 +398,12 @@ impl Instance {
 impl Instance {
     pub(super) async fn query_status(&mut self, settings: &Settings) {
         // If the session has ended, the server may still run: try a second session.
-        for last in [false, true] {
+        for is_last_try in [false, true] {
             let now = Moment::now();
             let Some(session) = self.connect(settings, now).await else { return };
             match session.status().await {
                 Ok(server_status) => return self.store_status(settings, server_status, now).await,
-                Err(error) if !last && error.is_end() => self.session = None,
+                Err(error) if !is_last_try && error.is_end() => self.session = None,
                 Err(error) => {
                     if let Some(why) =
                         error.server_error().filter(|why| self.log_limit.allows("look", why, now))
@@ -527,8 +527,8 @@ impl Instance {
         if self.health.refusing_since.is_some_and(|since| now.since(since) > REFUSAL_TIMEOUT) {
             return self.note_no_answer(now);
         }
-        if let Some((seen, _)) = &mut self.status {
-            *seen = at.max(*seen);
+        if let Some((checked_at, _)) = &mut self.status {
+            *checked_at = at.max(*checked_at);
         }
     }
 

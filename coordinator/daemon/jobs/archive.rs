@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
@@ -45,10 +45,10 @@ pub async fn setting(context: &JobContext, name: &str) -> Option<String> {
 /// Name of this work in the list of failed tasks.
 const CATCH_UP: &str = "archive what this server wrote as the leader";
 /// Name of the problem that the archive has a gap.
-const WHOLE: &str = "keep the archive without a hole";
+const NO_GAP: &str = "keep the archive without a hole";
 
 /// The parameter that limits how much WAL Postgres keeps.
-const KEEP: &str = "wal_keep_size";
+const WAL_KEEP_SIZE: &str = "wal_keep_size";
 
 /// Returns the configuration of a standby. If this server has WAL that the archive lacks, Postgres
 /// keeps its WAL as long as the disk has room: a standby would remove it at the next restart point.
@@ -66,7 +66,7 @@ pub async fn standby_conf(
         mode = read_parameter(&settings.paths, "archive_mode").await;
     }
     if mode.as_deref() == Some("on") {
-        let configured = conf.parameters.get(KEEP).and_then(|size| quantity::mebibytes(size));
+        let configured = conf.parameters.get(WAL_KEEP_SIZE).and_then(|size| quantity::mebibytes(size));
         let (paths, reserve) = (settings.paths.clone(), settings.postgres.matriarch.min_free_space);
         let room = match run_blocking(move || wal_space_mb(&paths, reserve)).await {
             Ok(room) => room,
@@ -75,11 +75,11 @@ pub async fn standby_conf(
                 tracing::warn!("it is not known if this server has WAL that the archive lacks: {error}");
                 let paths = settings.paths.clone();
                 let written = run_blocking(move || replication::settings(&paths)).await.unwrap_or_default();
-                written.get(KEEP).and_then(|size| quantity::mebibytes(size))
+                written.get(WAL_KEEP_SIZE).and_then(|size| quantity::mebibytes(size))
             }
         };
         if let Some(room) = room.filter(|room| configured.is_none_or(|configured| *room > configured)) {
-            conf.parameters.insert(KEEP.to_owned(), format!("{room}MB"));
+            conf.parameters.insert(WAL_KEEP_SIZE.to_owned(), format!("{room}MB"));
         }
     }
     conf
@@ -105,9 +105,9 @@ pub type ArchiveBacklog = Vec<String>;
 pub async fn archive_backlog(context: &JobContext, mut before: ArchiveBacklog) -> (ArchiveBacklog, bool) {
     let retries = &context.retries;
     let paths = context.settings.paths.clone();
-    let (looked, of) = (paths.clone(), paths.clone());
-    let is_standby = move || of.standby_signal().exists();
-    let mut waiting = match run_blocking(move || unarchived(&looked)).await {
+    let (list_paths, signal_paths) = (paths.clone(), paths.clone());
+    let is_standby = move || signal_paths.standby_signal().exists();
+    let mut waiting = match run_blocking(move || unarchived(&list_paths)).await {
         Ok(waiting) => waiting,
         Err(error) => {
             retries.failed(CATCH_UP, &error, "correct this error of pg_wal; it is tried again automatically");
@@ -143,7 +143,11 @@ pub async fn archive_backlog(context: &JobContext, mut before: ArchiveBacklog) -
         tracing::error!(
             "the archive has a hole that no restore gets past: {what}. Take a new base backup now"
         );
-        retries.state(WHOLE, Some(what), "take a new base backup; the next start of the daemon forgets this");
+        retries.state(
+            NO_GAP,
+            Some(what),
+            "take a new base backup; the next start of the daemon forgets this",
+        );
     }
     let restore = setting(context, RESTORE).await;
     match archive_files(&paths, waiting.clone(), &command, restore.as_deref(), is_standby).await {
@@ -289,7 +293,7 @@ pub async fn skip_segments_of_copy(context: &JobContext) -> io::Result<()> {
 const SKIP_HISTORY: &str = "pg_wal/matriarch.skip-history";
 
 /// How many later timelines are looked for in the archive, at most.
-const TIMELINES: u32 = 1000;
+const MAX_TIMELINES: u32 = 1000;
 
 /// Hides timelines of the archive from a standby that starts now. It would choose the latest one, and
 /// then fail at each start or follow the wrong primary. There are two kinds: timelines after that of the
@@ -309,14 +313,15 @@ pub async fn hide_foreign_timeline(
     let command = conf.recovery.as_mut().and_then(|recovery| recovery.get_mut(RESTORE));
     let Some(command) = command.filter(|command| !command.is_empty()) else { return Ok(()) };
     let leader = context.view.leader.as_ref().and_then(|leader| context.view.members.get(&leader.name));
-    let leaders = leader.and_then(|leader| leader.wal.timeline).filter(|_| follows);
+    let leader_tli = leader.and_then(|leader| leader.wal.timeline).filter(|_| follows);
     let paths = &context.settings.paths;
     let mut hidden = None;
     // A standby cluster may have only the archive to learn that it must be rewound.
     if context.settings.cluster.standby_cluster.is_none() {
         let mut usable = own.0;
-        for number in
-            (own.0..leaders.map_or(u32::MAX, |leaders| leaders.0)).take(TIMELINES as usize).map(|n| n + 1)
+        for number in (own.0..leader_tli.map_or(u32::MAX, |leader_tli| leader_tli.0))
+            .take(MAX_TIMELINES as usize)
+            .map(|n| n + 1)
         {
             let Some(history) = fetch_history(paths, command, number).await? else { break };
             if history.iter().any(|switch| switch.timeline == own && switch.at >= reached) {
@@ -325,8 +330,8 @@ pub async fn hide_foreign_timeline(
             hidden = (usable < number).then_some(usable + 1);
         }
     }
-    if let (None, Some(leaders)) = (hidden, leaders) {
-        let next = leaders.0.saturating_add(1);
+    if let (None, Some(leader_tli)) = (hidden, leader_tli) {
+        let next = leader_tli.0.saturating_add(1);
         hidden = fetch_history(paths, command, next).await?.map(|_| next);
     }
     let mark = paths.data_dir.join(SKIP_HISTORY);
@@ -341,7 +346,7 @@ pub async fn hide_foreign_timeline(
     Ok(())
 }
 
-/// Reads the history of a timeline from the archive. `None` if it is not there, or does not come.
+/// Reads the history of a timeline from the archive. `None` if it is missing or the command fails.
 async fn fetch_history(paths: &Paths, command: &str, number: u32) -> io::Result<Option<Vec<TimelineSwitch>>> {
     let (file, removed) = (paths.data_dir.join(SKIP_HISTORY), paths.data_dir.join(SKIP_HISTORY));
     run_blocking(move || files::remove(&removed)).await?;
@@ -394,24 +399,28 @@ const READ_PARAMETER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Returns a parameter from the files of a stopped server, including `postgresql.base.conf` and
 /// `ALTER SYSTEM`. Returns `None` if it is empty or cannot be read.
 pub async fn read_parameter(paths: &Paths, name: &str) -> Option<String> {
-    let read = Program::new(paths.program("postgres"))
+    let program = Program::new(paths.program("postgres"))
         .args(["-C", name])
         .args(paths.server_arguments(&paths.conf()))
         .in_c_locale();
-    let output = read.succeed(READ_PARAMETER_TIMEOUT).await.ok()?.text();
+    let output = program.succeed(READ_PARAMETER_TIMEOUT).await.ok()?.text();
     Some(output.trim_end().to_owned()).filter(|value| !value.is_empty())
 }
 
-/// Time limit for one file if others wait, because an archive that hangs must not delay a repair.
+/// Time limit for one of several files. It is short, because a hanging archive must not delay a repair.
 const TIMEOUT_PER_FILE: Duration = Duration::from_secs(60);
 /// Number of failures in a row after which the archive counts as unavailable.
-const FAILURES: u32 = 3;
+const MAX_FAILURES: u32 = 3;
 
 /// Returns WAL files of this server that are not archived yet (`*.ready`). Timeline history files
 /// come first, because backup tools need them.
 pub fn unarchived(paths: &Paths) -> io::Result<Vec<String>> {
     let wal = paths.wal();
     let mut names = Vec::new();
+    // An unfinished `pg_rewind` has left files of its source, perhaps only a part of each.
+    if UnfinishedWork::Rewind.read(paths)?.is_some_and(|mark| !mark.done && mark.log.is_some()) {
+        return Ok(names);
+    }
     let entries = match fs::read_dir(wal.join("archive_status")) {
         // Postgres creates the directory at its next start.
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(names),
@@ -427,19 +436,19 @@ pub fn unarchived(paths: &Paths) -> io::Result<Vec<String>> {
 }
 
 /// Archives these files of [`unarchived`]. A standby would not archive them, and a rewind would
-/// delete them (P237, B49). Stops if `may` returns false or the archive fails. Returns the remaining
-/// files.
+/// delete them (P237, B49). Stops if `may_continue` returns false or the archive fails. Returns the
+/// remaining files.
 pub async fn archive_files(
     paths: &Paths,
     names: Vec<String>,
     archive_command: &str,
     restore_command: Option<&str>,
-    may: impl Fn() -> bool,
+    may_continue: impl Fn() -> bool,
 ) -> Result<Vec<String>, RewindError> {
     let status = paths.wal().join("archive_status");
     let (mut left, mut failures) = (Vec::new(), 0);
     for name in names {
-        if failures >= FAILURES || !may() {
+        if failures >= MAX_FAILURES || !may_continue() {
             left.push(name);
             continue;
         }
@@ -478,19 +487,46 @@ async fn is_archived(paths: &Paths, restore_command: Option<&str>, name: &str) -
     restored.is_ok_and(|output| output.code == Some(0)) && same.await.unwrap_or(false)
 }
 
-/// Time limit for the question if the archive has a file.
+/// Time limit for checking whether the archive has a file.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Returns true if the archive has this file. It is fetched to `to`, and removed again.
 ///
 /// # Errors
-/// If the tool does not say that the file is missing. pgBackRest and Barman end with status 1
-/// then, and WAL-G with 74.
+/// Fails if the command neither delivers the file nor reports it as missing. For a missing file,
+/// pgBackRest and Barman exit with status 1, and WAL-G with 74.
 pub async fn has(paths: &Paths, fetch: &str, name: &str, to: PathBuf) -> anyhow::Result<bool> {
     let output = shell(paths, fetch, name, &to.display().to_string()).run(LOOKUP_TIMEOUT).await?;
     run_blocking(move || files::remove(&to)).await?;
     ensure!(matches!(output.code, Some(0 | 1 | 74)), "the archive cannot be read: {}", output.tail());
     Ok(output.code == Some(0))
+}
+
+/// Looks for the segments that the archive lacks. `newest_first` ends at one that the archive has, or at
+/// one that this server does not have either. Returns the missing ones, and that lost one.
+///
+/// The oldest comes first. If the newest were archived first, a search after an interruption would end there.
+///
+/// # Errors
+/// If the archive or `pg_wal` cannot be read.
+pub async fn missing_segments(
+    paths: &Paths,
+    fetch: &str,
+    newest_first: impl Iterator<Item = String>,
+    folder: &Path,
+) -> anyhow::Result<(Vec<String>, Option<String>)> {
+    let mut missing = Vec::new();
+    for name in newest_first {
+        if has(paths, fetch, &name, folder.join(&name)).await? {
+            break;
+        }
+        let segment = paths.wal().join(&name);
+        if !run_blocking(move || segment.try_exists()).await? {
+            return Ok((missing, Some(name)));
+        }
+        missing.insert(0, name);
+    }
+    Ok((missing, None))
 }
 
 /// Copies a segment of `pg_wal`, so that no checkpoint recycles it while it is archived. Returns false if
@@ -526,19 +562,19 @@ pub(super) fn command_for_wal_file(paths: &Paths, command: &str, segment: &str) 
 
 /// Creates an archive or restore command as Postgres runs it: with a shell, in the data directory.
 /// This is the operator's own text. No other commands use a shell.
-pub fn shell(paths: &Paths, command: &str, segment: &str, place: &str) -> Program {
+pub fn shell(paths: &Paths, command: &str, segment: &str, path: &str) -> Program {
     let mut text = String::new();
     let mut chars = command.chars();
     while let Some(char) = chars.next() {
         match (char, char == '%') {
             (_, true) => match chars.next() {
-                Some('p') => text.push_str(place),
+                Some('p') => text.push_str(path),
                 Some('f') => text.push_str(segment),
                 Some('r') => text.push_str("000000010000000000000001"),
                 Some('%') | None => text.push('%'),
                 Some(other) => text.extend(['%', other]),
             },
-            (plain, false) => text.push(plain),
+            (other_char, false) => text.push(other_char),
         }
     }
     Program::new("/bin/sh").args(["-c".to_owned(), text]).in_dir(&paths.data_dir)
@@ -547,6 +583,7 @@ pub fn shell(paths: &Paths, command: &str, segment: &str, place: &str) -> Progra
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::postgres::unfinished::UnfinishedMark;
 
     #[test]
     fn a_torn_segment_is_not_restored_and_everything_else_is() {
@@ -561,6 +598,36 @@ mod tests {
         assert!(restores("000000010000000000000003", 100));
         assert!(!restores("000000010000000000000004", 99));
         assert!(restores("00000002.history", 41));
+    }
+
+    #[tokio::test]
+    async fn the_oldest_missing_segment_comes_first() {
+        let dir = tempfile::tempdir().unwrap();
+        let paths = Paths::new(dir.path());
+        fs::create_dir(paths.wal()).unwrap();
+        ["2", "3", "4"].iter().for_each(|name| fs::write(paths.wal().join(name), "").unwrap());
+        let search = async |fetch| {
+            let names = ["4", "3", "2", "1", "0"].map(str::to_owned).into_iter();
+            let (missing, lost) = missing_segments(&paths, fetch, names, dir.path()).await.unwrap();
+            (missing.concat(), lost)
+        };
+        assert_eq!(search("test %f = 2").await, ("34".to_owned(), None));
+        assert_eq!(search("false").await, ("234".to_owned(), Some("1".to_owned())));
+    }
+
+    #[test]
+    fn nothing_is_archived_during_a_rewind() {
+        let dir = tempfile::tempdir().unwrap();
+        let paths = Paths::new(dir.path().join("data"));
+        fs::create_dir_all(paths.wal().join("archive_status")).unwrap();
+        ["1", "archive_status/1.ready"]
+            .iter()
+            .for_each(|name| fs::write(paths.wal().join(name), "").unwrap());
+        for (done, files) in [(false, 0), (true, 1)] {
+            let mark = UnfinishedMark { done, log: Some("saved".into()), ..UnfinishedMark::default() };
+            UnfinishedWork::Rewind.mark(&paths, &mark).unwrap();
+            assert_eq!(unarchived(&paths).unwrap().len(), files);
+        }
     }
 
     #[test]

@@ -44,26 +44,26 @@ pub async fn first_start(context: &JobContext, epoch: Epoch) -> anyhow::Result<J
 pub async fn start_in_place(context: &JobContext, epoch: Epoch, closed: bool) -> anyhow::Result<JobEffect> {
     let paths = &context.settings.paths;
     // Continue a bootstrap from a backup that was interrupted.
-    let (restored, begun) =
+    let (restored, is_unfinished) =
         (paths.recovery_signal().exists(), UnfinishedWork::Bootstrap.read(paths)?.is_some());
     if restored {
         recover(context, epoch).await?;
     }
     let effect = start_primary(context, epoch, closed).await?;
-    if restored || begun {
-        complete(context, begun).await?;
+    if restored || is_unfinished {
+        complete(context, is_unfinished).await?;
     }
     Ok(effect)
 }
 
 /// Creates the configured roles and runs the operator's command.
-async fn complete(context: &JobContext, bootstraps: bool) -> anyhow::Result<()> {
+async fn complete(context: &JobContext, is_bootstrap: bool) -> anyhow::Result<()> {
     let settings = &context.settings;
     // The command may create the other roles itself, as with Patroni. Then they are only changed.
-    if let Some(command) = settings.node.bootstrap.post_bootstrap.as_ref().filter(|_| bootstraps) {
+    if let Some(command) = settings.node.bootstrap.post_bootstrap.as_ref().filter(|_| is_bootstrap) {
         post_bootstrap(context, command).await?;
     }
-    make_roles(context, &settings.local()).await?;
+    create_roles(context, &settings.local()).await?;
     let paths = settings.paths.clone();
     run_blocking(move || UnfinishedWork::Bootstrap.clear(&paths)).await?;
     Ok(())
@@ -86,7 +86,7 @@ pub(super) async fn make_superuser(context: &JobContext, server: &ConnectTarget)
 }
 
 /// Creates the other configured roles with their passwords and rights (P193).
-async fn make_roles(context: &JobContext, server: &ConnectTarget) -> anyhow::Result<()> {
+async fn create_roles(context: &JobContext, server: &ConnectTarget) -> anyhow::Result<()> {
     let session = PostgresSession::open(
         server,
         SessionTimeouts { statement_timeout: CREATE_ROLE_TIMEOUT, ..SessionTimeouts::default() },
@@ -152,8 +152,8 @@ const ACTION: &str = "recovery_target_action";
 pub async fn recover(context: &JobContext, epoch: Epoch) -> anyhow::Result<()> {
     let settings = &context.settings;
     // Without `recovery.signal` it only recovers from its own WAL, as after a crash.
-    let asked = settings.paths.recovery_signal().exists();
-    let wanted = conf::Conf { keeps_recovery: asked, ..settings.primary_conf() };
+    let has_signal = settings.paths.recovery_signal().exists();
+    let wanted = conf::Conf { keeps_recovery: has_signal, ..settings.primary_conf() };
     // The passwords in the backup may be unknown, so the local superuser needs none. The name of
     // this file also marks the server as closed to clients.
     let hba = settings.paths.closed_hba();
@@ -162,10 +162,10 @@ pub async fn recover(context: &JobContext, epoch: Epoch) -> anyhow::Result<()> {
     let file = hba.clone();
     run_blocking(move || files::write(&file, lines.as_bytes(), 0o600)).await?;
     conf::write_async(&settings.paths, &wanted).await?;
-    let pauses = asked && pauses_at(&recovery_target(context).await);
+    let pauses = has_signal && pauses_at(&recovery_target(context).await);
     loop {
         let mut wanted = wanted.clone();
-        let mut over = vec![
+        let mut overrides = vec![
             ("hba_file".to_owned(), hba.display().to_string()),
             // Clients must not connect, because the server will be stopped again.
             ("listen_addresses".to_owned(), String::new()),
@@ -176,16 +176,16 @@ pub async fn recover(context: &JobContext, epoch: Epoch) -> anyhow::Result<()> {
             // A readable standby needs settings at least as large as the old primary's. Replace
             // `shutdown` with `pause`, because a stopped server could not be read.
             conf::raise_to_primary(&mut wanted.parameters, &controldata::read(&settings.paths).await?.limits);
-            over.push((ACTION.to_owned(), "pause".to_owned()));
+            overrides.push((ACTION.to_owned(), "pause".to_owned()));
             if let Some(configured) = wanted.parameters.get("unix_socket_directories") {
                 sockets = format!("{sockets},{configured}");
             }
         }
-        over.push(("unix_socket_directories".to_owned(), sockets));
+        overrides.push(("unix_socket_directories".to_owned(), sockets));
         // Without a pause, turn `hot_standby` off: then the server accepts connections only after
         // recovery.
-        over.push(("hot_standby".to_owned(), if pauses { "on" } else { "off" }.to_owned()));
-        let postmaster = start_stop::start_restored(context, &wanted, over, epoch).await?;
+        overrides.push(("hot_standby".to_owned(), if pauses { "on" } else { "off" }.to_owned()));
+        let postmaster = start_stop::start_restored(context, &wanted, overrides, epoch).await?;
         wait_ready(&settings.paths, &postmaster, operator_command::POST_BOOTSTRAP_TIMEOUT)
             .await
             .context("the restored server did not recover")?;
@@ -193,7 +193,7 @@ pub async fn recover(context: &JobContext, epoch: Epoch) -> anyhow::Result<()> {
         let target = ConnectTarget { host: format!("/proc/{}/cwd", postmaster.pid()), ..settings.local() };
         let ended = tokio::select! {
             ended = end_of_recovery(context, &target), if pauses => ended?,
-            () = postmaster.exited(), if pauses => anyhow::bail!("the restored server ended before it had recovered. {}", log(context, &postmaster)),
+            () = postmaster.exited(), if pauses => anyhow::bail!("the restored server ended before it had recovered. {}", log_tail(context, &postmaster)),
             else => true,
         };
         context.progress.send_replace(CloneProgress::default());
@@ -207,25 +207,25 @@ pub async fn recover(context: &JobContext, epoch: Epoch) -> anyhow::Result<()> {
     }
 }
 
-fn log(context: &JobContext, postmaster: &Postmaster) -> String {
+fn log_tail(context: &JobContext, postmaster: &Postmaster) -> String {
     crate::postgres::start_stop::log_tail(&context.settings.paths, postmaster.log_from())
 }
 
 /// Reads the recovery target and the action at the target.
 async fn recovery_target(context: &JobContext) -> BTreeMap<&'static str, String> {
-    let mut set = BTreeMap::new();
+    let mut values = BTreeMap::new();
     for name in TARGETS.into_iter().chain([ACTION]) {
         if let Some(value) = archive::setting(context, name).await {
-            set.insert(name, value);
+            values.insert(name, value);
         }
     }
-    set
+    values
 }
 
 /// Returns true if the server pauses at its recovery target. That is the default action.
-fn pauses_at(set: &BTreeMap<&'static str, String>) -> bool {
-    let promotes = set.get(ACTION).is_some_and(|action| action == "promote");
-    TARGETS.iter().any(|name| set.contains_key(name)) && !promotes
+fn pauses_at(values: &BTreeMap<&'static str, String>) -> bool {
+    let promotes = values.get(ACTION).is_some_and(|action| action == "promote");
+    TARGETS.iter().any(|name| values.contains_key(name)) && !promotes
 }
 
 /// Waits until recovery has ended. A pause at the target has no time limit. Returns `false` if the
@@ -262,13 +262,13 @@ async fn end_of_recovery(context: &JobContext, target: &ConnectTarget) -> anyhow
 /// Creates the data directory of a new cluster with the operator's command.
 pub async fn bootstrap(context: &JobContext, method: &CustomMethod) -> anyhow::Result<JobEffect> {
     let settings = &context.settings;
-    let given = [
+    let standard_args = [
         format!("--scope={}", settings.node.scope),
         format!("--datadir={}", settings.paths.data_dir.display()),
     ];
     begin(context, format!("bootstrap by {}", method.name)).await?;
     let program = operator_command::program(&format!("bootstrap.{}.command", method.name), &method.command)?
-        .args(given.iter().filter(|_| !method.no_params))
+        .args(standard_args.iter().filter(|_| !method.no_params))
         .args(&method.arguments);
     program
         .succeed(operator_command::POST_BOOTSTRAP_TIMEOUT)
@@ -301,22 +301,22 @@ pub async fn clone(
         CloneSource::Remote(remote) => remote.host.clone().map(|hosts| (hosts, remote.port)),
         CloneSource::Nothing => None,
     };
-    let (info, passfile) = match address {
+    let (connstring, passfile) = match address {
         Some((host, port)) => login(context, &host, port).await?,
         None => (String::new(), None),
     };
-    let given = [
+    let standard_args = [
         format!("--scope={}", settings.node.scope),
         "--role=replica".to_owned(),
         format!("--datadir={}", settings.paths.data_dir.display()),
-        format!("--connstring={info}"),
+        format!("--connstring={connstring}"),
     ];
     begin(context, format!("clone by {}", method.name)).await?;
-    let made = async {
+    let create = async {
         let mut program =
             operator_command::program(&format!("postgresql.{}.command", method.name), &method.command)?
                 .args(&method.arguments)
-                .args(given.iter().filter(|_| !method.no_params));
+                .args(standard_args.iter().filter(|_| !method.no_params));
         if let Some(passfile) = passfile {
             program = program.env("PGPASSFILE", passfile);
         }
@@ -338,7 +338,7 @@ pub async fn clone(
         }
         Ok(JobEffect::DataReplaced)
     };
-    match made.await {
+    match create.await {
         Ok(effect) => Ok(effect),
         Err(error) => {
             quarantine_leftovers(context)

@@ -12,7 +12,7 @@ use coordinator::RemovalReason;
 use coordinator::data_dir::{CommitGuarantee, LeaderTimelines, RegisteredCluster, WalEvidence};
 use dcs::{Dcs, Lsn, Moment, Timeline};
 
-use crate::data_dir::{RemovalRequest, RequiredSpace, audit as journal};
+use crate::data_dir::{RemovalRequest, RequiredSpace, audit as audit_log};
 use crate::jobs::initdb_clone::address;
 use crate::jobs::{JobContext, point_in_time};
 use crate::postgres::controldata::{ControlFile, DbState};
@@ -21,7 +21,7 @@ use crate::postgres::unfinished::UnfinishedWork;
 use crate::postgres::{Paths, controldata, replication, run_blocking, waldump};
 
 /// Extra space for a copy: the WAL that is written meanwhile, and temporary files.
-const BEYOND: u64 = 64 << 20;
+const EXTRA_SPACE: u64 = 64 << 20;
 
 /// Time limit for the leader to measure its size.
 const SIZE_QUERY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -30,7 +30,7 @@ const SIZE_QUERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// after seconds.
 pub async fn space_for_copy(context: &JobContext, leader: &NodeName) -> Option<RequiredSpace> {
     match leader_size(context, leader).await {
-        Ok(size) => Some(RequiredSpace { needed: size + BEYOND, ..space_without_copy(context) }),
+        Ok(size) => Some(RequiredSpace { needed: size + EXTRA_SPACE, ..space_without_copy(context) }),
         Err(error) => {
             tracing::warn!("how much space a copy takes could not be found out: {error:#}");
             None
@@ -67,18 +67,18 @@ pub(super) async fn content(
 ) -> anyhow::Result<WalEvidence> {
     let at = Moment::now();
     // The job may have stopped this server already.
-    let told = match session {
+    let from_server = match session {
         Some(session) => wal_of_running_server(session).await.ok(),
         None => None,
     };
-    let held = match told {
-        Some(held) => held,
+    let local_wal = match from_server {
+        Some(local_wal) => local_wal,
         None => wal_of_stopped_server(paths).await?,
     };
-    let (of, timeline) = (paths.clone(), held.timeline);
+    let (wal_paths, timeline) = (paths.clone(), local_wal.timeline);
     let (mark, switches) = run_blocking(move || {
-        let switches = replication::local_history(&of.wal(), timeline)?.unwrap_or_default();
-        Ok((UnfinishedWork::Rewind.read(&of)?, switches))
+        let switches = replication::local_history(&wal_paths.wal(), timeline)?.unwrap_or_default();
+        Ok((UnfinishedWork::Rewind.read(&wal_paths)?, switches))
     })
     .await?;
     let (leaders, promise) =
@@ -86,9 +86,9 @@ pub(super) async fn content(
     Ok(WalEvidence {
         at,
         is_being_rewound: mark.is_some_and(|mark| !mark.restored),
-        timeline: held.timeline,
-        end: held.end,
-        was_primary: held.was_primary,
+        timeline: local_wal.timeline,
+        end: local_wal.end,
+        was_primary: local_wal.was_primary,
         switches: switches.iter().map(|switch| (switch.timeline, switch.at)).collect(),
         leaders: Some(leaders),
         promise,
@@ -137,8 +137,8 @@ async fn leader_timelines(context: &JobContext, leader: &NodeName) -> anyhow::Re
     let at = Moment::now();
     let leader_history =
         replication::timeline_history(&session).await.context("reading the leader's history")?;
-    let position = "SELECT CASE WHEN pg_is_in_recovery() THEN '0/0' ELSE pg_current_wal_lsn() END";
-    let rows = session.simple(position).await?;
+    let sql = "SELECT CASE WHEN pg_is_in_recovery() THEN '0/0' ELSE pg_current_wal_lsn() END";
+    let rows = session.simple(sql).await?;
     let written = rows.first().and_then(|row| row.first()?.as_deref()?.parse().ok());
     Ok(LeaderTimelines {
         member: leader.clone(),
@@ -167,8 +167,8 @@ async fn sync_guarantee(
     }
     let view = context.dcs.load().await.context("reading the record of synchronous standbys")?;
     let record = view.sync.map(|sync| sync.value);
-    let its = |named: &str| named.eq_ignore_ascii_case(leader.as_str());
-    let record = record.filter(|record| record.leader.as_deref().is_some_and(its));
+    let is_leader = |named: &str| named.eq_ignore_ascii_case(leader.as_str());
+    let record = record.filter(|record| record.leader.as_deref().is_some_and(is_leader));
     Ok(CommitGuarantee::Synchronous { whole: record.and_then(|record| record.whole) })
 }
 
@@ -192,32 +192,33 @@ pub async fn registered(context: &JobContext) -> Option<RegisteredCluster> {
 
 /// Creates the audit record of a planned action on the data directory.
 pub fn audit_event(context: &JobContext, what: &str, removal_reason: RemovalReason) -> AuditEvent {
-    let act = journal::new_event(context.settings.node.name.as_str(), what, &context.settings.paths);
+    let event = audit_log::new_event(context.settings.node.name.as_str(), what, &context.settings.paths);
     let who = match removal_reason {
         RemovalReason::Reinitialize | RemovalReason::PointInTime => {
             "an operator, by request for this node".to_owned()
         }
         RemovalReason::UnfinishedBootstrap | RemovalReason::FailedRewind | RemovalReason::Diverged => {
-            act.who.clone()
+            event.who.clone()
         }
     };
     AuditEvent {
         who,
         why: format!("{removal_reason:?}"),
         evidence: "see the entry's ticket".to_owned(),
-        ..act
+        ..event
     }
 }
 
 /// Writes to the audit log that an operator's request was refused.
 pub async fn audit_refusal(context: &JobContext, why: &anyhow::Error) {
-    let act = AuditEvent {
+    let event = AuditEvent {
         outcome: format!("refused: {why:#}"),
         evidence: String::new(),
-        ..audit_event(context, journal::EXCHANGE, RemovalReason::Reinitialize)
+        ..audit_event(context, audit_log::EXCHANGE, RemovalReason::Reinitialize)
     };
     let paths = context.settings.paths.clone();
-    let written = run_blocking(move || journal::append(&paths, &act).map_err(std::io::Error::other)).await;
+    let written =
+        run_blocking(move || audit_log::append(&paths, &event).map_err(std::io::Error::other)).await;
     if let Err(error) = written {
         tracing::error!("the audit lacks a refusal: {error}");
     }
@@ -233,8 +234,8 @@ pub async fn save_audit_position(context: &JobContext) {
 
 /// Like `save_audit_position`. `known` is the line that the store has now.
 pub async fn record_in_store(me: &NodeName, paths: &Paths, dcs: &Dcs, known: Option<&str>) {
-    let of = paths.clone();
-    let text = match run_blocking(move || journal::read(&of).map_err(std::io::Error::other)).await {
+    let log_paths = paths.clone();
+    let text = match run_blocking(move || audit_log::read(&log_paths).map_err(std::io::Error::other)).await {
         Ok(text) => text,
         Err(error) => return tracing::error!("the audit cannot be read: {error}"),
     };

@@ -28,7 +28,7 @@ pub(super) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
 /// Checks before a bootstrap or clone that the server can use its directories and listen on its
 /// port. No server of this instance runs now.
-fn can_serve(context: &JobContext) -> anyhow::Result<()> {
+fn check_dirs_and_port(context: &JobContext) -> anyhow::Result<()> {
     let settings = &context.settings;
     conf::check_unused(&settings.paths)?;
     if let Some(obstacle) = paths::obstacles(&settings.paths, &settings.postgres.parameters).first() {
@@ -45,29 +45,29 @@ fn can_serve(context: &JobContext) -> anyhow::Result<()> {
 
 /// Creates a new database cluster. It is marked as unfinished until its first start succeeds.
 pub async fn initdb(context: &JobContext) -> anyhow::Result<JobEffect> {
-    can_serve(context)?;
+    check_dirs_and_port(context)?;
     let settings = &context.settings;
     if let config::BootstrapMethod::Custom(method) = &settings.node.bootstrap.method {
         return bootstrap::bootstrap(context, method).await;
     }
-    let room = {
+    let new_dir = {
         let paths = settings.paths.clone();
         run_blocking(move || {
             // Check first that the directory is empty: a volume may have been mounted there just now, and
             // marked data would be moved to the quarantine.
-            let room = data_dir::create_empty(&paths).map_err(std::io::Error::other)?;
+            let new_dir = data_dir::create_empty(&paths).map_err(std::io::Error::other)?;
             let mark =
                 UnfinishedMark { what: "bootstrap of a new cluster".into(), ..UnfinishedMark::default() };
             UnfinishedWork::Bootstrap.mark(&paths, &mark)?;
-            Ok(room)
+            Ok(new_dir)
         })
         .await?
     };
     let arguments = &settings.node.bootstrap.initdb;
-    let room = free_places(context, room, places_outside(arguments, Vec::new())).await?;
+    let new_dir = free_places(context, new_dir, places_outside(arguments, Vec::new())).await?;
     let superuser = login(&settings.node.postgresql.roles.superuser);
-    let complete = tool::initdb(&settings.paths, room.path(), arguments, &superuser).await?;
-    install(context, room, complete).await?;
+    let complete = tool::initdb(&settings.paths, new_dir.path(), arguments, &superuser).await?;
+    install(context, new_dir, complete).await?;
     if settings.postgres.pg_hba.is_none() && arguments.trust_the_host() {
         tracing::warn!(
             "initdb allows every user of this host to connect without a password, whatever bootstrap.pg_hba says after that: write \
@@ -82,12 +82,12 @@ pub async fn initdb(context: &JobContext) -> anyhow::Result<JobEffect> {
 
 async fn install(
     context: &JobContext,
-    room: data_dir::NewDataDir,
+    new_dir: data_dir::NewDataDir,
     complete: crate::postgres::CompleteDataDir,
 ) -> anyhow::Result<()> {
     let paths = context.settings.paths.clone();
     run_blocking(move || {
-        data_dir::install(&paths, room, complete).map_err(std::io::Error::other)?;
+        data_dir::install(&paths, new_dir, complete).map_err(std::io::Error::other)?;
         forget_rewind(&paths)
     })
     .await?;
@@ -104,13 +104,17 @@ pub(super) fn forget_rewind(paths: &Paths) -> std::io::Result<()> {
 }
 
 /// Clones another member into the empty data directory, with the first method that succeeds. If
-/// `plain`, only `pg_basebackup` is used.
-pub async fn clone(context: &JobContext, from: &NodeName, plain: bool) -> anyhow::Result<JobEffect> {
-    can_serve(context)?;
+/// `basebackup_only`, only `pg_basebackup` is used.
+pub async fn clone(
+    context: &JobContext,
+    from: &NodeName,
+    basebackup_only: bool,
+) -> anyhow::Result<JobEffect> {
+    check_dirs_and_port(context)?;
     // If the directory was deleted under a primary, the operator has asked for this copy.
     let paths = context.settings.paths.clone();
     run_blocking(move || UnfinishedWork::Vanished.clear(&paths)).await?;
-    let methods = match plain {
+    let methods = match basebackup_only {
         true => &[ReplicaMethod::Basebackup][..],
         false => &context.settings.postgres.cloning.create_replica_methods,
     };
@@ -151,9 +155,9 @@ async fn try_methods(
     methods: impl Iterator<Item = &ReplicaMethod>,
     from: CloneSource<'_>,
 ) -> anyhow::Result<JobEffect> {
-    let mut failed = None;
+    let mut last_error = None;
     for method in methods {
-        let made = match (method, from) {
+        let result = match (method, from) {
             (ReplicaMethod::Custom(custom), _) => bootstrap::clone(context, custom, from).await,
             (ReplicaMethod::Basebackup, CloneSource::Member(from)) => basebackup(context, from).await,
             (ReplicaMethod::Basebackup, CloneSource::Remote(remote)) => {
@@ -163,20 +167,20 @@ async fn try_methods(
                 Err(anyhow::anyhow!("there is no server to copy"))
             }
         };
-        match made {
+        match result {
             Ok(effect) => {
                 tracing::info!("replica has been created using {}", method.name());
                 return Ok(effect);
             }
             Err(error) => {
                 let error = error.context(format!("creating a replica by {} failed", method.name()));
-                if let Some(before) = failed.replace(error) {
+                if let Some(before) = last_error.replace(error) {
                     tracing::error!("{before:#}");
                 }
             }
         }
     }
-    Err(failed.unwrap_or_else(|| anyhow::anyhow!("postgresql.create_replica_methods names none")))
+    Err(last_error.unwrap_or_else(|| anyhow::anyhow!("postgresql.create_replica_methods names none")))
 }
 
 async fn basebackup(context: &JobContext, from: &NodeName) -> anyhow::Result<JobEffect> {
@@ -208,27 +212,27 @@ async fn copy(
     system_id: Option<SystemId>,
 ) -> anyhow::Result<JobEffect> {
     let settings = &context.settings;
-    let room = {
+    let new_dir = {
         let paths = settings.paths.clone();
         run_blocking(move || {
-            let room = data_dir::create_empty(&paths).map_err(std::io::Error::other)?;
+            let new_dir = data_dir::create_empty(&paths).map_err(std::io::Error::other)?;
             // The mark of a bootstrap that left no files would send the new copy to the quarantine.
             UnfinishedWork::Bootstrap.clear(&paths)?;
-            Ok(room)
+            Ok(new_dir)
         })
         .await?
     };
     let places =
         places_outside(&settings.postgres.cloning.basebackup, tablespaces(context, host, port).await);
-    let room = free_places(context, room, places).await?;
-    let order = CloneOptions {
+    let new_dir = free_places(context, new_dir, places).await?;
+    let options = CloneOptions {
         source: settings.source(host, port),
         system_id,
         options: settings.postgres.cloning.basebackup.clone(),
         version: settings.version,
     };
-    let complete = clone::clone(&settings.paths, room.path(), &order, &context.progress).await?;
-    install(context, room, complete).await?;
+    let complete = clone::clone(&settings.paths, new_dir.path(), &options, &context.progress).await?;
+    install(context, new_dir, complete).await?;
     let paths = settings.paths.clone();
     run_blocking(move || conf::restore_copies(&paths).map_err(std::io::Error::other)).await?;
     Ok(JobEffect::DataReplaced)
@@ -237,15 +241,15 @@ async fn copy(
 /// Empties directories outside of a new data directory: what a lost one left there is moved aside.
 async fn free_places(
     context: &JobContext,
-    room: data_dir::NewDataDir,
+    new_dir: data_dir::NewDataDir,
     places: Vec<PathBuf>,
 ) -> anyhow::Result<data_dir::NewDataDir> {
     let (paths, quarantine) =
         (context.settings.paths.clone(), context.settings.node.matriarch.quarantine_dir.clone());
-    let (room, moved) = run_blocking(move || {
+    let (new_dir, moved) = run_blocking(move || {
         let moved = data_dir::free_places(&paths, &quarantine, &places).map_err(std::io::Error::other)?;
-        room.reserve(&places).map_err(std::io::Error::other)?;
-        Ok((room, moved))
+        new_dir.reserve(&places).map_err(std::io::Error::other)?;
+        Ok((new_dir, moved))
     })
     .await?;
     for aside in moved {
@@ -254,30 +258,31 @@ async fn free_places(
             aside.display()
         );
     }
-    Ok(room)
+    Ok(new_dir)
 }
 
 /// Returns where `pg_basebackup` or `initdb` will put WAL and tablespaces outside of the data
 /// directory.
 fn places_outside(options: &config::ToolArguments, tablespaces: Vec<PathBuf>) -> Vec<PathBuf> {
-    let given = |name: &'static str| options.as_slice().iter().filter_map(move |one| one.strip_prefix(name));
-    let mapped: BTreeMap<PathBuf, PathBuf> = given("--tablespace-mapping=")
+    let values_of =
+        |name: &'static str| options.as_slice().iter().filter_map(move |one| one.strip_prefix(name));
+    let mapped: BTreeMap<PathBuf, PathBuf> = values_of("--tablespace-mapping=")
         .filter_map(|mapping| mapping.split_once('='))
         .map(|(old, new)| (old.into(), new.into()))
         .collect();
     let tablespaces = tablespaces.into_iter().map(|old| mapped.get(&old).cloned().unwrap_or(old));
-    given("--waldir=").map(PathBuf::from).chain(tablespaces).collect()
+    values_of("--waldir=").map(PathBuf::from).chain(tablespaces).collect()
 }
 
 /// Returns the tablespaces of a server. If it does not answer, returns none, because the clone then
 /// fails too.
 async fn tablespaces(context: &JobContext, host: &str, port: u16) -> Vec<PathBuf> {
-    let told = async {
+    let query = async {
         let session =
             PostgresSession::open(&context.settings.remote(host, port), SessionTimeouts::default()).await?;
         session.simple("SELECT pg_tablespace_location(oid) FROM pg_tablespace").await
     };
-    let rows = told.await.unwrap_or_else(|error| {
+    let rows = query.await.unwrap_or_else(|error| {
         tracing::debug!("{host}:{port} does not report its tablespaces: {error}");
         Vec::new()
     });
@@ -316,34 +321,39 @@ pub(super) async fn retire_of(
         RemovalReason::UnfinishedBootstrap => None,
         _ => Some(wait_for_cluster_lock(context, "moving a data directory aside", LOCK_TIMEOUT).await?),
     };
-    let copied = leader.filter(|_| removal_reason != RemovalReason::UnfinishedBootstrap);
+    let copy_source = leader.filter(|_| removal_reason != RemovalReason::UnfinishedBootstrap);
     let work = async {
-        let room = match copied {
+        let space = match copy_source {
             Some(leader) => evidence::space_for_copy(context, leader).await,
             None => None,
         };
-        let leadership = match leader {
-            Some(leader) => Some(verify_leader(context, leader).await?),
-            None => None,
+        let verify_and_stop = async || {
+            let leadership = match leader {
+                Some(leader) => Some(verify_leader(context, leader).await?),
+                None => None,
+            };
+            anyhow::Ok((leadership, process::kill_all(&settings.paths, KILL_TIMEOUT).await?))
         };
-        let stopped = process::kill_all(&settings.paths, KILL_TIMEOUT).await?;
         if removal_reason != RemovalReason::UnfinishedBootstrap {
+            verify_and_stop().await?;
             archive::archive_before_replacement(context).await;
         }
+        // The archive can be slow, and all evidence must be fresh.
+        let (leadership, stopped) = verify_and_stop().await?;
         let paths = settings.paths.clone();
         let mut request = RemovalRequest {
             identity_when_decided: directory,
             ..permit_request(context, removal_reason, leadership)?
         };
         request.cluster_lock.clone_from(&cluster_lock);
-        match copied {
-            Some(leader) => evidence::complete(context, &mut request, leader, room).await,
+        match copy_source {
+            Some(leader) => evidence::complete(context, &mut request, leader, space).await,
             None => request.registered = evidence::registered(context).await,
         }
-        let act = evidence::audit_event(context, data_dir::audit::RETIRE, removal_reason);
+        let event = evidence::audit_event(context, data_dir::audit::RETIRE, removal_reason);
         let retired = run_blocking(move || {
             let entry =
-                data_dir::audit::retire(&paths, stopped, request, &act).map_err(std::io::Error::other)?;
+                data_dir::audit::retire(&paths, stopped, request, &event).map_err(std::io::Error::other)?;
             UnfinishedWork::Bootstrap.clear(&paths)?;
             UnfinishedWork::Rewind.clear(&paths)?;
             Ok(entry)
@@ -360,10 +370,10 @@ pub(super) async fn retire_of(
 /// Checks whether a new copy that the operator asked for would be allowed, if Postgres were
 /// stopped.
 pub async fn check_reinitialize(context: &JobContext, leader: &NodeName) -> anyhow::Result<()> {
-    let room = evidence::space_for_copy(context, leader).await;
+    let space = evidence::space_for_copy(context, leader).await;
     let leadership = verify_leader(context, leader).await?;
     let mut request = permit_request(context, RemovalReason::Reinitialize, Some(leadership))?;
-    evidence::complete(context, &mut request, leader, room).await;
+    evidence::complete(context, &mut request, leader, space).await;
     let paths = context.settings.paths.clone();
     run_blocking(move || data_dir::check_without_stopping(&paths, &request).map_err(std::io::Error::other))
         .await?;

@@ -83,10 +83,10 @@ impl JobContext {
     ///
     /// # Errors
     /// If the store does not answer, or this node does not lead any more.
-    pub async fn write_backup_record(&self, place: &RecordKey, text: String) -> anyhow::Result<()> {
+    pub async fn write_backup_record(&self, key: &RecordKey, text: String) -> anyhow::Result<()> {
         let held = self.lease.state.borrow().leading();
         let epoch = held.ok_or_else(|| anyhow::anyhow!("this node does not lead any more"))?.epoch;
-        anyhow::ensure!(self.dcs.write_backup_record(place, text, epoch).await?, "another node leads");
+        anyhow::ensure!(self.dcs.write_backup_record(key, text, epoch).await?, "another node leads");
         Ok(())
     }
 }
@@ -119,14 +119,14 @@ pub async fn check_reinitialize(
     leader: &config::NodeName,
     entry: Option<&str>,
 ) -> anyhow::Result<()> {
-    let agreed = match entry {
+    let result = match entry {
         Some(entry) => reclone::check_restore(context, leader, entry).await,
         None => initdb_clone::check_reinitialize(context, leader).await,
     };
-    if let Err(error) = &agreed {
+    if let Err(error) = &result {
         evidence::audit_refusal(context, error).await;
     }
-    agreed
+    result
 }
 
 /// Runs a job to its end.

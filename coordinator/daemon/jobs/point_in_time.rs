@@ -42,7 +42,7 @@ pub enum Replacement {
 }
 
 /// How many restores the store remembers.
-const RESTORES: usize = 20;
+const MAX_RESTORES: usize = 20;
 
 /// A timeline and the timelines before it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -100,7 +100,7 @@ pub async fn past_restores(dcs: &Dcs) -> anyhow::Result<Vec<PastRestore>> {
 }
 
 async fn write_restores(context: &JobContext, restores: &[PastRestore]) -> anyhow::Result<()> {
-    let last = restores.get(restores.len().saturating_sub(RESTORES)..).unwrap_or_default();
+    let last = restores.get(restores.len().saturating_sub(MAX_RESTORES)..).unwrap_or_default();
     let written = context.write_backup_record(&RecordKey::Restores, serde_json::to_string(last)?).await;
     written.context("noting the restore in the store")
 }
@@ -196,14 +196,14 @@ async fn exchange(
 ) -> anyhow::Result<PathBuf> {
     let settings = &context.settings;
     let me = &settings.node.name;
-    let asked = async || {
-        let mut asked =
+    let new_request = async || {
+        let mut request =
             permit_request(context, RemovalReason::PointInTime, Some(verify_leader(context, me).await?))?;
-        (asked.cluster_lock, asked.space) =
+        (request.cluster_lock, request.space) =
             (Some(cluster_lock.clone()), Some(evidence::space_without_copy(context)));
-        anyhow::Ok(asked)
+        anyhow::Ok(request)
     };
-    let (paths, first) = (settings.paths.clone(), asked().await?);
+    let (paths, first) = (settings.paths.clone(), new_request().await?);
     let cluster = first.leadership.as_ref().and_then(|found| found.cluster);
     run_blocking(move || data_dir::check_without_stopping(&paths, &first).map_err(std::io::Error::other))
         .await?;
@@ -223,21 +223,36 @@ async fn exchange(
     let mut restores = past_restores(&context.dcs).await?;
     restores.push(archive_last(context).await?);
     write_restores(context, &restores).await?;
-    start_stop::checkpoint(context).await?;
-    // The evidence must be fresh when the server has stopped.
-    let asked = asked().await?;
-    let stopped = start_stop::shut_down(context, StopMode::Handover).await?;
+    let stop = async {
+        start_stop::checkpoint(context).await?;
+        // The evidence must be fresh when the server has stopped.
+        let request = new_request().await?;
+        anyhow::Ok((request, start_stop::shut_down(context, StopMode::Handover).await?))
+    };
+    let (request, stopped) = match stop.await {
+        Ok(stopped) => stopped,
+        Err(error) => {
+            forget_last_restore(context, restores).await;
+            return Err(error);
+        }
+    };
     data_dir::reached("restore-stopped");
-    let act = evidence::audit_event(context, data_dir::audit::RESTORE, RemovalReason::PointInTime);
-    let act = AuditEvent { why: format!("{} takes its place", entry.display()), ..act };
+    let event = evidence::audit_event(context, data_dir::audit::RESTORE, RemovalReason::PointInTime);
+    let event = AuditEvent { why: format!("{} takes its place", entry.display()), ..event };
     let paths = settings.paths.clone();
     let restored = run_blocking(move || {
-        data_dir::audit::restore(&paths, stopped, asked, (&entry, Lsn(0)), &act)
-            .map_err(std::io::Error::other)
+        Ok(data_dir::audit::restore(&paths, stopped, request, (&entry, Lsn(0)), &event))
     });
     let restored = restored.await;
     evidence::save_audit_position(context).await;
-    let aside = restored?;
+    let aside = match restored? {
+        Err(refusal @ data_dir::DataDirError::Refused(_)) => {
+            forget_last_restore(context, restores).await;
+            return Err(refusal.into());
+        }
+        // After another error, the data directories may have changed places.
+        restored => restored?,
+    };
     let (file, name) = (former_entry_file(settings), aside.file_name().unwrap_or_default().to_owned());
     run_blocking(move || files::write(&file, name.as_encoded_bytes(), 0o600)).await?;
     restores.iter_mut().rev().take(1).for_each(|restore| restore.resumed = now() + 1);
@@ -245,6 +260,15 @@ async fn exchange(
         tracing::warn!("{error:#}");
     }
     Ok(aside)
+}
+
+/// Removes the record of a restore that has not happened. With it, WAL that a later failover drops would be
+/// archived.
+async fn forget_last_restore(context: &JobContext, mut restores: Vec<PastRestore>) {
+    restores.pop();
+    if let Err(error) = write_restores(context, &restores).await {
+        tracing::warn!("{error:#}");
+    }
 }
 
 /// Archives the end of the present timeline, so that one can restore to each time before this.
@@ -268,27 +292,27 @@ async fn quarantine_copy(
     mut stopped: watch::Receiver<bool>,
 ) -> anyhow::Result<PathBuf> {
     let settings = &context.settings;
-    let there = copy_directory(settings);
+    let copy_paths = copy_directory(settings);
     let waited = tokio::time::timeout(STOP_TIMEOUT, stopped.wait_for(|stopped| *stopped)).await;
     waited.context("the server of the copy did not stop")?.context("the copy is gone")?;
-    let control = controldata::read(&there).await?;
+    let control = controldata::read(&copy_paths).await?;
     let outdated = "the cluster has had a new leader since this copy was made: discard it, and restore again";
     ensure!(control.timeline > context.view.timeline().max(context.view.claim.timeline), outdated);
-    let data = there.data_dir.clone();
+    let data = copy_paths.data_dir.clone();
     let links = run_blocking(move || paths::outside_links(&data)).await?;
     ensure!(links.is_empty(), "a cluster with tablespaces cannot be restored this way: see the runbook");
     // The copy has begun this timeline. If this daemon dies, the next leader must not use the number.
     let claim = TimelineClaim { after: context.view.claim.revision, timeline: control.timeline };
     ensure!(context.lease.claim(claim).await?, outdated);
-    let (data, quarantine) = (there.data_dir, settings.node.matriarch.quarantine_dir.clone());
+    let (data, quarantine) = (copy_paths.data_dir, settings.node.matriarch.quarantine_dir.clone());
     let (live, note) = (settings.paths.data_dir.clone(), note_file(settings));
     run_blocking(move || {
         // The settings from ALTER SYSTEM stay as they are now, like all other settings.
-        let altered = match std::fs::read(live.join("postgresql.auto.conf")) {
+        let auto_conf = match std::fs::read(live.join("postgresql.auto.conf")) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),
             read => read?,
         };
-        files::write(&data.join("postgresql.auto.conf"), &altered, files::mode_for(&live))?;
+        files::write(&data.join("postgresql.auto.conf"), &auto_conf, files::mode_for(&live))?;
         let entry = data_dir::add_unused_copy(&quarantine, &data, "it replaces the data of the cluster");
         let entry = entry.map_err(std::io::Error::other)?;
         files::remove(&note)?;

@@ -59,13 +59,13 @@ pub async fn purge(context: &JobContext, order: PurgeOrder) -> anyhow::Result<u6
         wait_for_cluster_lock(context, "freeing an entry of the quarantine", LOCK_TIMEOUT).await?;
     let work = async {
         let folder = folder(context, &order.entry)?;
-        let act = audit_event(context, &folder, order.who, order.why);
+        let event = audit_event(context, &folder, order.who, order.why);
         let mut request = permit_request(context, folder, order.identity, order.authorization).await?;
         request.cluster_lock = Some(cluster_lock.clone());
         let paths = context.settings.paths.clone();
-        let act = AuditEvent { evidence: format!("{request:?}"), ..act };
+        let event = AuditEvent { evidence: format!("{request:?}"), ..event };
         let freed = run_blocking(move || {
-            data_dir::audit::purge(&paths, request, &act).map_err(std::io::Error::other)
+            data_dir::audit::purge(&paths, request, &event).map_err(std::io::Error::other)
         })
         .await;
         evidence::save_audit_position(context).await;
@@ -77,11 +77,11 @@ pub async fn purge(context: &JobContext, order: PurgeOrder) -> anyhow::Result<u6
 /// Writes to the audit log that an interrupted deletion was completed.
 pub async fn audit_resumed(context: &JobContext, entry: &Path) {
     let why = "an interruption had left it half done".to_owned();
-    let act = audit_event(context, entry, "matriarch".to_owned(), why);
+    let event = audit_event(context, entry, "matriarch".to_owned(), why);
     tracing::warn!("an interrupted purge was finished: {} is gone", entry.display());
     let paths = context.settings.paths.clone();
     let written =
-        run_blocking(move || data_dir::audit::append(&paths, &act).map_err(std::io::Error::other)).await;
+        run_blocking(move || data_dir::audit::append(&paths, &event).map_err(std::io::Error::other)).await;
     if let Err(error) = written {
         tracing::error!("the audit lacks the end of a purge: {error}");
     }
@@ -90,9 +90,9 @@ pub async fn audit_resumed(context: &JobContext, entry: &Path) {
 
 fn audit_event(context: &JobContext, entry: &Path, who: String, why: String) -> AuditEvent {
     let settings = &context.settings;
-    let act =
+    let event =
         data_dir::audit::new_event(settings.node.name.as_str(), data_dir::audit::PURGE, &settings.paths);
-    AuditEvent { who, what: entry.display().to_string(), why, ..act }
+    AuditEvent { who, what: entry.display().to_string(), why, ..event }
 }
 
 /// Returns the folder of an entry. Fails if the quarantine has no entry with this name.
@@ -112,9 +112,9 @@ async fn permit_request(
 ) -> anyhow::Result<purge::PurgeRequest> {
     let settings = &context.settings;
     let leader = context.view.leader.as_ref().context("there is no leader: ask again when there is one")?;
-    let log = purge::wal_directory(&entry);
-    let is_known = log.is_some();
-    let paths = Paths { data_dir: purge::content(&entry), wal_dir: log, ..settings.paths.clone() };
+    let wal_dir = purge::wal_directory(&entry);
+    let is_known = wal_dir.is_some();
+    let paths = Paths { data_dir: purge::content(&entry), wal_dir, ..settings.paths.clone() };
     let content = match evidence::content(context, &leader.name, &paths, None).await {
         Ok(mut content) => {
             // If the WAL of the entry was not found, the link may lead to the WAL of another
@@ -146,14 +146,14 @@ async fn permit_request(
 /// Returns all running servers that answer, including the local one: its data is separate from the
 /// quarantine.
 async fn member_copies(context: &JobContext) -> Vec<MemberCopy> {
-    let mut asked = JoinSet::new();
+    let mut queries = JoinSet::new();
     for name in context.view.members.keys() {
         if let Ok((host, port)) = address(context, name) {
-            asked.spawn(member_copy(name.clone(), context.settings.remote(&host, port)));
+            queries.spawn(member_copy(name.clone(), context.settings.remote(&host, port)));
         }
     }
     let mut members = Vec::new();
-    while let Some(answer) = asked.join_next().await {
+    while let Some(answer) = queries.join_next().await {
         match answer {
             Ok(Ok(mut member)) => {
                 // A WAL receiver also runs on a standby that cannot replay what it gets. Its daemon knows that.
@@ -174,13 +174,13 @@ async fn member_copy(name: NodeName, target: ConnectTarget) -> anyhow::Result<Me
     let at = Moment::now();
     let session =
         PostgresSession::open(&target, SessionTimeouts::default()).await.with_context(|| name.to_string())?;
-    let reach = replication::read_position(&session).await.with_context(|| name.to_string())?;
+    let position = replication::read_position(&session).await.with_context(|| name.to_string())?;
     Ok(MemberCopy {
         name,
         at,
         system_id: session.system_id(),
-        is_current: reach.is_current,
-        timeline: reach.timeline,
-        flushed: reach.flushed,
+        is_current: position.is_current,
+        timeline: position.timeline,
+        flushed: position.flushed,
     })
 }

@@ -14,14 +14,14 @@ use crate::data_dir;
 use crate::data_dir::purge;
 use crate::jobs::archive::ArchiveBacklog;
 use crate::jobs::purge::PurgeOrder;
-use crate::jobs::{JobContext, archive, purge as work};
+use crate::jobs::{JobContext, archive, purge as purge_job};
 use crate::log::retries::Retries;
 use crate::postgres::query::{PostgresSession, SessionTimeouts};
 use crate::postgres::{controldata, files, replication, run_blocking};
 
 /// Maximum size of the Postgres log beside the data directory, in bytes. Then it is rotated, and
 /// one old file is kept.
-const LOG: u64 = 64 << 20;
+const MAX_LOG_SIZE: u64 = 64 << 20;
 
 /// Time between two rounds of maintenance.
 const ROUND_INTERVAL: Duration = Duration::from_secs(60);
@@ -58,9 +58,9 @@ pub enum QuarantineTask {
 #[derive(Debug, Default, Clone)]
 struct WorkerMemory {
     /// Old entries that could not be deleted, with the times of the first attempt and of the next one.
-    waits: BTreeMap<String, (Moment, Moment)>,
+    failed_purges: BTreeMap<String, (Moment, Moment)>,
     /// True if the lack of disk space was already logged.
-    alarmed: bool,
+    space_warned: bool,
     /// Disk space of each entry, in bytes.
     sizes: BTreeMap<String, u64>,
 }
@@ -147,15 +147,16 @@ impl QuarantineWorker {
         match quarantine_task {
             QuarantineTask::RequiredApproval { entry, answer } => {
                 self.open.spawn(async move {
-                    let text =
-                        work::required_approval(&context, &entry).await.map_err(|error| format!("{error:#}"));
+                    let level = purge_job::required_approval(&context, &entry)
+                        .await
+                        .map_err(|error| format!("{error:#}"));
                     // The client may have disconnected.
-                    let _ = answer.send(text);
+                    let _ = answer.send(level);
                 });
             }
             QuarantineTask::Purge { order, answer } => {
                 self.open.spawn(async move {
-                    let done = work::purge(&context, order).await.map_err(|error| format!("{error:#}"));
+                    let done = purge_job::purge(&context, order).await.map_err(|error| format!("{error:#}"));
                     // The client may have disconnected. The audit log contains the result.
                     let _ = answer.send(done);
                 });
@@ -179,7 +180,7 @@ impl QuarantineWorker {
 }
 
 /// Names of this work in the list of retries, with what the operator can do.
-const CUT: (&str, &str) =
+const ROTATE_LOG: (&str, &str) =
     ("keep the log of Postgres's starts small", "make room there, or give the file to the user of matriarch");
 const READ: (&str, &str) =
     ("read the quarantine", "give matriarch.quarantine_dir and what is in it to the user of matriarch");
@@ -205,13 +206,17 @@ fn note(retries: &Retries, (what, way_out): (&str, &str), failure: Option<String
 async fn run_round(context: &JobContext, mut memory: WorkerMemory, retries: &Retries) -> WorkerMemory {
     resume_deletions(context, retries).await;
     if test_backup(context).await {
-        // With one more copy, entries that had to stay may go now.
-        memory.waits.clear();
+        // Try failed deletions again at once, because the tested backup counts as one more copy.
+        memory.failed_purges.clear();
     }
-    memory.alarmed = watch_space(context, memory.alarmed, retries).await;
+    memory.space_warned = watch_space(context, memory.space_warned, retries).await;
     let log = context.settings.paths.log.clone();
-    let cut = run_blocking(move || files::rotate_log(&log, LOG)).await;
-    note(retries, CUT, cut.err().map(|error| format!("{}: {error}", context.settings.paths.log.display())));
+    let rotated = run_blocking(move || files::rotate_log(&log, MAX_LOG_SIZE)).await;
+    note(
+        retries,
+        ROTATE_LOG,
+        rotated.err().map(|error| format!("{}: {error}", context.settings.paths.log.display())),
+    );
     let retention = context.settings.postgres.matriarch.quarantine_retention;
     let (quarantine, known) = (context.settings.node.matriarch.quarantine_dir.clone(), memory.sizes.clone());
     let read = run_blocking(move || {
@@ -230,7 +235,7 @@ async fn run_round(context: &JobContext, mut memory: WorkerMemory, retries: &Ret
             return memory;
         }
     };
-    memory.waits.retain(|entry, _| {
+    memory.failed_purges.retain(|entry, _| {
         let stays = old.contains(entry) || replaced.contains(entry);
         if !stays {
             retries.succeeded(&retry_name(entry));
@@ -244,7 +249,7 @@ async fn run_round(context: &JobContext, mut memory: WorkerMemory, retries: &Ret
         replaced.into_iter().filter(|entry| !old.contains(entry)).map(|entry| (entry, Duration::ZERO));
     let early: Vec<_> = early.collect();
     for (entry, retention) in old.into_iter().map(|entry| (entry, retention)).chain(early) {
-        if memory.waits.get(&entry).is_some_and(|(_, again)| Moment::now() < *again) {
+        if memory.failed_purges.get(&entry).is_some_and(|(_, next_attempt)| Moment::now() < *next_attempt) {
             continue;
         }
         match purge_expired(context, &entry, retention).await {
@@ -254,7 +259,7 @@ async fn run_round(context: &JobContext, mut memory: WorkerMemory, retries: &Ret
                 // The pause begins short and doubles, because a server that was just copied or restored
                 // counts as a copy only when it streams.
                 let now = Moment::now();
-                let first = memory.waits.get(&entry).map_or(now, |(first, _)| *first);
+                let first = memory.failed_purges.get(&entry).map_or(now, |(first, _)| *first);
                 let pause = now.since(first).min(MAX_RETRY_DELAY);
                 if pause.is_zero() {
                     tracing::info!("{entry} could go and stays: {error}");
@@ -264,7 +269,7 @@ async fn run_round(context: &JobContext, mut memory: WorkerMemory, retries: &Ret
                 let way_out =
                     "see matriarchctl quarantine show, and free it with matriarchctl quarantine purge";
                 retries.state(&retry_name(&entry), is_due.then_some(error), way_out);
-                memory.waits.insert(entry, (first, now + pause));
+                memory.failed_purges.insert(entry, (first, now + pause));
             }
         }
     }
@@ -279,7 +284,7 @@ fn retry_name(entry: &str) -> String {
 /// Deletes an entry that is old enough or was replaced by a newer one, if other members have all
 /// its data. A refusal is not written to the audit log, because no operator asked for the deletion.
 async fn purge_expired(context: &JobContext, entry: &str, retention: Duration) -> anyhow::Result<()> {
-    if work::required_approval(context, entry).await? != ApprovalLevel::Confirm {
+    if purge_job::required_approval(context, entry).await? != ApprovalLevel::Confirm {
         anyhow::bail!("it has unreplicated data, so two people must agree to delete it");
     }
     let data = purge::content(&context.settings.node.matriarch.quarantine_dir.join(entry));
@@ -294,17 +299,17 @@ async fn purge_expired(context: &JobContext, entry: &str, retention: Duration) -
         who: "matriarch".to_owned(),
         why: why.to_owned(),
     };
-    let bytes = work::purge(context, order).await?;
+    let bytes = purge_job::purge(context, order).await?;
     tracing::info!("{entry} was freed ({bytes} bytes): {why}");
     Ok(())
 }
 
 /// Logs once when disk space is short, and once when it is sufficient again. Entries are not
 /// deleted earlier because of it.
-async fn watch_space(context: &JobContext, alarmed: bool, retries: &Retries) -> bool {
+async fn watch_space(context: &JobContext, space_warned: bool, retries: &Retries) -> bool {
     let quarantine = context.settings.node.matriarch.quarantine_dir.clone();
     let wanted = context.settings.postgres.matriarch.min_free_space;
-    let Ok((free, holds)) = run_blocking(move || {
+    let Ok((free, has_entries)) = run_blocking(move || {
         Ok((
             data_dir::free_space(&quarantine)?,
             quarantine.read_dir().is_ok_and(|mut all| all.next().is_some()),
@@ -312,16 +317,16 @@ async fn watch_space(context: &JobContext, alarmed: bool, retries: &Retries) -> 
     })
     .await
     else {
-        return alarmed;
+        return space_warned;
     };
-    let is_short = free < wanted && holds;
+    let is_short = free < wanted && has_entries;
     retries.state(SPACE.0, is_short.then(|| format!("only {free} bytes are free")), SPACE.1);
-    if is_short && !alarmed {
+    if is_short && !space_warned {
         tracing::error!(
             "only {free} bytes are free where the quarantine is, and matriarch.min_free_space is {wanted}: make space, for example free \
              old data directories (matriarchctl quarantine list and purge)"
         );
-    } else if alarmed && !is_short {
+    } else if space_warned && !is_short {
         tracing::info!("there is space again where the quarantine is");
     }
     is_short
@@ -335,7 +340,7 @@ async fn resume_deletions(context: &JobContext, retries: &Retries) {
         Err(error) => return note(retries, RESUME, Some(error.to_string())),
     };
     for entry in gone {
-        work::audit_resumed(context, &entry).await;
+        purge_job::audit_resumed(context, &entry).await;
     }
     note(retries, RESUME, failed.first().map(ToString::to_string));
 }
@@ -357,14 +362,14 @@ pub(super) async fn note_restored_backup(context: &JobContext) {
 /// if that is new.
 async fn test_backup(context: &JobContext) -> bool {
     let paths = context.settings.paths.clone();
-    let of = paths.clone();
-    let Ok(Some(system_id)) = run_blocking(move || Ok(data_dir::untested_backup(&of))).await else {
+    let note_paths = paths.clone();
+    let Ok(Some(system_id)) = run_blocking(move || Ok(data_dir::untested_backup(&note_paths))).await else {
         return false;
     };
     let streams = async {
         let session = PostgresSession::open(&context.settings.local(), SessionTimeouts::default()).await?;
-        let reach = replication::read_position(&session).await?;
-        anyhow::Ok(reach.is_current && session.system_id() == system_id)
+        let position = replication::read_position(&session).await?;
+        anyhow::Ok(position.is_current && session.system_id() == system_id)
     };
     // If the server does not answer or stream yet, the next round checks again.
     if !matches!(streams.await, Ok(true)) {

@@ -37,39 +37,65 @@ pub async fn reclone(
     removal_reason: RemovalReason,
     leader: &NodeName,
     from: &NodeName,
-    plain: bool,
+    basebackup_only: bool,
 ) -> anyhow::Result<JobEffect> {
     let Initialize::Done(system_id) = context.view.initialize else {
         anyhow::bail!("the store does not say which cluster this is (initialize)");
     };
     let settings = &context.settings;
     let paths = settings.paths.clone();
+    discard_unused_copies(context).await;
     // Run the safety checks before the copy, which can take hours. They run again before the
     // exchange.
-    let room = evidence::space_for_copy(context, leader).await;
-    let mut asked = permit_request(context, removal_reason, Some(verify_leader(context, leader).await?))?;
-    evidence::complete(context, &mut asked, leader, room).await;
+    let space = evidence::space_for_copy(context, leader).await;
+    let mut request = permit_request(context, removal_reason, Some(verify_leader(context, leader).await?))?;
+    evidence::complete(context, &mut request, leader, space).await;
     let options = settings.postgres.cloning.basebackup.clone();
-    let own = !plain
+    let has_custom_method = !basebackup_only
         && settings
             .postgres
             .cloning
             .create_replica_methods
             .iter()
             .any(|method| *method != ReplicaMethod::Basebackup);
-    let apart = run_blocking(move || {
-        data_dir::check_without_stopping(&paths, &asked).map_err(std::io::Error::other)?;
-        match own {
+    let obstacle = run_blocking(move || {
+        data_dir::check_without_stopping(&paths, &request).map_err(std::io::Error::other)?;
+        match has_custom_method {
             true => Ok(Some("create_replica_methods names commands that fill the place itself")),
             false => data_dir::cannot_be_exchanged(&paths, &options),
         }
     });
-    if let Some(why) = apart.await? {
+    if let Some(why) = obstacle.await? {
         tracing::info!("the data directory is moved aside before a copy is made, not after: {why}");
         retire(context, removal_reason, Some(leader)).await?;
-        return clone(context, from, plain).await;
+        return clone(context, from, basebackup_only).await;
     }
-    let (beside, complete) = copy(context, removal_reason, from, system_id).await?;
+    let exchanged = copy_and_exchange(context, removal_reason, (leader, from), system_id).await;
+    if exchanged.is_err() {
+        discard_unused_copies(context).await;
+    }
+    exchanged
+}
+
+/// Removes the copies of attempts that failed or were cancelled. The next copy needs their disk space.
+async fn discard_unused_copies(context: &JobContext) {
+    let (paths, quarantine) =
+        (context.settings.paths.clone(), context.settings.node.matriarch.quarantine_dir.clone());
+    let discarded = run_blocking(move || {
+        data_dir::end_earlier_attempts(&paths, &quarantine).map_err(std::io::Error::other)
+    });
+    if let Err(error) = discarded.await {
+        tracing::warn!("an unused copy of the data directory may be left in the quarantine: {error}");
+    }
+}
+
+async fn copy_and_exchange(
+    context: &JobContext,
+    removal_reason: RemovalReason,
+    (leader, from): (&NodeName, &NodeName),
+    system_id: SystemId,
+) -> anyhow::Result<JobEffect> {
+    let (new_copy, complete) = copy(context, removal_reason, from, system_id).await?;
     data_dir::reached("cloned");
     // Wait long for the lock, because the copy took long.
     let cluster_lock =
@@ -78,7 +104,7 @@ pub async fn reclone(
     with_cluster_lock(
         context,
         Some(&cluster_lock),
-        exchange(context, removal_reason, leader, (beside, complete), &cluster_lock),
+        exchange(context, removal_reason, leader, (new_copy, complete), &cluster_lock),
     )
     .await
 }
@@ -94,21 +120,21 @@ async fn copy(
     let (host, port) = address(context, from)?;
     let (paths, quarantine) = (settings.paths.clone(), settings.node.matriarch.quarantine_dir.clone());
     let why = format!("{removal_reason:?}");
-    let beside = run_blocking(move || {
+    let new_copy = run_blocking(move || {
         data_dir::prepare(&paths, &quarantine, removal_reason, &why).map_err(std::io::Error::other)
     })
     .await?;
-    let order = CloneOptions {
+    let options = CloneOptions {
         source: settings.source(&host, port),
         system_id: Some(system_id),
         options: settings.postgres.cloning.basebackup.clone(),
         version: settings.version,
     };
-    let complete = tool::clone(&settings.paths, beside.path(), &order, &context.progress).await?;
+    let complete = tool::clone(&settings.paths, new_copy.path(), &options, &context.progress).await?;
     // Add all configuration files before any server can start on the copy.
-    let there = Paths { data_dir: beside.path().to_owned(), ..settings.paths.clone() };
-    run_blocking(move || conf::restore_copies(&there).map_err(std::io::Error::other)).await?;
-    Ok((beside, complete))
+    let copy_paths = Paths { data_dir: new_copy.path().to_owned(), ..settings.paths.clone() };
+    run_blocking(move || conf::restore_copies(&copy_paths).map_err(std::io::Error::other)).await?;
+    Ok((new_copy, complete))
 }
 
 /// Collects all evidence again, and exchanges the copy and the data directory.
@@ -116,29 +142,31 @@ async fn exchange(
     context: &JobContext,
     removal_reason: RemovalReason,
     leader: &NodeName,
-    (beside, complete): (PendingCopy, CompleteDataDir),
+    (new_copy, complete): (PendingCopy, CompleteDataDir),
     cluster_lock: &LockAttempt,
 ) -> anyhow::Result<JobEffect> {
     let settings = &context.settings;
-    let copied = controldata::read_from(&settings.paths, beside.path()).await?;
-    let stopped = process::kill_all(&settings.paths, KILL_TIMEOUT).await?;
+    let copy_control = controldata::read_from(&settings.paths, new_copy.path()).await?;
+    process::kill_all(&settings.paths, KILL_TIMEOUT).await?;
     archive::archive_before_replacement(context).await;
-    let leaders = leader_history(context, leader).await?;
+    // The archive can be slow, and all evidence must be fresh.
+    let stopped = process::kill_all(&settings.paths, KILL_TIMEOUT).await?;
+    let history = leader_history(context, leader).await?;
     let minimum_lsn = minimum_position(context, leader).await?;
-    let mut asked = permit_request(context, removal_reason, Some(verify_leader(context, leader).await?))?;
-    asked.cluster_lock = Some(cluster_lock.clone());
-    evidence::complete(context, &mut asked, leader, Some(evidence::space_without_copy(context))).await;
-    asked.copy = Some(VerifiedCopy {
-        system_id: copied.system_id,
-        timeline: copied.timeline,
-        leaders: leaders.switches.iter().map(|switch| switch.timeline).chain([leaders.timeline]).collect(),
-        is_near: data_dir::same_file_system(beside.path(), &settings.paths.data_dir),
+    let mut request = permit_request(context, removal_reason, Some(verify_leader(context, leader).await?))?;
+    request.cluster_lock = Some(cluster_lock.clone());
+    evidence::complete(context, &mut request, leader, Some(evidence::space_without_copy(context))).await;
+    request.copy = Some(VerifiedCopy {
+        system_id: copy_control.system_id,
+        timeline: copy_control.timeline,
+        leaders: history.switches.iter().map(|switch| switch.timeline).chain([history.timeline]).collect(),
+        is_near: data_dir::same_file_system(new_copy.path(), &settings.paths.data_dir),
     });
     let paths = settings.paths.clone();
-    let act = evidence::audit_event(context, data_dir::audit::EXCHANGE, removal_reason);
+    let event = evidence::audit_event(context, data_dir::audit::EXCHANGE, removal_reason);
     let exchanged = run_blocking(move || {
-        let copy = (beside, complete, minimum_lsn);
-        data_dir::audit::exchange(&paths, stopped, asked, copy, &act).map_err(std::io::Error::other)
+        let copy = (new_copy, complete, minimum_lsn);
+        data_dir::audit::exchange(&paths, stopped, request, copy, &event).map_err(std::io::Error::other)
     })
     .await;
     evidence::save_audit_position(context).await;
@@ -179,15 +207,15 @@ const RESTORE_LOCK_TIMEOUT: Duration = Duration::from_secs(30);
 pub async fn check_restore(context: &JobContext, leader: &NodeName, entry: &str) -> anyhow::Result<()> {
     let leadership = verify_leader(context, leader).await?;
     let (entry, cluster) = (folder(context, entry)?, leadership.cluster);
-    let mut asked = permit_request(context, RemovalReason::Reinitialize, Some(leadership))?;
-    evidence::complete(context, &mut asked, leader, Some(evidence::space_without_copy(context))).await;
+    let mut request = permit_request(context, RemovalReason::Reinitialize, Some(leadership))?;
+    evidence::complete(context, &mut request, leader, Some(evidence::space_without_copy(context))).await;
     let paths = context.settings.paths.clone();
-    let judged = run_blocking(move || {
+    let checked = run_blocking(move || {
         restore::check(&paths, &entry, cluster)
-            .and_then(|()| data_dir::check_without_stopping(&paths, &asked))
+            .and_then(|()| data_dir::check_without_stopping(&paths, &request))
             .map_err(std::io::Error::other)
     });
-    Ok(judged.await?)
+    Ok(checked.await?)
 }
 
 /// Exchanges the data directory and an entry, if the safety checks pass. After that, the node
@@ -200,18 +228,18 @@ pub async fn restore(context: &JobContext, leader: &NodeName, entry: &str) -> an
         let folder = folder(context, entry)?;
         let stopped = process::kill_all(&context.settings.paths, KILL_TIMEOUT).await?;
         let minimum_lsn = minimum_position(context, leader).await?;
-        let mut asked = permit_request(
+        let mut request = permit_request(
             context,
             RemovalReason::Reinitialize,
             Some(verify_leader(context, leader).await?),
         )?;
-        asked.cluster_lock = Some(cluster_lock.clone());
-        evidence::complete(context, &mut asked, leader, Some(evidence::space_without_copy(context))).await;
-        let act = evidence::audit_event(context, data_dir::audit::RESTORE, RemovalReason::Reinitialize);
-        let act = AuditEvent { why: format!("{} takes its place", folder.display()), ..act };
+        request.cluster_lock = Some(cluster_lock.clone());
+        evidence::complete(context, &mut request, leader, Some(evidence::space_without_copy(context))).await;
+        let event = evidence::audit_event(context, data_dir::audit::RESTORE, RemovalReason::Reinitialize);
+        let event = AuditEvent { why: format!("{} takes its place", folder.display()), ..event };
         let paths = context.settings.paths.clone();
         let restored = run_blocking(move || {
-            data_dir::audit::restore(&paths, stopped, asked, (&folder, minimum_lsn), &act)
+            data_dir::audit::restore(&paths, stopped, request, (&folder, minimum_lsn), &event)
                 .map_err(std::io::Error::other)
         });
         let restored = restored.await;

@@ -63,10 +63,10 @@ pub async fn rewind(context: &JobContext, from: &NodeName) -> anyhow::Result<Job
         );
     }
     let cluster_lock = wait_for_cluster_lock(context, "a rewind", LOCK_WAIT).await?;
-    with_cluster_lock(context, Some(&cluster_lock), rewind_in(context, from, &cluster_lock)).await
+    with_cluster_lock(context, Some(&cluster_lock), rewind_with_lock(context, from, &cluster_lock)).await
 }
 
-async fn rewind_in(
+async fn rewind_with_lock(
     context: &JobContext,
     from: &NodeName,
     cluster_lock: &LockAttempt,
@@ -75,22 +75,24 @@ async fn rewind_in(
     data_dir::out_of_reach(&settings.paths, &settings.node.matriarch.quarantine_dir)?;
     let (host, port) = address(context, from)?;
     let stopped = process::kill_all(&settings.paths, KILL_TIMEOUT).await?;
-    let mut asked =
+    let mut request =
         permit_request(context, RemovalReason::Diverged, Some(verify_leader(context, from).await?))?;
-    asked.cluster_lock = Some(cluster_lock.clone());
-    evidence::complete(context, &mut asked, from, Some(evidence::space_without_copy(context))).await;
+    request.cluster_lock = Some(cluster_lock.clone());
+    evidence::complete(context, &mut request, from, Some(evidence::space_without_copy(context))).await;
     let paths = settings.paths.clone();
-    let (stopped, kept) = run_blocking(move || {
-        data_dir::may_repair(&paths, &asked).map_err(std::io::Error::other)?;
-        data_dir::resume(&paths, &stopped).map(|kept| (stopped, kept)).map_err(std::io::Error::other)
+    let (stopped, earlier_backup) = run_blocking(move || {
+        data_dir::may_repair(&paths, &request).map_err(std::io::Error::other)?;
+        data_dir::resume(&paths, &stopped)
+            .map(|earlier_backup| (stopped, earlier_backup))
+            .map_err(std::io::Error::other)
     })
     .await?;
     let control = controldata::read(&settings.paths).await?;
     let end = waldump::end_of_checkpoint(&settings.paths, &control).await.unwrap_or(control.checkpoint);
     let fork = divergence_point(context, from, control.timeline).await?.min(end);
     let start = waldump::checkpoint_before(&settings.paths, &control, fork).await?;
-    let (stopped, saved_wal) = match kept {
-        Some(kept) => (stopped, kept),
+    let (stopped, saved_wal) = match earlier_backup {
+        Some(earlier_backup) => (stopped, earlier_backup),
         None => save_wal(context, stopped, start).await?,
     };
     snapshot(context, &stopped, &saved_wal).await?;
@@ -98,7 +100,7 @@ async fn rewind_in(
     // and an interrupted attempt may have left the configuration of the source.
     let (conf, _) = settings.standby_conf(None, &BTreeMap::new());
     conf::write_async(&settings.paths, &conf).await?;
-    let order = RewindOptions {
+    let options = RewindOptions {
         source: settings.remote(&host, port),
         options: settings.postgres.repair.rewind.clone(),
         restore_command: archive::setting(context, "restore_command").await,
@@ -107,8 +109,8 @@ async fn rewind_in(
         minimum_lsn: fork,
     };
     archive::archive_before_repair(context).await?;
-    run_pg_rewind(&settings.paths, &stopped, &saved_wal, &order).await?;
-    write_wal_record(&order.source).await;
+    run_pg_rewind(&settings.paths, &stopped, &saved_wal, &options).await?;
+    write_wal_record(&options.source).await;
     // The last server here was a primary. The next start must be a standby, even without matriarch.
     let paths = settings.paths.clone();
     run_blocking(move || {
@@ -117,6 +119,19 @@ async fn rewind_in(
     })
     .await?;
     Ok(JobEffect::DataReplaced)
+}
+
+/// Marks the WAL files that wait for the archive as archived. `pg_rewind` has copied these marks from its
+/// source, which archives the files itself. An `archive_command` that replaces no file would fail there for
+/// ever, if this server were faster.
+fn skip_archiving(wal: &std::path::Path) -> std::io::Result<()> {
+    for entry in std::fs::read_dir(wal.join("archive_status"))? {
+        let mark = entry?.path();
+        if mark.extension().is_some_and(|extension| extension == "ready") {
+            files::rename(&mark, &mark.with_extension("done"))?;
+        }
+    }
+    Ok(())
 }
 
 /// Makes the leader write one WAL record. The rewound server must pass the leader's position before
@@ -138,12 +153,13 @@ pub(super) async fn divergence_point(
     let (host, port) = address(context, leader)?;
     let session =
         PostgresSession::open(&context.settings.remote(&host, port), SessionTimeouts::default()).await?;
-    let leaders = replication::timeline_history(&session).await?;
+    let leader_history = replication::timeline_history(&session).await?;
     let wal = context.settings.paths.wal();
     let own = run_blocking(move || replication::local_history(&wal, timeline)).await?;
     // Without a history file, the earlier timelines are taken to be those of the leader.
-    let earlier = || leaders.switches.iter().filter(|switch| switch.timeline < timeline).cloned().collect();
-    let fork = leaders.divergence_point(timeline, &own.unwrap_or_else(earlier));
+    let earlier =
+        || leader_history.switches.iter().filter(|switch| switch.timeline < timeline).cloned().collect();
+    let fork = leader_history.divergence_point(timeline, &own.unwrap_or_else(earlier));
     // The leader has each confirmed commit. If it is idle, no server ever passes a later position.
     Ok(fork.min(replication::read_position(&session).await?.flushed))
 }
@@ -179,12 +195,12 @@ async fn snapshot(
 ) -> anyhow::Result<Option<PathBuf>> {
     let settings = &context.settings;
     let own = &settings.postgres.matriarch;
-    let subject = SnapshotSource {
+    let source = SnapshotSource {
         paths: settings.paths.clone(),
         quarantine: own.quarantine_dir.clone(),
         command: own.snapshot_command.clone(),
     };
-    match snapshot::take(&subject, stopped, saved_wal).await {
+    match snapshot::take(&source, stopped, saved_wal).await {
         Ok(entry) => {
             if let Some(entry) = &entry {
                 tracing::info!("a snapshot of the data directory is kept in {}", entry.display());
@@ -217,24 +233,24 @@ pub async fn run_crash_recovery(
     _saved_wal: &WalBackup,
     deadline: Duration,
 ) -> Result<(), RewindError> {
-    check_permit(paths, stopped)?;
+    check_stopped(paths, stopped)?;
     if paths.data_dir.join("backup_label").exists() {
         return Err(RewindError::BackupLabel);
     }
-    let prepare = paths.clone();
+    let signal_paths = paths.clone();
     run_blocking(move || {
-        files::remove(&prepare.standby_signal())?;
-        files::remove(&prepare.data_dir.join("recovery.signal"))
+        files::remove(&signal_paths.standby_signal())?;
+        files::remove(&signal_paths.data_dir.join("recovery.signal"))
     })
     .await
     .map_err(failed("preparing crash recovery"))?;
     // Keep all segments, because a rewind may need them. The archive command fails, so that none is
     // archived here.
-    let quick: &[&str] =
+    let sync_args: &[&str] =
         if start_stop::syncs_at_once(paths) { &["-c", start_stop::SYNC_AT_ONCE] } else { &[] };
     let single = Program::new(paths.program("postgres"))
         .arg("--single")
-        .args(quick.iter().copied())
+        .args(sync_args.iter().copied())
         .args(paths.server_arguments(&paths.conf()))
         .args(["-c", "archive_mode=on", "-c", "archive_command=false", "-c", "log_destination=stderr"])
         .args(["-c", "wal_keep_size=1000TB", "-c", "logging_collector=off", "template1"])
@@ -269,20 +285,20 @@ pub async fn run_pg_rewind(
     paths: &Paths,
     stopped: &Stopped,
     saved_wal: &WalBackup,
-    order: &RewindOptions,
+    options: &RewindOptions,
 ) -> Result<(), RewindError> {
     prepare_rewind(paths, stopped).await?;
-    let (pgpass, source) = (paths.pgpass.clone(), order.source.clone());
+    let (pgpass, source) = (paths.pgpass.clone(), options.source.clone());
     let written = run_blocking(move || write_pgpass(&pgpass, &[&source]))
         .await
         .map_err(failed("writing the password file"))?;
-    let info = Conninfo::to(&order.source, written.then_some(paths.pgpass.as_path()))
+    let info = Conninfo::to(&options.source, written.then_some(paths.pgpass.as_path()))
         .with("application_name", "matriarch rewind")
         .with("target_session_attrs", "read-write")
         .with_long_timeouts();
     let mut mark = UnfinishedMark {
-        what: format!("a rewind from {}:{}", order.source.host, order.source.port),
-        minimum_lsn: Some(order.minimum_lsn.0),
+        what: format!("a rewind from {}:{}", options.source.host, options.source.port),
+        minimum_lsn: Some(options.minimum_lsn.0),
         log: Some(saved_wal.directory().to_owned()),
         ..UnfinishedMark::default()
     };
@@ -291,31 +307,31 @@ pub async fn run_pg_rewind(
         .arg("-D")
         .arg(&paths.data_dir)
         .arg("--source-server")
-        .arg(info.text(order.version))
-        .args(order.options.as_slice())
+        .arg(info.text(options.version))
+        .args(options.options.as_slice())
         // One sync of the file system follows below.
         .arg("--no-sync")
         // `recover_crash` has already run crash recovery, with the right configuration.
         .arg("--no-ensure-shutdown")
         .env("PGOPTIONS", query::options(0, false))
         .in_c_locale();
-    let elsewhere = paths.config_dir() != paths.data_dir;
+    let has_config_dir = paths.config_dir() != paths.data_dir;
     // Older versions of `pg_rewind` only find postgresql.conf in the data directory.
-    let restores = order.restore_command.is_some()
-        && VersionFeature::RewindRestores.of(order.version)
-        && (!elsewhere || VersionFeature::RewindFindsConfig.of(order.version));
+    let restores = options.restore_command.is_some()
+        && VersionFeature::RewindRestores.of(options.version)
+        && (!has_config_dir || VersionFeature::RewindFindsConfig.of(options.version));
     if restores {
         program = program.arg("--restore-target-wal");
     }
-    if elsewhere && VersionFeature::RewindFindsConfig.of(order.version) {
+    if has_config_dir && VersionFeature::RewindFindsConfig.of(options.version) {
         program = program.arg(format!("--config-file={}", paths.conf().display()));
     }
     let mut fetched = None;
     loop {
         let output = program.clone().run(REWIND_TIMEOUT).await?;
-        let (missing, said) = (missing_segment(&output.errors()), output.into_success("pg_rewind"));
-        let Err(error) = said else { break };
-        match (&order.restore_command, missing) {
+        let (missing, result) = (missing_segment(&output.errors()), output.into_success("pg_rewind"));
+        let Err(error) = result else { break };
+        match (&options.restore_command, missing) {
             // If the same segment is missing twice, the command does not deliver it.
             (Some(command), Some(segment)) if !restores && fetched.as_ref() != Some(&segment) => {
                 command_for_wal_file(paths, command, &segment).succeed(COMMAND_TIMEOUT).await?;
@@ -324,8 +340,9 @@ pub async fn run_pg_rewind(
             _ => return Err(error.into()),
         }
     }
-    let data_dir = paths.data_dir.clone();
+    let (data_dir, wal) = (paths.data_dir.clone(), paths.wal());
     run_blocking(move || {
+        skip_archiving(&wal)?;
         let mut places = crate::postgres::paths::outside_links(&data_dir)?;
         places.push(data_dir);
         files::sync_file_systems(&places)
@@ -339,7 +356,7 @@ pub async fn run_pg_rewind(
 /// Checks everything that can fail before the directory is marked, because a marked directory is
 /// not started.
 async fn prepare_rewind(paths: &Paths, stopped: &Stopped) -> Result<(), RewindError> {
-    check_permit(paths, stopped)?;
+    check_stopped(paths, stopped)?;
     Program::new(paths.program("pg_rewind")).arg("--version").run(READ_TIMEOUT).await?;
     Ok(())
 }
@@ -351,7 +368,7 @@ async fn set_mark(paths: &Paths, mark: &UnfinishedMark) -> Result<(), RewindErro
         .map_err(failed("marking the data directory as being rewound"))
 }
 
-fn check_permit(paths: &Paths, stopped: &Stopped) -> Result<(), RewindError> {
+fn check_stopped(paths: &Paths, stopped: &Stopped) -> Result<(), RewindError> {
     if stopped.data_dir() == paths.data_dir {
         return Ok(());
     }

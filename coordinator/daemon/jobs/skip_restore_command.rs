@@ -19,7 +19,7 @@ use crate::postgres::{Paths, files, process, run_blocking, waldump};
 const TIMEOUT_IF_CURRENT: Duration = Duration::from_secs(3);
 /// Time to wait for the archive otherwise. It probably has WAL that this standby lacks.
 const TIMEOUT_IF_LAGGING: Duration = Duration::from_secs(60);
-/// Time between two looks for a `restore_command` that still runs.
+/// Time between two checks for a `restore_command` that still runs.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The file that makes `restore_command` fail at once. Dropping this value removes it.
@@ -92,8 +92,8 @@ async fn wanted_files(
     let known = move || Ok((own.0..=above.0).rev().find(|number| wal.join(history(*number)).exists()));
     let newest = run_blocking(known).await?.map_or(own, Timeline);
     let segments =
-        [own, newest].map(|line| waldump::segment_name(line, server_status.position().0 / size, size));
-    let histories = [newest, newest.max(above)].map(|line| history(line.0.saturating_add(1)));
+        [own, newest].map(|tli| waldump::segment_name(tli, server_status.position().0 / size, size));
+    let histories = [newest, newest.max(above)].map(|tli| history(tli.0.saturating_add(1)));
     let published = context.view.status.optime.unwrap_or_default();
     let has_streamed = server_status.standby.received >= published.max(server_status.standby.replayed);
     Ok(Some((
@@ -104,14 +104,14 @@ async fn wanted_files(
 
 /// Returns true as soon as the archive has delivered one of the files.
 async fn has_any(paths: &Paths, fetch: &str, names: BTreeSet<String>) -> anyhow::Result<bool> {
-    let mut questions = JoinSet::new();
+    let mut lookups = JoinSet::new();
     for (index, name) in names.into_iter().enumerate() {
         let (paths, fetch) = (paths.clone(), fetch.to_owned());
         let to = config::backup_folder(&paths.data_dir).join(format!("fetched{index}"));
-        questions.spawn(async move { archive::has(&paths, &fetch, &name, to).await });
+        lookups.spawn(async move { archive::has(&paths, &fetch, &name, to).await });
     }
     let mut answer = Ok(false);
-    while let Some(found) = questions.join_next().await {
+    while let Some(found) = lookups.join_next().await {
         match found.context("asking the archive")? {
             Ok(true) => return Ok(true),
             found => answer = answer.and(found),

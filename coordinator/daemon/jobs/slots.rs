@@ -41,19 +41,19 @@ pub async fn copy(
         Vec::new()
     });
     let paths = context.settings.paths.clone();
-    let (stopped, put) = run_blocking(move || {
+    let (stopped, copied) = run_blocking(move || {
         let installed = slots::install(&paths, &stopped, &more);
-        let put = installed.and_then(|()| {
+        let copied = installed.and_then(|()| {
             originals.iter().try_for_each(|original| match slots::has_wal(&paths, original, replayed)? {
                 true => slots::copy_slot(&paths, &stopped, original),
                 false => Err(std::io::Error::other(lacks_wal(original))),
             })
         });
-        Ok((stopped, put))
+        Ok((stopped, copied))
     })
     .await?;
     let effect = start_stop::start_standby_again(context, stopped, upstream, None).await?;
-    put.context("Postgres runs again without all of the slots")?;
+    copied.context("Postgres runs again without all of the slots")?;
     tracing::info!("took over the logical slots {names:?} of {from}");
     Ok(effect)
 }
@@ -99,13 +99,13 @@ async fn leader_slots(
     );
     let names: Vec<String> = names.iter().cloned().collect();
     let found = slots::read(&leader, &names).await?;
-    let meant = |original: &LeaderSlot| match settings.cluster.slots.permanent.get(&original.name) {
+    let is_configured = |original: &LeaderSlot| match settings.cluster.slots.permanent.get(&original.name) {
         Some(PermanentSlot::Logical { database, plugin }) => {
             *database == original.database && *plugin == original.plugin
         }
         _ => false,
     };
-    let mut originals: Vec<LeaderSlot> = found.into_iter().filter(meant).collect();
+    let mut originals: Vec<LeaderSlot> = found.into_iter().filter(is_configured).collect();
     ensure!(
         !originals.is_empty(),
         "{from} has no such slots with the database and plugin of the cluster's settings"
@@ -120,11 +120,11 @@ async fn leader_slots(
         parameter("wal_level") == Some("logical"),
         "wal_level is not logical: Postgres would not start with such a slot"
     );
-    let most =
+    let max_slots =
         parameter("max_replication_slots").and_then(|text| text.trim().parse::<usize>().ok()).unwrap_or(0);
     ensure!(
-        present.saturating_add(originals.len()) <= most,
-        "max_replication_slots is {most} and too small for {} more than the {present} here: Postgres would not start",
+        present.saturating_add(originals.len()) <= max_slots,
+        "max_replication_slots is {max_slots} and too small for {} more than the {present} here: Postgres would not start",
         originals.len()
     );
     let paths = settings.paths.clone();

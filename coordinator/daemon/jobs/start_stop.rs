@@ -75,12 +75,12 @@ pub(super) async fn start_standby_from(
 /// timeline at its start, it replays its own WAL past the switch without an error. So the WAL itself is read
 /// if the cluster has left this timeline.
 async fn local_wal_end(context: &JobContext, control: &controldata::ControlFile) -> (Timeline, Lsn) {
-    let (paths, (own, least)) = (&context.settings.paths, control.minimum_replay_end());
+    let (paths, (own, minimum)) = (&context.settings.paths, control.minimum_replay_end());
     let is_left = context.view.history.iter().flatten().any(|row| row.timeline == own)
         || waldump::newer_history(&paths.wal(), own);
     // The WAL of a primary that was stopped cleanly ends with its checkpoint.
-    let is_read = is_left && control.state != controldata::DbState::ShutDown;
-    (own, if is_read { waldump::replay_end(paths, control).await } else { least })
+    let must_read_wal = is_left && control.state != controldata::DbState::ShutDown;
+    (own, if must_read_wal { waldump::replay_end(paths, control).await } else { minimum })
 }
 
 /// Writes the configuration of a standby that follows `upstream`, and its password file. Returns the
@@ -157,22 +157,23 @@ async fn start(
 async fn start_with(
     context: &JobContext,
     stopped: Stopped,
-    (how, upstream): (StartRole, Option<&Upstream>),
+    (role, upstream): (StartRole, Option<&Upstream>),
     conf: &conf::Conf,
     epoch: Option<Epoch>,
     wait: Duration,
     closed: bool,
 ) -> anyhow::Result<JobEffect> {
     let settings = &context.settings;
-    let mut line = conf::command_line(&conf.parameters);
+    let mut command_line = conf::command_line(&conf.parameters);
     if closed {
         let file = hba_lockout::write(&settings.paths, conf, &settings.always_allowed_roles()).await?;
-        line.insert("hba_file".to_owned(), file.display().to_string());
+        command_line.insert("hba_file".to_owned(), file.display().to_string());
     }
     let still_leader = || epoch.is_none_or(|epoch| context.lease.leads_in(epoch));
     let data_dir = settings.paths.data_dir.clone();
     let recovery = run_blocking(move || Ok(RecoveryProgress::begin(&data_dir))).await?;
-    let postmaster = Arc::new(start_stop::start(&settings.paths, stopped, how, &line, still_leader).await?);
+    let postmaster =
+        Arc::new(start_stop::start(&settings.paths, stopped, role, &command_line, still_leader).await?);
     context.lease.flags.set_postmaster(&postmaster);
     if !still_leader() {
         // The lease expired during the start, and the server may have started after the kill.
@@ -181,13 +182,13 @@ async fn start_with(
     }
     match start_stop::wait_ready(&settings.paths, &postmaster, wait).await {
         Ok(()) => {
-            if how == StartRole::Primary && !closed && !context.untested {
+            if role == StartRole::Primary && !closed && !context.untested {
                 context.pgbouncers.note_writable(&postmaster);
             }
             let paths = settings.paths.clone();
             let rate = run_blocking(move || {
                 conf::save_copies(&paths).map_err(std::io::Error::other)?;
-                Ok(recovery.end(&paths.data_dir).filter(|_| how == StartRole::Primary))
+                Ok(recovery.end(&paths.data_dir).filter(|_| role == StartRole::Primary))
             });
             if let Some(rate) = rate.await? {
                 postmaster.note_recovery(rate);
@@ -219,8 +220,8 @@ async fn start_primary_from(
     // If the file has lost its value, the first commits must still wait for the synchronous standbys.
     let record = context.view.sync.as_ref().map(|sync| &sync.value);
     let names = record.and_then(|record| standby_names::of_record(&settings.cluster, record));
-    if let (Some(names), Some(without)) = (names, conf.kept.get_mut(conf::STANDBY_NAMES)) {
-        *without = names;
+    if let (Some(names), Some(default)) = (names, conf.kept.get_mut(conf::STANDBY_NAMES)) {
+        *default = names;
     }
     conf::write_async(&settings.paths, &conf).await?;
     // After a crash, recovery runs first. Meanwhile the main loop decides if that takes too long.
@@ -244,23 +245,23 @@ async fn prove_lease_and_arm_fencer(context: &JobContext, epoch: Epoch) -> anyho
     Ok(())
 }
 
-/// Starts a restored backup while this node holds the leader lease. `over` replaces other settings.
+/// Starts a restored backup while this node holds the leader lease. `overrides` replace other settings.
 /// Returns as soon as the process exists.
 pub(super) async fn start_restored(
     context: &JobContext,
     conf: &conf::Conf,
-    over: impl IntoIterator<Item = (String, String)>,
+    overrides: impl IntoIterator<Item = (String, String)>,
     epoch: Epoch,
 ) -> anyhow::Result<Arc<Postmaster>> {
     let settings = &context.settings;
     let stopped = process::kill_all(&settings.paths, KILL_TIMEOUT).await?;
     prove_lease_and_arm_fencer(context, epoch).await?;
     conf::write_async(&settings.paths, conf).await?;
-    let mut line = conf::command_line(&conf.parameters);
-    line.extend(over);
+    let mut command_line = conf::command_line(&conf.parameters);
+    command_line.extend(overrides);
     let still_leader = || context.lease.leads_in(epoch);
     let postmaster = Arc::new(
-        start_stop::start(&settings.paths, stopped, StartRole::Restored, &line, still_leader).await?,
+        start_stop::start(&settings.paths, stopped, StartRole::Restored, &command_line, still_leader).await?,
     );
     context.lease.flags.set_postmaster(&postmaster);
     Ok(postmaster)
@@ -268,10 +269,10 @@ pub(super) async fn start_restored(
 
 /// Stops the restored server after its recovery.
 pub(super) async fn stop_restored(context: &JobContext, postmaster: &Postmaster) -> anyhow::Result<()> {
-    let halted =
+    let shutdown =
         start_stop::stop(&context.settings.paths, postmaster, ShutdownMode::Fast, stop_timeout(context))
             .await?;
-    anyhow::ensure!(halted.killed.is_none(), "the restored server had to be killed: {:?}", halted.killed);
+    anyhow::ensure!(shutdown.killed.is_none(), "the restored server had to be killed: {:?}", shutdown.killed);
     Ok(())
 }
 
@@ -369,11 +370,11 @@ async fn shut_down_with(context: &JobContext, mode: StopMode, how: ShutdownMode)
             if mode == StopMode::Handover {
                 context.pgbouncers.pause(context.refusable, context.session.as_deref()).await?;
             }
-            let halted = start_stop::stop(&settings.paths, postmaster, how, time_limit).await?;
-            if let Some(why) = halted.killed {
+            let shutdown = start_stop::stop(&settings.paths, postmaster, how, time_limit).await?;
+            if let Some(why) = shutdown.killed {
                 tracing::warn!("Postgres was killed, and will need crash recovery: {why}");
             }
-            halted.proof
+            shutdown.proof
         }
     };
     context.lease.flags.disarm();

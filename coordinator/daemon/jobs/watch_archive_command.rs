@@ -10,12 +10,13 @@ use crate::postgres::{PostgresSession, controldata, files, replication, run_bloc
 /// Names in the list of retries.
 const ARCHIVE: &str = "archive the WAL of this primary";
 const GAP: &str = "archive the WAL that the lost leader had not archived";
-/// The copy of a segment in `pg_wal`, while it is archived. A checkpoint could recycle the segment itself.
-const COPY: &str = "matriarch.archiving";
+/// The folder in `pg_wal` for the copy of a segment, while it is archived. A checkpoint could recycle the
+/// segment itself. The copy has the name of the segment, because pgBackRest and WAL-G get only `%p`.
+const COPIES: &str = "matriarch.segments";
 /// How many segments before a promotion are archived, at most.
-const SEGMENTS: usize = 256;
+const MAX_SEGMENTS: usize = 256;
 
-/// Tells if the archiver fails, and closes the gap that a lost leader has left. `filled` is the timeline
+/// Reports a failing archiver, and closes the gap that a lost leader has left. `filled` is the timeline
 /// for which that is done. Returns its new value.
 pub async fn check(context: &JobContext, filled: Timeline) -> Timeline {
     let leads =
@@ -64,7 +65,7 @@ async fn failing_file(context: &JobContext, session: &PostgresSession) -> anyhow
     Ok(session.simple(sql).await?.into_iter().flatten().flatten().next())
 }
 
-/// Archives the segments before the last promotion, from the newest back to one that the archive has.
+/// Archives the segments before the last promotion that the archive lacks.
 /// Postgres has marked them as archived when this server streamed them. Returns the timeline for which
 /// that is done.
 async fn close_gap(
@@ -81,7 +82,7 @@ async fn close_gap(
         let waits = wal.join(format!("archive_status/{:08X}.history.ready", timeline.0)).try_exists()?;
         Ok((waits, replication::local_history(&wal, timeline)?.unwrap_or_default()))
     });
-    // Postgres archives the history file first. Until then the archive is away.
+    // Postgres archives the history file first. Until it has done that, the archive may be unavailable.
     let (false, history) = read.await? else { return Ok(filled) };
     let is_on = archive::setting(context, "archive_mode").await.as_deref() == Some("on");
     let (Some(last), Some(push)) = (history.last().filter(|_| is_on), archive::command(context).await) else {
@@ -90,21 +91,24 @@ async fn close_gap(
     let fetch = archive::setting(context, "restore_command").await.filter(|command| !command.is_empty());
     let size = controldata::read(paths).await?.wal_segment_size.max(1);
     // The segment with the end of a timeline is archived under the next timeline.
-    for number in (0..last.at.0 / size).rev().take(SEGMENTS) {
-        let of = history.iter().find(|switch| switch.at.0 / size > number).unwrap_or(last).timeline;
-        let name = waldump::segment_name(of, number, size);
-        let copy = paths.wal().join(COPY);
-        if let Some(fetch) = &fetch
-            && archive::has(paths, fetch, &name, copy.clone()).await?
-        {
-            break;
-        }
+    let names = (0..last.at.0 / size).rev().take(MAX_SEGMENTS).map(|number| {
+        let timeline = history.iter().find(|switch| switch.at.0 / size > number).unwrap_or(last).timeline;
+        waldump::segment_name(timeline, number, size)
+    });
+    let folder = paths.wal().join(COPIES);
+    let created = folder.clone();
+    run_blocking(move || std::fs::create_dir_all(created)).await?;
+    let names = match &fetch {
+        Some(fetch) => archive::missing_segments(paths, fetch, names, &folder).await?.0,
+        None => names.collect(),
+    };
+    for name in names {
+        let copy = folder.join(&name);
         if !archive::copy_segment(paths, &name, copy.clone()).await? {
-            break;
+            continue;
         }
-        let sent = archive::shell(paths, &push, &name, &format!("pg_wal/{COPY}"))
-            .run(archive::COMMAND_TIMEOUT)
-            .await;
+        let command = archive::shell(paths, &push, &name, &format!("pg_wal/{COPIES}/{name}"));
+        let sent = command.run(archive::COMMAND_TIMEOUT).await;
         run_blocking(move || files::remove(&copy)).await?;
         let sent = sent?;
         if sent.code != Some(0) {

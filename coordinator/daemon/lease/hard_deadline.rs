@@ -83,8 +83,8 @@ impl LeaseFlags {
     }
 
     /// Sends the current state to the fencer. Both threads may call this.
-    fn update_fencer(&self, afresh: bool) -> u64 {
-        self.fencer.update(afresh, || self.data_dir().filter(|_| self.is_enforced()))
+    fn update_fencer(&self, force: bool) -> u64 {
+        self.fencer.update(force, || self.data_dir().filter(|_| self.is_enforced()))
     }
 
     /// Returns true if Postgres may accept writes.
@@ -105,7 +105,7 @@ impl LeaseFlags {
         }
     }
 
-    /// Notes that the main loop has completed a cycle.
+    /// Notes that the main loop has begun a cycle.
     pub fn note_cycle(&self) {
         self.last_cycle.store(Moment::now().0, Ordering::SeqCst);
     }
@@ -143,8 +143,8 @@ pub async fn enforce(
     grace: watch::Receiver<Duration>,
 ) {
     let mut changed = state.subscribe();
-    let alarm = SuspendTimer::new();
-    let unknown = DataDirIdentity::of(&paths.data_dir, paths.server_name());
+    let timer = SuspendTimer::new();
+    let fallback_dir = DataDirIdentity::of(&paths.data_dir, paths.server_name());
     let mut unleased_since: Option<Moment> = None;
     loop {
         let held = changed.borrow_and_update().held;
@@ -159,14 +159,14 @@ pub async fn enforce(
         }
         if end.is_some_and(|end| now >= end) {
             let data_dir = flags.data_dir();
-            kill_instance(&state, &flags, data_dir.as_deref().unwrap_or(&unknown));
+            kill_instance(&state, &flags, data_dir.as_deref().unwrap_or(&fallback_dir));
             // Let other tasks of this thread run before the next attempt.
             tokio::task::yield_now().await;
             unleased_since = None;
             continue;
         }
         tokio::select! {
-            () = wait_until(&alarm, end) => {}
+            () = wait_until(&timer, end) => {}
             () = flags.changed() => {}
             // This cannot fail, because this function holds the sender.
             _ = changed.changed() => {}
@@ -175,9 +175,9 @@ pub async fn enforce(
 }
 
 /// Waits until the deadline, or forever if there is none.
-async fn wait_until(alarm: &SuspendTimer, end: Option<Moment>) {
+async fn wait_until(timer: &SuspendTimer, end: Option<Moment>) {
     match end {
-        Some(end) => alarm.at(end).await,
+        Some(end) => timer.at(end).await,
         None => std::future::pending().await,
     }
 }

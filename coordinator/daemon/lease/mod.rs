@@ -120,14 +120,14 @@ impl LeaseHandle {
     /// # Errors
     /// Fails if the thread cannot be started.
     pub fn start(settings: LeaseSettings) -> anyhow::Result<Self> {
-        let (orders, inbox) = mpsc::channel(8);
-        let unguarded = Some("matriarch-fencer has not been started yet".to_owned());
-        let (publish, state) = watch::channel(LeaseState { no_fencer: unguarded, ..LeaseState::default() });
+        let (commands, inbox) = mpsc::channel(8);
+        let no_fencer = Some("matriarch-fencer has not been started yet".to_owned());
+        let (publish, state) = watch::channel(LeaseState { no_fencer, ..LeaseState::default() });
         let (publish, flags) = (Arc::new(publish), Arc::new(LeaseFlags::default()));
-        let kept = Arc::downgrade(&publish);
+        let weak_sender = Arc::downgrade(&publish);
         let state_sender = publish;
         flags.fencer.set_grace(settings.ttl);
-        let seen = Arc::clone(&flags);
+        let thread_flags = Arc::clone(&flags);
         std::thread::Builder::new()
             .name("lease".into())
             .spawn(move || {
@@ -137,18 +137,18 @@ impl LeaseHandle {
                     // not delay the kill.
                     Ok(runtime) => runtime.block_on(async {
                         let publish = state_sender;
-                        let (grace, given) = watch::channel(settings.ttl);
+                        let (grace, grace_receiver) = watch::channel(settings.ttl);
                         let mut tasks = tokio::task::JoinSet::new();
                         let paths = settings.paths.clone();
                         tasks.spawn(hard_deadline::enforce(
                             Arc::clone(&publish),
-                            Arc::clone(&seen),
+                            Arc::clone(&thread_flags),
                             paths,
-                            given,
+                            grace_receiver,
                         ));
                         let launch = settings.fencer.clone();
-                        tasks.spawn(supervise(Arc::clone(&seen), Arc::clone(&publish), launch));
-                        tasks.spawn(renew::Renewer::new(settings, publish, seen, grace).run(inbox));
+                        tasks.spawn(supervise(Arc::clone(&thread_flags), Arc::clone(&publish), launch));
+                        tasks.spawn(renew::Renewer::new(settings, publish, thread_flags, grace).run(inbox));
                         // If one task ends, stop the others. The main loop notices because the
                         // channel closes.
                         tasks.join_next().await;
@@ -157,7 +157,7 @@ impl LeaseHandle {
                 }
             })
             .context("starting the lease thread")?;
-        Ok(Self { commands: orders, state, flags, publish: kept })
+        Ok(Self { commands, state, flags, publish: weak_sender })
     }
 
     /// Takes the leader lease and reserves a timeline. Returns `false` if another node holds the
@@ -266,10 +266,10 @@ impl LeaseHandle {
 
     async fn send_command<T>(
         &self,
-        order: impl FnOnce(oneshot::Sender<T>) -> LeaseCommand,
+        command: impl FnOnce(oneshot::Sender<T>) -> LeaseCommand,
     ) -> Result<T, LeaseThreadEnded> {
         let (answer, reply) = oneshot::channel();
-        self.commands.send(order(answer)).await.map_err(|_| LeaseThreadEnded)?;
+        self.commands.send(command(answer)).await.map_err(|_| LeaseThreadEnded)?;
         reply.await.map_err(|_| LeaseThreadEnded)
     }
 }
@@ -279,10 +279,10 @@ pub fn error_chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();
     while let Some(cause) = source {
-        let told = cause.to_string();
+        let message = cause.to_string();
         // Some errors already contain their cause.
-        if !text.ends_with(&told) {
-            text = format!("{text}: {told}");
+        if !text.ends_with(&message) {
+            text = format!("{text}: {message}");
         }
         source = cause.source();
     }

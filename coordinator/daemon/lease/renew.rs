@@ -78,22 +78,22 @@ impl Renewer {
 
     /// Renews the lease and handles requests until the main loop has ended.
     pub async fn run(mut self, mut inbox: mpsc::Receiver<LeaseCommand>) {
-        let alarm = SuspendTimer::new();
+        let timer = SuspendTimer::new();
         loop {
             tokio::select! {
                 biased;
-                () = alarm.at(self.due) => {
+                () = timer.at(self.due) => {
                     self.renew().await;
                     // If the store does not answer, the next attempt is always due already. The
-                    // orders must not wait for the store, because a daemon that stops would not end.
+                    // commands must not wait for the store, because a daemon that stops would not end.
                     if self.failures > 0
-                        && let Ok(order) = inbox.try_recv()
+                        && let Ok(command) = inbox.try_recv()
                     {
-                        self.handle(order).await;
+                        self.handle(command).await;
                     }
                 }
-                order = inbox.recv() => match order {
-                    Some(order) => self.handle(order).await,
+                command = inbox.recv() => match command {
+                    Some(command) => self.handle(command).await,
                     None => return,
                 },
             }
@@ -117,9 +117,9 @@ impl Renewer {
         }
         let outcome = match self.session().await {
             Ok(session) => {
-                let pace =
+                let interval =
                     if self.leadership.is_some() { session.retry_interval() } else { session.ttl() / 3 };
-                self.due = started + pace;
+                self.due = started + interval;
                 self.renew_and_report_silence(&session).await
             }
             Err(error) => {
@@ -261,8 +261,8 @@ impl Renewer {
         self.due = if self.failures > 1 { now + Duration::from_millis(200) } else { now };
     }
 
-    async fn handle(&mut self, order: LeaseCommand) {
-        match order {
+    async fn handle(&mut self, command: LeaseCommand) {
+        match command {
             LeaseCommand::Acquire(claim, answer) => {
                 let outcome = self.acquire(claim).await;
                 let _ = answer.send(outcome);
@@ -329,13 +329,13 @@ impl Renewer {
     /// `ttl`. Otherwise they could be later than the end of that lease.
     async fn shorten_deadlines(&self, ttl: Duration) -> Result<(), Unguarded> {
         let sent = Moment::now();
-        let most = authority(ttl, sent, self.settings.connection.clock());
+        let limit = authority(ttl, sent, self.settings.connection.clock());
         self.publish.send_if_modified(|state| {
-            let Some(held) = state.held.as_mut().filter(|held| held.hard > most.hard) else { return false };
-            (held.soft, held.hard) = (held.soft.min(most.soft), most.hard);
+            let Some(held) = state.held.as_mut().filter(|held| held.hard > limit.hard) else { return false };
+            (held.soft, held.hard) = (held.soft.min(limit.soft), limit.hard);
             true
         });
-        self.flags.fencer.shorten(sent, most.hard).await
+        self.flags.fencer.shorten(sent, limit.hard).await
     }
 
     pub(super) fn note_error(&mut self, error: StoreError) -> Result<bool, StoreError> {
@@ -393,8 +393,8 @@ impl Renewer {
         if ttl == self.settings.ttl && !self.moving {
             return;
         }
-        let before = std::mem::replace(&mut self.settings.ttl, ttl);
-        let old = self.publish.borrow().session.clone();
+        let old_ttl = std::mem::replace(&mut self.settings.ttl, ttl);
+        let old_session = self.publish.borrow().session.clone();
         self.publish.send_modify(|state| state.session = None);
         if self.leadership.is_some() {
             match self.adopt().await {
@@ -404,18 +404,18 @@ impl Renewer {
                     if !self.moving {
                         tracing::warn!(error = %error_chain(&error), "the new ttl is not in force yet; trying again");
                     }
-                    let lost = matches!(
+                    let no_answer = matches!(
                         error,
                         AdoptError::Store(StoreError::Unknown(_) | StoreError::Unreachable(_))
                     );
-                    self.moving |= lost && self.leadership.is_some();
+                    self.moving |= no_answer && self.leadership.is_some();
                     if self.moving {
-                        self.note_answer(!lost);
+                        self.note_answer(!no_answer);
                         self.failures += 1;
                         self.due = Moment::now() + RETRY_DELAY;
                     }
-                    self.publish.send_modify(|state| state.session = old);
-                    self.settings.ttl = before;
+                    self.publish.send_modify(|state| state.session = old_session);
+                    self.settings.ttl = old_ttl;
                     self.pending_ttl = Some(ttl);
                     return;
                 }

@@ -32,7 +32,7 @@ where
     fn format_event(
         &self,
         context: &FmtContext<'_, S, N>,
-        mut to: Writer<'_>,
+        mut writer: Writer<'_>,
         event: &Event<'_>,
     ) -> fmt::Result {
         let (Self(log), now, mut message) = (self, wall_clock::now(), String::new());
@@ -41,23 +41,23 @@ where
         let time =
             time.and_then(|date| strtime::format(date, &now.to_zoned_datetime(TimeZone::system())).ok());
         let time = time.unwrap_or_else(|| wall_clock::log_format(now));
-        let words = LogFields { metadata: event.metadata(), message, time };
+        let record = LogFields { metadata: event.metadata(), message, time };
         match (log.kind, &log.format) {
-            (LogType::Plain, LogFormat::Template(template)) => writeln!(to, "{}", words.fill(template)),
+            (LogType::Plain, LogFormat::Template(template)) => writeln!(writer, "{}", record.fill(template)),
             // A list of fields is meant for JSON. In plain text, spaces separate the fields.
             (LogType::Plain, LogFormat::Fields(fields)) => {
-                let texts: Vec<String> = fields.iter().map(|(field, _)| words.text(field)).collect();
-                writeln!(to, "{}", texts.join(" "))
+                let texts: Vec<String> = fields.iter().map(|(field, _)| record.text(field)).collect();
+                writeln!(writer, "{}", texts.join(" "))
             }
             (LogType::Json, format) => {
                 let fields = match format {
                     LogFormat::Fields(fields) => fields.clone(),
                     LogFormat::Template(template) => fields(template),
                 };
-                let text = fields.into_iter().map(|(field, name)| (name, words.value(&field)));
+                let text = fields.into_iter().map(|(field, name)| (name, record.value(&field)));
                 let fixed =
                     log.static_fields.iter().map(|(name, value)| (name.clone(), value.clone().into()));
-                writeln!(to, "{}", Value::Object(text.chain(fixed).collect()))
+                writeln!(writer, "{}", Value::Object(text.chain(fixed).collect()))
             }
         }
     }
@@ -67,7 +67,7 @@ impl LogFields<'_> {
     /// A field of Python's log records. Unknown fields are empty.
     fn text(&self, field: &str) -> String {
         match self.value(field) {
-            Value::String(text) => one_entry(&text),
+            Value::String(text) => indent_continuation(&text),
             Value::Null => String::new(),
             other => other.to_string(),
         }
@@ -105,19 +105,19 @@ impl LogFields<'_> {
 
     /// Replaces each field of a Python format, such as `%(levelname)-8s`.
     fn fill(&self, template: &str) -> String {
-        let plain = |text: &str| text.replace("%%", "%");
+        let unescape = |text: &str| text.replace("%%", "%");
         let mut pieces = template.split("%(");
-        let mut line = plain(pieces.next().unwrap_or_default());
+        let mut line = unescape(pieces.next().unwrap_or_default());
         for piece in pieces {
             let (name, rest) = piece.split_once(')').unwrap_or((piece, ""));
             let letter = rest.find(|c: char| c.is_ascii_alphabetic()).unwrap_or_default();
             let (width, rest) = rest.split_at(letter);
-            let (text, least) = (self.text(name), width.trim_start_matches('-').parse().unwrap_or(0));
+            let (text, min_width) = (self.text(name), width.trim_start_matches('-').parse().unwrap_or(0));
             line += &match width.starts_with('-') {
-                true => format!("{text:<least$}"),
-                false => format!("{text:>least$}"),
+                true => format!("{text:<min_width$}"),
+                false => format!("{text:>min_width$}"),
             };
-            line += &plain(rest.get(1..).unwrap_or_default());
+            line += &unescape(rest.get(1..).unwrap_or_default());
         }
         line
     }
@@ -125,7 +125,7 @@ impl LogFields<'_> {
 
 /// Indents all lines but the first. A message can contain text of a client, which must not look like
 /// an entry of its own.
-fn one_entry(text: &str) -> String {
+fn indent_continuation(text: &str) -> String {
     text.replace("\r\n", "\n").replace(['\n', '\r'], "\n\t")
 }
 

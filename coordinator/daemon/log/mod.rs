@@ -36,9 +36,9 @@ static FILTER: OnceLock<reload::Handle<Targets, Registry>> = OnceLock::new();
 
 /// Logs from this level on, after a reload of the configuration.
 pub fn change_level(level: LogLevel) {
-    if let Some(running) = FILTER.get() {
+    if let Some(handle) = FILTER.get() {
         // It can fail only if there is no log any more.
-        let _ = running.reload(from_level(level));
+        let _ = handle.reload(from_level(level));
     }
 }
 
@@ -59,20 +59,20 @@ fn from_level(level: LogLevel) -> Targets {
 /// # Errors
 /// If the log file cannot be opened.
 pub fn start(log: &LogConfig) -> anyhow::Result<LogFlush> {
-    let (filter, running) = reload::Layer::new(from_level(log.level));
-    let (lines, finished) = match &log.dir {
+    let (filter, handle) = reload::Layer::new(from_level(log.level));
+    let (lines, flush) = match &log.dir {
         Some(dir) => writer(RotatingFile::open(dir.join("patroni.log"), log)?)?,
         None => writer(io::stderr())?,
     };
     let sink = LogSink(lines);
     let lines = layer::layer().event_format(LineFormatter(log.clone())).with_writer(sink);
     tracing_subscriber::registry().with(filter).with(lines).init();
-    let _ = FILTER.set(running);
-    Ok(finished)
+    let _ = FILTER.set(handle);
+    Ok(flush)
 }
 
 /// Maximum number of lines in the queue.
-const WAITING: usize = 1024;
+const QUEUE_SIZE: usize = 1024;
 /// How long the daemon waits for its last lines before it exits.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -103,13 +103,13 @@ impl LogFlush {
 }
 
 fn writer(mut to: impl Write + Send + 'static) -> anyhow::Result<(Arc<LogQueue>, LogFlush)> {
-    let (queue, waiting) = sync_channel::<Vec<u8>>(WAITING);
+    let (queue, waiting) = sync_channel::<Vec<u8>>(QUEUE_SIZE);
     let (sender, written) = sync_channel(1);
     let lines = Arc::new(LogQueue { queue, lost: AtomicU64::new(0) });
-    let counted = Arc::downgrade(&lines);
+    let weak_lines = Arc::downgrade(&lines);
     std::thread::Builder::new().name("log".into()).stack_size(128 << 10).spawn(move || {
         for line in waiting {
-            let lost = counted.upgrade().map_or(0, |lines| lines.lost.swap(0, Ordering::Relaxed));
+            let lost = weak_lines.upgrade().map_or(0, |lines| lines.lost.swap(0, Ordering::Relaxed));
             // Ignore errors, because there is no other place to report them.
             if lost > 0 {
                 let _ = writeln!(to, "... {lost} lines could not be written in time and are lost");
@@ -145,10 +145,10 @@ impl Write for LogSink {
     }
 }
 
-/// Interval for the same message.
+/// The same message is logged at most once in this time.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Interval for failures of repeated work.
+/// The same for [`RateLimit::allows_rarely`].
 const RARE_REPEAT_INTERVAL: Duration = Duration::from_secs(600);
 
 /// The messages that were logged recently.
@@ -157,7 +157,7 @@ pub struct RateLimit {
     /// The last message of each topic.
     last: BTreeMap<&'static str, (String, Moment)>,
     /// All messages of the last 10 minutes.
-    told: BTreeMap<String, Moment>,
+    logged_at: BTreeMap<String, Moment>,
 }
 
 impl RateLimit {
@@ -165,7 +165,7 @@ impl RateLimit {
     /// logged.
     pub fn allows(&mut self, topic: &'static str, text: &str, now: Moment) -> bool {
         let known = self.last.get(topic);
-        if known.is_some_and(|(said, at)| said == text && now.since(*at) < REPEAT_INTERVAL) {
+        if known.is_some_and(|(last_text, at)| last_text == text && now.since(*at) < REPEAT_INTERVAL) {
             return false;
         }
         self.last.insert(topic, (text.to_owned(), now));
@@ -174,11 +174,11 @@ impl RateLimit {
 
     /// Returns true if this text was not logged in the last 10 minutes. It then counts as logged.
     pub fn allows_rarely(&mut self, text: &str, now: Moment) -> bool {
-        self.told.retain(|_, at| now.since(*at) < RARE_REPEAT_INTERVAL);
-        if self.told.contains_key(text) {
+        self.logged_at.retain(|_, at| now.since(*at) < RARE_REPEAT_INTERVAL);
+        if self.logged_at.contains_key(text) {
             return false;
         }
-        self.told.insert(text.to_owned(), now);
+        self.logged_at.insert(text.to_owned(), now);
         true
     }
 }
@@ -258,7 +258,7 @@ mod tests {
         let (lines, finish) = writer(pipe).unwrap();
         let mut sink = LogSink(Arc::clone(&lines));
         // The writer reports lost lines and counts anew, until the pipe is full.
-        let is_lost = (0..2 * WAITING).fold(false, |is_lost, _| {
+        let is_lost = (0..2 * QUEUE_SIZE).fold(false, |is_lost, _| {
             sink.write_all(&[b'x'; 1000]).unwrap();
             is_lost || lines.lost.load(Ordering::Relaxed) > 0
         });

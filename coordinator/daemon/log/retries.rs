@@ -26,7 +26,7 @@ const REPORT_DELAY: Duration = Duration::from_secs(60);
 /// A failure that does not repeat within this time is removed.
 const FORGET_DELAY: Duration = Duration::from_secs(900);
 /// Work that was not tried again for this many times its longest interval was given up.
-const GIVEN_UP: u32 = 3;
+const GIVE_UP_INTERVALS: u32 = 3;
 /// The shortest time after which work counts as given up.
 const MIN_GIVE_UP_TIME: Duration = Duration::from_secs(90);
 
@@ -56,7 +56,7 @@ impl FailingWork {
         let time_limit = match self.tries {
             0 => return false,
             1 => FORGET_DELAY,
-            _ => (self.interval * GIVEN_UP).clamp(MIN_GIVE_UP_TIME, FORGET_DELAY),
+            _ => (self.interval * GIVE_UP_INTERVALS).clamp(MIN_GIVE_UP_TIME, FORGET_DELAY),
         };
         now.since(self.last) > time_limit
     }
@@ -94,7 +94,7 @@ impl Retries {
         }
     }
 
-    /// Notes a bad state that has begun earlier, so that it is told a minute after its beginning.
+    /// Notes a bad state that has begun earlier, so that it is reported a minute after its beginning.
     pub fn state_since(&self, what: &str, cause: &str, way_out: &str, since: Moment) {
         self.note(what.to_owned(), cause, way_out, 0, since);
     }
@@ -123,14 +123,15 @@ impl Retries {
         is_new
     }
 
-    /// Returns all work that has failed for a minute, oldest first.
+    /// Returns all work that has failed for a minute, oldest first. A single failed try is left out.
     pub fn reported(&self, now: Moment) -> Vec<Retrying> {
         let mut list = self.list();
         list.retain(|_, failing| !failing.is_over(now));
-        let is_told = |failing: &FailingWork| failing.tries != 1 && now.since(failing.since) >= REPORT_DELAY;
-        let mut told: Vec<(Moment, Retrying)> = list
+        let is_reported =
+            |failing: &FailingWork| failing.tries != 1 && now.since(failing.since) >= REPORT_DELAY;
+        let mut entries: Vec<(Moment, Retrying)> = list
             .iter()
-            .filter(|(_, failing)| is_told(failing))
+            .filter(|(_, failing)| is_reported(failing))
             .map(|(what, failing)| {
                 let retrying = Retrying {
                     what: what.clone(),
@@ -142,8 +143,8 @@ impl Retries {
                 (failing.since, retrying)
             })
             .collect();
-        told.sort_by_key(|(since, _)| *since);
-        told.into_iter().map(|(_, retrying)| retrying).collect()
+        entries.sort_by_key(|(since, _)| *since);
+        entries.into_iter().map(|(_, retrying)| retrying).collect()
     }
 
     /// Returns true if this work fails, or this bad state lasts.
@@ -153,9 +154,9 @@ impl Retries {
 
     /// Returns the work that fails now and begins with these words, with the causes. It does not wait
     /// for a minute.
-    pub fn failing(&self, start: &str) -> Vec<(String, String)> {
+    pub fn failing(&self, prefix: &str) -> Vec<(String, String)> {
         let list = self.list();
-        let found = list.iter().filter(|(what, _)| what.starts_with(start));
+        let found = list.iter().filter(|(what, _)| what.starts_with(prefix));
         found.map(|(what, failing)| (what.clone(), failing.cause.clone())).collect()
     }
 
@@ -164,6 +165,7 @@ impl Retries {
     }
 }
 
+/// Returns true if the texts differ only in decimal or hexadecimal digits, such as those of an LSN.
 fn same_words(one: &str, other: &str) -> bool {
     let words = |text: &str| {
         text.chars().filter(|letter| !matches!(letter, '0'..='9' | 'A'..='F')).collect::<String>()

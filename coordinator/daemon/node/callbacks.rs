@@ -77,11 +77,11 @@ impl CallbackState {
         };
         let before = self.role.replace(role);
         let restarted = job.is_none() && std::mem::take(&mut self.restarting);
-        let came = !std::mem::replace(&mut self.up, true);
+        let started = !std::mem::replace(&mut self.up, true);
         match before {
             Some(before) if before != role => Some(CallbackEvent::RoleChange),
             _ if restarted => Some(CallbackEvent::Restart),
-            _ if came => Some(CallbackEvent::Start),
+            _ if started => Some(CallbackEvent::Start),
             _ => None,
         }
     }
@@ -122,10 +122,10 @@ fn role_name(role: PostgresRole) -> Option<&'static str> {
     }
 }
 
-/// Calls the callbacks and keeps their running programs.
+/// Calls the callbacks and tracks their running programs.
 #[derive(Debug, Default)]
 pub struct Callbacks {
-    told: CallbackState,
+    state: CallbackState,
     running: Option<RunningCallback>,
     reloading: Option<RunningCallback>,
     retries: Retries,
@@ -141,20 +141,25 @@ impl Callbacks {
     /// answer.
     pub fn notice(
         &mut self,
-        of: &CallbackSettings<'_>,
+        config: &CallbackSettings<'_>,
         role: Option<PostgresRole>,
         process: ProcessState,
         job: Option<&Task>,
     ) {
-        if let Some(event) = self.told.event_for(role, process, job) {
-            self.call(of, event);
+        if let Some(event) = self.state.event_for(role, process, job) {
+            self.call(config, event);
         }
     }
 
     /// Reports that a crashed primary is `demoted`. Returns true if a callback was due.
-    pub fn report_demoted(&mut self, of: &CallbackSettings<'_>, process: ProcessState, leads: bool) -> bool {
-        let event = self.told.demoted_event(process, leads);
-        event.inspect(|event| self.call(of, *event)).is_some()
+    pub fn report_demoted(
+        &mut self,
+        config: &CallbackSettings<'_>,
+        process: ProcessState,
+        leads: bool,
+    ) -> bool {
+        let event = self.state.demoted_event(process, leads);
+        event.inspect(|event| self.call(config, *event)).is_some()
     }
 
     /// Waits until the last program has ended, at most [`CALLBACK_TIMEOUT`].
@@ -165,23 +170,23 @@ impl Callbacks {
     }
 
     /// Reports that the server was stopped. `handed_over` is true after a switchover.
-    pub fn stopped(&mut self, of: &CallbackSettings<'_>, handed_over: bool) {
-        if let Some(role) = self.told.stopped(handed_over) {
-            of.start(CallbackEvent::Stop, role, &mut self.running, &self.retries);
+    pub fn stopped(&mut self, config: &CallbackSettings<'_>, handed_over: bool) {
+        if let Some(role) = self.state.stopped(handed_over) {
+            config.start(CallbackEvent::Stop, role, &mut self.running, &self.retries);
         }
     }
 
     /// Reports that the server reloaded its configuration.
-    pub fn reloaded(&mut self, of: &CallbackSettings<'_>) {
-        if self.told.up {
-            self.call(of, CallbackEvent::Reload);
+    pub fn reloaded(&mut self, config: &CallbackSettings<'_>) {
+        if self.state.up {
+            self.call(config, CallbackEvent::Reload);
         }
     }
 
-    fn call(&mut self, of: &CallbackSettings<'_>, event: CallbackEvent) {
-        let Some(role) = self.told.role else { return };
-        let place = if event == CallbackEvent::Reload { &mut self.reloading } else { &mut self.running };
-        of.start(event, role, place, &self.retries);
+    fn call(&mut self, config: &CallbackSettings<'_>, event: CallbackEvent) {
+        let Some(role) = self.state.role else { return };
+        let slot = if event == CallbackEvent::Reload { &mut self.reloading } else { &mut self.running };
+        config.start(event, role, slot, &self.retries);
     }
 }
 
@@ -194,15 +199,9 @@ pub struct CallbackSettings<'a> {
 }
 
 impl CallbackSettings<'_> {
-    fn start(
-        &self,
-        event: CallbackEvent,
-        role: &str,
-        place: &mut Option<RunningCallback>,
-        retries: &Retries,
-    ) {
+    fn start(&self, event: CallbackEvent, role: &str, slot: &mut Option<RunningCallback>, retries: &Retries) {
         let Some(line) = self.commands.get(event.name()) else { return };
-        let before = place.take();
+        let before = slot.take();
         if let Some(before) = before {
             before.end();
         }
@@ -216,7 +215,7 @@ impl CallbackSettings<'_> {
         let what = format!("run {key}");
         match started {
             Ok(running) => {
-                *place = Some(running);
+                *slot = Some(running);
                 retries.succeeded(&what);
             }
             Err(error) => {
@@ -238,8 +237,8 @@ impl RunningCallback {
     /// Kills the program and its children if it still runs.
     fn end(self) {
         let Ok(handle) = self.process.handle() else { return };
-        let mut looked = [PollFd::from_borrowed_fd(handle.as_fd(), PollFlags::IN)];
-        let ended = poll(&mut looked, Some(&Timespec { tv_sec: 0, tv_nsec: 0 }));
+        let mut poll_fds = [PollFd::from_borrowed_fd(handle.as_fd(), PollFlags::IN)];
+        let ended = poll(&mut poll_fds, Some(&Timespec { tv_sec: 0, tv_nsec: 0 }));
         // While the program runs, its process group cannot belong to another program.
         if ended == Ok(0)
             && let Some(group) = i32::try_from(self.pid).ok().and_then(Pid::from_raw)
@@ -269,9 +268,10 @@ impl Node {
 
     fn notice(&mut self, role: Option<PostgresRole>, leads: bool) -> bool {
         let job = self.jobs.running().map(|job| job.task);
-        let (of, process) = (of(&self.config.settings), self.postgres.instance.process());
-        self.hooks.callbacks.notice(&of, role, process, job.as_ref());
-        self.hooks.callbacks.report_demoted(&of, process, leads)
+        let config = callback_settings(&self.config.settings);
+        let process = self.postgres.instance.process();
+        self.hooks.callbacks.notice(&config, role, process, job.as_ref());
+        self.hooks.callbacks.report_demoted(&config, process, leads)
     }
 
     /// Calls `on_stop` if this task has stopped the server.
@@ -283,16 +283,16 @@ impl Node {
             _ => return,
         };
         let handed_over = mode == StopMode::Handover && self.requests.shutdown.is_none();
-        self.hooks.callbacks.stopped(&of(&self.config.settings), handed_over);
+        self.hooks.callbacks.stopped(&callback_settings(&self.config.settings), handed_over);
     }
 
     /// Calls `on_reload`.
     pub(crate) fn call_back_reloaded(&mut self) {
-        self.hooks.callbacks.reloaded(&of(&self.config.settings));
+        self.hooks.callbacks.reloaded(&callback_settings(&self.config.settings));
     }
 }
 
-fn of(settings: &Settings) -> CallbackSettings<'_> {
+fn callback_settings(settings: &Settings) -> CallbackSettings<'_> {
     CallbackSettings { commands: &settings.postgres.commands.callbacks, scope: &settings.node.scope }
 }
 
@@ -308,14 +308,14 @@ mod tests {
 
     #[test]
     fn a_start_a_silence_and_a_crash() {
-        let mut told = CallbackState::default();
-        assert_eq!(told.event_for(None, ProcessState::Gone, None), None);
-        assert_eq!(told.event_for(Some(PostgresRole::Replica), PM, None), Some(CallbackEvent::Start));
-        assert_eq!(told.event_for(Some(PostgresRole::Replica), PM, None), None);
-        assert_eq!(told.event_for(None, PM, None), None, "it does not answer");
-        assert_eq!(told.event_for(Some(PostgresRole::Replica), PM, None), None, "and does again");
-        assert_eq!(told.event_for(None, ProcessState::Gone, None), None);
-        assert_eq!(told.event_for(Some(PostgresRole::Replica), PM, None), Some(CallbackEvent::Start));
+        let mut state = CallbackState::default();
+        assert_eq!(state.event_for(None, ProcessState::Gone, None), None);
+        assert_eq!(state.event_for(Some(PostgresRole::Replica), PM, None), Some(CallbackEvent::Start));
+        assert_eq!(state.event_for(Some(PostgresRole::Replica), PM, None), None);
+        assert_eq!(state.event_for(None, PM, None), None, "it does not answer");
+        assert_eq!(state.event_for(Some(PostgresRole::Replica), PM, None), None, "and does again");
+        assert_eq!(state.event_for(None, ProcessState::Gone, None), None);
+        assert_eq!(state.event_for(Some(PostgresRole::Replica), PM, None), Some(CallbackEvent::Start));
     }
 
     #[test]
@@ -339,26 +339,26 @@ mod tests {
     #[test]
     fn a_crashed_primary_is_demoted_with_the_end_of_its_lease() {
         let primary = || CallbackState { role: Some("primary"), up: true, restarting: false };
-        let mut told = primary();
-        assert_eq!(told.demoted_event(PM, false), None, "it runs");
-        assert_eq!(told.event_for(None, ProcessState::Gone, None), None);
-        assert_eq!(told.demoted_event(ProcessState::Gone, true), None, "it may be started where it was");
-        assert_eq!(told.demoted_event(ProcessState::Gone, false), Some(CallbackEvent::RoleChange));
-        assert_eq!((told.role, told.demoted_event(ProcessState::Gone, false)), (Some("demoted"), None));
-        assert_eq!(told.event_for(Some(PostgresRole::Replica), PM, None), Some(CallbackEvent::RoleChange));
-        let mut told = primary();
-        assert_eq!(told.stopped(false), Some("primary"));
-        assert_eq!(told.demoted_event(ProcessState::Gone, false), None, "its stop was told");
+        let mut state = primary();
+        assert_eq!(state.demoted_event(PM, false), None, "it runs");
+        assert_eq!(state.event_for(None, ProcessState::Gone, None), None);
+        assert_eq!(state.demoted_event(ProcessState::Gone, true), None, "it may be started where it was");
+        assert_eq!(state.demoted_event(ProcessState::Gone, false), Some(CallbackEvent::RoleChange));
+        assert_eq!((state.role, state.demoted_event(ProcessState::Gone, false)), (Some("demoted"), None));
+        assert_eq!(state.event_for(Some(PostgresRole::Replica), PM, None), Some(CallbackEvent::RoleChange));
+        let mut state = primary();
+        assert_eq!(state.stopped(false), Some("primary"));
+        assert_eq!(state.demoted_event(ProcessState::Gone, false), None, "its stop was told");
     }
 
     #[test]
     fn a_restart_is_one_event() {
-        let mut told = CallbackState { role: Some("primary"), up: true, restarting: false };
+        let mut state = CallbackState { role: Some("primary"), up: true, restarting: false };
         let job = restart();
-        assert_eq!(told.event_for(None, PM, Some(&job)), None);
-        assert_eq!(told.event_for(None, ProcessState::Gone, Some(&job)), None);
-        assert_eq!(told.event_for(Some(PostgresRole::Primary), PM, None), Some(CallbackEvent::Restart));
-        assert_eq!(told.event_for(Some(PostgresRole::Primary), PM, None), None);
+        assert_eq!(state.event_for(None, PM, Some(&job)), None);
+        assert_eq!(state.event_for(None, ProcessState::Gone, Some(&job)), None);
+        assert_eq!(state.event_for(Some(PostgresRole::Primary), PM, None), Some(CallbackEvent::Restart));
+        assert_eq!(state.event_for(Some(PostgresRole::Primary), PM, None), None);
     }
 
     /// P273, P274: checks the arguments. A new callback kills the previous one and its children,

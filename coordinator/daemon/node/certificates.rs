@@ -1,4 +1,4 @@
-//! Finds out when the certificates of this node end, for an alert.
+//! Finds out when the certificates of this node expire, for an alert.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -12,9 +12,9 @@ use x509_cert::der::Decode as _;
 /// A certificate file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CertificateFile {
-    /// A certificate with its chain. It ends with the first of them.
+    /// A certificate with its chain. It expires when the first of them expires.
     Chain(PathBuf),
-    /// Certificate authorities. Such a file often still has old ones, so it ends with the last.
+    /// Certificate authorities. Such a file often still has old ones, so the latest expiry counts.
     Authorities(PathBuf),
 }
 
@@ -31,13 +31,13 @@ pub fn configured(node: &NodeConfig) -> Vec<CertificateFile> {
     chains.chain(authorities.into_iter().flatten().cloned().map(CertificateFile::Authorities)).collect()
 }
 
-/// Returns when each file ends, in seconds since 1970. Files that cannot be read are left out.
+/// Returns when each file expires, in seconds since 1970. Files that cannot be read are left out.
 pub fn expiry_times(files: &[CertificateFile]) -> BTreeMap<String, u64> {
     let end = |file: &CertificateFile| match file {
         CertificateFile::Chain(path) => Some((path.display().to_string(), expiry_of_each(path).min()?)),
         CertificateFile::Authorities(path) => Some((path.display().to_string(), expiry_of_each(path).max()?)),
     };
-    // One file can be both. The chains are inserted last, so the earlier end counts.
+    // One file can be both. The chains are inserted last, so the earlier expiry counts.
     files.iter().rev().filter_map(end).collect()
 }
 

@@ -98,8 +98,8 @@ impl SavedMemory {
     /// Loads the file of an earlier run. If it cannot be read, logs an error and starts without it.
     pub fn load(paths: &Paths, scope: &str) -> Self {
         let file = paths.beside(".known");
-        let (kept, unreadable) = match read_file(&file, scope) {
-            Ok(kept) => (kept, None),
+        let (stored, unreadable) = match read_file(&file, scope) {
+            Ok(stored) => (stored, None),
             Err(error) => (None, Some(format!("{} cannot be read ({error})", file.display()))),
         };
         if let Some(why) = &unreadable {
@@ -110,7 +110,7 @@ impl SavedMemory {
         Self {
             file,
             scope: scope.to_owned(),
-            saved: kept,
+            saved: stored,
             writing: JoinSet::new(),
             failed: None,
             unreadable,
@@ -130,8 +130,8 @@ impl SavedMemory {
             self.unreadable = None;
             return false;
         }
-        if let Some(Ok(Ok(kept))) = self.reading.try_join_next() {
-            (self.saved, self.unreadable) = (kept, None);
+        if let Some(Ok(Ok(stored))) = self.reading.try_join_next() {
+            (self.saved, self.unreadable) = (stored, None);
             tracing::info!("{} was read", self.file.display());
             if self.saved.is_some() {
                 let earlier = self.memory();
@@ -152,16 +152,16 @@ impl SavedMemory {
 
     /// Returns true if this cluster may have had other members than `me` before.
     pub fn may_have_others(&self, me: &NodeName) -> bool {
-        let others = |kept: &MemoryFile| kept.members.keys().any(|name| name != me);
+        let others = |stored: &MemoryFile| stored.members.keys().any(|name| name != me);
         self.unreadable.is_some() || self.saved.as_ref().is_some_and(others)
     }
 
     /// The memory with which the daemon starts.
     pub fn memory(&self) -> Memory {
-        let Some(kept) = &self.saved else { return Memory::default() };
-        let former_members = kept.members.keys().cloned().collect();
-        let (known, possible_leaders) = (kept.known, kept.possible_leaders.clone());
-        let replaced_record = kept.replaced_record.clone();
+        let Some(stored) = &self.saved else { return Memory::default() };
+        let former_members = stored.members.keys().cloned().collect();
+        let (known, possible_leaders) = (stored.known, stored.possible_leaders.clone());
+        let replaced_record = stored.replaced_record.clone();
         Memory {
             store: StoreMemory { known, possible_leaders, ..StoreMemory::default() },
             election: ElectionMemory { former_members, ..ElectionMemory::default() },
@@ -172,7 +172,7 @@ impl SavedMemory {
 
     /// The saved members and their addresses.
     pub fn members(&self) -> BTreeMap<NodeName, String> {
-        self.saved.as_ref().map(|kept| kept.members.clone()).unwrap_or_default()
+        self.saved.as_ref().map(|stored| stored.members.clone()).unwrap_or_default()
     }
 
     /// Saves the state if it changed. A failed write is tried again in a later cycle.
@@ -193,19 +193,19 @@ impl SavedMemory {
             }
         }
         let members = addresses.iter().filter(|(name, _)| memory.knows_member(name));
-        let kept = self.saved.as_ref();
-        let same = kept.is_some_and(|kept| {
-            kept.scope == self.scope
-                && kept.known == memory.store.known
-                && kept.replaced_record == memory.sync.replaced_record
-                && kept.possible_leaders.names == memory.store.possible_leaders.names
-                && kept.members.iter().eq(members.clone())
+        let stored = self.saved.as_ref();
+        let same = stored.is_some_and(|stored| {
+            stored.scope == self.scope
+                && stored.known == memory.store.known
+                && stored.replaced_record == memory.sync.replaced_record
+                && stored.possible_leaders.names == memory.store.possible_leaders.names
+                && stored.members.iter().eq(members.clone())
         });
         if same || !self.writing.is_empty() {
             return;
         }
         let members = members.map(|(name, url)| (name.clone(), url.clone())).collect();
-        let kept = MemoryFile {
+        let stored = MemoryFile {
             scope: self.scope.clone(),
             known: memory.store.known,
             members,
@@ -214,8 +214,8 @@ impl SavedMemory {
         };
         let file = self.file.clone();
         self.writing.spawn_blocking(move || {
-            let text = serde_json::to_vec(&kept).map_err(io::Error::other);
-            (kept, text.and_then(|text| files::write(&file, &text, 0o600)))
+            let text = serde_json::to_vec(&stored).map_err(io::Error::other);
+            (stored, text.and_then(|text| files::write(&file, &text, 0o600)))
         });
     }
 }
@@ -226,8 +226,8 @@ fn read_file(file: &Path, scope: &str) -> io::Result<Option<MemoryFile>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         read => read?,
     };
-    let kept: MemoryFile = serde_json::from_slice(&text).map_err(io::Error::other)?;
-    Ok(Some(kept).filter(|kept| kept.scope.is_empty() || kept.scope == scope))
+    let stored: MemoryFile = serde_json::from_slice(&text).map_err(io::Error::other)?;
+    Ok(Some(stored).filter(|stored| stored.scope.is_empty() || stored.scope == scope))
 }
 
 impl Node {
@@ -238,16 +238,16 @@ impl Node {
         if changed || (!once && now.since(self.decisions.logged_at) >= self.config.settings.cluster.loop_wait)
         {
             let progress = self.jobs.progress();
-            let site = self.config.settings.cluster.standby_cluster.is_some();
-            let line = line(&decision.because, &self.config.settings.node.name, site);
+            let is_standby_cluster = self.config.settings.cluster.standby_cluster.is_some();
+            let line = line(&decision.because, &self.config.settings.node.name, is_standby_cluster);
             // If the node fails to rejoin for the same reason, log it rarely.
-            let known = !self.decisions.log_limit.allows_rarely(&line, now);
-            if known && !decision.cannot_join() && cannot_rejoin(decision) {
+            let is_repeated = !self.decisions.log_limit.allows_rarely(&line, now);
+            if is_repeated && !decision.cannot_join() && cannot_rejoin(decision) {
                 return;
             }
             match progress.doing {
                 _ if decision.cannot_join() => tracing::error!(target: log::CRITICAL, "{line}"),
-                ClonePhase::Nothing if needs_a_person(&decision.because) => tracing::warn!("{line}"),
+                ClonePhase::Nothing if needs_operator(&decision.because) => tracing::warn!("{line}"),
                 ClonePhase::Nothing => tracing::info!("{line}"),
                 _ => tracing::info!("{line} ({progress})"),
             }
@@ -258,9 +258,9 @@ impl Node {
     /// Logs a failure in full, but rarely if it repeats. Returns its summary.
     pub(crate) fn log_failure(&mut self, task: &Task, failure: &str) -> String {
         let short_text = summary(failure);
-        let news =
+        let is_new =
             self.decisions.log_limit.allows_rarely(&format!("{task} failed: {short_text}"), Moment::now());
-        if news || self.decisions.memory.failure.is_none() {
+        if is_new || self.decisions.memory.failure.is_none() {
             tracing::error!("{task} failed: {failure}");
         }
         short_text
@@ -269,13 +269,13 @@ impl Node {
 
 /// Returns true if this node has failed to rejoin more than once.
 fn cannot_rejoin(decision: &Decision) -> bool {
-    let back = matches!(decision.because, Reason::Leading | Reason::StandbyLeading | Reason::Following(_));
+    let joined = matches!(decision.because, Reason::Leading | Reason::StandbyLeading | Reason::Following(_));
     let failed = decision.memory.failure.as_ref().filter(|last_failure| last_failure.times > 1);
-    !back && failed.is_some_and(|last_failure| is_rejoin(&last_failure.task))
+    !joined && failed.is_some_and(|last_failure| is_rejoin(&last_failure.task))
 }
 
 /// Returns true if the operator must act, or should look at the node.
-fn needs_a_person(because: &Reason) -> bool {
+fn needs_operator(because: &Reason) -> bool {
     matches!(
         because,
         Reason::CannotStart(_)
@@ -322,12 +322,12 @@ fn line(because: &Reason, me: &NodeName, standby_cluster: bool) -> String {
     }
 }
 
-/// Names of the lasting states.
+/// Names of this work in the list of retries.
 const ROLE: &str = "serve as the leader or as a replica";
 
-const REMEMBER: &str = "save its state for the next start";
+const SAVE_STATE: &str = "save its state for the next start";
 
-const RECALL: &str = "read the state that it saved before the restart";
+const READ_STATE: &str = "read the state that it saved before the restart";
 
 /// What to do if the saved memory cannot be read.
 pub(crate) const UNREADABLE: &str =
@@ -413,25 +413,25 @@ impl Node {
             "correct what the server says, or postgresql.authentication.superuser and run matriarchctl reload; clients are served meanwhile",
         );
         self.retries.state(FAILSAFE, self.failsafe.write_error(), "look whether the store takes writes");
-        let alive = self.lease.state.borrow().kill_error.clone();
-        self.retries.state(KILL, alive, "restart this host, because clients may still write here");
+        let kill_error = self.lease.state.borrow().kill_error.clone();
+        self.retries.state(KILL, kill_error, "restart this host, because clients may still write here");
         let SavedMemory { failed, unreadable, .. } = &self.decisions.saved_memory;
         self.retries.state(
-            REMEMBER,
+            SAVE_STATE,
             failed.clone(),
             "make room there, or give the folder to the user of matriarch",
         );
-        self.retries.state(RECALL, unreadable.clone(), UNREADABLE);
-        let unguarded = self.lease.state.borrow().no_fencer.clone();
+        self.retries.state(READ_STATE, unreadable.clone(), UNREADABLE);
+        let no_fencer = self.lease.state.borrow().no_fencer.clone();
         self.retries.state(
             FENCER,
-            unguarded,
+            no_fencer,
             "put matriarch-fencer beside matriarch; without it this node does not lead",
         );
-        let unwatched = self.lease.flags.fencer.without_watchdog();
-        self.retries.state(WATCHDOG, unwatched, "correct the section watchdog or the device's owner; while it is required this node does not lead");
-        let open = self.lease.flags.fencer.without_firewall();
-        self.retries.state(FIREWALL, open, "while it is required this node does not lead");
+        let no_watchdog = self.lease.flags.fencer.without_watchdog();
+        self.retries.state(WATCHDOG, no_watchdog, "correct the section watchdog or the device's owner; while it is required this node does not lead");
+        let no_firewall = self.lease.flags.fencer.without_firewall();
+        self.retries.state(FIREWALL, no_firewall, "while it is required this node does not lead");
         let open = why_without_login(
             &self.config.settings.node.restapi,
             self.store.watched.borrow().view.as_deref(),
@@ -513,12 +513,12 @@ impl Node {
         };
         let Some(postmaster) = self.postgres.instance.postmaster() else { return };
         let (paths, from) = (self.config.settings.paths.clone(), postmaster.log_from());
-        let end = tokio::time::timeout(
+        let log_tail = tokio::time::timeout(
             LOG_READ_TIMEOUT,
             run_blocking(move || Ok(start_stop::log_tail(&paths, from))),
         )
         .await;
-        let output = end.ok().and_then(Result::ok).unwrap_or_default();
+        let output = log_tail.ok().and_then(Result::ok).unwrap_or_default();
         let why = summary(&format!("Postgres's log says:\n{output}"));
         // Another cause is logged at once. Positions and process IDs do not make it another one.
         let cause: String = why.chars().filter(char::is_ascii_lowercase).collect();

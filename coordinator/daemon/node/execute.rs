@@ -29,11 +29,11 @@ impl Node {
     /// Runs the steps of one decision.
     pub(crate) async fn execute(&mut self, steps: &[Step]) {
         for step in steps {
-            let urgent = self.interruption(step);
+            let interrupted = self.interruption(step);
             let done = tokio::select! {
                 biased;
                 done = self.step(step) => done,
-                why = urgent => Err(anyhow::anyhow!("{why}; whether it was done is not known yet")),
+                why = interrupted => Err(anyhow::anyhow!("{why}; whether it was done is not known yet")),
             };
             if let Err(error) = done {
                 // The next cycle observes the new state and decides again.
@@ -50,7 +50,7 @@ impl Node {
         self.retries.succeeded(STEPS);
     }
 
-    /// Returns if the current step must be interrupted: the lease expired, Postgres ended, or the
+    /// Returns when the current step must be interrupted: the lease expired, Postgres ended, or the
     /// step takes too long. Health checks read the last cycle, so a slow step would make the leader
     /// look dead.
     fn interruption(&self, step: &Step) -> impl Future<Output = &'static str> + use<> {
@@ -59,7 +59,7 @@ impl Node {
         let leads = lease.borrow().leading().is_some() && !matches!(step, Step::Release { .. });
         let postmaster = self.postgres.instance.postmaster().filter(|_| !self.jobs.expects_end());
         async move {
-            let lapsed = async {
+            let expired = async {
                 while let Some(held) = { lease.borrow_and_update().leading() } {
                     tokio::select! {
                         () = tokio::time::sleep(Moment::now().until(held.soft)) => {}
@@ -76,7 +76,7 @@ impl Node {
                 }
             };
             tokio::select! {
-                () = lapsed, if leads => "the leader lease has run out",
+                () = expired, if leads => "the leader lease has run out",
                 () = tokio::time::sleep(STEP_TIMEOUT), if leads => "it takes too long",
                 () = ended => "Postgres has ended",
             }
@@ -303,8 +303,8 @@ impl Node {
             .context("the leader's conn_url cannot be read")?;
         let (target, recorded) =
             (self.config.settings.remote(&host, port), timeline_history::recorded(&view, member));
-        let question = timeline_history::HistoryRequest { member: member.clone(), epoch, target, recorded };
-        self.postgres.history_reader.begin(question);
+        let request = timeline_history::HistoryRequest { member: member.clone(), epoch, target, recorded };
+        self.postgres.history_reader.begin(request);
         Ok(())
     }
 
@@ -337,7 +337,7 @@ impl Node {
 
     async fn change_slots(&mut self, changes: &[SlotChange]) -> anyhow::Result<()> {
         let session = self.postgres.instance.session().context("Postgres does not answer")?;
-        let mut decoding = Vec::new();
+        let mut logical_changes = Vec::new();
         let (tries, now) = (self.postgres.logical_slots.tries.clone(), Moment::now());
         for change in changes.iter().filter(|change| tries.may_try(change, now)) {
             let done = match change {
@@ -348,7 +348,7 @@ impl Node {
                     slots::drop_slot(&session, name).await
                 }
                 SlotChange::CreateLogical { .. } | SlotChange::AdvanceLogical { .. } => {
-                    decoding.push(change.clone());
+                    logical_changes.push(change.clone());
                     continue;
                 }
             };
@@ -359,7 +359,7 @@ impl Node {
                 self.wakeup.at = Moment::now();
             }
         }
-        self.postgres.logical_slots.begin(&self.config.settings, &self.retries, decoding);
+        self.postgres.logical_slots.begin(&self.config.settings, &self.retries, logical_changes);
         Ok(())
     }
 

@@ -18,7 +18,7 @@ use crate::os::url::rest_address;
 /// Attempts within one `failure_timeout`.
 pub const ATTEMPTS: u32 = 4;
 /// Unanswered attempts that are remembered. Only the first one counts.
-const REMEMBERED: usize = 16;
+const MAX_UNANSWERED: usize = 16;
 
 /// Pause between two lookups of the host names.
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(2);
@@ -27,7 +27,7 @@ const LOOKUP_INTERVAL: Duration = Duration::from_secs(2);
 const MEASUREMENT_LIFETIME: Duration = Duration::from_secs(3600);
 /// The timeout grows to at most this many times `failure_timeout`. A longer silence is an outage,
 /// and says nothing about the network.
-const LONGEST: u32 = 4;
+const MAX_FACTOR: u32 = 4;
 
 /// The longest silence of the last hour after which the hosts answered again.
 #[derive(Debug, Default)]
@@ -40,7 +40,7 @@ impl MeasuredSilence {
     /// Notes a silence that has ended. Returns true if the timeout is now much longer.
     fn note(&mut self, length: Duration, now: Moment, failure_timeout: Duration) -> bool {
         let before = self.timeout(now, failure_timeout);
-        if length * 2 >= before && length < failure_timeout * LONGEST {
+        if length * 2 >= before && length < failure_timeout * MAX_FACTOR {
             *self = Self { length, ended: now };
         }
         self.timeout(now, failure_timeout) > before + failure_timeout / ATTEMPTS
@@ -49,7 +49,7 @@ impl MeasuredSilence {
     /// Returns the timeout in force: twice the measured silence, and at least `failure_timeout`.
     fn timeout(&self, now: Moment, failure_timeout: Duration) -> Duration {
         let length = if now.since(self.ended) < MEASUREMENT_LIFETIME { self.length } else { Duration::ZERO };
-        (length * 2).clamp(failure_timeout, failure_timeout * LONGEST)
+        (length * 2).clamp(failure_timeout, failure_timeout * MAX_FACTOR)
     }
 }
 
@@ -97,6 +97,8 @@ pub struct HostContact {
     /// The start of the first unanswered attempt. If the timeout has grown, this time is later by the
     /// same amount.
     silent_since: watch::Receiver<Option<Moment>>,
+    /// Ends the silence when the target changes, before the background task notices that.
+    publish: watch::Sender<Option<Moment>>,
 }
 
 impl HostContact {
@@ -104,16 +106,15 @@ impl HostContact {
     pub fn new() -> (Self, impl Future<Output = ()> + Send + use<>) {
         let (target, wanted) = watch::channel(None);
         let (publish, silent_since) = watch::channel(None);
-        (Self { target, silent_since }, run(wanted, publish))
+        (Self { target, silent_since, publish: publish.clone() }, run(wanted, publish))
     }
 
     /// Sets the target. A different one is not silent at first.
     pub fn watch(&self, wanted: Option<ContactTarget>) {
-        self.target.send_if_modified(|target| {
-            let differs = *target != wanted;
-            *target = wanted;
-            differs
-        });
+        if *self.target.borrow() != wanted {
+            self.target.send_replace(wanted);
+            self.publish.send_if_modified(|since| since.take().is_some());
+        }
     }
 
     /// Returns since when the target is silent, and its `failure_timeout`. A silence is reported after half
@@ -185,7 +186,7 @@ async fn watch_hosts(
     let pause = target.failure_timeout / ATTEMPTS;
     let mut attempts: JoinSet<(Moment, bool)> = JoinSet::new();
     let mut unanswered: VecDeque<Moment> = VecDeque::new();
-    let (mut last, mut measured) = (Moment::now(), MeasuredSilence::default());
+    let (mut last_tick, mut measured) = (Moment::now(), MeasuredSilence::default());
     let mut ticks = interval(pause);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -194,7 +195,7 @@ async fn watch_hosts(
             Some(Ok((began, reached))) = attempts.join_next() => if reached {
                 let now = Moment::now();
                 // Ignore the delay if this process was frozen: the network may not be the cause.
-                let first = unanswered.front().filter(|_| now.since(last) <= pause * 2);
+                let first = unanswered.front().filter(|_| now.since(last_tick) <= pause * 2);
                 let length = first.map(|first| now.since(*first)).unwrap_or_default();
                 if measured.note(length, now, target.failure_timeout) {
                     tracing::warn!(
@@ -209,21 +210,21 @@ async fn watch_hosts(
             },
             _ = ticks.tick() => {
                 let now = Moment::now();
-                if now.since(last) > pause * 2 {
-                    // This process stood still, so its attempts say nothing about the hosts.
+                if now.since(last_tick) > pause * 2 {
+                    // This process was frozen, so its attempts say nothing about the hosts.
                     attempts.abort_all();
                     unanswered.clear();
                 }
-                last = now;
-                if unanswered.len() < REMEMBERED {
+                last_tick = now;
+                if unanswered.len() < MAX_UNANSWERED {
                     unanswered.push_back(now);
                 }
                 let (target, known) = (target.clone(), known.clone());
                 attempts.spawn(async move { (now, are_enough_reached(&target, &known).await) });
             }
         }
-        let longer = measured.timeout(Moment::now(), target.failure_timeout) - target.failure_timeout;
-        let first = unanswered.front().map(|first| *first + longer);
+        let extension = measured.timeout(Moment::now(), target.failure_timeout) - target.failure_timeout;
+        let first = unanswered.front().map(|first| *first + extension);
         let since = first.filter(|first| Moment::now().since(*first) >= target.failure_timeout / 2);
         silent_since.send_if_modified(|known| std::mem::replace(known, since) != since);
     }
@@ -307,7 +308,7 @@ mod tests {
         assert!(!measured.note(second / 100, now, second));
         assert_eq!(measured.timeout(now, second), second * 3 / 2);
         assert!(measured.note(second * 3, now, second));
-        assert_eq!(measured.timeout(now, second), second * LONGEST);
+        assert_eq!(measured.timeout(now, second), second * MAX_FACTOR);
         assert_eq!(measured.timeout(now + MEASUREMENT_LIFETIME, second), second);
     }
 

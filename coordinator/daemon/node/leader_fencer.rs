@@ -21,9 +21,9 @@ use crate::os::url::rest_address;
 /// Questions within one `failure_timeout`.
 const QUESTIONS: u32 = 2;
 /// After this many questions without an answer, the last answer is dropped.
-const FORGET: u64 = 3;
+const MISSES_TO_FORGET: u64 = 3;
 /// After this many, the address is looked up again.
-const GIVE_UP: u64 = 60;
+const MISSES_TO_RESOLVE: u64 = 60;
 /// Time limit for the name service, and the pause after a failure.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -99,12 +99,12 @@ impl Node {
 
     /// Lets the own fencer answer standbys while this node leads with a running primary.
     pub(crate) fn let_fencer_answer(&self, seen: &Observation) {
-        let fence = &self.lease.flags.fencer;
+        let fencer = &self.lease.flags.fencer;
         let terms = || {
             let (held, time_limit) =
                 fencer_permission(seen).filter(|_| self.config.settings.node.matriarch.remote_fencing)?;
             Some(RemoteTerms {
-                address: fence.rest_address()?,
+                address: fencer.rest_address()?,
                 key: FencerKey::derive(
                     seen.view().protection.secret.as_ref()?.reveal(),
                     seen.me.name.as_str(),
@@ -115,7 +115,7 @@ impl Node {
                 time_limit,
             })
         };
-        fence.set_remote(terms());
+        fencer.set_remote(terms());
     }
 }
 
@@ -162,7 +162,7 @@ async fn open(asked: &AskedFencer) -> Option<(UdpSocket, SocketAddr)> {
     Some((UdpSocket::bind(SocketAddr::new(any, 0)).await.ok()?, address))
 }
 
-/// Asks the fencer regularly and publishes its answers. Returns if it has not answered for long.
+/// Asks the fencer regularly and publishes its answers. Returns after too many unanswered questions.
 async fn ask(
     asked: &AskedFencer,
     (socket, address): (&UdpSocket, SocketAddr),
@@ -172,7 +172,7 @@ async fn ask(
     let Some(mut sent) = first_nonce() else { return };
     let (mut answered, mut absent_since, mut due) = (sent, None, Moment::now());
     let mut packet = [0; PACKET + 1];
-    while sent - answered < GIVE_UP {
+    while sent - answered < MISSES_TO_RESOLVE {
         let kill = tokio::select! {
             () = sleep(Moment::now().until(due)) => None,
             () = kill.notified() => absent_since,
@@ -194,7 +194,7 @@ async fn ask(
                 continue;
             }
         };
-        if sent - answered >= FORGET {
+        if sent - answered >= MISSES_TO_FORGET {
             answer.send_if_modified(|answer| answer.take().is_some());
         }
         (sent, due) = (sent + 1, Moment::now() + asked.pause);

@@ -34,7 +34,7 @@ impl LeaderContact {
         })
     }
 
-    /// Returns when the leader has become silent or can be reached again, or its fencer has news.
+    /// Returns when the leader has become silent or can be reached again, or its fencer's answer changes.
     pub async fn changed(&mut self) {
         tokio::select! {
             () = self.host.changed() => {}
@@ -56,11 +56,11 @@ impl LeaderContact {
     /// Returns the silence of the leader, if there is one. WAL that still arrives ends it.
     fn listen(&mut self, received: Lsn) -> Option<LeaderSilence> {
         self.silence = self.host.silence().zip(self.leader.clone()).map(|((since, _), leader)| {
-            let (heard_at, position) =
+            let (last_wal_at, position) =
                 self.received.filter(|(at, _)| *at >= since).unwrap_or((since, received));
-            let heard_at = if received > position { Moment::now() } else { heard_at };
-            self.received = Some((heard_at, received));
-            LeaderSilence { leader, since: heard_at }
+            let last_wal_at = if received > position { Moment::now() } else { last_wal_at };
+            self.received = Some((last_wal_at, received));
+            LeaderSilence { leader, since: last_wal_at }
         });
         self.silence.clone()
     }
@@ -72,12 +72,12 @@ impl Node {
         let cluster = &self.config.settings.cluster;
         let server_status = self.postgres.instance.last_status().map(|(_, server_status)| server_status);
         let standby = server_status.filter(|server_status| server_status.in_recovery);
-        let waits = cluster.synchronous.mode != SynchronousMode::Off
+        let is_enabled = cluster.synchronous.mode != SynchronousMode::Off
             && !cluster.failover.failure_timeout.is_zero()
             && !cluster.pause;
         let received = standby.map(ServerStatus::position).unwrap_or_default();
         let me = &self.config.settings.node.name;
-        let wanted = view.filter(|_| waits && standby.is_some()).and_then(|view| {
+        let wanted = view.filter(|_| is_enabled && standby.is_some()).and_then(|view| {
             // After the leader was replaced, its host is still watched until this server is promoted.
             let key = view.leader.as_ref().map(|key| key.name.clone()).filter(|leader| leader != me);
             let leader = key.or_else(|| self.members.leader_contact.leader.clone())?;
@@ -121,11 +121,11 @@ mod tests {
         ];
         let [rest, postgres] =
             listeners.each_ref().map(|open| ("127.0.0.1".to_owned(), open.local_addr().unwrap().port()));
-        let leader = NodeName::new("n1").unwrap();
+        let (leader, ports) = (NodeName::new("n1").unwrap(), HostPorts { rest, postgres });
         let (mut contact, work) = LeaderContact::new();
         let mut background = JoinSet::new();
         background.spawn(work);
-        contact.watch(Some((leader, HostPorts { rest, postgres })), TIMEOUT);
+        contact.watch(Some((leader, ports.clone())), TIMEOUT);
         let [rest, postgres] = listeners;
         assert!(timeout(TIMEOUT * 3, contact.changed()).await.is_err(), "both ports are open");
         drop(rest);
@@ -137,5 +137,8 @@ mod tests {
         assert_eq!(contact.listen(Lsn(1)), Some(silence.clone()), "no WAL arrived");
         let later = contact.listen(Lsn(2)).unwrap();
         assert!(later.since > silence.since, "WAL that arrives shows that the leader lives");
+        let ports = HostPorts { rest: ("127.0.0.2".to_owned(), 1), ..ports };
+        contact.watch(Some((NodeName::new("n2").unwrap(), ports)), TIMEOUT);
+        assert_eq!(contact.listen(Lsn(2)), None, "the next leader is not silent at first");
     }
 }

@@ -13,7 +13,7 @@ use crate::lease::error_chain;
 use crate::node::replication_slots::{LogicalSlots, SlotSyncAttempts};
 use crate::node::statistics::StatisticsReader;
 use crate::node::takeover::Takeover;
-use crate::node::timeline_history::HistoryReader;
+use crate::node::timeline_history::{HistoryReader, LocalHistory};
 use crate::postgres::controldata::DbState;
 use crate::postgres::{Paths, controldata, waldump};
 
@@ -29,6 +29,8 @@ pub struct LocalPostgres {
     pub leader_history: Option<LeaderHistory>,
     /// Reads that history.
     pub history_reader: HistoryReader,
+    /// The timeline history of this server.
+    pub own_history: LocalHistory,
     /// Start time and position of a standby that receives no WAL.
     pub no_wal_since: Option<(Moment, Lsn)>,
     /// Changes of logical slots in progress.
@@ -61,6 +63,7 @@ impl LocalPostgres {
             minimum_position: None,
             leader_history: None,
             history_reader: HistoryReader::default(),
+            own_history: LocalHistory::default(),
             no_wal_since: None,
             logical_slots: LogicalSlots::default(),
             slot_problems: Vec::new(),

@@ -296,14 +296,14 @@ impl Node {
                 let context = self.context();
                 self.background.quarantine_worker.begin(quarantine_task, context, &self.retries);
             }
-            (id, said) = self.requests.reinit_checks.next() => self.requests.set_reinit_check(id, said),
+            (id, result) = self.requests.reinit_checks.next() => self.requests.set_reinit_check(id, result),
             done = self.jobs.next() => self.finish_job(done),
             () = self.members.peers.next() => {}
             () = self.members.leader_contact.changed() => {}
             () = self.failsafe.next() => {}
             () = self.hooks.smoke_test.ended() => {}
             read = self.postgres.history_reader.next() => self.postgres.leader_history = read.or(self.postgres.leader_history.take()),
-            Some(asked) = self.requests.inbox.recv() => self.handle_command(asked).await,
+            Some(command) = self.requests.inbox.recv() => self.handle_command(command).await,
             signal = self.requests.signals.recv() => match signal {
                 // Errors are logged there.
                 Some(Signal::Reload) => drop(self.reload()),
@@ -364,18 +364,17 @@ impl Node {
             matches!(done.task, Task::Initdb | Task::Restore | Task::Clone { .. } | Task::Reclone { .. });
         let failure =
             done.result.as_ref().err().map(|error| self.log_failure(&done.task, &format!("{error:#}")));
-        let kept = match &done.result {
+        let stop_refused = match &done.result {
             Ok(JobEffect::NotStopped(why)) => Some(why.clone()),
             _ => None,
         };
         self.note_job(&done.task, failure.as_deref());
-        match &kept {
+        match &stop_refused {
             Some(why) => tracing::error!("Postgres was not stopped and runs on: {why}"),
             None if failure.is_none() => self.call_back_end(&done.task),
             None => {}
         }
         self.answer_restart(&done);
-        self.jobs.outcome =
-            Some(JobOutcome { task: done.task, at: Moment::now(), failure, stop_refused: kept });
+        self.jobs.outcome = Some(JobOutcome { task: done.task, at: Moment::now(), failure, stop_refused });
     }
 }

@@ -9,8 +9,8 @@ use coordinator::{
 use dcs::{Lsn, Moment, Timeline};
 
 use crate::lease::fencer::{firewall, watchdog};
+use crate::node::Node;
 use crate::node::decisions::UNREADABLE;
-use crate::node::{Node, timeline_history};
 use crate::postgres::status_query::ServerStatus;
 use crate::postgres::unfinished::UnfinishedWork;
 use crate::postgres::{Conninfo, parameters, replication, run_blocking};
@@ -39,6 +39,9 @@ impl Node {
             (None, DataDirState::Present(control)) => control.wal_end_timeline(),
             _ => Timeline::default(),
         };
+        let (wal, pid) =
+            (self.config.settings.paths.wal(), self.postgres.instance.postmaster().map(|found| found.pid()));
+        let own_history = self.postgres.own_history.switches(&wal, pid, timeline);
         let primary = postgres.running.as_ref().map(|running| running.standby.is_none());
         self.postgres.deletion_watch.watch(self.postgres.instance.postmaster(), primary);
         self.note_role(&postgres, lease.leading().is_some()).await;
@@ -80,10 +83,7 @@ impl Node {
                     deleted: self.deleted_files(),
                     full: self.postgres.instance.disk().is_full(),
                 },
-                timelines: Timelines {
-                    leader: self.postgres.leader_history.clone(),
-                    own: timeline_history::switches(&self.config.settings.paths, timeline),
-                },
+                timelines: Timelines { leader: self.postgres.leader_history.clone(), own: own_history },
             },
             takeover: self.postgres.takeover.state(),
             jobs: JobsState { running: self.running_job(), ended: self.jobs.outcome.clone() },
@@ -160,10 +160,10 @@ impl Node {
     fn configure_fencer(&self) {
         let (section, cluster) = (&self.config.settings.node.watchdog, &self.config.settings.cluster);
         let clock = self.store.connection.clock();
-        let fence = &self.lease.flags.fencer;
-        fence.set_watchdog(watchdog::wanted(section, cluster.ttl, cluster.loop_wait, clock));
-        fence.log_missing_watchdog();
-        fence.set_firewall(firewall::wanted(&self.config.settings));
+        let fencer = &self.lease.flags.fencer;
+        fencer.set_watchdog(watchdog::wanted(section, cluster.ttl, cluster.loop_wait, clock));
+        fencer.log_missing_watchdog();
+        fencer.set_firewall(firewall::wanted(&self.config.settings));
     }
 
     /// The properties of this node. Without a fencer it must not become leader.
@@ -181,12 +181,12 @@ impl Node {
     fn without_memory(&self) -> Option<String> {
         let why = self.decisions.saved_memory.unreadable.as_ref()?;
         let cluster = &self.config.settings.cluster;
-        let guarded = cluster.synchronous.mode != SynchronousMode::Off || cluster.failsafe_mode;
+        let needs_memory = cluster.synchronous.mode != SynchronousMode::Off || cluster.failsafe_mode;
         let instance = &self.postgres.instance;
         let follows = instance.process() == ProcessState::Gone
             || instance.last_status().is_some_and(|(_, server_status)| server_status.in_recovery);
         // A replica of a standby cluster compares its history with no primary.
-        (guarded && follows && cluster.standby_cluster.is_none()).then(|| format!("{why}: {UNREADABLE}"))
+        (needs_memory && follows && cluster.standby_cluster.is_none()).then(|| format!("{why}: {UNREADABLE}"))
     }
 
     /// Returns true if all members can see that this node is paused. Until then its lease deadlines
@@ -216,9 +216,9 @@ impl Node {
     /// them and Postgres does not run.
     fn deleted_files(&self) -> Option<String> {
         let found = self.postgres.instance.disk().last_result()?;
-        let whole = found.version && found.head.is_some();
-        let back = whole && self.postgres.instance.process() == ProcessState::Gone;
-        found.deletion_mark.as_ref().filter(|_| !back).map(|mark| mark.what.clone())
+        let is_complete = found.version && found.head.is_some();
+        let is_restored = is_complete && self.postgres.instance.process() == ProcessState::Gone;
+        found.deletion_mark.as_ref().filter(|_| !is_restored).map(|mark| mark.what.clone())
     }
 
     fn observe_postgres(&mut self) -> coordinator::Postgres {
@@ -259,18 +259,18 @@ impl Node {
         let (paths, view) = (self.config.settings.paths.clone(), self.store.watched.borrow().view.clone());
         let remote = self.config.settings.cluster.standby_cluster.clone();
         self.postgres.instance.upstream(move || {
-            let set = replication::settings(&paths).ok()?;
-            let archive = || set.get("restore_command").filter(|command| !command.is_empty());
-            let Some(conninfo) = set.get("primary_conninfo").filter(|text| !text.is_empty()) else {
+            let parameters = replication::settings(&paths).ok()?;
+            let archive = || parameters.get("restore_command").filter(|command| !command.is_empty());
+            let Some(conninfo) = parameters.get("primary_conninfo").filter(|text| !text.is_empty()) else {
                 // The leader of a standby cluster may read only the archive of the other cluster.
                 let only = remote.filter(|remote| remote.host.is_none() && archive().is_some());
-                let of = |port| Upstream { member: None, host: String::new(), port, slot: None };
-                return Some(only.map(|only| of(only.port)));
+                let from_archive = |port| Upstream { member: None, host: String::new(), port, slot: None };
+                return Some(only.map(|only| from_archive(only.port)));
             };
             let conninfo = Conninfo::parse(conninfo)?;
             let host = conninfo.get("host")?.to_owned();
             let port = conninfo.get("port").and_then(|port| port.parse().ok()).unwrap_or(5432);
-            let slot = set.get("primary_slot_name").filter(|slot| !slot.is_empty()).cloned();
+            let slot = parameters.get("primary_slot_name").filter(|slot| !slot.is_empty()).cloned();
             let view = view?;
             let member = view.members.iter().find(|(_, member)| {
                 member.conn_url.as_deref().and_then(coordinator::address) == Some((host.clone(), port))

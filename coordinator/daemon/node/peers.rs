@@ -65,7 +65,7 @@ impl Peers {
             let detach_request = detach_request.cloned();
             self.questions.spawn(async move {
                 if let Some(detach_request) = detach_request {
-                    // The status shows if the standby has obeyed.
+                    // The status shows if the standby has detached.
                     let _ = client.ask("POST", &detach_url(&url), Some(&detach_request), TIMEOUT).await;
                 }
                 // Patroni ignores the query. Matriarch checks its Postgres before it answers.
@@ -140,9 +140,9 @@ fn detach_url(api_url: &str) -> String {
 /// Returns true if the answer is from this member, because another member may now use its address.
 /// Old versions of Patroni do not send their name.
 pub fn is_answer_of(document: &Value, scope: &str, name: &NodeName) -> bool {
-    let says = |key: &str| document.get("patroni").and_then(|patroni| patroni.get(key)?.as_str());
-    says("scope").is_none_or(|value| value == scope)
-        && says("name").is_none_or(|value| value == name.as_str())
+    let field = |key: &str| document.get("patroni").and_then(|patroni| patroni.get(key)?.as_str());
+    field("scope").is_none_or(|value| value == scope)
+        && field("name").is_none_or(|value| value == name.as_str())
 }
 
 #[cfg(test)]

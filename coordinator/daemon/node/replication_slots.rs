@@ -52,17 +52,17 @@ impl Node {
 
     /// Logs a slot problem once. `list`, `why` and the metrics show it until it is solved.
     fn report_slot_problems(&mut self, problems: Vec<SlotProblem>) {
-        let serve =
+        let work_name =
             |problem: &SlotProblem| format!("serve the reader of the replication slot {}", problem.slot);
-        for gone in self.postgres.slot_problems.iter().filter(|problem| !problems.contains(problem)) {
-            self.retries.succeeded(&serve(gone));
+        for solved in self.postgres.slot_problems.iter().filter(|problem| !problems.contains(problem)) {
+            self.retries.succeeded(&work_name(solved));
         }
         for problem in &problems {
             if !self.postgres.slot_problems.contains(problem) {
                 tracing::warn!("replication slot {}: {}; {}", problem.slot, problem.cause, problem.way_out);
             }
             if problem.stops {
-                self.retries.state(&serve(problem), Some(problem.cause.clone()), &problem.way_out);
+                self.retries.state(&work_name(problem), Some(problem.cause.clone()), &problem.way_out);
             }
         }
         self.postgres.slot_problems = problems;
@@ -155,7 +155,7 @@ pub struct SlotRetries(Arc<Mutex<BTreeMap<String, FailingSlotChange>>>);
 #[derive(Debug)]
 struct FailingSlotChange {
     tries: u32,
-    again: Moment,
+    retry_at: Moment,
     cause: String,
 }
 
@@ -163,7 +163,7 @@ impl SlotRetries {
     /// Returns true if this change may be tried now.
     pub fn may_try(&self, change: &SlotChange, now: Moment) -> bool {
         let list = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        list.get(&retry_name(change)).is_none_or(|failing| now >= failing.again)
+        list.get(&retry_name(change)).is_none_or(|failing| now >= failing.retry_at)
     }
 
     /// Notes the result of a try. Logs a failure if it is the first one or has a new cause.
@@ -189,11 +189,11 @@ impl SlotRetries {
         }
         let tries = before.map_or(0, |before| before.tries).saturating_add(1);
         let pause = Duration::from_secs(1 << tries.min(6)).min(MAX_RETRY_DELAY);
-        list.insert(what, FailingSlotChange { tries, again: now + pause, cause });
+        list.insert(what, FailingSlotChange { tries, retry_at: now + pause, cause });
     }
 }
 
-/// Completes "has tried to …".
+/// Name of this change in the list of retries, such as "create the replication slot a".
 fn retry_name(change: &SlotChange) -> String {
     match change {
         SlotChange::Create(name) | SlotChange::CreateLogical { name, .. } => {

@@ -45,8 +45,8 @@ const PENDING_RESTARTS: &str = "look which parameters wait for a restart";
 
 impl Node {
     /// Handles a command: answers it, or stores it for the next decision.
-    pub(crate) async fn handle_command(&mut self, asked: PendingCommand) {
-        let PendingCommand { command, answer } = asked;
+    pub(crate) async fn handle_command(&mut self, pending: PendingCommand) {
+        let PendingCommand { command, answer } = pending;
         let reply = match command {
             RestCommand::Restart(request) => match self.restart(request) {
                 Ok(action) => return self.requests.add(action, answer),
@@ -70,11 +70,11 @@ impl Node {
                 Err(why) => CommandReply::text(500, why),
             },
             RestCommand::DetachRequest { leader, epoch } => {
-                let turned =
+                let same_epoch =
                     self.members.peers.detach_request.as_ref().filter(|before| before.epoch == epoch);
-                let turned = turned.and_then(|before| before.detached_at);
+                let detached_at = same_epoch.and_then(|before| before.detached_at);
                 self.members.peers.detach_request =
-                    Some(DetachRequest { leader, epoch, at: Moment::now(), detached_at: turned });
+                    Some(DetachRequest { leader, epoch, at: Moment::now(), detached_at });
                 CommandReply::text(200, "heard")
             }
             RestCommand::Backup { work, .. } if matches!(work.as_str(), "accept" | "undo") => {
@@ -192,10 +192,10 @@ impl Node {
         let now = Moment::now();
         let failed =
             self.decisions.memory.last_failure(|task| matches!(task, Task::Stop(_) | Task::KillRemnants));
-        let in_vain =
+        let stop_failed =
             failed.is_some_and(|last_failure| now < last_failure.again + systemd::EXTENSION_INTERVAL);
         if self.requests.shutdown.is_some()
-            && !in_vain
+            && !stop_failed
             && now.since(self.requests.told_systemd_at) >= systemd::EXTENSION_INTERVAL
         {
             self.requests.told_systemd_at = now;
@@ -310,12 +310,12 @@ impl Node {
         };
         // The operator may have used ALTER SYSTEM, so reload even if our files did not change
         // (P151).
-        let rereads = std::mem::take(&mut self.config.must_reload);
+        let must_reload = std::mem::take(&mut self.config.must_reload);
         if written.is_ok() {
             self.retries.succeeded(CONFIGURE);
         }
         match written {
-            Ok(written) if written.needs_reload() || rereads => {
+            Ok(written) if written.needs_reload() || must_reload => {
                 // Postgres shows pending restarts only after it has reloaded.
                 self.config.reloaded_at = Moment::now();
                 self.config.pending_check_at = self.config.reloaded_at + RELOAD_TIME;
@@ -327,7 +327,7 @@ impl Node {
             Ok(_) => {}
             Err(error) => {
                 // The next cycle tries again.
-                (self.config.must_apply, self.config.must_reload) = (true, rereads);
+                (self.config.must_apply, self.config.must_reload) = (true, must_reload);
                 let way_out = "make room on its disk, or give the files to the user of matriarch";
                 if self.retries.failed_with_new_cause(CONFIGURE, &error, way_out) {
                     tracing::error!("the configuration of Postgres was not written: {error}; {way_out}");
@@ -360,10 +360,10 @@ impl Node {
             Ok(found) => {
                 self.retries.succeeded(PENDING_RESTARTS);
                 if found != self.config.pending_restart {
-                    let named = |(name, waiting): (&String, &PendingParameter)| {
+                    let describe = |(name, waiting): (&String, &PendingParameter)| {
                         format!("{name} {} -> {}", waiting.old, waiting.new)
                     };
-                    let names: Vec<_> = found.iter().map(named).collect();
+                    let names: Vec<_> = found.iter().map(describe).collect();
                     match names.is_empty() {
                         true => tracing::info!("no restart is pending any more"),
                         false => tracing::info!("a restart is pending: {}", names.join(", ")),
@@ -496,7 +496,7 @@ impl Requests {
         replacement.take()
     }
 
-    /// Returns true if this request replaces the data directory. Call it when the request ends.
+    /// Returns true if this request replaces the data directory, and forgets that. Call it when it ends.
     pub fn is_replacement(&mut self, id: u64) -> bool {
         self.replacement.take_if(|(of, _)| *of == id).is_some()
     }
@@ -535,7 +535,7 @@ impl ReinitChecks {
     /// Starts the check for request `id`. `entry` is the quarantine entry that replaces the copy.
     pub fn begin(&mut self, id: u64, leader: NodeName, entry: Option<String>, context: JobContext) {
         self.0.spawn(async move {
-            let said = match tokio::time::timeout(
+            let result = match tokio::time::timeout(
                 TIMEOUT,
                 jobs::check_reinitialize(&context, &leader, entry.as_deref()),
             )
@@ -548,7 +548,7 @@ impl ReinitChecks {
                     TIMEOUT.as_secs()
                 )),
             };
-            (id, said)
+            (id, result)
         });
     }
 

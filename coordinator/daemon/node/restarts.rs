@@ -83,10 +83,10 @@ impl Node {
         }
         let action = self.restart_action(&scheduled.request);
         self.requests.scheduled_restart = None;
-        let (answer, told) = oneshot::channel();
+        let (answer, reply) = oneshot::channel();
         self.requests.add(action, answer);
         self.requests.waiting_clients.spawn(async move {
-            if let Ok(CommandReply { body: ReplyBody::Text(text), .. }) = told.await {
+            if let Ok(CommandReply { body: ReplyBody::Text(text), .. }) = reply.await {
                 tracing::info!("the scheduled restart: {text}");
             }
         });
@@ -139,12 +139,13 @@ async fn send_result(mut answer: oneshot::Sender<CommandReply>, outcome: impl Fu
 /// continues.
 async fn wait_for_start(
     server: Arc<Postmaster>,
-    mut told: watch::Receiver<Arc<NodeStatus>>,
+    mut statuses: watch::Receiver<Arc<NodeStatus>>,
     until: Moment,
 ) -> CommandReply {
     let begun = Moment::now();
     let answers = async {
-        told.wait_for(|status| status.postgres.server.is_some() && status.postgres.checked_at > begun)
+        statuses
+            .wait_for(|status| status.postgres.server.is_some() && status.postgres.checked_at > begun)
             .await
             .is_ok()
     };

@@ -13,8 +13,8 @@ use crate::node::Node;
 use crate::os::operator_command;
 use crate::postgres::query::{PostgresSession, SessionTimeouts};
 
-/// How long the old primary is asked to lead again. Without it, clients must use this server.
-const GO_BACK: Duration = Duration::from_secs(60);
+/// How long the old primary is asked to lead again. After that, clients are let in here.
+const RETURN_TIME: Duration = Duration::from_secs(60);
 /// Pause between two such requests. The old primary must start as a standby first.
 const REQUEST_INTERVAL: Duration = Duration::from_secs(3);
 
@@ -73,7 +73,7 @@ impl SmokeTest {
             Err(why) => {
                 tracing::error!("the smoke test failed, so {former} should lead again: {why}");
                 let now = Moment::now();
-                SmokeTestState::Failed { former: former.clone(), why, until: now + GO_BACK, again: now }
+                SmokeTestState::Failed { former: former.clone(), why, until: now + RETURN_TIME, again: now }
             }
         };
     }
@@ -126,7 +126,7 @@ impl Node {
                     tracing::error!(
                         target: log::CRITICAL,
                         "clients are let in although the smoke test failed ({why}), because {former} did not take over again \
-                         within {GO_BACK:?}"
+                         within {RETURN_TIME:?}"
                     );
                     return self.hooks.smoke_test.end();
                 }

@@ -19,9 +19,9 @@ use crate::postgres::{ConnectTarget, run_blocking};
 /// Time between two readings.
 const READ_INTERVAL: Duration = Duration::from_secs(60);
 /// Dead rows are read in each database, which needs a connection to each. So read them less often.
-const PAUSE_OF_ROWS: Duration = Duration::from_secs(600);
+const ROWS_INTERVAL: Duration = Duration::from_secs(600);
 /// Maximum number of databases in which rows are counted.
-const DATABASES: usize = 50;
+const MAX_DATABASES: usize = 50;
 
 /// One row of numbers. `pg_ls_archive_statusdir` shows which segments are not archived.
 const SERVER: &str = "SELECT (SELECT pg_catalog.count(*) FROM pg_catalog.pg_stat_activity \
@@ -92,7 +92,7 @@ impl StatisticsReader {
         let last = Arc::clone(&self.last);
         let counts_rows = now >= self.rows_due && context.session.is_some();
         if counts_rows {
-            self.rows_due = now + PAUSE_OF_ROWS;
+            self.rows_due = now + ROWS_INTERVAL;
         }
         self.reading.spawn(async move { read(&context, &last, counts_rows).await });
     }
@@ -115,35 +115,35 @@ async fn read(context: &JobContext, last: &Statistics, counts_rows: bool) -> Sta
             ..Statistics::default()
         })
     });
-    let mut read = Statistics { rows: last.rows.clone(), ..from_files.await.unwrap_or_default() };
-    let Some(session) = &context.session else { return read };
-    if let Err(error) = read_server(session, &mut read).await {
+    let mut stats = Statistics { rows: last.rows.clone(), ..from_files.await.unwrap_or_default() };
+    let Some(session) = &context.session else { return stats };
+    if let Err(error) = read_server(session, &mut stats).await {
         tracing::debug!("statistics of Postgres were not read: {error}");
     }
     if counts_rows {
-        read.rows = read_rows(session, &context.settings.local()).await.unwrap_or_default();
+        stats.rows = read_rows(session, &context.settings.local()).await.unwrap_or_default();
     }
-    read
+    stats
 }
 
 fn number(value: Option<&Option<String>>) -> u64 {
     value.and_then(Option::as_ref).and_then(|text| text.parse().ok()).unwrap_or_default()
 }
 
-async fn read_server(session: &PostgresSession, read: &mut Statistics) -> Result<(), QueryError> {
+async fn read_server(session: &PostgresSession, stats: &mut Statistics) -> Result<(), QueryError> {
     for row in session.simple(SERVER).await? {
-        read.connections = number(row.first());
-        read.connections_max = number(row.get(1));
-        read.blocks_hit = number(row.get(2));
-        read.blocks_read = number(row.get(3));
-        read.unarchived = number(row.get(4));
+        stats.connections = number(row.first());
+        stats.connections_max = number(row.get(1));
+        stats.blocks_hit = number(row.get(2));
+        stats.blocks_read = number(row.get(3));
+        stats.unarchived = number(row.get(4));
         let segment = number(row.get(5)).max(1);
-        read.unarchived_bytes = read.unarchived.saturating_mul(segment) + number(row.get(6)) % segment;
+        stats.unarchived_bytes = stats.unarchived.saturating_mul(segment) + number(row.get(6)) % segment;
     }
     for row in session.simple(SLOTS).await? {
-        let [Some(name), kept, active] = row.as_slice() else { continue };
-        read.slots.insert(name.clone(), number(Some(kept)));
-        read.inactive_slots.extend((active.as_deref() == Some("f")).then(|| name.clone()));
+        let [Some(name), retained, active] = row.as_slice() else { continue };
+        stats.slots.insert(name.clone(), number(Some(retained)));
+        stats.inactive_slots.extend((active.as_deref() == Some("f")).then(|| name.clone()));
     }
     Ok(())
 }
@@ -155,11 +155,11 @@ async fn read_rows(
 ) -> Result<BTreeMap<String, (u64, u64)>, QueryError> {
     let mut rows = BTreeMap::new();
     let names = session.simple(NAMES).await?.into_iter().filter_map(|row| row.into_iter().next().flatten());
-    for database in names.take(DATABASES) {
+    for database in names.take(MAX_DATABASES) {
         let target = ConnectTarget { database: database.clone(), ..target.clone() };
         // A database may refuse connections, or be dropped in the meantime.
-        let Ok(there) = PostgresSession::open(&target, SessionTimeouts::default()).await else { continue };
-        if let Some(row) = there.simple(ROWS).await.unwrap_or_default().first() {
+        let Ok(other) = PostgresSession::open(&target, SessionTimeouts::default()).await else { continue };
+        if let Some(row) = other.simple(ROWS).await.unwrap_or_default().first() {
             rows.insert(database, (number(row.first()), number(row.get(1))));
         }
     }

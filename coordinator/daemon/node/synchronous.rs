@@ -15,7 +15,7 @@ use crate::postgres::start_stop;
 use crate::postgres::status_query::{ServerStatus, WalReceiverRow};
 
 /// How long the server may need to apply a new list.
-const IN_FORCE: Duration = Duration::from_millis(500);
+const APPLY_TIMEOUT: Duration = Duration::from_millis(500);
 /// How often the new value is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -33,17 +33,17 @@ impl Node {
         // A running primary writes its own WAL, so it counts as not switched.
         let standby = Some(server_status).filter(|server_status| server_status.in_recovery);
         let (known, now, ttl) = (view.epoch(), Moment::now(), self.config.settings.cluster.ttl);
-        let called = self
+        let request = self
             .members
             .peers
             .detach_request
             .as_ref()
             .filter(|detach_request| detach_request.is_pending(known, now, ttl));
-        if let (Some(called), Some(server_status)) = (called, standby) {
+        if let (Some(request), Some(server_status)) = (request, standby) {
             // An earlier observation may have been made between two WAL receivers.
-            let turned = called.detached_at.is_some_and(|since| at > since)
+            let switched = request.detached_at.is_some_and(|since| at > since)
                 && server_status.standby.receiver.is_none();
-            return if turned { called.epoch } else { Epoch(0) };
+            return if switched { request.epoch } else { Epoch(0) };
         }
         let (Some(key), Some(server_status)) = (&view.leader, standby) else { return Epoch(0) };
         let followed = self.upstream().filter(|upstream| upstream.member.as_ref() == Some(&key.name));
@@ -52,12 +52,12 @@ impl Node {
             let sender = receiver.sender_host.as_deref().zip(receiver.sender_port);
             followed.as_ref().is_some_and(|to| sender == Some((&*to.host, i32::from(to.port))))
         };
-        let turned = match &server_status.standby.receiver {
+        let switched = match &server_status.standby.receiver {
             Some(receiver) => is_leaders(receiver),
             // The next WAL receiver connects to the configured server.
             None => followed.is_some() || self.known_upstream() == Some(None),
         };
-        if turned { key.epoch } else { Epoch(0) }
+        if switched { key.epoch } else { Epoch(0) }
     }
 
     /// Writes or deletes the record of synchronous standbys that may become leader.
@@ -109,10 +109,10 @@ impl Node {
         start_stop::reload(&postmaster)?;
         tracing::info!("synchronous_standby_names is now '{names}'");
         self.wakeup.at = Moment::now();
-        let read = async {
-            let mut quick_check = tokio::time::interval(POLL_INTERVAL);
+        let applied = async {
+            let mut ticks = tokio::time::interval(POLL_INTERVAL);
             loop {
-                quick_check.tick().await;
+                ticks.tick().await;
                 let rows = session.simple("SHOW synchronous_standby_names").await?;
                 if rows
                     .first()
@@ -123,7 +123,7 @@ impl Node {
                 }
             }
         };
-        match tokio::time::timeout(IN_FORCE, read).await {
+        match tokio::time::timeout(APPLY_TIMEOUT, applied).await {
             Ok(done) => done,
             Err(_) => bail!(
                 "the server does not take it over; ALTER SYSTEM RESET synchronous_standby_names if that was used to set it"
@@ -135,10 +135,10 @@ impl Node {
     pub(crate) async fn terminate_walsenders(&mut self, pids: &[i32]) -> anyhow::Result<()> {
         let session = self.postgres.instance.session().context("Postgres does not answer")?;
         for pid in pids {
-            let strange = self.postgres.instance.last_status().and_then(|(_, server_status)| {
+            let foreign = self.postgres.instance.last_status().and_then(|(_, server_status)| {
                 server_status.senders.iter().find(|sender| sender.pid == *pid).cloned()
             });
-            if let Some(sender) = strange {
+            if let Some(sender) = foreign {
                 let now = api::wall_clock::now().as_millisecond();
                 let lived = sender.since.map_or(0, |since| now.saturating_sub(since));
                 let lived = Duration::from_millis(u64::try_from(lived).unwrap_or_default());

@@ -47,8 +47,8 @@ pub struct Takeover {
     pending: bool,
     /// The problems of the last test. `None` before the first test.
     found: Option<Vec<String>>,
-    trying: JoinSet<Vec<String>>,
-    again: Moment,
+    tasks: JoinSet<Vec<String>>,
+    retry_at: Moment,
 }
 
 impl Takeover {
@@ -73,23 +73,26 @@ impl Takeover {
 
     /// Starts the tests again, because the settings have changed.
     pub fn restart_checks(&mut self) {
-        (self.trying, self.again) = (JoinSet::new(), Moment::default());
+        // After the takeover, the task creates the missing roles. It must not be cancelled.
+        if self.pending {
+            (self.tasks, self.retry_at) = (JoinSet::new(), Moment::default());
+        }
     }
 
     fn try_logins(&mut self, settings: &Arc<Settings>) {
         let proven = self.found.as_ref().is_some_and(Vec::is_empty);
-        if proven || !self.trying.is_empty() || Moment::now() < self.again {
+        if proven || !self.tasks.is_empty() || Moment::now() < self.retry_at {
             return;
         }
         let settings = Arc::clone(settings);
-        self.trying.spawn(async move { check_logins(&settings).await.obstacles });
+        self.tasks.spawn(async move { check_logins(&settings).await.obstacles });
     }
 
     /// Returns when a test has ended. Pends while there is none.
     pub async fn next(&mut self) {
-        match self.trying.join_next().await {
+        match self.tasks.join_next().await {
             Some(ended) => {
-                self.again = Moment::now() + RETRY_DELAY;
+                self.retry_at = Moment::now() + RETRY_DELAY;
                 self.found = ended.ok().or(self.found.take());
             }
             None => std::future::pending().await,
@@ -130,7 +133,7 @@ impl Node {
         tracing::info!("took over the running server");
         self.postgres.takeover = Takeover::default();
         let settings = Arc::clone(&self.config.settings);
-        self.postgres.takeover.trying.spawn(async move {
+        self.postgres.takeover.tasks.spawn(async move {
             let paths = settings.paths.clone();
             // A clone copies these files, even if the configuration is in another directory.
             let saved = run_blocking(move || conf::save_copies(&paths).map_err(std::io::Error::other)).await;
@@ -171,17 +174,17 @@ pub async fn check_logins(settings: &Settings) -> LoginProblems {
     let session = match PostgresSession::open(&settings.local(), SessionTimeouts::default()).await {
         Ok(session) => session,
         Err(error) => {
-            found.obstacles.push(no_session(settings, &error));
+            found.obstacles.push(login_failure(settings, &error));
             return found;
         }
     };
-    if let Err(error) = with_session(settings, &session, &mut found).await {
+    if let Err(error) = check_roles(settings, &session, &mut found).await {
         found.obstacles.push(format!("the server did not report its roles: {}", error_chain(&error)));
     }
     found
 }
 
-fn no_session(settings: &Settings, error: &QueryError) -> String {
+fn login_failure(settings: &Settings, error: &QueryError) -> String {
     let target = settings.local();
     match (error.refused_login(), error.login_advice()) {
         (Some(why), Some(advice)) => format!("{} cannot log in ({why}): {advice}", target.login.user),
@@ -201,7 +204,7 @@ fn wrong_password(key: &str, role: &str, why: &str) -> String {
     )
 }
 
-async fn with_session(
+async fn check_roles(
     settings: &Settings,
     session: &PostgresSession,
     found: &mut LoginProblems,
@@ -211,9 +214,9 @@ async fn with_session(
     let rows = session
         .simple("SELECT current_setting('is_superuser'), current_setting('config_file'), pg_is_in_recovery()")
         .await?;
-    let rows = rows.into_iter().next().unwrap_or_default();
-    let rows = |at: usize| rows.get(at).cloned().flatten().unwrap_or_default();
-    if rows(0) != "on" {
+    let row = rows.into_iter().next().unwrap_or_default();
+    let column = |at: usize| row.get(at).cloned().flatten().unwrap_or_default();
+    if column(0) != "on" {
         found.obstacles.push(format!(
             "{superuser} is no superuser: ALTER ROLE {} SUPERUSER, or name another role in \
              postgresql.authentication.superuser",
@@ -221,10 +224,10 @@ async fn with_session(
         ));
         return Ok(());
     }
-    found.obstacles.extend(configured_elsewhere(settings, Path::new(&rows(1))));
+    found.obstacles.extend(configured_elsewhere(settings, Path::new(&column(1))));
     let conf = settings.primary_conf();
     found.obstacles.extend(own_login::refusal(settings, &conf, true));
-    if rows(2) == "t" {
+    if column(2) == "t" {
         // The other roles log in to the primary.
         return Ok(());
     }
@@ -262,12 +265,12 @@ async fn with_session(
         None => found.advice.push(missing(other, "LOGIN")),
         Some(_) => {
             let address = &settings.server.address;
-            let tried = PostgresSession::open(
+            let login = PostgresSession::open(
                 &settings.remote(&address.host, address.port),
                 SessionTimeouts::default(),
             )
             .await;
-            let refused = tried.err().and_then(|error| error.refused_login());
+            let refused = login.err().and_then(|error| error.refused_login());
             // Ignore refusals by `pg_hba.conf`, because other members connect from other addresses.
             let refused = refused.filter(|why| !why.contains("pg_hba.conf"));
             found.obstacles.extend(refused.map(|why| wrong_password(key, &other.username, &why)));
@@ -353,8 +356,8 @@ async fn refused_replication(settings: &Settings) -> Option<String> {
 fn refusal(output: &str) -> Option<&str> {
     let (_, why) = output.split_once("failed: ")?;
     let why = why.lines().next()?;
-    let (_, told) = why.split_once(":  ").or_else(|| Some(("", why)).filter(|_| why.contains("password")))?;
-    (!told.contains("pg_hba.conf") && !told.contains("max_wal_senders")).then_some(told)
+    let (_, text) = why.split_once(":  ").or_else(|| Some(("", why)).filter(|_| why.contains("password")))?;
+    (!text.contains("pg_hba.conf") && !text.contains("max_wal_senders")).then_some(text)
 }
 
 /// Creates missing roles of the configuration on a primary. Existing roles are not changed.
@@ -389,7 +392,17 @@ pub async fn create_missing_roles(settings: &Settings) {
 }
 #[cfg(test)]
 mod tests {
-    use super::refusal;
+    use super::{Takeover, refusal};
+
+    #[tokio::test]
+    async fn a_reload_cancels_only_the_tests_before_the_takeover() {
+        for (pending, tasks_left) in [(true, 0), (false, 1)] {
+            let mut takeover = Takeover::new(pending);
+            takeover.tasks.spawn(std::future::pending());
+            takeover.restart_checks();
+            assert_eq!(takeover.tasks.len(), tasks_left);
+        }
+    }
 
     #[test]
     fn a_refusal_is_told_from_an_unreachable_server() {

@@ -36,7 +36,7 @@ pub struct HistoryRequest {
 /// The current read of a history.
 #[derive(Debug, Default)]
 pub struct HistoryReader {
-    under_way: JoinSet<anyhow::Result<LeaderHistory>>,
+    reading: JoinSet<anyhow::Result<LeaderHistory>>,
     log_limit: RateLimit,
     /// Why the last read failed.
     pub error: Option<String>,
@@ -44,19 +44,19 @@ pub struct HistoryReader {
 
 impl HistoryReader {
     /// Starts a read and cancels the previous one.
-    pub fn begin(&mut self, question: HistoryRequest) {
-        self.under_way.abort_all();
-        self.under_way.spawn(async move {
-            let read = tokio::time::timeout(TIMEOUT, read(&question)).await;
+    pub fn begin(&mut self, request: HistoryRequest) {
+        self.reading.abort_all();
+        self.reading.spawn(async move {
+            let read = tokio::time::timeout(TIMEOUT, read(&request)).await;
             read.unwrap_or_else(|_| Err(anyhow::anyhow!("it did not answer within {TIMEOUT:?}")))
-                .with_context(|| format!("reading the timeline history of {}", question.member))
+                .with_context(|| format!("reading the timeline history of {}", request.member))
         });
     }
 
     /// Returns the history, or `None` if the read failed. Pends while there is no read.
     pub async fn next(&mut self) -> Option<LeaderHistory> {
         loop {
-            match self.under_way.join_next().await {
+            match self.reading.join_next().await {
                 Some(Ok(Ok(history))) => {
                     self.error = None;
                     return Some(history);
@@ -82,9 +82,9 @@ pub fn recorded(view: &ClusterView, member: &NodeName) -> Option<LeaderHistory> 
     let timeline = record.wal.timeline?;
     let rows = view.history.as_deref().unwrap_or_default();
     let past: Vec<_> = rows.iter().filter(|row| row.timeline < timeline).collect();
-    let is_whole = (1..timeline.0).eq(past.iter().map(|row| row.timeline.0));
+    let is_complete = (1..timeline.0).eq(past.iter().map(|row| row.timeline.0));
     let passed = past.iter().filter(|row| !row.reason.starts_with(LEFT_OUT));
-    is_whole.then(|| LeaderHistory {
+    is_complete.then(|| LeaderHistory {
         member: member.clone(),
         epoch,
         timeline,
@@ -93,16 +93,16 @@ pub fn recorded(view: &ClusterView, member: &NodeName) -> Option<LeaderHistory> 
     })
 }
 
-async fn read(question: &HistoryRequest) -> anyhow::Result<LeaderHistory> {
+async fn read(request: &HistoryRequest) -> anyhow::Result<LeaderHistory> {
     let session = match (
-        PostgresSession::open(&question.target, SessionTimeouts::default()).await,
-        &question.recorded,
+        PostgresSession::open(&request.target, SessionTimeouts::default()).await,
+        &request.recorded,
     ) {
         (Err(error), Some(recorded)) if error.refused_login().is_some() => {
             tracing::warn!(
                 "the history of {} is taken from the store; pg_rewind and matriarchctl reinit need this login, which pg_hba.conf \
                  of every member should allow: {error}",
-                question.member
+                request.member
             );
             return Ok(recorded.clone());
         }
@@ -110,22 +110,43 @@ async fn read(question: &HistoryRequest) -> anyhow::Result<LeaderHistory> {
     };
     let leader_history = replication::timeline_history(&session).await?;
     Ok(LeaderHistory {
-        member: question.member.clone(),
-        epoch: question.epoch,
+        member: request.member.clone(),
+        epoch: request.epoch,
         timeline: leader_history.timeline,
         switches: leader_history.switches.iter().map(|switch| (switch.timeline, switch.at)).collect(),
         settled: leader_history.settled,
     })
 }
 
-/// The past timelines of the local server with their ends. Empty if unknown.
-pub fn switches(paths: &Paths, timeline: Timeline) -> Vec<(Timeline, Lsn)> {
-    if timeline.0 <= 1 {
-        return Vec::new();
+/// The history of the local server. It is read once for each running server and timeline, so that the
+/// main loop does not wait for a disk that hangs (F108).
+#[derive(Debug, Default)]
+pub struct LocalHistory {
+    /// The process ID of the postmaster and the timeline for which it was read.
+    read_for: Option<(u32, Timeline)>,
+    switches: Vec<(Timeline, Lsn)>,
+}
+
+impl LocalHistory {
+    /// Returns the past timelines with their ends. Empty if unknown. Without a `postmaster`, the file is
+    /// read each time, because a rewind or a new copy can replace it.
+    pub fn switches(
+        &mut self,
+        wal: &Path,
+        postmaster: Option<u32>,
+        timeline: Timeline,
+    ) -> Vec<(Timeline, Lsn)> {
+        let server = postmaster.map(|pid| (pid, timeline));
+        if timeline.0 <= 1 {
+            *self = Self::default();
+        } else if server.is_none() || server != self.read_for || self.switches.is_empty() {
+            // Ignore a file that cannot be read.
+            let read = replication::local_history(wal, timeline).ok().flatten().unwrap_or_default();
+            self.switches = read.iter().map(|switch| (switch.timeline, switch.at)).collect();
+            self.read_for = server;
+        }
+        self.switches.clone()
     }
-    // Ignore a file that cannot be read.
-    let switches = replication::local_history(&paths.wal(), timeline).ok().flatten().unwrap_or_default();
-    switches.iter().map(|switch| (switch.timeline, switch.at)).collect()
 }
 
 /// Builds the `history` key for a leader on `timeline` from the local history file. Known times,
@@ -173,7 +194,7 @@ pub fn history_rows(
             row.timestamp =
                 Some(modified(&paths.data_dir.join(format!("pg_wal/{:08X}.history", timeline.0))));
             row.leader = Some(me.to_owned());
-            // Only the end of the reason is free in a row that was left out: readers know it by its start.
+            // Append the cause in a row of a skipped timeline, because readers check how its reason starts.
             row.reason = match cause {
                 Some(cause) if row.reason.starts_with(LEFT_OUT) => format!("{}; {cause}", row.reason),
                 Some(cause) => format!("{cause}; {}", row.reason),
@@ -191,4 +212,26 @@ fn modified(file: &Path) -> String {
     let time = std::fs::metadata(file).and_then(|meta| meta.modified()).ok();
     let time = time.and_then(|time| time.try_into().ok()).unwrap_or_else(wall_clock::now);
     wall_clock::iso(time)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_history_is_read_once_for_each_server() {
+        let wal = tempfile::tempdir().unwrap();
+        let write = |lsn: u64| {
+            std::fs::write(wal.path().join("00000002.history"), format!("1\t0/{lsn}\tpromoted\n")).unwrap();
+        };
+        let mut history = LocalHistory::default();
+        let mut end = |pid| history.switches(wal.path(), pid, Timeline(2)).first().map(|(_, end)| end.0);
+        assert_eq!(end(Some(7)), None);
+        write(1);
+        assert_eq!(end(Some(7)), Some(1), "a missing file is looked for again");
+        write(2);
+        assert_eq!([end(Some(7)), end(Some(8)), end(None)], [Some(1), Some(2), Some(2)]);
+        write(3);
+        assert_eq!(end(None), Some(3));
+    }
 }

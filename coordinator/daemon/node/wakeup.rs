@@ -32,7 +32,7 @@ impl Node {
     /// Time of the next cycle if no event happens. The end of the lease limits it, so that the node
     /// can step down in time.
     pub(crate) fn next_cycle_time(&self) -> Moment {
-        // The lease thread renews only if the loop has completed a cycle within `ttl`.
+        // The lease thread renews only if the loop has begun a cycle within `ttl`.
         let interval = self
             .postgres
             .instance

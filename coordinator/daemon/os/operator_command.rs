@@ -27,9 +27,9 @@ pub fn refusal(key: &str, line: &str) -> Option<String> {
     if let Err(error) = program(key, line) {
         return Some(format!("{error:#}"));
     }
-    let named = shlex::split(line)?.into_iter().next()?;
-    let missing = named.starts_with('/') && !std::path::Path::new(&named).exists();
-    missing.then(|| format!("{key}: there is no {named}: correct the path"))
+    let path = shlex::split(line)?.into_iter().next()?;
+    let missing = path.starts_with('/') && !std::path::Path::new(&path).exists();
+    missing.then(|| format!("{key}: there is no {path}: correct the path"))
 }
 
 /// Runs the command `postgresql.pre_promote`, if it is set.
@@ -49,11 +49,11 @@ pub async fn pre_promote(line: Option<&str>, deadline: Duration) -> anyhow::Resu
 /// stopped even if the command fails.
 pub async fn before_stop(line: Option<&str>, deadline: Duration) {
     let Some(line) = line else { return };
-    let ended = match program("postgresql.before_stop", line) {
+    let result = match program("postgresql.before_stop", line) {
         Ok(program) => program.succeed(deadline).await.map(drop).map_err(Into::into),
         Err(error) => Err(error),
     };
-    if let Err(error) = ended {
+    if let Err(error) = result {
         tracing::warn!("Postgres is stopped anyway: {error:#}");
     }
 }

@@ -76,25 +76,25 @@ pub enum Signal {
 /// # Errors
 /// If the process cannot listen for them.
 pub fn listen() -> anyhow::Result<mpsc::Receiver<Signal>> {
-    let (to, from) = mpsc::channel(4);
+    let (sender, receiver) = mpsc::channel(4);
     let mut term = signal(SignalKind::terminate())?;
     let mut int = signal(SignalKind::interrupt())?;
     let mut hup = signal(SignalKind::hangup())?;
     let mut listening = JoinSet::new();
     listening.spawn(async move {
         loop {
-            let told = tokio::select! {
+            let received = tokio::select! {
                 _ = term.recv() => Signal::Stop,
                 _ = int.recv() => Signal::Stop,
                 _ = hup.recv() => Signal::Reload,
             };
-            if to.send(told).await.is_err() {
+            if sender.send(received).await.is_err() {
                 return;
             }
         }
     });
     listening.detach_all();
-    Ok(from)
+    Ok(receiver)
 }
 #[cfg(test)]
 mod tests {

@@ -54,7 +54,7 @@ async fn wait_for_expiry(timer: &AsyncFd<OwnedFd>, end: Moment) -> io::Result<()
     let nanos = i64::try_from(end.0.max(1)).unwrap_or(i64::MAX);
     let value = Timespec { tv_sec: nanos / 1_000_000_000, tv_nsec: nanos % 1_000_000_000 };
     let once = Itimerspec { it_interval: Timespec { tv_sec: 0, tv_nsec: 0 }, it_value: value };
-    // Setting the timer also clears an earlier alarm.
+    // Setting the timer also clears an earlier expiry.
     timerfd_settime(timer.get_ref(), TimerfdTimerFlags::ABSTIME, &once)?;
     loop {
         let mut guard = timer.readable().await?;

@@ -4,10 +4,10 @@
 pub fn rest_address(api_url: &str) -> Option<(String, u16)> {
     let (scheme, rest) = api_url.split_once("://")?;
     let host = rest.split('/').next()?;
-    let usual = if scheme == "https" { 443 } else { 80 };
+    let default_port = if scheme == "https" { 443 } else { 80 };
     let (name, port) = match host.rsplit_once(':') {
         Some((name, port)) if !port.ends_with(']') => (name, port.parse().ok()?),
-        _ => (host, usual),
+        _ => (host, default_port),
     };
     Some((name.trim_matches(['[', ']']).to_owned(), port))
 }

@@ -12,7 +12,7 @@ use crate::postgres::{ConnectTarget, PostgresLogin};
 /// Time limit for a connection, and for each command that does not wait for clients.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Why a console was not useful.
+/// Why a command on the console failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ConsoleError {
     /// There is no connection, or no login.
@@ -83,7 +83,7 @@ impl Console {
         self.run_within(command, ANSWER_TIMEOUT).await
     }
 
-    /// Runs these commands. Returns what PgBouncer refused, but not what was in that state already.
+    /// Runs these commands. Returns the refusals, except those that say that nothing had to change.
     pub async fn run_each(&self, commands: Vec<String>) -> Result<Vec<String>, ConsoleError> {
         let mut refused = Vec::new();
         for command in commands {
@@ -165,10 +165,10 @@ impl Console {
 
     /// True if all databases were paused together. `None` if this version does not tell that.
     async fn is_all_paused(&self) -> Result<Option<bool>, ConsoleError> {
-        let says_so =
+        let is_paused_row =
             |row: &SimpleQueryRow| row.get("key") == Some("paused") && row.get("value") == Some("yes");
         match self.run("SHOW STATE").await {
-            Ok(rows) => Ok(Some(rows.iter().any(says_so))),
+            Ok(rows) => Ok(Some(rows.iter().any(is_paused_row))),
             Err(ConsoleError::Refused(..)) => Ok(None),
             Err(error) => Err(error),
         }
@@ -176,11 +176,11 @@ impl Console {
 
     /// Returns the databases of this cluster with `pool_mode = session`.
     pub async fn pooled_by_session(&self, config: &PgBouncerConfig) -> Result<Vec<String>, ConsoleError> {
-        let usual = self.setting("pool_mode").await?;
+        let default_mode = self.setting("pool_mode").await?;
         let rows = self.run("SHOW DATABASES").await?;
         let mode = |name: &str| {
             let row = rows.iter().find(|row| row.get("name") == Some(name));
-            row.and_then(|row| row.get("pool_mode")).filter(|mode| !mode.is_empty()).unwrap_or(&usual)
+            row.and_then(|row| row.get("pool_mode")).filter(|mode| !mode.is_empty()).unwrap_or(&default_mode)
         };
         let names = rows.iter().filter_map(|row| row.get("name")).filter(|name| is_ours(name, config));
         Ok(names.filter(|name| mode(name) == "session").map(str::to_owned).collect())
@@ -197,7 +197,7 @@ fn is_paused(row: &SimpleQueryRow) -> bool {
     row.get("paused") == Some("1")
 }
 
-/// True if this database leads to this cluster. One of the names is the console itself.
+/// True if this database belongs to this cluster. The database `pgbouncer` is the console itself.
 fn is_ours(database: &str, config: &PgBouncerConfig) -> bool {
     match config.databases.is_empty() {
         true => database != "pgbouncer",

@@ -16,11 +16,11 @@ use crate::os::url::rest_address;
 /// A connection to the leader's daemon stays open for this time, because it ends with the daemon.
 const DAEMON_CONNECTION_TIME: Duration = Duration::from_millis(500);
 /// The same for one to its Postgres, if the daemon does not answer.
-const POSTGRES_HELD: Duration = Duration::from_secs(5);
+const POSTGRES_CONNECTION_TIME: Duration = Duration::from_secs(5);
 /// Time limit for a new connection, and for the answer of the daemon.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// The question to the daemon. A frozen one accepts connections, but does not answer.
-const QUESTION: &[u8] = b"GET /liveness HTTP/1.1\r\nHost: matriarch\r\n\r\n";
+/// The request to the daemon. A frozen one accepts connections, but does not answer.
+const LIVENESS_REQUEST: &[u8] = b"GET /liveness HTTP/1.1\r\nHost: matriarch\r\n\r\n";
 /// Pause after a connection that was closed at once.
 const RECONNECT_DELAY: Duration = Duration::from_millis(5);
 
@@ -39,7 +39,7 @@ struct WatchedLeader {
     leader: NodeName,
     rest: (String, u16),
     /// Empty if the daemon only speaks TLS.
-    question: &'static [u8],
+    request: &'static [u8],
     postgres: (String, u16),
 }
 
@@ -57,14 +57,14 @@ pub async fn watch_leader(mut seen: watch::Receiver<WatchedView>, state: watch::
     let mut target = None;
     loop {
         target = next_target(&seen.borrow_and_update(), &state.borrow(), target);
-        note(&state, None);
+        set_loss(&state, None);
         let watched = async {
             match &target {
                 Some(target) => follow(target, &state).await,
                 None => std::future::pending().await,
             }
         };
-        let other = async {
+        let leader_changed = async {
             while seen.changed().await.is_ok() {
                 if next_target(&seen.borrow_and_update(), &state.borrow(), target.clone()) != target {
                     return true;
@@ -74,7 +74,7 @@ pub async fn watch_leader(mut seen: watch::Receiver<WatchedView>, state: watch::
         };
         tokio::select! {
             () = watched => {}
-            goes_on = other => if !goes_on { return },
+            is_open = leader_changed => if !is_open { return },
         }
     }
 }
@@ -90,27 +90,27 @@ fn next_target(
     let member = view.members.get(&leader)?;
     let is_other = state.me.as_ref().is_some_and(|(me, _)| *me != leader);
     let url = member.api_url.as_deref()?;
-    let question = if url.starts_with("http://") { QUESTION } else { &[] };
+    let request = if url.starts_with("http://") { LIVENESS_REQUEST } else { &[] };
     let rest = rest_address(url)?;
     let postgres = coordinator::address(member.conn_url.as_deref()?)?;
-    is_other.then_some(WatchedLeader { leader, rest, question, postgres })
+    is_other.then_some(WatchedLeader { leader, rest, request, postgres })
 }
 
-fn note(state: &watch::Sender<PgBouncerState>, loss: Option<LeaderLoss>) {
+fn set_loss(state: &watch::Sender<PgBouncerState>, loss: Option<LeaderLoss>) {
     state.send_if_modified(|state| std::mem::replace(&mut state.loss, loss) != loss);
 }
 
 async fn follow(target: &WatchedLeader, state: &watch::Sender<PgBouncerState>) {
     loop {
         let loss = wait_for_loss(target).await;
-        note(state, Some(loss));
+        set_loss(state, Some(loss));
         while matches!(
-            contact(&target.postgres, &[], DAEMON_CONNECTION_TIME).await,
+            probe(&target.postgres, &[], DAEMON_CONNECTION_TIME).await,
             ConnectionResult::Refused | ConnectionResult::Silent
         ) {
             sleep(DAEMON_CONNECTION_TIME).await;
         }
-        note(state, None);
+        set_loss(state, None);
     }
 }
 
@@ -118,10 +118,10 @@ async fn follow(target: &WatchedLeader, state: &watch::Sender<PgBouncerState>) {
 /// only the daemon has ended, Postgres takes writes until the end of the lease.
 async fn wait_for_loss(target: &WatchedLeader) -> LeaderLoss {
     loop {
-        if contact(&target.rest, target.question, DAEMON_CONNECTION_TIME).await == ConnectionResult::Open {
+        if probe(&target.rest, target.request, DAEMON_CONNECTION_TIME).await == ConnectionResult::Open {
             continue;
         }
-        match contact(&target.postgres, &[], POSTGRES_HELD).await {
+        match probe(&target.postgres, &[], POSTGRES_CONNECTION_TIME).await {
             ConnectionResult::Open => {}
             ConnectionResult::Closed => sleep(RECONNECT_DELAY).await,
             ConnectionResult::Refused => return LeaderLoss::Refused,
@@ -130,8 +130,8 @@ async fn wait_for_loss(target: &WatchedLeader) -> LeaderLoss {
     }
 }
 
-/// Opens a connection, asks the question, and waits for this time whether the connection ends.
-async fn contact((host, port): &(String, u16), question: &[u8], held: Duration) -> ConnectionResult {
+/// Opens a connection, sends the request if there is one, and waits `hold_time` for the connection to end.
+async fn probe((host, port): &(String, u16), request: &[u8], hold_time: Duration) -> ConnectionResult {
     let mut stream = match timeout(CONNECT_TIMEOUT, TcpStream::connect((host.as_str(), *port))).await {
         Ok(Ok(stream)) => stream,
         Ok(Err(error)) if error.kind() == std::io::ErrorKind::ConnectionRefused => {
@@ -140,19 +140,19 @@ async fn contact((host, port): &(String, u16), question: &[u8], held: Duration) 
         Ok(Err(_)) | Err(_) => return ConnectionResult::Silent,
     };
     let mut answer = [0; 1024];
-    if !question.is_empty() {
-        let asked = async {
-            stream.write_all(question).await?;
+    if !request.is_empty() {
+        let exchange = async {
+            stream.write_all(request).await?;
             stream.read(&mut answer).await
         };
-        match timeout(CONNECT_TIMEOUT, asked).await {
+        match timeout(CONNECT_TIMEOUT, exchange).await {
             Ok(Ok(length)) if length > 0 => {}
             Ok(_) => return ConnectionResult::Closed,
             Err(_) => return ConnectionResult::Silent,
         }
     }
     let closed = async { while stream.read(&mut answer).await.is_ok_and(|length| length > 0) {} };
-    if timeout(held, closed).await.is_ok() { ConnectionResult::Closed } else { ConnectionResult::Open }
+    if timeout(hold_time, closed).await.is_ok() { ConnectionResult::Closed } else { ConnectionResult::Open }
 }
 
 #[cfg(test)]
@@ -169,8 +169,12 @@ mod tests {
         let (rest, postgres) = (open().await, open().await);
         let leader = NodeName::new("n1").unwrap();
         let (rest_address, postgres_address) = (address(&rest), address(&postgres));
-        let target =
-            WatchedLeader { leader, rest: rest_address, question: QUESTION, postgres: postgres_address };
+        let target = WatchedLeader {
+            leader,
+            rest: rest_address,
+            request: LIVENESS_REQUEST,
+            postgres: postgres_address,
+        };
         assert!(timeout(CONNECT_TIMEOUT * 2, wait_for_loss(&target)).await.is_err(), "Postgres goes on");
         drop(postgres);
         assert_eq!(wait_for_loss(&target).await, LeaderLoss::Refused);

@@ -11,6 +11,7 @@ use tokio::sync::watch;
 
 use super::console::{Console, ConsoleError, for_each_database};
 use super::leader_watch::LeaderLoss;
+use super::member_addresses::MemberAddresses;
 use super::pause::session_pooling_warning;
 use super::{LocalServerRole, PgBouncerState};
 use crate::log::RateLimit;
@@ -19,10 +20,10 @@ use crate::os::operator_command;
 
 /// Pause after a failure while clients may wait.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// The same while another member leads.
+/// Pause after a failure while another member leads.
 const REPLICA_RETRY_DELAY: Duration = Duration::from_secs(30);
-/// How often each member looks for a pause. One of a primary that takes writes has no reason, and may
-/// last no longer than this.
+/// How often each member checks if PgBouncer is paused. While the local primary takes writes, a pause
+/// is not needed, and is ended after this time.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Time limit for the answer to a pause after a failure. The pause begins at once, but its answer waits
 /// for the end of all transactions, also of those on a silent server.
@@ -35,8 +36,8 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause before PgBouncer is asked for the address again.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// After a refused login PgBouncer waits this long, instead of `server_login_retry` (15 s). It is shorter than
-/// the fastest start of Postgres: if it has not passed at the `RESUME`, PgBouncer tries 0.3 s later
+/// After a refused login PgBouncer waits this long, instead of `server_login_retry` (15 s). It is shorter
+/// than the fastest start of Postgres: if it has not passed at the `RESUME`, PgBouncer tries 0.3 s later
 /// (findings/pgbouncer-short-login-retry.sh).
 const LOGIN_RETRY_SECONDS: &str = "0.01";
 
@@ -46,7 +47,7 @@ const PAUSE: &str = "pause each database of PgBouncer";
 
 /// Returns one line for each PgBouncer that this node cannot control now.
 pub fn warnings(retries: &Retries) -> Vec<String> {
-    let failing = [SET_ADDRESS, PAUSE].into_iter().flat_map(|start| retries.failing(start));
+    let failing = [SET_ADDRESS, PAUSE].into_iter().flat_map(|prefix| retries.failing(prefix));
     failing
         .map(|(what, cause)| format!("Warning: clients may get errors. This node cannot {what}: {cause}"))
         .collect()
@@ -58,6 +59,7 @@ pub struct PgBouncerLink {
     address: Address,
     /// The addresses of the other members are in the store.
     seen: watch::Receiver<WatchedView>,
+    members: MemberAddresses,
     retries: Retries,
     console: Option<Console>,
     /// Clients were paused because there is no primary. It stays true after `pause_timeout`, so that
@@ -65,16 +67,16 @@ pub struct PgBouncerLink {
     has_paused: bool,
     /// This member began the present pause, because its primary had crashed or was killed.
     is_crash_pause: bool,
-    /// The beginning of the local primary that PgBouncer knows (`PgBouncerState::begun`).
-    known_start: u64,
-    /// PgBouncer leads to the local server, and that has been the primary ever since.
-    leads_here: bool,
+    /// The value of `PgBouncerState::primary_starts` when PgBouncer was last pointed to the local primary.
+    known_starts: u64,
+    /// PgBouncer points to the local server, and that has been the primary ever since.
+    points_here: bool,
     /// When PgBouncer got the address of the local primary.
     address_set_at: Moment,
     /// Since when clients have been seen to wait.
-    paused: Option<Moment>,
-    /// When to set PgBouncer's own delay after refused logins again, and the delay.
-    restore: Option<(Moment, String)>,
+    paused_since: Option<Moment>,
+    /// When to restore `server_login_retry`, and its earlier value.
+    saved_login_retry: Option<(Moment, String)>,
     log_limit: RateLimit,
 }
 
@@ -97,15 +99,16 @@ impl PgBouncerLink {
             config,
             address,
             seen,
+            members: MemberAddresses::default(),
             retries,
             console: None,
             has_paused: false,
             is_crash_pause: false,
-            known_start: 0,
-            leads_here: false,
+            known_starts: 0,
+            points_here: false,
             address_set_at: Moment::default(),
-            paused: None,
-            restore: None,
+            paused_since: None,
+            saved_login_retry: None,
             log_limit: RateLimit::default(),
         }
     }
@@ -115,7 +118,7 @@ impl PgBouncerLink {
         format!("{SET_ADDRESS} at {} to the primary", self.address)
     }
 
-    /// The name of a wrong database in the same list.
+    /// The name in the same list for a database that cannot be paused or resumed.
     fn pause_name(&self) -> String {
         format!("{PAUSE} at {}", self.address)
     }
@@ -128,9 +131,12 @@ impl PgBouncerLink {
     ) {
         let what = self.address_name();
         loop {
-            let now = state.borrow_and_update().clone();
-            let done = self.step(&now, &state).await;
-            if now.server == LocalServerRole::Starting {
+            let current = state.borrow_and_update().clone();
+            if let Some(view) = &self.seen.borrow().view {
+                self.members.update(view, Moment::now());
+            }
+            let done = self.step(&current, &state).await;
+            if current.server == LocalServerRole::Starting {
                 unpaused.send_if_modified(|consoles| consoles.remove(&self.address.to_string()));
             }
             match &done {
@@ -141,10 +147,12 @@ impl PgBouncerLink {
                     self.retries.failed(&what, &format!("{error:#}"), way_out);
                 }
             }
-            let again = match done {
-                Err(_) if now.server == LocalServerRole::Other && now.loss.is_none() => REPLICA_RETRY_DELAY,
+            let delay = match done {
+                Err(_) if current.server == LocalServerRole::Other && current.loss.is_none() => {
+                    REPLICA_RETRY_DELAY
+                }
                 Err(_) => RETRY_DELAY,
-                Ok(()) => self.next_check(&now),
+                Ok(()) => self.next_check(&current),
             };
             let closed = async {
                 match &mut self.console {
@@ -155,7 +163,7 @@ impl PgBouncerLink {
             tokio::select! {
                 changed = state.changed() => if changed.is_err() { return },
                 () = closed => self.console = None,
-                () = tokio::time::sleep(again) => {}
+                () = tokio::time::sleep(delay) => {}
             }
         }
     }
@@ -163,48 +171,53 @@ impl PgBouncerLink {
     /// Does what the state of the servers needs. After an error the connection is closed.
     async fn step(
         &mut self,
-        now: &PgBouncerState,
+        current: &PgBouncerState,
         state: &watch::Receiver<PgBouncerState>,
     ) -> anyhow::Result<()> {
-        let Some((name, own)) = &now.me else { return Ok(()) };
-        if now.is_cut_off {
+        let Some((name, own)) = &current.me else { return Ok(()) };
+        if current.is_cut_off {
             // If this node stays the leader, it ends the pause of the other members at once, as a new primary does.
             self.address_set_at = Moment::now();
             return Ok(());
         }
-        self.leads_here &= matches!(now.server, LocalServerRole::Primary | LocalServerRole::Stopping);
+        self.points_here &= matches!(current.server, LocalServerRole::Primary | LocalServerRole::Stopping);
         let (console, is_new) = match self.console.take() {
             Some(console) => (console, false),
             None => (Console::open(&self.config, &self.address).await?, true),
         };
-        if now.must_wait() {
-            let is_sure = now.server == LocalServerRole::Starting || now.loss == Some(LeaderLoss::Refused);
+        if current.must_wait() {
+            let is_sure =
+                current.server == LocalServerRole::Starting || current.loss == Some(LeaderLoss::Refused);
             if !self.has_paused && (is_sure || !self.is_served(&console, state.clone()).await?) {
-                self.is_crash_pause = now.has_crashed && now.server == LocalServerRole::Starting;
+                self.is_crash_pause = current.has_crashed && current.server == LocalServerRole::Starting;
                 self.console = Some(self.pause_clients(console).await?);
                 return Ok(());
             }
-        } else if now.server == LocalServerRole::Other {
+        } else if current.server == LocalServerRole::Other {
             self.has_paused = false;
         }
         // A PgBouncer that was restarted has read its first file again, with any address or none.
         let may_be_restarted = is_new && self.config.address != NewAddress::Same;
-        if now.server == LocalServerRole::Primary && (self.known_start != now.begun || may_be_restarted) {
+        if current.server == LocalServerRole::Primary
+            && (self.known_starts != current.primary_starts || may_be_restarted)
+        {
             // RECONNECT and RELOAD cancel PgBouncer's logins to the server. Without a pause, clients then
             // get "server login has been failing" (seen with 1.26). So neither is sent without need.
-            let is_served = self.leads_here && !console.is_paused(&self.config).await?;
+            let is_served = self.points_here && !console.is_paused(&self.config).await?;
             if !is_served || may_be_restarted {
                 self.set_address(&console, name, own).await?;
             }
             // If the server is about to stop, its clients must go on waiting.
-            let still =
-                |state: &PgBouncerState| state.begun == now.begun && state.server == LocalServerRole::Primary;
-            if still(&state.borrow()) {
+            let is_still_primary = |state: &PgBouncerState| {
+                state.primary_starts == current.primary_starts && state.server == LocalServerRole::Primary
+            };
+            if is_still_primary(&state.borrow()) {
                 if !is_served {
                     self.resume(&console).await?;
                 }
-                self.leads_here = true;
-                (self.known_start, self.has_paused, self.address_set_at) = (now.begun, false, Moment::now());
+                self.points_here = true;
+                (self.known_starts, self.has_paused, self.address_set_at) =
+                    (current.primary_starts, false, Moment::now());
                 tracing::info!("PgBouncer at {} leads its clients to {own}", self.address);
             }
         } else {
@@ -231,7 +244,7 @@ impl PgBouncerLink {
                 Err(error) => return Err(error),
             }
         }
-        (self.has_paused, self.paused) = (true, self.paused.or(Some(Moment::now())));
+        (self.has_paused, self.paused_since) = (true, self.paused_since.or(Some(Moment::now())));
         tracing::info!("clients of PgBouncer at {} wait, because there is no primary", self.address);
         match usable {
             Some(console) => Ok(console),
@@ -256,8 +269,8 @@ impl PgBouncerLink {
         Ok(waiting == 0 || after != before)
     }
 
-    /// Gives PgBouncer the address of the local server.
-    async fn set_address(&self, console: &Console, name: &NodeName, own: &Address) -> anyhow::Result<()> {
+    /// Gives PgBouncer the address of the server of the member `name`.
+    async fn set_address(&self, console: &Console, name: &NodeName, server: &Address) -> anyhow::Result<()> {
         let mut files = "its files".to_owned();
         match &self.config.address {
             // The daemon on PgBouncer's host writes the file, perhaps a moment later.
@@ -268,26 +281,26 @@ impl PgBouncerLink {
             }
             NewAddress::Command(line) => {
                 let program = operator_command::program("pgbouncer.command", line)?;
-                let arguments = [self.address.to_string(), own.host.clone(), own.port.to_string()];
+                let arguments = [self.address.to_string(), server.host.clone(), server.port.to_string()];
                 let done = program.args(arguments).succeed(COMMAND_TIMEOUT).await;
                 done.context("pgbouncer.command did not succeed")?;
             }
         }
-        let end = Moment::now() + RELOAD_TIMEOUT;
+        let deadline = Moment::now() + RELOAD_TIMEOUT;
         loop {
             console.run("RELOAD").await.with_context(|| format!("look at its log and at {files}"))?;
             // PgBouncer 1.18 reports no error if it cannot read its file.
             let Some(wrong) = self.database_with_other_address(console, name).await? else { return Ok(()) };
             ensure!(
-                Moment::now() < end,
-                "{wrong} and not to {own}, after a RELOAD: look at its log and at {files}"
+                Moment::now() < deadline,
+                "{wrong} and not to {server}, after a RELOAD: look at its log and at {files}"
             );
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Returns a database of this cluster that leads to another member. If PgBouncer's address does
-    /// not change, that is right.
+    /// Returns a database of this cluster that points to another member than `me`. Always `None` with
+    /// `NewAddress::Same`, because then the address in PgBouncer never changes.
     async fn database_with_other_address(
         &self,
         console: &Console,
@@ -297,7 +310,7 @@ impl PgBouncerLink {
             return Ok(None);
         }
         let rows = console.run("SHOW DATABASES").await?;
-        let others = other_servers(&self.seen.borrow(), me);
+        let others = self.members.others(me);
         let databases = &self.config.databases;
         Ok(rows.iter().find_map(|row| {
             let (name, host) = (row.get("name")?, row.get("host")?);
@@ -307,16 +320,22 @@ impl PgBouncerLink {
         }))
     }
 
-    /// Ends the pause. `RECONNECT` makes PgBouncer forget what the old server said: otherwise it
-    /// tells new clients that it leads to a standby.
+    /// Ends the pause. `RECONNECT` makes PgBouncer forget the parameters of the old server: otherwise it
+    /// reports to new clients that the server is a standby.
     async fn resume(&mut self, console: &Console) -> Result<(), ConsoleError> {
-        let usual = console.setting("server_login_retry").await?;
+        let mut login_retry = console.setting("server_login_retry").await?;
+        // After a second pause in a short time, PgBouncer still has our own value.
+        if let Some((_, saved)) =
+            self.saved_login_retry.as_ref().filter(|_| login_retry == LOGIN_RETRY_SECONDS)
+        {
+            login_retry.clone_from(saved);
+        }
         console.run(&format!("SET server_login_retry = '{LOGIN_RETRY_SECONDS}'")).await?;
-        let delay = usual.parse().ok().and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
-        self.restore = delay.map(|delay| (Moment::now() + delay, usual));
+        let delay = login_retry.parse().ok().and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
+        self.saved_login_retry = delay.map(|delay| (Moment::now() + delay, login_retry));
         let mut refused = console.run_each(for_each_database("RECONNECT", &self.config)).await?;
         refused.extend(console.resume(&self.config).await?);
-        (self.paused, self.is_crash_pause) = (None, false);
+        (self.paused_since, self.is_crash_pause) = (None, false);
         let advice = "correct pgbouncer.databases in the node's file";
         if let Some(refused) = refused.first() {
             self.warn(&format!("PgBouncer at {}: {refused}: {advice}", self.address));
@@ -338,41 +357,43 @@ impl PgBouncerLink {
 
     /// True if the local server has just begun to take writes. Another member may then ask for a pause
     /// too late, because it has only seen that the old leader is lost.
-    fn is_new_primary(&self, now: &PgBouncerState) -> bool {
-        now.server == LocalServerRole::Primary && Moment::now().since(self.address_set_at) < CHECK_INTERVAL
+    fn is_new_primary(&self, current: &PgBouncerState) -> bool {
+        current.server == LocalServerRole::Primary
+            && Moment::now().since(self.address_set_at) < CHECK_INTERVAL
     }
 
     /// True if this member has paused the clients for its own primary, and another member takes writes.
     /// A daemon that was frozen sees the end of its server first, and only then the new leader.
-    fn has_paused_too_late(&self, now: &PgBouncerState) -> bool {
+    fn has_paused_too_late(&self, current: &PgBouncerState) -> bool {
         let seen = self.seen.borrow();
         let leader =
             seen.view.as_ref().and_then(|view| view.members.get_key_value(&view.leader.as_ref()?.name));
-        let is_other = |name: &NodeName| now.me.as_ref().is_some_and(|(me, _)| me != name);
+        let is_other = |name: &NodeName| current.me.as_ref().is_some_and(|(me, _)| me != name);
         self.is_crash_pause
-            && now.server == LocalServerRole::Other
-            && now.loss.is_none()
+            && current.server == LocalServerRole::Other
+            && current.loss.is_none()
             && leader.is_some_and(|(name, member)| {
                 is_other(name) && member.takes_writes() && member.state == "running"
             })
     }
 
     /// Returns when the present pause must end.
-    fn pause_deadline(&self, now: &PgBouncerState) -> Option<Moment> {
-        let limit = match now.server {
-            LocalServerRole::Primary if self.is_new_primary(now) => Duration::ZERO,
+    fn pause_deadline(&self, current: &PgBouncerState) -> Option<Moment> {
+        let limit = match current.server {
+            LocalServerRole::Primary if self.is_new_primary(current) => Duration::ZERO,
             LocalServerRole::Primary => CHECK_INTERVAL,
-            _ if self.has_paused_too_late(now) => Duration::ZERO,
+            _ if self.has_paused_too_late(current) => Duration::ZERO,
             _ => self.config.pause_timeout,
         };
-        self.paused.map(|since| since + limit)
+        self.paused_since.map(|since| since + limit)
     }
 
-    /// Returns when to look at PgBouncer again.
-    fn next_check(&self, now: &PgBouncerState) -> Duration {
+    /// Returns the time until the next check of PgBouncer.
+    fn next_check(&self, current: &PgBouncerState) -> Duration {
         // If clients do not wait yet, PgBouncer still reaches a leader that this member does not.
-        let is_soon = self.is_new_primary(now) || self.is_crash_pause || now.must_wait() && !self.has_paused;
-        let limit = self.pause_deadline(now).map_or(CHECK_INTERVAL, |at| Moment::now().until(at));
+        let is_soon =
+            self.is_new_primary(current) || self.is_crash_pause || current.must_wait() && !self.has_paused;
+        let limit = self.pause_deadline(current).map_or(CHECK_INTERVAL, |at| Moment::now().until(at));
         if is_soon { RETRY_DELAY } else { limit.clamp(RETRY_DELAY, CHECK_INTERVAL) }
     }
 
@@ -384,20 +405,20 @@ impl PgBouncerLink {
         console: &Console,
         state: &watch::Receiver<PgBouncerState>,
     ) -> anyhow::Result<()> {
-        if let Some((_, usual)) = self.restore.take_if(|(at, _)| *at <= Moment::now()) {
-            console.run(&format!("SET server_login_retry = '{usual}'")).await?;
+        if let Some((_, login_retry)) = self.saved_login_retry.take_if(|(at, _)| *at <= Moment::now()) {
+            console.run(&format!("SET server_login_retry = '{login_retry}'")).await?;
         }
         let is_paused = console.is_paused(&self.config).await?;
-        self.paused = is_paused.then(|| self.paused.unwrap_or(Moment::now()));
+        self.paused_since = is_paused.then(|| self.paused_since.unwrap_or(Moment::now()));
         self.is_crash_pause &= is_paused;
-        let now = state.borrow().clone();
-        if self.pause_deadline(&now).is_none_or(|at| Moment::now() < at) {
+        let current = state.borrow().clone();
+        if self.pause_deadline(&current).is_none_or(|at| Moment::now() < at) {
             return Ok(());
         }
-        if now.server == LocalServerRole::Primary {
+        if current.server == LocalServerRole::Primary {
             tracing::warn!("PgBouncer at {} was paused without a reason: its clients go on", self.address);
         } else {
-            if self.has_paused_too_late(&now) {
+            if self.has_paused_too_late(&current) {
                 tracing::info!(
                     "another member is the primary now: clients of PgBouncer at {} go on",
                     self.address
@@ -435,13 +456,4 @@ fn leader(seen: &WatchedView) -> Option<(NodeName, Address)> {
     let name = view.leader.as_ref()?.name.clone();
     let (host, port) = coordinator::address(view.members.get(&name)?.conn_url.as_deref()?)?;
     Some((name, Address { host, port }))
-}
-
-/// Host and port of the other members' servers.
-fn other_servers(seen: &WatchedView, me: &NodeName) -> Vec<(String, u16)> {
-    let members = seen.view.iter().flat_map(|view| &view.members);
-    members
-        .filter(|(name, _)| *name != me)
-        .filter_map(|(_, member)| coordinator::address(member.conn_url.as_deref()?))
-        .collect()
 }

@@ -9,6 +9,7 @@ mod address_file;
 mod console;
 mod leader_watch;
 mod link;
+mod member_addresses;
 mod pause;
 
 use std::collections::BTreeSet;
@@ -30,7 +31,7 @@ use link::PgBouncerLink;
 pub use link::warnings;
 pub use pause::OpenTransactions;
 
-/// What the local server is to the clients of the cluster.
+/// The role of the local server for PgBouncer's clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 enum LocalServerRole {
     /// Not the primary.
@@ -52,19 +53,19 @@ struct PgBouncerState {
     me: Option<(NodeName, Address)>,
     server: LocalServerRole,
     /// How often the local server has begun to take writes.
-    begun: u64,
+    primary_starts: u64,
     /// Another member leads, and cannot be reached.
     loss: Option<LeaderLoss>,
     /// A failed leader is not replaced now, because the cluster is paused or follows another one.
     /// Then clients must not wait for it.
     is_unmanaged: bool,
     /// Process ID of the postmaster that has ended. The next status may still say that it runs.
-    ended: Option<u32>,
+    ended_pid: Option<u32>,
     /// The local primary has ended without a planned stop, and has not taken writes since.
     has_crashed: bool,
     /// A job has reported that the server takes writes. The status still describes the time before.
     is_status_old: bool,
-    /// This leader is cut off, so another member may lead PgBouncer's clients already.
+    /// This leader is cut off, so PgBouncer may point to another member already.
     is_cut_off: bool,
 }
 
@@ -79,8 +80,8 @@ impl PgBouncerState {
         }
     }
 
-    fn become_server(&mut self, server: LocalServerRole) {
-        self.begun += u64::from(server == LocalServerRole::Primary && self.server != server);
+    fn set_role(&mut self, server: LocalServerRole) {
+        self.primary_starts += u64::from(server == LocalServerRole::Primary && self.server != server);
         self.has_crashed &= server != LocalServerRole::Primary;
         self.server = server;
         self.is_status_old = false;
@@ -90,18 +91,18 @@ impl PgBouncerState {
     /// the lease is lost: otherwise clients would be paused once more, and the start would count twice.
     fn note_status(&mut self, status: &NodeStatus, postmaster: Option<u32>) {
         self.is_unmanaged = status.settings.pause || status.settings.standby_cluster;
-        self.ended = self.ended.filter(|ended| postmaster == Some(*ended));
-        let role = server(status, self.server);
+        self.ended_pid = self.ended_pid.filter(|ended| postmaster == Some(*ended));
+        let role = server_role(status, self.server);
         let is_old =
             self.is_status_old && matches!(role, LocalServerRole::Stopping | LocalServerRole::Starting);
-        if self.ended.is_none() && !is_old {
-            self.become_server(role);
+        if self.ended_pid.is_none() && !is_old {
+            self.set_role(role);
         }
     }
 
     fn note_writable(&mut self) {
-        self.become_server(LocalServerRole::Primary);
-        (self.ended, self.is_status_old) = (None, true);
+        self.set_role(LocalServerRole::Primary);
+        (self.ended_pid, self.is_status_old) = (None, true);
     }
 }
 
@@ -120,8 +121,8 @@ pub struct CrashWatch {
 }
 
 impl CrashWatch {
-    /// Returns as soon as it is known that the postmaster ends. The monitoring session ends at the same time as
-    /// the sessions of PgBouncer. So the pause usually begins before PgBouncer fails to log in again.
+    /// Returns as soon as it is known that the postmaster ends. The monitoring session ends at the same time
+    /// as the sessions of PgBouncer. So the pause usually begins before PgBouncer fails to log in again.
     async fn ends(&self) {
         if let Some(session) = &self.session {
             tokio::select! {
@@ -138,7 +139,7 @@ impl CrashWatch {
     }
 }
 
-/// The PgBouncers in front of this cluster. Clones are the same.
+/// The PgBouncers in front of this cluster. Clones share one state.
 #[derive(Debug, Clone, Default)]
 pub struct PgBouncers {
     state: watch::Sender<PgBouncerState>,
@@ -151,14 +152,14 @@ impl PgBouncers {
     /// Notes the settings and the state of the local server. Called after each cycle.
     pub fn note(&self, settings: &Settings, status: &NodeStatus, server: Option<CrashWatch>) {
         self.state.send_if_modified(|state| {
-            let mut now = state.clone();
-            if now.config != settings.node.pgbouncer {
-                now.config.clone_from(&settings.node.pgbouncer);
+            let mut updated = state.clone();
+            if updated.config != settings.node.pgbouncer {
+                updated.config.clone_from(&settings.node.pgbouncer);
             }
-            now.me = Some((settings.node.name.clone(), settings.server.address.clone()));
-            now.note_status(status, server.as_ref().map(|server| server.postmaster.pid()));
-            let changed = now != *state;
-            *state = now;
+            updated.me = Some((settings.node.name.clone(), settings.server.address.clone()));
+            updated.note_status(status, server.as_ref().map(|server| server.postmaster.pid()));
+            let changed = updated != *state;
+            *state = updated;
             changed
         });
         if !self.state.borrow().is_status_old {
@@ -188,7 +189,7 @@ impl PgBouncers {
             if ends {
                 let consoles = state.config.iter().flat_map(|config| &config.consoles);
                 self.unpaused.send_replace(consoles.map(Address::to_string).collect());
-                state.become_server(LocalServerRole::Starting);
+                state.set_role(LocalServerRole::Starting);
                 state.has_crashed = true;
             }
             ends
@@ -228,7 +229,8 @@ impl PgBouncers {
                         server.ends().await;
                         self.note_crash();
                         let pid = Some(server.postmaster.pid());
-                        self.state.send_if_modified(|state| std::mem::replace(&mut state.ended, pid) != pid);
+                        self.state
+                            .send_if_modified(|state| std::mem::replace(&mut state.ended_pid, pid) != pid);
                     }
                     None => std::future::pending().await,
                 }
@@ -237,7 +239,7 @@ impl PgBouncers {
                 // The end of an earlier postmaster is no crash of the present one.
                 biased;
                 _ = running.changed() => {}
-                // The next postmaster is another one.
+                // Wait for the next postmaster, so that this crash is noted only once.
                 () = ended => drop(running.changed().await),
             }
         }
@@ -272,8 +274,8 @@ impl PgBouncers {
     }
 }
 
-/// Returns what the local server is now. A primary that only does not answer stays the primary.
-fn server(status: &NodeStatus, before: LocalServerRole) -> LocalServerRole {
+/// Returns the role of the local server now. A primary that only does not answer stays the primary.
+fn server_role(status: &NodeStatus, before: LocalServerRole) -> LocalServerRole {
     let state = status.postgres.state;
     let leads =
         status.lease.is_some() || (status.settings.pause && status.postgres.role == PostgresRole::Primary);
@@ -313,7 +315,7 @@ mod tests {
             state.note_status(&with(before, false), None);
             assert_eq!(state.server, LocalServerRole::Primary, "{before:?}");
             state.note_status(&with(PostgresState::Running, true), Some(7));
-            assert_eq!((state.server, state.begun), (LocalServerRole::Primary, 1), "{before:?}");
+            assert_eq!((state.server, state.primary_starts), (LocalServerRole::Primary, 1), "{before:?}");
             state.note_status(&with(before, false), None);
             assert_ne!(state.server, LocalServerRole::Primary, "a later {before:?} counts");
         }
@@ -333,7 +335,7 @@ mod tests {
         let of = |status: &NodeStatus, state, before| {
             let mut status = status.clone();
             status.postgres.state = state;
-            server(&status, before)
+            server_role(&status, before)
         };
         assert_eq!(of(&status, PostgresState::Running, LocalServerRole::Other), LocalServerRole::Primary);
         assert_eq!(of(&silent, PostgresState::Unknown, LocalServerRole::Primary), LocalServerRole::Primary);

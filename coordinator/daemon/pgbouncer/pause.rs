@@ -61,7 +61,7 @@ impl PgBouncers {
         if let Some(session) = session.filter(|_| !ready.is_empty()) {
             wait_for_long_transactions(session).await;
         }
-        self.state.send_modify(|state| state.become_server(LocalServerRole::Stopping));
+        self.state.send_modify(|state| state.set_role(LocalServerRole::Stopping));
         let (mut pausing, limit) = (JoinSet::new(), config.transaction_timeout);
         for (address, consoles) in ready {
             pausing.spawn(async move { (address, pause(consoles, limit).await) });

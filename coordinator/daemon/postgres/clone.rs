@@ -65,14 +65,14 @@ pub struct CloneOptions {
 pub async fn clone(
     paths: &Paths,
     directory: &Path,
-    order: &CloneOptions,
+    options: &CloneOptions,
     progress: &watch::Sender<CloneProgress>,
 ) -> Result<CompleteDataDir, CloneError> {
     let pgpass = paths.pgpass.clone();
-    let source = order.source.clone();
+    let source = options.source.clone();
     let written =
         run_blocking(move || write_pgpass(&pgpass, &[&source])).await.map_err(CloneError::Pgpass)?;
-    let info = Conninfo::to(&order.source, written.then_some(paths.pgpass.as_path()))
+    let info = Conninfo::to(&options.source, written.then_some(paths.pgpass.as_path()))
         .with("application_name", "matriarch clone")
         .with_long_timeouts();
     let mut program = Program::new(paths.program("pg_basebackup"))
@@ -80,19 +80,19 @@ pub async fn clone(
         .arg(directory)
         // One sync of the file system follows below.
         .args(["--wal-method=stream", "--progress", "--no-password", "--no-sync"])
-        .arg(format!("--dbname={}", info.text(order.version)))
+        .arg(format!("--dbname={}", info.text(options.version)))
         .in_c_locale();
-    if !order.options.contains("checkpoint") {
+    if !options.options.contains("checkpoint") {
         // A spread checkpoint could delay each clone by up to `checkpoint_timeout`.
         program = program.arg("--checkpoint=fast");
     }
-    program = program.args(order.options.as_slice());
+    program = program.args(options.options.as_slice());
     if copy_once(program.clone(), progress).await.is_err() {
         tokio::time::sleep(RETRY_DELAY).await;
         copy_once(program, progress).await?;
     }
     progress.send_modify(|progress| progress.doing = ClonePhase::Verifying);
-    verify(paths, directory, order).await?;
+    verify(paths, directory, options).await?;
     progress.send_modify(|progress| progress.doing = ClonePhase::Syncing);
     let copied = directory.to_owned();
     run_blocking(move || {
@@ -115,8 +115,8 @@ async fn copy_once(program: Program, progress: &watch::Sender<CloneProgress>) ->
             for byte in piece {
                 if matches!(byte, b'\r' | b'\n') {
                     let known = *progress.borrow();
-                    if let Some(seen) = known.parse_line(&String::from_utf8_lossy(&line)) {
-                        progress.send_replace(seen);
+                    if let Some(parsed) = known.parse_line(&String::from_utf8_lossy(&line)) {
+                        progress.send_replace(parsed);
                     }
                     line.clear();
                 } else {
@@ -128,7 +128,7 @@ async fn copy_once(program: Program, progress: &watch::Sender<CloneProgress>) ->
     output.into_success("pg_basebackup").map(drop)
 }
 
-async fn verify(paths: &Paths, directory: &Path, order: &CloneOptions) -> Result<(), CloneError> {
+async fn verify(paths: &Paths, directory: &Path, options: &CloneOptions) -> Result<(), CloneError> {
     let has_manifest = {
         let manifest = directory.join("backup_manifest");
         run_blocking(move || Ok(manifest.exists())).await.unwrap_or_default()
@@ -143,7 +143,7 @@ async fn verify(paths: &Paths, directory: &Path, order: &CloneOptions) -> Result
             .await?;
     }
     let found = controldata::read_from(paths, directory).await?.system_id;
-    match order.system_id {
+    match options.system_id {
         Some(wanted) if wanted != found => Err(CloneError::Foreign { found, wanted }),
         _ => Ok(()),
     }

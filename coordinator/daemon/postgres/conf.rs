@@ -304,8 +304,8 @@ fn with_kept_settings(paths: &Paths, conf: &Conf) -> io::Result<Conf> {
         return Ok(conf);
     }
     let present = super::replication::settings(paths)?;
-    for (name, without) in std::mem::take(&mut conf.kept) {
-        let value = present.get(&name).cloned().unwrap_or(without);
+    for (name, default) in std::mem::take(&mut conf.kept) {
+        let value = present.get(&name).cloned().unwrap_or(default);
         conf.parameters.insert(name, value);
     }
     if conf.keeps_upstream
@@ -322,8 +322,8 @@ fn with_kept_settings(paths: &Paths, conf: &Conf) -> io::Result<Conf> {
 
 /// Like `write`, but in another thread, because a busy disk could block the main loop for seconds.
 pub async fn write_async(paths: &Paths, conf: &Conf) -> Result<ChangedFiles, ConfError> {
-    let (of, wanted) = (paths.clone(), conf.clone());
-    let written = tokio::task::spawn_blocking(move || write(&of, &wanted)).await;
+    let (owned, wanted) = (paths.clone(), conf.clone());
+    let written = tokio::task::spawn_blocking(move || write(&owned, &wanted)).await;
     written.unwrap_or_else(|error| Err(ConfError { file: paths.conf(), why: io::Error::other(error) }))
 }
 
@@ -404,14 +404,14 @@ pub(super) fn lines(paths: &Paths, conf: &Conf, parameters: &BTreeMap<String, St
 
 /// Escapes a value for use in quotes. A folded YAML value can end with a newline, which is not
 /// allowed there.
-fn escape(value: &str) -> String {
+pub(super) fn escape(value: &str) -> String {
     value.replace('\\', "\\\\").replace('\'', "''").replace('\n', "\\n")
 }
 
 /// Sets recovery settings for the next start of a restored backup, as a backup tool does.
 pub fn set_recovery(paths: &Paths, wanted: &BTreeMap<String, String>) -> Result<(), ConfError> {
     let (auto, mode) = (paths.data_dir.join("postgresql.auto.conf"), files::mode_for(&paths.data_dir));
-    let ask = || {
+    let apply = || {
         clean_auto_conf(&auto, mode, false)?;
         let mut text = match fs::read_to_string(&auto) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
@@ -424,7 +424,7 @@ pub fn set_recovery(paths: &Paths, wanted: &BTreeMap<String, String>) -> Result<
         files::remove(&paths.standby_signal())?;
         files::write(&paths.recovery_signal(), b"", mode)
     };
-    ask().map_err(|why| ConfError { file: auto.clone(), why })
+    apply().map_err(|why| ConfError { file: auto.clone(), why })
 }
 
 /// Removes recovery settings and logs their names. If `keeps_restore`, `restore_command` stays.

@@ -67,13 +67,13 @@ pub fn other_host(host: &str, file: &PidFile, data_dir: &Path) -> Option<String>
 
 async fn connect(host: &str, port: u16) -> io::Result<()> {
     if host.starts_with('/') {
-        ask(UnixStream::connect(format!("{host}/.s.PGSQL.{port}")).await?).await
+        send_ssl_request(UnixStream::connect(format!("{host}/.s.PGSQL.{port}")).await?).await
     } else {
-        ask(TcpStream::connect((host, port)).await?).await
+        send_ssl_request(TcpStream::connect((host, port)).await?).await
     }
 }
 
-async fn ask(mut socket: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<()> {
+async fn send_ssl_request(mut socket: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<()> {
     socket.write_all(&SSL_REQUEST).await?;
     // Any answer is good: `S`, `N` or an error message.
     socket.read_u8().await.map(drop)

@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 /// Replaces a file: writes a temporary file beside it, syncs it and renames it. After this returns,
 /// the change survives a crash. On a busy disk it can take seconds.
 pub fn write(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
-    let (new, at) = put_beside(path, content, mode)?;
-    let replaced = new.sync_all().and_then(|()| rename(&at, path));
-    replaced.inspect_err(|_| drop(fs::remove_file(&at)))
+    let (new, temp) = put_beside(path, content, mode)?;
+    let replaced = new.sync_all().and_then(|()| rename(&temp, path));
+    replaced.inspect_err(|_| drop(fs::remove_file(&temp)))
 }
 
 /// Like `write`, but only if the content differs. Returns true if it did.
@@ -29,8 +29,8 @@ pub fn write_if_changed(path: &Path, content: &[u8], mode: u32) -> io::Result<bo
 pub fn replace_if_changed(path: &Path, content: &[u8], mode: u32) -> io::Result<bool> {
     let differs = differs(path, content)?;
     if differs {
-        let (_, at) = put_beside(path, content, mode)?;
-        rustix::fs::rename(&at, path).inspect_err(|_| drop(fs::remove_file(&at)))?;
+        let (_, temp) = put_beside(path, content, mode)?;
+        rustix::fs::rename(&temp, path).inspect_err(|_| drop(fs::remove_file(&temp)))?;
     }
     Ok(differs)
 }
@@ -61,24 +61,24 @@ fn read_own(path: &Path) -> io::Result<Option<Vec<u8>>> {
 /// Writes a new file beside `path` and returns it with its name. An existing file or link with that
 /// name is never opened, because another user may have created it.
 fn put_beside(path: &Path, content: &[u8], mode: u32) -> io::Result<(File, PathBuf)> {
-    let make = |at: &Path| OpenOptions::new().write(true).create_new(true).mode(mode).open(at);
+    let make = |temp: &Path| OpenOptions::new().write(true).create_new(true).mode(mode).open(temp);
     // Remove our own old file. In a folder like /tmp the file of another user cannot be removed, so
     // use another name.
-    let mut at = temporary(path, "");
-    let _ = fs::remove_file(&at);
-    let made = make(&at).or_else(|error| {
+    let mut temp = temporary(path, "");
+    let _ = fs::remove_file(&temp);
+    let made = make(&temp).or_else(|error| {
         if error.kind() != io::ErrorKind::AlreadyExists {
             return Err(error);
         }
-        let chance = api::identity::random().ok_or(error)?;
-        at = temporary(path, &format!(".{chance:032x}"));
-        make(&at)
+        let random = api::identity::random().ok_or(error)?;
+        temp = temporary(path, &format!(".{random:032x}"));
+        make(&temp)
     });
     let mut file = made?;
     // Set the permissions explicitly, because the umask may have changed them.
     let written = file.set_permissions(Permissions::from_mode(mode)).and_then(|()| file.write_all(content));
-    written.inspect_err(|_| drop(fs::remove_file(&at)))?;
-    Ok((file, at))
+    written.inspect_err(|_| drop(fs::remove_file(&temp)))?;
+    Ok((file, temp))
 }
 
 /// Renames a file and syncs the directory. Fails for a directory.
@@ -158,9 +158,9 @@ pub fn mode_of(path: &Path, data_dir: &Path) -> u32 {
     if path.starts_with(data_dir) { mode_for(data_dir) } else { 0o644 }
 }
 
-fn temporary(path: &Path, chance: &str) -> PathBuf {
+fn temporary(path: &Path, suffix: &str) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
-    name.push(chance);
+    name.push(suffix);
     name.push(".matriarch-new");
     PathBuf::from(name)
 }

@@ -46,16 +46,16 @@ pub struct AllowedRoles {
 }
 
 /// Writes the restricted file for a server with this configuration, and returns its path.
-pub async fn write(paths: &Paths, conf: &Conf, kept: &AllowedRoles) -> Result<PathBuf, LockoutError> {
-    let open = match conf.parameters.get("hba_file") {
+pub async fn write(paths: &Paths, conf: &Conf, roles: &AllowedRoles) -> Result<PathBuf, LockoutError> {
+    let original = match conf.parameters.get("hba_file") {
         Some(file) => paths.config_dir().join(file),
         None => paths.hba(),
     };
     let closed = paths.closed_hba();
-    let from = open.clone();
+    let from = original.clone();
     let text = run_blocking(move || std::fs::read_to_string(from)).await;
-    let text = text.map_err(|source| LockoutError::File { file: open.clone(), source })?;
-    let text = restrict(&text, kept).map_err(|role| LockoutError::NoLineForRole { file: open, role })?;
+    let text = text.map_err(|source| LockoutError::File { file: original.clone(), source })?;
+    let text = restrict(&text, roles).map_err(|role| LockoutError::NoLineForRole { file: original, role })?;
     let (file, mode) = (closed.clone(), files::mode_for(&paths.data_dir));
     let written = run_blocking(move || files::replace_if_changed(&file, text.as_bytes(), mode)).await;
     written.map_err(|source| LockoutError::File { file: closed.clone(), source })?;
@@ -71,10 +71,10 @@ const HEADER: &str = "# Made by matriarch at a start that lets no clients in yet
                       # Postgres is started again without this file when what clients may read is on a standby too.\n";
 
 /// Returns the restricted text for this `pg_hba.conf`, or the role that would have no access.
-fn restrict(open: &str, kept: &AllowedRoles) -> Result<String, String> {
+fn restrict(original: &str, roles: &AllowedRoles) -> Result<String, String> {
     let mut text = String::from(HEADER);
     let (mut superuser, mut replication) = (false, false);
-    for line in logical_lines(open) {
+    for line in logical_lines(original) {
         let Some(rule) = HbaRule::read(&line) else {
             if line.trim_start().starts_with('#') {
                 text.push_str(&format!("{line}\n"));
@@ -91,16 +91,16 @@ fn restrict(open: &str, kept: &AllowedRoles) -> Result<String, String> {
             let users = line.get(rule.user.start..rule.user.end).unwrap_or_default();
             text.push_str(&format!("{before}replication{between}{users}{after}\n"));
         }
-        let names = rule.admits(kept);
+        let names = rule.admits(roles);
         if !names.is_empty() && rule.queries {
-            superuser |= names.contains(&kept.superuser.as_str());
+            superuser |= names.contains(&roles.superuser.as_str());
             let databases = line.get(rule.database.start..rule.database.end).unwrap_or_default();
             let names: Vec<String> = names.into_iter().map(quoted).collect();
             text.push_str(&format!("{before}{databases}{between}{}{after}\n", names.join(",")));
         }
     }
     match (superuser, replication) {
-        (false, _) => Err(format!("{} (postgresql.authentication.superuser)", kept.superuser)),
+        (false, _) => Err(format!("{} (postgresql.authentication.superuser)", roles.superuser)),
         (true, false) => Err("replication".to_owned()),
         (true, true) => Ok(text),
     }
@@ -114,15 +114,15 @@ fn quoted(name: &str) -> String {
 /// Joins lines as Postgres does: a backslash at the end continues the line.
 fn logical_lines(text: &str) -> Vec<String> {
     let mut lines = Vec::new();
-    let mut begun = String::new();
+    let mut pending = String::new();
     for line in text.lines() {
         match line.strip_suffix('\\') {
-            Some(part) => begun.push_str(part),
-            None => lines.push(std::mem::take(&mut begun) + line),
+            Some(part) => pending.push_str(part),
+            None => lines.push(std::mem::take(&mut pending) + line),
         }
     }
-    if !begun.is_empty() {
-        lines.push(begun);
+    if !pending.is_empty() {
+        lines.push(pending);
     }
     lines
 }
@@ -161,7 +161,7 @@ impl HbaRule {
         {
             return None;
         }
-        let for_streaming = |word: &HbaToken| word.is_lockout_file("replication");
+        let for_streaming = |word: &HbaToken| word.is_keyword("replication");
         let streams =
             database.words.iter().any(for_streaming) && !user.words.iter().any(|word| word.starts('@'));
         let queries = !database.words.iter().all(for_streaming);
@@ -179,13 +179,13 @@ impl HbaRule {
     }
 
     /// Returns which of our roles this line certainly admits.
-    fn admits<'a>(&self, kept: &'a AllowedRoles) -> Vec<&'a str> {
-        let names = std::iter::once(&kept.superuser).chain(&kept.rewind);
+    fn admits<'a>(&self, roles: &'a AllowedRoles) -> Vec<&'a str> {
+        let names = std::iter::once(&roles.superuser).chain(&roles.rewind);
         let listed = |name: &&String| {
             self.user
                 .words
                 .iter()
-                .any(|word| word.is_lockout_file("all") || (word.is_name() && word.text == **name))
+                .any(|word| word.is_keyword("all") || (word.is_name() && word.text == **name))
         };
         names.filter(listed).map(String::as_str).collect()
     }
@@ -217,7 +217,7 @@ struct HbaToken {
 }
 
 impl HbaToken {
-    fn is_lockout_file(&self, keyword: &str) -> bool {
+    fn is_keyword(&self, keyword: &str) -> bool {
         !self.quoted && self.text == keyword
     }
 
@@ -235,18 +235,19 @@ impl HbaToken {
 fn fields(line: &str) -> Option<Vec<HbaField>> {
     let mut fields: Vec<HbaField> = Vec::new();
     let mut rest = line.char_indices().peekable();
-    let mut goes_on = false;
+    let mut after_comma = false;
     loop {
         while rest.next_if(|(_, c)| blank(*c) || *c == ',').is_some() {}
         let Some((start, first)) = rest.peek().copied() else { break };
         if first == '#' {
             break;
         }
-        let (mut word, mut open, mut was_quote, mut seen) = (HbaToken::default(), false, false, false);
+        let (mut word, mut in_quotes, mut was_quote, mut has_chars) =
+            (HbaToken::default(), false, false, false);
         let mut comma = false;
         let mut end = start;
-        while let Some((at, c)) = rest.next_if(|(_, c)| open || !(blank(*c) || *c == '#')) {
-            if c == ',' && !open {
+        while let Some((at, c)) = rest.next_if(|(_, c)| in_quotes || !(blank(*c) || *c == '#')) {
+            if c == ',' && !in_quotes {
                 comma = true;
                 break;
             }
@@ -254,24 +255,24 @@ fn fields(line: &str) -> Option<Vec<HbaField>> {
             if c != '"' || was_quote {
                 word.text.push(c);
             }
-            was_quote = open && c == '"' && !was_quote;
+            was_quote = in_quotes && c == '"' && !was_quote;
             if c == '"' {
-                open = !open;
-                word.quoted |= !seen;
+                in_quotes = !in_quotes;
+                word.quoted |= !has_chars;
             }
-            seen = true;
+            has_chars = true;
         }
-        if open {
+        if in_quotes {
             return None;
         }
-        match fields.last_mut().filter(|_| goes_on) {
+        match fields.last_mut().filter(|_| after_comma) {
             Some(field) => {
                 field.words.push(word);
                 field.end = end;
             }
             None => fields.push(HbaField { start, end, words: vec![word] }),
         }
-        goes_on = comma;
+        after_comma = comma;
     }
     (!fields.is_empty()).then_some(fields)
 }

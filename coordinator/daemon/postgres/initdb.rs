@@ -81,7 +81,7 @@ const REWIND_FUNCTIONS: [&str; 4] = [
 ];
 
 /// Switches off all settings that could log a statement with a password.
-const SILENCE: [&str; 5] = [
+const DISABLE_LOGGING: [&str; 5] = [
     "SET log_statement TO none",
     "SET log_min_duration_statement TO -1",
     "SET log_min_error_statement TO panic",
@@ -105,16 +105,16 @@ pub async fn create_or_alter_role(
         options.push_str(" PASSWORD ");
         options.push_str(&literal(password.reveal()));
     }
-    for silence in SILENCE {
-        session.simple(silence).await?;
+    for statement in DISABLE_LOGGING {
+        session.simple(statement).await?;
     }
     let known = session
         .simple(&format!("SELECT 1 FROM pg_catalog.pg_authid WHERE rolname = {}", literal(name)))
         .await?;
     let verb = if known.is_empty() { "CREATE" } else { "ALTER" };
     let done = session.simple(&format!("{verb} ROLE {} WITH {options}", identifier(name))).await;
-    for silence in SILENCE {
-        let name = silence.split_whitespace().nth(1).unwrap_or_default();
+    for statement in DISABLE_LOGGING {
+        let name = statement.split_whitespace().nth(1).unwrap_or_default();
         session.simple(&format!("RESET {name}")).await?;
     }
     done.map(drop)

@@ -60,13 +60,13 @@ impl ParameterCatalog {
         let mut changes = Vec::new();
         // The server reports one error at a time. Each needs one or two more rounds.
         for _ in 0..=2 * parameters.len() {
-            let Some(complaint) = first_error(paths, parameters).await? else { break };
-            let Some((name, value)) = parameters.iter().find(|(name, _)| complaint.names(name)) else {
-                changes.push(format!("Postgres does not take its parameters as they are: {}", complaint.0));
+            let Some(message) = first_error(paths, parameters).await? else { break };
+            let Some((name, value)) = parameters.iter().find(|(name, _)| message.names(name)) else {
+                changes.push(format!("Postgres does not take its parameters as they are: {}", message.0));
                 break;
             };
             let (name, value) = (name.clone(), value.clone());
-            match self.nearest_valid(&name, &value, &complaint).filter(|near| *near != value) {
+            match self.nearest_valid(&name, &value, &message).filter(|near| *near != value) {
                 Some(near) => {
                     changes.push(format!(
                         "{name} cannot be {value} in this version of Postgres; {near} is used"
@@ -74,10 +74,10 @@ impl ParameterCatalog {
                     parameters.insert(name, near);
                 }
                 None => {
-                    changes.push(match complaint.0.starts_with("unrecognized") {
+                    changes.push(match message.0.starts_with("unrecognized") {
                         true => format!("this version of Postgres has no parameter {name}; it is left out"),
                         false => {
-                            format!("{name} is left out, because Postgres cannot read it: {}", complaint.0)
+                            format!("{name} is left out, because Postgres cannot read it: {}", message.0)
                         }
                     });
                     parameters.remove(&name);
@@ -88,13 +88,13 @@ impl ParameterCatalog {
     }
 
     /// Returns the nearest valid value, if the value is a number out of range.
-    fn nearest_valid(&self, name: &str, value: &str, complaint: &ConfigErrorMessage) -> Option<String> {
+    fn nearest_valid(&self, name: &str, value: &str, message: &ConfigErrorMessage) -> Option<String> {
         let rule = self.0.get(name).filter(|rule| rule.is_number)?;
-        let outside = complaint.0.split_once(" is outside the valid range");
+        let outside = message.0.split_once(" is outside the valid range");
         let number = match outside {
             // The message has the number in the unit of the range.
             Some((number, _)) => number.split(' ').next()?.parse::<f64>().ok()?,
-            None if complaint.0.contains("exceeds integer range") => match value.trim().starts_with('-') {
+            None if message.0.contains("exceeds integer range") => match value.trim().starts_with('-') {
                 true => f64::MIN,
                 false => f64::MAX,
             },
@@ -112,9 +112,9 @@ impl ConfigErrorMessage {
     /// Returns the first error in the output, with its hint.
     pub fn read(output: &str) -> Option<Self> {
         let mut lines =
-            output.lines().skip_while(|line| spoken(line, &["FATAL:", "ERROR:", "LOG:"]).is_none());
-        let what = spoken(lines.next()?, &["FATAL:", "ERROR:", "LOG:"])?;
-        let more = lines.map_while(|line| spoken(line, &["DETAIL:", "HINT:"]));
+            output.lines().skip_while(|line| text_after(line, &["FATAL:", "ERROR:", "LOG:"]).is_none());
+        let what = text_after(lines.next()?, &["FATAL:", "ERROR:", "LOG:"])?;
+        let more = lines.map_while(|line| text_after(line, &["DETAIL:", "HINT:"]));
         Some(Self(std::iter::once(what).chain(more).collect::<Vec<_>>().join(": ")))
     }
 
@@ -123,7 +123,7 @@ impl ConfigErrorMessage {
     }
 }
 
-fn spoken<'a>(line: &'a str, marks: &[&str]) -> Option<&'a str> {
+fn text_after<'a>(line: &'a str, marks: &[&str]) -> Option<&'a str> {
     marks.iter().find_map(|mark| line.split_once(mark)).map(|(_, text)| text.trim())
 }
 
@@ -135,17 +135,17 @@ async fn first_error(
     paths: &Paths,
     parameters: &BTreeMap<String, String>,
 ) -> Result<Option<ConfigErrorMessage>, CommandError> {
-    let read = parameters.iter().filter(|(name, _)| !PLACES.contains(&name.as_str()));
-    let values: Vec<String> = read.map(|(name, value)| format!("{name}={value}")).collect();
+    let checked = parameters.iter().filter(|(name, _)| !PLACES.contains(&name.as_str()));
+    let values: Vec<String> = checked.map(|(name, value)| format!("{name}={value}")).collect();
     if values.is_empty() {
         return Ok(None);
     }
     // The server checks its arguments before it looks for this directory, which does not exist.
-    let ask = Program::new(paths.program("postgres"))
+    let program = Program::new(paths.program("postgres"))
         .args(["-C", "port", "-D", "/dev/null/none"])
         .args(values.iter().flat_map(|value| ["-c", value.as_str()]))
         .in_c_locale();
-    let answer = ask.run(TIMEOUT).await?;
+    let answer = program.run(TIMEOUT).await?;
     Ok(ConfigErrorMessage::read(&answer.errors()))
 }
 
@@ -178,11 +178,11 @@ pub async fn pending_restart(
              AND name NOT IN ('restore_command', 'primary_conninfo', 'primary_slot_name')",
         )
         .await?;
-    let mut waiting = BTreeMap::new();
+    let mut pending = BTreeMap::new();
     for row in rows {
         let field = |at: usize| row.get(at).cloned().flatten().unwrap_or_default();
         let (name, setting, shown) = (field(0), field(1), field(4));
-        let takes = ParameterRange {
+        let range = ParameterRange {
             kind: field(3),
             unit: field(2),
             least: field(8),
@@ -193,7 +193,7 @@ pub async fn pending_restart(
             if field(5) == "t" {
                 // The parameter was removed from the files, so the default will apply.
                 let new = row.get(7).cloned().flatten().unwrap_or_else(|| "(the default)".to_owned());
-                waiting.insert(name, PendingParameter { old: shown, new });
+                pending.insert(name, PendingParameter { old: shown, new });
             }
             continue;
         };
@@ -208,13 +208,13 @@ pub async fn pending_restart(
                 setting == "4"
             }
             // Addresses and paths are shown as they were configured.
-            _ => takes.is_same(&setting, new),
+            _ => range.is_same(&setting, new),
         };
         if !chosen && !same {
-            waiting.insert(name, PendingParameter { old: shown, new: new.clone() });
+            pending.insert(name, PendingParameter { old: shown, new: new.clone() });
         }
     }
-    Ok(waiting)
+    Ok(pending)
 }
 
 /// Returns true if a parameter of the running server is lower than these limits of its primary.
@@ -246,21 +246,21 @@ struct ParameterRange {
 impl ParameterRange {
     /// Returns true if the configured value equals the current one. Also returns true for an
     /// invalid value, because a restart would not change anything.
-    fn is_same(&self, in_force: &str, written: &str) -> bool {
-        let (in_force, written) = (in_force.trim(), written.trim());
-        let switches = (quantity::switch(in_force), quantity::switch(written));
+    fn is_same(&self, current: &str, configured: &str) -> bool {
+        let (current, configured) = (current.trim(), configured.trim());
+        let switches = (quantity::switch(current), quantity::switch(configured));
         match self.kind.as_str() {
             "bool" => switches.1.is_none() || switches.0 == switches.1,
             "integer" | "real" => {
                 let whole =
                     |number: f64| if self.kind == "integer" { quantity::whole(number) } else { number };
-                let Some(wanted) = quantity::in_unit(written, &self.unit).map(whole) else { return true };
+                let Some(wanted) = quantity::in_unit(configured, &self.unit).map(whole) else { return true };
                 let bound = |bound: &str, default: f64| bound.parse().unwrap_or(default);
-                let can_be = bound(&self.least, f64::MIN)..=bound(&self.most, f64::MAX);
+                let valid = bound(&self.least, f64::MIN)..=bound(&self.most, f64::MAX);
                 // The server shows six digits of a fraction.
                 let near = |shown: f64| (shown - wanted).abs() <= 1e-5 * shown.abs().max(wanted.abs());
-                !can_be.contains(&wanted)
-                    || quantity::in_unit(in_force, "").is_some_and(|shown| match self.kind.as_str() {
+                !valid.contains(&wanted)
+                    || quantity::in_unit(current, "").is_some_and(|shown| match self.kind.as_str() {
                         "integer" => shown == wanted,
                         _ => near(shown),
                     })
@@ -268,11 +268,11 @@ impl ParameterRange {
             "enum" => match switches {
                 (Some(one), Some(other)) => one == other,
                 _ => {
-                    let known = self.words.split(',').any(|word| word.eq_ignore_ascii_case(written));
-                    !known && switches.1.is_none() || in_force.eq_ignore_ascii_case(written)
+                    let known = self.words.split(',').any(|word| word.eq_ignore_ascii_case(configured));
+                    !known && switches.1.is_none() || current.eq_ignore_ascii_case(configured)
                 }
             },
-            _ => in_force == written,
+            _ => current == configured,
         }
     }
 }

@@ -214,7 +214,7 @@ pub fn settings_elsewhere(paths: &Paths) -> Option<PathBuf> {
 }
 
 /// Maximum size of a lock or PID file, in bytes.
-const LONGEST: u64 = 1024;
+const MAX_LOCK_FILE_SIZE: u64 = 1024;
 
 /// Parameters that contain paths, which may be in the data directory.
 const PLACES: [&str; 13] = [
@@ -283,7 +283,7 @@ pub fn remove_stale_locks(data_dir: &Path) -> io::Result<()> {
 
 /// Returns true if the file is empty or its first line is a number.
 fn holds_number(path: &Path) -> bool {
-    let is_short = fs::metadata(path).is_ok_and(|found| found.len() <= LONGEST);
+    let is_short = fs::metadata(path).is_ok_and(|found| found.len() <= MAX_LOCK_FILE_SIZE);
     let text = if is_short { fs::read_to_string(path).ok() } else { None };
     text.is_some_and(|text| text.lines().next().is_none_or(|line| line.trim().parse::<i64>().is_ok()))
 }
@@ -334,7 +334,7 @@ pub fn links(data_dir: &Path) -> io::Result<Vec<(PathBuf, PathBuf)>> {
     Ok(targets)
 }
 
-/// Suffix of the note's file name.
+/// Suffix of the note beside a tablespace or WAL directory. It lists the data directories that use it.
 pub const NOTE: &str = ".used-by";
 
 /// Returns the data directories that use this place or have used it.
@@ -358,6 +358,7 @@ pub fn note_places(paths: &Paths) {
         }
     }
 }
+
 /// Returns a program beside the real file of the server, if `path` (the value of `PATH`) has only the
 /// server. Distributions link only some programs into `PATH`, and Patroni needs fewer of them.
 fn beside_server(name: &str, server: &str, path: &std::ffi::OsStr) -> Option<PathBuf> {

@@ -48,10 +48,10 @@ impl Stopped {
 pub struct Postmaster {
     pid: u32,
     started: u64,
-    end: Pidfd,
+    pidfd: Pidfd,
     /// Its file `/proc/PID/stat`, kept open. It is read every second and never refers to a new
     /// process with the same PID.
-    line: fs::File,
+    stat_file: fs::File,
     /// Size of the log before this server was started, in bytes.
     log_from: u64,
     /// Speed of its crash recovery, if it was started here.
@@ -94,39 +94,39 @@ impl Postmaster {
 
     /// Waits until it has ended. Returns within a millisecond of that.
     pub async fn exited(&self) {
-        self.end.exited().await;
+        self.pidfd.exited().await;
     }
 
     /// Returns true if it is suspended by a signal. Then it accepts no connections and only reacts
     /// to SIGKILL and SIGCONT.
     pub fn is_frozen(&self) -> bool {
         let mut head = [0; 64];
-        self.line.read_at(&mut head, 0).is_ok_and(|length| head.get(..length).is_some_and(is_frozen))
+        self.stat_file.read_at(&mut head, 0).is_ok_and(|length| head.get(..length).is_some_and(is_frozen))
     }
 
     /// Returns true if it has begun to exit. Its sessions end then, and [`Self::exited`] returns only later:
     /// after 25 ms on a host with 2 cores and 20 sessions.
     pub fn is_exiting(&self) -> bool {
         let mut head = [0; 128];
-        self.line.read_at(&mut head, 0).is_ok_and(|length| head.get(..length).is_some_and(is_exiting))
+        self.stat_file.read_at(&mut head, 0).is_ok_and(|length| head.get(..length).is_some_and(is_exiting))
     }
 
     /// Returns a new pidfd for another process.
     pub fn handle(&self) -> io::Result<OwnedFd> {
-        self.end.handle()
+        self.pidfd.handle()
     }
 
     /// Sends it a signal. Returns `NotFound` if it has ended.
     pub fn signal(&self, signal: Signal) -> io::Result<()> {
-        self.end.signal(signal)
+        self.pidfd.signal(signal)
     }
 
     /// Opens a process that was started or found as the postmaster.
     pub(super) fn open(pid: u32) -> io::Result<Self> {
-        let (end, line) = (Pidfd::open(pid)?, fs::File::open(format!("/proc/{pid}/stat"))?);
+        let (pidfd, stat_file) = (Pidfd::open(pid)?, fs::File::open(format!("/proc/{pid}/stat"))?);
         // Read this after the pidfd was opened, so that both refer to the same process.
         let stat = ProcessStat::read(pid).ok_or(io::ErrorKind::NotFound)?;
-        Ok(Self { pid, started: stat.started, end, line, log_from: 0, recovered: OnceLock::new() })
+        Ok(Self { pid, started: stat.started, pidfd, stat_file, log_from: 0, recovered: OnceLock::new() })
     }
 }
 
@@ -181,23 +181,23 @@ pub fn find(paths: &Paths) -> Result<FoundProcesses, ProcessError> {
 /// time.
 pub async fn kill_all(paths: &Paths, deadline: Duration) -> Result<Stopped, ProcessError> {
     let mut sessions = BTreeSet::new();
-    let last = tokio::time::timeout(deadline, async {
+    let killing = tokio::time::timeout(deadline, async {
         loop {
             let scan = scan(paths, &sessions)?;
             sessions.extend(scan.members.iter().copied());
             if scan.members.is_empty() {
                 return Ok(Stopped { data_dir: paths.data_dir.clone(), seen: scan.seen });
             }
-            let mut ends = Vec::new();
+            let mut pidfds = Vec::new();
             for pid in scan.members.iter().copied() {
-                ends.extend(kill(&scan, pid)?);
+                pidfds.extend(kill(&scan, pid)?);
             }
-            for end in ends {
-                end.exited().await;
+            for pidfd in pidfds {
+                pidfd.exited().await;
             }
         }
     });
-    match last.await {
+    match killing.await {
         Ok(result) => result,
         Err(_) => {
             Err(ProcessError::Alive { pids: scan(paths, &BTreeSet::new())?.members.into_iter().collect() })
@@ -227,16 +227,16 @@ pub fn kill_programs_of_shell(paths: &Paths, word: &str) -> Result<(), ProcessEr
 /// end.
 fn kill(scan: &ProcessScan, pid: u32) -> Result<Option<Pidfd>, ProcessError> {
     let gone = |error: &io::Error| error.kind() == io::ErrorKind::NotFound;
-    let end = match Pidfd::open(pid) {
-        Ok(end) => end,
+    let pidfd = match Pidfd::open(pid) {
+        Ok(pidfd) => pidfd,
         Err(error) if gone(&error) => return Ok(None),
         Err(source) => return Err(ProcessError::Kill { pid, source }),
     };
     if !ProcessStat::read(pid).is_some_and(|stat| scan.is_same(pid, stat.started)) {
         return Ok(None);
     }
-    match end.signal(Signal::KILL) {
-        Ok(()) => Ok(Some(end)),
+    match pidfd.signal(Signal::KILL) {
+        Ok(()) => Ok(Some(pidfd)),
         Err(error) if gone(&error) => Ok(None),
         Err(source) => Err(ProcessError::Kill { pid, source }),
     }

@@ -102,10 +102,10 @@ fn read(line: &str) -> Option<(u64, u64)> {
 }
 
 /// Estimate until a recovery was measured, in bytes per second.
-const ASSUMED: u64 = 64 << 20;
+const DEFAULT_REPLAY_RATE: u64 = 64 << 20;
 /// Minimum amount of WAL for a measurement, in bytes. With less, the start of the server takes most
 /// of the time.
-const TELLING: u64 = 32 << 20;
+const MIN_MEASURED_WAL: u64 = 32 << 20;
 
 /// A recovery that is being measured.
 #[derive(Debug)]
@@ -135,24 +135,25 @@ pub struct ReplayRate(pub u64);
 
 impl Default for ReplayRate {
     fn default() -> Self {
-        Self(ASSUMED)
+        Self(DEFAULT_REPLAY_RATE)
     }
 }
 
 impl ReplayRate {
     fn of(bytes: u64, span: Duration) -> Option<Self> {
         let millis = u64::try_from(span.as_millis()).ok()?.max(1);
-        (bytes >= TELLING).then(|| Self(bytes.saturating_mul(1000) / millis))
+        (bytes >= MIN_MEASURED_WAL).then(|| Self(bytes.saturating_mul(1000) / millis))
     }
 }
 
 /// Minimum CPU time that counts as progress, in clock ticks of usually 10 ms.
-const STIR: u64 = 5;
+const MIN_CPU_TICKS: u64 = 5;
 /// A client process that exists longer than this is a real session. A new client only gets an error
 /// and ends.
 const MIN_SESSION_AGE: Duration = Duration::from_millis(200);
 /// Titles of processes that remain after the clients are gone.
-const LAST: [&str; 6] = ["checkpointer", "archiver", "walsender", "logger", "stats collector", "io worker"];
+const LAST_PROCESSES: [&str; 6] =
+    ["checkpointer", "archiver", "walsender", "logger", "stats collector", "io worker"];
 
 /// Time limit for a shutdown.
 #[derive(Debug, Clone, Copy)]
@@ -205,18 +206,18 @@ impl ShutdownTimeout {
 fn has_progressed(before: ShutdownPhase, now: ShutdownPhase) -> bool {
     match (before, now) {
         (_, ShutdownPhase::Clients) | (ShutdownPhase::Rest, _) => false,
-        (ShutdownPhase::Checkpoint(before), ShutdownPhase::Checkpoint(now)) => now >= before + STIR,
+        (ShutdownPhase::Checkpoint(before), ShutdownPhase::Checkpoint(now)) => now >= before + MIN_CPU_TICKS,
         _ => true,
     }
 }
 
 async fn stage(paths: &Paths) -> ShutdownPhase {
-    let told = || {
+    let read_stage = || {
         let paths = paths.clone();
         run_blocking(move || Ok(last_stage(&paths)))
     };
     // Check twice: a process that ends quickly is a new client that was refused.
-    if let Ok((true, stage)) = told().await {
+    if let Ok((true, stage)) = read_stage().await {
         return stage;
     }
     let others = || {
@@ -233,7 +234,7 @@ async fn stage(paths: &Paths) -> ShutdownPhase {
             return ShutdownPhase::Clients;
         }
     }
-    told().await.map_or(ShutdownPhase::Rest, |(_, stage)| stage)
+    read_stage().await.map_or(ShutdownPhase::Rest, |(_, stage)| stage)
 }
 
 /// Returns the stage after the clients have gone, and whether the control file proves that they
@@ -266,7 +267,7 @@ fn children(paths: &Paths) -> io::Result<Vec<u32>> {
 }
 
 fn is_last(pid: u32) -> bool {
-    LAST.iter().any(|part| has_title(pid, part))
+    LAST_PROCESSES.iter().any(|part| has_title(pid, part))
 }
 
 /// Returns true if the title of a process contains this part, such as `postgres: checkpointer`.
@@ -296,10 +297,10 @@ fn is_archiver_running(paths: &Paths) -> bool {
 
 /// Returns when the server has only waited for its standbys for the time `STANDBY_WAIT_TIMEOUT`.
 pub(super) async fn wait_for_standby_timeout(paths: &Paths) {
-    let mut quick_check = tokio::time::interval(STANDBY_WAIT_TIMEOUT / 4);
+    let mut ticker = tokio::time::interval(STANDBY_WAIT_TIMEOUT / 4);
     let mut since = None;
     while since.is_none_or(|since| Moment::now().since(since) < STANDBY_WAIT_TIMEOUT) {
-        quick_check.tick().await;
+        ticker.tick().await;
         let paths = paths.clone();
         let down = run_blocking(move || Ok(waits_for_standbys(&paths))).await.unwrap_or(false);
         since = down.then(|| since.unwrap_or(Moment::now()));
@@ -331,7 +332,7 @@ mod replay_rate_tests {
 
     #[test]
     fn a_replay_rate_needs_enough_wal() {
-        assert_eq!(ReplayRate::of(TELLING - 1, Duration::from_millis(1)), None);
+        assert_eq!(ReplayRate::of(MIN_MEASURED_WAL - 1, Duration::from_millis(1)), None);
         assert_eq!(ReplayRate::of(200 << 20, Duration::from_secs(20)), Some(ReplayRate(10 << 20)));
     }
 }

@@ -46,8 +46,8 @@ pub async fn promote(
     let request = paths.data_dir.join("promote");
     let mut ended = 0;
     let writable = async {
-        let mut ask = tokio::time::interval(POLL_INTERVAL);
-        ask.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut interval = tokio::time::interval(POLL_INTERVAL);
+        interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         for attempt in 0_u64.. {
             // Repeat the request: a standby that has just lost its upstream may first sleep for
             // `wal_retrieve_retry_interval` (5 s). A repeated signal wakes it.
@@ -59,7 +59,7 @@ pub async fn promote(
                     done => done?,
                 }
             }
-            ask.tick().await;
+            interval.tick().await;
             // If a query fails, ask again. If the session is lost, read the control file, which
             // Postgres updates at the same time.
             let writable = match session.is_in_recovery().await {
@@ -87,8 +87,8 @@ pub async fn promote(
         tracing::warn!("sessions that held up the promotion were ended: {ended}");
     }
     // Remove the request, so that it does not promote a later standby.
-    let forget = request.clone();
-    match tokio::time::timeout(REMOVAL_TIMEOUT, run_blocking(move || files::remove(&forget))).await {
+    let file = request.clone();
+    match tokio::time::timeout(REMOVAL_TIMEOUT, run_blocking(move || files::remove(&file))).await {
         Ok(removed) => drop(removed.map_err(|source| prepare_error(&request, source))?),
         // The disk hangs. The next start removes the file.
         Err(_) => tracing::warn!("{} could not be removed in time", request.display()),
@@ -177,20 +177,20 @@ pub fn release_timelines(paths: &Paths) -> io::Result<()> {
 /// this server. A standby would try to follow them and would not start. Returns the removed
 /// numbers.
 pub fn remove_foreign_histories(paths: &Paths, own: Timeline, reached: Lsn) -> io::Result<Vec<u32>> {
-    let mut forgotten = Vec::new();
+    let mut removed = Vec::new();
     for entry in fs::read_dir(paths.wal())? {
         let file = entry?.path();
         let Some(number) = timeline_of_file(&file).filter(|number| *number > own.0) else { continue };
         // An interrupted rewind may have damaged the file.
         let text = String::from_utf8_lossy(&fs::read(&file)?).into_owned();
-        let goes_on =
+        let can_follow =
             parse_history(&text).iter().any(|switch| switch.timeline == own && switch.at >= reached);
-        if !goes_on && text != MARK {
+        if !can_follow && text != MARK {
             files::remove(&file)?;
-            forgotten.push(number);
+            removed.push(number);
         }
     }
-    Ok(forgotten)
+    Ok(removed)
 }
 
 /// Returns the timeline of a history file.

@@ -53,7 +53,7 @@ pub struct PostgresSession {
     /// Start time of the postmaster, in seconds since 1970.
     postmaster_start: f64,
     hba_file: Option<String>,
-    looking: tokio::sync::OnceCell<Statement>,
+    status_statement: tokio::sync::OnceCell<Statement>,
 }
 
 impl std::fmt::Debug for PostgresSession {
@@ -82,7 +82,7 @@ impl PostgresSession {
                 system_id: SystemId(first.get::<_, i64>(1).cast_unsigned()),
                 postmaster_start: first.get(2),
                 hba_file: first.get(3),
-                looking: tokio::sync::OnceCell::new(),
+                status_statement: tokio::sync::OnceCell::new(),
             })
         };
         match tokio::time::timeout(timeouts.deadline, opened).await {
@@ -136,8 +136,7 @@ impl PostgresSession {
 
     /// Runs a checkpoint. It can take minutes, so the caller sets the time limit.
     pub async fn checkpoint(&self, deadline: Duration) -> Result<(), QueryError> {
-        // Use separate messages: one message would be one transaction, in which `CHECKPOINT` is not
-        // allowed.
+        // Use separate messages, so that only `CHECKPOINT` gets the long time limit.
         self.simple("SET statement_timeout = 0").await?;
         let done = self.simple_within("CHECKPOINT", deadline).await;
         self.simple("RESET statement_timeout").await?;
@@ -175,11 +174,11 @@ impl PostgresSession {
 
     pub(super) async fn status_row(&self) -> Result<Row, QueryError> {
         let sql = super::status_query::statement(self.version);
-        let ask = async {
-            let statement = self.looking.get_or_try_init(|| self.client.prepare(&sql)).await?;
+        let query = async {
+            let statement = self.status_statement.get_or_try_init(|| self.client.prepare(&sql)).await?;
             self.client.query_one(statement, &[]).await
         };
-        self.within(self.deadline, ask).await
+        self.within(self.deadline, query).await
     }
 
     async fn within<T>(
@@ -291,10 +290,10 @@ async fn connect_with(
         config.ssl_mode(mode(encrypted, attempts));
         let outcome = if encrypted {
             let connected = config.connect(connector(options)?).await;
-            connected.map(|(client, connection)| (client, drive(driver, connection)))
+            connected.map(|(client, connection)| (client, spawn_driver(driver, connection)))
         } else {
             let connected = config.connect(NoTls).await;
-            connected.map(|(client, connection)| (client, drive(driver, connection)))
+            connected.map(|(client, connection)| (client, spawn_driver(driver, connection)))
         };
         match outcome {
             Ok((client, ())) => return Ok(client),
@@ -314,8 +313,10 @@ async fn connect_with(
 
 /// Runs the connection until the session is dropped. `is_closed` shows its end, and the next query
 /// returns the error.
-fn drive<S>(driver: &mut JoinSet<()>, connection: tokio_postgres::Connection<tokio_postgres::Socket, S>)
-where
+fn spawn_driver<S>(
+    driver: &mut JoinSet<()>,
+    connection: tokio_postgres::Connection<tokio_postgres::Socket, S>,
+) where
     S: tokio_postgres::tls::TlsStream + Unpin + Send + 'static,
 {
     driver.spawn(async move {
@@ -465,7 +466,7 @@ impl QueryError {
         }
     }
 
-    /// Returns true if the session or the server was ended during the query (class 57).
+    /// Returns true if the session or the server was ended during the query (SQLSTATE 57P…).
     pub fn is_end(&self) -> bool {
         match self {
             Self::Broken(_) => true,

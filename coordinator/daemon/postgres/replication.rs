@@ -155,11 +155,11 @@ fn segments_after(wal: &Path, known: Timeline) -> io::Result<Vec<SegmentFile>> {
 
 /// Reads the timeline history of a server. The role must be a superuser or the one for `pg_rewind`.
 pub async fn timeline_history(session: &PostgresSession) -> Result<TimelineHistory, QueryError> {
-    let state = "SELECT NOT pg_is_in_recovery(), c.timeline_id, \
+    let sql = "SELECT NOT pg_is_in_recovery(), c.timeline_id, \
          CASE WHEN pg_is_in_recovery() THEN c.timeline_id ELSE \
            ('x' || substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8))::bit(32)::int4 END \
          FROM pg_control_checkpoint() AS c";
-    let rows = session.query(state, &[]).await?;
+    let rows = session.query(sql, &[]).await?;
     let row = rows.first().ok_or(QueryError::Answer("timeline"))?;
     let number = |at: usize| {
         row.try_get::<_, i32>(at)
@@ -194,14 +194,14 @@ pub struct DataPosition {
 
 /// Reads how current a server is. The role must be a superuser or the one for `pg_rewind`.
 pub async fn read_position(session: &PostgresSession) -> Result<DataPosition, QueryError> {
-    let question = "SELECT NOT pg_is_in_recovery() OR r.pid IS NOT NULL, \
+    let sql = "SELECT NOT pg_is_in_recovery() OR r.pid IS NOT NULL, \
          CASE WHEN pg_is_in_recovery() THEN greatest(c.timeline_id, r.received_tli, \
            (SELECT min_recovery_end_timeline FROM pg_control_recovery())) ELSE \
            ('x' || substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8))::bit(32)::int4 END, \
          CASE WHEN pg_is_in_recovery() THEN greatest(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn()) \
            ELSE pg_current_wal_flush_lsn() END \
          FROM pg_control_checkpoint() AS c LEFT JOIN pg_stat_get_wal_receiver() AS r ON true";
-    let rows = session.simple(question).await?;
+    let rows = session.simple(sql).await?;
     let text = |at: usize| rows.first().and_then(|row| row.get(at)?.as_deref());
     Ok(DataPosition {
         is_current: text(0) == Some("t"),
@@ -245,8 +245,8 @@ pub async fn follow(
 ) -> Result<UpstreamChange, FollowError> {
     let settings = || {
         let text = fs::read_to_string(paths.conf()).unwrap_or_default();
-        let of = |name: &str| text.lines().find(|line| line.starts_with(name)).map(str::to_owned);
-        (of("primary_conninfo"), of("primary_slot_name"), of("restore_command"))
+        let line_of = |name: &str| text.lines().find(|line| line.starts_with(name)).map(str::to_owned);
+        (line_of("primary_conninfo"), line_of("primary_slot_name"), line_of("restore_command"))
     };
     let before = settings();
     let written = conf::write_async(paths, conf).await?.needs_reload();
@@ -257,8 +257,8 @@ pub async fn follow(
         return Ok(UpstreamChange::Already);
     }
     let after = settings();
-    let source = (&before.0, &before.1) != (&after.0, &after.1);
-    let restart = (source && !VersionFeature::SourceByReload.of(version))
+    let source_changed = (&before.0, &before.1) != (&after.0, &after.1);
+    let restart = (source_changed && !VersionFeature::SourceByReload.of(version))
         || (before.2 != after.2 && !VersionFeature::RestoreByReload.of(version));
     Ok(if restart { UpstreamChange::NeedsRestart } else { UpstreamChange::Reloaded })
 }
@@ -277,8 +277,10 @@ pub fn settings(paths: &Paths) -> io::Result<BTreeMap<String, String>> {
 pub(super) fn parse(line: &str) -> Option<(String, String)> {
     let (name, value) = line.split_once('=')?;
     let value = value.trim().strip_prefix('\'')?.strip_suffix('\'')?;
-    let plain = value.replace("''", "'").replace("\\\\", "\\");
-    Some((name.trim().to_owned(), plain))
+    // Split at the escaped backslashes first, because an `n` after one is no newline.
+    let parts: Vec<String> =
+        value.split(r"\\").map(|part| part.replace(r"\n", "\n").replace("''", "'")).collect();
+    Some((name.trim().to_owned(), parts.join(r"\")))
 }
 #[cfg(test)]
 mod tests {
@@ -302,6 +304,15 @@ mod tests {
         assert_eq!(name, "primary_conninfo");
         assert_eq!(value, r"user=replicator password='it\'s' host=127.0.0.1");
         assert_eq!(parse("# recovery.conf"), None);
+    }
+
+    /// A folded YAML value ends with a newline. As `\n`, it would change the name of each archived file.
+    #[test]
+    fn newlines_and_backslashes_are_read_back() {
+        for value in ["cp %p /archive/%f\n", r"a\n", "a\\\nb", r"\\n''\", ""] {
+            let line = format!("archive_command = '{}'", crate::postgres::conf::escape(value));
+            assert_eq!(parse(&line).unwrap().1, value);
+        }
     }
 
     #[test]

@@ -72,7 +72,7 @@ pub struct LeaderSlot {
     /// The first WAL segment that it needs, as the end of the file name.
     pub segment: String,
     /// Number of segments in 4 GB. The file names depend on it.
-    per_file: u64,
+    per_4gb: u64,
     /// True if Postgres (17) copies the slot to standbys itself.
     failover: bool,
     /// Content of the state file.
@@ -83,12 +83,12 @@ impl LeaderSlot {
     /// Returns the number of a segment from the end of its file name.
     fn number(&self, end: &str) -> Option<u64> {
         let part = |range| u64::from_str_radix(end.get(range)?, 16).ok();
-        Some(part(0..8)? * self.per_file + part(8..16)?)
+        Some(part(0..8)? * self.per_4gb + part(8..16)?)
     }
 
     /// Returns the segments that the slot needs up to this position.
     fn needed_segments(&self, to: Lsn) -> Option<impl Iterator<Item = u64> + use<>> {
-        Some(self.number(&self.segment)?..=to.0 / ((1 << 32) / self.per_file.max(1)))
+        Some(self.number(&self.segment)?..=to.0 / ((1 << 32) / self.per_4gb.max(1)))
     }
 }
 
@@ -126,7 +126,7 @@ pub async fn read(session: &PostgresSession, names: &[String]) -> Result<Vec<Lea
             confirmed: Lsn(row.try_get::<_, i64>(3).ok()?.cast_unsigned()),
             segment: row.try_get(4).ok()?,
             state: row.try_get(5).ok()?,
-            per_file: u64::try_from(row.try_get::<_, i64>(6).ok()?).ok()?,
+            per_4gb: u64::try_from(row.try_get::<_, i64>(6).ok()?).ok()?,
             failover: row.try_get(7).ok()?,
         })
     };
@@ -150,17 +150,17 @@ pub async fn slot_capacity(session: &PostgresSession) -> Result<(usize, Lsn, boo
 }
 
 /// Maximum number of segments to fetch for one slot: 1 GB with the default size.
-const SEGMENTS: usize = 64;
+const MAX_SEGMENTS: usize = 64;
 /// Suffix of a fetched segment until it is installed.
 const FETCHED: &str = ".fetched";
 
 /// Returns true if this server has all WAL that a copy of the slot would need, up to the replay
 /// position.
 pub fn has_wal(paths: &Paths, original: &LeaderSlot, replayed: Lsn) -> io::Result<bool> {
-    let here = numbers(original, &segments(paths)?);
+    let local = numbers(original, &segments(paths)?);
     Ok(original
         .needed_segments(replayed)
-        .is_some_and(|mut numbers| numbers.all(|number| here.contains_key(&number))))
+        .is_some_and(|mut numbers| numbers.all(|number| local.contains_key(&number))))
 }
 
 /// Fetches WAL segments that a copy of the slot needs and that are missing here. They may have been
@@ -171,19 +171,19 @@ pub async fn fetch(
     original: &LeaderSlot,
     replayed: Lsn,
 ) -> anyhow::Result<Vec<String>> {
-    let here = numbers(original, &segments(paths)?);
+    let local = numbers(original, &segments(paths)?);
     let rows = leader.query("SELECT pg_ls_dir('pg_wal', true, false)", &[]).await?;
-    let there: Vec<String> = rows.iter().filter_map(|row| row.try_get(0).ok()).collect();
-    let there = numbers(original, &there);
+    let on_leader: Vec<String> = rows.iter().filter_map(|row| row.try_get(0).ok()).collect();
+    let on_leader = numbers(original, &on_leader);
     let needed = original.needed_segments(replayed).context("the position of the slot cannot be read")?;
-    let lacking: Vec<u64> = needed.filter(|number| !here.contains_key(number)).collect();
+    let missing: Vec<u64> = needed.filter(|number| !local.contains_key(number)).collect();
     anyhow::ensure!(
-        lacking.len() <= SEGMENTS,
-        "{} WAL segments are missing here that {} needs, and more than {SEGMENTS} are not fetched",
-        lacking.len(),
+        missing.len() <= MAX_SEGMENTS,
+        "{} WAL segments are missing here that {} needs, and more than {MAX_SEGMENTS} are not fetched",
+        missing.len(),
         original.name
     );
-    let names: Option<Vec<String>> = lacking.iter().map(|number| there.get(number).cloned()).collect();
+    let names: Option<Vec<String>> = missing.iter().map(|number| on_leader.get(number).cloned()).collect();
     let names = names.with_context(|| {
         format!("WAL is nowhere any more that {} needs (from …{} on)", original.name, original.segment)
     })?;
@@ -270,7 +270,7 @@ pub fn copy_slot(paths: &Paths, _proof: &Stopped, original: &LeaderSlot) -> io::
     files::sync_parent(&place)
 }
 
-/// Positions of the fields, with the expected magic number and version.
+/// Offsets of fields in the state file of a slot, with the expected magic number and version.
 const MAGIC: (usize, u32) = (0, 0x0105_1CA1);
 const CHECKSUM: usize = 4;
 const VERSION: (usize, u32) = (8, 5);
@@ -278,13 +278,13 @@ const LENGTH: usize = 200;
 const SYNCED: usize = 193;
 const FAILOVER: usize = 194;
 
-/// Returns the file with the mark. `None` if the version is unknown, the file is damaged, or the
-/// slot is not a failover slot.
+/// Returns the state file with the flag `synced` set. `None` if the version is unknown, the file is
+/// damaged, or the slot is not a failover slot.
 pub fn synced(state: &[u8]) -> Option<Vec<u8>> {
     let number = |at: usize| Some(u32::from_le_bytes(state.get(at..at + 4)?.try_into().ok()?));
     let known = number(MAGIC.0)? == MAGIC.1 && number(VERSION.0)? == VERSION.1 && state.len() == LENGTH;
-    let whole = number(CHECKSUM)? == crc32c(state.get(VERSION.0..)?);
-    if !known || !whole || *state.get(FAILOVER)? != 1 {
+    let is_intact = number(CHECKSUM)? == crc32c(state.get(VERSION.0..)?);
+    if !known || !is_intact || *state.get(FAILOVER)? != 1 {
         return None;
     }
     let mut marked = state.to_vec();
@@ -347,7 +347,7 @@ mod tests {
                 plugin: "pgoutput".to_owned(),
                 confirmed: Lsn(1 << 32),
                 segment: segment.to_owned(),
-                per_file: 256,
+                per_4gb: 256,
                 failover: false,
                 state: Vec::new(),
             };

@@ -29,12 +29,12 @@ pub async fn obstacle(
     session: Option<&PostgresSession>,
     server: &ConnectTarget,
 ) -> Option<String> {
-    let read = Program::new(paths.program("postgres"))
+    let program = Program::new(paths.program("postgres"))
         .args(["-C", "shared_preload_libraries"])
         .args(paths.server_arguments(&paths.conf()))
         .args(command_line.iter().map(|(name, value)| format!("--{name}={value}")))
         .in_c_locale();
-    let answer = match read.run(TIMEOUT).await {
+    let answer = match program.run(TIMEOUT).await {
         Ok(answer) => answer,
         Err(error) => {
             tracing::warn!("the configuration is not checked before the restart: {error}");
@@ -43,7 +43,7 @@ pub async fn obstacle(
     };
     if answer.code != Some(0) {
         return Some(
-            ConfigErrorMessage::read(&answer.errors()).map_or_else(|| answer.tail(), |complaint| complaint.0),
+            ConfigErrorMessage::read(&answer.errors()).map_or_else(|| answer.tail(), |message| message.0),
         );
     }
     let libraries = answer.text();
@@ -123,11 +123,11 @@ async fn missing_library(session: &PostgresSession, server: &ConnectTarget, want
 }
 
 /// Time limit for the test.
-const DRY_START: Duration = Duration::from_secs(15);
+const DRY_START_TIMEOUT: Duration = Duration::from_secs(15);
 /// Text in the log when the server has accepted its settings.
-const LOOKED_FOR_DATA: &str = "startup process";
+const SETTINGS_ACCEPTED: &str = "startup process";
 /// Minimum of `shared_buffers`, in blocks.
-const FEWEST_BUFFERS: f64 = 16.0;
+const MIN_BUFFERS: f64 = 16.0;
 
 /// Returns why the server would not start with `new`. Returns `None` if it also fails with `old`,
 /// because then the cause is the host or the test.
@@ -150,9 +150,9 @@ pub async fn refusal(paths: &Paths, old: &Conf, new: &Conf) -> Option<String> {
 }
 
 /// Starts the server once and returns its error about the settings.
-async fn start(paths: &Paths, conf: &Conf, in_force: &BTreeMap<String, String>) -> Option<String> {
-    let (of, wanted) = (paths.clone(), conf.clone());
-    let made = run_blocking(move || ScratchDir::make(&of, &wanted)).await;
+async fn start(paths: &Paths, conf: &Conf, current: &BTreeMap<String, String>) -> Option<String> {
+    let (owned, wanted) = (paths.clone(), conf.clone());
+    let made = run_blocking(move || ScratchDir::make(&owned, &wanted)).await;
     let scratch = match made {
         Ok(scratch) => scratch,
         Err(error) => {
@@ -161,7 +161,7 @@ async fn start(paths: &Paths, conf: &Conf, in_force: &BTreeMap<String, String>) 
         }
     };
     let data_directory = format!("data_directory={}", scratch.0.display());
-    let mut over = vec![
+    let mut overrides = vec![
         data_directory,
         "listen_addresses=".into(),
         // A relative path, so that it is never too long for a socket.
@@ -173,16 +173,16 @@ async fn start(paths: &Paths, conf: &Conf, in_force: &BTreeMap<String, String>) 
         "log_min_messages=warning".into(),
         "lc_messages=C".into(),
     ];
-    over.extend(memory(&conf.parameters, in_force));
+    overrides.extend(memory(&conf.parameters, current));
     let program = Program::new(paths.program("postgres"))
         .arg("-D")
         .arg(&scratch.0)
-        .args(over.iter().flat_map(|setting| ["-c", setting.as_str()]))
+        .args(overrides.iter().flat_map(|setting| ["-c", setting.as_str()]))
         .in_c_locale();
-    let said = program.run(DRY_START).await.ok().map(|output| output.errors());
+    let stderr = program.run(DRY_START_TIMEOUT).await.ok().map(|output| output.errors());
     let _ = run_blocking(move || scratch.remove()).await;
-    let said = said?;
-    let lines: Vec<&str> = said.lines().collect();
+    let stderr = stderr?;
+    let lines: Vec<&str> = stderr.lines().collect();
     // The server starts despite invalid lines in `pg_ident.conf`, but the users in them cannot log
     // in.
     if let Some(at) = lines.iter().position(|line| line.contains("pg_ident.conf")) {
@@ -190,33 +190,33 @@ async fn start(paths: &Paths, conf: &Conf, in_force: &BTreeMap<String, String>) 
         let why = lines.get(at.saturating_sub(usize::from(is_context))).copied().unwrap_or_default();
         return Some(format!("pg_ident.conf cannot be read: {}", why.trim_start_matches("LOG:").trim()));
     }
-    if said.contains(LOOKED_FOR_DATA) {
+    if stderr.contains(SETTINGS_ACCEPTED) {
         return None;
     }
     let usual = ["starting PostgreSQL", "listening on"];
-    let telling: Vec<&str> =
+    let relevant: Vec<&str> =
         lines.into_iter().filter(|line| !usual.iter().any(|word| line.contains(word))).collect();
-    let why = ConfigErrorMessage::read(&telling.join("\n"))?.0;
+    let why = ConfigErrorMessage::read(&relevant.join("\n"))?.0;
     // The running server may have changed the control file during the copy.
     (!why.contains("control file")).then_some(why)
 }
 
-/// The running server keeps its memory during the test, so test only the additional memory.
-fn memory(wanted: &BTreeMap<String, String>, in_force: &BTreeMap<String, String>) -> Vec<String> {
+/// Returns settings that test only the additional memory, because the running server keeps its own.
+fn memory(wanted: &BTreeMap<String, String>, current: &BTreeMap<String, String>) -> Vec<String> {
     let blocks = |of: &BTreeMap<String, String>| {
         of.get("shared_buffers").and_then(|value| quantity::in_unit(value, "8kB"))
     };
-    let more = blocks(wanted).map_or(0.0, |blocks_wanted| blocks_wanted - blocks(in_force).unwrap_or(0.0));
-    let mut over = vec![format!("shared_buffers={:.0}", more.max(FEWEST_BUFFERS))];
+    let more = blocks(wanted).map_or(0.0, |blocks_wanted| blocks_wanted - blocks(current).unwrap_or(0.0));
+    let mut overrides = vec![format!("shared_buffers={:.0}", more.max(MIN_BUFFERS))];
     // The running server may use all huge pages of the host.
-    let has_some = fs::read_to_string("/proc/meminfo").is_ok_and(|text| {
+    let has_huge_pages = fs::read_to_string("/proc/meminfo").is_ok_and(|text| {
         let total = text.lines().find_map(|line| line.strip_prefix("HugePages_Total:"));
         total.is_some_and(|total| total.trim() != "0")
     });
-    if has_some || wanted.get("huge_pages") == in_force.get("huge_pages") {
-        over.push("huge_pages=off".into());
+    if has_huge_pages || wanted.get("huge_pages") == current.get("huge_pages") {
+        overrides.push("huge_pages=off".into());
     }
-    over
+    overrides
 }
 
 /// Returns why the server could not make its sockets or its log. The test server has others.

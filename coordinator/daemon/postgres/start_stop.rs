@@ -97,8 +97,8 @@ pub async fn start(
     command_line: &BTreeMap<String, String>,
     still_leader: impl FnOnce() -> bool,
 ) -> Result<Postmaster, RunError> {
-    let wanted = paths.clone();
-    let log = run_blocking(move || prepare(&wanted, start))
+    let prepare_paths = paths.clone();
+    let log = run_blocking(move || prepare(&prepare_paths, start))
         .await
         .map_err(|source| prepare_error(&paths.data_dir, source))?;
     let mut program = Program::new(paths.program("postgres"))
@@ -108,8 +108,8 @@ pub async fn start(
         // The server changes to this directory anyway. Setting it now makes the process
         // recognisable at once.
         .in_dir(&paths.data_dir);
-    let quick = paths.clone();
-    if run_blocking(move || Ok(syncs_at_once(&quick))).await.unwrap_or_default() {
+    let sync_paths = paths.clone();
+    if run_blocking(move || Ok(syncs_at_once(&sync_paths))).await.unwrap_or_default() {
         program = program.arg(format!("--{SYNC_AT_ONCE}"));
     }
     let program = past_stale_pid_file(paths, program);
@@ -176,9 +176,9 @@ fn prepare(paths: &Paths, start: StartRole) -> io::Result<fs::File> {
 /// Waits until the server accepts connections. Fails at once if it ends.
 pub async fn wait_ready(paths: &Paths, postmaster: &Postmaster, deadline: Duration) -> Result<(), RunError> {
     let ready = async {
-        let mut quick_check = tokio::time::interval(POLL_INTERVAL);
+        let mut ticker = tokio::time::interval(POLL_INTERVAL);
         loop {
-            quick_check.tick().await;
+            ticker.tick().await;
             let status = PidFile::read(&paths.pid_file()).filter(|file| file.pid == postmaster.pid());
             if status.is_some_and(|file| file.status == "ready") {
                 return;
@@ -250,13 +250,13 @@ pub async fn stop(
 
 /// Returns when the postmaster is suspended by a signal, because it then ignores the shutdown.
 async fn wait_until_frozen(postmaster: &Postmaster) {
-    let mut quick_check = tokio::time::interval(POLL_INTERVAL);
+    let mut ticker = tokio::time::interval(POLL_INTERVAL);
     while !postmaster.is_frozen() {
-        quick_check.tick().await;
+        ticker.tick().await;
     }
 }
 
-/// Returns if the postmaster does not react to the shutdown. It should first write `stopping` to
+/// Returns only if the postmaster does not react to the shutdown. It should first write `stopping` to
 /// its PID file.
 async fn ignores_shutdown(paths: &Paths, postmaster: &Postmaster, stop: ShutdownMode) {
     let time_limit = match stop {
@@ -264,10 +264,10 @@ async fn ignores_shutdown(paths: &Paths, postmaster: &Postmaster, stop: Shutdown
         ShutdownMode::Fast | ShutdownMode::ForRestart => Duration::from_secs(3),
         ShutdownMode::Immediate => Duration::from_millis(500),
     };
-    let noted = async {
-        let mut quick_check = tokio::time::interval(POLL_INTERVAL);
+    let stopping = async {
+        let mut ticker = tokio::time::interval(POLL_INTERVAL);
         loop {
-            quick_check.tick().await;
+            ticker.tick().await;
             let file = paths.pid_file();
             // Read it in another thread, because the disk may hang.
             let read = run_blocking(move || Ok(PidFile::read(&file))).await.ok().flatten();
@@ -276,7 +276,7 @@ async fn ignores_shutdown(paths: &Paths, postmaster: &Postmaster, stop: Shutdown
             }
         }
     };
-    if tokio::time::timeout(time_limit, noted).await.is_ok() {
+    if tokio::time::timeout(time_limit, stopping).await.is_ok() {
         std::future::pending::<()>().await;
     }
 }

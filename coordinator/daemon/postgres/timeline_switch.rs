@@ -32,7 +32,8 @@ pub struct MissingSegment {
     size: u64,
 }
 
-/// Returns true if [`find`] is worth a look at the disk. A request for WAL always begins at a segment.
+/// Returns true if the standby may lack a segment; then [`find`] checks the disk. A request for WAL always
+/// begins at the start of a segment.
 pub fn may_be_stuck(standby: &StandbyStatus) -> bool {
     standby.received > standby.replayed
         && standby.received.0.is_multiple_of(MIN_SEGMENT_SIZE)

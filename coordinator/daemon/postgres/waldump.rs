@@ -58,7 +58,7 @@ pub async fn end_of_wal(
 /// Returns up to where a standby that starts now replays its own timeline from `pg_wal`. That can be far
 /// past the position in its control file. Returns that position if no more is known.
 pub async fn replay_end(paths: &Paths, control: &ControlFile) -> Lsn {
-    let (timeline, least) = control.minimum_replay_end();
+    let (timeline, minimum) = control.minimum_replay_end();
     let is_later =
         |name: &str| name.len() == 24 && name.get(..8) > Some(format!("{:08X}", timeline.0).as_str());
     // Postgres prefers the segments of a later timeline.
@@ -66,10 +66,10 @@ pub async fn replay_end(paths: &Paths, control: &ControlFile) -> Lsn {
         entries.flatten().any(|entry| is_later(&entry.file_name().to_string_lossy()))
     });
     if has_later {
-        return least;
+        return minimum;
     }
-    let end = end_on_timeline(paths, &ControlFile { timeline, ..control.clone() }, least).await;
-    end.ok().flatten().map_or(least, |end| end.max(least))
+    let end = end_on_timeline(paths, &ControlFile { timeline, ..control.clone() }, minimum).await;
+    end.ok().flatten().map_or(minimum, |end| end.max(minimum))
 }
 
 async fn end_on_timeline(

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use tokio::sync::oneshot;
 
 use crate::data_dir::approvals::{ApprovalError, StoredApproval, UNPROTECTED_TIME};
-use crate::data_dir::{DataDirError, approvals, approvals as book, audit as journal, list, purge};
+use crate::data_dir::{DataDirError, approvals, audit as audit_log, list, purge};
 use crate::jobs::purge::PurgeOrder;
 use crate::jobs::quarantine_worker::QuarantineTask;
 use crate::postgres::{Paths, run_blocking};
@@ -29,8 +29,8 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 
 impl CommandRunner {
     /// Handles `/approvals` and its sub-paths.
-    pub(super) async fn handle_approvals(&self, consultation: ApprovalCommand) -> CommandReply {
-        match consultation {
+    pub(super) async fn handle_approvals(&self, command: ApprovalCommand) -> CommandReply {
+        match command {
             ApprovalCommand::List => self.list().await,
             ApprovalCommand::Ask { by, act, object, reason } => {
                 self.add_request(by, &act, object, reason).await
@@ -41,19 +41,21 @@ impl CommandRunner {
 
     async fn list(&self) -> CommandReply {
         let paths = self.records.paths.clone();
-        let (kept, object) = match told(move || Ok((book::read(&paths)?, book::data_directory(&paths)))).await
-        {
-            Ok(read) => read,
-            Err(reply) => return reply,
-        };
-        let now = book::clocks();
-        let standing = |action: ProtectedAction| {
-            let (request, by, at) = book::valid_approval(&kept, action, &object, now.as_ref()?)?;
+        let (stored, object) =
+            match run_or_500(move || Ok((approvals::read(&paths)?, approvals::data_directory(&paths)))).await
+            {
+                Ok(read) => read,
+                Err(reply) => return reply,
+            };
+        let now = approvals::clocks();
+        let active_approval = |action: ProtectedAction| {
+            let (request, by, at) = approvals::valid_approval(&stored, action, &object, now.as_ref()?)?;
             let until = time(at.wall.saturating_add(UNPROTECTED_TIME.as_secs().cast_signed()));
             Some(json!({"by": [name(&request.requester), name(&by)], "until": until}))
         };
-        let rows: Vec<Value> = kept.iter().map(row).collect();
-        let (unprotected, lose) = (standing(ProtectedAction::Unprotect), standing(ProtectedAction::Lose));
+        let rows: Vec<Value> = stored.iter().map(row).collect();
+        let (unprotected, lose) =
+            (active_approval(ProtectedAction::Unprotect), active_approval(ProtectedAction::Lose));
         CommandReply::json(200, json!({"requests": rows, "unprotected": unprotected, "lose": lose}))
     }
 
@@ -70,8 +72,8 @@ impl CommandRunner {
             Err(reply) => return reply,
         };
         let (paths, who) = (self.records.paths.clone(), by.clone());
-        let (of, why) = (subject.clone(), reason.clone());
-        let done = told(move || Ok(book::add_request(&paths, of, level, who, why))).await;
+        let (owned, why) = (subject.clone(), reason.clone());
+        let done = run_or_500(move || Ok(approvals::add_request(&paths, owned, level, who, why))).await;
         let done = match done {
             Ok(done) => done,
             Err(reply) => return reply,
@@ -90,7 +92,7 @@ impl CommandRunner {
                 }
                 (
                     format!("waits, ticket {:032x}", request.ticket),
-                    CommandReply::json(202, row(&fresh(request))),
+                    CommandReply::json(202, row(&unapproved(request))),
                 )
             }
             Err(error) => (format!("denied: {error}"), denied(&error)),
@@ -111,15 +113,17 @@ impl CommandRunner {
         let subject = match (action, object) {
             (Some(action @ ProtectedAction::Purge), Some(entry)) => {
                 let level = self.required_approval(&entry).await?;
-                let object = book::describe_path(&purge::content(&self.records.quarantine.join(entry)));
+                let object = approvals::describe_path(&purge::content(&self.records.quarantine.join(entry)));
                 return Ok((ApprovalSubject { action, place: node(), object }, level));
             }
             (Some(ProtectedAction::Purge), None) => {
                 return Err(CommandReply::text(400, "object is missing: name the entry of the quarantine"));
             }
-            (Some(action @ (ProtectedAction::Unprotect | ProtectedAction::Lose)), None) => {
-                ApprovalSubject { action, place: node(), object: book::data_directory(&self.records.paths) }
-            }
+            (Some(action @ (ProtectedAction::Unprotect | ProtectedAction::Lose)), None) => ApprovalSubject {
+                action,
+                place: node(),
+                object: approvals::data_directory(&self.records.paths),
+            },
             (Some(action @ ProtectedAction::Forget), None) => {
                 let records = format!("the records of the cluster {}", status.scope);
                 ApprovalSubject { action, place: node(), object: records }
@@ -150,11 +154,11 @@ impl CommandRunner {
 
     /// Who must approve the deletion of a quarantine entry.
     async fn required_approval(&self, entry: &str) -> Result<ApprovalLevel, CommandReply> {
-        let (answer, said) = oneshot::channel();
+        let (answer, reply) = oneshot::channel();
         let quarantine_task = QuarantineTask::RequiredApproval { entry: entry.to_owned(), answer };
         let sent = self.quarantine_tasks.send(quarantine_task).await;
-        match said.await {
-            Ok(said) if sent.is_ok() => said.map_err(|why| CommandReply::text(409, why)),
+        match reply.await {
+            Ok(reply) if sent.is_ok() => reply.map_err(|why| CommandReply::text(409, why)),
             _ => Err(CommandReply::text(503, "the node is stopping; try again")),
         }
     }
@@ -223,15 +227,15 @@ impl CommandRunner {
         let Some(subject) = subject else {
             return denied(&ApprovalError::Denied(ApprovalDenial::OtherSubject));
         };
-        let given = Approval { ticket, subject: subject.clone(), by: by.clone(), words };
+        let answer = Approval { ticket, subject: subject.clone(), by: by.clone(), words };
         let paths = self.records.paths.clone();
-        let taken = told(move || {
-            Ok(match book::clocks() {
-                Some(now) => book::approve(&paths, given, &now),
+        let approved = run_or_500(move || {
+            Ok(match approvals::clocks() {
+                Some(now) => approvals::approve(&paths, answer, &now),
                 None => Err(ApprovalError::NoClock),
             })
         });
-        let (reason, outcome, reply) = match taken.await {
+        let (reason, outcome, reply) = match approved.await {
             Err(reply) => return reply,
             Ok(Err(error)) => {
                 let why = format!("denied: {error}");
@@ -291,17 +295,18 @@ impl CommandRunner {
         outcome: String,
     ) {
         let (me, paths) = (self.status.borrow().name.clone(), self.records.paths.clone());
-        let line = AuditEvent {
+        let event = AuditEvent {
             act: format!("{what} {act}"),
             who: name(by),
             what: subject.object.clone(),
             why,
             evidence: format!("role {:?}", by.role).to_lowercase(),
             outcome,
-            ..journal::new_event(me.as_str(), what, &paths)
+            ..audit_log::new_event(me.as_str(), what, &paths)
         };
-        let of = paths.clone();
-        let written = run_blocking(move || journal::append(&of, &line).map_err(std::io::Error::other)).await;
+        let log_paths = paths.clone();
+        let written =
+            run_blocking(move || audit_log::append(&log_paths, &event).map_err(std::io::Error::other)).await;
         if let Err(error) = written {
             tracing::error!("the audit log lacks a request or an approval: {error}");
         }
@@ -315,11 +320,11 @@ fn identity(caller: CallerIdentity) -> VerifiedUser {
     VerifiedUser { name: caller.name, automation: caller.automation, owner: caller.owner, role: caller.right }
 }
 
-fn name(of: &VerifiedUser) -> String {
-    of.name.clone().unwrap_or_else(|| "a user of the shared login".to_owned())
+fn name(user: &VerifiedUser) -> String {
+    user.name.clone().unwrap_or_else(|| "a user of the shared login".to_owned())
 }
 
-fn fresh(request: ApprovalRequest) -> StoredApproval {
+fn unapproved(request: ApprovalRequest) -> StoredApproval {
     StoredApproval { request, agreed: None }
 }
 
@@ -328,11 +333,11 @@ fn time(wall: i64) -> String {
 }
 
 /// The public fields of a request. Its confirmation words appear only in the node's log.
-fn row(kept: &StoredApproval) -> Value {
-    let request = &kept.request;
+fn row(stored: &StoredApproval) -> Value {
+    let request = &stored.request;
     let until = request.asked.wall.saturating_add(request.lasts.as_secs().cast_signed());
-    let waits = book::clocks().map(|now| approval::check_approval(request, None, &now));
-    let state = match (&kept.agreed, waits) {
+    let check = approvals::clocks().map(|now| approval::check_approval(request, None, &now));
+    let state = match (&stored.agreed, check) {
         (Some((by, at)), _) => format!("{} agreed at {}", name(by), time(at.wall)),
         (None, Some(Err(ApprovalDenial::Missing) | Ok(()))) => "waits".to_owned(),
         (None, Some(Err(denial))) => denial.to_string(),
@@ -371,7 +376,7 @@ fn denied(error: &ApprovalError) -> CommandReply {
     CommandReply::text(code, error.to_string())
 }
 
-async fn told<T: Send + 'static>(
+async fn run_or_500<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, DataDirError> + Send + 'static,
 ) -> Result<T, CommandReply> {
     run_blocking(move || work().map_err(std::io::Error::other))
@@ -428,10 +433,10 @@ impl RecordLocations {
     pub async fn audit(&self) -> CommandReply {
         let paths = self.paths.clone();
         read_records(move || {
-            let text = journal::read(&paths)?;
+            let text = audit_log::read(&paths)?;
             let breaks = audit::verify(&text, None).breaks;
             let breaks: Vec<String> = breaks.iter().map(ToString::to_string).collect();
-            let file = journal::path(&paths);
+            let file = audit_log::path(&paths);
             Ok(CommandReply::json(200, json!({"file": file, "journal": text, "breaks": breaks})))
         })
         .await

@@ -47,7 +47,7 @@ impl SecretTask {
                                 "the secret of the members was replaced: only the new one opens REST"
                             );
                         }
-                        self.take(secret).await;
+                        self.apply(secret).await;
                         known = Some(secret.clone());
                     }
                     Some(_) => {}
@@ -72,7 +72,7 @@ impl SecretTask {
         }
     }
 
-    async fn take(&self, secret: &Secret) {
+    async fn apply(&self, secret: &Secret) {
         self.client.set_secret(secret);
         let (file, text) = (self.file.clone(), secret.reveal().to_owned());
         let written =

@@ -71,30 +71,30 @@ impl CommandQueue {
             trial: self.trial,
             retries: self.retries,
         };
-        let mut open = JoinSet::new();
+        let mut running = JoinSet::new();
         loop {
             tokio::select! {
-                asked = self.inbox.recv() => match asked {
+                pending = self.inbox.recv() => match pending {
                     None => break,
-                    Some(asked) if is_for_the_node(&asked.command) => {
+                    Some(pending) if is_for_the_node(&pending.command) => {
                         // If the queue is full, the client gets an error. Waiting would block all
                         // other clients.
-                        let _ = self.to_node.try_send(asked);
+                        let _ = self.to_node.try_send(pending);
                     }
-                    Some(asked) => {
+                    Some(pending) => {
                         let runner = runner.clone();
-                        open.spawn(async move {
-                            let reply = runner.perform(asked.command).await;
+                        running.spawn(async move {
+                            let reply = runner.perform(pending.command).await;
                             // The client may have closed the connection. The command is still
                             // executed.
-                            let _ = asked.answer.send(reply);
+                            let _ = pending.answer.send(reply);
                         });
                     }
                 },
-                Some(_) = open.join_next() => {}
+                Some(_) = running.join_next() => {}
             }
         }
-        while open.join_next().await.is_some() {}
+        while running.join_next().await.is_some() {}
     }
 }
 
@@ -151,7 +151,7 @@ impl CommandRunner {
         match command {
             RestCommand::Quarantine(entry) => return self.records.quarantine(entry).await,
             RestCommand::Audit => return self.records.audit().await,
-            RestCommand::Consult(consultation) => return self.handle_approvals(consultation).await,
+            RestCommand::Consult(approval) => return self.handle_approvals(approval).await,
             _ => {}
         }
         // Use the current state of the store, because the watched view may be late.
@@ -181,9 +181,11 @@ impl CommandRunner {
     }
 
     async fn cancel_switchover(&self, view: ClusterView) -> CommandReply {
-        let Some(asked) = view.failover else { return CommandReply::text(404, "no switchover is scheduled") };
-        match self.dcs.clear_failover(Some(asked.revision)).await {
-            Ok(true) if asked.value.scheduled_at.is_some() => {
+        let Some(request) = view.failover else {
+            return CommandReply::text(404, "no switchover is scheduled");
+        };
+        match self.dcs.clear_failover(Some(request.revision)).await {
+            Ok(true) if request.value.scheduled_at.is_some() => {
                 CommandReply::text(200, "scheduled switchover deleted")
             }
             Ok(true) => CommandReply::text(
@@ -256,14 +258,14 @@ impl CommandRunner {
         let document = view.config.as_ref().map(|config| &config.value);
         let setting = |name: &str| document.and_then(|document| document.get(name));
         let is_on = setting("failsafe_mode").is_some_and(patch_config::is_on);
-        let wanted = match PromiseRequest::read(body) {
+        let request = match PromiseRequest::read(body) {
             // The last leader may not know yet that the mode was turned off.
-            Ok(wanted) if is_on || wanted.is_for_vote() => wanted,
+            Ok(request) if is_on || request.is_for_vote() => request,
             Err(why) if is_on => return CommandReply::text(400, why),
             _ => return CommandReply::text(502, ""),
         };
         let status = self.status.borrow().clone();
-        if wanted.is_older_than(status.postgres.server.as_ref().and_then(|server| server.timeline)) {
+        if request.is_older_than(status.postgres.server.as_ref().and_then(|server| server.timeline)) {
             return CommandReply::text(409, PromiseRefusal::Old.to_string());
         }
         let leads = || {
@@ -272,9 +274,9 @@ impl CommandRunner {
                 || (status.postgres.state == PostgresState::Running
                     && status.postgres.role == PostgresRole::Primary)
         };
-        match self.promises.give(&wanted, &view, status.settings.ttl, leads).await {
+        match self.promises.give(&request, &view, status.settings.ttl, leads).await {
             Ok(promise) => {
-                if !wanted.is_for_vote() {
+                if !request.is_for_vote() {
                     self.promises.store_slots(body);
                 }
                 CommandReply { lsn: position(&status), promise, ..CommandReply::text(200, "Accepted") }
@@ -295,9 +297,9 @@ fn position(status: &NodeStatus) -> Option<Lsn> {
 }
 
 fn unreachable_store(error: &StoreError) -> CommandReply {
-    let done = match error {
+    let advice = match error {
         StoreError::Unknown(_) => "look at the cluster before asking again",
         _ => "nothing was changed; ask again when the store answers",
     };
-    CommandReply::text(503, format!("{error}; {done}"))
+    CommandReply::text(503, format!("{error}; {advice}"))
 }

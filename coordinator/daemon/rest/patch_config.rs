@@ -88,8 +88,8 @@ impl ConfigTrial {
             (&one.parameters, &one.hba, &one.ident) == (&other.parameters, &other.hba, &other.ident)
         };
         let ([_, one], [_, other]) = (&primary, &standby);
-        let one_for_all = same(one, other);
-        for [old, new] in [primary, standby].into_iter().take(if one_for_all { 1 } else { 2 }) {
+        let roles_are_same = same(one, other);
+        for [old, new] in [primary, standby].into_iter().take(if roles_are_same { 1 } else { 2 }) {
             if same(&old, &new) {
                 continue;
             }
@@ -98,11 +98,11 @@ impl ConfigTrial {
             {
                 return Some(format!("{why}; nothing was changed"));
             }
-            let fitted = async |mut conf: Conf| {
-                let fitted = catalog.make_valid(&paths, &mut conf.parameters).await;
-                fitted.ok().map(|_| conf)
+            let validated = async |mut conf: Conf| {
+                let validated = catalog.make_valid(&paths, &mut conf.parameters).await;
+                validated.ok().map(|_| conf)
             };
-            let (old, new) = (fitted(old).await?, fitted(new).await?);
+            let (old, new) = (validated(old).await?, validated(new).await?);
             let refusal = match too_low_for_the_data(&after, &old, &new).await {
                 None => start_check::refusal(&paths, &old, &new).await,
                 found => found,

@@ -28,7 +28,7 @@ const SMOKE_TEST: Duration = Duration::from_secs(5);
 /// Interval between two checks of the candidates.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
-/// Later than any view. Only a new epoch decides then.
+/// A revision that no view reaches. With it, only a new epoch ends the wait for the result.
 const NEVER: Revision = Revision(i64::MAX);
 
 /// Words for the answers.
@@ -45,7 +45,7 @@ const SWITCHOVER: HandoverWords =
 const FAILOVER: HandoverWords =
     HandoverWords { noun: "failover", title: "Failover", past: "failed", past_title: "Failed" };
 
-/// Such a member would stop at its promotion.
+/// Reason for refusing a candidate with too low settings. It would stop at its promotion.
 const LOW_SETTINGS: &str = ": its settings, such as max_connections, are lower than the primary's, so restart it first (matriarchctl restart)";
 
 impl CommandRunner {
@@ -69,20 +69,20 @@ impl CommandRunner {
                 return CommandReply::text(412, format!("switchover is not possible: {lacking}"));
             }
         }
-        let asked = Failover {
+        let record = Failover {
             leader: request.leader,
             candidate: request.candidate,
             scheduled_at: request.scheduled_at.map(|(_, text)| text),
             reason: None,
         };
-        if !self.write(&asked, &view).await {
+        if !self.write(&record, &view).await {
             return CommandReply::text(503, "failed to write failover key into DCS");
         }
-        if asked.scheduled_at.is_some() {
+        if record.scheduled_at.is_some() {
             return CommandReply::text(202, format!("{} scheduled", action.title));
         }
         let end = tokio::time::Instant::now() + result_timeout(&view) + SMOKE_TEST;
-        let reply = self.wait_for_result(&view, &asked, action).await;
+        let reply = self.wait_for_result(&view, &record, action).await;
         let has_test = view
             .config
             .as_ref()
@@ -128,13 +128,13 @@ impl CommandRunner {
         }
     }
 
-    async fn write(&self, asked: &Failover, view: &ClusterView) -> bool {
+    async fn write(&self, record: &Failover, view: &ClusterView) -> bool {
         let guard = view.failover.as_ref().map(|failover| failover.revision);
-        match self.dcs.write_failover(asked, guard).await {
+        match self.dcs.write_failover(record, guard).await {
             Ok(written) => written,
             // The write may have succeeded, so read the store.
             Err(StoreError::Unknown(_)) => match self.dcs.load().await {
-                Ok(view) => view.failover.is_some_and(|failover| failover.value == *asked),
+                Ok(view) => view.failover.is_some_and(|failover| failover.value == *record),
                 Err(_) => false,
             },
             Err(error) => {
@@ -152,15 +152,15 @@ impl CommandRunner {
         action: HandoverWords,
     ) -> Result<(), &'static str> {
         let mut why = "";
-        let mut asked = JoinSet::new();
+        let mut queries = JoinSet::new();
         for url in members.into_iter().filter_map(|member| member.api_url) {
             let client = self.client.clone();
-            asked.spawn(async move {
+            queries.spawn(async move {
                 let answer = client.ask("GET", &url, None, CANDIDATE_TIMEOUT).await.ok()?;
                 PeerAnswer::read(&answer.json()?)
             });
         }
-        while let Some(answer) = asked.join_next().await {
+        while let Some(answer) = queries.join_next().await {
             let Ok(Some(peer)) = answer else { continue };
             if peer.limits.low_settings && action == SWITCHOVER {
                 why = LOW_SETTINGS;
@@ -193,17 +193,18 @@ impl CommandRunner {
         request: &HandoverRequest,
     ) -> Option<String> {
         let leader = view.leader.as_ref().map(|leader| &leader.name)?;
-        let there = self.answer(view.members.get(leader)?).await?.logical_slots?;
+        let leader_slots = self.answer(view.members.get(leader)?).await?.logical_slots?;
         // Slots may have been created after the view was read.
         let known = self.seen.borrow().view.clone();
         let view = known.as_deref().unwrap_or(view);
-        let meant = |name: &&NodeName| {
+        let is_candidate = |name: &&NodeName| {
             *name != leader && request.candidate.as_deref().is_none_or(|candidate| candidate == name.as_str())
         };
         let mut texts = Vec::new();
-        for name in view.members.keys().filter(meant) {
+        for name in view.members.keys().filter(is_candidate) {
             let Some(answer) = self.answer(view.members.get(name)?).await.filter(may_lead) else { continue };
-            let lacking = missing_on_member(cluster, view, Some(&there), answer.logical_slots.as_ref());
+            let lacking =
+                missing_on_member(cluster, view, Some(&leader_slots), answer.logical_slots.as_ref());
             if lacking.is_empty() {
                 return None;
             }
@@ -220,21 +221,21 @@ impl CommandRunner {
     async fn wait_for_result(
         &self,
         before: &ClusterView,
-        asked: &Failover,
+        record: &Failover,
         action: HandoverWords,
     ) -> CommandReply {
         let time_limit = result_timeout(before);
         let unknown = || {
             let open =
                 self.seen.borrow().view.as_ref().is_some_and(|view| {
-                    view.failover.as_ref().is_some_and(|failover| failover.value == *asked)
+                    view.failover.as_ref().is_some_and(|failover| failover.value == *record)
                 });
-            let stands =
+            let note =
                 if open { ": the request stands, and is carried out when the leader is ready" } else { "" };
-            CommandReply::text(503, format!("{} status unknown{stands}", action.title))
+            CommandReply::text(503, format!("{} status unknown{note}", action.title))
         };
         let outcome = tokio::time::timeout(time_limit, async {
-            let mut watch = HandoverWatch::new(before, asked.candidate.as_deref(), action);
+            let mut watch = HandoverWatch::new(before, record.candidate.as_deref(), action);
             // The watched view may not show our write yet, so read the store.
             if let Ok(view) = self.dcs.load().await {
                 watch.written = view.revision;
@@ -282,13 +283,13 @@ fn candidates(
     let chosen = |wanted: &dyn Fn(&NodeName) -> bool| -> Vec<Member> {
         view.members.iter().filter(|(name, _)| wanted(name)).map(|(_, member)| member.clone()).collect()
     };
-    let (members, complaint) = if synchronous {
+    let (members, problem) = if synchronous {
         (chosen(&|name| in_sync(view, name.as_str())), "can not find sync_standby")
     } else {
         (chosen(&|name| Some(name) != leader), "cluster does not have members except leader")
     };
     if members.is_empty() {
-        return Err(format!("{} is not possible: {complaint}", action.noun));
+        return Err(format!("{} is not possible: {problem}", action.noun));
     }
     Ok(members)
 }

@@ -62,8 +62,8 @@ impl LocalConnection {
         let (postgresql, running) = (&node.postgresql, PidFile::read(&paths.pid_file()));
         let listen = &postgresql.listen;
         let port = running.as_ref().and_then(|file| file.port).unwrap_or(listen.port);
-        let elsewhere = |host: &String| host != "*" && !listen.addresses.contains(host);
-        let host = running.as_ref().and_then(|file| file.listen.clone()).filter(elsewhere);
+        let is_unlisted = |host: &String| host != "*" && !listen.addresses.contains(host);
+        let host = running.as_ref().and_then(|file| file.listen.clone()).filter(is_unlisted);
         let socket_dir = running.and_then(|file| file.socket_dir).filter(|dir| dir.starts_with('/'));
         let socket = socket_dir.or_else(|| socket_directory(postgres)).filter(|_| postgresql.use_unix_socket);
         let mut address = postgresql.connect_address.clone();
@@ -258,9 +258,9 @@ impl Settings {
             let passfile = target.login.password.is_some().then_some(self.paths.pgpass.as_path());
             // The other cluster may have a member with the same name. A slash makes the name
             // unique.
-            let named =
+            let configured =
                 self.cluster.standby_cluster.as_ref().and_then(|remote| remote.application_name.clone());
-            let name = match (&upstream.member, named) {
+            let name = match (&upstream.member, configured) {
                 (Some(_), _) => self.node.name.to_string(),
                 (None, Some(name)) => name,
                 (None, None) => format!("{}/{}", self.node.scope, self.node.name),
@@ -277,8 +277,8 @@ impl Settings {
         // All members use the archive of the other cluster (P271). Only the leader uses its other
         // recovery settings, such as the delay and the cleanup command.
         let leads = upstream.is_some_and(|upstream| upstream.member.is_none());
-        let theirs = self.postgres.recovery.standby_leader.clone();
-        recovery.extend(theirs.into_iter().filter(|(name, _)| leads || name == "restore_command"));
+        let of_leader = self.postgres.recovery.standby_leader.clone();
+        recovery.extend(of_leader.into_iter().filter(|(name, _)| leads || name == "restore_command"));
         conf.recovery = Some(conf::recovery_settings(followed, &recovery, self.version));
         (conf, raised)
     }
@@ -320,7 +320,7 @@ pub fn login(credentials: &Credentials) -> PostgresLogin {
     }
 }
 
-/// The keys of ports that are already in use.
+/// Returns the key and the address of each port that is already in use.
 pub fn ports_in_use(node: &NodeConfig) -> Vec<(&'static str, String)> {
     let rest = &node.restapi.listen;
     let server = &node.postgresql.listen;
@@ -338,11 +338,12 @@ pub fn ports_in_use(node: &NodeConfig) -> Vec<(&'static str, String)> {
         .collect()
 }
 
+/// Formats `host:port`, with brackets around an IPv6 address.
 pub fn shown(host: &str, port: u16) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
-/// How to protect REST.
+/// The advice for a REST API that needs no login.
 pub const WAY_OUT: &str = "set restapi.authentication on every member";
 
 /// Why REST accepts changes without a login. `None` if a login is required.

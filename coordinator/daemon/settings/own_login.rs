@@ -21,10 +21,10 @@ pub fn refusal(settings: &Settings, conf: &Conf, alone: bool) -> Option<String> 
         true => vec![None],
         false => sources(&target.host, target.port).into_iter().map(Some).collect(),
     };
-    let out = |address: Option<IpAddr>| {
+    let is_rejected = |address: Option<IpAddr>| {
         rejects(&conf.hba, &RequiredLogin { address, database: Some(&target.database), role })
     };
-    if !addresses.is_empty() && addresses.iter().all(|address| out(*address)) {
+    if !addresses.is_empty() && addresses.iter().all(|address| is_rejected(*address)) {
         let line = match addresses.first().copied().flatten() {
             Some(address) => format!(
                 "host all {role} {address}/{} scram-sha-256",
@@ -36,9 +36,9 @@ pub fn refusal(settings: &Settings, conf: &Conf, alone: bool) -> Option<String> 
             "postgresql.pg_hba does not let {role} in, the role of matriarch itself: add a line such as \"{line}\""
         ));
     }
-    let streams =
+    let allows_standbys =
         alone || conf.hba.iter().any(|lines| lines.contains("replication") || lines.contains("include"));
-    (!streams).then(|| {
+    (!allows_standbys).then(|| {
         format!(
             "postgresql.pg_hba lets no standby in: add a line such as \"host replication {replication} 10.0.0.0/8 \
              scram-sha-256\""

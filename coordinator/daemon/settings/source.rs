@@ -72,7 +72,7 @@ impl ConfigSource {
     }
 
     /// Applies reloaded settings, passwords and certificates to the REST server and the HTTP
-    /// client. Returns the new port of the server if its address has changed.
+    /// client. Returns the new socket of the server if its address has changed.
     ///
     /// # Errors
     /// Why the old settings stay.
@@ -135,23 +135,23 @@ pub fn keep_fixed_settings(before: &NodeConfig, node: &mut NodeConfig) -> Vec<St
     }
     let (old, new) = (&before.postgresql, &mut node.postgresql);
     let moved = new.data_dir != old.data_dir;
-    let mut places = Vec::new();
+    let mut changed_keys = Vec::new();
     if moved {
-        places.push("data_dir");
+        changed_keys.push("data_dir");
         new.data_dir.clone_from(&old.data_dir);
         // The defaults of these paths depend on the data directory.
         new.pgpass.clone_from(&old.pgpass);
         node.matriarch.quarantine_dir.clone_from(&before.matriarch.quarantine_dir);
         node.matriarch.recorder.dir.clone_from(&before.matriarch.recorder.dir);
     } else if new.conf.config_dir != old.conf.config_dir {
-        places.push("config_dir");
+        changed_keys.push("config_dir");
     }
     if new.conf.config_base_name != old.conf.config_base_name {
-        places.push("config_base_name");
+        changed_keys.push("config_base_name");
     }
     new.conf.config_dir.clone_from(&old.conf.config_dir);
     new.conf.config_base_name.clone_from(&old.conf.config_base_name);
-    refused.extend(places.into_iter().map(|key| {
+    refused.extend(changed_keys.into_iter().map(|key| {
         format!(
             "postgresql.{key} cannot change while the daemon runs: the old one stays in force until the daemon is restarted"
         )
@@ -161,7 +161,7 @@ pub fn keep_fixed_settings(before: &NodeConfig, node: &mut NodeConfig) -> Vec<St
     refused
 }
 
-/// Keeps the log that is open. Only the level and the repeated reasons can change.
+/// Keeps the log that is open. Only `level` and `deduplicate_heartbeat_logs` can change.
 fn keep_log(before: &NodeConfig, node: &mut NodeConfig) -> Option<String> {
     let (level, deduplicate_heartbeats) = (node.log.level, node.log.deduplicate_heartbeats);
     let kept = LogConfig { level, deduplicate_heartbeats, ..before.log.clone() };
@@ -190,43 +190,44 @@ fn keep_store(before: &NodeConfig, node: &mut NodeConfig) -> Option<String> {
             "the file names another store: the old one is used until the daemon is restarted".to_owned(),
         );
     }
-    let (Some(StoreConfig::Raft(was)), Some(StoreConfig::Raft(is))) = (&before.store, &node.store) else {
+    let (Some(StoreConfig::Raft(old_raft)), Some(StoreConfig::Raft(new_raft))) = (&before.store, &node.store)
+    else {
         return None;
     };
-    let kept = with_new_password(was, is);
-    if kept == *is {
+    let kept = with_new_password(old_raft, new_raft);
+    if kept == *new_raft {
         return None;
     }
-    let keys = changed(&kept, is);
+    let message = describe_changes(&kept, new_raft);
     node.store = Some(StoreConfig::Raft(kept));
-    Some(keys)
+    Some(message)
 }
 
 /// The store settings as opened, with the new password and certificates. A running member can
 /// change these.
-fn with_new_password(was: &RaftConfig, is: &RaftConfig) -> RaftConfig {
-    if was.self_addr.is_none() {
-        return was.clone();
+fn with_new_password(old: &RaftConfig, new: &RaftConfig) -> RaftConfig {
+    if old.self_addr.is_none() {
+        return old.clone();
     }
     RaftConfig {
-        password: is.password.clone(),
-        old_password: is.old_password.clone(),
-        password_file: is.password_file.clone().filter(|_| is.data_dir == was.data_dir),
-        tls: is.tls.clone(),
-        ..was.clone()
+        password: new.password.clone(),
+        old_password: new.old_password.clone(),
+        password_file: new.password_file.clone().filter(|_| new.data_dir == old.data_dir),
+        tls: new.tls.clone(),
+        ..old.clone()
     }
 }
 
 /// Names the changed keys of section `raft`, and how to apply them.
-fn changed(was: &RaftConfig, is: &RaftConfig) -> String {
+fn describe_changes(old: &RaftConfig, new: &RaftConfig) -> String {
     let keys = [
-        ("self_addr", was.self_addr != is.self_addr),
-        ("bind_addr", was.bind_addr != is.bind_addr),
-        ("partner_addrs", was.partner_addrs != is.partner_addrs),
-        ("data_dir", was.data_dir != is.data_dir),
-        ("password", (&was.password, &was.old_password) != (&is.password, &is.old_password)),
-        ("certificates", was.tls != is.tls),
-        ("timeouts", (was.min_timeout, was.max_timeout) != (is.min_timeout, is.max_timeout)),
+        ("self_addr", old.self_addr != new.self_addr),
+        ("bind_addr", old.bind_addr != new.bind_addr),
+        ("partner_addrs", old.partner_addrs != new.partner_addrs),
+        ("data_dir", old.data_dir != new.data_dir),
+        ("password", (&old.password, &old.old_password) != (&new.password, &new.old_password)),
+        ("certificates", old.tls != new.tls),
+        ("timeouts", (old.min_timeout, old.max_timeout) != (new.min_timeout, new.max_timeout)),
     ];
     let keys: Vec<&str> = keys.into_iter().filter(|(_, differs)| *differs).map(|(key, _)| key).collect();
     let members = match keys.contains(&"partner_addrs") {

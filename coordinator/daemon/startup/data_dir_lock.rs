@@ -83,23 +83,23 @@ fn rename_former_quarantine(paths: &Paths, quarantine: &Path) -> std::io::Result
 /// # Errors
 /// If a directory is partly moved and the move cannot be finished. Postgres must not start on it.
 pub async fn clean_up(paths: &Paths, quarantine: &Path, me: &NodeName) -> anyhow::Result<()> {
-    let (of, quarantine, me) = (paths.clone(), quarantine.to_owned(), me.to_string());
+    let (owned, quarantine, me) = (paths.clone(), quarantine.to_owned(), me.to_string());
     let moved = run_blocking(move || {
-        rename_former_quarantine(&of, &quarantine)?;
-        data_dir::audit::warn_if_damaged(&of);
-        data_dir::audit::complete_interrupted(&of, &quarantine, &me).map_err(std::io::Error::other)
+        rename_former_quarantine(&owned, &quarantine)?;
+        data_dir::audit::warn_if_damaged(&owned);
+        data_dir::audit::complete_interrupted(&owned, &quarantine, &me).map_err(std::io::Error::other)
     })
     .await;
     for entry in moved.context("finishing the interrupted move of a data directory into the quarantine")? {
         tracing::warn!("an interrupted move of a data directory was finished: it is in {}", entry.display());
     }
-    let of = paths.clone();
-    let left = run_blocking(move || {
+    let owned = paths.clone();
+    let removed = run_blocking(move || {
         // The file contains a password.
-        files::remove(&initdb::password_file(&of))?;
-        data_dir::discard_leftovers(&of).map_err(std::io::Error::other)
+        files::remove(&initdb::password_file(&owned))?;
+        data_dir::discard_leftovers(&owned).map_err(std::io::Error::other)
     });
-    if let Err(error) = left.await {
+    if let Err(error) = removed.await {
         // A later initdb or clone tries again.
         tracing::warn!("what an interrupted initdb or clone left stays for now: {}", error_chain(&error));
     }

@@ -34,14 +34,14 @@ pub struct EarlyRest {
     retries: Retries,
     /// True if a server runs here that matriarch does not manage yet.
     is_new: bool,
-    /// The open port of the daemon before.
+    /// The open port of the previous daemon.
     port: Option<TcpListener>,
 }
 
 impl EarlyRest {
     /// Returns the server, and the commands that it will receive.
-    pub fn new(found: &StartupChecks, retries: &Retries) -> (Self, mpsc::Receiver<PendingCommand>) {
-        let StartupChecks { node, paths, is_new, rest_port, .. } = found;
+    pub fn new(checks: &StartupChecks, retries: &Retries) -> (Self, mpsc::Receiver<PendingCommand>) {
+        let StartupChecks { node, paths, is_new, rest_port, .. } = checks;
         let unknown = NodeStatus::unknown(node.scope.clone(), node.name.clone());
         let (to_node, inbox) = mpsc::channel(8);
         let rest = Self {

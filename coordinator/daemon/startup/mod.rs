@@ -65,12 +65,12 @@ pub async fn run(path: Option<&Path>) -> anyhow::Result<i32> {
         "Postgres does not run as root, so matriarch does not either: start it with systemctl, or with sudo -u postgres"
     );
     loaded.warnings.extend(config::readable_files(path));
-    let elsewhere = loaded.node.log.dir.is_some();
+    let logs_to_file = loaded.node.log.dir.is_some();
     let log = log::start(&loaded.node.log)?;
     let ended = run_daemon(loaded, source).await.or_else(|error| {
         tracing::error!(target: log::CRITICAL, "{error:#}");
         // Also print the error to stderr, where the operator sees it first.
-        if elsewhere { Err(error) } else { Ok(1) }
+        if logs_to_file { Err(error) } else { Ok(1) }
     });
     log.flush();
     ended
@@ -90,17 +90,17 @@ async fn run_daemon(loaded: LoadedConfig, source: ConfigSource) -> anyhow::Resul
     let catalog = ParameterCatalog::read(&paths).await?;
     let signals = systemd::listen()?;
 
-    let _alone = data_dir_lock::lock(&paths)?;
+    let _lock = data_dir_lock::lock(&paths)?;
     data_dir_lock::clean_up(&paths, &node.matriarch.quarantine_dir, &node.name).await?;
-    let post = FencerLaunch::new(&paths).context("finding the folder of this program")?;
-    let rest_port = run_blocking(move || Ok(rest_port::inherited_listener(&post))).await?;
+    let launch = FencerLaunch::new(&paths).context("finding the folder of this program")?;
+    let rest_port = run_blocking(move || Ok(rest_port::inherited_listener(&launch))).await?;
 
-    let (known, _) = ClusterConfig::from_document(&source::cached_document(&paths).unwrap_or_default());
+    let (cached, _) = ClusterConfig::from_document(&source::cached_document(&paths).unwrap_or_default());
     let is_new = crate::node::takeover::is_new(&paths, &node.scope);
     if is_new {
         tracing::info!("Postgres runs here already: it goes on as it is until this node can lead with it");
     }
-    let grace = (!known.pause && !is_new).then(|| known.ttl.min(FIRST_ANSWER_TIMEOUT));
+    let grace = (!cached.pause && !is_new).then(|| cached.ttl.min(FIRST_ANSWER_TIMEOUT));
     let retries = Retries::default();
     let connection = match StoreConnection::open(&node, &paths) {
         Ok(connection) => connection,
@@ -111,7 +111,7 @@ async fn run_daemon(loaded: LoadedConfig, source: ConfigSource) -> anyhow::Resul
             return Err(error.into());
         }
     };
-    let found = StartupChecks {
+    let checks = StartupChecks {
         node,
         connection: connection.clone(),
         paths,
@@ -123,7 +123,7 @@ async fn run_daemon(loaded: LoadedConfig, source: ConfigSource) -> anyhow::Resul
         signals,
         source,
     };
-    let ended = with_store(found, retries).await;
+    let ended = with_store(checks, retries).await;
     connection.close().await;
     ended
 }
@@ -143,8 +143,8 @@ struct StartupChecks {
     source: ConfigSource,
 }
 
-async fn with_store(mut found: StartupChecks, retries: Retries) -> anyhow::Result<i32> {
-    let Some((dcs, view)) = wait_for_store::wait(&mut found, &retries).await? else { return Ok(0) };
+async fn with_store(mut checks: StartupChecks, retries: Retries) -> anyhow::Result<i32> {
+    let Some((dcs, view)) = wait_for_store::wait(&mut checks, &retries).await? else { return Ok(0) };
     let StartupChecks {
         node,
         connection,
@@ -156,7 +156,7 @@ async fn with_store(mut found: StartupChecks, retries: Retries) -> anyhow::Resul
         signals,
         mut source,
         ..
-    } = found;
+    } = checks;
     let client = RestClient::new(&api::client::ClientSettings::for_peers(&node.ctl))?;
     if rest_port.is_none() {
         refuse_duplicate(&node, &view, &client).await?;
@@ -168,7 +168,7 @@ async fn with_store(mut found: StartupChecks, retries: Retries) -> anyhow::Resul
         bail!("Can't start; {}: {}", shared.cause, shared.way_out);
     }
 
-    let (cluster, warned) = cluster_settings(&node, &view, source::cached_document(&paths).as_ref());
+    let (cluster, warnings) = cluster_settings(&node, &view, source::cached_document(&paths).as_ref());
     let settings = Arc::new(Settings::new(node.clone(), Arc::new(cluster), version));
     log_warnings(&settings);
     dcs.set_timeout(settings.cluster.retry_timeout);
@@ -194,17 +194,17 @@ async fn with_store(mut found: StartupChecks, retries: Retries) -> anyhow::Resul
     };
     let RestHandle { status, inbox, quarantine_worker, refresh, end, serving } =
         rest_parts.start(&mut source, &mut background, &retries)?;
-    let members = member_secret::SecretTask {
+    let secret_task = member_secret::SecretTask {
         dcs: dcs.clone(),
         seen: seen.clone(),
         client: client.clone(),
         file: settings.paths.beside(config::SECRET_FILE),
         retries: retries.clone(),
     };
-    background.spawn(members.run());
+    background.spawn(secret_task.run());
     let flags = Arc::clone(&lease.flags);
     let parts = NodeParts {
-        config: Configuration::new(settings, source, catalog, warned),
+        config: Configuration::new(settings, source, catalog, warnings),
         store: StoreAccess::new(dcs, seen, connection),
         lease,
         decisions: Decisions::new(saved_memory, recorder),
@@ -432,7 +432,7 @@ fn cluster_settings(
     let stored = view.config.as_ref().map(|config| config.value.clone()).filter(serde_json::Value::is_object);
     let document = stored.or_else(|| cached.cloned()).unwrap_or_else(|| node.first_document());
     let (cluster, mut problems) = match cached {
-        Some(kept) => ClusterConfig::from_document_since(&document, kept),
+        Some(previous) => ClusterConfig::from_document_since(&document, previous),
         None => ClusterConfig::from_document(&document),
     };
     problems.extend(node.store.as_ref().and_then(|store| cluster.short_ttl(store)));

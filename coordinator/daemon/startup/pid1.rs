@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 /// The signals that are forwarded to the daemon, as in Patroni.
-const PASSED_ON: [Signal; 7] =
+const FORWARDED: [Signal; 7] =
     [Signal::HUP, Signal::QUIT, Signal::USR1, Signal::USR2, Signal::INT, Signal::ABORT, Signal::TERM];
 
 /// Returns true if this is the first process.
@@ -27,11 +27,11 @@ pub fn run() -> anyhow::Result<i32> {
     runtime.block_on(async {
         let (sender, mut receiver) = mpsc::channel(16);
         let mut listening = JoinSet::new();
-        for passed in PASSED_ON {
-            let mut came = signal(SignalKind::from_raw(passed.as_raw()))?;
+        for kind in FORWARDED {
+            let mut stream = signal(SignalKind::from_raw(kind.as_raw()))?;
             let sender = sender.clone();
             listening.spawn(async move {
-                while came.recv().await.is_some() && sender.send(passed).await.is_ok() {}
+                while stream.recv().await.is_some() && sender.send(kind).await.is_ok() {}
             });
         }
         let mut children = signal(SignalKind::child())?;
@@ -46,7 +46,7 @@ pub fn run() -> anyhow::Result<i32> {
             tokio::select! {
                 _ = children.recv() => {}
                 // An error means that the daemon has just ended. The next round reaps it.
-                Some(passed) = receiver.recv() => drop(kill_process(daemon, passed)),
+                Some(kind) = receiver.recv() => drop(kill_process(daemon, kind)),
             }
         }
     })

@@ -28,18 +28,18 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 const STOP: &str = "stop Postgres, which takes writes without a lease";
 
 /// Waits for the store. `None` if the daemon is stopped meanwhile. A running primary is stopped
-/// after `found.grace`, because the end of its lease is unknown.
+/// after `checks.grace`, because the end of its lease is unknown.
 ///
 /// # Errors
 /// If the store refuses this node permanently.
 pub(super) async fn wait(
-    found: &mut super::StartupChecks,
+    checks: &mut super::StartupChecks,
     retries: &Retries,
 ) -> anyhow::Result<Option<(Dcs, ClusterView)>> {
-    let (paths, grace) = (found.paths.clone(), found.grace);
-    let (rest, mut inbox) = EarlyRest::new(found, retries);
-    let keys = ClusterKeys::new(&found.node.namespace, &found.node.scope);
-    let mut trying = std::pin::pin!(keep_trying(&keys, found.connection.clone(), &rest));
+    let (paths, grace) = (checks.paths.clone(), checks.grace);
+    let (rest, mut inbox) = EarlyRest::new(checks, retries);
+    let keys = ClusterKeys::new(&checks.node.namespace, &checks.node.scope);
+    let mut trying = std::pin::pin!(keep_trying(&keys, checks.connection.clone(), &rest));
     let mut serving = std::pin::pin!(rest.serve());
     let mut demoting = std::pin::pin!(async {
         match grace {
@@ -65,16 +65,16 @@ pub(super) async fn wait(
                 continue;
             }
             never = &mut serving => match never {},
-            Some(asked) = inbox.recv() => {
-                if asked.command != RestCommand::Reload {
+            Some(pending) = inbox.recv() => {
+                if pending.command != RestCommand::Reload {
                     let why = "this node waits for the store: matriarchctl why says what to do";
                     // The client may have closed the connection.
-                    let _ = asked.answer.send(CommandReply::text(503, why));
+                    let _ = pending.answer.send(CommandReply::text(503, why));
                     continue;
                 }
-                Some(asked.answer)
+                Some(pending.answer)
             }
-            signal = found.signals.recv() => {
+            signal = checks.signals.recv() => {
                 if signal != Some(Signal::Reload) {
                     if grace.is_some() {
                         stop_primary(&paths, "the daemon ends and cannot hand over", retries).await;
@@ -84,8 +84,8 @@ pub(super) async fn wait(
                 None
             }
         };
-        let done = reload(found);
-        trying.set(keep_trying(&keys, found.connection.clone(), &rest));
+        let done = reload(checks);
+        trying.set(keep_trying(&keys, checks.connection.clone(), &rest));
         if let Some(reply) = reply {
             let _ = reply.send(match done {
                 Ok(()) => CommandReply::text(202, "reload scheduled"),
@@ -96,11 +96,11 @@ pub(super) async fn wait(
 }
 
 /// Reads the configuration again, for corrected addresses and passwords of the store.
-fn reload(found: &mut super::StartupChecks) -> Result<(), String> {
-    let node = found.source.reload(&found.node)?;
-    match (&found.connection, &node.store) {
+fn reload(checks: &mut super::StartupChecks) -> Result<(), String> {
+    let node = checks.source.reload(&checks.node)?;
+    match (&checks.connection, &node.store) {
         (StoreConnection::Network(_), Some(store @ StoreConfig::Etcd(_))) => {
-            found.connection = StoreConnection::Network(Box::new(store.clone()));
+            checks.connection = StoreConnection::Network(Box::new(store.clone()));
         }
         (connection, _) => {
             if let Err(error) = connection.reload(&node) {
@@ -108,7 +108,7 @@ fn reload(found: &mut super::StartupChecks) -> Result<(), String> {
             }
         }
     }
-    found.node = Arc::new(node);
+    checks.node = Arc::new(node);
     tracing::info!("configuration reloaded");
     Ok(())
 }
@@ -190,13 +190,13 @@ async fn try_once(
 pub async fn stop_primary(paths: &Paths, why: &str, retries: &Retries) {
     let mut is_logged = false;
     loop {
-        let of = paths.clone();
+        let owned = paths.clone();
         let found = run_blocking(move || {
-            let head = controldata::head(&of.data_dir);
+            let head = controldata::head(&owned.data_dir);
             let primary = head.is_none_or(|head| head.state == DbState::InProduction);
-            let found = process::find(&of).map_err(std::io::Error::other)?;
+            let found = process::find(&owned).map_err(std::io::Error::other)?;
             Ok(match found {
-                FoundProcesses::Running(postmaster) if primary && !of.standby_signal().exists() => {
+                FoundProcesses::Running(postmaster) if primary && !owned.standby_signal().exists() => {
                     Some(postmaster)
                 }
                 _ => None,

@@ -69,7 +69,7 @@ impl Dcs {
         leader: &Leader,
         sync: Option<&Versioned<SyncState>>,
     ) -> Result<bool, StoreError> {
-        let (key, record) = (self.path(&RecordKey::Leader), self.path(&RecordKey::Sync));
+        let (key, sync_key) = (self.path(&RecordKey::Leader), self.path(&RecordKey::Sync));
         let mut txn = Txn {
             when: vec![
                 Condition::Value(key.clone(), leader.name.to_string()),
@@ -80,8 +80,8 @@ impl Dcs {
             read: None,
         };
         if let Some(sync) = sync {
-            txn.when.push(Condition::Modified(record.clone(), sync.revision.0));
-            txn.then.push(Write::Put { key: record, value: json::sync_text(&sync.value), lease: 0 });
+            txn.when.push(Condition::Modified(sync_key.clone(), sync.revision.0));
+            txn.then.push(Write::Put { key: sync_key, value: json::sync_text(&sync.value), lease: 0 });
         }
         Ok(self.commit(&txn).await?.held)
     }

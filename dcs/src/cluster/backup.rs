@@ -16,7 +16,7 @@ const FORMAT: &str = "matriarch store dump";
 /// The version of the backup format.
 const VERSION: u32 = 1;
 /// Maximum number of records in a transaction. etcd allows 128 operations by default.
-const MOST: usize = 100;
+const MAX_RECORDS: usize = 100;
 
 /// A backup file with the cluster's records.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -106,7 +106,7 @@ pub enum DumpError {
 }
 
 /// True if the record is copied with the cluster.
-fn is_kept(keys: &ClusterKeys, key: &str) -> bool {
+fn is_copied(keys: &ClusterKeys, key: &str) -> bool {
     !matches!(
         keys.place(key),
         Some(
@@ -129,7 +129,7 @@ fn writes<'a>(
     let path = |relative: &str| format!("{}{relative}", keys.prefix());
     let stale = snapshot.records.iter().filter(|record| {
         record.lease == 0
-            && is_kept(keys, &record.key)
+            && is_copied(keys, &record.key)
             && !wanted.clone().any(|(relative, _)| path(relative) == record.key)
     });
     let mut all: Vec<Write> = stale.map(|record| Write::Delete(record.key.clone())).collect();
@@ -153,7 +153,7 @@ impl Dump {
                 format!("it says {:?} version {}, known is version {VERSION}", dump.format, dump.version);
             return Err(DumpError::Form(found));
         }
-        let found = dump.sum();
+        let found = dump.compute_checksum();
         if found != dump.checksum {
             return Err(DumpError::Damaged { found, written: dump.checksum });
         }
@@ -173,7 +173,7 @@ impl Dump {
         json::initialize(self.records.get("initialize")?).system_id()
     }
 
-    fn sum(&self) -> String {
+    fn compute_checksum(&self) -> String {
         let blank = Self { checksum: String::new(), ..self.clone() };
         let text = serde_json::to_vec(&blank).unwrap_or_default();
         let digest = ring::digest::digest(&ring::digest::SHA256, &text);
@@ -219,7 +219,7 @@ impl Dcs {
             RecordKey::Sync,
             RecordKey::Failsafe,
         ];
-        let when = guarded.iter().map(|place| self.unchanged(place, &snapshot)).collect();
+        let when = guarded.iter().map(|record_key| self.unchanged(record_key, &snapshot)).collect();
         let then = vec![Write::Put { key: key.clone(), value: MOVED.to_owned(), lease: 0 }];
         let done = self.commit_until_known(&Txn { when, then, read: Some(key) }).await?;
         let closed = done.held || done.record.is_some_and(|record| record.value == MOVED);
@@ -228,14 +228,14 @@ impl Dcs {
 
     fn dump_of(&self, store: &str, view: &ClusterView, snapshot: &StoreSnapshot) -> Result<Dump, StoreError> {
         let prefix = self.keys().prefix();
-        let kept =
-            snapshot.records.iter().filter(|record| record.lease == 0 && is_kept(self.keys(), &record.key));
-        let records: BTreeMap<String, String> = kept
+        let copied =
+            snapshot.records.iter().filter(|record| record.lease == 0 && is_copied(self.keys(), &record.key));
+        let records: BTreeMap<String, String> = copied
             .filter_map(|record| Some((record.key.strip_prefix(&prefix)?.to_owned(), record.value.clone())))
             .collect();
-        if records.len() > MOST {
+        if records.len() > MAX_RECORDS {
             return Err(StoreError::Refused(format!(
-                "{} records are below {}, more than fit into one transaction ({MOST})",
+                "{} records are below {}, more than fit into one transaction ({MAX_RECORDS})",
                 records.len(),
                 self.keys().base()
             )));
@@ -253,7 +253,7 @@ impl Dcs {
             records,
             checksum: String::new(),
         };
-        dump.checksum = dump.sum();
+        dump.checksum = dump.compute_checksum();
         Ok(dump)
     }
 
@@ -268,28 +268,28 @@ impl Dcs {
             let (theirs, ours) = (dump.cluster.clone(), self.keys().base().to_owned());
             return Err(DumpError::OtherName { theirs, ours });
         }
-        let (here, snapshot) = self.read_all().await?;
-        if let Some(leader) = here.leader.as_ref().filter(|_| !here.is_closed()) {
+        let (current, snapshot) = self.read_all().await?;
+        if let Some(leader) = current.leader.as_ref().filter(|_| !current.is_closed()) {
             return Err(DumpError::Led(leader.name.to_string()));
         }
-        if let Some(ours) = here.initialize.system_id()
+        if let Some(ours) = current.initialize.system_id()
             && dump.system_id() != Some(ours)
         {
             let theirs = dump.system_id().map_or_else(|| "unknown".to_owned(), |id| id.to_string());
             return Err(DumpError::OtherCluster { theirs, ours });
         }
-        let (timeline, epoch) = (last_timeline(&here), here.epoch().0);
+        let (timeline, epoch) = (last_timeline(&current), current.epoch().0);
         if dump.timeline < timeline {
             let (theirs, ours) = (format!("timeline {}", dump.timeline), format!("timeline {timeline}"));
             return Err(DumpError::Older { theirs, ours });
         }
-        // The cluster has been in another store since this one was closed, where the epochs differ.
-        if dump.epoch < epoch && !here.is_closed() {
+        // Skip this check for a closed store: the cluster then used another store, with other epochs.
+        if dump.epoch < epoch && !current.is_closed() {
             let (theirs, ours) = (format!("epoch {}", dump.epoch), format!("epoch {epoch}"));
             return Err(DumpError::Older { theirs, ours });
         }
         let guarded = [RecordKey::Leader, RecordKey::Epoch, RecordKey::Claim];
-        let when = guarded.iter().map(|place| self.unchanged(place, &snapshot)).collect();
+        let when = guarded.iter().map(|record_key| self.unchanged(record_key, &snapshot)).collect();
         let texts = dump.records.iter().map(|(path, value)| (path.as_str(), value.as_str()));
         let mut then = writes(self.keys(), &snapshot, texts);
         then.push(Write::Delete(self.path(&RecordKey::Leader)));
@@ -298,8 +298,8 @@ impl Dcs {
     }
 
     /// The record is the same as in the snapshot.
-    fn unchanged(&self, place: &RecordKey, snapshot: &StoreSnapshot) -> Condition {
-        let key = self.path(place);
+    fn unchanged(&self, record_key: &RecordKey, snapshot: &StoreSnapshot) -> Condition {
+        let key = self.path(record_key);
         let found = snapshot.records.iter().find(|record| record.key == key);
         Condition::Modified(key, found.map_or(0, |record| record.modified))
     }

@@ -222,8 +222,8 @@ impl Dcs {
     ///
     /// # Errors
     /// If the store does not answer.
-    pub async fn read_backup_record(&self, place: &RecordKey) -> Result<Option<String>, StoreError> {
-        let read = Txn { read: Some(self.path(place)), ..Txn::default() };
+    pub async fn read_backup_record(&self, record_key: &RecordKey) -> Result<Option<String>, StoreError> {
+        let read = Txn { read: Some(self.path(record_key)), ..Txn::default() };
         Ok(self.commit(&read).await?.record.map(|record| record.value))
     }
 
@@ -234,13 +234,13 @@ impl Dcs {
     /// [`StoreError::Unknown`] if the result is unknown; you can try again.
     pub async fn write_backup_record(
         &self,
-        place: &RecordKey,
+        record_key: &RecordKey,
         value: String,
         epoch: Epoch,
     ) -> Result<bool, StoreError> {
         let txn = Txn {
             when: vec![Condition::Created(self.path(&RecordKey::Leader), epoch.0)],
-            then: vec![put(self.path(place), value)],
+            then: vec![put(self.path(record_key), value)],
             read: None,
         };
         Ok(self.commit(&txn).await?.held)
@@ -283,10 +283,10 @@ impl Dcs {
     /// [`StoreError::Unknown`] if the result is unknown.
     pub async fn write_failover(
         &self,
-        asked: &Failover,
+        request: &Failover,
         guard: Option<Revision>,
     ) -> Result<bool, StoreError> {
-        self.put_failover(json::failover_text(Some(asked)), guard).await
+        self.put_failover(json::failover_text(Some(request)), guard).await
     }
 
     /// Deletes the request for a switchover or failover by writing `{}`. Guard as in
@@ -338,21 +338,21 @@ impl Dcs {
 
     pub(crate) async fn plain_put(
         &self,
-        place: &RecordKey,
+        record_key: &RecordKey,
         value: String,
         lease: i64,
     ) -> Result<(), StoreError> {
-        let then = vec![Write::Put { key: self.path(place), value, lease }];
+        let then = vec![Write::Put { key: self.path(record_key), value, lease }];
         self.commit(&Txn { then, ..Txn::default() }).await.map(drop)
     }
 
     async fn guarded_put(
         &self,
-        place: &RecordKey,
+        record_key: &RecordKey,
         value: String,
         guard: Revision,
     ) -> Result<Option<Revision>, StoreError> {
-        Ok(match self.guarded(place, guard, |key| put(key, value)).await? {
+        Ok(match self.guarded(record_key, guard, |key| put(key, value)).await? {
             GuardedWrite::Written(revision) => Some(revision),
             GuardedWrite::Refused(_) => None,
         })
@@ -360,11 +360,11 @@ impl Dcs {
 
     async fn guarded(
         &self,
-        place: &RecordKey,
+        record_key: &RecordKey,
         guard: Revision,
         write: impl FnOnce(String) -> Write,
     ) -> Result<GuardedWrite, StoreError> {
-        let key = self.path(place);
+        let key = self.path(record_key);
         let when = vec![Condition::Modified(key.clone(), guard.0)];
         let done = self.commit(&Txn { when, then: vec![write(key)], read: None }).await?;
         Ok(if done.held {
@@ -413,8 +413,8 @@ impl Dcs {
         }
     }
 
-    pub(crate) fn path(&self, place: &RecordKey) -> String {
-        self.0.keys.path(place)
+    pub(crate) fn path(&self, record_key: &RecordKey) -> String {
+        self.0.keys.path(record_key)
     }
 
     pub(crate) fn backend(&self) -> &Backend {

@@ -40,12 +40,12 @@ pub struct WatchedView {
 /// The cluster's records: the result of the first read plus all later events.
 struct ViewBuilder {
     /// The revision of the first read. Events up to this revision are already included.
-    listed: i64,
+    first_revision: i64,
     /// The highest revision that was applied.
     revision: i64,
     records: BTreeMap<String, Record>,
     /// For keys deleted since the first read: the revision of their deletion.
-    gone: BTreeMap<String, i64>,
+    deleted: BTreeMap<String, i64>,
 }
 
 /// Result of applying an event.
@@ -56,14 +56,14 @@ enum EventEffect {
     /// The event is already known, or older than the record.
     Old,
     /// The event is new, but later events were already applied: the order is wrong.
-    Doubtful,
+    OutOfOrder,
 }
 
 impl ViewBuilder {
     fn new(snapshot: StoreSnapshot) -> Self {
         let records = snapshot.records.into_iter().map(|record| (record.key.clone(), record)).collect();
         let at = snapshot.revision.0;
-        Self { listed: at, revision: at, records, gone: BTreeMap::new() }
+        Self { first_revision: at, revision: at, records, deleted: BTreeMap::new() }
     }
 
     /// Applies one event. `before` is the revision before the event's batch, because all events of
@@ -73,22 +73,22 @@ impl ViewBuilder {
             WatchEvent::Put(record) => (&record.key, record.modified),
             WatchEvent::Delete { key, modified } => (key, *modified),
         };
-        let known = self.records.get(key).map(|record| record.modified).or(self.gone.get(key).copied());
-        if modified <= self.listed.max(known.unwrap_or(0)) {
+        let known = self.records.get(key).map(|record| record.modified).or(self.deleted.get(key).copied());
+        if modified <= self.first_revision.max(known.unwrap_or(0)) {
             return EventEffect::Old;
         }
         match event {
             WatchEvent::Put(record) => {
-                self.gone.remove(&record.key);
+                self.deleted.remove(&record.key);
                 self.records.insert(record.key.clone(), record);
             }
             WatchEvent::Delete { key, .. } => {
                 self.records.remove(&key);
-                self.gone.insert(key, modified);
+                self.deleted.insert(key, modified);
             }
         }
         self.revision = self.revision.max(modified);
-        if modified <= before { EventEffect::Doubtful } else { EventEffect::Changed }
+        if modified <= before { EventEffect::OutOfOrder } else { EventEffect::Changed }
     }
 
     /// Applies a batch of events. Returns an error if they are out of order.
@@ -99,7 +99,9 @@ impl ViewBuilder {
             match self.apply(event, before) {
                 EventEffect::Changed => changed = true,
                 EventEffect::Old => {}
-                EventEffect::Doubtful => return Err(StoreError::Gap("events came out of order".to_owned())),
+                EventEffect::OutOfOrder => {
+                    return Err(StoreError::Gap("events came out of order".to_owned()));
+                }
             }
         }
         Ok(changed)
@@ -123,13 +125,13 @@ impl Dcs {
         let mut logged = None;
         loop {
             let sent = Moment::now();
-            let failed = match builder.take() {
+            let failure = match builder.take() {
                 None => {
                     match self.backend().load(&self.keys().prefix(), Timeouts::within(OPEN_TIMEOUT)).await {
                         Ok(snapshot) => {
-                            let listed = ViewBuilder::new(snapshot);
-                            self.publish(&listed, sent);
-                            builder = Some(listed);
+                            let loaded = ViewBuilder::new(snapshot);
+                            self.publish(&loaded, sent);
+                            builder = Some(loaded);
                             continue;
                         }
                         Err(error) => error,
@@ -146,7 +148,7 @@ impl Dcs {
                     }
                 },
             };
-            self.log_loss(&failed, &mut logged);
+            self.log_loss(&failure, &mut logged);
             tokio::time::sleep(pauses.next()).await;
         }
     }
@@ -168,11 +170,11 @@ impl Dcs {
                 match watch.next().await {
                     Ok(batch) if batch.events.is_empty() => self.note_answer(Moment::now()),
                     Ok(batch) => {
-                        let folded = builder.apply_batch(batch);
+                        let applied = builder.apply_batch(batch);
                         self.publish(builder, Moment::now());
-                        match folded {
+                        match applied {
                             Ok(_) => pauses.reset(),
-                            Err(doubt) => return doubt,
+                            Err(gap) => return gap,
                         }
                     }
                     Err(error) => break error,
@@ -199,7 +201,7 @@ impl Dcs {
             if !seen.reachable && seen.view.is_some() {
                 tracing::info!("the store is back");
             }
-            let news = !seen.reachable || !seen.view.as_ref().is_some_and(same);
+            let changed = !seen.reachable || !seen.view.as_ref().is_some_and(same);
             seen.reached = seen.reached.max(reached);
             (seen.reachable, seen.lost) = (true, None);
             let config = view.config.as_ref().map(|config| &config.value).filter(|value| value.is_object());
@@ -207,18 +209,18 @@ impl Dcs {
                 seen.config = Some(config.clone());
             }
             seen.view = Some(Arc::new(view));
-            news
+            changed
         });
     }
 
     /// Logs that the store is lost, and again when the reason changes.
     fn log_loss(&self, why: &StoreError, logged: &mut Option<Discriminant<StoreError>>) {
-        let was_there = self.seen().send_if_modified(|seen| {
+        let was_reachable = self.seen().send_if_modified(|seen| {
             seen.lost = Some(why.to_string());
             std::mem::replace(&mut seen.reachable, false)
         });
         let kind = std::mem::discriminant(why);
-        if was_there || *logged != Some(kind) {
+        if was_reachable || *logged != Some(kind) {
             tracing::warn!("the store is lost, trying on: {why}");
             *logged = Some(kind);
         }
@@ -243,7 +245,7 @@ mod tests {
         WatchEvent::Put(record(key, modified))
     }
 
-    fn gone(key: &str, modified: i64) -> WatchEvent {
+    fn deleted(key: &str, modified: i64) -> WatchEvent {
         WatchEvent::Delete { key: key.to_owned(), modified }
     }
 
@@ -252,12 +254,12 @@ mod tests {
         // F76
         let mut fold = apply_batch();
         assert_eq!(
-            fold.apply_batch(WatchBatch { events: vec![put("a", 5), put("b", 9), gone("a", 10)] }),
+            fold.apply_batch(WatchBatch { events: vec![put("a", 5), put("b", 9), deleted("a", 10)] }),
             Ok(false)
         );
         assert_eq!(fold.apply_batch(WatchBatch { events: vec![put("a", 11), put("b", 11)] }), Ok(true));
         assert_eq!(fold.apply_batch(WatchBatch { events: vec![put("a", 11)] }), Ok(false));
-        assert_eq!(fold.apply_batch(WatchBatch { events: vec![gone("a", 12)] }), Ok(true));
+        assert_eq!(fold.apply_batch(WatchBatch { events: vec![deleted("a", 12)] }), Ok(true));
         assert_eq!(fold.apply_batch(WatchBatch { events: vec![put("a", 11)] }), Ok(false));
         assert_eq!(fold.records.keys().collect::<Vec<_>>(), ["b"]);
     }
@@ -284,7 +286,7 @@ mod tests {
                 let modified = modified * 3 + i64::try_from(which).unwrap();
                 let key = ["a", "b", "c"][which];
                 let put_it = *newest.entry((key, modified)).or_insert(put_it);
-                let event = if put_it { put(key, modified) } else { gone(key, modified) };
+                let event = if put_it { put(key, modified) } else { deleted(key, modified) };
                 let before = fold.revision;
                 fold.apply(event, before);
             }

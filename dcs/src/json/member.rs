@@ -77,7 +77,7 @@ struct PendingChangeJson<'a> {
 /// Returns the JSON of a member record, without the lease.
 pub(crate) fn member_text(member: &Member) -> String {
     let pending = member.restart.pending || !member.restart.parameters.is_empty();
-    let written = MemberJson {
+    let record = MemberJson {
         conn_url: member.conn_url.as_deref(),
         api_url: member.api_url.as_deref(),
         state: &member.state,
@@ -110,7 +110,7 @@ pub(crate) fn member_text(member: &Member) -> String {
         old_data: Some(member.data_dir.old_data).filter(|bytes| *bytes > 0),
         special_file: member.data_dir.special_file.as_deref(),
     };
-    super::write::compact(&written)
+    super::write::compact(&record)
 }
 
 /// Reads a member record. Fields that cannot be read get their default.
@@ -120,7 +120,7 @@ pub(super) fn member(value: &str, lease: i64) -> Member {
     }
     let record: Value = serde_json::from_str(value).unwrap_or(Value::Null);
     let lsn = |name| field(&record, name).and_then(whole).map(Lsn);
-    let truth = |name| field(&record, name).is_some_and(is_true);
+    let flag = |name| field(&record, name).is_some_and(is_true);
     let role = field(&record, "role").and_then(text).unwrap_or_default();
     Member {
         conn_url: field(&record, "conn_url")
@@ -149,10 +149,10 @@ pub(super) fn member(value: &str, lease: i64) -> Member {
         },
         restart: MemberRestart {
             parameters: field(&record, "pending_restart_reason").map(changes).unwrap_or_default(),
-            pending: truth("pending_restart"),
+            pending: flag("pending_restart"),
             scheduled: field(&record, "scheduled_restart").cloned(),
         },
-        pause: truth("pause"),
+        pause: flag("pause"),
         data_dir: MemberDataDir {
             old_data: field(&record, "old_data").and_then(whole).unwrap_or_default(),
             special_file: field(&record, "special_file").and_then(text),
@@ -164,7 +164,7 @@ pub(super) fn member(value: &str, lease: i64) -> Member {
 /// Patroni compares booleans as text, so `"True"` means `true`.
 fn is_true(value: &Value) -> bool {
     match value {
-        Value::Bool(truth) => *truth,
+        Value::Bool(flag) => *flag,
         Value::String(text) => text.eq_ignore_ascii_case("true"),
         _ => false,
     }

@@ -72,7 +72,7 @@ pub(crate) fn view<'a>(
             Some(RecordKey::OptimeLeader) => legacy_status = Some(status(value)),
             Some(RecordKey::History) => view.history = Some(history(value)),
             Some(RecordKey::Failover) => {
-                view.failover = failover(value).map(|asked| versioned(asked, record));
+                view.failover = failover(value).map(|request| versioned(request, record));
             }
             Some(RecordKey::Sync) => view.sync = Some(versioned(sync(value), record)),
             Some(RecordKey::Voters) => {
@@ -87,7 +87,7 @@ pub(crate) fn view<'a>(
     if let Some(legacy) = legacy_status.filter(|_| !has_status) {
         view.status = legacy;
     }
-    // Patroni has written `failsafe` since, and follows its own rule.
+    // Ignore the voters if `failsafe` was written without them: Patroni did that, and has no voters.
     if voters_at != view.failsafe.revision {
         view.failsafe.voters.clear();
     }
@@ -171,7 +171,7 @@ fn history(value: &str) -> Vec<HistoryRow> {
 
 /// `None` if nothing is requested: `{}`, an empty value, or neither leader nor member.
 fn failover(value: &str) -> Option<Failover> {
-    let asked = match serde_json::from_str::<Value>(value) {
+    let request = match serde_json::from_str::<Value>(value) {
         Ok(record) => Failover {
             leader: field(&record, "leader").and_then(text),
             candidate: field(&record, "member").and_then(text),
@@ -185,7 +185,7 @@ fn failover(value: &str) -> Option<Failover> {
             Failover { leader, candidate, ..Failover::default() }
         }
     };
-    (asked.leader.is_some() || asked.candidate.is_some()).then_some(asked)
+    (request.leader.is_some() || request.candidate.is_some()).then_some(request)
 }
 
 fn sync(value: &str) -> SyncState {

@@ -69,10 +69,10 @@ pub(crate) fn failover_text(failover: Option<&Failover>) -> String {
         matriarch_reason: Option<&'a str>,
     }
     compact(&FailoverJson {
-        leader: failover.and_then(|asked| asked.leader.as_deref()),
-        member: failover.and_then(|asked| asked.candidate.as_deref()),
-        scheduled_at: failover.and_then(|asked| asked.scheduled_at.as_deref()),
-        matriarch_reason: failover.and_then(|asked| asked.reason.as_deref()),
+        leader: failover.and_then(|request| request.leader.as_deref()),
+        member: failover.and_then(|request| request.candidate.as_deref()),
+        scheduled_at: failover.and_then(|request| request.scheduled_at.as_deref()),
+        matriarch_reason: failover.and_then(|request| request.reason.as_deref()),
     })
 }
 

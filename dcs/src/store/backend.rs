@@ -113,7 +113,7 @@ impl Store for Backend {
 pub(crate) struct BackendWatch {
     source: WatchSource,
     faults: Option<FaultQueue>,
-    again: Option<WatchBatch>,
+    repeated_batch: Option<WatchBatch>,
 }
 
 enum WatchSource {
@@ -124,19 +124,19 @@ enum WatchSource {
 
 impl From<EtcdWatch> for BackendWatch {
     fn from(watch: EtcdWatch) -> Self {
-        Self { source: WatchSource::Etcd(Box::new(watch)), faults: None, again: None }
+        Self { source: WatchSource::Etcd(Box::new(watch)), faults: None, repeated_batch: None }
     }
 }
 
 impl From<RaftWatch> for BackendWatch {
     fn from(watch: RaftWatch) -> Self {
-        Self { source: WatchSource::Raft(watch), faults: None, again: None }
+        Self { source: WatchSource::Raft(watch), faults: None, repeated_batch: None }
     }
 }
 
 impl From<MemoryWatch> for BackendWatch {
     fn from(watch: MemoryWatch) -> Self {
-        Self { source: WatchSource::Memory(watch), faults: None, again: None }
+        Self { source: WatchSource::Memory(watch), faults: None, repeated_batch: None }
     }
 }
 
@@ -152,7 +152,7 @@ impl BackendWatch {
     /// [`StoreError::Gap`] if all records must be read again. After any other error, open a new
     /// watch. The old watch cannot be used after an error.
     pub async fn next(&mut self) -> Result<WatchBatch, StoreError> {
-        if let Some(batch) = self.again.take() {
+        if let Some(batch) = self.repeated_batch.take() {
             return Ok(batch);
         }
         let batch = match &mut self.source {
@@ -163,7 +163,7 @@ impl BackendWatch {
         match self.faults.as_ref().and_then(FaultQueue::on_watch) {
             None => Ok(batch),
             Some(WatchFault::Repeat) => {
-                self.again = Some(batch.clone());
+                self.repeated_batch = Some(batch.clone());
                 Ok(batch)
             }
             Some(WatchFault::Cut) => Err(StoreError::Unreachable("the watch was cut".to_owned())),

@@ -74,8 +74,8 @@ impl FaultQueue {
     /// Number of faults that have not occurred yet. Tests check that it is 0 at the end.
     #[must_use]
     pub fn waiting(&self) -> usize {
-        let planted = self.queued();
-        planted.requests.len() + planted.watches.len()
+        let faults = self.queued();
+        faults.requests.len() + faults.watches.len()
     }
 
     pub(crate) fn on_watch(&self) -> Option<WatchFault> {
@@ -83,9 +83,9 @@ impl FaultQueue {
     }
 
     fn on(&self, on: RequestKind) -> Option<RequestFault> {
-        let mut planted = self.queued();
-        let first = planted.requests.iter().position(|(wanted, _)| *wanted == on)?;
-        Some(planted.requests.remove(first).1)
+        let mut faults = self.queued();
+        let first = faults.requests.iter().position(|(wanted, _)| *wanted == on)?;
+        Some(faults.requests.remove(first).1)
     }
 
     fn queued(&self) -> MutexGuard<'_, QueuedFaults> {

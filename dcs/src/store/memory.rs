@@ -17,7 +17,7 @@ use crate::{Moment, Revision};
 /// A store in memory. Clones share its content.
 #[derive(Clone)]
 pub struct MemoryStore {
-    world: Arc<Mutex<MemoryStoreState>>,
+    state: Arc<Mutex<MemoryStoreState>>,
     changed: watch::Sender<()>,
 }
 
@@ -64,7 +64,7 @@ impl MemoryStore {
     /// Creates an empty store.
     #[must_use]
     pub fn new() -> Self {
-        let world = MemoryStoreState {
+        let state = MemoryStoreState {
             flaw: None,
             revision: 1,
             records: BTreeMap::new(),
@@ -73,7 +73,7 @@ impl MemoryStore {
             log: Vec::new(),
             compacted: 0,
         };
-        Self { world: Arc::new(Mutex::new(world)), changed: watch::Sender::new(()) }
+        Self { state: Arc::new(Mutex::new(state)), changed: watch::Sender::new(()) }
     }
 
     /// Creates an empty store that breaks a rule.
@@ -96,16 +96,16 @@ impl MemoryStore {
 
     /// Revokes a lease, as an operator would.
     pub fn revoke(&self, lease: i64) {
-        let mut world = self.content();
-        world.end_lease(lease);
+        let mut state = self.content();
+        state.end_lease(lease);
         self.changed.send_replace(());
     }
 
     /// Deletes all events. Watches that have not received them get [`StoreError::Gap`].
     pub fn compact(&self) {
-        let mut world = self.content();
-        world.compacted = world.revision;
-        world.log.clear();
+        let mut state = self.content();
+        state.compacted = state.revision;
+        state.log.clear();
     }
 
     fn write(&self, writes: &[Write]) {
@@ -115,20 +115,20 @@ impl MemoryStore {
 
     /// Locks the content and removes expired leases.
     fn content(&self) -> MutexGuard<'_, MemoryStoreState> {
-        let mut world = self.world.lock().unwrap_or_else(PoisonError::into_inner);
-        if world.flaw == Some(StoreFlaw::KeepsExpired) {
-            return world;
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        if state.flaw == Some(StoreFlaw::KeepsExpired) {
+            return state;
         }
         let now = Moment::now();
         let ended: Vec<i64> =
-            world.leases.iter().filter(|(_, lease)| lease.ends <= now).map(|(id, _)| *id).collect();
+            state.leases.iter().filter(|(_, lease)| lease.ends <= now).map(|(id, _)| *id).collect();
         for lease in &ended {
-            world.end_lease(*lease);
+            state.end_lease(*lease);
         }
         if !ended.is_empty() {
             self.changed.send_replace(());
         }
-        world
+        state
     }
 }
 
@@ -205,45 +205,45 @@ impl MemoryStoreState {
 
 impl Store for MemoryStore {
     async fn load(&self, prefix: &str, _: Timeouts) -> Result<StoreSnapshot, StoreError> {
-        let world = self.content();
-        let records = world.records.values().filter(|record| record.key.starts_with(prefix));
-        Ok(StoreSnapshot { records: records.cloned().collect(), revision: Revision(world.revision) })
+        let state = self.content();
+        let records = state.records.values().filter(|record| record.key.starts_with(prefix));
+        Ok(StoreSnapshot { records: records.cloned().collect(), revision: Revision(state.revision) })
     }
 
     async fn commit(&self, txn: &Txn, _: Timeouts) -> Result<Committed, StoreError> {
-        let mut world = self.content();
-        let held = txn.when.iter().all(|condition| world.holds(condition));
+        let mut state = self.content();
+        let held = txn.when.iter().all(|condition| state.holds(condition));
         if held {
-            let lost = |write: &Write| match write {
-                Write::Put { lease, .. } => *lease != 0 && !world.leases.contains_key(lease),
+            let lease_is_gone = |write: &Write| match write {
+                Write::Put { lease, .. } => *lease != 0 && !state.leases.contains_key(lease),
                 Write::Delete(_) | Write::DeleteAll(_) => false,
             };
-            if txn.then.iter().any(lost) {
+            if txn.then.iter().any(lease_is_gone) {
                 return Err(StoreError::LeaseGone);
             }
-            world.write(&txn.then);
+            state.write(&txn.then);
             self.changed.send_replace(());
         }
-        let record = txn.read.as_ref().and_then(|key| world.records.get(key).cloned());
-        Ok(Committed { held, revision: Revision(world.revision), record })
+        let record = txn.read.as_ref().and_then(|key| state.records.get(key).cloned());
+        Ok(Committed { held, revision: Revision(state.revision), record })
     }
 
     async fn open_lease(&self, ttl: Duration, _: Timeouts) -> Result<LeaseGrant, StoreError> {
-        let mut world = self.content();
-        world.last_lease += 1;
-        let lease = world.last_lease;
-        world.leases.insert(lease, InMemoryLease { ttl, ends: Moment::now() + ttl });
+        let mut state = self.content();
+        state.last_lease += 1;
+        let lease = state.last_lease;
+        state.leases.insert(lease, InMemoryLease { ttl, ends: Moment::now() + ttl });
         self.changed.send_replace(());
         Ok(LeaseGrant { lease, ttl })
     }
 
     async fn keep_lease(&self, lease: i64, _: Timeouts) -> Result<(), StoreError> {
-        let mut world = self.content();
-        if world.flaw == Some(StoreFlaw::RenewsAnything) && !world.leases.contains_key(&lease) {
+        let mut state = self.content();
+        if state.flaw == Some(StoreFlaw::RenewsAnything) && !state.leases.contains_key(&lease) {
             return Ok(());
         }
-        let kept = world.leases.get_mut(&lease).ok_or(StoreError::LeaseGone)?;
-        kept.ends = Moment::now() + kept.ttl;
+        let stored = state.leases.get_mut(&lease).ok_or(StoreError::LeaseGone)?;
+        stored.ends = Moment::now() + stored.ttl;
         Ok(())
     }
 
@@ -283,22 +283,22 @@ impl MemoryWatch {
 
     /// Returns the new events, or how long to wait for the next lease to expire.
     fn ready(&mut self) -> Result<Result<WatchBatch, Duration>, StoreError> {
-        let world = self.memory.content();
-        if self.from <= world.compacted && self.from <= world.revision {
+        let state = self.memory.content();
+        if self.from <= state.compacted && self.from <= state.revision {
             return Err(StoreError::Gap(format!("revision {} is compacted", self.from)));
         }
         let ours = |event: &WatchEvent| match event {
             WatchEvent::Put(record) => record.key.starts_with(&self.prefix),
             WatchEvent::Delete { key, .. } => key.starts_with(&self.prefix),
         };
-        let new = world.log.iter().filter(|(at, event)| *at >= self.from && ours(event));
+        let new = state.log.iter().filter(|(at, event)| *at >= self.from && ours(event));
         let events: Vec<WatchEvent> = new.map(|(_, event)| event.clone()).collect();
         if events.is_empty() {
             let now = Moment::now();
-            let ends = world.leases.values().map(|lease| now.until(lease.ends)).min();
+            let ends = state.leases.values().map(|lease| now.until(lease.ends)).min();
             return Ok(Err(ends.unwrap_or(Duration::from_secs(3600))));
         }
-        self.from = world.revision + 1;
+        self.from = state.revision + 1;
         Ok(Ok(WatchBatch { events }))
     }
 }

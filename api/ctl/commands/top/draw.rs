@@ -1,4 +1,4 @@
-//! Draws the view of `top`. It has only letters and no lines, so that it works on each terminal.
+//! Draws the view of `top`. It uses no box-drawing characters, so that it works on every terminal.
 
 use api::overview::MemberReport;
 use crossterm::style::{Color, ContentStyle, Stylize};
@@ -10,7 +10,7 @@ use crate::commands::top::terminal::ScreenLine;
 use crate::output::time;
 
 /// If the state is older than this number of seconds, its age is shown.
-const OLD: i64 = 5;
+const STALE_SECONDS: i64 = 5;
 /// From this width on, the table shows what keeps a member from leading.
 const WIDE: usize = 64;
 /// Below this width, the table has no timelines.
@@ -115,14 +115,14 @@ fn head(top: &TopState, now: Moment) -> Vec<ScreenLine> {
     if let Some(read) = top.read {
         let (text_style, text) = summary(top);
         lines.push(ScreenLine::styled(text, style(top, text_style)));
-        if top.failed.is_some() || seconds(read) >= OLD {
+        if top.failed.is_some() || seconds(read) >= STALE_SECONDS {
             let text = format!("What you see is {} old.", time::age(seconds(read)));
             lines.push(ScreenLine::styled(text, style(top, TextStyle::Bad)));
         }
     } else if top.failed.is_none() {
         lines.push(ScreenLine::plain("Reading the cluster ..."));
     }
-    let notes = top.failed.iter().chain(&top.picture.notes).cloned();
+    let notes = top.failed.iter().chain(&top.snapshot.notes).cloned();
     lines.extend(notes.map(|text| ScreenLine::styled(text, style(top, TextStyle::Warning))));
     if !top.message.is_empty() {
         lines.push(ScreenLine::plain(top.message.clone()));
@@ -142,20 +142,20 @@ fn summary(top: &TopState) -> (TextStyle, String) {
         return (TextStyle::Bad, format!("{name} is the leader, but its PostgreSQL is {}.", leader.state));
     }
     let others = top.members().len().saturating_sub(1);
-    let well = top.members().iter().filter(|member| !member.is_leader() && top.is_healthy(member)).count();
+    let healthy = top.members().iter().filter(|member| !member.is_leader() && top.is_healthy(member)).count();
     let mut text = match leader.role.as_str() {
         "standby_leader" => format!("{name} leads this standby cluster. It takes no writes."),
         _ => format!("{name} is the primary and takes writes."),
     };
     text += &match others {
         0 => " There are no replicas.".to_owned(),
-        _ => format!(" {well} of {others} replicas follow it."),
+        _ => format!(" {healthy} of {others} replicas follow it."),
     };
-    if top.picture.member_list.pause {
+    if top.snapshot.member_list.pause {
         text += " The cluster is paused: there is no automatic failover.";
     }
     let text_style =
-        if well < others || top.picture.member_list.pause { TextStyle::Warning } else { TextStyle::Good };
+        if healthy < others || top.snapshot.member_list.pause { TextStyle::Warning } else { TextStyle::Good };
     (text_style, text)
 }
 
@@ -213,7 +213,7 @@ fn members(top: &TopState, width: usize, now: Moment) -> Vec<ScreenLine> {
             ))
         }));
     }
-    let reports = top.picture.reports.iter();
+    let reports = top.snapshot.reports.iter();
     if let Some(report) =
         top.leader().and_then(|leader| reports.into_iter().find(|one| one.name == leader.name))
     {
@@ -227,23 +227,19 @@ fn slots_and_backups(report: &MemberReport) -> Vec<ScreenLine> {
     let mut lines = Vec::new();
     if !report.slots.is_empty() {
         let slots: Vec<String> =
-            report.slots.iter().map(|(name, kept)| format!("{name} {}", size(*kept))).collect();
+            report.slots.iter().map(|(name, bytes)| format!("{name} {}", size(*bytes))).collect();
         lines.extend([
             ScreenLine::default(),
             title("WAL THAT SLOTS KEEP"),
             ScreenLine::plain(slots.join(", ")),
         ]);
     }
-    if let Some(known) = &report.backups {
+    if let Some(catalog) = &report.backups {
         lines.extend([ScreenLine::default(), title("LAST BACKUPS")]);
-        lines.extend(
-            known
-                .backups
-                .iter()
-                .rev()
-                .map(|one| ScreenLine::plain(format!("{}  {}  {}", one.label, one.kind, size(one.size)))),
-        );
-        lines.extend(known.backups.is_empty().then(|| ScreenLine::plain("There is none yet.")));
+        lines.extend(catalog.backups.iter().rev().map(|backup| {
+            ScreenLine::plain(format!("{}  {}  {}", backup.label, backup.kind, size(backup.size)))
+        }));
+        lines.extend(catalog.backups.is_empty().then(|| ScreenLine::plain("There is none yet.")));
     }
     lines
 }
@@ -273,7 +269,7 @@ fn lag(member: &ListedMember) -> String {
         return String::new();
     }
     let known = [&member.wal.replay, &member.wal.position, &member.wal.receive];
-    let known = known.into_iter().flatten().find_map(|LsnAndLag(place)| place.as_ref());
+    let known = known.into_iter().flatten().find_map(|LsnAndLag(position)| position.as_ref());
     known.map_or_else(|| "unknown".to_owned(), |(_, bytes)| size(*bytes))
 }
 
@@ -329,7 +325,7 @@ fn confirm(top: &TopState, leader: &str, candidate: &str) -> Vec<ScreenLine> {
             "Clients cannot write for about a second, and their open transactions on {leader} end with an error."
         )),
     ];
-    let obstacle = top.picture.member_list.member(candidate).and_then(|member| top.obstacle(member));
+    let obstacle = top.snapshot.member_list.member(candidate).and_then(|member| top.obstacle(member));
     if let Some(obstacle) = obstacle.filter(|text| !text.is_empty()) {
         lines.push(ScreenLine::plain(format!(
             "It will probably be refused, because of {candidate}: {obstacle}"

@@ -25,7 +25,7 @@ use crate::commands::top::state::{KeyAction, TopState};
 use crate::commands::top::terminal::FullScreen;
 use crate::output::{prompt, report};
 
-/// Time between two questions to the cluster.
+/// Time between two reads of the cluster.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The ages on the screen are updated after this time.
 const REDRAW_INTERVAL: Duration = Duration::from_secs(1);
@@ -53,9 +53,9 @@ impl Screen {
         match self {
             Self::Terminal(terminal) => terminal.show(|size| draw::draw(state, size, Moment::now()))?,
             Self::Batch(last) => {
-                let asked =
+                let env_size =
                     |name: &str| std::env::var(name).ok()?.parse::<u16>().ok().map(|size| size.clamp(1, 500));
-                let size = (asked("COLUMNS").unwrap_or(100), asked("LINES").unwrap_or(24));
+                let size = (env_size("COLUMNS").unwrap_or(100), env_size("LINES").unwrap_or(24));
                 let text = draw::text(state, size, Moment::now());
                 if text != *last {
                     prompt::say(format!("{text}\n\x0c"))?;
@@ -86,12 +86,12 @@ pub async fn top(access: &ClusterAccess, batch: bool) -> anyhow::Result<()> {
     if !(batch || has_terminal) {
         bail!("top needs a terminal: run it in one, or run matriarchctl list");
     }
-    let (mut end, mut hang_up) = (signal(SignalKind::terminate())?, signal(SignalKind::hangup())?);
+    let (mut terminate, mut hang_up) = (signal(SignalKind::terminate())?, signal(SignalKind::hangup())?);
     let no_color = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
     let mut state = TopState::new(access.cluster(), !no_color);
     let mut screen = Screen::open(batch)?;
     let mut events = events(batch);
-    let (sender, mut news) = mpsc::unbounded_channel();
+    let (sender, mut snapshots) = mpsc::unbounded_channel();
     let reading = async {
         let mut reader = read::TopReader::new(access);
         // The receiver lives as long as this loop.
@@ -106,7 +106,7 @@ pub async fn top(access: &ClusterAccess, batch: bool) -> anyhow::Result<()> {
         screen.show(&mut state)?;
         tokio::select! {
             () = &mut reading => return Ok(()),
-            Some(picture) = news.recv() => state.update(picture, Moment::now()),
+            Some(snapshot) = snapshots.recv() => state.update(snapshot, Moment::now()),
             Some(done) = actions.next() => state.answered(done),
             event = events.recv() => match event {
                 // The terminal was closed.
@@ -122,7 +122,7 @@ pub async fn top(access: &ClusterAccess, batch: bool) -> anyhow::Result<()> {
                 Some(_) => {}
             },
             _ = tick.tick() => {}
-            _ = end.recv() => return Ok(()),
+            _ = terminate.recv() => return Ok(()),
             _ = hang_up.recv() => return Ok(()),
         }
     }

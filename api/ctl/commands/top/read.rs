@@ -64,21 +64,21 @@ impl<'a> TopReader<'a> {
         }
         self.notes.extend(notes);
         let members = &seen.member_list.members;
-        let question = format!("why?last={DECISIONS}");
-        let said = join_all(members.iter().map(|member| self.ask(member, &question)));
+        let endpoint = format!("why?last={DECISIONS}");
+        let replies = join_all(members.iter().map(|member| self.ask(member, &endpoint)));
         let reports =
             join_all(members.iter().map(|member| async {
                 MemberReport::read(&self.ask(member, "report").await?, &member.name)
             }));
-        let (said, reports) = futures::join!(said, reports);
+        let (replies, reports) = futures::join!(replies, reports);
         let answers =
-            members.iter().zip(said).filter_map(|(member, said)| Some((member.name.clone(), said?)));
+            members.iter().zip(replies).filter_map(|(member, reply)| Some((member.name.clone(), reply?)));
         let answers = answers.collect();
         if self.round.is_multiple_of(APPROVALS_EVERY) {
-            let notes = join_all(members.iter().map(|member| self.ask(member, "approvals"))).await;
-            let notes =
-                members.iter().zip(&notes).filter_map(|(member, notes)| Some((member, notes.as_ref()?)));
-            self.approvals = notes.flat_map(waiting).collect();
+            let bodies = join_all(members.iter().map(|member| self.ask(member, "approvals"))).await;
+            let bodies =
+                members.iter().zip(&bodies).filter_map(|(member, body)| Some((member, body.as_ref()?)));
+            self.approvals = bodies.flat_map(waiting).collect();
         }
         self.round = self.round.wrapping_add(1);
         Ok(TopSnapshot {
@@ -99,12 +99,12 @@ impl<'a> TopReader<'a> {
 }
 
 /// The requests of a member that wait for an approval.
-fn waiting((member, told): (&ListedMember, &Value)) -> Vec<String> {
-    let requests = told.get("requests").and_then(Value::as_array);
-    let requests = requests.into_iter().flatten().filter(|one| text(one, "state") == "waits");
-    let line = |one: &Value| {
+fn waiting((member, body): (&ListedMember, &Value)) -> Vec<String> {
+    let requests = body.get("requests").and_then(Value::as_array);
+    let requests = requests.into_iter().flatten().filter(|request| text(request, "state") == "waits");
+    let line = |request: &Value| {
         let [by, act, object, reason, until] =
-            ["by", "act", "object", "reason", "until"].map(|key| text(one, key));
+            ["by", "act", "object", "reason", "until"].map(|key| text(request, key));
         let name = &member.name;
         format!("{name}: {by} asks to {act} {object}. Reason: {reason}. It needs an approval until {until}")
     };
@@ -113,6 +113,6 @@ fn waiting((member, told): (&ListedMember, &Value)) -> Vec<String> {
 
 /// A text in a JSON object; empty if it is missing.
 #[must_use]
-pub fn text<'a>(of: &'a Value, key: &str) -> &'a str {
-    of.get(key).and_then(Value::as_str).unwrap_or_default()
+pub fn text<'a>(object: &'a Value, key: &str) -> &'a str {
+    object.get(key).and_then(Value::as_str).unwrap_or_default()
 }

@@ -65,10 +65,10 @@ pub struct TopState {
     /// When the cluster was read the last time.
     pub read: Option<Moment>,
     /// The last known state of the cluster.
-    pub picture: TopSnapshot,
+    pub snapshot: TopSnapshot,
     /// The past promotions, oldest first. They stay while the store cannot be read.
     pub history: Vec<HistoryRow>,
-    heard: BTreeMap<String, Moment>,
+    last_answer: BTreeMap<String, Moment>,
     selected: String,
 }
 
@@ -84,17 +84,17 @@ impl TopState {
             message: String::new(),
             failed: None,
             read: None,
-            picture: TopSnapshot::default(),
+            snapshot: TopSnapshot::default(),
             history: Vec::new(),
-            heard: BTreeMap::new(),
+            last_answer: BTreeMap::new(),
             selected: String::new(),
         }
     }
 
     /// Takes over a new state of the cluster. After an error, the last state stays.
     pub fn update(&mut self, read: anyhow::Result<TopSnapshot>, now: Moment) {
-        let mut picture = match read {
-            Ok(picture) => picture,
+        let mut snapshot = match read {
+            Ok(snapshot) => snapshot,
             Err(error) => {
                 self.failed = Some(format!("{error:#}"));
                 return;
@@ -102,23 +102,23 @@ impl TopState {
         };
         (self.failed, self.read) = (None, Some(now));
         // The store forgets a dead member after the ttl. A person must still see that it is missing.
-        let gone = self.members().iter().filter(|member| picture.member_list.member(&member.name).is_none());
+        let gone = self.members().iter().filter(|member| snapshot.member_list.member(&member.name).is_none());
         let gone = gone.map(|member| ListedMember {
             name: member.name.clone(),
             role: "unknown".to_owned(),
             ..ListedMember::default()
         });
         let gone: Vec<ListedMember> = gone.collect();
-        picture.member_list.members.extend(gone);
-        picture.member_list.members.sort_by(|a, b| a.name.cmp(&b.name));
-        for member in &picture.member_list.members {
+        snapshot.member_list.members.extend(gone);
+        snapshot.member_list.members.sort_by(|a, b| a.name.cmp(&b.name));
+        for member in &snapshot.member_list.members {
             // A member that is seen for the first time has been silent since now.
-            if picture.answers.contains_key(&member.name) || !self.heard.contains_key(&member.name) {
-                self.heard.insert(member.name.clone(), now);
+            if snapshot.answers.contains_key(&member.name) || !self.last_answer.contains_key(&member.name) {
+                self.last_answer.insert(member.name.clone(), now);
             }
         }
-        self.history = picture.history.take().unwrap_or_else(|| std::mem::take(&mut self.history));
-        self.picture = picture;
+        self.history = snapshot.history.take().unwrap_or_else(|| std::mem::take(&mut self.history));
+        self.snapshot = snapshot;
         if self.selected().is_none() {
             self.selected = self.members().first().map(|member| member.name.clone()).unwrap_or_default();
         }
@@ -209,26 +209,26 @@ impl TopState {
     /// The members, sorted by name.
     #[must_use]
     pub fn members(&self) -> &[ListedMember] {
-        &self.picture.member_list.members
+        &self.snapshot.member_list.members
     }
 
     /// The leader, according to the store.
     #[must_use]
     pub fn leader(&self) -> Option<&ListedMember> {
-        self.picture.member_list.leader()
+        self.snapshot.member_list.leader()
     }
 
     /// The selected member.
     #[must_use]
     pub fn selected(&self) -> Option<&ListedMember> {
-        self.picture.member_list.member(&self.selected)
+        self.snapshot.member_list.member(&self.selected)
     }
 
     /// Since when a member has not answered. `None` if it answers.
     #[must_use]
     pub fn silent_since(&self, member: &ListedMember) -> Option<Moment> {
-        let answers = self.picture.answers.contains_key(&member.name);
-        (!answers).then(|| self.heard.get(&member.name).copied()).flatten()
+        let has_answered = self.snapshot.answers.contains_key(&member.name);
+        (!has_answered).then(|| self.last_answer.get(&member.name).copied()).flatten()
     }
 
     /// True if the member answers, and its Postgres works.
@@ -241,12 +241,11 @@ impl TopState {
     /// What keeps a member from leading: `Some("")` if there is nothing, `None` if it is not known.
     #[must_use]
     pub fn obstacle(&self, member: &ListedMember) -> Option<&str> {
-        let obstacle_by = |by: &str| self.picture.answers.get(by)?.get("obstacles")?.get(&member.name);
+        let obstacle_by = |by: &str| self.snapshot.answers.get(by)?.get("obstacles")?.get(&member.name);
         // The member's own answer comes first, because only it knows the problems of its host.
-        let obstacle_by =
-            [obstacle_by(&member.name), self.leader().and_then(|leader| obstacle_by(&leader.name))];
-        let text = obstacle_by.into_iter().flatten().find_map(Value::as_str);
-        text.or(obstacle_by.iter().any(Option::is_some).then_some(""))
+        let entries = [obstacle_by(&member.name), self.leader().and_then(|leader| obstacle_by(&leader.name))];
+        let text = entries.into_iter().flatten().find_map(Value::as_str);
+        text.or(entries.iter().any(Option::is_some).then_some(""))
     }
 
     /// What a person should look at, one sentence each.
@@ -260,13 +259,13 @@ impl TopState {
                     "{name} does not answer: start matriarch on its host, or correct the network to its REST port"
                 ));
             }
-            let retrying = self.picture.answers.get(name).and_then(|document| document.get("retrying"));
+            let retrying = self.snapshot.answers.get(name).and_then(|document| document.get("retrying"));
             list.extend(retrying::read(retrying).iter().map(|one| format!("{name} {}", retrying::line(one))));
             if member.restart.pending {
                 list.push(format!("{name} must be restarted to use its new settings"));
             }
         }
-        for report in &self.picture.reports {
+        for report in &self.snapshot.reports {
             if report.writable && self.leader().is_some_and(|leader| leader.name != report.name) {
                 list.push(format!(
                     "{} takes writes, but it is not the leader. See the page: Two servers say that they are the primary.",
@@ -275,12 +274,12 @@ impl TopState {
             }
             list.extend(report.warnings.iter().cloned());
         }
-        if let Some(planned) = &self.picture.member_list.switchover {
+        if let Some(planned) = &self.snapshot.member_list.switchover {
             let from = planned.from.as_deref().unwrap_or("the leader");
             let to = planned.to.as_deref().unwrap_or("the best replica");
             list.push(format!("A switchover from {from} to {to} is planned for {}", planned.at));
         }
-        list.extend(self.picture.approvals.iter().cloned());
+        list.extend(self.snapshot.approvals.iter().cloned());
         list
     }
 
@@ -292,7 +291,7 @@ impl TopState {
         };
         let of =
             |(name, document)| read(document).unwrap_or_default().into_iter().map(move |one| (name, one));
-        let answers = self.picture.answers.iter().map(|(name, document)| (name.as_str(), document));
+        let answers = self.snapshot.answers.iter().map(|(name, document)| (name.as_str(), document));
         let mut all: Vec<(&str, DecisionSummary)> = answers.flat_map(of).collect();
         all.sort_by(|(_, a), (_, b)| b.at.cmp(&a.at));
         all
@@ -301,7 +300,7 @@ impl TopState {
     /// The answer of a member to `GET /why`: the reason for its last decision, and its steps.
     #[must_use]
     pub fn because(&self, member: &ListedMember) -> Option<(&str, Vec<&str>)> {
-        let document = self.picture.answers.get(&member.name)?;
+        let document = self.snapshot.answers.get(&member.name)?;
         let steps = document.get("steps").and_then(Value::as_array);
         Some((text(document, "because"), steps.into_iter().flatten().filter_map(Value::as_str).collect()))
     }

@@ -15,7 +15,8 @@ pub struct ScreenLine {
 }
 
 impl ScreenLine {
-    /// A line with a style. Control characters are removed, so that no text from the cluster controls the terminal.
+    /// A line with a style. Control characters are removed, so that no text from the cluster
+    /// controls the terminal.
     pub fn styled(text: impl AsRef<str>, style: ContentStyle) -> Self {
         let words = text.as_ref().replace(['\n', '\t'], " ");
         Self { text: words.replace(char::is_control, ""), style }
@@ -47,7 +48,8 @@ impl FullScreen {
         Ok(screen)
     }
 
-    /// Shows the lines that `draw` returns for the terminal's columns and rows. Only changed lines are written.
+    /// Shows the lines that `draw` returns for the terminal's columns and rows. Only changed lines are
+    /// written.
     pub fn show(&mut self, draw: impl FnOnce((u16, u16)) -> Vec<ScreenLine>) -> io::Result<()> {
         let size = terminal::size()?;
         let lines = draw(size);

@@ -40,7 +40,9 @@ pub(super) async fn examine(settings: &Settings, view: Option<&ClusterView>) -> 
         }
     }
     match catalog_of_leader(settings, view).await {
-        Some(known) => findings.extend(evaluate(&known, api::wall_clock::now().as_second().unsigned_abs())),
+        Some(catalog) => {
+            findings.extend(evaluate(&catalog, api::wall_clock::now().as_second().unsigned_abs()));
+        }
         None => findings.push(warning("the state of the backups is not known, because no leader answers")),
     }
     findings
@@ -55,13 +57,13 @@ async fn catalog_of_leader(settings: &Settings, view: Option<&ClusterView>) -> O
 }
 
 /// `now` is in seconds since 1970.
-fn evaluate(known: &BackupCatalog, now: u64) -> Vec<DoctorFinding> {
+fn evaluate(catalog: &BackupCatalog, now: u64) -> Vec<DoctorFinding> {
     let hours = |since: u64| now.saturating_sub(since) / 3600;
-    let damage = known.damage();
-    let backup = match known.backups.last() {
-        _ if !known.error.is_empty() && Some(&known.error) != damage.as_ref() => problem(format!(
+    let damage = catalog.damage();
+    let backup = match catalog.backups.last() {
+        _ if !catalog.error.is_empty() && Some(&catalog.error) != damage.as_ref() => problem(format!(
             "the backups fail: {}. After the repair, run matriarchctl backup check",
-            known.error
+            catalog.error
         )),
         None => warning("the leader knows no backup yet: run matriarchctl backup run"),
         Some(last) if now > last.stop + BACKUP_LATE => {
@@ -69,17 +71,17 @@ fn evaluate(known: &BackupCatalog, now: u64) -> Vec<DoctorFinding> {
         }
         Some(last) => fine(format!("the last backup is {} hours old", hours(last.stop))),
     };
-    let drill = match (&known.drill, known.late_drill(now)) {
+    let drill = match (&catalog.drill, catalog.late_drill(now)) {
         (Some(drill), _) if !drill.problems.is_empty() => problem(format!(
             "the last restore drill failed: {}. After the repair, run matriarchctl backup drill",
             drill.problems.join("; ")
         )),
         (_, Some(late)) => warning(format!("{late}: run matriarchctl backup drill")),
         (Some(drill), _) => fine(format!("a restore drill has passed {} hours ago", hours(drill.ended))),
-        (None, None) if known.next_drill_at.is_some() => fine("the first restore drill is due"),
+        (None, None) if catalog.next_drill_at.is_some() => fine("the first restore drill is due"),
         (None, None) => warning("no backup was ever restored as a test: set drill.schedule"),
     };
-    let source = known.source.iter().filter(|source| source.why_leader.is_some());
+    let source = catalog.source.iter().filter(|source| source.why_leader.is_some());
     let source = source.map(|source| {
         warning(format!("the last backup was {source}: repair that, and run matriarchctl backup run"))
     });

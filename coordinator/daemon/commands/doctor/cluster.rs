@@ -25,16 +25,16 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// records.
 pub(super) async fn check_store(node: &NodeConfig) -> (Option<ClusterView>, DoctorFinding) {
     let Some(store) = &node.store else {
-        let lines = "the configuration names no store: write raft: or etcd3:, or matriarch: {single: true} for a node alone";
-        return (None, problem(lines));
+        let message = "the configuration names no store: write raft: or etcd3:, or matriarch: {single: true} for a node alone";
+        return (None, problem(message));
     };
     let connection = StoreConnection::Network(Box::new(store.clone()));
     let (name, place) = (connection.names().0, connection.address());
-    let asked = async {
+    let loading = async {
         let dcs = Dcs::connect(store, ClusterKeys::new(&node.namespace, &node.scope), TIMEOUT).await?;
         dcs.load().await
     };
-    match tokio::time::timeout(TIMEOUT * 2, asked).await {
+    match tokio::time::timeout(TIMEOUT * 2, loading).await {
         Ok(Ok(view)) => {
             let leader = view.leader.as_ref().map_or_else(
                 || format!("the cluster {} has no leader now", node.scope),
@@ -65,7 +65,7 @@ pub(super) async fn check_store(node: &NodeConfig) -> (Option<ClusterView>, Doct
 /// Asks every other member. The records name the members. If the store does not answer, the
 /// addresses of its members in the configuration are tried.
 pub(super) async fn check_members(node: &NodeConfig, view: Option<&ClusterView>) -> Vec<DoctorFinding> {
-    let mut asked = JoinSet::new();
+    let mut requests = JoinSet::new();
     match (view, &node.store) {
         (Some(view), _) => {
             let client = match RestClient::new(&ClientSettings::for_peers(&node.ctl)) {
@@ -75,7 +75,7 @@ pub(super) async fn check_members(node: &NodeConfig, view: Option<&ClusterView>)
             for (name, member) in view.members.iter().filter(|(name, _)| **name != node.name) {
                 let (name, url) = (name.clone(), member.api_url.clone());
                 let (client, scope) = (client.clone(), node.scope.clone());
-                asked.spawn(async move {
+                requests.spawn(async move {
                     let Some(url) = url else { return Err(format!("{name} has no REST address in the store")) };
                     let advice = "start matriarch there, or open its REST port in the firewalls";
                     let answer = client.ask("GET", &url, None, TIMEOUT).await;
@@ -90,7 +90,7 @@ pub(super) async fn check_members(node: &NodeConfig, view: Option<&ClusterView>)
         }
         (None, Some(StoreConfig::Raft(raft))) => {
             for address in raft.partner_addrs.clone() {
-                asked.spawn(async move {
+                requests.spawn(async move {
                     let opened = TcpStream::connect((address.host.as_str(), address.port));
                     match tokio::time::timeout(TIMEOUT, opened).await {
                         Ok(Ok(_)) => Ok(address.to_string()),
@@ -109,18 +109,18 @@ pub(super) async fn check_members(node: &NodeConfig, view: Option<&ClusterView>)
         }
         _ => {}
     }
-    let (mut answer, mut silent) = (Vec::new(), Vec::new());
-    for result in asked.join_all().await {
+    let (mut reachable, mut failures) = (Vec::new(), Vec::new());
+    for result in requests.join_all().await {
         match result {
-            Ok(name) => answer.push(name),
-            Err(why) => silent.push(why),
+            Ok(name) => reachable.push(name),
+            Err(why) => failures.push(why),
         }
     }
-    answer.sort();
-    silent.sort();
+    reachable.sort();
+    failures.sort();
     let others =
-        (!answer.is_empty()).then(|| fine(format!("other members that answer: {}", answer.join(", "))));
-    others.into_iter().chain(silent.into_iter().map(warning)).collect()
+        (!reachable.is_empty()).then(|| fine(format!("other members that answer: {}", reachable.join(", "))));
+    others.into_iter().chain(failures.into_iter().map(warning)).collect()
 }
 
 /// Reads whether the last WAL file was archived, and when.
@@ -155,7 +155,7 @@ pub(super) async fn check_archiving(settings: &Settings) -> Option<DoctorFinding
         fine("the primary archives the WAL")
     } else if is(&fails, "t") {
         problem(format!(
-            "WAL archiving fails since {}, at {}: read the Postgres log and correct archive_command, because the WAL stays on this \
+            "WAL archiving fails, the last time at {} for {}: read the Postgres log and correct archive_command, because the WAL stays on this \
              disk until then",
             text(failed_at),
             text(failed)

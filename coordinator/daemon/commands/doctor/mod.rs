@@ -17,7 +17,7 @@ use rustix::thread::{CapabilitySet, capabilities};
 
 use crate::data_dir::snapshot::SnapshotSource;
 use crate::data_dir::{list, snapshot};
-use crate::lease::fencer::{FencerLaunch, firewall, watchdog as wanted};
+use crate::lease::fencer::{FencerLaunch, firewall, watchdog};
 use crate::node::takeover;
 use crate::os::program::Program;
 use crate::postgres::parameters::version_mismatch;
@@ -138,8 +138,8 @@ fn check_configuration(path: Option<&Path>) -> Vec<DoctorFinding> {
 /// Checks that each port is free or used by this node.
 fn check_ports(settings: &Settings, daemon: Option<u32>) -> Vec<DoctorFinding> {
     let taken = crate::settings::ports_in_use(&settings.node);
-    let server = matches!(process::find(&settings.paths), Ok(FoundProcesses::Running(_)));
-    let is_ours = |key: &str| if key == "restapi.listen" { daemon.is_some() } else { server };
+    let server_runs = matches!(process::find(&settings.paths), Ok(FoundProcesses::Running(_)));
+    let is_ours = |key: &str| if key == "restapi.listen" { daemon.is_some() } else { server_runs };
     let foreign = taken.iter().filter(|(key, _)| !is_ours(key));
     let mut findings: Vec<DoctorFinding> = foreign
         .map(|(key, address)| {
@@ -151,7 +151,7 @@ fn check_ports(settings: &Settings, daemon: Option<u32>) -> Vec<DoctorFinding> {
     if findings.is_empty() {
         findings.push(match daemon {
             Some(pid) => fine(format!("this node runs (process {pid}), and its ports are its own")),
-            None if server => warning(
+            None if server_runs => warning(
                 "the server runs without a daemon: start matriarch, which goes on with it, or stop the server",
             ),
             None => fine("the ports are free"),
@@ -190,7 +190,7 @@ fn check_clock() -> DoctorFinding {
 const PROGRAMS: [&str; 6] =
     ["initdb", "pg_controldata", "pg_basebackup", "pg_verifybackup", "pg_rewind", "pg_waldump"];
 /// The memory that the fencer must lock, in bytes.
-const LOCKED: u64 = 64 << 20;
+const LOCKED_MEMORY: u64 = 64 << 20;
 
 /// Checks the PostgreSQL programs, and if they match the data directory.
 async fn check_postgres(paths: &Paths, version: u32) -> Vec<DoctorFinding> {
@@ -216,7 +216,7 @@ async fn check_postgres(paths: &Paths, version: u32) -> Vec<DoctorFinding> {
 /// Checks the fencer program and its permissions.
 fn check_fencer(paths: &Paths) -> DoctorFinding {
     let program = match FencerLaunch::new(paths) {
-        Ok(post) => post.program,
+        Ok(launch) => launch.program,
         Err(error) => return problem(format!("the folder of this program is not known: {error}")),
     };
     if !program.is_file() {
@@ -225,28 +225,28 @@ fn check_fencer(paths: &Paths) -> DoctorFinding {
             program.display()
         ));
     }
-    let held = capabilities(None).map_or(CapabilitySet::empty(), |sets| sets.effective);
+    let effective = capabilities(None).map_or(CapabilitySet::empty(), |sets| sets.effective);
     let within = |resource, wanted| getrlimit(resource).current.is_none_or(|limit| limit >= wanted);
-    let mut lacks = Vec::new();
-    if !held.contains(CapabilitySet::IPC_LOCK) && !within(Resource::Memlock, LOCKED) {
-        lacks.push("keep its memory (LimitMEMLOCK=64M)");
+    let mut missing = Vec::new();
+    if !effective.contains(CapabilitySet::IPC_LOCK) && !within(Resource::Memlock, LOCKED_MEMORY) {
+        missing.push("keep its memory (LimitMEMLOCK=64M)");
     }
-    if !held.contains(CapabilitySet::SYS_NICE) && !within(Resource::Rtprio, 1) {
-        lacks.push("take real-time priority (LimitRTPRIO=40)");
+    if !effective.contains(CapabilitySet::SYS_NICE) && !within(Resource::Rtprio, 1) {
+        missing.push("take real-time priority (LimitRTPRIO=40)");
     }
-    if lacks.is_empty() {
+    if missing.is_empty() {
         return fine("matriarch-fencer is there, and may keep its memory and take real-time priority");
     }
     warning(format!(
         "matriarch-fencer started from here may not {}, so that a busy host can delay it: the service's unit should say so",
-        lacks.join(" nor ")
+        missing.join(" nor ")
     ))
 }
 
 /// Checks the watchdog device without opening it, because opening it would start the timer.
 fn check_watchdog(section: &config::WatchdogConfig) -> Option<DoctorFinding> {
     let device = section.device.display();
-    match (section.mode, wanted::why_unusable(section)) {
+    match (section.mode, watchdog::why_unusable(section)) {
         (WatchdogMode::Off, _) => None,
         (_, None) => Some(fine(format!("the watchdog {device} can be used"))),
         (WatchdogMode::Required, Some(why)) => Some(problem(why)),
@@ -264,22 +264,23 @@ async fn check_lease_firewall(
     paths: &Paths,
     daemon: Option<u32>,
 ) -> Option<DoctorFinding> {
-    let post =
-        FencerLaunch::new(paths).ok().filter(|post| mode != LeaseFirewall::Off && post.program.is_file())?;
-    // With the environment it keeps its permissions.
-    let test = Program::new(post.program).arg("test-firewall").keeping_environment();
+    let launch = FencerLaunch::new(paths)
+        .ok()
+        .filter(|launch| mode != LeaseFirewall::Off && launch.program.is_file())?;
+    // `keeping_environment` also keeps `CAP_NET_ADMIN`, which the test needs.
+    let test = Program::new(launch.program).arg("test-firewall").keeping_environment();
     let error = match test.run(Duration::from_secs(5)).await {
         Ok(tested) => tested.code.unwrap_or(libc::EIO),
         Err(error) => return Some(problem(error.to_string())),
     };
     let pid = daemon.and_then(|pid| Pid::from_raw(pid.cast_signed()));
-    let daemon_may = || {
+    let daemon_is_allowed = || {
         let sets = pid.and_then(|pid| capabilities(Some(pid)).ok());
         sets.is_some_and(|sets| sets.permitted.contains(CapabilitySet::NET_ADMIN))
     };
     let why = firewall::reason(error);
     Some(match mode {
-        _ if error == 0 || error == libc::EPERM && daemon_may() => fine(
+        _ if error == 0 || error == libc::EPERM && daemon_is_allowed() => fine(
             "the kernel can close the port of Postgres at the end of the lease; sessions over the Unix socket are not \
              closed",
         ),
@@ -289,8 +290,8 @@ async fn check_lease_firewall(
 }
 
 async fn check_space(settings: &Settings) -> Vec<DoctorFinding> {
-    let of = settings.clone();
-    let mut findings = match run_blocking(move || Ok(check_directories(&of))).await {
+    let owned = settings.clone();
+    let mut findings = match run_blocking(move || Ok(check_directories(&owned))).await {
         Ok(findings) => findings,
         Err(error) => vec![problem(format!("the data directory could not be looked at: {error}"))],
     };
@@ -300,13 +301,13 @@ async fn check_space(settings: &Settings) -> Vec<DoctorFinding> {
 
 fn check_directories(settings: &Settings) -> Vec<DoctorFinding> {
     let (data, own) = (&settings.paths.data_dir, &settings.postgres.matriarch);
-    let Some(above) = data.parent().filter(|above| above.is_dir()) else {
+    let Some(parent) = data.parent().filter(|parent| parent.is_dir()) else {
         return vec![warning(format!("{} does not exist yet, nor does the folder above it", data.display()))];
     };
-    if let Err(error) = access(above, Access::WRITE_OK | Access::EXEC_OK) {
+    if let Err(error) = access(parent, Access::WRITE_OK | Access::EXEC_OK) {
         return vec![problem(format!(
             "{} cannot be written to ({error}): the daemon keeps its notes, copies and the quarantine beside the data directory",
-            above.display()
+            parent.display()
         ))];
     }
     let mut findings = Vec::new();
@@ -322,7 +323,7 @@ fn check_directories(settings: &Settings) -> Vec<DoctorFinding> {
         Ok(false) => warning(
             "this file system cannot exchange two directories (renameat2): a new copy takes the place in two steps",
         ),
-        Err(error) => problem(format!("files cannot be renamed in {}: {error}", above.display())),
+        Err(error) => problem(format!("files cannot be renamed in {}: {error}", parent.display())),
     });
     findings.push(check_free_space(settings).unwrap_or_else(|error| {
         problem(format!("the space for a copy beside {} is not known: {error}", data.display()))
@@ -353,28 +354,28 @@ fn check_free_space(settings: &Settings) -> io::Result<DoctorFinding> {
 
 async fn check_snapshots(settings: &Settings) -> DoctorFinding {
     let own = &settings.postgres.matriarch;
-    let subject = SnapshotSource {
+    let source = SnapshotSource {
         paths: settings.paths.clone(),
         quarantine: own.quarantine_dir.clone(),
         command: own.snapshot_command.clone(),
     };
-    let mut lacks = Vec::new();
-    for (driver, serves) in snapshot::probe(&subject).await {
-        match serves {
+    let mut errors = Vec::new();
+    for (driver, result) in snapshot::probe(&source).await {
+        match result {
             Ok(()) => {
                 return fine(format!("before a rewind a snapshot of the data directory is taken ({driver})"));
             }
-            Err(error) => lacks.push(format!("{driver}: {error:#}")),
+            Err(error) => errors.push(format!("{driver}: {error:#}")),
         }
     }
-    let lacks = lacks.join("; ");
+    let errors = errors.join("; ");
     match own.rewind {
         RewindPolicy::Snapshot => problem(format!(
-            "matriarch.rewind asks for snapshots, and no driver serves here ({lacks}): a former leader would stay out of service; \
+            "matriarch.rewind asks for snapshots, and no driver serves here ({errors}): a former leader would stay out of service; \
              write matriarch.snapshot_command, or matriarch.rewind: saved_wal"
         )),
         RewindPolicy::WalBackup if own.snapshot_command.is_some() => {
-            warning(format!("no snapshot is taken before a rewind ({lacks}): only the log is copied"))
+            warning(format!("no snapshot is taken before a rewind ({errors}): only the log is copied"))
         }
         RewindPolicy::WalBackup => fine("before a rewind the log is copied; snapshots cannot be taken here"),
         RewindPolicy::Never => fine("no server is ever rewound (matriarch.rewind: never)"),

@@ -22,12 +22,12 @@ use crate::postgres::run_blocking;
 /// The magic number of btrfs (`BTRFS_SUPER_MAGIC`).
 const BTRFS: i64 = 0x9123_683E;
 /// The inode of the top of each subvolume (`BTRFS_FIRST_FREE_OBJECTID`).
-const TOP: u64 = 256;
+const SUBVOLUME_INODE: u64 = 256;
 
 pub(super) async fn probe(data_dir: &Path, quarantine: &Path) -> anyhow::Result<()> {
-    let is_one =
-        file_system_type(data_dir)? == BTRFS && identity(data_dir).is_ok_and(|(_, inode)| inode == TOP);
-    ensure!(is_one, "the data directory is no subvolume of btrfs");
+    let is_subvolume = file_system_type(data_dir)? == BTRFS
+        && identity(data_dir).is_ok_and(|(_, inode)| inode == SUBVOLUME_INODE);
+    ensure!(is_subvolume, "the data directory is no subvolume of btrfs");
     probe_reflink(data_dir, quarantine).await?;
     system_program("btrfs").arg("--version").succeed(SHORT_COMMAND_TIMEOUT).await?;
     Ok(())
@@ -35,22 +35,22 @@ pub(super) async fn probe(data_dir: &Path, quarantine: &Path) -> anyhow::Result<
 
 pub(super) async fn take(subject: &SnapshotSource) -> anyhow::Result<PathBuf> {
     let quarantine = subject.quarantine.clone();
-    let begun = run_blocking(move || {
-        let begun = UnfinishedEntry::new(&quarantine, "snapshot", "data", "before a repair wrote over it");
-        let begun = begun.map_err(io::Error::other)?;
+    let entry = run_blocking(move || {
+        let entry = UnfinishedEntry::new(&quarantine, "snapshot", "data", "before a repair wrote over it");
+        let entry = entry.map_err(io::Error::other)?;
         // The snapshot creates this directory itself.
-        rename::remove_empty(begun.path()).map(|()| begun)
+        rename::remove_empty(entry.path()).map(|()| entry)
     });
-    let begun = begun.await?;
+    let entry = entry.await?;
     let snapshot = system_program("btrfs").args(["subvolume", "snapshot"]);
-    snapshot.arg(&subject.paths.data_dir).arg(begun.path()).succeed(SNAPSHOT_TIMEOUT).await?;
+    snapshot.arg(&subject.paths.data_dir).arg(entry.path()).succeed(SNAPSHOT_TIMEOUT).await?;
     let paths = subject.paths.clone();
-    let kept = run_blocking(move || {
-        begun
+    let completed = run_blocking(move || {
+        entry
             .mark_complete(&paths, Some(DataDirSnapshot::within(SnapshotDriver::Subvolume)))
             .map_err(io::Error::other)
     });
-    Ok(kept.await?)
+    Ok(completed.await?)
 }
 
 pub(super) async fn probe_reflink(data_dir: &Path, quarantine: &Path) -> anyhow::Result<()> {
@@ -62,24 +62,24 @@ pub(super) async fn probe_reflink(data_dir: &Path, quarantine: &Path) -> anyhow:
 pub(super) async fn take_reflink(subject: &SnapshotSource) -> anyhow::Result<PathBuf> {
     // If the caller stops waiting, it may start the server. The copy is then discarded, because its
     // files may differ in time.
-    let given_up = CancelOnDrop(Arc::new(AtomicBool::new(false)));
-    let (subject, is_given_up) = (subject.clone(), Arc::clone(&given_up.0));
-    let copied = run_blocking(move || copy(&subject, &is_given_up)).await;
-    drop(given_up);
+    let cancel_guard = CancelOnDrop(Arc::new(AtomicBool::new(false)));
+    let (subject, cancelled) = (subject.clone(), Arc::clone(&cancel_guard.0));
+    let copied = run_blocking(move || copy(&subject, &cancelled)).await;
+    drop(cancel_guard);
     Ok(copied?)
 }
 
-fn copy(subject: &SnapshotSource, given_up: &AtomicBool) -> io::Result<PathBuf> {
+fn copy(subject: &SnapshotSource, cancelled: &AtomicBool) -> io::Result<PathBuf> {
     let data_dir = &subject.paths.data_dir;
-    let begun =
+    let entry =
         UnfinishedEntry::new(&subject.quarantine, "snapshot", "data", "before a repair wrote over it");
-    let begun = begun.map_err(io::Error::other)?;
-    copy_tree(data_dir, begun.path(), given_up)?;
-    fs::set_permissions(begun.path(), fs::metadata(data_dir)?.permissions())?;
-    if given_up.load(Ordering::SeqCst) {
+    let entry = entry.map_err(io::Error::other)?;
+    copy_tree(data_dir, entry.path(), cancelled)?;
+    fs::set_permissions(entry.path(), fs::metadata(data_dir)?.permissions())?;
+    if cancelled.load(Ordering::SeqCst) {
         return Err(io::ErrorKind::Interrupted.into());
     }
-    begun
+    entry
         .mark_complete(&subject.paths, Some(DataDirSnapshot::within(SnapshotDriver::Reflink)))
         .map_err(io::Error::other)
 }
@@ -95,26 +95,26 @@ impl Drop for CancelOnDrop {
 
 /// Checks with temporary files if `to` can hold reflinks to files of `from`.
 fn shares_space(from: &Path, to: &Path) -> io::Result<()> {
-    let nameless = |near: &Path| -> io::Result<File> {
+    let temp_file = |near: &Path| -> io::Result<File> {
         let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
         Ok(openat(CWD, existing_ancestor(near)?.0, flags, Mode::RUSR | Mode::WUSR)?.into())
     };
     let source = match File::open(from.join("PG_VERSION")) {
         Ok(file) => file,
         Err(_) => {
-            let mut file = nameless(from)?;
+            let mut file = temp_file(from)?;
             file.write_all(b"17\n")?;
             file
         }
     };
-    clone(&source, &nameless(to)?)
+    clone(&source, &temp_file(to)?)
 }
 
 /// Copies the content of a directory into an existing one, with permissions, but not the PID file.
-/// Fails with `Interrupted` after `given_up` becomes true.
-fn copy_tree(from: &Path, to: &Path, given_up: &AtomicBool) -> io::Result<()> {
+/// Fails with `Interrupted` after `cancelled` becomes true.
+fn copy_tree(from: &Path, to: &Path, cancelled: &AtomicBool) -> io::Result<()> {
     for entry in fs::read_dir(from)? {
-        if given_up.load(Ordering::Relaxed) {
+        if cancelled.load(Ordering::Relaxed) {
             return Err(io::ErrorKind::Interrupted.into());
         }
         let entry = entry?;
@@ -125,7 +125,7 @@ fn copy_tree(from: &Path, to: &Path, given_up: &AtomicBool) -> io::Result<()> {
         }
         if kind.is_dir() {
             fs::DirBuilder::new().mode(0o700).create(&target)?;
-            copy_tree(&source, &target, given_up)?;
+            copy_tree(&source, &target, cancelled)?;
             fs::set_permissions(&target, fs::metadata(&source)?.permissions())?;
         } else if kind.is_symlink() {
             symlink(fs::read_link(&source)?, &target)?;

@@ -1,6 +1,6 @@
 //! Snapshots by the operator's command. It runs without a shell, as
-//! `COMMAND probe|take|free NAME DATA_DIR`. It must return 0 if the step is possible, done, or was
-//! done before.
+//! `COMMAND probe|take NAME DATA_DIR` or `COMMAND free NAME`. It must return 0 if the step is possible,
+//! done, or was done before.
 
 use std::path::Path;
 

@@ -23,9 +23,9 @@ use crate::postgres::paths::outside_links;
 use crate::postgres::unfinished::UnfinishedWork;
 use crate::postgres::{Paths, Stopped, run_blocking};
 
-/// Time limit for checking a driver and for deleting a snapshot.
+/// Time limit for checking a driver.
 const SHORT_COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
-/// Time limit for taking a snapshot. The operator's command may copy all data.
+/// Time limit for taking or deleting a snapshot. The operator's command may copy all data.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Copy of the control file after crash recovery. It shows that the snapshot still belongs to the
 /// directory.
@@ -109,10 +109,10 @@ pub async fn take(
     saved_wal: &WalBackup,
 ) -> Result<Option<PathBuf>, SnapshotError> {
     let failed = |driver| move |source| SnapshotError::Failed { driver, source };
-    let mut lacks = Vec::new();
+    let mut reasons = Vec::new();
     for driver in DRIVERS {
         if let Err(error) = driver.is_usable(subject).await {
-            lacks.push(format!("{driver}: {error:#}"));
+            reasons.push(format!("{driver}: {error:#}"));
             continue;
         }
         if stopped.data_dir() != subject.paths.data_dir {
@@ -120,17 +120,18 @@ pub async fn take(
                 "the check that Postgres has stopped was for another data directory"
             )));
         }
-        let of = subject.clone();
-        let known = run_blocking(move || known(&of)).await.map_err(|error| failed(driver)(error.into()))?;
-        return match known {
-            StateBeforeSnapshot::HalfGone => Ok(None),
+        let owned = subject.clone();
+        let state =
+            run_blocking(move || read_state(&owned)).await.map_err(|error| failed(driver)(error.into()))?;
+        return match state {
+            StateBeforeSnapshot::RewindBegun => Ok(None),
             StateBeforeSnapshot::Taken(entry) => Ok(Some(entry)),
             StateBeforeSnapshot::New => {
                 driver.take(subject, saved_wal).await.map(Some).map_err(failed(driver))
             }
         };
     }
-    Err(SnapshotError::NoDriver(lacks.join("; ")))
+    Err(SnapshotError::NoDriver(reasons.join("; ")))
 }
 
 /// Records that crash recovery changed the control file, so that the snapshot still counts for this
@@ -145,25 +146,28 @@ pub fn note_crash_recovery(entry: &Path, paths: &Paths) -> io::Result<()> {
 /// State of the directory before a snapshot is taken.
 enum StateBeforeSnapshot {
     /// A rewind has begun to change the directory.
-    HalfGone,
+    RewindBegun,
     /// This entry has a snapshot, and no server has run since then.
     Taken(PathBuf),
     /// There is no current snapshot.
     New,
 }
 
-/// Compares control files: a server that has run since then has changed it.
-fn known(subject: &SnapshotSource) -> io::Result<StateBeforeSnapshot> {
+/// Finds out if a new snapshot is needed. An old one is current if it has the same control file.
+fn read_state(subject: &SnapshotSource) -> io::Result<StateBeforeSnapshot> {
     if UnfinishedWork::Rewind.read(&subject.paths)?.is_some_and(|mark| !mark.done) {
-        return Ok(StateBeforeSnapshot::HalfGone);
+        return Ok(StateBeforeSnapshot::RewindBegun);
     }
     let control = fs::read(subject.paths.data_dir.join(CONTROL))?;
-    let shows = |file: PathBuf| fs::read(file).is_ok_and(|then| then == control);
+    let is_same_control = |file: PathBuf| fs::read(file).is_ok_and(|then| then == control);
     for entry in fs::read_dir(&subject.quarantine)? {
         let entry = entry?.path();
-        let is_kept = purge::read(&entry)
+        let has_snapshot = purge::read(&entry)
             .is_some_and(|ticket| ticket.done && ticket.snapshot.is_some_and(|snapshot| snapshot.taken));
-        if is_kept && (shows(purge::content(&entry).join(CONTROL)) || shows(entry.join(RECOVERED))) {
+        if has_snapshot
+            && (is_same_control(purge::content(&entry).join(CONTROL))
+                || is_same_control(entry.join(RECOVERED)))
+        {
             return Ok(StateBeforeSnapshot::Taken(entry));
         }
     }
@@ -192,33 +196,33 @@ impl SnapshotDriver {
         match self {
             Self::Subvolume => btrfs_reflink::take(subject).await,
             Self::Reflink => btrfs_reflink::take_reflink(subject).await,
-            Self::Command => take_elsewhere(subject, saved_wal).await,
+            Self::Command => take_by_command(subject, saved_wal).await,
         }
     }
 }
 
 /// Takes a snapshot with the operator's command. Writes its name to the ticket first, so that it can
 /// be deleted after a crash.
-async fn take_elsewhere(subject: &SnapshotSource, saved_wal: &WalBackup) -> anyhow::Result<PathBuf> {
+async fn take_by_command(subject: &SnapshotSource, saved_wal: &WalBackup) -> anyhow::Result<PathBuf> {
     let entry = saved_wal.directory().to_owned();
     // Delete what an interrupted attempt left.
-    let of = entry.clone();
-    run_blocking(move || clear(&of).map_err(io::Error::other)).await?;
+    let folder = entry.clone();
+    run_blocking(move || clear(&folder).map_err(io::Error::other)).await?;
     let name = format!("matriarch-{}", entry.file_name().unwrap_or_default().to_string_lossy());
     let command = subject.command.clone();
     let begun =
         DataDirSnapshot { driver: SnapshotDriver::Command, name: Some(name.clone()), command, taken: false };
-    let (of, noted) = (entry.clone(), begun.clone());
-    run_blocking(move || note(&of, Some(noted)).map_err(io::Error::other)).await?;
+    let (folder, noted) = (entry.clone(), begun.clone());
+    run_blocking(move || note(&folder, Some(noted)).map_err(io::Error::other)).await?;
     let taken = by_command::take(subject.command.as_deref(), &subject.paths.data_dir, &name).await;
-    let of = entry.clone();
+    let folder = entry.clone();
     if let Err(error) = taken {
         // If this fails, the next attempt or the deletion of the entry removes it.
-        let _ = run_blocking(move || clear(&of).map_err(io::Error::other)).await;
+        let _ = run_blocking(move || clear(&folder).map_err(io::Error::other)).await;
         return Err(error);
     }
-    let whole = DataDirSnapshot { taken: true, ..begun };
-    run_blocking(move || note(&of, Some(whole)).map_err(io::Error::other)).await?;
+    let complete = DataDirSnapshot { taken: true, ..begun };
+    run_blocking(move || note(&folder, Some(complete)).map_err(io::Error::other)).await?;
     Ok(entry)
 }
 
@@ -303,19 +307,19 @@ mod tests {
         let (_dir, paths) = directory();
         let of = subject(&paths);
         fs::create_dir(&of.quarantine).unwrap();
-        assert!(matches!(known(&of).unwrap(), StateBeforeSnapshot::New));
+        assert!(matches!(read_state(&of).unwrap(), StateBeforeSnapshot::New));
         let entry = kept(&paths);
         assert_eq!(list::list(&of.quarantine).unwrap()[0].kind, "snapshot");
-        assert!(matches!(known(&of).unwrap(), StateBeforeSnapshot::Taken(found) if found == entry));
+        assert!(matches!(read_state(&of).unwrap(), StateBeforeSnapshot::Taken(found) if found == entry));
         let control = paths.data_dir.join(CONTROL);
         let changed = [fs::read(&control).unwrap(), vec![1]].concat();
         fs::write(&control, changed).unwrap();
-        assert!(matches!(known(&of).unwrap(), StateBeforeSnapshot::New), "a server ran");
+        assert!(matches!(read_state(&of).unwrap(), StateBeforeSnapshot::New), "a server ran");
         note_crash_recovery(&entry, &paths).unwrap();
-        assert!(matches!(known(&of).unwrap(), StateBeforeSnapshot::Taken(_)), "only crash recovery did");
+        assert!(matches!(read_state(&of).unwrap(), StateBeforeSnapshot::Taken(_)), "only crash recovery did");
         let mark = UnfinishedMark { what: "a rewind".into(), ..UnfinishedMark::default() };
         UnfinishedWork::Rewind.mark(&paths, &mark).unwrap();
-        assert!(matches!(known(&of).unwrap(), StateBeforeSnapshot::HalfGone));
+        assert!(matches!(read_state(&of).unwrap(), StateBeforeSnapshot::RewindBegun));
     }
 
     #[test]

@@ -13,9 +13,9 @@ use crate::settings::Settings;
 /// How often a required firewall that failed is tested again.
 const RETEST_INTERVAL: Duration = Duration::from_secs(10);
 
-/// What follows if the kernel refuses the rules of a required firewall.
+/// The message if the kernel refuses the rules of a required firewall.
 pub const REFUSED: &str = "matriarch.lease_firewall is required, and the kernel does not take its rules";
-/// What follows if the firewall is not required.
+/// The message if the kernel refuses the rules of a firewall that is not required.
 pub const UNPROTECTED: &str = "if the daemon and the fencer are frozen, clients can write here after the end of the lease, because the kernel does \
      not take the rules of the lease firewall";
 
@@ -75,8 +75,8 @@ impl FencerClient {
     pub fn set_firewall(&self, wanted: WantedFirewall) {
         let mut state = self.state();
         let failed = matches!(self.firewall(), FirewallState::Failed(_));
-        let again = wanted.required && failed && Moment::now().since(state.tested) >= RETEST_INTERVAL;
-        if again || state.firewall.as_ref() != Some(&wanted) {
+        let retest = wanted.required && failed && Moment::now().since(state.tested) >= RETEST_INTERVAL;
+        if retest || state.firewall.as_ref() != Some(&wanted) {
             state.firewall = Some(wanted);
             state.send_firewall();
         }

@@ -34,7 +34,7 @@ pub struct FencerClient {
     reports: watch::Sender<Option<FencerReport>>,
     /// Wakes the supervisor after an order, because an answer is expected.
     ordered: Notify,
-    fired: Mutex<Option<LastKill>>,
+    last_kill: Mutex<Option<LastKill>>,
 }
 
 #[derive(Debug, Default)]
@@ -83,17 +83,17 @@ pub enum Unguarded {
 impl Default for FencerClient {
     fn default() -> Self {
         let (state, reports) = (Mutex::default(), watch::Sender::new(None));
-        Self { state, reports, ordered: Notify::new(), fired: Mutex::default() }
+        Self { state, reports, ordered: Notify::new(), last_kill: Mutex::default() }
     }
 }
 
 impl FencerClient {
     /// Arms the fencer for the instance that `wanted` returns, or disarms it. Returns the number of
-    /// the order. If `restart_checks`, sends the order even if nothing changed.
-    pub fn update(&self, afresh: bool, wanted: impl FnOnce() -> Option<Arc<DataDirIdentity>>) -> u64 {
+    /// the order. With `force`, sends the order even if nothing changed.
+    pub fn update(&self, force: bool, wanted: impl FnOnce() -> Option<Arc<DataDirIdentity>>) -> u64 {
         let mut state = self.state();
         let wanted = wanted();
-        if afresh || !state.has_sent_command || wanted.is_some() != state.wanted.is_some() {
+        if force || !state.has_sent_command || wanted.is_some() != state.wanted.is_some() {
             state.wanted = wanted;
             state.number += 1;
             state.send_command();
@@ -105,8 +105,8 @@ impl FencerClient {
     /// Returns true if a previous daemon armed the fencer and this one has sent no order yet. A
     /// promotion that the previous daemon started may still finish.
     pub fn is_inherited(&self) -> bool {
-        let told = self.state().has_sent_command;
-        !told && self.reports.borrow().is_some_and(|report| report.armed && report.until > Moment::now())
+        let has_sent = self.state().has_sent_command;
+        !has_sent && self.reports.borrow().is_some_and(|report| report.armed && report.until > Moment::now())
     }
 
     /// Moves the hard deadline of an epoch to `end`, after a renewal that was sent at `sent`.
@@ -134,10 +134,10 @@ impl FencerClient {
         let number = {
             let mut state = self.state();
             let is_later = |until: Moment| until > end;
-            let told = state.latest.is_some_and(|latest| is_later(latest.boot));
-            let armed =
+            let ours_is_later = state.latest.is_some_and(|latest| is_later(latest.boot));
+            let fencer_is_later =
                 reports.borrow_and_update().is_some_and(|report| report.armed && is_later(report.until));
-            if !told && !armed {
+            if !ours_is_later && !fencer_is_later {
                 return Ok(());
             }
             state.latest = state.latest.map(|latest| latest.no_later_than(bound));
@@ -213,11 +213,11 @@ impl FencerClient {
     /// Returns the state of the fencer for the REST API.
     pub fn status(&self) -> FencerStatus {
         let report = *self.reports.borrow();
-        let last = (*self.last_kill()).map(|fired| FencerKill {
-            at: fired.at,
-            processes: fired.processes,
-            signalled: Duration::from_micros(fired.signalled_us),
-            gone: Duration::from_micros(fired.gone_us),
+        let last = (*self.last_kill()).map(|kill| FencerKill {
+            at: kill.at,
+            processes: kill.processes,
+            signalled: Duration::from_micros(kill.signalled_us),
+            gone: Duration::from_micros(kill.gone_us),
         });
         let reported = report.unwrap_or_default();
         FencerStatus {
@@ -237,7 +237,7 @@ impl FencerClient {
 
     /// The last known kill at a deadline.
     fn last_kill(&self) -> MutexGuard<'_, Option<LastKill>> {
-        self.fired.lock().unwrap_or_else(PoisonError::into_inner)
+        self.last_kill.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Sends the current order to a fencer that is about to start. The order waits in the socket,
@@ -310,10 +310,10 @@ impl FencerClientState {
         FencerCommand::Arm { number: self.number, deadline, home: data_dir.clone() }
     }
 
-    fn send(&self, order: &FencerCommand, with_postmaster: bool) {
+    fn send(&self, command: &FencerCommand, with_postmaster: bool) {
         if let Some(link) = &self.link {
             let postmaster = self.postmaster.as_ref().filter(|_| with_postmaster);
-            send_without_blocking(link, order, postmaster.map(|(_, handle)| handle));
+            send_without_blocking(link, command, postmaster.map(|(_, handle)| handle));
         }
     }
 
@@ -326,8 +326,8 @@ impl FencerClientState {
 
 /// Sends a message without blocking. If it is lost, the older deadline stays, or the order is not
 /// confirmed.
-fn send_without_blocking(link: &OwnedFd, order: &FencerCommand, attached: Option<&OwnedFd>) {
-    let message = order.encode();
+fn send_without_blocking(link: &OwnedFd, command: &FencerCommand, attached: Option<&OwnedFd>) {
+    let message = command.encode();
     let message = [std::io::IoSlice::new(&message)];
     let handles: Vec<_> = attached.iter().map(|handle| handle.as_fd()).collect();
     let mut space = [std::mem::MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];

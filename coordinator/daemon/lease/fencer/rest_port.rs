@@ -1,4 +1,4 @@
-//! Gets the open port of the REST server of the daemon before. Its fencer keeps it for a moment, so
+//! Gets the open port of the REST server of the previous daemon. Its fencer keeps it for a moment, so
 //! that health checks wait for this daemon instead of failing.
 
 use std::io::{self, IoSliceMut};
@@ -12,7 +12,7 @@ use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendFlag
 use crate::lease::fencer::{FencerLaunch, supervisor};
 
 /// Time limit for the fencer's answer, in nanoseconds.
-const ANSWER: i64 = 300_000_000;
+const ANSWER_TIMEOUT_NS: i64 = 300_000_000;
 
 /// Returns the port. `None` if no daemon ran here a moment ago.
 pub fn inherited_listener(launch: &FencerLaunch) -> Option<TcpListener> {
@@ -26,7 +26,7 @@ pub fn inherited_listener(launch: &FencerLaunch) -> Option<TcpListener> {
 fn ask(launch: &FencerLaunch) -> io::Result<Option<TcpListener>> {
     let Some(link) = supervisor::connect_to_former(launch)? else { return Ok(None) };
     send(&link.socket, &FencerCommand::RestPort.encode(), SendFlags::DONTWAIT | SendFlags::NOSIGNAL)?;
-    let limit = Timespec { tv_sec: 0, tv_nsec: ANSWER };
+    let limit = Timespec { tv_sec: 0, tv_nsec: ANSWER_TIMEOUT_NS };
     if poll(&mut [PollFd::new(&link.socket, PollFlags::IN)], Some(&limit))? == 0 {
         return Err(io::ErrorKind::TimedOut.into());
     }

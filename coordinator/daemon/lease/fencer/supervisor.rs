@@ -7,7 +7,7 @@ use std::fs::DirBuilder;
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
-use std::os::unix::net::UnixDatagram as Plain;
+use std::os::unix::net::UnixDatagram as StdDatagram;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,14 +43,14 @@ const LAST_MESSAGE_TIMEOUT: Duration = Duration::from_millis(50);
 /// (`dcs/src/lease_time.rs`).
 const MAX_WAKEUP_DELAY: Duration = Duration::from_millis(200);
 /// File beside the record of the last kill. It contains the time of the last kill that was logged.
-const TOLD: &str = "told";
+const LOGGED_FILE: &str = "told";
 /// Pause between two attempts to start a fencer.
 const RESTART_DELAY: Duration = Duration::from_millis(200);
 
 /// A connected fencer that has sent its first report.
 struct ConnectedFencer {
     /// Socket for orders.
-    orders: OwnedFd,
+    commands: OwnedFd,
     /// Socket for reports.
     reports: UnixDatagram,
     process: Pidfd,
@@ -60,23 +60,23 @@ struct ConnectedFencer {
 /// Keeps a fencer running until the lease thread ends. First tries to connect to that of a previous
 /// daemon.
 pub async fn supervise(flags: Arc<LeaseFlags>, state: Arc<watch::Sender<LeaseState>>, launch: FencerLaunch) {
-    let fence = &flags.fencer;
-    if let Some(fired) = last_kill(&launch).await {
-        if is_unlogged(&launch, &fired).await {
-            tracing::warn!("before this daemon started, {}", describe_kill(&fired));
+    let fencer = &flags.fencer;
+    if let Some(kill) = last_kill(&launch).await {
+        if is_unlogged(&launch, &kill).await {
+            tracing::warn!("before this daemon started, {}", describe_kill(&kill));
         }
-        *fence.last_kill() = Some(fired);
+        *fencer.last_kill() = Some(kill);
     }
     let mut inherits = true;
     loop {
-        let lost = Moment::now();
+        let lost_at = Moment::now();
         let mut time_limit = FIRST_MESSAGE_TIMEOUT;
         let connected = loop {
             match adopt_or_start(&flags, &launch, std::mem::take(&mut inherits), time_limit).await {
                 Ok(connected) => break connected,
                 Err(error) => {
                     let known = state.borrow().no_fencer.is_some();
-                    if known || Moment::now().since(lost) >= ANSWER_TIMEOUT {
+                    if known || Moment::now().since(lost_at) >= ANSWER_TIMEOUT {
                         log_problems(&state, Some(error_chain(&error)));
                         time_limit = (time_limit + FIRST_MESSAGE_TIMEOUT).min(MAX_START_TIMEOUT);
                     }
@@ -84,14 +84,14 @@ pub async fn supervise(flags: Arc<LeaseFlags>, state: Arc<watch::Sender<LeaseSta
                 }
             }
         };
-        fence.connect(connected.orders, connected.report);
+        fencer.connect(connected.commands, connected.report);
         log_start(&connected.report);
         log_problems(&state, None);
         let began = Moment::now();
-        let why = read_reports(fence, &launch, &connected.reports, connected.report).await;
+        let why = read_reports(fencer, &launch, &connected.reports, connected.report).await;
         // Kill the old fencer: if it was only suspended, it could wake up with an old deadline.
         let _ = connected.process.signal(Signal::KILL);
-        fence.disconnect();
+        fencer.disconnect();
         tracing::error!("matriarch-fencer {why}: another one is started");
         if Moment::now().since(began) < ANSWER_TIMEOUT {
             tokio::time::sleep(RESTART_DELAY).await;
@@ -106,11 +106,11 @@ async fn adopt_or_start(
     inherits: bool,
     time_limit: Duration,
 ) -> Result<ConnectedFencer, FencerStartError> {
-    let of = launch.clone();
-    without_blocking(move || create_folder(&of)).await?;
+    let owned = launch.clone();
+    without_blocking(move || create_folder(&owned)).await?;
     if inherits {
-        let of = launch.clone();
-        match without_blocking(move || adopt(&of).map_err(FencerStartError::Start)).await {
+        let owned = launch.clone();
+        match without_blocking(move || adopt(&owned).map_err(FencerStartError::Start)).await {
             Ok(None) => {}
             Ok(Some(link)) => match wait_for_first_report(link, time_limit).await {
                 Ok(connected) => {
@@ -133,18 +133,18 @@ async fn start_in_time(
     flags: &Arc<LeaseFlags>,
     launch: &FencerLaunch,
 ) -> Result<FencerLink, FencerStartError> {
-    let (of, flags) = (launch.clone(), Arc::clone(flags));
-    let (give, mut given) = oneshot::channel();
+    let (owned, flags) = (launch.clone(), Arc::clone(flags));
+    let (sender, mut receiver) = oneshot::channel();
     let started = without_blocking(move || {
-        let link = start(&of, |link| flags.fencer.send_initial_command(link))?;
-        if let Err(late) = give.send(link) {
+        let link = start(&owned, |link| flags.fencer.send_initial_command(link))?;
+        if let Err(late) = sender.send(link) {
             let _ = late.process.signal(Signal::KILL);
         }
         Ok(())
     })
     .await;
-    given.close();
-    given.try_recv().map_err(|error| match started {
+    receiver.close();
+    receiver.try_recv().map_err(|error| match started {
         Err(why) => why,
         Ok(()) => FencerStartError::Start(io::Error::other(error)),
     })
@@ -167,16 +167,16 @@ async fn without_blocking<T: Send + 'static>(
 /// orders.
 async fn wait_for_first_report(link: FencerLink, time_limit: Duration) -> io::Result<ConnectedFencer> {
     let FencerLink { socket, process } = link;
-    let orders = socket.try_clone()?;
-    let plain = Plain::from(socket);
-    plain.set_nonblocking(true)?;
-    let reports = UnixDatagram::from_std(plain)?;
+    let commands = socket.try_clone()?;
+    let std_socket = StdDatagram::from(socket);
+    std_socket.set_nonblocking(true)?;
+    let reports = UnixDatagram::from_std(std_socket)?;
     let mut buffer = vec![0; LARGEST];
     match tokio::time::timeout(time_limit, reports.recv(&mut buffer)).await {
-        Ok(said) => {
-            let report = buffer.get(..said?).and_then(FencerReport::decode);
+        Ok(received) => {
+            let report = buffer.get(..received?).and_then(FencerReport::decode);
             let report = report.ok_or_else(|| io::Error::other("it ended the conversation"))?;
-            Ok(ConnectedFencer { orders, reports, process, report })
+            Ok(ConnectedFencer { commands, reports, process, report })
         }
         Err(_) => {
             let _ = process.signal(Signal::KILL);
@@ -187,23 +187,23 @@ async fn wait_for_first_report(link: FencerLink, time_limit: Duration) -> io::Re
 
 /// Reads reports until the fencer ends or does not answer. Returns the reason.
 async fn read_reports(
-    fence: &FencerClient,
+    fencer: &FencerClient,
     launch: &FencerLaunch,
     reports: &UnixDatagram,
     mut last: FencerReport,
 ) -> &'static str {
     let mut buffer = vec![0; LARGEST];
-    let mut last_report = Moment::now();
+    let mut waiting_since = Moment::now();
     loop {
-        let expected = fence.awaits_answer(&last);
-        let time_limit = Moment::now().until(last_report + ANSWER_TIMEOUT);
-        let said = tokio::select! {
+        let expected = fencer.awaits_answer(&last);
+        let time_limit = Moment::now().until(waiting_since + ANSWER_TIMEOUT);
+        let received = tokio::select! {
             biased;
-            said = reports.recv(&mut buffer) => said,
-            () = fence.ordered.notified() => {
+            received = reports.recv(&mut buffer) => received,
+            () = fencer.ordered.notified() => {
                 if !expected {
                     // The time limit for the answer starts now.
-                    last_report = Moment::now();
+                    waiting_since = Moment::now();
                 }
                 continue;
             }
@@ -211,16 +211,16 @@ async fn read_reports(
                 // After the daemon was suspended, reports may wait in the socket. Read them before
                 // giving up.
                 match tokio::time::timeout(LAST_MESSAGE_TIMEOUT, reports.recv(&mut buffer)).await {
-                    Ok(said) => said,
+                    Ok(received) => received,
                     Err(_) => return "does not answer",
                 }
             }
         };
-        let Ok(said @ 1..) = said else { return "has ended" };
-        let Some(report) = buffer.get(..said).and_then(FencerReport::decode) else { continue };
-        last_report = Moment::now();
-        fence.log_change(last.watch, report.watch);
-        fence.note_firewall(last.firewall, report.firewall);
+        let Ok(length @ 1..) = received else { return "has ended" };
+        let Some(report) = buffer.get(..length).and_then(FencerReport::decode) else { continue };
+        waiting_since = Moment::now();
+        fencer.log_change(last.watch, report.watch);
+        fencer.note_firewall(last.firewall, report.firewall);
         remote::log_changes(last.remote, report.remote);
         if report.kills > last.kills {
             tracing::error!("{}", describe_report(&report));
@@ -236,12 +236,12 @@ async fn read_reports(
         // The record is written between the first and the second report of a kill.
         if report.kills > 0
             && !report.armed
-            && let Some(fired) = last_kill(launch).await
+            && let Some(kill) = last_kill(launch).await
         {
-            *fence.last_kill() = Some(fired);
+            *fencer.last_kill() = Some(kill);
         }
         last = report;
-        fence.reports.send_replace(Some(report));
+        fencer.reports.send_replace(Some(report));
     }
 }
 
@@ -280,25 +280,25 @@ async fn last_kill(launch: &FencerLaunch) -> Option<LastKill> {
 
 /// Returns true if no daemon has logged this kill yet. A daemon that logs it leaves a note beside
 /// the record.
-async fn is_unlogged(launch: &FencerLaunch, fired: &LastKill) -> bool {
-    let (note, at) = (launch.folder.join(TOLD), fired.at.to_string());
-    let known = without_blocking(move || {
-        let known = fs::read_to_string(&note).is_ok_and(|is_logged| is_logged == at);
+async fn is_unlogged(launch: &FencerLaunch, kill: &LastKill) -> bool {
+    let (note, at) = (launch.folder.join(LOGGED_FILE), kill.at.to_string());
+    let is_logged = without_blocking(move || {
+        let is_logged = fs::read_to_string(&note).is_ok_and(|logged_at| logged_at == at);
         fs::write(&note, at).map_err(FencerStartError::Start)?;
-        Ok(known)
+        Ok(is_logged)
     });
     // If the note cannot be read, log the kill again.
-    !fired.daemon && !known.await.unwrap_or(false)
+    !kill.daemon && !is_logged.await.unwrap_or(false)
 }
 
 /// Describes the record of a kill.
-fn describe_kill(fired: &LastKill) -> String {
-    let at = i64::try_from(fired.at).ok().and_then(|at| jiff::Timestamp::from_second(at).ok());
+fn describe_kill(kill: &LastKill) -> String {
+    let at = i64::try_from(kill.at).ok().and_then(|at| jiff::Timestamp::from_second(at).ok());
     format!(
         "the fencer killed every process of the instance, at the hard deadline of the lease or for a standby that takes \
          over ({}; {} ms after the deadline none was left)",
         at.map(api::wall_clock::log_format).unwrap_or_default(),
-        fired.gone_us / 1000
+        kill.gone_us / 1000
     )
 }
 
@@ -360,15 +360,15 @@ pub fn create_folder(launch: &FencerLaunch) -> Result<(), FencerStartError> {
     Ok(())
 }
 
-/// Starts a new fencer. `brief` writes the first order to its socket before the start.
-pub fn start(launch: &FencerLaunch, brief: impl FnOnce(&OwnedFd)) -> Result<FencerLink, FencerStartError> {
+/// Starts a new fencer. `prepare` writes the first order to its socket before the start.
+pub fn start(launch: &FencerLaunch, prepare: impl FnOnce(&OwnedFd)) -> Result<FencerLink, FencerStartError> {
     if !launch.program.is_file() {
         return Err(FencerStartError::NoProgram(launch.program.display().to_string()));
     }
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let pair = socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, flags, None);
     let (ours, theirs) = pair.map_err(|error| FencerStartError::Start(error.into()))?;
-    brief(&ours);
+    prepare(&ours);
     let program = Program::new(&launch.program).in_dir(&launch.folder);
     let program =
         test_faults::chosen().into_iter().fold(program, |program, (name, value)| program.env(name, value));

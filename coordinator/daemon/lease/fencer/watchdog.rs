@@ -46,13 +46,13 @@ pub fn wanted(
     let limit = hard.saturating_sub(PING_MARGIN).as_secs().max(1);
     let left = u64::try_from(section.safety_margin).map_or(0, |margin| seconds.saturating_sub(margin));
     let timeout = if left * 3 < seconds { seconds / 2 } else { left };
-    let short = |seconds: u64| u16::try_from(seconds).unwrap_or(u16::MAX);
+    let to_u16 = |seconds: u64| u16::try_from(seconds).unwrap_or(u16::MAX);
     Some(WantedWatchdog {
         settings: WatchdogSettings {
             device: section.device.clone(),
             testing: section.testing,
-            timeout: short(timeout.clamp(1, limit)),
-            limit: short(limit),
+            timeout: to_u16(timeout.clamp(1, limit)),
+            limit: to_u16(limit),
         },
         required: section.mode == WatchdogMode::Required,
         loop_wait,

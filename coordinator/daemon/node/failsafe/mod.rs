@@ -86,9 +86,9 @@ impl Node {
         let Some(held) = self.lease.state.borrow().leading() else { return };
         let view = self.store.watched.borrow().view.clone().unwrap_or_default();
         let question = FailsafeQuestion { held, span: self.config.settings.cluster.ttl, votes: false };
-        let about = self.request_body();
+        let sender = self.request_body();
         for name in names {
-            self.failsafe.answers_to_leader.ask(name, address(&view, name), &question, &about);
+            self.failsafe.answers_to_leader.ask(name, address(&view, name), &question, &sender);
         }
     }
 
@@ -99,9 +99,9 @@ impl Node {
         let now = Moment::now();
         let held = HeldLease { epoch, revision: Revision(0), soft: now, hard: now };
         let question = FailsafeQuestion { held, span: (ttl * VOTE_TTLS).min(MAX_PROMISE), votes: true };
-        let about = Map::from_iter([("name".to_owned(), Value::from(me.as_str()))]);
+        let sender = Map::from_iter([("name".to_owned(), Value::from(me.as_str()))]);
         for name in names.iter().filter(|name| **name != me) {
-            self.failsafe.votes.ask(name, address(&view, name), &question, &about);
+            self.failsafe.votes.ask(name, address(&view, name), &question, &sender);
         }
         if names.contains(&me) {
             let (promises, lease) = (Arc::clone(&self.failsafe.promises), self.lease.state.clone());
@@ -127,15 +127,15 @@ impl Node {
                     .collect()
             });
         let (address, database) = (&self.config.settings.server.address, &node.postgresql.database);
-        let mut about = Map::new();
-        about.insert("name".into(), node.name.as_str().into());
-        about.insert("conn_url".into(), format!("postgres://{address}/{database}").into());
-        about.insert("api_url".into(), node.restapi.api_url().into());
-        about.insert("slots".into(), slots.into());
+        let mut sender = Map::new();
+        sender.insert("name".into(), node.name.as_str().into());
+        sender.insert("conn_url".into(), format!("postgres://{address}/{database}").into());
+        sender.insert("api_url".into(), node.restapi.api_url().into());
+        sender.insert("slots".into(), slots.into());
         if let Some((_, server_status)) = self.postgres.instance.last_status() {
-            about.insert("timeline".into(), server_status.timeline.0.into());
+            sender.insert("timeline".into(), server_status.timeline.0.into());
         }
-        about
+        sender
     }
 
     /// Extends the deadlines of the lease, because enough members have promised.
@@ -169,11 +169,11 @@ impl Node {
     /// ended. A member that cannot be reached waits until its promise expires.
     pub(crate) fn give_promises_back(&mut self, epoch: Epoch) {
         let view = self.store.watched.borrow().view.clone().unwrap_or_default();
-        let about = self.request_body();
+        let sender = self.request_body();
         for (name, url) in self.failsafe.answers_to_leader.promised(epoch) {
             let published = view.members.get(&name).and_then(|member| member.api_url.as_deref());
             let url = published.map_or(url, failsafe_url);
-            self.failsafe.answers_to_leader.release_promise(&name, url, epoch, &about);
+            self.failsafe.answers_to_leader.release_promise(&name, url, epoch, &sender);
         }
     }
 }
@@ -210,7 +210,7 @@ pub struct FailsafeRecord {
     /// write.
     last: Option<(Epoch, Revision)>,
     writing: JoinSet<Result<bool, StoreError>>,
-    again: Moment,
+    retry_at: Moment,
     log_limit: RateLimit,
     /// Why the last write failed.
     failed: Option<String>,
@@ -230,7 +230,7 @@ impl FailsafeRecord {
             None => return std::future::pending().await,
         };
         let now = Moment::now();
-        self.again = now + RETRY_DELAY;
+        self.retry_at = now + RETRY_DELAY;
         if self.log_limit.allows("failsafe", &failure, now) {
             tracing::warn!("the record of members for failsafe mode was not written: {failure}");
         }
@@ -255,9 +255,9 @@ fn voters(on: bool, me: &NodeName, view: &ClusterView) -> BTreeSet<NodeName> {
     if !on || view.patroni_members().next().is_some() {
         return BTreeSet::new();
     }
-    let able =
+    let eligible =
         view.members.iter().filter(|(_, member)| member.api_url.is_some() && !forbids_leading(&member.tags));
-    able.map(|(name, _)| name).chain([me]).cloned().collect()
+    eligible.map(|(name, _)| name).chain([me]).cloned().collect()
 }
 
 impl Node {
@@ -294,7 +294,7 @@ impl Node {
         if done {
             record.failed = None;
         }
-        if done || now < record.again {
+        if done || now < record.retry_at {
             return;
         }
         let written = ClusterView {
@@ -341,7 +341,7 @@ pub struct FailsafeCalls {
     client: RestClient,
     /// The last answer of each member.
     pub known: BTreeMap<NodeName, FailsafeAnswer>,
-    asked_at: BTreeMap<NodeName, String>,
+    asked_urls: BTreeMap<NodeName, String>,
     /// Revision of the leader key at the last question.
     revision: Revision,
     open: JoinSet<(NodeName, Option<MemberPromise>, FailsafeResult)>,
@@ -353,7 +353,7 @@ impl FailsafeCalls {
         Self {
             client,
             known: BTreeMap::new(),
-            asked_at: BTreeMap::new(),
+            asked_urls: BTreeMap::new(),
             revision: Revision(0),
             open: JoinSet::new(),
         }
@@ -365,33 +365,32 @@ impl FailsafeCalls {
         name: &NodeName,
         url: Option<String>,
         question: &FailsafeQuestion,
-        about: &Map<String, Value>,
+        sender: &Map<String, Value>,
     ) {
         let FailsafeQuestion { held, span, votes } = *question;
         let (epoch, sent) = (held.epoch, Moment::now());
         let before = self.known.get(name);
-        if before.is_some_and(|promise_answer| promise_answer.open) {
+        if before.is_some_and(|answer| answer.open) {
             return;
         }
-        let (given, at) =
-            before.map_or((None, None), |promise_answer| (promise_answer.given, promise_answer.at));
-        let reply = before.map_or(FailsafeReply::Nothing, |promise_answer| promise_answer.reply.clone());
+        let (given, at) = before.map_or((None, None), |answer| (answer.given, answer.at));
+        let reply = before.map_or(FailsafeReply::Nothing, |answer| answer.reply.clone());
         let Some(url) = url else {
             let reply = FailsafeReply::Refused("it has published no api_url".to_owned());
             self.known.insert(name.clone(), FailsafeAnswer { asked: sent, open: false, reply, given, at });
             return;
         };
         self.known.insert(name.clone(), FailsafeAnswer { asked: sent, open: true, reply, given, at });
-        self.asked_at.insert(name.clone(), url.clone());
+        self.asked_urls.insert(name.clone(), url.clone());
         let asked = MemberPromise { epoch, sent, span, forgetful: false };
         self.revision = held.revision;
-        let question = with(about, lease_fields(epoch, held.revision, sent, span, votes));
+        let question = body_of(sender, lease_fields(epoch, held.revision, sent, span, votes));
         let wanted = promise_text(epoch, sent.0, span);
         // A new connection and the question take two round trips. A short `ttl` must leave time for them.
         let (client, name, time_limit) = (self.client.clone(), name.clone(), TIMEOUT.min(span / 3));
         self.open.spawn(async move {
-            let heard = parse_answer(client.ask("POST", &url, Some(&question), time_limit).await, &wanted);
-            (name, Some(MemberPromise { forgetful: heard.forgetful, ..asked }), heard)
+            let result = parse_answer(client.ask("POST", &url, Some(&question), time_limit).await, &wanted);
+            (name, Some(MemberPromise { forgetful: result.forgetful, ..asked }), result)
         });
     }
 
@@ -404,11 +403,11 @@ impl FailsafeCalls {
     ) {
         let (epoch, span, sent) = (question.held.epoch, question.span, Moment::now());
         let before = self.known.get(me);
-        if before.is_some_and(|promise_answer| promise_answer.open) {
+        if before.is_some_and(|answer| answer.open) {
             return;
         }
-        let given = before.and_then(|promise_answer| promise_answer.given);
-        let reply = before.map_or(FailsafeReply::Nothing, |promise_answer| promise_answer.reply.clone());
+        let given = before.and_then(|answer| answer.given);
+        let reply = before.map_or(FailsafeReply::Nothing, |answer| answer.reply.clone());
         self.known.insert(me.clone(), FailsafeAnswer { asked: sent, open: true, reply, given, at: None });
         let me = me.clone();
         self.open.spawn(async move {
@@ -423,10 +422,9 @@ impl FailsafeCalls {
 
     /// The members that promised in this epoch, with the URL that was asked.
     pub fn promised(&self, epoch: Epoch) -> Vec<(NodeName, String)> {
-        let of =
-            |promise_answer: &FailsafeAnswer| promise_answer.given.is_some_and(|given| given.epoch == epoch);
-        let promised = self.known.iter().filter(|(_, promise_answer)| of(promise_answer));
-        promised.filter_map(|(name, _)| Some((name.clone(), self.asked_at.get(name)?.clone()))).collect()
+        let in_epoch = |answer: &FailsafeAnswer| answer.given.is_some_and(|given| given.epoch == epoch);
+        let promised = self.known.iter().filter(|(_, answer)| in_epoch(answer));
+        promised.filter_map(|(name, _)| Some((name.clone(), self.asked_urls.get(name)?.clone()))).collect()
     }
 
     /// Releases a promise. The answer does not matter.
@@ -435,10 +433,10 @@ impl FailsafeCalls {
         name: &NodeName,
         url: String,
         epoch: Epoch,
-        about: &Map<String, Value>,
+        sender: &Map<String, Value>,
     ) {
         self.known.remove(name);
-        let body = with(about, lease_fields(epoch, self.revision, Moment::now(), Duration::ZERO, false));
+        let body = body_of(sender, lease_fields(epoch, self.revision, Moment::now(), Duration::ZERO, false));
         let (client, name) = (self.client.clone(), name.clone());
         self.open.spawn(async move {
             let _ = client.ask("POST", &url, Some(&body), TIMEOUT).await;
@@ -450,27 +448,27 @@ impl FailsafeCalls {
     pub async fn next(&mut self) {
         match self.open.join_next().await {
             Some(Ok((name, Some(asked), result))) => {
-                if let Some(promise_answer) = self.known.get_mut(&name) {
+                if let Some(answer) = self.known.get_mut(&name) {
                     if result.reply == FailsafeReply::Promised {
-                        promise_answer.given = Some(asked);
+                        answer.given = Some(asked);
                     }
-                    promise_answer.at = result.at.or(promise_answer.at);
-                    (promise_answer.reply, promise_answer.open) = (result.reply, false);
+                    answer.at = result.at.or(answer.at);
+                    (answer.reply, answer.open) = (result.reply, false);
                 }
             }
             Some(Ok(_)) => {}
             Some(Err(error)) => {
                 tracing::error!(%error, "a question to a member panicked");
                 // It is not known which member this was, so ask all open ones again.
-                self.known.retain(|_, promise_answer| !promise_answer.open);
+                self.known.retain(|_, answer| !answer.open);
             }
             None => std::future::pending().await,
         }
     }
 }
 
-fn with(about: &Map<String, Value>, fields: Value) -> Value {
-    let mut body = about.clone();
+fn body_of(sender: &Map<String, Value>, fields: Value) -> Value {
+    let mut body = sender.clone();
     body.insert("matriarch".to_owned(), fields);
     Value::Object(body)
 }
@@ -494,8 +492,8 @@ fn parse_answer(answer: Result<RestResponse, CallError>, wanted: &str) -> Failsa
     let at = header("lsn").and_then(|at| at.parse().ok()).map(Lsn);
     let refused = |why: String| FailsafeResult { reply: FailsafeReply::Refused(why), forgetful: false, at };
     if answer.code != 200 || text != "Accepted" {
-        let said: String = text.chars().take(200).collect();
-        return refused(format!("it answers {} {said}", answer.code).trim_end().to_owned());
+        let excerpt: String = text.chars().take(200).collect();
+        return refused(format!("it answers {} {excerpt}", answer.code).trim_end().to_owned());
     }
     match answer.headers.contains_key(PROMISE) {
         true if header(PROMISE) == Some(wanted) => {

@@ -30,7 +30,7 @@ const ASSUMED_PROMISE: Duration = Duration::from_secs(30);
 pub struct Promises {
     file: PathBuf,
     boot: String,
-    kept: Mutex<PromiseState>,
+    state: Mutex<PromiseState>,
     /// Slot positions of the leader that got the last promise.
     slots: Mutex<BTreeMap<String, Lsn>>,
     /// Only one task writes at a time, and it writes the newest promise.
@@ -42,7 +42,7 @@ pub struct Promises {
 struct PromiseState {
     promise: Option<StoredPromise>,
     vote: Option<Vote>,
-    /// Until then this node says nothing, because its file is lost: it may have forgotten a promise.
+    /// Until then this node gives no promise or vote, because it may have lost an earlier one.
     silent_until: Moment,
 }
 
@@ -91,6 +91,9 @@ struct PromiseFile {
     /// End of the vote, in the clock of this boot.
     #[serde(default)]
     vote_until_ns: u64,
+    /// Until when this member gives no promise and no vote, in the clock of this boot.
+    #[serde(default)]
+    silent_until_ns: u64,
 }
 
 /// The request of a leader, or of a candidate.
@@ -194,8 +197,17 @@ impl Promises {
         // Without a boot ID, the promise starts again now, as after a reboot.
         let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
         let boot = boot.trim().to_owned();
+        let save = |state: &PromiseState, before: &[u8]| {
+            let text = serde_json::to_vec(&to_file_format(state, &boot)).unwrap_or_default();
+            if text != before
+                && let Err(error) = files::write(&file, &text, 0o600)
+            {
+                tracing::warn!("{} cannot be written: {error}", file.display());
+            }
+        };
         let state = match std::fs::read(&file) {
-            Ok(text) => read(&text, &boot).unwrap_or_else(|| {
+            // Saves the times in the clock of this boot. Otherwise an old promise would begin again at each start.
+            Ok(text) => read(&text, &boot).inspect(|state| save(state, &text)).unwrap_or_else(|| {
                 tracing::error!(
                     "{} cannot be read: this node does not become leader until a possible earlier promise has ended",
                     file.display()
@@ -203,16 +215,11 @@ impl Promises {
                 unreadable(me, ttl)
             }),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                let state = PromiseState::default();
-                // The next start then knows that this node has forgotten nothing.
-                let text = serde_json::to_vec(&to_file_format(&state, &boot)).unwrap_or_default();
-                if let Err(error) = files::write(&file, &text, 0o600) {
-                    tracing::warn!("{} cannot be written: {error}", file.display());
-                }
-                PromiseState {
-                    silent_until: if asked { Moment::now() + ttl * 2 } else { Moment::default() },
-                    ..state
-                }
+                let silent_until = if asked { Moment::now() + ttl * 2 } else { Moment::default() };
+                let state = PromiseState { silent_until, ..PromiseState::default() };
+                // A start after that time then knows that this node has forgotten nothing.
+                save(&state, &[]);
+                state
             }
             Err(error) => {
                 tracing::error!("{} cannot be read: {error}", file.display());
@@ -220,11 +227,11 @@ impl Promises {
             }
         };
         let slots = Mutex::default();
-        Self { file, boot, kept: Mutex::new(state), slots, writing: tokio::sync::Mutex::new(()) }
+        Self { file, boot, state: Mutex::new(state), slots, writing: tokio::sync::Mutex::new(()) }
     }
 
     fn state(&self) -> MutexGuard<'_, PromiseState> {
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Stores the slot positions that the leader has sent.
@@ -242,8 +249,8 @@ impl Promises {
 
     /// Returns the current promise, if it has not expired.
     pub fn valid_promise(&self) -> Option<OwnPromise> {
-        let kept = self.state().promise.clone().filter(|kept| Moment::now() < kept.until)?;
-        Some(OwnPromise { leader: kept.leader, until: kept.until })
+        let promise = self.state().promise.clone().filter(|promise| Moment::now() < promise.until)?;
+        Some(OwnPromise { leader: promise.leader, until: promise.until })
     }
 
     /// Gives a promise or a vote, or says why not. `leads` reads the lease at that moment. Returns the
@@ -255,36 +262,36 @@ impl Promises {
         ttl: Duration,
         leads: impl Fn() -> bool,
     ) -> Result<Option<String>, PromiseRefusal> {
-        let said = {
-            let mut kept = self.state();
+        let reply = {
+            let mut state = self.state();
             // Check under the lock: a cycle then sees the lease or the promise (see
             // `Failsafe::observation`).
             if leads() {
                 return Err(PromiseRefusal::Leads);
             }
             let now = Moment::now();
-            if now < kept.silent_until {
+            if now < state.silent_until {
                 return Err(PromiseRefusal::Forgot);
             }
             if request.votes {
-                let (vote, said) = answer_candidate(&kept, request, view, ttl, now)?;
-                kept.vote = Some(vote);
-                said
+                let (vote, reply) = answer_candidate(&state, request, view, ttl, now)?;
+                state.vote = Some(vote);
+                reply
             } else {
-                let (next, said) = answer_leader(&kept, request, view, ttl, now)?;
-                kept.promise = next;
-                said
+                let (promise, reply) = answer_leader(&state, request, view, ttl, now)?;
+                state.promise = promise;
+                reply
             }
         };
         if self.write().await.is_err() {
             return Err(PromiseRefusal::Disk);
         }
-        Ok(said)
+        Ok(reply)
     }
 
     /// Writes the current promise and vote to disk.
     async fn write(&self) -> io::Result<()> {
-        let _turn = self.writing.lock().await;
+        let _guard = self.writing.lock().await;
         let (file, newest) = (self.file.clone(), self.state().clone());
         let text = serde_json::to_vec(&to_file_format(&newest, &self.boot)).map_err(io::Error::other)?;
         run_blocking(move || files::write(&file, &text, 0o600)).await
@@ -294,12 +301,16 @@ impl Promises {
 /// Converts the promise and the vote to the format of the file.
 fn to_file_format(state: &PromiseState, boot: &str) -> PromiseFile {
     let millis = |span: Duration| u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
-    let mut written = PromiseFile { boot_id: boot.to_owned(), ..PromiseFile::default() };
-    if let Some(kept) = &state.promise {
-        written.leader = kept.leader.to_string();
-        written.epoch = kept.epoch.map(|epoch| epoch.0);
-        (written.revision, written.nonce) = kept.number;
-        (written.span_ms, written.until_ns) = (millis(kept.span), kept.until.0);
+    let mut written = PromiseFile {
+        boot_id: boot.to_owned(),
+        silent_until_ns: state.silent_until.0,
+        ..PromiseFile::default()
+    };
+    if let Some(promise) = &state.promise {
+        written.leader = promise.leader.to_string();
+        written.epoch = promise.epoch.map(|epoch| epoch.0);
+        (written.revision, written.nonce) = promise.number;
+        (written.span_ms, written.until_ns) = (millis(promise.span), promise.until.0);
     }
     if let Some(vote) = &state.vote {
         written.vote_over = Some(vote.over.0);
@@ -320,15 +331,17 @@ fn unreadable(me: &NodeName, ttl: Duration) -> PromiseState {
 /// Parses the file. `None` means that it is invalid.
 fn read(text: &[u8], boot: &str) -> Option<PromiseState> {
     let written: PromiseFile = serde_json::from_slice(text).ok()?;
+    let is_same_boot = written.boot_id == boot && !boot.is_empty();
     let end = |span_ms: u64, until_ns: u64| {
         let span = Duration::from_millis(span_ms).min(MAX_PROMISE);
-        match written.boot_id == boot && !boot.is_empty() {
+        match is_same_boot {
             true => (span, Moment(until_ns)),
             // After a reboot the clock starts again, and the downtime is unknown.
             false => (span, Moment::now() + span),
         }
     };
-    let mut state = PromiseState::default();
+    let silent_until = Moment(if is_same_boot { written.silent_until_ns } else { 0 });
+    let mut state = PromiseState { silent_until, ..PromiseState::default() };
     if !written.leader.is_empty() {
         let leader = NodeName::new(&written.leader).ok()?;
         let (span, until) = end(written.span_ms, written.until_ns);
@@ -361,9 +374,9 @@ fn answer_candidate(
     if span > ttl * VOTE_TTLS * 2 {
         return Err(PromiseRefusal::Long);
     }
-    let bound = state.promise.as_ref().filter(|kept| now < kept.until && kept.leader != request.leader);
-    if let Some(kept) = bound {
-        return Err(PromiseRefusal::Bound(kept.leader.clone()));
+    let bound = state.promise.as_ref().filter(|given| now < given.until && given.leader != request.leader);
+    if let Some(given) = bound {
+        return Err(PromiseRefusal::Bound(given.leader.clone()));
     }
     let before = state.vote.filter(|vote| now < vote.until);
     let (last, until) = before.map_or((over, now), |vote| (vote.over, vote.until));
@@ -379,21 +392,21 @@ fn answer_leader(
     ttl: Duration,
     now: Moment,
 ) -> Result<(Option<StoredPromise>, Option<String>), PromiseRefusal> {
-    let kept = state.promise.as_ref();
+    let stored = state.promise.as_ref();
     let listed = view.failsafe.members.as_ref().is_some_and(|record| record.contains_key(&request.leader));
     let led = view.leader.as_ref().filter(|leader| leader.name == request.leader);
     let known = listed || led.is_some();
     // A new promise never shortens an earlier one.
-    let bound = kept.map(|kept| kept.until).unwrap_or_default();
+    let earlier_end = stored.map(|stored| stored.until).unwrap_or_default();
     let Some((epoch, number, span)) = request.terms else {
         let ours = view.members.get(&request.leader).is_some_and(|member| member.matriarch.is_some());
         // Patroni answers every request with success. If the named leader runs matriarch, this is
         // not its own request, so it gets no promise (F171).
         if !known || ours {
-            return Ok((kept.cloned(), None));
+            return Ok((stored.cloned(), None));
         }
         let leader = request.leader.clone();
-        let until = bound.max(now + ttl);
+        let until = earlier_end.max(now + ttl);
         return Ok((Some(StoredPromise { leader, epoch: None, number: (0, 0), span: ttl, until }), None));
     };
     if !known {
@@ -401,28 +414,28 @@ fn answer_leader(
     }
     let other =
         view.leader.as_ref().is_some_and(|leader| leader.epoch == epoch && leader.name != request.leader);
-    let binding = kept.filter(|kept| now < kept.until);
-    let later = binding.and_then(|kept| kept.epoch).is_some_and(|before| before > epoch);
+    let binding = stored.filter(|stored| now < stored.until);
+    let later = binding.and_then(|stored| stored.epoch).is_some_and(|before| before > epoch);
     if epoch < view.epoch() || other || later {
         return Err(PromiseRefusal::Old);
     }
-    let same = kept.filter(|kept| kept.leader == request.leader && kept.epoch == Some(epoch));
+    let same = stored.filter(|stored| stored.leader == request.leader && stored.epoch == Some(epoch));
     // A leader without a revision runs an older version. Then compare only the times.
-    let known = |kept: &StoredPromise| if number.0 == 0 { (0, kept.number.1) } else { kept.number };
-    if same.is_some_and(|kept| number <= known(kept)) {
+    let number_of = |last: &StoredPromise| if number.0 == 0 { (0, last.number.1) } else { last.number };
+    if same.is_some_and(|stored| number <= number_of(stored)) {
         return Err(PromiseRefusal::Replayed);
     }
     if span > ttl * 2 {
         return Err(PromiseRefusal::Long);
     }
     if span.is_zero() {
-        let free = same.map(|kept| StoredPromise { number, until: now, ..kept.clone() });
-        return Ok((free.or_else(|| kept.cloned()), None));
+        let released = same.map(|stored| StoredPromise { number, until: now, ..stored.clone() });
+        return Ok((released.or_else(|| stored.cloned()), None));
     }
     if state.vote.is_some_and(|vote| now < vote.until && epoch <= vote.over) {
         return Err(PromiseRefusal::Voted);
     }
-    let until = bound.max(now + span);
+    let until = earlier_end.max(now + span);
     let promised = StoredPromise { leader: request.leader.clone(), epoch: Some(epoch), number, span, until };
     Ok((Some(promised), Some(promise_text(epoch, number.1, span))))
 }
@@ -480,7 +493,9 @@ mod tests {
         let mut written: Value = serde_json::from_str(&text).unwrap();
         (written["boot_id"], written["until_ns"]) = ("another".into(), 1.into());
         std::fs::write(&file, written.to_string()).unwrap();
-        assert!(open(dir.path()).valid_promise().unwrap().until >= Moment::now() + TTL / 2, "it counts anew");
+        let after_reboot = open(dir.path()).valid_promise().unwrap();
+        assert!(after_reboot.until >= Moment::now() + TTL / 2, "it begins again");
+        assert_eq!(open(dir.path()).valid_promise(), Some(after_reboot), "but only once");
         // If the file is damaged, a promise is assumed.
         std::fs::write(&file, "{").unwrap();
         assert!(open(dir.path()).valid_promise().is_some());
@@ -575,7 +590,14 @@ mod tests {
             promises.give(&request("n1", 7, 5, 1000), &view(), TTL, || false).await.map(drop)
         };
         assert_eq!(ask(Promises::load(&paths, &name("n2"), TTL, true)).await, Err(PromiseRefusal::Forgot));
-        assert_eq!(ask(Promises::load(&paths, &name("n2"), TTL, true)).await, Ok(()), "the file is there");
+        assert_eq!(
+            ask(Promises::load(&paths, &name("n2"), TTL, true)).await,
+            Err(PromiseRefusal::Forgot),
+            "restarted"
+        );
+        let paths = Paths::new(dir.path().join("other"));
+        Promises::load(&paths, &name("n2"), Duration::ZERO, true);
+        assert_eq!(ask(Promises::load(&paths, &name("n2"), TTL, true)).await, Ok(()), "the time has passed");
     }
 
     #[tokio::test]

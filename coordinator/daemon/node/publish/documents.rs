@@ -26,7 +26,7 @@ pub fn leader_status(
     now: Moment,
     cluster: &config::ClusterConfig,
 ) -> StatusRecord {
-    let (keep, members_seen) = (cluster.slots.member_ttl, &memory.slots.members_last_seen);
+    let (member_ttl, members_seen) = (cluster.slots.member_ttl, &memory.slots.members_last_seen);
     let usable = server_status.slots.iter().filter(|slot| !slot.temporary && is_usable(slot, cluster));
     let slots: BTreeMap<String, Lsn> = usable
         .clone()
@@ -41,8 +41,8 @@ pub fn leader_status(
     let mut status =
         StatusRecord { optime, slots, retain_slots: BTreeSet::new(), failover_slots, lost_slots };
     if cluster.standby_cluster.is_none() {
-        let here = |name: &str| server_status.slots.iter().any(|slot| slot.name == name);
-        inherit_logical_slots(&mut status, cluster, memory, &view.status, here);
+        let exists = |name: &str| server_status.slots.iter().any(|slot| slot.name == name);
+        inherit_logical_slots(&mut status, cluster, memory, &view.status, exists);
     } else {
         // Their consumers read from the other cluster. After a promotion, a new slot would skip changes.
         let names = cluster
@@ -52,9 +52,9 @@ pub fn leader_status(
             .filter(|name| is_logical(name) && !status.slots.contains_key(*name));
         status.lost_slots.extend(names.cloned().collect::<Vec<_>>());
     }
-    let mine = slot_name(me.as_str()).into_owned();
-    status.slots.insert(mine.clone(), server_status.position());
-    if keep.is_zero() {
+    let own_slot = slot_name(me.as_str()).into_owned();
+    status.slots.insert(own_slot.clone(), server_status.position());
+    if member_ttl.is_zero() {
         // Member slots are dropped with the members, so publish only permanent slots.
         status.slots.retain(|name, _| cluster.slots.permanent.contains_key(name));
         return status;
@@ -62,7 +62,7 @@ pub fn leader_status(
     let streams = |member: &&Member| !is_true(member.tags.get("nostream"));
     let mut retain: BTreeSet<String> = members_seen
         .iter()
-        .filter(|(_, at)| now.since(**at) <= keep)
+        .filter(|(_, at)| now.since(**at) <= member_ttl)
         .map(|(name, _)| name.clone())
         .chain(
             view.members
@@ -71,21 +71,21 @@ pub fn leader_status(
                 .map(|(name, _)| slot_name(name.as_str()).into_owned()),
         )
         .collect();
-    retain.insert(mine);
+    retain.insert(own_slot);
     retain.retain(|name| !cluster.slots.permanent.contains_key(name));
     StatusRecord { retain_slots: retain, ..status }
 }
 
 /// Returns true if the slot has all its WAL and matches the settings.
 fn is_usable(slot: &SlotRow, cluster: &config::ClusterConfig) -> bool {
-    let meant = match cluster.slots.permanent.get(&slot.name) {
+    let matches_settings = match cluster.slots.permanent.get(&slot.name) {
         None => true,
         Some(PermanentSlot::Physical { .. }) => slot.kind == "physical",
         Some(PermanentSlot::Logical { database, plugin }) => {
             slot.database.as_ref() == Some(database) && slot.plugin.as_ref() == Some(plugin)
         }
     };
-    meant && slot.wal_status.as_deref() != Some("lost")
+    matches_settings && slot.wal_status.as_deref() != Some("lost")
 }
 
 /// Logical slots whose consumers could continue if this server became leader. `None` if Postgres 17
@@ -171,8 +171,8 @@ impl PositionFilter {
         }
         // Standbys advance their copies of permanent slots to these positions, so write every
         // change.
-        let is_members = |name: &String| now.retain_slots.contains(name);
-        let slight = |name: &String, before: Lsn, now: Lsn| match is_members(name) {
+        let is_member_slot = |name: &String| now.retain_slots.contains(name);
+        let is_negligible = |name: &String, before: Lsn, now: Lsn| match is_member_slot(name) {
             true => self.small(Some(before), Some(now)),
             false => before == now,
         };
@@ -181,7 +181,7 @@ impl PositionFilter {
             && before
                 .slots
                 .iter()
-                .all(|(name, at)| now.slots.get(name).is_some_and(|now| slight(name, *at, *now)));
+                .all(|(name, at)| now.slots.get(name).is_some_and(|now| is_negligible(name, *at, *now)));
         !self.soon && !small
     }
 

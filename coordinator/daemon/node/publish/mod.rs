@@ -107,7 +107,7 @@ impl Node {
         let cluster = &self.config.settings.cluster;
         // Roles may be missing, and `post_bootstrap` has not finished.
         let is_new = matches!(state, PostgresState::Initializing | PostgresState::BootstrapStarting);
-        let acknowledges = sync_state(&view, &self.config.settings.node.name);
+        let sync_mode = sync_state(&view, &self.config.settings.node.name);
         NodeStatus {
             scope: self.config.settings.node.scope.clone(),
             name: self.config.settings.node.name.clone(),
@@ -159,8 +159,8 @@ impl Node {
             },
             store: self.store_status(lease, &view, now),
             replication: ReplicationStatus {
-                sync_standby: acknowledges == SynchronousMode::On,
-                quorum_standby: acknowledges == SynchronousMode::Quorum,
+                sync_standby: sync_mode == SynchronousMode::On,
+                quorum_standby: sync_mode == SynchronousMode::Quorum,
                 copying: self.jobs.progress().to_string(),
                 copy_failed: self.jobs.copy_failed.clone().unwrap_or_default(),
                 logical_slots: server_status
@@ -294,17 +294,17 @@ impl Node {
     fn write_member(&mut self, status: &NodeStatus, lease: &LeaseState) {
         let Some(session) = self.session() else { return };
         let now = Moment::now();
-        let open = self.publisher.writes.member_open || now < self.publisher.writes.again;
-        if !self.publisher.writes.admitted || !self.store.watched.borrow().reachable || open {
+        let must_wait = self.publisher.writes.member_open || now < self.publisher.writes.again;
+        if !self.publisher.writes.admitted || !self.store.watched.borrow().reachable || must_wait {
             return;
         }
         let record = self.member_record(status, lease);
         if let Some((before, lease, at)) = &self.publisher.writes.member {
             let must_write = self.changes_to_write(now.since(*at)).must_write_member(before, &record);
-            let there = self.is_record_visible(before, now.since(*at));
+            let is_visible = self.is_record_visible(before, now.since(*at));
             if !must_write
                 && *lease == session.lease()
-                && there
+                && is_visible
                 && self.publisher.writes.has_sent_pause(&record)
             {
                 return;

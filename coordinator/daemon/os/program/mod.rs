@@ -188,30 +188,31 @@ impl Program {
         on_output: impl FnMut(&[u8]),
     ) -> Result<Output, CommandError> {
         let program = self.name.clone();
-        let start = |source| CommandError::Start { program: program.clone(), source };
+        let start_error = |source| CommandError::Start { program: program.clone(), source };
         let mut command = self.restricted();
         command.process_group(0);
         end_with_parent(&mut command);
-        let input = self.input.as_deref().map_or_else(|| Ok(Stdio::null()), input_file).map_err(start)?;
+        let input =
+            self.input.as_deref().map_or_else(|| Ok(Stdio::null()), input_file).map_err(start_error)?;
         command.stdin(input).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let mut child = tokio::process::Command::from(command).spawn().map_err(start)?;
+        let mut child = tokio::process::Command::from(command).spawn().map_err(start_error)?;
         let pid = child.id().unwrap_or_default();
         // Dropped before `child`: until the child is reaped, no other process can get its process
         // ID.
         let group = ProcessGroupGuard(i32::try_from(pid).ok().and_then(Pid::from_raw));
-        let end = Pidfd::open(pid).map_err(start)?;
+        let pidfd = Pidfd::open(pid).map_err(start_error)?;
         let (mut out, mut err) = (BoundedBuffer::first(KEEP_OUTPUT), BoundedBuffer::last(KEEP_ERRORS));
         let pipes = (child.stdout.take(), child.stderr.take());
         let done = {
-            let talk = read_output(pipes, &mut out, &mut err, on_output);
+            let reading = read_output(pipes, &mut out, &mut err, on_output);
             let work = async {
-                tokio::pin!(talk);
+                tokio::pin!(reading);
                 tokio::select! {
-                    () = &mut talk => end.exited().await,
-                    () = end.exited() => {
+                    () = &mut reading => pidfd.exited().await,
+                    () = pidfd.exited() => {
                         // Child processes that still run keep the pipes open.
                         group.kill();
-                        _ = tokio::time::timeout(Duration::from_secs(1), &mut talk).await;
+                        _ = tokio::time::timeout(Duration::from_secs(1), &mut reading).await;
                     }
                 }
             };
@@ -224,7 +225,7 @@ impl Program {
             let tail = tail(&err.into_bytes());
             return Err(CommandError::TimedOut { program, after: deadline, tail });
         }
-        finish(&mut child, out, err).await.map_err(start)
+        finish(&mut child, out, err).await.map_err(start_error)
     }
 
     /// Starts the program in its own session, so that it survives the daemon. Its output is
@@ -265,9 +266,10 @@ impl Program {
     fn command(&self) -> std::process::Command {
         let mut command = std::process::Command::new(&self.path);
         command.args(&self.args);
-        let ours = std::env::vars_os();
-        let theirs = if self.keep_environment { kept_environment(ours) } else { clean_environment(ours) };
-        command.env_clear().envs(theirs).envs(&self.env);
+        let daemon_env = std::env::vars_os();
+        let child_env =
+            if self.keep_environment { kept_environment(daemon_env) } else { clean_environment(daemon_env) };
+        command.env_clear().envs(child_env).envs(&self.env);
         if let Some(dir) = &self.dir {
             command.current_dir(dir);
         }
@@ -314,14 +316,14 @@ async fn read_output(
 
 async fn drain(
     pipe: Option<impl AsyncRead + Unpin>,
-    kept: &mut BoundedBuffer,
+    buffer: &mut BoundedBuffer,
     mut on_output: impl FnMut(&[u8]),
 ) {
     let Some(mut pipe) = pipe else { return };
     let mut piece = vec![0; 8 << 10];
     while let Ok(count @ 1..) = pipe.read(&mut piece).await {
         let read = piece.get(..count).unwrap_or_default();
-        kept.add(read);
+        buffer.add(read);
         on_output(read);
     }
 }
@@ -378,33 +380,36 @@ impl Drop for ProcessGroupGuard {
 
 /// libpq variables that an operator may have exported for `psql`. They could make standbys and copy
 /// programs connect to another server or as another user.
-const OF_A_SHELL: [&str; 5] = ["PGPASSWORD", "PGHOSTADDR", "PGSERVICE", "PGOPTIONS", "PGTARGETSESSIONATTRS"];
+const PSQL_VARIABLES: [&str; 5] =
+    ["PGPASSWORD", "PGHOSTADDR", "PGSERVICE", "PGOPTIONS", "PGTARGETSESSIONATTRS"];
 
 /// The environment for the operator's commands: without variables that are meant only for the
 /// daemon.
-fn kept_environment(ours: impl IntoIterator<Item = (OsString, OsString)>) -> BTreeMap<OsString, OsString> {
+fn kept_environment(
+    daemon_env: impl IntoIterator<Item = (OsString, OsString)>,
+) -> BTreeMap<OsString, OsString> {
     let private = |name: &OsStr| {
         let name = name.to_string_lossy();
         matches!(name.as_ref(), "NOTIFY_SOCKET" | "PGPASSWORD")
             || ["PATRONI_", "MATRIARCH_"].iter().any(|prefix| name.starts_with(prefix))
     };
-    ours.into_iter().filter(|(name, _)| !private(name)).collect()
+    daemon_env.into_iter().filter(|(name, _)| !private(name)).collect()
 }
 
 /// The environment for Postgres and its programs: also without the variables of a shell or of
 /// Kubernetes. `PG_MALLOC_ARENA_MAX` becomes `MALLOC_ARENA_MAX` (P165, P166).
 pub fn clean_environment(
-    ours: impl IntoIterator<Item = (OsString, OsString)>,
+    daemon_env: impl IntoIterator<Item = (OsString, OsString)>,
 ) -> BTreeMap<OsString, OsString> {
-    let mut theirs = kept_environment(ours);
-    theirs.retain(|name, _| {
+    let mut child_env = kept_environment(daemon_env);
+    child_env.retain(|name, _| {
         let name = name.to_string_lossy();
-        !OF_A_SHELL.contains(&name.as_ref()) && !name.starts_with("KUBERNETES_")
+        !PSQL_VARIABLES.contains(&name.as_ref()) && !name.starts_with("KUBERNETES_")
     });
-    if let Some(value) = theirs.remove(OsStr::new("PG_MALLOC_ARENA_MAX")) {
-        theirs.insert("MALLOC_ARENA_MAX".into(), value);
+    if let Some(value) = child_env.remove(OsStr::new("PG_MALLOC_ARENA_MAX")) {
+        child_env.insert("MALLOC_ARENA_MAX".into(), value);
     }
-    theirs
+    child_env
 }
 
 /// The last lines of a program's output, for a log entry.
@@ -412,8 +417,8 @@ pub fn tail(bytes: &[u8]) -> String {
     let text = String::from_utf8_lossy(bytes);
     let lines: Vec<&str> = text.lines().filter(|line| !line.trim().is_empty()).collect();
     let from = lines.len().saturating_sub(12);
-    let kept = lines.get(from..).unwrap_or_default().join("\n");
-    if kept.is_empty() { "(it said nothing)".to_owned() } else { kept }
+    let last_lines = lines.get(from..).unwrap_or_default().join("\n");
+    if last_lines.is_empty() { "(it said nothing)".to_owned() } else { last_lines }
 }
 
 /// Starts the program in a new session without a terminal.

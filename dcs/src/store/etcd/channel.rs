@@ -50,11 +50,11 @@ pub(crate) fn over_tls(url: &str, mut tls: ClientConfig) -> Result<Channel, Stri
     Ok(Channel::Tonic(connections))
 }
 
-fn parts(url: &str, standard: u16) -> Result<(Uri, String, u16), String> {
+fn parts(url: &str, default_port: u16) -> Result<(Uri, String, u16), String> {
     let uri: Uri = url.parse().map_err(|error| bad(url, &error))?;
     let host = uri.host().ok_or_else(|| bad(url, &"it names no host"))?;
     let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
-    let port = uri.port_u16().unwrap_or(standard);
+    let port = uri.port_u16().unwrap_or(default_port);
     Ok((uri, host, port))
 }
 

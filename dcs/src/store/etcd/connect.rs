@@ -14,7 +14,7 @@ use rustls::{ClientConfig, RootCertStore};
 
 use crate::store::StoreError;
 use crate::store::etcd::channel;
-use crate::store::etcd::error::wants_no_login;
+use crate::store::etcd::error::is_auth_disabled;
 use crate::tls::ServerVerifier;
 
 /// Timeout for a connection to one server.
@@ -56,7 +56,7 @@ impl EtcdCredentials {
         let with_user =
             options.clone().with_user(name.as_str(), password.reveal()).with_auto_token_refresh(true);
         match self.open(url, with_user).await {
-            Err(EtcdConnectError::Etcd(error)) if wants_no_login(&error) => {
+            Err(EtcdConnectError::Etcd(error)) if is_auth_disabled(&error) => {
                 tracing::warn!(
                     "etcd at {url} has authentication disabled: our user and password are not used"
                 );
@@ -84,8 +84,8 @@ impl EtcdCredentials {
         };
         let trusted = authority.map(certificates).transpose()?.unwrap_or_default();
         let mut roots = RootCertStore::empty();
-        let (known, _) = roots.add_parsable_certificates(trusted.iter().cloned());
-        if known == 0 {
+        let (added, _) = roots.add_parsable_certificates(trusted.iter().cloned());
+        if added == 0 {
             return Err(match &self.cacert {
                 Some(path) => format!("{} holds no certificate that could sign etcd's", path.display()),
                 None => {
@@ -95,7 +95,7 @@ impl EtcdCredentials {
             });
         }
         let chain = WebPkiServerVerifier::builder_with_provider(roots.into(), provider.clone()).build();
-        let believed = ServerVerifier {
+        let verifier = ServerVerifier {
             chain: Some(chain.map_err(|error| error.to_string())?),
             trusted,
             is_name_checked: true,
@@ -105,7 +105,7 @@ impl EtcdCredentials {
             .with_safe_default_protocol_versions()
             .map_err(|error| error.to_string())?
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(believed));
+            .with_custom_certificate_verifier(Arc::new(verifier));
         let Some((cert, key)) = &self.identity else { return Ok(builder.with_no_client_auth()) };
         let private = PrivateKeyDer::from_pem_file(key)
             .map_err(|error| format!("cannot read {}: {error}", key.display()))?;

@@ -113,7 +113,7 @@ fn is_about_login(message: &str) -> bool {
 }
 
 /// True if authentication is disabled in etcd.
-pub(crate) fn wants_no_login(error: &Error) -> bool {
+pub(crate) fn is_auth_disabled(error: &Error) -> bool {
     matches!(error, Error::GRpcStatus(status) if status.message().contains("authentication is not enabled"))
 }
 

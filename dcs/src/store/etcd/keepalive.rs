@@ -31,7 +31,7 @@ impl KeepAlive {
     ) -> Result<(), StoreError> {
         let mut slot = self.slot(time_limit).await?;
         let mut attempts = RequestAttempts::new(time_limit);
-        while let Some(each) = attempts.next().await {
+        while let Some(attempt_timeout) = attempts.next().await {
             // Take the stream out of the slot. If this attempt is cancelled, the stream is then
             // closed as well.
             let usable = slot.take().filter(|open| open.lease == lease && pool.uses(&open.endpoint));
@@ -45,7 +45,7 @@ impl KeepAlive {
                     }
                 },
             };
-            let renewed = tokio::time::timeout(each, renew(pool, &endpoint, usable, lease)).await;
+            let renewed = tokio::time::timeout(attempt_timeout, renew(pool, &endpoint, usable, lease)).await;
             let silent = || ErrorClass::silent(&endpoint.url, true);
             match renewed.unwrap_or_else(|_| Err(silent())) {
                 Ok(open) => {
@@ -85,7 +85,7 @@ async fn renew(
     let failed = |error: etcd_client::Error| outcome(&error);
     let Some(mut open) = open else {
         // Boxed, because the future is large and rarely needed.
-        return Box::pin(begin(pool, endpoint, lease)).await;
+        return Box::pin(open_stream(pool, endpoint, lease)).await;
     };
     open.keeper.keep_alive().await.map_err(failed)?;
     let ended = || ErrorClass::Doubtful("the keepalive stream ended".to_owned());
@@ -103,7 +103,7 @@ async fn renew(
 }
 
 /// Opens the stream, sends the first request and waits for its answer.
-async fn begin(
+async fn open_stream(
     pool: &EndpointPool,
     endpoint: &Arc<EtcdEndpoint>,
     lease: i64,

@@ -33,13 +33,13 @@ pub(crate) use self::watch::EtcdWatch;
 /// The store in etcd.
 pub(crate) struct EtcdStore {
     pool: Arc<EndpointPool>,
-    keeping: KeepAlive,
+    keepalive: KeepAlive,
 }
 
 impl EtcdStore {
     pub async fn new(config: &EtcdConfig) -> Result<Self, StoreError> {
         let pool = Arc::new(EndpointPool::new(config)?);
-        Ok(Self { keeping: KeepAlive::default(), pool })
+        Ok(Self { keepalive: KeepAlive::default(), pool })
     }
 }
 
@@ -48,9 +48,9 @@ impl Store for EtcdStore {
         let call = |client: &Client| {
             let mut client = client.kv_client();
             async move {
-                let mut got = client.get(prefix, Some(GetOptions::new().with_prefix())).await?;
-                let records = got.take_kvs().iter().map(record).collect();
-                Ok(EtcdResponse::new(got.header(), records))
+                let mut reply = client.get(prefix, Some(GetOptions::new().with_prefix())).await?;
+                let records = reply.take_kvs().iter().map(record).collect();
+                Ok(EtcdResponse::new(reply.header(), records))
             }
         };
         let answer = self.pool.call(time_limit, true, call).await?;
@@ -61,12 +61,12 @@ impl Store for EtcdStore {
         let call = |client: &Client| {
             let (mut client, request) = (client.kv_client(), request(txn));
             async move {
-                let got = client.txn(request).await?;
-                let read = got.op_responses().into_iter().find_map(|response| match response {
+                let reply = client.txn(request).await?;
+                let read = reply.op_responses().into_iter().find_map(|response| match response {
                     TxnOpResponse::Get(get) => get.kvs().first().map(record),
                     _ => None,
                 });
-                Ok(EtcdResponse::new(got.header(), (got.succeeded(), read)))
+                Ok(EtcdResponse::new(reply.header(), (reply.succeeded(), read)))
             }
         };
         let answer = self.pool.call(time_limit, txn.then.is_empty(), call).await?;
@@ -80,8 +80,8 @@ impl Store for EtcdStore {
         let call = |client: &Client| {
             let mut client = client.lease_client();
             async move {
-                let got = client.grant(seconds, None).await?;
-                Ok(EtcdResponse::new(got.header(), (got.id(), got.ttl())))
+                let reply = client.grant(seconds, None).await?;
+                Ok(EtcdResponse::new(reply.header(), (reply.id(), reply.ttl())))
             }
         };
         // Safe to repeat: if the answer is lost, the unused lease expires.
@@ -90,15 +90,15 @@ impl Store for EtcdStore {
     }
 
     async fn keep_lease(&self, lease: i64, time_limit: Timeouts) -> Result<(), StoreError> {
-        self.keeping.keep(&self.pool, lease, time_limit).await
+        self.keepalive.keep(&self.pool, lease, time_limit).await
     }
 
     async fn close_lease(&self, lease: i64, time_limit: Timeouts) -> Result<(), StoreError> {
         let call = |client: &Client| {
             let mut client = client.lease_client();
             async move {
-                let got = client.revoke(lease).await?;
-                Ok(EtcdResponse::new(got.header(), ()))
+                let reply = client.revoke(lease).await?;
+                Ok(EtcdResponse::new(reply.header(), ()))
             }
         };
         match self.pool.call(time_limit, true, call).await {

@@ -20,7 +20,7 @@ use crate::store::{StoreError, Timeouts};
 const MEMBER_LIST_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// True after etcd was asked for its version. This happens once per process.
-static WARNED: AtomicBool = AtomicBool::new(false);
+static VERSION_CHECKED: AtomicBool = AtomicBool::new(false);
 
 /// The etcd servers, and what we know about their cluster.
 pub(crate) struct EndpointPool {
@@ -28,7 +28,7 @@ pub(crate) struct EndpointPool {
     config: EtcdConfig,
     ring: Mutex<EndpointRing>,
     /// Increases when we leave a server or get no answer from it.
-    doubts: watch::Sender<u64>,
+    change_count: watch::Sender<u64>,
     known: KnownCluster,
 }
 
@@ -39,7 +39,7 @@ struct EndpointRing {
     /// The URLs from DNS, and the settings that they belong to.
     resolved: Option<(Endpoints, Vec<String>)>,
     /// The last change of settings and members that was applied.
-    news: u64,
+    applied_generation: u64,
 }
 
 impl EndpointRing {
@@ -56,8 +56,8 @@ impl EndpointRing {
             let known = self.endpoints.iter().find(same).cloned();
             endpoints.push(known.unwrap_or_else(|| EtcdEndpoint::new(url)));
         }
-        let place = |url: String| endpoints.iter().position(|endpoint| is_same(&endpoint.url, &url));
-        self.current = in_use.and_then(place).unwrap_or(0);
+        let index_of = |url: String| endpoints.iter().position(|endpoint| is_same(&endpoint.url, &url));
+        self.current = in_use.and_then(index_of).unwrap_or(0);
         self.endpoints = endpoints;
     }
 }
@@ -87,13 +87,13 @@ pub(crate) struct KnownCluster {
     cluster: AtomicU64,
     revision: AtomicI64,
     /// Set if the store certainly lost revisions: the old revision and the new one.
-    past: OnceLock<(i64, i64)>,
+    regression: OnceLock<(i64, i64)>,
 }
 
 impl KnownCluster {
     /// Returns an error if the store has lost revisions.
     fn check_revision(&self) -> Result<(), StoreError> {
-        match self.past.get() {
+        match self.regression.get() {
             None => Ok(()),
             Some((seen, now)) => Err(StoreError::Regressed { seen: *seen, now: *now }),
         }
@@ -104,7 +104,7 @@ impl KnownCluster {
     /// because new writes soon raise the revision again.
     fn note_lower_revision(&self, refused: &StoreError) {
         if let StoreError::Regressed { seen, now } = refused
-            && self.past.set((*seen, *now)).is_ok()
+            && self.regression.set((*seen, *now)).is_ok()
         {
             tracing::error!("{refused}; until then nothing in it is believed");
         }
@@ -172,7 +172,7 @@ impl EndpointPool {
         Ok(Self {
             config: config.clone(),
             ring: Mutex::new(EndpointRing::default()),
-            doubts: watch::Sender::new(0),
+            change_count: watch::Sender::new(0),
             known: KnownCluster::default(),
         })
     }
@@ -183,7 +183,7 @@ impl EndpointPool {
 
     /// The receiver is notified when we leave a server or get no answer from it.
     pub fn server_changes(&self) -> watch::Receiver<u64> {
-        self.doubts.subscribe()
+        self.change_count.subscribe()
     }
 
     /// True if this server is the current one.
@@ -218,13 +218,13 @@ impl EndpointPool {
 
     /// Applies changed settings and the current member list of etcd. Configured servers come first.
     fn apply_changes(&self) {
-        let news = settings::generation();
+        let generation = settings::generation();
         {
             let mut ring = self.ring();
-            if ring.news == news {
+            if ring.applied_generation == generation {
                 return;
             }
-            ring.news = news;
+            ring.applied_generation = generation;
             let source = settings::in_force(&self.config).endpoints;
             let (mut urls, fixed) = match &source {
                 Endpoints::Listed { urls, fixed } => (urls.clone(), *fixed),
@@ -241,26 +241,27 @@ impl EndpointPool {
             }
             let before = ring.endpoints.get(ring.current).cloned();
             ring.take(&urls);
-            let now = ring.endpoints.get(ring.current);
-            if before.is_none_or(|before| now.is_some_and(|now| Arc::ptr_eq(now, &before))) {
+            let after = ring.endpoints.get(ring.current);
+            if before.is_none_or(|before| after.is_some_and(|after| Arc::ptr_eq(after, &before))) {
                 return;
             }
         }
         // Watches and renewals also change to the new server.
-        self.doubts.send_modify(|count| *count = count.wrapping_add(1));
+        self.change_count.send_modify(|count| *count = count.wrapping_add(1));
     }
 
     fn count(&self) -> usize {
         self.ring().endpoints.len()
     }
 
-    /// Changes to the next server if `endpoint` is the current one. With `restart_checks`, its connection
+    /// Changes to the next server if `endpoint` is the current one. With `reconnect`, its connection
     /// is closed.
-    pub fn next_server(&self, endpoint: &Arc<EtcdEndpoint>, afresh: bool) {
+    pub fn next_server(&self, endpoint: &Arc<EtcdEndpoint>, reconnect: bool) {
         {
             let mut ring = self.ring();
             let count = ring.endpoints.len().max(1);
-            if afresh && let Some(slot) = ring.endpoints.iter_mut().find(|known| Arc::ptr_eq(known, endpoint))
+            if reconnect
+                && let Some(slot) = ring.endpoints.iter_mut().find(|known| Arc::ptr_eq(known, endpoint))
             {
                 *slot = EtcdEndpoint::new(&endpoint.url);
             }
@@ -268,15 +269,15 @@ impl EndpointPool {
                 ring.current = (ring.current + 1) % count;
             }
         }
-        self.doubts.send_modify(|count| *count = count.wrapping_add(1));
+        self.change_count.send_modify(|count| *count = count.wrapping_add(1));
     }
 
     /// Returns the client of a server. Connects first if necessary, and checks the cluster ID.
     pub async fn client<'a>(&self, endpoint: &'a EtcdEndpoint) -> Result<&'a Client, ErrorClass> {
         let connect = || async {
-            let access =
+            let credentials =
                 EtcdCredentials::new(&settings::in_force(&self.config)).map_err(ErrorClass::Final)?;
-            let mut client = access.connect(&endpoint.url).await.map_err(|failed| match failed {
+            let mut client = credentials.connect(&endpoint.url).await.map_err(|failed| match failed {
                 EtcdConnectError::Settings(error) => ErrorClass::Final(error),
                 EtcdConnectError::Etcd(error) => match outcome(&error) {
                     ErrorClass::Doubtful(why) => ErrorClass::NotSent(why),
@@ -286,18 +287,18 @@ impl EndpointPool {
             // Check the cluster ID before any write. A member may advertise localhost, where
             // another etcd can run. An empty transaction is allowed for all users; `status` needs
             // root in some etcd versions.
-            let named = client.txn(Txn::new()).await.map_err(|error| match outcome(&error) {
+            let reply = client.txn(Txn::new()).await.map_err(|error| match outcome(&error) {
                 ErrorClass::Doubtful(why) => ErrorClass::NotSent(why),
                 known => known,
             })?;
             self.known
-                .check(named.header().into(), None)
+                .check(reply.header().into(), None)
                 .map_err(|error| ErrorClass::NotSent(error.to_string()))?;
             tracing::debug!("connected to etcd at {}", endpoint.url);
             self.read_members(&client).await;
             // Apply the member list that other connections have read.
-            self.ring().news = 0;
-            look_at_version(&mut client).await;
+            self.ring().applied_generation = 0;
+            check_version(&mut client).await;
             Ok(client)
         };
         endpoint.client.get_or_try_init(|| Box::pin(connect())).await
@@ -318,7 +319,7 @@ impl EndpointPool {
     {
         self.known.check_revision()?;
         let mut attempts = RequestAttempts::new(time_limit);
-        while let Some(each) = attempts.next().await {
+        while let Some(attempt_timeout) = attempts.next().await {
             let endpoint = match Box::pin(self.current()).await {
                 Ok(endpoint) => endpoint,
                 Err(error) => {
@@ -334,7 +335,7 @@ impl EndpointPool {
                 sent.store(true, Ordering::Release);
                 call(client).await.map_err(|error| outcome(&error))
             });
-            let outcome = match tokio::time::timeout(each, attempt).await {
+            let outcome = match tokio::time::timeout(attempt_timeout, attempt).await {
                 Ok(Ok(answer)) => match self.known.check(answer.stamp, Some(floor)) {
                     Ok(()) => {
                         endpoint.silent.store(0, Ordering::Release);
@@ -425,8 +426,9 @@ impl EndpointPool {
         if matches!(settings::in_force(&self.config).endpoints, Endpoints::Listed { fixed: true, .. }) {
             return;
         }
-        let mut asked = client.cluster_client();
-        let Ok(Ok(list)) = tokio::time::timeout(MEMBER_LIST_TIMEOUT, asked.member_list()).await else {
+        let mut cluster_client = client.cluster_client();
+        let Ok(Ok(list)) = tokio::time::timeout(MEMBER_LIST_TIMEOUT, cluster_client.member_list()).await
+        else {
             return;
         };
         let Some(header) = list.header() else { return };
@@ -442,8 +444,8 @@ impl EndpointPool {
 
 /// Logs a warning once if the etcd version has known bugs. Does nothing if only root may read the
 /// version.
-async fn look_at_version(client: &mut Client) {
-    if WARNED.swap(true, Ordering::Relaxed) {
+async fn check_version(client: &mut Client) {
+    if VERSION_CHECKED.swap(true, Ordering::Relaxed) {
         return;
     }
     let Ok(Ok(status)) = tokio::time::timeout(MEMBER_LIST_TIMEOUT, client.status()).await else { return };

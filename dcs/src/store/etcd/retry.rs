@@ -8,7 +8,7 @@ use crate::{Moment, format_duration};
 
 /// The attempts of one request.
 pub(crate) struct RequestAttempts {
-    begun: Moment,
+    started: Moment,
     end: Moment,
     each: Option<Duration>,
     pauses: RetryDelays,
@@ -17,8 +17,8 @@ pub(crate) struct RequestAttempts {
     pause: Option<Duration>,
     pub(crate) logins: u32,
     /// The last reason that a server gave for a failure.
-    said: Option<String>,
-    /// The last attempt without an answer, if it came later than `said`.
+    last_reason: Option<String>,
+    /// The last attempt without an answer, if it came later than `last_reason`.
     silence: Option<String>,
     /// The error to return at the end, if it says more than "unreachable".
     pub(crate) last: Option<StoreError>,
@@ -27,16 +27,16 @@ pub(crate) struct RequestAttempts {
 impl RequestAttempts {
     /// Boxed to keep the callers' futures small.
     pub fn new(time_limit: Timeouts) -> Box<Self> {
-        let begun = Moment::now();
+        let started = Moment::now();
         Box::new(Self {
-            begun,
-            end: begun + time_limit.total,
+            started,
+            end: started + time_limit.total,
             each: time_limit.each,
             pauses: RetryDelays::new(Duration::from_millis(50), Duration::from_millis(800)),
             failures: 0,
             pause: None,
             logins: 0,
-            said: None,
+            last_reason: None,
             silence: None,
             last: None,
         })
@@ -65,7 +65,7 @@ impl RequestAttempts {
 
     /// Records a failed attempt. After all `servers` have failed, there is a pause.
     pub fn failed(&mut self, servers: usize, why: String) {
-        self.said = Some(why);
+        self.last_reason = Some(why);
         self.silence = None;
         self.count(servers);
     }
@@ -87,13 +87,13 @@ impl RequestAttempts {
 
     /// Adds the total waiting time to the text.
     pub fn with_total_time(&self, silence: &str) -> String {
-        format!("{silence} within {}", format_duration(&Moment::now().since(self.begun)))
+        format!("{silence} within {}", format_duration(&Moment::now().since(self.started)))
     }
 
     /// Returns the error after all attempts have failed.
     pub fn final_error(self) -> StoreError {
-        let why = match (&self.said, &self.silence) {
-            (Some(said), Some(silence)) => format!("{said}; after that, {silence}"),
+        let why = match (&self.last_reason, &self.silence) {
+            (Some(last_reason), Some(silence)) => format!("{last_reason}; after that, {silence}"),
             (Some(why), None) => why.clone(),
             (None, Some(silence)) => self.with_total_time(silence),
             (None, None) => "there was no time to ask".to_owned(),

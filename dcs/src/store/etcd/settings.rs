@@ -17,7 +17,7 @@ const MEMBER_LIST_INTERVAL: Duration = Duration::from_secs(5);
 static SHARED: Mutex<SharedEtcdSettings> =
     Mutex::new(SharedEtcdSettings { changed: Vec::new(), members: BTreeMap::new() });
 /// Increases with every change, so that clients need the lock only after a change.
-static NEWS: AtomicU64 = AtomicU64::new(1);
+static GENERATION: AtomicU64 = AtomicU64::new(1);
 
 struct SharedEtcdSettings {
     /// Old and new settings of each reload, in order.
@@ -29,34 +29,34 @@ struct SharedEtcdSettings {
 #[derive(Default)]
 struct EtcdMembers {
     urls: Vec<String>,
-    asked: Moment,
+    read_at: Moment,
 }
 
 fn shared() -> MutexGuard<'static, SharedEtcdSettings> {
     SHARED.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Replaces the settings `before` by `now` in all clients: hosts, user, password and certificates.
+/// Replaces the settings `before` by `after` in all clients: hosts, user, password and certificates.
 /// Open connections stay open.
-pub fn change_etcd(before: &EtcdConfig, now: &EtcdConfig) {
-    if before != now {
-        shared().changed.push((before.clone(), now.clone()));
-        NEWS.fetch_add(1, Ordering::Release);
+pub fn change_etcd(before: &EtcdConfig, after: &EtcdConfig) {
+    if before != after {
+        shared().changed.push((before.clone(), after.clone()));
+        GENERATION.fetch_add(1, Ordering::Release);
     }
 }
 
 /// Returns the current settings for a client that was created with `config`.
 pub(crate) fn in_force(config: &EtcdConfig) -> EtcdConfig {
     let shared = shared();
-    shared
-        .changed
-        .iter()
-        .fold(config.clone(), |now, (before, after)| if now == *before { after.clone() } else { now })
+    shared.changed.iter().fold(
+        config.clone(),
+        |current, (before, after)| if current == *before { after.clone() } else { current },
+    )
 }
 
 /// A number that increases with every change of settings or members.
 pub(crate) fn generation() -> u64 {
-    NEWS.load(Ordering::Acquire)
+    GENERATION.load(Ordering::Acquire)
 }
 
 /// True if it is time to read the member list again. The caller must then read it.
@@ -64,9 +64,9 @@ pub(crate) fn wants_members(cluster: u64) -> bool {
     let now = Moment::now();
     let mut shared = shared();
     let members = shared.members.entry(cluster).or_default();
-    let is_due = now.since(members.asked) >= MEMBER_LIST_INTERVAL;
+    let is_due = now.since(members.read_at) >= MEMBER_LIST_INTERVAL;
     if is_due {
-        members.asked = now;
+        members.read_at = now;
     }
     is_due
 }
@@ -91,5 +91,5 @@ pub(crate) fn set_members(cluster: u64, mut urls: Vec<String>) {
         );
     }
     members.urls = urls;
-    NEWS.fetch_add(1, Ordering::Release);
+    GENERATION.fetch_add(1, Ordering::Release);
 }

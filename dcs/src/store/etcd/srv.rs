@@ -16,7 +16,7 @@ const SERVICES: [&str; 4] = ["-client-ssl", "-client", "-ssl", ""];
 /// Timeout for one name server.
 const TIMEOUT: Duration = Duration::from_millis(1500);
 const SRV: u16 = 33;
-const INTERNET: u16 = 1;
+const CLASS_IN: u16 = 1;
 /// The answer was too long for UDP. Ask again over TCP.
 const TRUNCATED: u16 = 0x0200;
 
@@ -120,7 +120,7 @@ fn question(id: u16, name: &str) -> Vec<u8> {
     }
     message.push(0);
     message.extend(SRV.to_be_bytes());
-    message.extend(INTERNET.to_be_bytes());
+    message.extend(CLASS_IN.to_be_bytes());
     message
 }
 
@@ -129,7 +129,7 @@ fn question(id: u16, name: &str) -> Vec<u8> {
 struct SrvTarget {
     priority: u16,
     /// 65535 minus the weight, so that higher weights sort first.
-    lightness: u16,
+    inverse_weight: u16,
     host: String,
     port: u16,
 }
@@ -154,7 +154,7 @@ fn targets(message: &[u8]) -> Option<Vec<SrvTarget>> {
         if kind == SRV {
             found.push(SrvTarget {
                 priority: number(message, data)?,
-                lightness: u16::MAX - number(message, data.checked_add(2)?)?,
+                inverse_weight: u16::MAX - number(message, data.checked_add(2)?)?,
                 port: number(message, data.checked_add(4)?)?,
                 host: name(message, data.checked_add(6)?)?.0,
             });

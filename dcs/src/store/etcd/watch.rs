@@ -26,7 +26,7 @@ pub(crate) struct EtcdWatch {
     stream: WatchStream,
     server_changes: watch::Receiver<u64>,
     /// Deadline of the check that is running.
-    due: Option<Moment>,
+    probe_deadline: Option<Moment>,
 }
 
 impl EtcdWatch {
@@ -37,7 +37,7 @@ impl EtcdWatch {
         time_limit: Timeouts,
     ) -> Result<Self, StoreError> {
         let mut attempts = RequestAttempts::new(time_limit);
-        while let Some(each) = attempts.next().await {
+        while let Some(attempt_timeout) = attempts.next().await {
             let endpoint = match pool.current().await {
                 Ok(endpoint) => endpoint,
                 Err(error) => {
@@ -45,12 +45,19 @@ impl EtcdWatch {
                     continue;
                 }
             };
-            let opened = tokio::time::timeout(each, Box::pin(start(pool, &endpoint, prefix, from))).await;
+            let opened =
+                tokio::time::timeout(attempt_timeout, Box::pin(start(pool, &endpoint, prefix, from))).await;
             let silent = || ErrorClass::silent(&endpoint.url, true);
             match opened.unwrap_or_else(|_| Err(silent())) {
                 Ok(stream) => {
                     let server_changes = pool.server_changes();
-                    return Ok(Self { pool: Arc::clone(pool), endpoint, stream, server_changes, due: None });
+                    return Ok(Self {
+                        pool: Arc::clone(pool),
+                        endpoint,
+                        stream,
+                        server_changes,
+                        probe_deadline: None,
+                    });
                 }
                 Err(outcome) => {
                     if let Some(error) = pool.note_failure(&endpoint, outcome, true, &mut attempts) {
@@ -69,16 +76,16 @@ impl EtcdWatch {
             }
             // A fixed deadline, because new checks must not extend it.
             let now = Moment::now();
-            let wait = now.until(self.due.unwrap_or(now.add_aligned(PROBE_INTERVAL)));
+            let wait = now.until(self.probe_deadline.unwrap_or(now.add_aligned(PROBE_INTERVAL)));
             tokio::select! {
                 biased;
                 message = self.stream.message() => {
-                    self.due = None;
+                    self.probe_deadline = None;
                     return self.read(message);
                 }
                 _ = self.server_changes.changed() => self.probe().await?,
                 () = tokio::time::sleep(wait) => {
-                    if self.due.is_some() {
+                    if self.probe_deadline.is_some() {
                         self.pool.next_server(&self.endpoint, true);
                         let url = &self.endpoint.url;
                         return Err(StoreError::Unreachable(format!("the watch on {url} fell silent")));
@@ -89,12 +96,12 @@ impl EtcdWatch {
         }
     }
 
-    /// Asks the server for a sign of life, unless a check is already running.
+    /// Sends a progress request to the server, unless a check is already running.
     async fn probe(&mut self) -> Result<(), StoreError> {
-        if self.due.is_some() {
+        if self.probe_deadline.is_some() {
             return Ok(());
         }
-        self.due = Some(Moment::now() + PROBE_TIMEOUT);
+        self.probe_deadline = Some(Moment::now() + PROBE_TIMEOUT);
         self.stream.request_progress().await.map_err(|error| StoreError::Unreachable(error.to_string()))
     }
 

@@ -21,7 +21,7 @@ const WATCH_TIMEOUT: Duration = Duration::from_secs(6);
 pub(crate) struct RaftClient {
     security: Security,
     /// The address of the member that the configuration belongs to; empty if none.
-    of: String,
+    self_address: String,
     addresses: Vec<String>,
     /// Index of the member that answered last.
     current: AtomicUsize,
@@ -43,8 +43,8 @@ impl RaftClient {
         if addresses.is_empty() {
             return Err(StoreError::Settings("the section raft names no member of the store".to_owned()));
         }
-        let of = config.self_addr.as_ref().map(ToString::to_string).unwrap_or_default();
-        Ok(Self { security: Security::new(config)?, of, addresses, current: AtomicUsize::new(0) })
+        let self_address = config.self_addr.as_ref().map(ToString::to_string).unwrap_or_default();
+        Ok(Self { security: Security::new(config)?, self_address, addresses, current: AtomicUsize::new(0) })
     }
 
     fn address(&self) -> &str {
@@ -68,12 +68,13 @@ impl RaftClient {
     ) -> Result<RaftReply, StoreError> {
         let end = Moment::now() + time_limit.total;
         let mut pauses = RetryDelays::new(Duration::from_millis(20), Duration::from_millis(200));
-        let (mut told, mut refused) = (None, false);
+        let (mut reason, mut refused) = (None, false);
         loop {
             let address = self.address().to_owned();
             let left = Moment::now().until(end);
-            let each = time_limit.each.unwrap_or((left / 2).min(Timeouts::ATTEMPT_TIMEOUT)).min(left);
-            let failed = match self.attempt(&address, request, each).await {
+            let attempt_timeout =
+                time_limit.each.unwrap_or((left / 2).min(Timeouts::ATTEMPT_TIMEOUT)).min(left);
+            let failed = match self.attempt(&address, request, attempt_timeout).await {
                 Attempt::Answered(Err(StoreError::Unknown(_))) if request.is_repeatable() => {
                     format!("{address} did not answer in time")
                 }
@@ -94,17 +95,17 @@ impl RaftClient {
                 ) => {
                     // Try one more member: for example, the password may just be changing.
                     if std::mem::replace(&mut refused, true) {
-                        let told = format!("{address}: {why}");
+                        let reason = format!("{address}: {why}");
                         return Err(match why {
-                            LinkError::Refused(_) => StoreError::Refused(told),
-                            _ => StoreError::Auth(told),
+                            LinkError::Refused(_) => StoreError::Refused(reason),
+                            _ => StoreError::Auth(reason),
                         });
                     }
                     format!("{address}: {why}")
                 }
                 // Return the earlier reason, because it says more than a timeout.
                 Attempt::NotSent(why @ LinkError::Silent(_)) => {
-                    told.take().unwrap_or_else(|| format!("{address}: {why}"))
+                    reason.take().unwrap_or_else(|| format!("{address}: {why}"))
                 }
                 Attempt::NotSent(why) => format!("{address}: {why}"),
                 Attempt::Lost(why) if request.is_repeatable() => format!("{address}: {why}"),
@@ -118,7 +119,7 @@ impl RaftClient {
             if Moment::now().until(end) <= pause {
                 return Err(StoreError::Unreachable(failed));
             }
-            told = Some(failed);
+            reason = Some(failed);
             tokio::time::sleep(pause).await;
         }
     }
@@ -135,7 +136,7 @@ impl RaftClient {
             let mut link = self.security.connect(&address, self.hello()?).await?;
             let request = RaftRequest::Watch { prefix: prefix.to_owned(), from };
             let ask = ControlMessage::Ask { number: 1, request, time_limit: 0 };
-            link.sender.write(&Frame::Word(ask)).await?;
+            link.sender.write(&Frame::Control(ask)).await?;
             Ok::<_, LinkError>(link)
         };
         let late = || {
@@ -144,19 +145,19 @@ impl RaftClient {
                 format_duration(&time_limit.total)
             ))
         };
-        let standing = async {
+        let confirming = async {
             let link = opening.await.map_err(|why| StoreError::Unreachable(format!("{address}: {why}")))?;
             let mut watch = RemoteWatch { link: Some(Box::new(link)) };
             // The first message confirms that the watch is open.
             watch.next().await.map(|_| watch)
         };
-        let opened = tokio::time::timeout(time_limit.total, standing).await.unwrap_or_else(|_| Err(late()));
+        let opened = tokio::time::timeout(time_limit.total, confirming).await.unwrap_or_else(|_| Err(late()));
         opened.inspect_err(|_| self.next_member(&address))
     }
 
     /// Creates the greeting of a client. Member 0 means that it is not a member.
     fn hello(&self) -> Result<Hello, LinkError> {
-        Hello::new(0, 0, self.of.clone())
+        Hello::new(0, 0, self.self_address.clone())
     }
 
     async fn attempt(&self, address: &str, request: &RaftRequest, time_limit: Duration) -> Attempt {
@@ -173,20 +174,22 @@ impl RaftClient {
 async fn exchange(mut link: RaftConnection, request: &RaftRequest, time_limit: Duration) -> Attempt {
     let millis = u64::try_from(time_limit.as_millis()).unwrap_or(u64::MAX);
     let ask = ControlMessage::Ask { number: 1, request: request.clone(), time_limit: millis };
-    let talking = async {
-        link.sender.write(&Frame::Word(ask)).await?;
+    let round_trip = async {
+        link.sender.write(&Frame::Control(ask)).await?;
         loop {
             match link.receiver.read().await? {
-                Frame::Word(ControlMessage::Answer { answer, .. }) => return Ok(Attempt::Answered(answer)),
-                Frame::Word(ControlMessage::Refuse(why)) => {
+                Frame::Control(ControlMessage::Answer { answer, .. }) => {
+                    return Ok(Attempt::Answered(answer));
+                }
+                Frame::Control(ControlMessage::Refuse(why)) => {
                     return Ok(Attempt::NotSent(LinkError::Refused(why)));
                 }
                 _ => {}
             }
         }
     };
-    let slack = time_limit + Duration::from_millis(200);
-    match tokio::time::timeout(slack, talking).await {
+    let max_wait = time_limit + Duration::from_millis(200);
+    match tokio::time::timeout(max_wait, round_trip).await {
         Ok(Ok(attempt)) => attempt,
         Ok(Err::<_, super::frame::FrameError>(error)) => Attempt::Lost(error.to_string()),
         Err(_) => Attempt::Lost(format!("no answer within {}", format_duration(&time_limit))),
@@ -214,7 +217,7 @@ pub(crate) async fn send(
     message: ControlMessage,
 ) -> Result<(), LinkError> {
     let mut link = security.connect(address, us).await?;
-    link.sender.write(&Frame::Word(message)).await?;
+    link.sender.write(&Frame::Control(message)).await?;
     Ok(())
 }
 
@@ -234,11 +237,11 @@ impl RemoteWatch {
         let silent = || StoreError::Unreachable("the watch fell silent".to_owned());
         let frame = tokio::time::timeout(WATCH_TIMEOUT, link.receiver.read()).await.map_err(|_| silent())?;
         match frame {
-            Ok(Frame::Word(ControlMessage::News { news, .. })) => {
+            Ok(Frame::Control(ControlMessage::News { news, .. })) => {
                 self.link = Some(link);
                 news
             }
-            Ok(Frame::Word(ControlMessage::Refuse(why))) => Err(StoreError::Unreachable(why)),
+            Ok(Frame::Control(ControlMessage::Refuse(why))) => Err(StoreError::Unreachable(why)),
             Ok(_) => {
                 self.link = Some(link);
                 Ok(WatchBatch::default())
@@ -262,7 +265,7 @@ mod tests {
     async fn accept(listener: &TcpListener, security: &Security) -> RaftConnection {
         let (tcp, _) = listener.accept().await.unwrap();
         let mut link = security.accept(tcp, Hello::new(9, 1, String::new()).unwrap()).await.unwrap();
-        link.sender.write(&Frame::Word(ControlMessage::Welcome)).await.unwrap();
+        link.sender.write(&Frame::Control(ControlMessage::Welcome)).await.unwrap();
         link
     }
 
@@ -277,11 +280,11 @@ mod tests {
         let mut member = JoinSet::new();
         member.spawn(async move {
             let mut link = accept(&listener, &security).await;
-            assert!(matches!(link.receiver.read().await, Ok(Frame::Word(ControlMessage::Ask { .. }))));
+            assert!(matches!(link.receiver.read().await, Ok(Frame::Control(ControlMessage::Ask { .. }))));
             for _ in 0..3 {
                 assert!(matches!(link.receiver.read().await, Ok(Frame::Ping)));
                 let news = ControlMessage::News { number: 1, news: Ok(WatchBatch::default()) };
-                link.sender.write(&Frame::Word(news)).await.unwrap();
+                link.sender.write(&Frame::Control(news)).await.unwrap();
             }
         });
         let mut watch = remote.watch("/", 1, Timeouts::within(Duration::from_secs(10))).await.unwrap();

@@ -24,8 +24,8 @@ pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Length of a proof in bytes, and the maximum number per side: one for the current and one for the
 /// previous password.
-const PROOF: usize = 32;
-const MOST_PASSWORDS: usize = 2;
+const PROOF_LEN: usize = 32;
+const MAX_PASSWORDS: usize = 2;
 
 /// Why a connection failed.
 #[derive(Debug, thiserror::Error)]
@@ -77,7 +77,7 @@ impl LinkError {
     fn certificate_error(self) -> Self {
         let (Self::Io(error) | Self::Frame(FrameError::Io(error))) = &self else { return self };
         match error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
-            Some(complaint) => Self::Certificate(complaint.to_string()),
+            Some(tls_error) => Self::Certificate(tls_error.to_string()),
             None => self,
         }
     }
@@ -96,9 +96,9 @@ pub(crate) struct Hello {
     /// The node's name; empty for a witness or a client.
     #[serde(default)]
     pub name: String,
-    /// True if the sender keeps renewals in memory ([`What::RenewInMemory`]).
+    /// True if the sender keeps renewals in memory ([`RaftAction::RenewInMemory`]).
     ///
-    /// [`What::RenewInMemory`]: crate::store::raft::command::What::RenewInMemory
+    /// [`RaftAction::RenewInMemory`]: crate::store::raft::command::RaftAction::RenewInMemory
     #[serde(default)]
     pub renews_in_memory: bool,
     /// True if the sender has a password.
@@ -133,19 +133,19 @@ pub(crate) struct RaftConnection {
 /// The reading half of a connection.
 pub(crate) struct FrameReader {
     stream: ReadHalf<Box<dyn ByteStream>>,
-    seals: FrameCipher,
+    cipher: FrameCipher,
 }
 
 /// The writing half of a connection.
 pub(crate) struct FrameWriter {
     stream: WriteHalf<Box<dyn ByteStream>>,
-    seals: FrameCipher,
+    cipher: FrameCipher,
 }
 
 impl FrameReader {
     /// Reads one frame. Do not cancel this future, because the rest of the frame would be lost.
     pub async fn read(&mut self) -> Result<Frame, FrameError> {
-        Frame::decode(&frame::read(&mut self.stream, &mut self.seals, LONGEST).await?)
+        Frame::decode(&frame::read(&mut self.stream, &mut self.cipher, LONGEST).await?)
     }
 }
 
@@ -153,7 +153,7 @@ impl FrameWriter {
     /// Writes one frame, with a timeout of two seconds.
     pub async fn write(&mut self, frame: &Frame) -> Result<(), FrameError> {
         let bytes = frame.encode();
-        let writing = frame::write(&mut self.stream, &mut self.seals, &bytes);
+        let writing = frame::write(&mut self.stream, &mut self.cipher, &bytes);
         let late = || std::io::Error::new(std::io::ErrorKind::TimedOut, "a write took too long");
         tokio::time::timeout(WRITE_TIMEOUT, writing).await.map_err(|_| late())?
     }
@@ -177,8 +177,8 @@ impl Security {
             };
             let mut link = self.handshake(stream, us, true).await?;
             match link.receiver.read().await? {
-                Frame::Word(ControlMessage::Welcome) => Ok(link),
-                Frame::Word(ControlMessage::Refuse(why)) => Err(LinkError::Refused(why)),
+                Frame::Control(ControlMessage::Welcome) => Ok(link),
+                Frame::Control(ControlMessage::Refuse(why)) => Err(LinkError::Refused(why)),
                 _ => {
                     Err(FrameError::Garbage("it does not say whether this program is welcome".to_owned())
                         .into())
@@ -211,16 +211,16 @@ impl Security {
         &self,
         mut stream: Box<dyn ByteStream>,
         us: Hello,
-        first: bool,
+        is_client: bool,
     ) -> Result<RaftConnection, LinkError> {
         let no_random = |_| std::io::Error::other("the system gives no random numbers");
         let private = EphemeralPrivateKey::generate(&X25519, &SystemRandom::new()).map_err(no_random)?;
         let share = private.compute_public_key().map_err(no_random)?.as_ref().to_vec();
         let us = Hello { sealed: self.has_password(), scope: self.cluster(), share, ..us };
         let ours = serde_json::to_vec(&us).unwrap_or_default();
-        let mut plain = FrameCipher::default();
-        frame::write(&mut stream, &mut plain, &ours).await?;
-        let theirs = frame::read(&mut stream, &mut plain, LONGEST_HELLO).await?;
+        let mut no_cipher = FrameCipher::default();
+        frame::write(&mut stream, &mut no_cipher, &ours).await?;
+        let theirs = frame::read(&mut stream, &mut no_cipher, LONGEST_HELLO).await?;
         let them = Hello::read(&theirs)?;
         match (us.sealed, them.sealed) {
             (false, true) => return Err(LinkError::Open),
@@ -228,27 +228,29 @@ impl Security {
             (true, true) | (false, false) => {}
         }
         let mut proved = None;
-        let (mut reads, mut writes) = (FrameCipher::default(), FrameCipher::default());
+        let (mut read_cipher, mut write_cipher) = (FrameCipher::default(), FrameCipher::default());
         if us.sealed {
             let cluster =
-                if first { common(&us.scope, &them.scope)? } else { common(&them.scope, &us.scope)? };
+                if is_client { common(&us.scope, &them.scope)? } else { common(&them.scope, &us.scope)? };
             let shared = secret::agree(private, &them.share).ok_or(LinkError::Password)?;
-            let greetings = if first { [&*ours, &theirs] } else { [&*theirs, &ours] };
+            let greetings = if is_client { [&*ours, &theirs] } else { [&*theirs, &ours] };
             let keys = self.keys(cluster).into_iter();
-            let keys = keys.map(|long| (ConnectionKeys::new(&long, &shared, greetings), long)).collect();
-            let (keys, long) = authenticate(&mut stream, keys, first).await?;
+            let keys = keys
+                .map(|cluster_key| (ConnectionKeys::new(&cluster_key, &shared, greetings), cluster_key))
+                .collect();
+            let (keys, cluster_key) = authenticate(&mut stream, keys, is_client).await?;
             self.set_cluster(cluster);
-            (reads, writes) =
-                (FrameCipher::with(keys.direction(!first)), FrameCipher::with(keys.direction(first)));
-            proved = Some(long);
+            (read_cipher, write_cipher) =
+                (FrameCipher::with(keys.direction(!is_client)), FrameCipher::with(keys.direction(is_client)));
+            proved = Some(cluster_key);
         }
         let (reader, writer) = tokio::io::split(stream);
-        let receiver = FrameReader { stream: reader, seals: reads };
-        let mut sender = FrameWriter { stream: writer, seals: writes };
+        let receiver = FrameReader { stream: reader, cipher: read_cipher };
+        let mut sender = FrameWriter { stream: writer, cipher: write_cipher };
         if us.cluster != 0 && them.cluster != 0 && us.cluster != them.cluster {
             let why = LinkError::Cluster { ours: us.cluster, theirs: them.cluster };
             let error = LinkError::Cluster { ours: them.cluster, theirs: us.cluster };
-            sender.write(&Frame::Word(ControlMessage::Refuse(error.to_string()))).await?;
+            sender.write(&Frame::Control(ControlMessage::Refuse(error.to_string()))).await?;
             return Err(why);
         }
         Ok(RaftConnection { them, receiver, sender, proved })
@@ -271,23 +273,23 @@ fn common<'a>(connects: &str, listens: &'a str) -> Result<&'a str, LinkError> {
 async fn authenticate(
     stream: &mut Box<dyn ByteStream>,
     keys: Vec<(ConnectionKeys, ClusterKey)>,
-    first: bool,
+    is_client: bool,
 ) -> Result<(ConnectionKeys, ClusterKey), LinkError> {
-    let mut plain = FrameCipher::default();
+    let mut no_cipher = FrameCipher::default();
     let proofs = |connects: bool| keys.iter().filter_map(move |(keys, _)| keys.proof(connects));
-    if first {
+    if is_client {
         let all: Vec<u8> = proofs(true).flat_map(|proof| proof.as_ref().to_vec()).collect();
-        frame::write(stream, &mut plain, &all).await?;
+        frame::write(stream, &mut no_cipher, &all).await?;
     }
-    let theirs = frame::read(stream, &mut plain, LONGEST_HELLO).await?;
+    let theirs = frame::read(stream, &mut no_cipher, LONGEST_HELLO).await?;
     let is_valid = |(keys, _): &(ConnectionKeys, ClusterKey)| {
-        theirs.chunks(PROOF).take(MOST_PASSWORDS).any(|proof| keys.is_proof(!first, proof))
+        theirs.chunks(PROOF_LEN).take(MAX_PASSWORDS).any(|proof| keys.is_proof(!is_client, proof))
     };
     let common = keys.into_iter().find(is_valid);
-    if !first {
+    if !is_client {
         // An empty proof means that no password matches.
         let proof = common.as_ref().and_then(|(keys, _)| keys.proof(false));
-        frame::write(stream, &mut plain, proof.as_ref().map_or(&[], AsRef::as_ref)).await?;
+        frame::write(stream, &mut no_cipher, proof.as_ref().map_or(&[], AsRef::as_ref)).await?;
     }
     common.ok_or(LinkError::Password)
 }
@@ -323,7 +325,7 @@ impl Hello {
 /// Sends small frames without delay, and detects peers that no longer answer.
 fn prepare(tcp: &TcpStream) -> std::io::Result<()> {
     tcp.set_nodelay(true)?;
-    let stuck = u32::try_from(WRITE_TIMEOUT.as_millis()).unwrap_or(u32::MAX);
-    rustix::net::sockopt::set_tcp_user_timeout(tcp, stuck)?;
+    let timeout_ms = u32::try_from(WRITE_TIMEOUT.as_millis()).unwrap_or(u32::MAX);
+    rustix::net::sockopt::set_tcp_user_timeout(tcp, timeout_ms)?;
     Ok(())
 }

@@ -102,9 +102,9 @@ impl EmbeddedMember {
                  commands as the user of Postgres; write the same raft.password for all members"
             );
         }
-        let fresh =
+        let new_id =
             super::random().ok_or_else(|| settings("the system gives no random numbers".to_owned()))?;
-        let log = RaftLog::open(&config.data_dir, fresh).map_err(|error| settings(error.to_string()))?;
+        let log = RaftLog::open(&config.data_dir, new_id).map_err(|error| settings(error.to_string()))?;
         let others: Vec<String> = config.partner_addrs.iter().map(ToString::to_string).collect();
         let list: BTreeSet<String> = others.iter().cloned().chain([address.to_string()]).collect();
         let introduction = Introduction {
@@ -114,7 +114,7 @@ impl EmbeddedMember {
             list: list.into_iter().collect(),
             known: Vec::new(),
         };
-        let (inputs, taken) = mpsc::channel(INPUTS);
+        let (inputs, input_receiver) = mpsc::channel(INPUTS);
         let us = (log.identity.member, config.name.clone().unwrap_or_default(), address.to_string());
         let (change, changes) = mpsc::channel(CHANGES);
         let transport = Arc::new(Transport::new(us, security, (inputs, change), introduction));
@@ -127,10 +127,10 @@ impl EmbeddedMember {
         let runtime = runtime.map_err(no_thread)?;
         let (raft, timing) = (Arc::clone(&transport), timing(config));
         let thread = std::thread::Builder::new().name("raft".to_owned()).spawn(move || {
-            let event_log = raft.ring.clone();
+            let event_log = raft.event_log.clone();
             let member = async {
                 tokio::select! {
-                    ended = serve(raft, (log, timing), taken, listener, (others, not_alone)) => ended,
+                    ended = serve(raft, (log, timing), input_receiver, listener, (others, not_alone)) => ended,
                     // Also if all clones are gone.
                     _ = stopping.wait_for(|stop| *stop) => Ok(()),
                 }
@@ -253,7 +253,7 @@ impl EmbeddedMember {
 
     /// Deletes all stored events, so that watchers must read all records again. For tests.
     pub fn forget_events(&self) {
-        self.0.transport.ring.forget();
+        self.0.transport.event_log.forget();
     }
 
     pub(crate) async fn ask(
@@ -268,7 +268,7 @@ impl EmbeddedMember {
     }
 
     pub(crate) fn watch(&self, prefix: &str, from: i64) -> Result<RaftWatch, StoreError> {
-        Ok(RaftWatch::Local(Box::new(self.0.transport.ring.watch(prefix, from)?)))
+        Ok(RaftWatch::Local(Box::new(self.0.transport.event_log.watch(prefix, from)?)))
     }
 }
 
@@ -350,11 +350,11 @@ async fn run_node(
             let _ = reply.send(Err(StoreError::Unreachable(why)));
         }
     }
-    let mut drive = Box::new(RaftNode::new(transport, log, timing)?);
+    let mut node = Box::new(RaftNode::new(transport, log, timing)?);
     for (request, asker, end, reply) in waiting {
-        drive.request(request, asker, end, reply);
+        node.request(request, asker, end, reply);
     }
-    drive.run(&mut inputs).await
+    node.run(&mut inputs).await
 }
 
 fn form(

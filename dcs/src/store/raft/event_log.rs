@@ -10,16 +10,16 @@ use tokio::sync::watch;
 use crate::store::{StoreError, WatchBatch, WatchEvent};
 
 /// Number of events to keep.
-const KEPT: usize = 4096;
+const MAX_EVENTS: usize = 4096;
 
 /// If a member has had no leader for this time, its watchers get an error.
 pub(crate) const NO_LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default)]
 struct RecentEvents {
-    kept: VecDeque<(i64, WatchEvent)>,
+    queue: VecDeque<(i64, WatchEvent)>,
     /// Events up to this revision were deleted.
-    forgotten: i64,
+    compacted: i64,
     revision: i64,
 }
 
@@ -34,7 +34,7 @@ pub(crate) struct EventLog {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Presence {
     #[default]
-    There,
+    Reachable,
     /// There is no Raft leader.
     Lost,
     /// The member has ended.
@@ -52,7 +52,7 @@ impl EventLog {
 
     /// Starts with empty events at this revision, for example after a snapshot.
     pub fn restart(&self, revision: i64) {
-        *self.events() = RecentEvents { kept: VecDeque::new(), forgotten: revision, revision };
+        *self.events() = RecentEvents { queue: VecDeque::new(), compacted: revision, revision };
         self.changed.send_modify(|_| {});
     }
 
@@ -68,10 +68,10 @@ impl EventLog {
         }
         let mut events = self.events();
         events.revision = revision;
-        events.kept.extend(new.into_iter().map(|event| (revision, event)));
-        while events.kept.len() > KEPT {
-            if let Some((gone, _)) = events.kept.pop_front() {
-                events.forgotten = events.forgotten.max(gone);
+        events.queue.extend(new.into_iter().map(|event| (revision, event)));
+        while events.queue.len() > MAX_EVENTS {
+            if let Some((gone, _)) = events.queue.pop_front() {
+                events.compacted = events.compacted.max(gone);
             }
         }
         drop(events);
@@ -87,8 +87,8 @@ impl EventLog {
     /// Deletes all events.
     pub fn forget(&self) {
         let mut events = self.events();
-        events.kept.clear();
-        events.forgotten = events.revision;
+        events.queue.clear();
+        events.compacted = events.revision;
     }
 
     /// Watches all keys below `prefix`, starting with revision `from`. Fails if the store is not
@@ -96,7 +96,7 @@ impl EventLog {
     pub fn watch(&self, prefix: &str, from: i64) -> Result<PrefixWatch, StoreError> {
         self.changed.borrow().check()?;
         Ok(PrefixWatch {
-            ring: self.clone(),
+            event_log: self.clone(),
             prefix: prefix.to_owned(),
             from,
             changed: self.changed.subscribe(),
@@ -107,7 +107,7 @@ impl EventLog {
 impl Presence {
     fn check(self) -> Result<(), StoreError> {
         match self {
-            Self::There => Ok(()),
+            Self::Reachable => Ok(()),
             Self::Lost => Err(StoreError::Unreachable("the embedded store has no leader".to_owned())),
             Self::Ended => Err(StoreError::Unreachable("this member has ended".to_owned())),
         }
@@ -116,7 +116,7 @@ impl Presence {
 
 /// A watch on all keys below a prefix.
 pub(crate) struct PrefixWatch {
-    ring: EventLog,
+    event_log: EventLog,
     prefix: String,
     /// The next revision to deliver.
     from: i64,
@@ -139,15 +139,15 @@ impl PrefixWatch {
     }
 
     fn ready(&mut self) -> Result<Option<WatchBatch>, StoreError> {
-        let events = self.ring.events();
-        if self.from <= events.forgotten && self.from <= events.revision {
+        let events = self.event_log.events();
+        if self.from <= events.compacted && self.from <= events.revision {
             return Err(StoreError::Gap(format!("revision {} is forgotten", self.from)));
         }
         let ours = |event: &WatchEvent| match event {
             WatchEvent::Put(record) => record.key.starts_with(&self.prefix),
             WatchEvent::Delete { key, .. } => key.starts_with(&self.prefix),
         };
-        let new = events.kept.iter().filter(|(at, event)| *at >= self.from && ours(event));
+        let new = events.queue.iter().filter(|(at, event)| *at >= self.from && ours(event));
         let new: Vec<WatchEvent> = new.map(|(_, event)| event.clone()).collect();
         if new.is_empty() {
             return Ok(None);

@@ -38,7 +38,7 @@ pub(crate) enum Frame {
     Ping,
     /// A Raft message.
     Raft(Box<Message>),
-    Word(ControlMessage),
+    Control(ControlMessage),
 }
 
 /// Messages of members and clients that are not part of the Raft protocol.
@@ -70,7 +70,7 @@ pub(crate) enum ControlMessage {
 
 const PING: u8 = 0;
 const RAFT: u8 = 1;
-const WORD: u8 = 2;
+const CONTROL: u8 = 2;
 
 impl Frame {
     pub fn encode(&self) -> Vec<u8> {
@@ -81,9 +81,9 @@ impl Frame {
                 bytes.extend(message.encode_to_vec());
                 bytes
             }
-            Self::Word(word) => {
-                let mut bytes = vec![WORD];
-                bytes.extend(serde_json::to_vec(word).unwrap_or_default());
+            Self::Control(control) => {
+                let mut bytes = vec![CONTROL];
+                bytes.extend(serde_json::to_vec(control).unwrap_or_default());
                 bytes
             }
         }
@@ -98,8 +98,8 @@ impl Frame {
                 check(&message).map_err(garbage)?;
                 Ok(Self::Raft(Box::new(message)))
             }
-            Some((&WORD, content)) => {
-                serde_json::from_slice(content).map(Self::Word).map_err(|error| garbage(error.to_string()))
+            Some((&CONTROL, content)) => {
+                serde_json::from_slice(content).map(Self::Control).map_err(|error| garbage(error.to_string()))
             }
             _ => Err(garbage("its kind is unknown".to_owned())),
         }
@@ -180,10 +180,10 @@ impl FrameCipher {
 /// Writes one frame.
 pub(crate) async fn write(
     writer: &mut (impl AsyncWrite + Unpin),
-    seals: &mut FrameCipher,
+    cipher: &mut FrameCipher,
     content: &[u8],
 ) -> Result<(), FrameError> {
-    let sealed = seals.seal(content)?;
+    let sealed = cipher.seal(content)?;
     let length = sealed.len();
     if length > LONGEST {
         return Err(FrameError::Oversized(length));
@@ -199,7 +199,7 @@ pub(crate) async fn write(
 /// be lost.
 pub(crate) async fn read(
     reader: &mut (impl AsyncRead + Unpin),
-    seals: &mut FrameCipher,
+    cipher: &mut FrameCipher,
     longest: usize,
 ) -> Result<Vec<u8>, FrameError> {
     let mut length = [0; 4];
@@ -218,5 +218,5 @@ pub(crate) async fn read(
     if got < length {
         return Err(FrameError::Closed);
     }
-    seals.open(bytes)
+    cipher.open(bytes)
 }

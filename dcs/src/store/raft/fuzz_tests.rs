@@ -76,7 +76,7 @@ fn any_bytes() -> impl Strategy<Value = Vec<u8>> {
         // A valid frame with one changed byte.
         (any::<prop::sample::Index>(), any::<u8>()).prop_map(|(at, byte)| {
             let word = ControlMessage::Join { member: 7, address: "127.0.0.1:1".to_owned() };
-            let mut bytes = Frame::Word(word).encode();
+            let mut bytes = Frame::Control(word).encode();
             let at = at.index(bytes.len());
             bytes[at] = byte;
             bytes

@@ -47,12 +47,12 @@ pub(crate) async fn find(transport: Arc<Transport>, partners: Vec<String>, not_a
         }
         let others = if partners.is_empty() { transport.callers() } else { partners.clone() };
         let answers = ask_all(&transport, &others).await;
-        let waits = if us.cluster == 0 {
-            let finding = match &not_alone {
+        let waiting_for = if us.cluster == 0 {
+            let decision = match &not_alone {
                 Some(why) if answers.is_empty() => JoinDecision::Wait(why.clone()),
                 _ => evaluate(&us, &transport.address, &answers),
             };
-            match finding {
+            match decision {
                 JoinDecision::Formed { cluster, founders } => {
                     if partners.is_empty() && !answers.is_empty() {
                         let callers = answers.keys().cloned().collect::<Vec<_>>().join(", ");
@@ -74,12 +74,12 @@ pub(crate) async fn find(transport: Arc<Transport>, partners: Vec<String>, not_a
         } else {
             ask_to_join(&transport, us.cluster, &answers).await
         };
-        transport.set_awaited(&waits);
+        transport.set_awaited(&waiting_for);
         let now = Moment::now();
         // Keep several messages, because an unreachable member can cause different errors in turn.
         logged.retain(|_, when| now.since(*when) < LOG_INTERVAL);
-        logged.entry(waits).or_insert_with_key(|waits| {
-            tracing::warn!("the embedded store is not there yet: {waits}");
+        logged.entry(waiting_for).or_insert_with_key(|waiting_for| {
+            tracing::warn!("the embedded store is not there yet: {waiting_for}");
             now
         });
         tokio::time::sleep(POLL_INTERVAL).await;

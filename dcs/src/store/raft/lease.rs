@@ -103,7 +103,7 @@ impl Renewals {
     fn time_left(&self, lease: i64, ttl: u64, now: Moment) -> Duration {
         let last = self.last.get(&lease).map_or(self.unknown, |last| self.unknown.max(*last));
         let end = last + Duration::from_millis(ttl);
-        now.until(self.ending.get(&lease).map_or(end, |asked| *asked + RETRY_DELAY))
+        now.until(self.ending.get(&lease).map_or(end, |proposed| *proposed + RETRY_DELAY))
     }
 
     /// Adds the table of all renewals to a vote, and to a heartbeat that a majority must answer.

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::store::raft::checksum;
 use crate::store::raft::log_file::{
-    CONDEMNED, COUNT, FILE, LOG, builder, commit, create, open_count, owner_only, place, private, put,
+    COUNT, FILE, LOG, UNUSABLE, builder, commit, create, open_count, owner_only, place, private, put,
     read_commit_count,
 };
 use crate::store::raft::read_log::StoredLog;
@@ -82,8 +82,8 @@ impl Drop for LogDirLock {
 
 impl RaftLog {
     /// Opens the log in a directory. If the directory is empty, creates a new log with the ID
-    /// `fresh`.
-    pub fn open(dir: &Path, fresh: u64) -> Result<Self, LogError> {
+    /// `new_id`.
+    pub fn open(dir: &Path, new_id: u64) -> Result<Self, LogError> {
         let directory = |error| LogError::Directory { dir: dir.to_owned(), error };
         private(dir).map_err(directory)?;
         let lock = File::open(dir).map_err(directory)?;
@@ -91,10 +91,10 @@ impl RaftLog {
             .map_err(|_| LogError::Busy(dir.to_owned()))?;
         let file = dir.join(FILE);
         if !file.try_exists().map_err(directory)? {
-            create(dir, fresh)?;
+            create(dir, new_id)?;
         }
-        for kept in [FILE, COUNT] {
-            match owner_only(&dir.join(kept)) {
+        for name in [FILE, COUNT] {
+            match owner_only(&dir.join(name)) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(directory(error)),
                 _ => {}
             }
@@ -275,7 +275,7 @@ impl RaftLog {
     /// Records that this log must not be used any more, and returns the error with the reason. From now
     /// on [`RaftLog::open`] returns it too.
     pub fn mark_unusable(&mut self, why: String) -> LogError {
-        match self.write(|transaction| put(transaction, CONDEMNED, why.as_bytes())) {
+        match self.write(|transaction| put(transaction, UNUSABLE, why.as_bytes())) {
             Ok(()) => LogError::Damaged { dir: self.dir.clone(), why },
             Err(error) => error,
         }
@@ -326,7 +326,7 @@ impl raft::Storage for RaftLog {
         &self,
         low: u64,
         high: u64,
-        most: impl Into<Option<u64>>,
+        max_size: impl Into<Option<u64>>,
         _: GetEntriesContext,
     ) -> raft::Result<Vec<Entry>> {
         let first = self.first_index()?;
@@ -339,7 +339,7 @@ impl raft::Storage for RaftLog {
         let skip = usize::try_from(low - first).unwrap_or(usize::MAX);
         let count = usize::try_from(high.saturating_sub(low)).unwrap_or(0);
         let mut entries: Vec<Entry> = self.entries.iter().skip(skip).take(count).cloned().collect();
-        raft::util::limit_size(&mut entries, most.into());
+        raft::util::limit_size(&mut entries, max_size.into());
         Ok(entries)
     }
 

@@ -17,7 +17,7 @@ use crate::store::raft::log::{LogError, MemberIdentity};
 pub(crate) const LOG: TableDefinition<u64, &[u8]> = TableDefinition::new("log");
 pub(crate) const META: TableDefinition<&str, &[u8]> = TableDefinition::new("meta");
 /// Record with the reason why the log must not be used any more.
-pub(crate) const CONDEMNED: &str = "condemned";
+pub(crate) const UNUSABLE: &str = "condemned";
 pub(crate) const FILE: &str = "store.redb";
 /// Name of the file while it is being created.
 pub(crate) const NEW: &str = "store.new";

@@ -12,7 +12,7 @@ use crate::store::raft::member_change::{MemberAction, MemberChange};
 use crate::store::raft::node::{CommandRefusal, RaftNode, RaftNodeError};
 
 /// How many entries a learner may be behind when it becomes a voter.
-const BEHIND: u64 = 16;
+const MAX_LEARNER_LAG: u64 = 16;
 /// After this time without contact, a voter can be replaced by a new member with the same name.
 const REPLACE_AFTER: Duration = Duration::from_secs(5);
 /// After this time without contact, a warning is logged.
@@ -137,8 +137,8 @@ impl RaftNode {
 
     /// Proposes to keep renewals in memory, once no member has an older version.
     fn renewal_mode_change(&self) -> Option<RaftAction> {
-        let can = |id: &u64| *id == self.transport.member || self.transport.renews_in_memory(*id);
-        let is_new = !self.machine.renews_in_memory && self.machine.members.keys().all(can);
+        let is_capable = |id: &u64| *id == self.transport.member || self.transport.renews_in_memory(*id);
+        let is_new = !self.machine.renews_in_memory && self.machine.members.keys().all(is_capable);
         is_new.then_some(RaftAction::RenewInMemory)
     }
 
@@ -147,22 +147,22 @@ impl RaftNode {
     /// at the same time.
     fn promotion(&mut self, now: Moment) -> Option<RaftAction> {
         let committed = self.raw.raft.raft_log.committed;
-        let is_level = |id: &u64| {
+        let has_caught_up = |id: &u64| {
             let progress = self.raw.raft.prs().get(*id);
             self.is_active(*id, now)
-                && progress.is_some_and(|progress| progress.matched + BEHIND >= committed)
+                && progress.is_some_and(|progress| progress.matched + MAX_LEARNER_LAG >= committed)
         };
-        let learner = *self.conf.learners.iter().find(|id| is_level(id))?;
-        // A member that has just failed was heard a moment ago, so ask if it is heard from now on.
+        let learner = *self.conf.learners.iter().find(|id| has_caught_up(id))?;
+        // Count only messages from now on, because a member that has just failed still looks active.
         self.membership.promoting.retain(|id, _| *id == learner);
         let since = *self.membership.promoting.entry(learner).or_insert(now);
         let address = self.machine.members.get(&learner)?;
         let others = || self.machine.members.iter().filter(|(id, _)| **id != learner);
         let former = others().find(|(_, other)| *other == address).map(|(id, _)| *id);
         let name = self.machine.names.get(&learner);
-        let is_namesake = |id: &u64| name.is_some() && self.machine.names.get(id) == name;
+        let has_same_name = |id: &u64| name.is_some() && self.machine.names.get(id) == name;
         let moved =
-            others().map(|(id, _)| *id).find(|id| is_namesake(id) && !self.is_heard_since(*id, since));
+            others().map(|(id, _)| *id).find(|id| has_same_name(id) && !self.is_heard_since(*id, since));
         match former.or(moved) {
             // Wait a moment, because the old member may come back.
             Some(id) if former.is_none() && self.silence(id, now) < REPLACE_AFTER => None,
@@ -243,7 +243,12 @@ impl RaftNode {
     }
 
     /// Returns why a member cannot be removed now, or not at all.
-    fn why_not_removable(&mut self, asked: CommandId, leaving: u64, force: bool) -> Option<CommandRefusal> {
+    fn why_not_removable(
+        &mut self,
+        command_id: CommandId,
+        leaving: u64,
+        force: bool,
+    ) -> Option<CommandRefusal> {
         let now = Moment::now();
         if !self.conf.voters.contains(&leaving) {
             return None;
@@ -251,7 +256,7 @@ impl RaftNode {
         // Wait for new messages from all members, because one may have failed just before the
         // request.
         self.membership.leaving.retain(|_, since| now.since(*since) < REMOVAL_MEMORY);
-        let since = *self.membership.leaving.entry(asked).or_insert(now);
+        let since = *self.membership.leaving.entry(command_id).or_insert(now);
         if now.since(since) < self.max_election_timeout() && !force {
             return Some(CommandRefusal(None));
         }
@@ -259,14 +264,14 @@ impl RaftNode {
         if rest.is_empty() {
             return Some(CommandRefusal(Some("it is the last voter of the embedded store".to_owned())));
         }
-        let there: Vec<u64> = rest.iter().copied().filter(|id| self.is_heard_since(*id, since)).collect();
+        let reachable: Vec<u64> = rest.iter().copied().filter(|id| self.is_heard_since(*id, since)).collect();
         let needed = rest.len() / 2 + 1;
-        if there.len() < needed && !force {
+        if reachable.len() < needed && !force {
             return Some(CommandRefusal(Some(format!(
                 "without it the embedded store would have {} voters, of which {needed} are needed and only {} can be reached; start the \
                  others first, or force it",
                 rest.len(),
-                there.len()
+                reachable.len()
             ))));
         }
         if leaving != self.transport.member {
@@ -274,7 +279,7 @@ impl RaftNode {
         }
         // The leader cannot remove itself. It transfers the leadership, and the new leader removes
         // it.
-        self.transfer_leader_to(there);
+        self.transfer_leader_to(reachable);
         Some(CommandRefusal(None))
     }
 
@@ -286,15 +291,15 @@ impl RaftNode {
         }
         let now = Moment::now();
         let others = self.conf.voters.iter().copied().filter(|id| *id != self.transport.member);
-        let there = others.filter(|id| self.is_active(*id, now)).collect();
-        self.transfer_leader_to(there);
+        let reachable = others.filter(|id| self.is_active(*id, now)).collect();
+        self.transfer_leader_to(reachable);
     }
 
     /// Transfers the leadership to the member with the most log entries.
-    fn transfer_leader_to(&mut self, there: Vec<u64>) {
+    fn transfer_leader_to(&mut self, reachable: Vec<u64>) {
         let matched = |id: &u64| self.raw.raft.prs().get(*id).map_or(0, |progress| progress.matched);
-        if let Some(heir) = there.into_iter().max_by_key(matched) {
-            self.raw.transfer_leader(heir);
+        if let Some(target) = reachable.into_iter().max_by_key(matched) {
+            self.raw.transfer_leader(target);
         }
     }
 }

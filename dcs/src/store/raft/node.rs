@@ -26,9 +26,9 @@ use crate::{LogLimit, Moment};
 /// Maximum number of inputs that are written to disk together.
 const BATCH: usize = 256;
 /// Maximum length of a command, in bytes.
-const LONGEST: usize = 1 << 20;
+const MAX_COMMAND_SIZE: usize = 1 << 20;
 /// Maximum number of waiting requests.
-const MOST: usize = 4096;
+const MAX_PENDING: usize = 4096;
 
 /// Why the Raft node ended.
 #[derive(Debug, thiserror::Error)]
@@ -54,7 +54,7 @@ pub(crate) struct RaftNode {
     pub applied: u64,
     pub conf: ConfState,
     /// True if a snapshot is needed, even if the log is short.
-    pub reformed: bool,
+    pub members_changed: bool,
     pub renewals: Renewals,
     pub pending: PendingRequests,
     /// Changes of the members that are in progress.
@@ -73,7 +73,7 @@ pub(crate) struct MembershipChanges {
     /// Members that ask to join.
     pub joins: BTreeMap<u64, String>,
     /// When each member was last heard.
-    pub heard: BTreeMap<u64, Moment>,
+    pub last_contact: BTreeMap<u64, Moment>,
     /// When each request to remove a member arrived.
     pub leaving: BTreeMap<CommandId, Moment>,
     /// The learner that can become a voter, and since when.
@@ -121,16 +121,16 @@ impl RaftNode {
         };
         let raw = RawNode::new(&config, log, &logger::logger())?;
         let now = Moment::now();
-        let mut drive = Self {
+        let mut node = Self {
             start: super::random().ok_or(RaftNodeError::Random)?,
             conf: meta.get_conf_state().clone(),
             renewals: Renewals::start(Moment::monotonic_raw()),
             applied: meta.index,
-            reformed: false,
+            members_changed: false,
             pending: PendingRequests::default(),
             membership: MembershipChanges {
                 joins: BTreeMap::new(),
-                heard: BTreeMap::new(),
+                last_contact: BTreeMap::new(),
                 leaving: BTreeMap::new(),
                 promoting: BTreeMap::new(),
                 wanted: None,
@@ -149,13 +149,13 @@ impl RaftNode {
             machine,
             timing,
         };
-        drive.transport.ring.restart(drive.machine.revision);
-        drive.publish_members();
+        node.transport.event_log.restart(node.machine.revision);
+        node.publish_members();
         // The only voter needs no election timeout.
-        if drive.conf.voters == [drive.transport.member] {
-            drive.raw.campaign()?;
+        if node.conf.voters == [node.transport.member] {
+            node.raw.campaign()?;
         }
-        Ok(drive)
+        Ok(node)
     }
 
     /// Runs until an error occurs. To stop it, drop this future.
@@ -164,19 +164,19 @@ impl RaftNode {
         inputs: &mut mpsc::Receiver<RaftInput>,
     ) -> Result<(), RaftNodeError> {
         loop {
-            let rest = self.sleep_time(Moment::now());
-            let mut next = match tokio::time::timeout(rest, inputs.recv()).await {
+            let sleep_time = self.sleep_time(Moment::now());
+            let mut next = match tokio::time::timeout(sleep_time, inputs.recv()).await {
                 Ok(None) => return Ok(()),
                 Ok(input) => input,
                 Err(_) => None,
             };
             for _ in 0..BATCH {
                 let Some(input) = next else { break };
-                self.take(input)?;
+                self.handle_input(input)?;
                 next = inputs.try_recv().ok();
             }
             if let Some(input) = next {
-                self.take(input)?;
+                self.handle_input(input)?;
             }
             let now = Moment::now();
             self.advance(now)?;
@@ -185,7 +185,7 @@ impl RaftNode {
             self.ask_leader(now);
             loop {
                 if self.needs_disk_write() {
-                    self = self.settle_on_disk().await?;
+                    self = self.write_to_disk().await?;
                 } else if self.raw.has_ready() {
                     self.process_ready()?;
                 } else {
@@ -200,7 +200,7 @@ impl RaftNode {
     }
 
     /// Runs the next step on a thread that may wait for the disk.
-    async fn settle_on_disk(mut self: Box<Self>) -> Result<Box<Self>, RaftNodeError> {
+    async fn write_to_disk(mut self: Box<Self>) -> Result<Box<Self>, RaftNodeError> {
         let step = tokio::task::spawn_blocking(move || -> Result<Box<Self>, RaftNodeError> {
             if self.raw.has_ready() {
                 self.process_ready()?;
@@ -212,31 +212,32 @@ impl RaftNode {
         step.await.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
     }
 
-    fn take(&mut self, input: RaftInput) -> Result<(), RaftNodeError> {
+    fn handle_input(&mut self, input: RaftInput) -> Result<(), RaftNodeError> {
         match input {
             RaftInput::Message(message) => return self.handle_message(*message),
             RaftInput::Request { request, asker, end, reply } => self.request(request, asker, end, reply),
             RaftInput::Forwarded { from, command } => {
                 let id = command.id;
                 if let Some(refused) = self.propose(&command)? {
-                    self.transport.say(from, ControlMessage::Turned { id, refused: refused.0 });
+                    self.transport.send_control(from, ControlMessage::Turned { id, refused: refused.0 });
                 }
             }
-            RaftInput::Turned { id, refused: Some(why) } => self.pending.refuse(id, why),
-            RaftInput::Turned { id, refused: None } => {
+            RaftInput::NotProposed { id, refused: Some(why) } => self.pending.refuse(id, why),
+            RaftInput::NotProposed { id, refused: None } => {
                 self.pending.postpone(id, Moment::now(), self.timing.tick);
             }
             RaftInput::Join { member, address } => {
                 if self.is_leader() {
                     self.membership.joins.insert(member, address);
                 } else {
-                    self.transport.say(self.raw.raft.leader_id, ControlMessage::Join { member, address });
+                    self.transport
+                        .send_control(self.raw.raft.leader_id, ControlMessage::Join { member, address });
                 }
             }
             RaftInput::TransferLeadership => self.transfer_leadership(),
             RaftInput::Unreachable(member) => self.raw.report_unreachable(member),
-            RaftInput::Sent { to, whole } => {
-                let status = if whole { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
+            RaftInput::Sent { to, is_sent } => {
+                let status = if is_sent { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
                 self.raw.report_snapshot(to, status);
             }
             RaftInput::Formed { .. } => {}
@@ -247,12 +248,12 @@ impl RaftNode {
     /// Processes a Raft message of another member.
     fn handle_message(&mut self, message: Message) -> Result<(), RaftNodeError> {
         let now = Moment::now();
-        self.membership.heard.insert(message.from, now);
-        let is_leaders = matches!(
+        self.membership.last_contact.insert(message.from, now);
+        let is_from_leader = matches!(
             message.get_msg_type(),
             MessageType::MsgHeartbeat | MessageType::MsgAppend | MessageType::MsgSnapshot
         );
-        if is_leaders && message.term >= self.raw.raft.term {
+        if is_from_leader && message.term >= self.raw.raft.term {
             self.ticks.restart(now);
         }
         let last = self.raw.raft.raft_log.last_index();
@@ -319,13 +320,14 @@ impl RaftNode {
         };
         let command = RaftCommand { asker, ..self.command(what) };
         let size = serde_json::to_vec(&command).map_or(usize::MAX, |bytes| bytes.len());
-        if size > LONGEST {
-            let why = format!("it has {size} bytes, and the embedded store takes {LONGEST} at once");
+        if size > MAX_COMMAND_SIZE {
+            let why = format!("it has {size} bytes, and the embedded store takes {MAX_COMMAND_SIZE} at once");
             let _ = reply.send(Err(StoreError::Refused(why)));
-        } else if self.pending.len() >= MOST {
-            let _ = reply.send(Err(StoreError::Unreachable(format!("{MOST} requests wait already"))));
+        } else if self.pending.len() >= MAX_PENDING {
+            let _ = reply.send(Err(StoreError::Unreachable(format!("{MAX_PENDING} requests wait already"))));
         } else {
-            let waiting = PendingWrite { command: command.clone(), reply, end, asked: None, proposals: 0 };
+            let waiting =
+                PendingWrite { command: command.clone(), reply, end, proposed_at: None, proposals: 0 };
             self.pending.commands.insert(command.id, waiting);
         }
     }
@@ -346,13 +348,13 @@ impl RaftNode {
             let Some(waiting) = self.pending.commands.get_mut(&id) else { continue };
             let command = waiting.command.clone();
             if leader != self.transport.member {
-                if self.transport.say(leader, ControlMessage::Propose(command)) {
+                if self.transport.send_control(leader, ControlMessage::Propose(command)) {
                     waiting.proposals += 1;
-                    waiting.asked = Some(now);
+                    waiting.proposed_at = Some(now);
                 }
                 continue;
             }
-            waiting.asked = Some(now);
+            waiting.proposed_at = Some(now);
             match self.propose(&command)? {
                 None => {
                     if let Some(waiting) = self.pending.commands.get_mut(&id) {
@@ -401,17 +403,17 @@ impl RaftNode {
         if seen == self.leadership.seen {
             return;
         }
-        let (term, leader, serves) = seen;
+        let (term, leader, is_ready) = seen;
         if (term, leader) != (self.leadership.seen.0, self.leadership.seen.1) && leader != raft::INVALID_ID {
             let name = self.machine.members.get(&leader).map_or("a member not yet known", String::as_str);
             tracing::info!("{name} leads the embedded store in term {term}");
         }
         if leader == self.transport.member
-            && serves
+            && is_ready
             && (term, true) != (self.leadership.seen.0, self.leadership.seen.2)
         {
             self.renewals.begin_leadership();
-            self.membership.heard.values_mut().for_each(|heard| *heard = now);
+            self.membership.last_contact.values_mut().for_each(|at| *at = now);
             self.leadership.leads_since = now;
         }
         self.leadership.seen = seen;

@@ -21,11 +21,11 @@ const PING_INTERVAL: Duration = Duration::from_secs(2);
 /// Keeps the connections up to date when members join or leave.
 pub(crate) async fn keep_all(transport: Arc<Transport>) {
     let mut wanted = transport.others.subscribe();
-    let mut kept: BTreeMap<u64, (String, AbortHandle)> = BTreeMap::new();
+    let mut peers: BTreeMap<u64, (String, AbortHandle)> = BTreeMap::new();
     let mut tasks = JoinSet::new();
     loop {
         let others = wanted.borrow_and_update().clone();
-        kept.retain(|member, (address, task)| {
+        peers.retain(|member, (address, task)| {
             let stays = others.get(member) == Some(address);
             if !stays {
                 task.abort();
@@ -34,7 +34,7 @@ pub(crate) async fn keep_all(transport: Arc<Transport>) {
             stays
         });
         for (member, address) in others {
-            kept.entry(member).or_insert_with(|| {
+            peers.entry(member).or_insert_with(|| {
                 let frames = transport.open(member, &address);
                 let peer = RaftPeer { transport: Arc::clone(&transport), member, address: address.clone() };
                 (address, tasks.spawn(peer.keep(frames)))
@@ -60,10 +60,10 @@ impl RaftPeer {
         loop {
             let why = match self.connect().await {
                 Ok(link) => {
-                    let linked = Moment::now();
+                    let connected_at = Moment::now();
                     let back = format!("the member of the embedded store at {} is there", self.address);
                     if std::mem::take(&mut lost)
-                        && let Some(line) = log_limit.line_to_log(&back, linked)
+                        && let Some(line) = log_limit.line_to_log(&back, connected_at)
                     {
                         tracing::info!("{line}");
                     }
@@ -71,7 +71,7 @@ impl RaftPeer {
                     let ended = self.send_messages(link, &mut frames).await;
                     // Reset the pauses only after a connection that worked for a while. Otherwise a
                     // member that closes every connection would cause a fast loop.
-                    if Moment::now().since(linked) >= PING_INTERVAL {
+                    if Moment::now().since(connected_at) >= PING_INTERVAL {
                         pauses.reset();
                         log_limit.forget();
                     }
@@ -119,20 +119,20 @@ impl RaftPeer {
     ) -> Result<(), String> {
         let RaftConnection { mut receiver, mut sender, .. } = link;
         // On this connection, the other side only sends the reason why it closes it.
-        let hearing = async move {
+        let reading = async move {
             loop {
                 match receiver.read().await {
-                    Ok(Frame::Word(ControlMessage::Refuse(why))) => return format!("it refused: {why}"),
+                    Ok(Frame::Control(ControlMessage::Refuse(why))) => return format!("it refused: {why}"),
                     Ok(_) => {}
                     Err(FrameError::Closed) => return "it closed the connection".to_owned(),
                     Err(error) => return error.to_string(),
                 }
             }
         };
-        tokio::pin!(hearing);
+        tokio::pin!(reading);
         loop {
             let frame = tokio::select! {
-                why = &mut hearing => return Err(why),
+                why = &mut reading => return Err(why),
                 frame = tokio::time::timeout(PING_INTERVAL, frames.recv()) => match frame {
                     Ok(Some(frame)) => frame,
                     Ok(None) => return Ok(()),
@@ -145,11 +145,11 @@ impl RaftPeer {
         }
     }
 
-    fn report(&self, frame: &Frame, whole: bool) {
+    fn report(&self, frame: &Frame, is_sent: bool) {
         if let Frame::Raft(message) = frame
             && message.get_msg_type() == MessageType::MsgSnapshot
         {
-            let _ = self.transport.inputs.try_send(RaftInput::Sent { to: self.member, whole });
+            let _ = self.transport.inputs.try_send(RaftInput::Sent { to: self.member, is_sent });
         }
     }
 

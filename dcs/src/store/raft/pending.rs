@@ -18,7 +18,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 const RESEND_INTERVAL: Duration = Duration::from_millis(120);
 
 /// Length of a question without the leases that it renews, in numbers.
-const NAME: usize = 3;
+const QUESTION_ID_LEN: usize = 3;
 
 pub(crate) type ReplySender = oneshot::Sender<Result<RaftReply, StoreError>>;
 
@@ -28,7 +28,7 @@ pub(crate) struct PendingWrite {
     pub reply: ReplySender,
     pub end: Moment,
     /// When it was last proposed; `None` if the leader has changed since then.
-    pub asked: Option<Moment>,
+    pub proposed_at: Option<Moment>,
     /// How often it was proposed. If it is more than 0, the command may still be applied.
     pub proposals: u32,
 }
@@ -47,7 +47,7 @@ pub(crate) struct PendingRequests {
     reads: Vec<PendingRead>,
     /// The current question to the leader, when it was last sent, and its reads. Later reads need a new
     /// question with its own context, because the answer to an older question is not valid for them.
-    asked: Option<(Vec<u8>, Moment, Vec<PendingRead>)>,
+    in_flight: Option<(Vec<u8>, Moment, Vec<PendingRead>)>,
     confirmed: Vec<(u64, Vec<PendingRead>)>,
     questions: u64,
 }
@@ -59,7 +59,7 @@ impl PendingRequests {
 
     /// True if no request waits.
     pub fn is_empty(&self) -> bool {
-        self.len() == 0 && self.asked.is_none() && self.confirmed.is_empty()
+        self.len() == 0 && self.in_flight.is_none() && self.confirmed.is_empty()
     }
 
     pub fn read(&mut self, reading: PendingRead) {
@@ -68,8 +68,8 @@ impl PendingRequests {
 
     /// After a change of the leader, sends all waiting requests again.
     pub fn resend_all(&mut self) {
-        self.commands.values_mut().for_each(|waiting| waiting.asked = None);
-        if let Some((.., reads)) = self.asked.take() {
+        self.commands.values_mut().for_each(|waiting| waiting.proposed_at = None);
+        if let Some((.., reads)) = self.in_flight.take() {
             self.reads.extend(reads);
         }
     }
@@ -78,23 +78,23 @@ impl PendingRequests {
     /// members could send it to each other in a fast loop.
     pub fn postpone(&mut self, id: CommandId, now: Moment, tick: Duration) {
         if let Some(waiting) = self.commands.get_mut(&id) {
-            waiting.asked = Some(now - RETRY_DELAY + tick);
+            waiting.proposed_at = Some(now - RETRY_DELAY + tick);
         }
     }
 
     /// Returns the commands to propose now.
     pub fn due(&self, now: Moment) -> Vec<CommandId> {
         let is_due =
-            |waiting: &&PendingWrite| waiting.asked.is_none_or(|asked| now.since(asked) >= RETRY_DELAY);
+            |waiting: &&PendingWrite| waiting.proposed_at.is_none_or(|at| now.since(at) >= RETRY_DELAY);
         self.commands.values().filter(is_due).map(|waiting| waiting.command.id).collect()
     }
 
-    /// Returns the question to send to the leader now, for all waiting reads. It has a unique name, and
+    /// Returns the question to send to the leader now, for all waiting reads. It has a unique ID, and
     /// the leases that it renews.
     pub fn question(&mut self, member: u64, start: u64, now: Moment) -> Option<Vec<u8>> {
         // All reads of the question have expired.
-        self.asked.take_if(|(.., reads)| reads.is_empty());
-        if let Some((context, when, _)) = &mut self.asked {
+        self.in_flight.take_if(|(.., reads)| reads.is_empty());
+        if let Some((context, when, _)) = &mut self.in_flight {
             if now.since(*when) < RESEND_INTERVAL {
                 return None;
             }
@@ -107,20 +107,20 @@ impl PendingRequests {
             return None;
         }
         self.questions += 1;
-        let name = [member, start, self.questions];
+        let question_id = [member, start, self.questions];
         let leases = self.reads.iter().filter_map(|reading| match &reading.request {
             RaftRequest::Run(RaftAction::Touch { lease }) => Some(lease.cast_unsigned()),
             _ => None,
         });
-        let context: Vec<u8> = name.into_iter().chain(leases).flat_map(u64::to_be_bytes).collect();
-        self.asked = Some((context.clone(), now, std::mem::take(&mut self.reads)));
+        let context: Vec<u8> = question_id.into_iter().chain(leases).flat_map(u64::to_be_bytes).collect();
+        self.in_flight = Some((context.clone(), now, std::mem::take(&mut self.reads)));
         Some(context)
     }
 
     /// Handles the leader's answer: all entries up to `index` were committed when it was asked.
     pub fn confirmed(&mut self, index: u64, context: &[u8]) {
-        if self.asked.as_ref().is_some_and(|(ours, ..)| ours == context)
-            && let Some((.., reads)) = self.asked.take()
+        if self.in_flight.as_ref().is_some_and(|(ours, ..)| ours == context)
+            && let Some((.., reads)) = self.in_flight.take()
         {
             self.confirmed.push((index, reads));
         }
@@ -142,8 +142,8 @@ impl PendingRequests {
     /// Gives the request a new command ID, so that it is proposed again.
     pub fn rename(&mut self, id: CommandId, command: &RaftCommand) {
         if let Some(waiting) = self.commands.remove(&id) {
-            let anew = PendingWrite { command: command.clone(), asked: None, proposals: 0, ..waiting };
-            self.commands.insert(command.id, anew);
+            let retry = PendingWrite { command: command.clone(), proposed_at: None, proposals: 0, ..waiting };
+            self.commands.insert(command.id, retry);
         }
     }
 
@@ -171,9 +171,9 @@ impl PendingRequests {
 
     /// Returns the earliest timeout of all requests.
     pub fn first_timeout(&self) -> Option<Moment> {
-        let asked = self.asked.iter().flat_map(|(.., reads)| reads);
+        let in_flight = self.in_flight.iter().flat_map(|(.., reads)| reads);
         let confirmed = self.confirmed.iter().flat_map(|(_, reads)| reads);
-        let reads = asked.chain(confirmed).chain(&self.reads).map(|reading| reading.end);
+        let reads = in_flight.chain(confirmed).chain(&self.reads).map(|reading| reading.end);
         reads.chain(self.commands.values().map(|waiting| waiting.end)).min()
     }
 
@@ -192,9 +192,9 @@ impl PendingRequests {
                 StoreError::Unreachable(why.to_owned())
             }));
         }
-        let asked = self.asked.iter_mut().map(|(.., reads)| reads);
+        let in_flight = self.in_flight.iter_mut().map(|(.., reads)| reads);
         let confirmed = self.confirmed.iter_mut().map(|(_, reads)| reads);
-        for reads in asked.chain(confirmed).chain([&mut self.reads]) {
+        for reads in in_flight.chain(confirmed).chain([&mut self.reads]) {
             for late in reads.extract_if(.., |reading| reading.end <= now) {
                 let _ = late.reply.send(Err(StoreError::Unreachable(why.to_owned())));
             }
@@ -204,7 +204,7 @@ impl PendingRequests {
 
 /// Returns the leases that a question of [`PendingRequests::question`] renews.
 pub(crate) fn renewed_by(question: &[u8]) -> Vec<i64> {
-    numbers(question).into_iter().skip(NAME).collect()
+    numbers(question).into_iter().skip(QUESTION_ID_LEN).collect()
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use redb::{Database, ReadableDatabase, ReadableTable};
 use crate::store::raft::checksum;
 use crate::store::raft::checksum::ChecksumError;
 use crate::store::raft::log::MemberIdentity;
-use crate::store::raft::log_file::{CONDEMNED, LOG, META, number, place};
+use crate::store::raft::log_file::{LOG, META, UNUSABLE, number, place};
 
 /// The content of the log file.
 #[derive(Default)]
@@ -55,7 +55,7 @@ impl StoredLog {
                 }
                 "hard" => found.hard = Some(HardState::decode(content).map_err(unreadable)?),
                 "snapshot" => found.snapshot = Some(Snapshot::decode(content).map_err(unreadable)?),
-                CONDEMNED => return Err(String::from_utf8_lossy(content).into_owned()),
+                UNUSABLE => return Err(String::from_utf8_lossy(content).into_owned()),
                 other => return Err(format!("there is an unknown record {other}")),
             }
         }

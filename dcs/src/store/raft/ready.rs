@@ -15,8 +15,8 @@ use crate::store::raft::node::{RaftNode, RaftNodeError};
 use crate::store::raft::state_machine::StateMachine;
 
 /// A snapshot is taken after this number of entries, or bytes of entries.
-const ENTRIES: usize = 2048;
-const BYTES: usize = 4 << 20;
+const SNAPSHOT_ENTRIES: usize = 2048;
+const SNAPSHOT_BYTES: usize = 4 << 20;
 
 impl RaftNode {
     /// Processes the next decisions of Raft.
@@ -76,7 +76,7 @@ impl RaftNode {
         self.applied = meta.index;
         self.machine = machine;
         self.renewals = Renewals::start(Moment::monotonic_raw());
-        self.transport.ring.restart(self.machine.revision);
+        self.transport.event_log.restart(self.machine.revision);
         self.publish_members();
         let done: BTreeMap<CommandId, CommandOutcome> = self
             .pending
@@ -129,7 +129,7 @@ impl RaftNode {
             // Also sends the change to the audit log, if there is one.
             let _ = self.transport.changes.try_send(change);
         }
-        self.transport.ring.push(self.machine.revision, applied.events);
+        self.transport.event_log.push(self.machine.revision, applied.events);
         if matches!(command.what, RaftAction::Admit { .. } | RaftAction::Move { .. }) {
             // The connections use the new address. A removed address may join again, so its clients are
             // accepted at once.
@@ -138,9 +138,9 @@ impl RaftNode {
         if applied.outcome == CommandOutcome::Late && self.pending.was_proposed_once(command.id) {
             // The command had an old index, because this member was behind. Propose it again with
             // the current one.
-            let anew = self.command(command.what.clone());
+            let retry = self.command(command.what.clone());
             self.pending
-                .rename(command.id, &RaftCommand { after: index, asker: command.asker.clone(), ..anew });
+                .rename(command.id, &RaftCommand { after: index, asker: command.asker.clone(), ..retry });
             return;
         }
         self.pending.finish(command.id, applied.outcome);
@@ -159,10 +159,10 @@ impl RaftNode {
             self.run_command(index, &command);
         }
         if !self.is_leader() {
-            // The majority that confirmed the last renewals may have no member in common with the next one.
+            // Count all leases as renewed now, because the old and the new majority may share no member.
             self.renewals = Renewals::start(Moment::monotonic_raw());
         }
-        self.reformed = true;
+        self.members_changed = true;
         self.publish_members();
         Ok(())
     }
@@ -172,7 +172,7 @@ impl RaftNode {
     fn needs_snapshot(&self) -> bool {
         let (entries, bytes) = self.raw.store().length();
         let is_new = self.applied != self.raw.store().snapshot().get_metadata().index;
-        is_new && (self.reformed || entries >= ENTRIES || bytes >= BYTES)
+        is_new && (self.members_changed || entries >= SNAPSHOT_ENTRIES || bytes >= SNAPSHOT_BYTES)
     }
 
     /// Takes a snapshot if it is time for one.
@@ -188,7 +188,7 @@ impl RaftNode {
         meta.term = term;
         meta.set_conf_state(self.conf.clone());
         self.raw.mut_store().compact(snapshot)?;
-        self.reformed = false;
+        self.members_changed = false;
         Ok(())
     }
 }

@@ -53,7 +53,7 @@ pub(crate) struct Introduction {
     pub founders: BTreeMap<u64, String>,
     /// All addresses in its configuration including its own, sorted.
     pub list: Vec<String>,
-    /// Addresses of the members, and of those that may join.
+    /// Addresses of the members, including learners.
     pub known: Vec<String>,
 }
 

@@ -1,4 +1,4 @@
-//! Derives the encryption keys from the password of the Raft store. Each cluster has a long key.
+//! Derives the encryption keys from the password of the Raft store. Each cluster has a `ClusterKey`.
 //! Each connection has proofs of the password and one key per direction. They also depend on a key
 //! exchange (X25519), so recorded traffic cannot be decrypted later or used to guess the password.
 
@@ -14,34 +14,34 @@ use ring::{hkdf, hmac, pbkdf2};
 
 /// Number of PBKDF2 rounds, which make guessing the password slow.
 const ROUNDS: u32 = 40_000;
-/// Maximum number of long keys in memory.
-const KNOWN: usize = 64;
+/// Maximum number of cluster keys in memory.
+const MAX_CACHED_KEYS: usize = 64;
 
 /// The key that is derived from a password for one cluster.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct ClusterKey([u8; 32]);
 
-/// Long keys by password and cluster. Calculating a key is slow, so it is done once per process.
-static MADE: Mutex<BTreeMap<(Vec<u8>, String), ClusterKey>> = Mutex::new(BTreeMap::new());
+/// Cluster keys by password and cluster. Calculating a key is slow, so it is done once per process.
+static KEY_CACHE: Mutex<BTreeMap<(Vec<u8>, String), ClusterKey>> = Mutex::new(BTreeMap::new());
 
 impl ClusterKey {
-    /// Returns the long key. It includes the cluster's name, so two clusters with the same password
+    /// Returns the cluster key. It includes the cluster's name, so two clusters with the same password
     /// have different keys.
     pub fn of(password: &Secret, cluster: &str) -> Self {
         let name = (password.reveal().as_bytes().to_vec(), cluster.to_owned());
-        let made = || MADE.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(known) = made().get(&name) {
+        let cache = || KEY_CACHE.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(known) = cache().get(&name) {
             return known.clone();
         }
         let mut key = [0; 32];
         let rounds = NonZeroU32::new(ROUNDS).unwrap_or(NonZeroU32::MIN);
         let salt = format!("matriarch embedded store 2 {cluster}");
         pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, rounds, salt.as_bytes(), &name.0, &mut key);
-        let mut made = made();
-        if made.len() >= KNOWN {
-            made.clear();
+        let mut cache = cache();
+        if cache.len() >= MAX_CACHED_KEYS {
+            cache.clear();
         }
-        made.insert(name, Self(key));
+        cache.insert(name, Self(key));
         Self(key)
     }
 }
@@ -52,13 +52,13 @@ pub(crate) struct ConnectionKeys(hkdf::Prk);
 impl ConnectionKeys {
     /// Derives the keys from the greetings of the client and the server, and from the `shared`
     /// secret of the key exchange. So they are valid for this connection only.
-    pub fn new(long: &ClusterKey, shared: &[u8], greetings: [&[u8]; 2]) -> Self {
+    pub fn new(cluster_key: &ClusterKey, shared: &[u8], greetings: [&[u8]; 2]) -> Self {
         let mut both = Context::new(&SHA256);
         for greeting in greetings {
             both.update(&u64::try_from(greeting.len()).unwrap_or(u64::MAX).to_be_bytes());
             both.update(greeting);
         }
-        let salt = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &long.0), both.finish().as_ref());
+        let salt = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &cluster_key.0), both.finish().as_ref());
         Self(hkdf::Salt::new(hkdf::HKDF_SHA256, salt.as_ref()).extract(shared))
     }
 

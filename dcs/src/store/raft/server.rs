@@ -20,7 +20,7 @@ use crate::store::{StoreError, Txn, WatchBatch};
 use crate::{LogLimit, Moment};
 
 /// Maximum number of connected members and clients.
-const MOST: usize = 256;
+const MAX_CONNECTIONS: usize = 256;
 /// A connection without data for this time is closed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval of empty messages to a watcher, which show that the store is reachable.
@@ -32,7 +32,8 @@ const REVISION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Accepts and serves all connections.
 pub(crate) async fn serve(transport: Arc<Transport>, listener: TcpListener) {
-    let (room, newcomers) = (Arc::new(Semaphore::new(MOST)), UnauthenticatedConnections::default());
+    let (permits, unauthenticated) =
+        (Arc::new(Semaphore::new(MAX_CONNECTIONS)), UnauthenticatedConnections::default());
     let log_limit: Arc<Mutex<LogLimit>> = Arc::default();
     let mut tasks = JoinSet::new();
     loop {
@@ -48,28 +49,28 @@ pub(crate) async fn serve(transport: Arc<Transport>, listener: TcpListener) {
                 continue;
             }
         };
-        let number = newcomers.number();
-        let (transport, room, all, said_too) =
-            (Arc::clone(&transport), Arc::clone(&room), newcomers.clone(), Arc::clone(&log_limit));
+        let number = unauthenticated.number();
+        let (transport, permits, task_unauthenticated, task_log_limit) =
+            (Arc::clone(&transport), Arc::clone(&permits), unauthenticated.clone(), Arc::clone(&log_limit));
         let task = tasks.spawn(async move {
-            let greeted = admit(&transport, tcp, &room).await;
-            all.leave(number);
-            let ended = match greeted {
-                Ok((link, place)) => {
+            let admitted = admit(&transport, tcp, &permits).await;
+            task_unauthenticated.leave(number);
+            let ended = match admitted {
+                Ok((link, permit)) => {
                     let ended = serve_connection(&transport, link, from).await;
-                    drop(place);
+                    drop(permit);
                     ended.map_err(LinkError::from)
                 }
                 Err(why) => Err(why),
             };
             if let Err(error) = ended {
                 warn(
-                    &said_too,
+                    &task_log_limit,
                     &format!("a connection to the embedded store from {from} was ended: {error}"),
                 );
             }
         });
-        if let Some(ended) = newcomers.enter(number, from, task) {
+        if let Some(ended) = unauthenticated.enter(number, from, task) {
             warn(
                 &log_limit,
                 &format!(
@@ -92,23 +93,23 @@ fn warn(log_limit: &Mutex<LogLimit>, why: &str) {
 async fn admit(
     transport: &Transport,
     tcp: TcpStream,
-    room: &Arc<Semaphore>,
+    permits: &Arc<Semaphore>,
 ) -> Result<(RaftConnection, OwnedSemaphorePermit), LinkError> {
     let mut link = transport.security().accept(tcp, transport.hello()?).await?;
-    let full = || format!("it serves {MOST} members and clients already");
-    let place = match refusal(transport, &link.them) {
+    let full = || format!("it serves {MAX_CONNECTIONS} members and clients already");
+    let permit = match refusal(transport, &link.them) {
         Some(why) => Err(why),
-        None => Arc::clone(room).try_acquire_owned().map_err(|_| full()),
+        None => Arc::clone(permits).try_acquire_owned().map_err(|_| full()),
     };
     let message =
-        place.as_ref().map_or_else(|why| ControlMessage::Refuse(why.clone()), |_| ControlMessage::Welcome);
-    link.sender.write(&Frame::Word(message)).await?;
-    if place.is_ok() && link.them.member != 0 {
+        permit.as_ref().map_or_else(|why| ControlMessage::Refuse(why.clone()), |_| ControlMessage::Welcome);
+    link.sender.write(&Frame::Control(message)).await?;
+    if permit.is_ok() && link.them.member != 0 {
         transport.set_name(link.them.member, &link.them.name);
         transport.set_renews_in_memory(link.them.member, link.them.renews_in_memory);
         transport.note_caller(&link.them);
     }
-    place.map(|place| (link, place)).map_err(LinkError::Refused)
+    permit.map(|permit| (link, permit)).map_err(LinkError::Refused)
 }
 
 async fn serve_connection(
@@ -127,7 +128,7 @@ async fn serve_connection(
         }
     });
     let mut security = transport.watch_security();
-    let withdrawn = async move {
+    let key_revoked = async move {
         // The sender exists as long as the connections.
         let _ = security.wait_for(|now| !now.accepts_key(proved.as_ref())).await;
     };
@@ -135,7 +136,7 @@ async fn serve_connection(
     let ended = tokio::select! {
         ended = caller.read_messages(&mut receiver, &mut tasks) => ended,
         // A client that knows the new password connects again at once.
-        () = withdrawn => Ok(()),
+        () = key_revoked => Ok(()),
     };
     match ended {
         Err(FrameError::Closed) => Ok(()),
@@ -218,7 +219,7 @@ impl IncomingConnection<'_> {
                     self.transport.add_unknown_member(&self.them);
                     RaftInput::Message(message)
                 }
-                Frame::Word(ControlMessage::Ask { number, request, time_limit }) => {
+                Frame::Control(ControlMessage::Ask { number, request, time_limit }) => {
                     self.answer(
                         tasks,
                         number,
@@ -227,16 +228,16 @@ impl IncomingConnection<'_> {
                     );
                     continue;
                 }
-                Frame::Word(ControlMessage::Join { member, address }) if self.them.member != 0 => {
+                Frame::Control(ControlMessage::Join { member, address }) if self.them.member != 0 => {
                     RaftInput::Join { member, address }
                 }
-                Frame::Word(ControlMessage::Propose(command)) if self.them.member != 0 => {
+                Frame::Control(ControlMessage::Propose(command)) if self.them.member != 0 => {
                     RaftInput::Forwarded { from: self.them.member, command }
                 }
-                Frame::Word(ControlMessage::Turned { id, refused }) if self.them.member != 0 => {
-                    RaftInput::Turned { id, refused }
+                Frame::Control(ControlMessage::Turned { id, refused }) if self.them.member != 0 => {
+                    RaftInput::NotProposed { id, refused }
                 }
-                Frame::Word(_) => return Err(FrameError::Garbage("it is not for this member".to_owned())),
+                Frame::Control(_) => return Err(FrameError::Garbage("it is not for this member".to_owned())),
             };
             // If the queue is full, the message is lost, as in a network.
             let _ = self.transport.inputs.try_send(input);
@@ -251,7 +252,7 @@ impl IncomingConnection<'_> {
                 return watch(&transport, &answers, number, prefix, *from).await;
             }
             let answer = ask(&transport, request, asker, time_limit).await;
-            let _ = answers.send(Frame::Word(ControlMessage::Answer { number, answer })).await;
+            let _ = answers.send(Frame::Control(ControlMessage::Answer { number, answer })).await;
         });
     }
 }
@@ -280,36 +281,36 @@ pub(crate) async fn ask(
     // The Raft node checks the timeout itself. This second timeout is needed only while it waits for the
     // disk.
     let late = || StoreError::Unknown("this member of the embedded store did not answer in time".to_owned());
-    let slack = time_limit + Duration::from_millis(50);
-    tokio::time::timeout(slack, answer).await.map_err(|_| late())?.unwrap_or_else(|_| Err(ended()))
+    let max_wait = time_limit + Duration::from_millis(50);
+    tokio::time::timeout(max_wait, answer).await.map_err(|_| late())?.unwrap_or_else(|_| Err(ended()))
 }
 
 /// Opens a watch. If it starts after the next revision, first asks the leader for the current one:
 /// either this member is behind, or the store was created again and the watcher must read all
 /// records.
 async fn open_watch(transport: &Transport, prefix: &str, from: i64) -> Result<PrefixWatch, StoreError> {
-    if from > transport.ring.revision() + 1
+    if from > transport.event_log.revision() + 1
         && let RaftReply::Committed(now) =
             ask(transport, RaftRequest::Look(Txn::default()), None, REVISION_TIMEOUT).await?
         && from > now.revision.0 + 1
     {
         return Err(StoreError::Gap(format!("revision {from} is not there yet: this is another store")));
     }
-    transport.ring.watch(prefix, from)
+    transport.event_log.watch(prefix, from)
 }
 
 async fn watch(transport: &Transport, answers: &mpsc::Sender<Frame>, number: u64, prefix: &str, from: i64) {
     let opened = open_watch(transport, prefix, from).await;
     // The first message confirms that the watch is open.
     let first = opened.as_ref().map(|_| WatchBatch::default()).map_err(Clone::clone);
-    let sent = answers.send(Frame::Word(ControlMessage::News { number, news: first })).await;
+    let sent = answers.send(Frame::Control(ControlMessage::News { number, news: first })).await;
     let (Ok(mut watching), Ok(())) = (opened, sent) else { return };
     loop {
         let news = tokio::time::timeout(KEEPALIVE_INTERVAL, watching.next())
             .await
             .unwrap_or_else(|_| Ok(WatchBatch::default()));
         let over = news.is_err();
-        let sent = answers.send(Frame::Word(ControlMessage::News { number, news })).await;
+        let sent = answers.send(Frame::Control(ControlMessage::News { number, news })).await;
         if over || sent.is_err() {
             return;
         }

@@ -100,26 +100,26 @@ impl StateMachine {
 
     /// Applies a log entry. If the command was already applied, only returns its result again.
     pub fn apply(&mut self, index: u64, command: &RaftCommand) -> Applied {
-        let quiet = |outcome| Applied { outcome, events: Vec::new() };
+        let without_events = |outcome| Applied { outcome, events: Vec::new() };
         // Raft has already made a membership change, so it must be applied.
         if index > command.after.saturating_add(WINDOW) && !command.what.is_change() {
-            return quiet(CommandOutcome::Late);
+            return without_events(CommandOutcome::Late);
         }
         if let Some(outcome) = self.outcome(command) {
-            return quiet(outcome);
+            return without_events(outcome);
         }
         let applied = self.run(&command.what);
         // Delete older results. Their commands cannot be repeated any more.
         while self.recent.first_key_value().is_some_and(|(first, _)| first + WINDOW < index) {
             self.recent.pop_first();
         }
-        let kept = match &applied.outcome {
+        let stored = match &applied.outcome {
             CommandOutcome::Committed(done) => {
                 CommandOutcome::Committed(Committed { record: None, ..done.clone() })
             }
             other => other.clone(),
         };
-        self.recent.insert(index, (command.id, kept));
+        self.recent.insert(index, (command.id, stored));
         applied
     }
 
@@ -150,15 +150,15 @@ impl StateMachine {
                 }
             }
             RaftAction::Touch { lease } => match self.leases.get_mut(lease) {
-                Some(kept) => {
-                    kept.generation += 1;
+                Some(stored) => {
+                    stored.generation += 1;
                     CommandOutcome::Done
                 }
                 None => CommandOutcome::Gone,
             },
             RaftAction::Revoke { lease, generation } => {
                 let found = self.leases.get(lease);
-                if found.is_some_and(|kept| generation.is_none_or(|seen| seen == kept.generation)) {
+                if found.is_some_and(|stored| generation.is_none_or(|seen| seen == stored.generation)) {
                     self.end_lease(*lease, &mut events);
                 }
                 CommandOutcome::Done
@@ -216,12 +216,12 @@ impl StateMachine {
 
     /// Returns all leases with their generation and their ttl in milliseconds.
     pub fn leases(&self) -> impl Iterator<Item = (i64, u64, u64)> + '_ {
-        self.leases.iter().map(|(lease, kept)| (*lease, kept.generation, kept.ttl))
+        self.leases.iter().map(|(lease, stored)| (*lease, stored.generation, stored.ttl))
     }
 
     /// Returns the ttl of a lease in milliseconds, and how often it was renewed by [`RaftAction::Touch`].
     pub fn lease(&self, lease: i64) -> Option<(u64, u64)> {
-        self.leases.get(&lease).map(|kept| (kept.ttl, kept.generation))
+        self.leases.get(&lease).map(|stored| (stored.ttl, stored.generation))
     }
 
     /// Returns all records below a prefix.
@@ -255,11 +255,11 @@ impl StateMachine {
     fn commit(&mut self, txn: &Txn, events: &mut Vec<WatchEvent>) -> CommandOutcome {
         let held = txn.when.iter().all(|condition| self.holds(condition));
         if held {
-            let lost = |write: &Write| match write {
+            let lease_is_gone = |write: &Write| match write {
                 Write::Put { lease, .. } => *lease != 0 && !self.leases.contains_key(lease),
                 Write::Delete(_) | Write::DeleteAll(_) => false,
             };
-            if txn.then.iter().any(lost) {
+            if txn.then.iter().any(lease_is_gone) {
                 return CommandOutcome::Gone;
             }
             let growth: u64 = txn.then.iter().map(|write| self.growth(write)).sum();

@@ -24,7 +24,7 @@ impl RaftNode {
     pub fn publish_leader_state(&mut self, now: Moment) {
         if self.is_removed() {
             // The other members send it nothing any more, so it cannot know the leader.
-            self.transport.ring.set_reachable(Presence::Lost);
+            self.transport.event_log.set_reachable(Presence::Lost);
             if self.leadership.logged.is_none_or(|logged| now.since(logged) >= REMOVED_LOG_INTERVAL) {
                 self.leadership.logged = Some(now);
                 tracing::error!("{REMOVED}");
@@ -36,14 +36,14 @@ impl RaftNode {
                 tracing::info!("the embedded store has a quorum again");
             }
             self.leadership.lost = None;
-            self.transport.ring.set_reachable(Presence::There);
+            self.transport.event_log.set_reachable(Presence::Reachable);
             return;
         }
         let since = now.since(*self.leadership.lost.get_or_insert(now));
         if since < NO_LEADER_TIMEOUT {
             return;
         }
-        self.transport.ring.set_reachable(Presence::Lost);
+        self.transport.event_log.set_reachable(Presence::Lost);
         if self.leadership.logged.is_none_or(|logged| now.since(logged) >= NO_QUORUM_LOG_INTERVAL)
             && !self.machine.members.is_empty()
         {
@@ -96,9 +96,9 @@ impl RaftNode {
         }
         now.since(
             self.membership
-                .heard
+                .last_contact
                 .get(&member)
-                .map_or(self.leadership.leads_since, |heard| (*heard).max(self.leadership.leads_since)),
+                .map_or(self.leadership.leads_since, |at| (*at).max(self.leadership.leads_since)),
         )
     }
 
@@ -110,6 +110,6 @@ impl RaftNode {
     /// True if a member was heard after `since`.
     pub fn is_heard_since(&self, member: u64, since: Moment) -> bool {
         member == self.transport.member
-            || self.membership.heard.get(&member).is_some_and(|heard| *heard > since)
+            || self.membership.last_contact.get(&member).is_some_and(|at| *at > since)
     }
 }

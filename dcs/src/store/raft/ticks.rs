@@ -147,7 +147,7 @@ impl RaftNode {
         Ok(())
     }
 
-    /// Counts one tick. Heartbeats keep their pace during a backoff, because another member may have none.
+    /// Counts one tick. A backoff slows only elections, not heartbeats: other members may have no backoff.
     fn tick(&mut self) {
         if !self.ticks.backoff.counts_tick() {
             self.raw.raft.election_elapsed = self.raw.raft.election_elapsed.saturating_sub(1);
@@ -155,7 +155,7 @@ impl RaftNode {
         self.raw.tick();
     }
 
-    /// Does what is needed from time to time.
+    /// Maintains the members if this is the leader, and publishes whether there is a leader.
     fn maintain(&mut self, now: Moment) -> Result<(), RaftNodeError> {
         if self.is_ready_leader() {
             self.maintain_members(now)?;

@@ -39,7 +39,7 @@ pub(crate) enum RaftInput {
         command: RaftCommand,
     },
     /// The leader did not propose the command that this member sent.
-    Turned {
+    NotProposed {
         id: CommandId,
         refused: Option<String>,
     },
@@ -52,10 +52,10 @@ pub(crate) enum RaftInput {
     TransferLeadership,
     /// A member cannot be reached.
     Unreachable(u64),
-    /// A snapshot was sent to a member; `whole` is false if this failed.
+    /// A snapshot was sent to a member; `is_sent` is false if this failed.
     Sent {
         to: u64,
-        whole: bool,
+        is_sent: bool,
     },
     /// This member now belongs to a store.
     Formed {
@@ -81,7 +81,7 @@ pub(crate) struct Transport {
     pub inputs: mpsc::Sender<RaftInput>,
     /// Membership changes, for the audit log.
     pub changes: mpsc::Sender<MemberChange>,
-    pub ring: EventLog,
+    pub event_log: EventLog,
     /// The identity that this member sends to others.
     pub introduction: watch::Sender<Introduction>,
     /// The addresses of the other members. The task that keeps the connections watches this list.
@@ -131,7 +131,7 @@ impl Transport {
             security: watch::Sender::new(Arc::new(security)),
             inputs,
             changes,
-            ring: EventLog::new(),
+            event_log: EventLog::new(),
             introduction: watch::Sender::new(introduction),
             others: watch::Sender::default(),
             queues: Mutex::default(),
@@ -206,8 +206,8 @@ impl Transport {
     /// Stores the address of a member that belongs to a store, until this one belongs to one too. It
     /// knows the address of this member, so this may be the store that this member has lost.
     pub fn note_caller(&self, them: &Hello) {
-        let seeks = !self.introduction.borrow().known.contains(&self.address);
-        if seeks && them.member != 0 && them.cluster != 0 && them.address != self.address {
+        let is_joining = !self.introduction.borrow().known.contains(&self.address);
+        if is_joining && them.member != 0 && them.cluster != 0 && them.address != self.address {
             lock(&self.members.callers).insert(them.address.clone());
         }
     }
@@ -274,8 +274,8 @@ impl Transport {
         other.queue.try_send(frame).is_ok()
     }
 
-    pub fn say(&self, to: u64, message: ControlMessage) -> bool {
-        self.send(to, Frame::Word(message))
+    pub fn send_control(&self, to: u64, message: ControlMessage) -> bool {
+        self.send(to, Frame::Control(message))
     }
 
     /// Stores why a member is not connected; `None` if it is connected.

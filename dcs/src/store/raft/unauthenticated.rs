@@ -10,7 +10,7 @@ use tokio::task::AbortHandle;
 use crate::client_network;
 
 /// Maximum number of these connections.
-const MOST: usize = 128;
+const MAX_CONNECTIONS: usize = 128;
 
 /// The connections that have not authenticated yet. Clones share the list.
 #[derive(Debug, Clone, Default)]
@@ -40,13 +40,14 @@ impl UnauthenticatedConnections {
     pub fn enter(&self, number: u64, from: IpAddr, task: AbortHandle) -> Option<IpAddr> {
         let mut waiting = self.waiting();
         waiting.open.insert(number, (client_network(from), task));
-        if waiting.open.len() <= MOST {
+        if waiting.open.len() <= MAX_CONNECTIONS {
             return None;
         }
         let mut count: BTreeMap<IpAddr, usize> = BTreeMap::new();
         waiting.open.values().for_each(|(from, _)| *count.entry(*from).or_default() += 1);
-        let most = count.into_iter().max_by_key(|(_, count)| *count)?.0;
-        let oldest = waiting.open.iter().find(|(_, (from, _))| *from == most).map(|(number, _)| *number)?;
+        let busiest = count.into_iter().max_by_key(|(_, count)| *count)?.0;
+        let oldest =
+            waiting.open.iter().find(|(_, (from, _))| *from == busiest).map(|(number, _)| *number)?;
         let (from, task) = waiting.open.remove(&oldest)?;
         task.abort();
         Some(from)
@@ -78,13 +79,13 @@ mod tests {
         // One host with many addresses.
         for n in 0..1000 {
             let ended = enter(&format!("2001:db8::{n:x}")).1;
-            assert_eq!(ended.is_some(), n >= MOST - 1, "{n}");
+            assert_eq!(ended.is_some(), n >= MAX_CONNECTIONS - 1, "{n}");
             assert!(ended.is_none_or(|ended| ended.is_ipv6()));
         }
         // An IPv4 address in IPv6 notation counts as IPv4.
         assert!(enter("::ffff:10.0.0.7").1.unwrap().is_ipv6());
         assert!(newcomers.waiting().open.contains_key(&member));
         newcomers.leave(member);
-        assert_eq!(newcomers.waiting().open.len(), MOST - 1);
+        assert_eq!(newcomers.waiting().open.len(), MAX_CONNECTIONS - 1);
     }
 }
