@@ -35,7 +35,15 @@ async fn clients_wait_while_the_host_of_the_leader_is_dead() {
     let expected = cluster.wait_leader(&[&leader.name], TIMEOUT).await.unwrap();
     assert_eq!(next, [expected.postgres.ip().to_string()]);
     assert!(!bouncer.is_paused().await.unwrap());
+    // The pause of another member can arrive late. PgBouncer must still get its own setting back.
+    let console = bouncer.console().await.unwrap();
+    console.run("PAUSE postgres").await.unwrap();
     leader.start().unwrap();
+    let restored = until(TIMEOUT, "server_login_retry", async || {
+        let value = console.column("SHOW CONFIG", "server_login_retry", "value").await?;
+        Ok((value == "15" && !bouncer.is_paused().await?).then_some(()))
+    });
+    cluster.explain(restored.await).unwrap();
     cluster.wait_healthy(TIMEOUT).await.unwrap();
 }
 
