@@ -71,6 +71,7 @@ fn only_prints(command: &CtlCommand) -> bool {
             | C::Handover { .. }
             | C::Restore { .. }
             | C::Remove { .. }
+            | C::Store { verb: commands::store::StoreCommand::Dump { close: true, .. } }
     )
 }
 

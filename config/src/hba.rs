@@ -28,7 +28,13 @@ const METHODS: [&str; 14] = [
 /// One item of the configuration may contain several lines.
 #[must_use]
 pub fn refusal(item: &str) -> Option<String> {
-    item.lines().find_map(refusal_of_line)
+    join_continued(item).lines().find_map(refusal_of_line)
+}
+
+/// Joins each line that ends with a backslash with the next one, as Postgres 14 and later do.
+#[must_use]
+pub fn join_continued(text: &str) -> String {
+    text.replace("\\\r\n", "").replace("\\\n", "")
 }
 
 fn refusal_of_line(line: &str) -> Option<String> {
@@ -88,10 +94,14 @@ pub struct RequiredLogin<'a> {
 /// because only the server can evaluate them.
 #[must_use]
 pub fn rejects(lines: &[String], login: &RequiredLogin<'_>) -> bool {
-    for line in lines.iter().flat_map(|item| item.lines()) {
+    for line in join_continued(&lines.join("\n")).lines() {
         let Ok(fields) = fields(line) else { return false };
         match line_matches(&fields, login) {
-            Some(true) => return fields.iter().any(|field| field == "reject"),
+            // A connection with the other kind of encryption does not match `hostssl` or `hostnossl`.
+            Some(true) => {
+                let is_for_all = fields.first().is_none_or(|connection| !connection.ends_with("ssl"));
+                return is_for_all && fields.iter().any(|field| field == "reject");
+            }
             Some(false) => {}
             None => return false,
         }
@@ -244,6 +254,11 @@ mod tests {
     }
 
     #[test]
+    fn a_line_can_be_continued() {
+        assert_eq!(refusal("host all all 10.0.0.0/8 \\\n  scram-sha-256"), None);
+    }
+
+    #[test]
     fn whether_a_role_is_kept_out_is_known_only_where_it_is_certain() {
         let out = |lines: &[&str], address: Option<&str>, database| {
             let address = address.map(|ip| ip.parse().unwrap());
@@ -270,6 +285,7 @@ mod tests {
             &["host all all 127.0.0.0 255.0.0.0 md5"],
             &["host sameuser all all md5"],
             &["include more.conf"],
+            &["hostnossl all all 0.0.0.0/0 reject", "hostssl all all 0.0.0.0/0 scram-sha-256"],
         ] {
             assert!(!out(lines, here, Some("postgres")), "{lines:?}");
         }

@@ -146,8 +146,11 @@ fn files(place: &InstallRoot, program: &Path) -> anyhow::Result<Vec<InstalledFil
 
 /// Writes a file atomically.
 fn write_atomically(path: &Path, text: &str, mode: u32) -> io::Result<()> {
-    if let Some(folder) = path.parent() {
-        fs::create_dir_all(folder)?;
+    let missing: Vec<&Path> = path.ancestors().skip(1).take_while(|folder| !folder.exists()).collect();
+    for folder in missing.into_iter().rev() {
+        fs::create_dir(folder)?;
+        // With the umask 077, other users would not find the guard, and would run the real `rm`.
+        fs::set_permissions(folder, fs::Permissions::from_mode(0o755))?;
     }
     let temporary = path.with_extension("matriarch-new");
     fs::write(&temporary, text)?;

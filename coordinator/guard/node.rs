@@ -99,7 +99,11 @@ fn links(folder: &Path) -> Vec<PathBuf> {
 /// All guarded nodes, and the files that cannot be read.
 pub fn all(place: &InstallRoot) -> (Vec<GuardedNode>, Vec<PathBuf>) {
     let (mut nodes, mut broken) = (Vec::new(), Vec::new());
-    let Ok(entries) = fs::read_dir(place.nodes()) else { return (nodes, broken) };
+    let entries = match fs::read_dir(place.nodes()) {
+        Ok(entries) => entries,
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return (nodes, broken),
+        Err(_) => return (nodes, vec![place.nodes()]),
+    };
     let mut files: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
     files.retain(|path| path.extension().is_some_and(|is| is == "json"));
     files.sort();

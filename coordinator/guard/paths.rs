@@ -45,9 +45,10 @@ impl InstallRoot {
         self.root.join("etc/profile.d/zz-matriarch-guard.sh")
     }
 
-    /// Directory with one file for each guarded node.
+    /// Directory with one file for each guarded node. Every user must read it, and only root may write it.
+    /// So it is not in `/var/lib/matriarch`, which belongs to the user of Postgres.
     pub fn nodes(&self) -> PathBuf {
-        self.root.join("var/lib/matriarch/guard/nodes")
+        self.root.join("usr/local/lib/matriarch/guard/nodes")
     }
 
     /// Directories that the guard creates, and removes when they are empty, innermost first.

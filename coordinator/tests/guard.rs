@@ -58,9 +58,15 @@ impl GuardedHost {
         command.output().unwrap()
     }
 
+    /// Installs the guard with a strict umask. All users must still be able to read it.
     fn install(&self) {
-        let done = self.guard(&["install", self.path("node.yml").to_str().unwrap()]);
+        let mut command = Command::new("/bin/sh");
+        command.args(["-c", "umask 077; exec \"$@\"", "sh", GUARD, "install"]).arg(self.path("node.yml"));
+        let done = command.arg("--root").arg(self.path("root")).output().unwrap();
         assert!(done.status.success(), "{done:?}");
+        let closed =
+            Command::new("find").arg(self.path("root/usr")).args(["!", "-perm", "-o=r"]).output().unwrap();
+        assert!(closed.status.success() && closed.stdout.is_empty(), "{closed:?}");
     }
 
     /// Runs a command in `db` as in a guarded shell.

@@ -84,6 +84,7 @@ mod takeover;
 mod top;
 mod ttl_change;
 mod upstream;
+mod wait_for_store;
 mod watchdog;
 mod with_patroni;
 

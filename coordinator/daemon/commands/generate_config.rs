@@ -261,6 +261,7 @@ pub fn bin_dir() -> Option<PathBuf> {
 /// The lines of a file without comments and empty lines.
 fn significant_lines(file: &Path) -> anyhow::Result<Vec<String>> {
     let text = std::fs::read_to_string(file).with_context(|| file.display().to_string())?;
+    let text = config::hba::join_continued(&text);
     let lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
     Ok(lines.map(str::to_owned).collect())
 }

@@ -54,6 +54,7 @@ async fn serve(config: &WitnessConfig, path: Option<&Path>) -> anyhow::Result<i3
     tracing::info!("matriarch {} is a witness at {address}", api::MATRIARCH_VERSION);
     let member = EmbeddedMember::start(&config.raft)?;
     let connection = StoreConnection::Member(member.clone());
+    systemd::notify(systemd::SystemdState::Ready);
     loop {
         tokio::select! {
             why = connection.ended() => bail!("the embedded store has ended: {why}"),

@@ -217,7 +217,7 @@ pub(super) fn mark_as_replaced(
     restored: bool,
 ) -> Result<(), DataDirError> {
     let what = "another directory, until it has passed the position of the one before".to_owned();
-    let mark = UnfinishedMark { what, minimum_lsn, done: true, restored, log: None };
+    let mark = UnfinishedMark { what, minimum_lsn, done: true, restored, ..UnfinishedMark::default() };
     let marked =
         UnfinishedWork::Rewind.mark(paths, &mark).and_then(|()| UnfinishedWork::Bootstrap.clear(paths));
     marked.map(drop).map_err(files("marking", &paths.data_dir))

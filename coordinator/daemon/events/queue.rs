@@ -113,6 +113,9 @@ pub(super) struct EventQueue {
     /// Members without a record, and since when.
     #[serde(skip)]
     missing: BTreeMap<NodeName, Moment>,
+    /// The epoch in which this node led at the last check.
+    #[serde(skip)]
+    led_in: Option<dcs::Epoch>,
 }
 
 impl EventQueue {
@@ -200,12 +203,17 @@ impl EventQueue {
         }
         let before = (self.told.leader.replace(me.clone()), self.told.timeline);
         self.told.timeline = local.timeline;
+        let is_same_epoch = self.led_in.replace(view.epoch()) == Some(view.epoch());
         // The first leader of a cluster is no event.
         let former = before.0.filter(|former| former != me || before.1 != local.timeline)?;
         if former == *me && view.last_restore.as_ref().is_some_and(|restore| restore.replaced == before.1) {
             let text = format!("The data of {} were restored to another time on {me}.", self.scope);
             let details = json!({"timeline": local.timeline});
             return Some(NewEvent::new("restore", format!("{me}/{}", local.timeline), text, details));
+        }
+        // A standby leader gets a new timeline from its source, or when its cluster is promoted.
+        if former == *me && is_same_epoch {
+            return None;
         }
         let from = outage.map_or(&former, |outage| &outage.from);
         let seconds = outage.map(|outage| outage.duration(now).as_secs_f64());
@@ -438,16 +446,18 @@ mod tests {
 
     #[test]
     fn a_new_timeline_after_a_restore_is_no_failover() {
-        let events = |replaced: u32| {
+        let events = |replaced: u32, epoch: i64| {
             let mut book = EventQueue { scope: "demo".to_owned(), ..EventQueue::default() };
             book.add_changes(&local(true, 1), Some(&view("n2", 1, &["n2"])), &[], None, at(0));
             let last_restore =
                 Some(dcs::LastRestore { member: "n2".to_owned(), at: 0, replaced: Timeline(replaced) });
-            let after = ClusterView { last_restore, ..view("n2", 2, &["n2"]) };
+            let mut after = ClusterView { last_restore, ..view("n2", 2, &["n2"]) };
+            after.leader.as_mut().unwrap().epoch = Epoch(epoch);
             book.add_changes(&local(true, 2), Some(&after), &[], None, at(1));
             kinds(&book)
         };
-        assert_eq!([events(1), events(7)], [["restore"], ["failover"]]);
+        assert_eq!([events(1, 1), events(7, 2)], [["restore"], ["failover"]]);
+        assert!(events(7, 1).is_empty(), "a standby leader follows its source");
     }
 
     #[test]

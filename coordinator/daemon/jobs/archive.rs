@@ -417,10 +417,6 @@ const MAX_FAILURES: u32 = 3;
 pub fn unarchived(paths: &Paths) -> io::Result<Vec<String>> {
     let wal = paths.wal();
     let mut names = Vec::new();
-    // An unfinished `pg_rewind` has left files of its source, perhaps only a part of each.
-    if UnfinishedWork::Rewind.read(paths)?.is_some_and(|mark| !mark.done && mark.log.is_some()) {
-        return Ok(names);
-    }
     let entries = match fs::read_dir(wal.join("archive_status")) {
         // Postgres creates the directory at its next start.
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(names),
@@ -430,6 +426,11 @@ pub fn unarchived(paths: &Paths) -> io::Result<Vec<String>> {
         let name = entry?.file_name();
         let name = name.to_str().and_then(|name| name.strip_suffix(".ready"));
         names.extend(name.filter(|name| wal.join(name).is_file()).map(str::to_owned));
+    }
+    // An unfinished `pg_rewind` leaves files of its source, and perhaps only a part of a file.
+    if let Some(mark) = UnfinishedWork::Rewind.read(paths)?.filter(|mark| !mark.done && mark.log.is_some()) {
+        let size = |name: &String| fs::metadata(wal.join(name)).ok().map(|file| file.len());
+        names.retain(|name| mark.unarchived.get(name).is_some_and(|before| size(name) == Some(*before)));
     }
     names.sort_by_key(|name| (!name.ends_with(".history"), name.clone()));
     Ok(names)
@@ -616,15 +617,23 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_archived_during_a_rewind() {
+    fn only_own_whole_files_are_archived_during_a_rewind() {
         let dir = tempfile::tempdir().unwrap();
         let paths = Paths::new(dir.path().join("data"));
         fs::create_dir_all(paths.wal().join("archive_status")).unwrap();
         ["1", "archive_status/1.ready"]
             .iter()
             .for_each(|name| fs::write(paths.wal().join(name), "").unwrap());
-        for (done, files) in [(false, 0), (true, 1)] {
-            let mark = UnfinishedMark { done, log: Some("saved".into()), ..UnfinishedMark::default() };
+        for (done, (name, size), files) in
+            [(false, ("2", 0), 0), (false, ("1", 9), 0), (false, ("1", 0), 1), (true, ("2", 0), 1)]
+        {
+            let own = [(name.to_owned(), size)].into();
+            let mark = UnfinishedMark {
+                done,
+                unarchived: own,
+                log: Some("saved".into()),
+                ..UnfinishedMark::default()
+            };
             UnfinishedWork::Rewind.mark(&paths, &mark).unwrap();
             assert_eq!(unarchived(&paths).unwrap().len(), files);
         }

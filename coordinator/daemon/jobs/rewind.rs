@@ -296,7 +296,17 @@ pub async fn run_pg_rewind(
         .with("application_name", "matriarch rewind")
         .with("target_session_attrs", "read-write")
         .with_long_timeouts();
+    let own_paths = paths.clone();
+    let unarchived = run_blocking(move || {
+        let with_size =
+            |name: String| Ok((name.clone(), std::fs::metadata(own_paths.wal().join(name))?.len()));
+        archive::unarchived(&own_paths)?.into_iter().map(with_size).collect()
+    });
+    let unarchived = unarchived.await.map_err(failed("listing the segments to archive"))?;
+    // With `always`, each server archives all WAL, perhaps into an archive of its own.
+    let archives_all = archive::read_parameter(paths, "archive_mode").await.as_deref() == Some("always");
     let mut mark = UnfinishedMark {
+        unarchived,
         what: format!("a rewind from {}:{}", options.source.host, options.source.port),
         minimum_lsn: Some(options.minimum_lsn.0),
         log: Some(saved_wal.directory().to_owned()),
@@ -342,7 +352,9 @@ pub async fn run_pg_rewind(
     }
     let (data_dir, wal) = (paths.data_dir.clone(), paths.wal());
     run_blocking(move || {
-        skip_archiving(&wal)?;
+        if !archives_all {
+            skip_archiving(&wal)?;
+        }
         let mut places = crate::postgres::paths::outside_links(&data_dir)?;
         places.push(data_dir);
         files::sync_file_systems(&places)

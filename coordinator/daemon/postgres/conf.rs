@@ -413,14 +413,14 @@ pub fn set_recovery(paths: &Paths, wanted: &BTreeMap<String, String>) -> Result<
     let (auto, mode) = (paths.data_dir.join("postgresql.auto.conf"), files::mode_for(&paths.data_dir));
     let apply = || {
         clean_auto_conf(&auto, mode, false)?;
-        let mut text = match fs::read_to_string(&auto) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
+        let mut text = match fs::read(&auto) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
             read => read?,
         };
         for (name, value) in wanted {
-            text.push_str(&format!("{name} = '{}'\n", escape(value)));
+            text.extend(format!("{name} = '{}'\n", escape(value)).bytes());
         }
-        files::write(&auto, text.as_bytes(), mode)?;
+        files::write(&auto, &text, mode)?;
         files::remove(&paths.standby_signal())?;
         files::write(&paths.recovery_signal(), b"", mode)
     };
@@ -429,18 +429,22 @@ pub fn set_recovery(paths: &Paths, wanted: &BTreeMap<String, String>) -> Result<
 
 /// Removes recovery settings and logs their names. If `keeps_restore`, `restore_command` stays.
 fn clean_auto_conf(file: &Path, mode: u32, keeps_restore: bool) -> io::Result<bool> {
-    let text = match fs::read_to_string(file) {
+    // `ALTER SYSTEM` writes in the encoding of its database, which need not be UTF-8.
+    let text = match fs::read(file) {
         Ok(text) => text,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
         Err(error) => return Err(error),
     };
-    let name = |line: &str| line.split('=').next().unwrap_or_default().trim().to_lowercase();
-    let is_taken_out = |line: &&str| {
+    let lines = text.split_inclusive(|byte| *byte == b'\n');
+    let name = |line: &[u8]| {
+        String::from_utf8_lossy(line).split('=').next().unwrap_or_default().trim().to_lowercase()
+    };
+    let is_taken_out = |line: &&[u8]| {
         let name = name(line);
         let is_recovery = RECOVERY_PARAMETERS.contains(&name.as_str());
         PLACES.contains(&name.as_str()) || is_recovery && !(keeps_restore && name == RESTORE)
     };
-    let gone: Vec<String> = text.lines().filter(is_taken_out).map(name).collect();
+    let gone: Vec<String> = lines.clone().filter(is_taken_out).map(name).collect();
     if gone.is_empty() {
         return Ok(false);
     }
@@ -452,9 +456,8 @@ fn clean_auto_conf(file: &Path, mode: u32, keeps_restore: bool) -> io::Result<bo
             gone.join(", ")
         );
     }
-    let kept: String =
-        text.lines().filter(|line| !is_taken_out(line)).map(|line| format!("{line}\n")).collect();
-    files::write(file, kept.as_bytes(), mode).map(|()| true)
+    let kept = lines.filter(|line| !is_taken_out(line)).map(|line| [line.trim_ascii_end(), b"\n"].concat());
+    files::write(file, &kept.flatten().collect::<Vec<u8>>(), mode).map(|()| true)
 }
 
 /// Appends lines to `pg_hba.conf` after `initdb` (`bootstrap.pg_hba`, P202). Only used if the

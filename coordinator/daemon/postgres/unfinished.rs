@@ -41,6 +41,9 @@ pub struct UnfinishedMark {
     /// For a rewind: the backup of the WAL. An interrupted `pg_rewind` leaves damaged WAL files.
     #[serde(default)]
     pub log: Option<PathBuf>,
+    /// For a rewind: the WAL files of this server that were not archived before it, with their sizes in bytes.
+    #[serde(default)]
+    pub unarchived: std::collections::BTreeMap<String, u64>,
 }
 
 impl UnfinishedWork {

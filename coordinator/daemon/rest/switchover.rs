@@ -90,7 +90,10 @@ impl CommandRunner {
         if reply.code != 200 || action != SWITCHOVER || !has_test {
             return reply;
         }
-        tokio::time::timeout_at(end, self.wait_for_smoke_test()).await.unwrap_or(reply)
+        let unknown = "Switchover status unknown: the smoke test of the new leader has not ended yet, and the old \
+                       leader may lead again. Run matriarchctl why";
+        let tested = tokio::time::timeout_at(end, self.wait_for_smoke_test()).await;
+        tested.unwrap_or_else(|_| CommandReply::text(503, unknown))
     }
 
     /// Adds a line to a successful answer for each PgBouncer that this node cannot control. Its clients

@@ -156,9 +156,22 @@ pub fn keep_fixed_settings(before: &NodeConfig, node: &mut NodeConfig) -> Vec<St
             "postgresql.{key} cannot change while the daemon runs: the old one stays in force until the daemon is restarted"
         )
     }));
+    refused.extend(keep_folders(before, node));
     refused.extend(keep_log(before, node));
     refused.extend(keep_store(before, node));
     refused
+}
+
+/// Keeps the quarantine and the recorder. The REST API and the recorder read them only at the start.
+fn keep_folders(before: &NodeConfig, node: &mut NodeConfig) -> Option<String> {
+    let (old, new) = (&before.matriarch, &mut node.matriarch);
+    let is_refused = (&new.quarantine_dir, &new.recorder) != (&old.quarantine_dir, &old.recorder);
+    (new.quarantine_dir, new.recorder) = (old.quarantine_dir.clone(), old.recorder.clone());
+    is_refused.then(|| {
+        "matriarch.quarantine_dir and matriarch.recorder cannot change while the daemon runs: the old values stay in \
+         force until the daemon is restarted"
+            .to_owned()
+    })
 }
 
 /// Keeps the log that is open. Only `level` and `deduplicate_heartbeat_logs` can change.
@@ -257,6 +270,15 @@ mod tests {
         );
         std::fs::write(&file, text).unwrap();
         config::load(Some(&file), std::iter::empty()).unwrap().node
+    }
+
+    #[test]
+    fn the_quarantine_stays_where_the_rest_api_lists_it() {
+        let before = read("/srv/demo/n3", "");
+        let mut node = read("/srv/demo/n3", "matriarch: {quarantine_dir: /srv/other}\n");
+        let refused = keep_fixed_settings(&before, &mut node);
+        assert!(matches!(&refused[..], [one] if one.contains("quarantine_dir")), "{refused:?}");
+        assert_eq!(node.matriarch, before.matriarch);
     }
 
     #[test]

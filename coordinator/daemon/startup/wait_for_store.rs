@@ -24,6 +24,8 @@ use crate::store::StoreConnection;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Timeout for one try.
 const TIMEOUT: Duration = Duration::from_secs(5);
+/// Time between two checks for a primary, while the store does not answer.
+const PRIMARY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Name of this work in the list of retries.
 const STOP: &str = "stop Postgres, which takes writes without a lease";
 
@@ -41,17 +43,7 @@ pub(super) async fn wait(
     let keys = ClusterKeys::new(&checks.node.namespace, &checks.node.scope);
     let mut trying = std::pin::pin!(keep_trying(&keys, checks.connection.clone(), &rest));
     let mut serving = std::pin::pin!(rest.serve());
-    let mut demoting = std::pin::pin!(async {
-        match grace {
-            Some(grace) => {
-                tokio::time::sleep(grace).await;
-                stop_primary(&paths, "the store cannot be reached, and the leader is not known", retries)
-                    .await;
-            }
-            None => std::future::pending().await,
-        }
-    });
-    let mut demoted = false;
+    let mut demoting = std::pin::pin!(stop_primaries(&paths, grace, retries));
     loop {
         let reply = tokio::select! {
             reached = &mut trying => {
@@ -60,10 +52,7 @@ pub(super) async fn wait(
                 }
                 return reached.map(Some);
             }
-            () = &mut demoting, if !demoted => {
-                demoted = true;
-                continue;
-            }
+            never = &mut demoting => match never {},
             never = &mut serving => match never {},
             Some(pending) = inbox.recv() => {
                 if pending.command != RestCommand::Reload {
@@ -92,6 +81,20 @@ pub(super) async fn wait(
                 Err(why) => CommandReply::text(500, why),
             });
         }
+    }
+}
+
+/// Stops a primary after `grace`, and then each one that another program starts. Does nothing without `grace`.
+async fn stop_primaries(
+    paths: &Paths,
+    grace: Option<Duration>,
+    retries: &Retries,
+) -> std::convert::Infallible {
+    let Some(grace) = grace else { return std::future::pending().await };
+    tokio::time::sleep(grace).await;
+    loop {
+        stop_primary(paths, "the store cannot be reached, and the leader is not known", retries).await;
+        tokio::time::sleep(PRIMARY_CHECK_INTERVAL).await;
     }
 }
 
@@ -193,7 +196,9 @@ pub async fn stop_primary(paths: &Paths, why: &str, retries: &Retries) {
         let owned = paths.clone();
         let found = run_blocking(move || {
             let head = controldata::head(&owned.data_dir);
-            let primary = head.is_none_or(|head| head.state == DbState::InProduction);
+            // A server in crash recovery takes writes as soon as it has finished.
+            let primary = head.is_none_or(|head| head.state == DbState::InProduction)
+                || !owned.recovery_signal().exists();
             let found = process::find(&owned).map_err(std::io::Error::other)?;
             Ok(match found {
                 FoundProcesses::Running(postmaster) if primary && !owned.standby_signal().exists() => {

@@ -88,6 +88,10 @@ fn recovery_settings_leave_auto_conf() {
         .unwrap();
     assert!(write(&paths, &Conf::default()).unwrap().conf);
     assert_eq!(fs::read_to_string(&auto).unwrap(), "# auto\nwork_mem = '8MB'\n");
+    // `ALTER SYSTEM` in a LATIN1 database.
+    fs::write(&auto, b"log_line_prefix = '\xe9'\nprimary_conninfo = ''\n").unwrap();
+    write(&paths, &Conf::default()).unwrap();
+    assert_eq!(fs::read(&auto).unwrap(), b"log_line_prefix = '\xe9'\n");
 }
 
 #[test]
