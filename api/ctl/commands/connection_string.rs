@@ -126,7 +126,8 @@ impl ConnectionTarget<'_> {
             ClientDriver::Libpq | ClientDriver::Psycopg => self.keyword_value(&LIBPQ),
             ClientDriver::TokioPostgres => self.keyword_value(&TOKIO),
             ClientDriver::Sqlalchemy => {
-                // SQLAlchemy splits `host=host:port` at each colon, also in an IPv6 address.
+                // SQLAlchemy splits `host=host:port` at each colon, also in an IPv6 address
+                // (findings/sqlalchemy-ipv6-hosts.sh).
                 let (hosts, ports): (Vec<_>, Vec<_>) =
                     self.hosts.iter().map(|(host, port)| (host.as_str(), port.to_string())).unzip();
                 let (hosts, ports) = (hosts.join(","), ports.join(","));
