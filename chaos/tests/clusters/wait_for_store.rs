@@ -26,3 +26,23 @@ async fn each_primary_that_another_program_starts_is_stopped() {
         cluster.explain(stopped.await).unwrap();
     }
 }
+
+/// The operator prepares a takeover, and the server was down at the start of the daemon.
+#[tokio::test]
+async fn a_server_that_was_never_in_a_cluster_is_not_stopped() {
+    let cluster = Cluster::in_slot(Spec::new(HaProgram::Matriarch, 1)).await.unwrap();
+    let node = &cluster.nodes[0];
+    let (bin, data) = (cluster.tools.postgres.display(), node.data());
+    as_operator(&format!("{bin}/initdb -D {} --no-sync > /dev/null", data.display())).await;
+    cluster.store.freeze().unwrap();
+    node.start().unwrap();
+    let waits =
+        until(TIMEOUT, "the REST API", async || Ok((node.code("/liveness").await != 0).then_some(())));
+    cluster.explain(waits.await).unwrap();
+    let options = format!("-c listen_addresses= -k {}", node.dir.display());
+    as_operator(&format!("{bin}/pg_ctl -D {0} -l {0}.log -o '{options}' -w start", data.display())).await;
+    let postmaster = node.postmaster();
+    // A daemon that ends without the store checks for a primary once more.
+    node.stop(TIMEOUT).await.unwrap();
+    assert!(postmaster.is_some() && node.postmaster() == postmaster, "{}", node.log());
+}

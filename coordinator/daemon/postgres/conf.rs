@@ -328,14 +328,15 @@ pub async fn write_async(paths: &Paths, conf: &Conf) -> Result<ChangedFiles, Con
 }
 
 fn write_lines(paths: &Paths, file: &Path, lines: &[String]) -> io::Result<bool> {
-    let text = format!("{HEADER}{}\n", lines.join("\n"));
+    // Postgres 13 cannot read continued lines.
+    let text = format!("{HEADER}{}\n", config::hba::join_continued(&lines.join("\n")));
     files::replace_if_changed(file, text.as_bytes(), files::mode_of(file, &paths.data_dir))
 }
 
 /// Restores our `pg_hba.conf` from the copy of the last start if it contains an invalid rule,
 /// because the server would not start with it.
 fn repair_hba(paths: &Paths, file: &Path) -> io::Result<bool> {
-    let is_readable = |text: &str| text.lines().all(|line| config::hba::refusal(line).is_none());
+    let is_readable = |text: &str| config::hba::refusal(text).is_none();
     let Ok(text) = fs::read_to_string(file) else { return Ok(false) };
     if !text.starts_with(HEADER) || is_readable(&text) {
         return Ok(false);

@@ -117,11 +117,13 @@ impl CommandRunner {
             };
             if let Some(document) = answer.and_then(|answer| answer.json()) {
                 let untested = document.pointer("/patroni/untested").and_then(serde_json::Value::as_str);
+                // No test runs on the leader of a standby cluster.
+                let role = document.get("role").and_then(serde_json::Value::as_str);
                 match untested {
                     Some(why) if why.contains("failed") => {
                         return CommandReply::text(503, format!("Switchover failed: on {name} {why}"));
                     }
-                    None if document.get("role").and_then(serde_json::Value::as_str) == Some("primary") => {
+                    None if matches!(role, Some("primary" | "standby_leader")) => {
                         return CommandReply::text(200, format!("Successfully switched over to \"{name}\""));
                     }
                     _ => {}

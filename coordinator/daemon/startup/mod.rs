@@ -106,7 +106,13 @@ async fn run_daemon(loaded: LoadedConfig, source: ConfigSource) -> anyhow::Resul
         Ok(connection) => connection,
         Err(error) => {
             if grace.is_some() {
-                wait_for_store::stop_primary(&paths, "the daemon ends and cannot lead", &retries).await;
+                wait_for_store::stop_primary(
+                    &paths,
+                    &node.scope,
+                    "the daemon ends and cannot lead",
+                    &retries,
+                )
+                .await;
             }
             return Err(error.into());
         }

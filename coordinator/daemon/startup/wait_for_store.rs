@@ -38,17 +38,17 @@ pub(super) async fn wait(
     checks: &mut super::StartupChecks,
     retries: &Retries,
 ) -> anyhow::Result<Option<(Dcs, ClusterView)>> {
-    let (paths, grace) = (checks.paths.clone(), checks.grace);
+    let (paths, scope, grace) = (checks.paths.clone(), checks.node.scope.clone(), checks.grace);
     let (rest, mut inbox) = EarlyRest::new(checks, retries);
     let keys = ClusterKeys::new(&checks.node.namespace, &checks.node.scope);
     let mut trying = std::pin::pin!(keep_trying(&keys, checks.connection.clone(), &rest));
     let mut serving = std::pin::pin!(rest.serve());
-    let mut demoting = std::pin::pin!(stop_primaries(&paths, grace, retries));
+    let mut demoting = std::pin::pin!(stop_primaries(&paths, &scope, grace, retries));
     loop {
         let reply = tokio::select! {
             reached = &mut trying => {
                 if reached.is_err() && grace.is_some() {
-                    stop_primary(&paths, "the daemon ends and cannot lead", retries).await;
+                    stop_primary(&paths, &scope, "the daemon ends and cannot lead", retries).await;
                 }
                 return reached.map(Some);
             }
@@ -66,7 +66,7 @@ pub(super) async fn wait(
             signal = checks.signals.recv() => {
                 if signal != Some(Signal::Reload) {
                     if grace.is_some() {
-                        stop_primary(&paths, "the daemon ends and cannot hand over", retries).await;
+                        stop_primary(&paths, &scope, "the daemon ends and cannot hand over", retries).await;
                     }
                     return Ok(None);
                 }
@@ -87,13 +87,14 @@ pub(super) async fn wait(
 /// Stops a primary after `grace`, and then each one that another program starts. Does nothing without `grace`.
 async fn stop_primaries(
     paths: &Paths,
+    scope: &str,
     grace: Option<Duration>,
     retries: &Retries,
 ) -> std::convert::Infallible {
     let Some(grace) = grace else { return std::future::pending().await };
     tokio::time::sleep(grace).await;
     loop {
-        stop_primary(paths, "the store cannot be reached, and the leader is not known", retries).await;
+        stop_primary(paths, scope, "the store cannot be reached, and the leader is not known", retries).await;
         tokio::time::sleep(PRIMARY_CHECK_INTERVAL).await;
     }
 }
@@ -189,11 +190,12 @@ async fn try_once(
     Ok((dcs, view))
 }
 
-/// Stops a server that may take writes. Tries until it has stopped.
-pub async fn stop_primary(paths: &Paths, why: &str, retries: &Retries) {
+/// Stops a server that may take writes. Tries until it has stopped. A server that has never been in a cluster
+/// goes on, because no other member can have replaced it.
+pub async fn stop_primary(paths: &Paths, scope: &str, why: &str, retries: &Retries) {
     let mut is_logged = false;
     loop {
-        let owned = paths.clone();
+        let (owned, scope) = (paths.clone(), scope.to_owned());
         let found = run_blocking(move || {
             let head = controldata::head(&owned.data_dir);
             // A server in crash recovery takes writes as soon as it has finished.
@@ -202,7 +204,7 @@ pub async fn stop_primary(paths: &Paths, why: &str, retries: &Retries) {
             let found = process::find(&owned).map_err(std::io::Error::other)?;
             Ok(match found {
                 FoundProcesses::Running(postmaster) if primary && !owned.standby_signal().exists() => {
-                    Some(postmaster)
+                    (!crate::node::takeover::is_new(&owned, &scope)).then_some(postmaster)
                 }
                 _ => None,
             })
