@@ -182,8 +182,8 @@ impl Dcs {
     /// Renews a session in one attempt. Returns the moment before it was sent.
     ///
     /// # Errors
-    /// [`StoreError::LeaseGone`] if the lease has expired. Any other error leaves the lease
-    /// unchanged.
+    /// [`StoreError::LeaseGone`] if the lease has expired. After any other error, it is not known
+    /// whether the lease was renewed.
     pub async fn renew_session(&self, session: &StoreSession) -> Result<Moment, StoreError> {
         self.renew_within(session, self.renewal_timeout(session)).await
     }
@@ -329,7 +329,7 @@ impl Dcs {
         if let Err(StoreError::Unknown(_)) = &first {
             // Our name and epoch can never return to the key. If the condition fails now, the key
             // was already released or expired.
-            return self.commit_until_known(&txn).await.map(|_| true);
+            return self.commit_until_known(&txn).await.map(|_| true).map_err(StoreError::after_unknown);
         }
         first.map(|done| done.held)
     }
@@ -347,6 +347,8 @@ fn combine(
             let why = "it does not find our lease, but it still has our leader key".to_owned();
             Err(RenewError::Store(StoreError::Refused(why)))
         }
+        // Another leader also ends failsafe mode, so the caller must know of it.
+        (_, Err(error @ RenewError::Lost { holder: Some(_) })) => Err(error),
         (Err(StoreError::LeaseGone), _) => Err(RenewError::LeaseGone),
         (_, Err(error @ RenewError::Lost { .. })) => Err(error),
         (Err(error), _) => Err(error.into()),
@@ -396,5 +398,7 @@ mod tests {
         assert!(matches!(combine(Ok(Moment(7)), Ok(proof)), Ok(Moment(5))));
         assert!(matches!(combine(Err(StoreError::LeaseGone), Ok(proof)), Err(RenewError::Store(_))));
         assert!(matches!(combine(Err(StoreError::LeaseGone), Err(lost)), Err(RenewError::LeaseGone)));
+        let taken = RenewError::Lost { holder: NodeName::new("n2").ok() };
+        assert!(matches!(combine(Err(StoreError::LeaseGone), Err(taken)), Err(RenewError::Lost { .. })));
     }
 }

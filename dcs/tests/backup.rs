@@ -126,3 +126,16 @@ async fn between_etcd_and_the_embedded_store() {
     all(BackendKind::Raft(members.all()), BackendKind::Etcd(config.clone())).await;
     all(BackendKind::RaftClient(members.client(), members.get(0).clone()), BackendKind::Etcd(config)).await;
 }
+
+#[tokio::test]
+async fn a_store_is_not_closed_without_a_backup() {
+    let fixture = StoreFixture::new(BackendKind::Memory(MemoryStore::new()));
+    let dcs = fixture.node().await;
+    dcs.put_config(&json!({"pause": "on"})).await.unwrap();
+    for number in 0..200 {
+        fixture.put_path(&format!("{}other{number}", fixture.keys.prefix()), "").await;
+    }
+    let refused = dcs.dump_and_close("raft").await.unwrap_err();
+    assert!(format!("{refused:?}").contains("more than fit"), "{refused:?}");
+    assert!(!dcs.load().await.unwrap().is_closed());
+}

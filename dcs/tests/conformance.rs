@@ -289,6 +289,19 @@ async fn a_lost_answer_is_resolved(fixture: StoreFixture) {
     assert_eq!(faults.waiting(), 0);
     dcs.prove(&leadership).await.unwrap();
 
+    // The result stays unknown if the next attempt does not reach the store.
+    let lose_reply_then_store = || {
+        faults.add_fault(RequestKind::Write, RequestFault::LoseReply);
+        faults.add_fault(RequestKind::Write, RequestFault::Unreachable);
+    };
+    lose_reply_then_store();
+    assert!(matches!(dcs.release(leadership).await, Err(StoreError::Unknown(_))));
+    let claim = dcs.load().await.unwrap().claim;
+    let claim = dcs::TimelineClaim { after: claim.revision, timeline: claim.timeline };
+    lose_reply_then_store();
+    assert!(matches!(dcs.acquire(&me, &session, claim).await, Err(StoreError::Unknown(_))));
+    let AdoptResult::Won(leadership, _) = dcs.adopt(&me, &session).await.unwrap() else { panic!("no key") };
+
     // If the request itself is lost, the client sends it again.
     faults.add_fault(RequestKind::Write, RequestFault::LoseReply);
     assert!(dcs.release(leadership).await.unwrap());

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::store_fixture::servers::{EtcdServer, one};
 use crate::store_fixture::{
-    BackendKind, Follower, StoreFixture, TIMEOUT, name, raw, renew, view, won, written,
+    BackendKind, Follower, StoreFixture, TIMEOUT, name, raw, renew, until, view, won, written,
 };
 use config::{Endpoints, EtcdConfig, Secret, StoreConfig};
 use dcs::{ClusterKeys, Dcs, Lsn, Moment, RecordKey, RenewError, StatusRecord, StoreError};
@@ -111,6 +111,25 @@ async fn a_watch_survives_compaction_and_restart() {
     fixture.compact().await;
     write(&dcs, 7).await;
     sees(&mut follower, 7).await;
+}
+
+/// etcd 3.5.30 sends no progress for a watch that begins after its revision (findings/etcd-idle-watch-progress.sh).
+#[tokio::test]
+async fn an_idle_watch_stays_open() {
+    let (server, config) = one();
+    let dcs = StoreFixture::new(BackendKind::Etcd(config)).node().await;
+    write(&dcs, 1).await;
+    let mut follower = Follower::new(&dcs);
+    sees(&mut follower, 1).await;
+    let checked = Moment::now() + Duration::from_secs(3);
+    until("a check of the watch", || follower.seen.borrow().reached > checked).await;
+    let mut stream = tokio::net::TcpStream::connect(server.url.trim_start_matches("http://")).await.unwrap();
+    stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await.unwrap();
+    let mut metrics = String::new();
+    stream.read_to_string(&mut metrics).await.unwrap();
+    let opened =
+        metrics.lines().find(|line| line.starts_with("grpc_server_started_total{grpc_method=\"Watch\""));
+    assert!(opened.unwrap().ends_with(" 1"), "{opened:?}");
 }
 
 /// F76: a frozen server keeps its connections open but does not answer. The client must notice it

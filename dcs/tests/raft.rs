@@ -601,3 +601,82 @@ async fn a_store_is_founded_by_all_or_not_at_all() {
     write(&members.dcs(0), 1).await;
     assert_eq!(members.dcs(2).store_members().await.unwrap().len(), 3);
 }
+
+/// The list of the members is in the log, and only the leader sends the log.
+#[tokio::test]
+async fn a_member_that_was_down_follows_a_leader_that_has_joined_meanwhile() {
+    let mut members = RaftMembers::started(3);
+    write(&members.dcs(2), 1).await;
+    members.crash(2).await;
+    let new = members.add();
+    members.start(new);
+    until_ok(async || members.dcs(0).admit_store_member(&members.address(new)).await).await;
+    until_ok(async || members.dcs(new).load().await).await;
+    until_ok(async || {
+        let voters = members.dcs(new).store_members().await?.iter().filter(|row| row.votes).count();
+        (voters == 4).then_some(()).ok_or_else(|| StoreError::Refused("it does not vote yet".to_owned()))
+    })
+    .await;
+    write(&members.dcs(new), 2).await;
+    for old in [0, 1] {
+        members.crash(old).await;
+    }
+    // Only the new member starts an election from now on.
+    for old in 0..3 {
+        members.configs[old].min_timeout = Duration::from_secs(60);
+        members.configs[old].max_timeout = Duration::from_secs(120);
+        members.start(old);
+    }
+    assert_eq!(until_ok(async || members.dcs(2).load().await).await.status.optime, Some(Lsn(2)));
+}
+
+/// One attempt of a client is shorter than the longest election timeout.
+#[tokio::test]
+async fn a_voter_is_removed_from_a_store_with_long_timeouts() {
+    let mut members = RaftMembers::new(3);
+    for member in 0..3 {
+        members.configs[member].max_timeout = Duration::from_secs(3);
+        members.start(member);
+    }
+    let leader = members.leader(0).await;
+    let leaving = members.address((leader + 1) % 3).to_string();
+    let StoreConfig::Raft(mut client) = members.client() else { panic!("another store") };
+    client.partner_addrs = vec![members.address(leader)];
+    let client = Dcs::connect(&StoreConfig::Raft(client), keys(), Duration::from_secs(5)).await.unwrap();
+    let rows = client.store_members().await.unwrap();
+    let id = rows.iter().find(|row| row.address == leaving).unwrap().id.to_string();
+    until_ok(async || client.remove_store_member(&id, false).await).await;
+    assert_eq!(client.store_members().await.unwrap().len(), 2);
+}
+
+#[tokio::test]
+async fn a_member_can_listen_on_all_addresses() {
+    let mut members = RaftMembers::new(1);
+    let port = std::net::TcpListener::bind("0.0.0.0:0").unwrap().local_addr().unwrap().port();
+    members.configs[0].self_addr = Some(config::Address { port, ..members.address(0) });
+    members.configs[0].bind_addr = config::Address::parse(&format!("*:{port}"));
+    members.start(0);
+    let client = Dcs::connect(&members.client(), keys(), Duration::from_secs(20)).await.unwrap();
+    write(&client, 1).await;
+}
+
+/// Prints how long the store takes no write after a crash of its leader.
+#[tokio::test]
+#[ignore = "a measurement"]
+async fn elections_are_timed() {
+    let mut members = RaftMembers::started(3);
+    let mut times = Vec::new();
+    for round in 0..100 {
+        for member in 0..3 {
+            write(&members.dcs(member), round).await;
+        }
+        let leader = members.leader(0).await;
+        let crashed = Moment::now();
+        members.crash(leader).await;
+        write(&members.dcs((leader + 1) % 3), round).await;
+        times.push(Moment::now().since(crashed).as_millis());
+        members.start(leader);
+    }
+    times.sort_unstable();
+    println!("100 elections, ms: median {}, 90th {}, longest {}", times[50], times[89], times[99]);
+}

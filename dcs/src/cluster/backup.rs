@@ -202,10 +202,13 @@ impl Dcs {
     /// the result is unknown; you can try again.
     pub async fn dump_and_close(&self, store: &str) -> Result<Dump, DumpError> {
         let (view, snapshot) = self.read_all().await?;
-        let paused = view.config.as_ref().and_then(|config| config.value.get("pause")?.as_bool());
-        if paused != Some(true) {
+        let settings =
+            view.config.as_ref().map(|config| config::ClusterConfig::from_document(&config.value).0);
+        if !settings.is_some_and(|settings| settings.pause) {
             return Err(DumpError::NotPaused);
         }
+        // First, because only a backup can open the store again.
+        let dump = self.dump_of(store, &view, &snapshot)?;
         let key = self.path(&RecordKey::Leader);
         // The position in `status` changes all the time, and does not matter for decisions.
         let guarded = [
@@ -223,7 +226,7 @@ impl Dcs {
         let then = vec![Write::Put { key: key.clone(), value: MOVED.to_owned(), lease: 0 }];
         let done = self.commit_until_known(&Txn { when, then, read: Some(key) }).await?;
         let closed = done.held || done.record.is_some_and(|record| record.value == MOVED);
-        if closed { Ok(self.dump_of(store, &view, &snapshot)?) } else { Err(DumpError::Raced) }
+        if closed { Ok(dump) } else { Err(DumpError::Raced) }
     }
 
     fn dump_of(&self, store: &str, view: &ClusterView, snapshot: &StoreSnapshot) -> Result<Dump, StoreError> {

@@ -398,6 +398,7 @@ impl Dcs {
     pub(crate) async fn commit_until_known(&self, txn: &Txn) -> Result<Committed, StoreError> {
         let end = Moment::now() + self.timeouts().total;
         let mut pauses = RetryDelays::new(Duration::from_millis(20), Duration::from_millis(500));
+        let mut may_have_run = false;
         loop {
             let left = Moment::now().until(end);
             match self.commit_within(txn, Timeouts::within(left)).await {
@@ -406,8 +407,10 @@ impl Dcs {
                     if Moment::now().until(end) <= pause {
                         return Err(StoreError::Unknown(why));
                     }
+                    may_have_run = true;
                     tokio::time::sleep(pause).await;
                 }
+                Err(error) if may_have_run => return Err(error.after_unknown()),
                 known => return known,
             }
         }

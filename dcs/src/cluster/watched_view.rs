@@ -154,7 +154,7 @@ impl Dcs {
     }
 
     /// Opens the watch and applies its events until an error occurs. If the watch breaks, it is
-    /// opened once more before the store counts as lost.
+    /// opened again. The store counts as lost only if that fails.
     async fn watch_on(&self, builder: &mut ViewBuilder, pauses: &mut RetryDelays) -> StoreError {
         loop {
             let sent = Moment::now();

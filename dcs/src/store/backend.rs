@@ -160,7 +160,7 @@ impl BackendWatch {
             WatchSource::Memory(watch) => watch.next().await?,
             WatchSource::Raft(watch) => watch.next().await?,
         };
-        match self.faults.as_ref().and_then(FaultQueue::on_watch) {
+        match self.faults.as_ref().filter(|_| !batch.events.is_empty()).and_then(FaultQueue::on_watch) {
             None => Ok(batch),
             Some(WatchFault::Repeat) => {
                 self.repeated_batch = Some(batch.clone());

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use crate::Revision;
 use crate::store::backend::BackendWatch;
 
-/// Why a request to the store failed. Only after [`StoreError::Unknown`] may it have been executed.
+/// Why a request to the store failed. Only after [`StoreError::Unknown`] may a transaction have been executed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum StoreError {
     /// The store refused the request. It was not executed.
@@ -65,6 +65,17 @@ pub enum StoreError {
     /// The settings of the store are invalid.
     #[error("the store's settings cannot be used: {0}")]
     Settings(String),
+}
+
+impl StoreError {
+    /// Returns the result of a transaction whose earlier attempt got no answer. That attempt may have been executed.
+    pub(crate) fn after_unknown(self) -> Self {
+        match self {
+            // Keys end with their lease, so nothing of the earlier attempt is left.
+            Self::Unknown(_) | Self::LeaseGone => self,
+            other => Self::Unknown(other.to_string()),
+        }
+    }
 }
 
 /// A key with its value and revisions.
@@ -158,7 +169,7 @@ impl Timeouts {
         Self { total, each: None }
     }
 
-    /// Allows one attempt, which may use all of `total`.
+    /// An attempt may use all of `total`. After a quick failure, there is another one.
     pub fn once(total: Duration) -> Self {
         Self { total, each: Some(total) }
     }

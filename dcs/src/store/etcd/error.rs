@@ -2,6 +2,7 @@
 //! server.
 
 use etcd_client::Error;
+use tonic::Code;
 
 use crate::store::StoreError;
 
@@ -20,19 +21,6 @@ pub(crate) enum ErrorClass {
     Final(StoreError),
 }
 
-// Numbers of the gRPC status codes, because tonic's type is not available here.
-const UNAUTHENTICATED: i32 = 16;
-const UNAVAILABLE: i32 = 14;
-const DATA_LOSS: i32 = 15;
-const NOT_FOUND: i32 = 5;
-const PERMISSION_DENIED: i32 = 7;
-const RESOURCE_EXHAUSTED: i32 = 8;
-const OUT_OF_RANGE: i32 = 11;
-const INVALID_ARGUMENT: i32 = 3;
-const ALREADY_EXISTS: i32 = 6;
-const FAILED_PRECONDITION: i32 = 9;
-const UNIMPLEMENTED: i32 = 12;
-
 impl ErrorClass {
     /// Creates the outcome of an attempt without an answer. The time of the attempt is not
     /// mentioned, because it is only a part of the request's timeout.
@@ -44,7 +32,7 @@ impl ErrorClass {
 /// Classifies an error of etcd-client.
 pub(crate) fn outcome(error: &Error) -> ErrorClass {
     match error {
-        Error::GRpcStatus(status) => by_status(status.code() as i32, &with_causes(status.message(), status)),
+        Error::GRpcStatus(status) => by_status(status.code(), &with_causes(status.message(), status)),
         Error::LeaseKeepAliveError(why) if why.contains("not found") => {
             ErrorClass::Final(StoreError::LeaseGone)
         }
@@ -73,21 +61,30 @@ fn with_causes(first: &str, error: &dyn std::error::Error) -> String {
     text
 }
 
-fn by_status(code: i32, message: &str) -> ErrorClass {
+fn by_status(code: Code, message: &str) -> ErrorClass {
     let text = message.to_owned();
     match code {
-        UNAUTHENTICATED | PERMISSION_DENIED => ErrorClass::Auth(text),
-        INVALID_ARGUMENT if is_about_login(message) => ErrorClass::Auth(text),
-        NOT_FOUND if message.contains("lease not found") => ErrorClass::Final(StoreError::LeaseGone),
-        RESOURCE_EXHAUSTED if message.contains("space exceeded") => ErrorClass::Final(StoreError::NoSpace),
-        OUT_OF_RANGE if message.contains("compacted") => ErrorClass::Final(StoreError::Gap(text)),
+        Code::Unauthenticated | Code::PermissionDenied => ErrorClass::Auth(text),
+        Code::InvalidArgument if is_about_login(message) => ErrorClass::Auth(text),
+        Code::NotFound if message.contains("lease not found") => ErrorClass::Final(StoreError::LeaseGone),
+        Code::ResourceExhausted if message.contains("space exceeded") => {
+            ErrorClass::Final(StoreError::NoSpace)
+        }
+        Code::OutOfRange if message.contains("compacted") => ErrorClass::Final(StoreError::Gap(text)),
         // A damaged or overloaded member does not execute the request, but other members may.
-        DATA_LOSS => ErrorClass::NotSent(text),
-        RESOURCE_EXHAUSTED if message.contains("too many requests") => ErrorClass::NotSent(text),
+        Code::DataLoss => ErrorClass::NotSent(text),
+        Code::ResourceExhausted if message.contains("too many requests") => ErrorClass::NotSent(text),
         // The code depends on the version of etcd, for example if a learner refuses a request.
-        UNAVAILABLE | FAILED_PRECONDITION if was_not_executed(message) => ErrorClass::NotSent(text),
-        INVALID_ARGUMENT | NOT_FOUND | ALREADY_EXISTS | FAILED_PRECONDITION | OUT_OF_RANGE
-        | RESOURCE_EXHAUSTED | UNIMPLEMENTED => ErrorClass::Final(StoreError::Refused(text)),
+        Code::Unavailable | Code::FailedPrecondition if was_not_executed(message) => {
+            ErrorClass::NotSent(text)
+        }
+        Code::InvalidArgument
+        | Code::NotFound
+        | Code::AlreadyExists
+        | Code::FailedPrecondition
+        | Code::OutOfRange
+        | Code::ResourceExhausted
+        | Code::Unimplemented => ErrorClass::Final(StoreError::Refused(text)),
         _ => ErrorClass::Doubtful(text),
     }
 }
@@ -123,19 +120,19 @@ mod tests {
 
     #[test]
     fn only_requests_that_never_left_count_as_not_sent() {
-        assert!(matches!(by_status(14, "tcp connect error"), ErrorClass::NotSent(_)));
-        assert!(matches!(by_status(14, "etcdserver: no leader"), ErrorClass::NotSent(_)));
+        assert!(matches!(by_status(Code::Unavailable, "tcp connect error"), ErrorClass::NotSent(_)));
+        assert!(matches!(by_status(Code::Unavailable, "etcdserver: no leader"), ErrorClass::NotSent(_)));
         // A voter accepts this request.
-        for code in [14, 9] {
+        for code in [Code::Unavailable, Code::FailedPrecondition] {
             let learner = by_status(code, "etcdserver: rpc not supported for learner");
             assert!(matches!(learner, ErrorClass::NotSent(_)), "{code}");
         }
         for message in ["etcdserver: request timed out", "etcdserver: leader changed", "transport is closing"]
         {
-            assert!(matches!(by_status(14, message), ErrorClass::Doubtful(_)), "{message}");
+            assert!(matches!(by_status(Code::Unavailable, message), ErrorClass::Doubtful(_)), "{message}");
         }
-        assert!(matches!(by_status(1, "Timeout expired"), ErrorClass::Doubtful(_)));
-        assert!(matches!(by_status(2, "transport error"), ErrorClass::Doubtful(_)));
+        assert!(matches!(by_status(Code::Cancelled, "Timeout expired"), ErrorClass::Doubtful(_)));
+        assert!(matches!(by_status(Code::Unknown, "transport error"), ErrorClass::Doubtful(_)));
     }
 
     #[test]
@@ -153,17 +150,23 @@ mod tests {
     fn refusals_are_told_apart() {
         // F85, P040
         assert_eq!(
-            by_status(8, "etcdserver: mvcc: database space exceeded"),
+            by_status(Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded"),
             ErrorClass::Final(StoreError::NoSpace)
         );
         assert_eq!(
-            by_status(5, "etcdserver: requested lease not found"),
+            by_status(Code::NotFound, "etcdserver: requested lease not found"),
             ErrorClass::Final(StoreError::LeaseGone)
         );
-        assert!(matches!(by_status(16, "etcdserver: invalid auth token"), ErrorClass::Auth(_)));
-        assert!(matches!(by_status(3, "etcdserver: user name is empty"), ErrorClass::Auth(_)));
         assert!(matches!(
-            by_status(3, "etcdserver: request is too large"),
+            by_status(Code::Unauthenticated, "etcdserver: invalid auth token"),
+            ErrorClass::Auth(_)
+        ));
+        assert!(matches!(
+            by_status(Code::InvalidArgument, "etcdserver: user name is empty"),
+            ErrorClass::Auth(_)
+        ));
+        assert!(matches!(
+            by_status(Code::InvalidArgument, "etcdserver: request is too large"),
             ErrorClass::Final(StoreError::Refused(_))
         ));
     }

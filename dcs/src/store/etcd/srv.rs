@@ -19,6 +19,10 @@ const SRV: u16 = 33;
 const CLASS_IN: u16 = 1;
 /// The answer was too long for UDP. Ask again over TCP.
 const TRUNCATED: u16 = 0x0200;
+/// The bits of the flags that hold the result (RFC 1035, 4.1.1).
+const RESPONSE_CODE: u16 = 0x000F;
+/// The response code for a name that does not exist.
+const NO_SUCH_NAME: u16 = 3;
 
 /// Returns the URLs of the servers in `domain`, in the order in which to try them.
 pub(crate) async fn resolve(domain: &str, suffix: Option<&str>) -> Result<Vec<String>, StoreError> {
@@ -92,6 +96,10 @@ async fn ask(server: SocketAddr, name: &str) -> Result<Vec<SrvTarget>, std::io::
             continue;
         }
         let flags = number(message, 2).ok_or_else(unreadable)?;
+        let code = flags & RESPONSE_CODE;
+        if !matches!(code, 0 | NO_SUCH_NAME) {
+            return Err(std::io::Error::other(format!("it has failed with the response code {code}")));
+        }
         if flags & TRUNCATED == 0 {
             return targets(message).ok_or_else(unreadable);
         }
@@ -241,7 +249,18 @@ mod tests {
                 socket.send_to(&answer(&buffer[..length], records), from).await.unwrap();
             }
         });
-        let plain = resolve_at(&[server], "example.org", None).await.unwrap();
+        // The first name server answers SERVFAIL.
+        let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let failing = socket.local_addr().unwrap();
+        tasks.spawn(async move {
+            let mut buffer = [0; 512];
+            loop {
+                let (length, from) = socket.recv_from(&mut buffer).await.unwrap();
+                buffer[3] |= 2;
+                socket.send_to(&answer(&buffer[..length], &[]), from).await.unwrap();
+            }
+        });
+        let plain = resolve_at(&[failing, server], "example.org", None).await.unwrap();
         assert_eq!(plain, ["http://heavy:2381", "http://light:2379", "http://late.example.org:2379"]);
         let blue = resolve_at(&[server], "example.org", Some("blue")).await.unwrap();
         assert_eq!(blue, ["https://127.0.0.1:443"]);

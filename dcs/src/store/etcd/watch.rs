@@ -24,6 +24,8 @@ pub(crate) struct EtcdWatch {
     pool: Arc<EndpointPool>,
     endpoint: Arc<EtcdEndpoint>,
     stream: WatchStream,
+    /// The first revision that the caller wants. The stream begins one earlier.
+    from: Revision,
     server_changes: watch::Receiver<u64>,
     /// Deadline of the check that is running.
     probe_deadline: Option<Moment>,
@@ -55,6 +57,7 @@ impl EtcdWatch {
                         pool: Arc::clone(pool),
                         endpoint,
                         stream,
+                        from,
                         server_changes,
                         probe_deadline: None,
                     });
@@ -135,7 +138,7 @@ impl EtcdWatch {
             return Err(StoreError::Gap(format!("etcd cancelled the watch: {}", response.cancel_reason())));
         }
         let event = |event: &etcd_client::Event| {
-            let found = event.kv()?;
+            let found = event.kv().filter(|found| found.mod_revision() >= self.from.0)?;
             Some(match event.event_type() {
                 EventType::Put => WatchEvent::Put(record(found)),
                 EventType::Delete => WatchEvent::Delete {
@@ -156,7 +159,9 @@ async fn start(
     from: Revision,
 ) -> Result<WatchStream, ErrorClass> {
     let mut client = pool.client(endpoint).await?.watch_client();
-    let options = WatchOptions::new().with_prefix().with_start_revision(from.0);
+    // Begin at a revision that exists. Otherwise etcd 3.5.30 answers no progress request until the next write
+    // (findings/etcd-idle-watch-progress.sh).
+    let options = WatchOptions::new().with_prefix().with_start_revision((from.0 - 1).max(1));
     let mut stream = client.watch(prefix, Some(options)).await.map_err(|error| outcome(&error))?;
     let ended = || ErrorClass::Doubtful("the watch ended before it was created".to_owned());
     let created = stream.message().await.map_err(|error| outcome(&error))?.ok_or_else(ended)?;

@@ -8,7 +8,7 @@ use ring::agreement::{EphemeralPrivateKey, X25519};
 use ring::rand::{SecureRandom, SystemRandom};
 use rustls::pki_types::ServerName;
 use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncRead, AsyncWrite, ReadHalf, WriteHalf};
+use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadHalf, WriteHalf};
 use tokio::net::TcpStream;
 
 use crate::store::raft::frame::{ControlMessage, Frame, FrameCipher, FrameError, LONGEST, LONGEST_HELLO};
@@ -132,7 +132,8 @@ pub(crate) struct RaftConnection {
 
 /// The reading half of a connection.
 pub(crate) struct FrameReader {
-    stream: ReadHalf<Box<dyn ByteStream>>,
+    /// Without the buffer, one heartbeat takes four to six system calls.
+    stream: BufReader<ReadHalf<Box<dyn ByteStream>>>,
     cipher: FrameCipher,
 }
 
@@ -245,7 +246,7 @@ impl Security {
             proved = Some(cluster_key);
         }
         let (reader, writer) = tokio::io::split(stream);
-        let receiver = FrameReader { stream: reader, cipher: read_cipher };
+        let receiver = FrameReader { stream: BufReader::new(reader), cipher: read_cipher };
         let mut sender = FrameWriter { stream: writer, cipher: write_cipher };
         if us.cluster != 0 && them.cluster != 0 && us.cluster != them.cluster {
             let why = LinkError::Cluster { ours: us.cluster, theirs: them.cluster };

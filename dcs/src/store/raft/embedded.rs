@@ -290,11 +290,15 @@ fn timing(config: &RaftConfig) -> Timing {
 /// Opens the port. Without password and TLS, only local addresses are allowed, because every client
 /// could write.
 fn listen(bind: &Address, open: bool) -> Result<std::net::TcpListener, String> {
-    use std::net::ToSocketAddrs;
+    use std::net::{Ipv4Addr, Ipv6Addr, ToSocketAddrs};
     let cannot = |error: std::io::Error| {
         format!("the embedded store cannot listen at {bind} (raft.bind_addr or raft.self_addr): {error}")
     };
-    let found: Vec<_> = (bind.host.as_str(), bind.port).to_socket_addrs().map_err(cannot)?.collect();
+    let found: Vec<_> = match bind.host.as_str() {
+        // Linux also accepts IPv4 on the first one. The second is for hosts without IPv6.
+        "*" => vec![(Ipv6Addr::UNSPECIFIED, bind.port).into(), (Ipv4Addr::UNSPECIFIED, bind.port).into()],
+        host => (host, bind.port).to_socket_addrs().map_err(cannot)?.collect(),
+    };
     if open && found.iter().any(|address| !address.ip().is_loopback()) {
         return Err(format!(
             "the embedded store would listen at {bind} without authentication: write raft.password, or raft.cacert, cert and key"

@@ -46,8 +46,7 @@ pub(crate) enum Frame {
 pub(crate) enum ControlMessage {
     /// Asks the Raft leader to propose a command.
     Propose(RaftCommand),
-    /// The command was not proposed. `refused` has the reason; `None` if the receiver is not the
-    /// leader.
+    /// The command was not proposed. `refused` has the reason; `None` if it can be sent again later.
     Turned { id: CommandId, refused: Option<String> },
     /// A request. `time_limit` is its timeout in milliseconds.
     Ask {

@@ -253,8 +253,8 @@ impl RaftLog {
         (term, vote) != (self.saved.term, self.saved.vote)
     }
 
-    /// Replaces all entries up to the snapshot. Also writes the vote, so that the commit index on
-    /// disk is never lower than the snapshot.
+    /// Replaces all entries up to the snapshot. Also writes the commit index, so that on disk it
+    /// is never lower than the snapshot.
     pub fn compact(&mut self, snapshot: Snapshot) -> Result<(), LogError> {
         let index = snapshot.get_metadata().index;
         let mut hard = self.hard.clone();

@@ -19,6 +19,8 @@ const REPLACE_AFTER: Duration = Duration::from_secs(5);
 const WARN_AFTER: Duration = Duration::from_secs(60);
 /// How long a request to remove a member is remembered.
 const REMOVAL_MEMORY: Duration = Duration::from_secs(60);
+/// The last message of a member that has failed may still arrive within this time.
+const MESSAGE_DELAY: Duration = Duration::from_millis(100);
 
 /// The message for a member that was removed.
 pub(crate) const REMOVED: &str = "this member was removed from the embedded store; to let it come back, stop it, move its data_dir \
@@ -253,20 +255,20 @@ impl RaftNode {
         if !self.conf.voters.contains(&leaving) {
             return None;
         }
-        // Wait for new messages from all members, because one may have failed just before the
-        // request.
+        // Only new messages count, because a member may have failed just before the request.
         self.membership.leaving.retain(|_, since| now.since(*since) < REMOVAL_MEMORY);
         let since = *self.membership.leaving.entry(command_id).or_insert(now);
-        if now.since(since) < self.max_election_timeout() && !force {
-            return Some(CommandRefusal(None));
-        }
         let rest: Vec<u64> = self.conf.voters.iter().copied().filter(|id| *id != leaving).collect();
         if rest.is_empty() {
             return Some(CommandRefusal(Some("it is the last voter of the embedded store".to_owned())));
         }
-        let reachable: Vec<u64> = rest.iter().copied().filter(|id| self.is_heard_since(*id, since)).collect();
+        let reachable: Vec<u64> =
+            rest.iter().copied().filter(|id| self.is_heard_since(*id, since + MESSAGE_DELAY)).collect();
         let needed = rest.len() / 2 + 1;
         if reachable.len() < needed && !force {
+            if now.since(since) < MESSAGE_DELAY + self.max_election_timeout() {
+                return Some(CommandRefusal(None));
+            }
             return Some(CommandRefusal(Some(format!(
                 "without it the embedded store would have {} voters, of which {needed} are needed and only {} can be reached; start the \
                  others first, or force it",

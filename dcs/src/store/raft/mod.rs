@@ -41,7 +41,7 @@ mod damaged_log_tests;
 #[cfg(test)]
 mod fuzz_tests;
 #[cfg(test)]
-mod one_member;
+mod one_member_tests;
 
 use std::time::Duration;
 

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use raft::eraftpb::{ConfState, Message, MessageType};
 use raft::{RawNode, ReadOnlyOption, SnapshotStatus, StateRole};
@@ -27,7 +28,7 @@ use crate::{LogLimit, Moment};
 const BATCH: usize = 256;
 /// Maximum length of a command, in bytes.
 const MAX_COMMAND_SIZE: usize = 1 << 20;
-/// Maximum number of waiting requests.
+/// Writes are refused while this many requests wait.
 const MAX_PENDING: usize = 4096;
 
 /// Why the Raft node ended.
@@ -246,7 +247,7 @@ impl RaftNode {
     }
 
     /// Processes a Raft message of another member.
-    fn handle_message(&mut self, message: Message) -> Result<(), RaftNodeError> {
+    pub(super) fn handle_message(&mut self, message: Message) -> Result<(), RaftNodeError> {
         let now = Moment::now();
         self.membership.last_contact.insert(message.from, now);
         let is_from_leader = matches!(
@@ -254,7 +255,11 @@ impl RaftNode {
             MessageType::MsgHeartbeat | MessageType::MsgAppend | MessageType::MsgSnapshot
         );
         if is_from_leader && message.term >= self.raw.raft.term {
-            self.ticks.restart(now);
+            self.ticks.restart(now + self.election_offset());
+        }
+        if matches!(message.get_msg_type(), MessageType::MsgRequestPreVote | MessageType::MsgRequestVote) {
+            // Raft ignores a candidate until it has counted the silence of the leader.
+            self.count_ticks(now);
         }
         let last = self.raw.raft.raft_log.last_index();
         if message.get_msg_type() == MessageType::MsgHeartbeat && message.commit > last {
@@ -282,6 +287,13 @@ impl RaftNode {
             }
             Err(error) => Err(error.into()),
         }
+    }
+
+    /// A random part of one tick, by which this member delays its next election. The Raft library chooses among a few
+    /// whole ticks. So two followers would often begin at the same moment, and neither would win.
+    fn election_offset(&self) -> Duration {
+        let [random, ..] = self.start.wrapping_mul(self.raw.raft.term).to_be_bytes();
+        self.timing.tick * u32::from(random) / 256
     }
 
     /// Processes a client's request.

@@ -45,9 +45,9 @@ pub(crate) struct PendingRead {
 pub(crate) struct PendingRequests {
     pub commands: BTreeMap<CommandId, PendingWrite>,
     reads: Vec<PendingRead>,
-    /// The current question to the leader, when it was last sent, and its reads. Later reads need a new
-    /// question with its own context, because the answer to an older question is not valid for them.
-    in_flight: Option<(Vec<u8>, Moment, Vec<PendingRead>)>,
+    /// The ID of the first question for some reads, when the last one was sent, and these reads. Later reads
+    /// need their own question, because the answer to an older one is not valid for them.
+    in_flight: Option<([u64; QUESTION_ID_LEN], Moment, Vec<PendingRead>)>,
     confirmed: Vec<(u64, Vec<PendingRead>)>,
     questions: u64,
 }
@@ -91,37 +91,39 @@ impl PendingRequests {
 
     /// Returns the question to send to the leader now, for all waiting reads. It has a unique ID, and
     /// the leases that it renews.
+    ///
+    /// A repeated question gets a new ID too. With the same ID, the Raft library would take a late answer to an old
+    /// heartbeat as the confirmation of all questions since then (findings/raft-repeated-read-context.sh).
     pub fn question(&mut self, member: u64, start: u64, now: Moment) -> Option<Vec<u8>> {
         // All reads of the question have expired.
         self.in_flight.take_if(|(.., reads)| reads.is_empty());
-        if let Some((context, when, _)) = &mut self.in_flight {
-            if now.since(*when) < RESEND_INTERVAL {
-                return None;
-            }
-            // Keep the context, so that a slow answer counts. With distant hosts or a slow disk, every
-            // answer can take longer than this.
-            *when = now;
-            return Some(context.clone());
-        }
-        if self.reads.is_empty() {
+        let is_due = match &self.in_flight {
+            Some((_, sent, _)) => now.since(*sent) >= RESEND_INTERVAL,
+            None => !self.reads.is_empty(),
+        };
+        if !is_due {
             return None;
         }
         self.questions += 1;
-        let question_id = [member, start, self.questions];
-        let leases = self.reads.iter().filter_map(|reading| match &reading.request {
+        let id = [member, start, self.questions];
+        let (_, sent, reads) =
+            self.in_flight.get_or_insert_with(|| (id, now, std::mem::take(&mut self.reads)));
+        *sent = now;
+        let leases = reads.iter().filter_map(|reading| match &reading.request {
             RaftRequest::Run(RaftAction::Touch { lease }) => Some(lease.cast_unsigned()),
             _ => None,
         });
-        let context: Vec<u8> = question_id.into_iter().chain(leases).flat_map(u64::to_be_bytes).collect();
-        self.in_flight = Some((context.clone(), now, std::mem::take(&mut self.reads)));
-        Some(context)
+        Some(id.into_iter().chain(leases).flat_map(u64::to_be_bytes).collect())
     }
 
-    /// Handles the leader's answer: all entries up to `index` were committed when it was asked.
+    /// Handles the leader's answer: all entries up to `index` were committed when it was asked. The answer to any
+    /// question for the same reads counts, because on a slow network each one is later than the next question.
     pub fn confirmed(&mut self, index: u64, context: &[u8]) {
-        if self.in_flight.as_ref().is_some_and(|(ours, ..)| ours == context)
-            && let Some((.., reads)) = self.in_flight.take()
-        {
+        let Some(id) = numbers(context).first_chunk().map(|id| id.map(i64::cast_unsigned)) else { return };
+        let is_answered = |[member, start, first]: [u64; QUESTION_ID_LEN]| {
+            ([member, start, first]..=[member, start, self.questions]).contains(&id)
+        };
+        if let Some((.., reads)) = self.in_flight.take_if(|(first, ..)| is_answered(*first)) {
             self.confirmed.push((index, reads));
         }
     }
@@ -224,9 +226,14 @@ mod tests {
         let questions: Vec<_> =
             (0..3).filter_map(|round| pending.question(7, 1, now + RESEND_INTERVAL * round)).collect();
         assert_eq!(questions.len(), 3);
+        assert!(questions.is_sorted_by(|one, next| one < next), "no ID is used twice");
         assert_eq!(renewed_by(&questions[2]), [5]);
         // The answer to the first question arrives after the third was sent.
         pending.confirmed(1, &questions[0]);
-        assert_eq!(pending.ready(1).len(), 1);
+        let next = pending.ready(1).pop().unwrap();
+        pending.read(next);
+        pending.question(7, 1, now).unwrap();
+        pending.confirmed(1, &questions[2]);
+        assert!(pending.ready(1).is_empty(), "this answer is older than the read");
     }
 }

@@ -212,7 +212,7 @@ impl IncomingConnection<'_> {
                         let why = format!("member {:x} speaks for {:x}", self.them.member, message.from);
                         return Err(FrameError::Garbage(why));
                     }
-                    // Ignore Raft messages until this member belongs to the same store.
+                    // Close the connection unless both members belong to the same store.
                     if ours == 0 || self.them.cluster != ours {
                         return Ok(());
                     }

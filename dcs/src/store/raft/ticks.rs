@@ -108,8 +108,8 @@ impl RaftNode {
         count(raft.randomized_election_timeout().saturating_sub(raft.election_elapsed))
     }
 
-    /// Counts the time that has passed, and does what is due.
-    pub fn advance(&mut self, now: Moment) -> Result<(), RaftNodeError> {
+    /// Gives the Raft library the ticks that have passed.
+    pub fn count_ticks(&mut self, now: Moment) {
         let tick = self.timing.tick;
         let passed = now.since(self.ticks.counted).as_nanos() / tick.as_nanos().max(1);
         let mut passed = u32::try_from(passed).unwrap_or(u32::MAX);
@@ -124,6 +124,11 @@ impl RaftNode {
         for _ in 0..passed {
             self.tick();
         }
+    }
+
+    /// Counts the time that has passed, and does what is due.
+    pub fn advance(&mut self, now: Moment) -> Result<(), RaftNodeError> {
+        self.count_ticks(now);
         let raft = &self.raw.raft;
         let has_leader = raft.leader_id != raft::INVALID_ID && raft.commit_to_current_term();
         if let Some(factor) = self.ticks.backoff.note(raft.term, has_leader, now) {
@@ -140,7 +145,7 @@ impl RaftNode {
             }
         }
         self.pending.expire(now, "the embedded store did not reach a quorum in time");
-        if now.since(self.ticks.maintained) >= tick {
+        if now.since(self.ticks.maintained) >= self.timing.tick {
             self.ticks.maintained = now;
             self.maintain(now)?;
         }

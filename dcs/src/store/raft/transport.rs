@@ -191,11 +191,10 @@ impl Transport {
         self.others.send_if_modified(|old| std::mem::replace(old, others.clone()) != others);
     }
 
-    /// Adds a member that has sent a Raft message, while this one is new and has no list of the members.
-    /// It must be able to answer each leader: the first one can fail before it has sent the list.
+    /// Adds a member that has sent a Raft message. This member must be able to answer each leader, also one that has
+    /// joined while this member was down. Only the leader can send the new list of the members.
     pub fn add_unknown_member(&self, them: &Hello) {
-        let is_new = self.introduction.borrow().known.is_empty();
-        let unknown = is_new && !self.others.borrow().contains_key(&them.member);
+        let unknown = !self.others.borrow().contains_key(&them.member);
         if unknown && them.member != self.member {
             self.others.send_modify(|others| {
                 others.insert(them.member, them.address.clone());
@@ -345,7 +344,6 @@ mod tests {
         // The list of the members replaces what it has met.
         let members = [1u64, 3].map(|member| (member, format!("127.0.0.1:{member}")));
         transport.set_members(&StateMachine::new(members.into()));
-        meet(2);
         assert_eq!(others(), [3]);
     }
 }

@@ -9,13 +9,14 @@ use config::Address;
 use raft::eraftpb::{ConfState, Message, MessageType, Snapshot};
 use tokio::sync::mpsc;
 
+use crate::Moment;
 use crate::store::raft::access_tests::settings;
 use crate::store::raft::log::{LogError, MemberIdentity, RaftLog};
 use crate::store::raft::node::{RaftNode, RaftNodeError};
 use crate::store::raft::request::Introduction;
 use crate::store::raft::security::Security;
 use crate::store::raft::state_machine::StateMachine;
-use crate::store::raft::ticks::Timing;
+use crate::store::raft::ticks::{Ticks, Timing};
 use crate::store::raft::transport::{RaftInput, Transport};
 
 /// Prepares member 7 of a store. Members that are no voters are learners.
@@ -65,4 +66,23 @@ async fn a_member_with_an_old_copy_of_its_log_takes_no_part() {
     assert!(matches!(ended, Err(RaftNodeError::Log(LogError::Damaged { .. }))), "{ended:?}");
     let Err(refused) = RaftLog::open(dir.path(), 10) else { panic!("it starts again") };
     assert!(refused.to_string().contains("it is an old copy"), "{refused}");
+}
+
+/// A follower sleeps until its own election is due. It must know before then that the leader is silent.
+#[test]
+fn a_follower_that_slept_answers_the_first_candidate() {
+    let dir = tempfile::tempdir().unwrap();
+    let members = [7, 8, 9].map(|id| (id, format!("127.0.0.1:{id}")));
+    let mut member = member(dir.path(), members.into(), vec![7, 8, 9]);
+    member.raw.raft.become_follower(2, 8);
+    member.raw.raft.set_randomized_election_timeout(7);
+    let heard = Moment::now() - member.timing.tick * 5;
+    member.ticks = Ticks::start(heard);
+    member.sleep_time(heard);
+    let msg_type = MessageType::MsgRequestPreVote as i32;
+    let request = Message { msg_type, from: 9, to: 7, term: 3, log_term: 1, index: 1, ..Message::default() };
+    member.handle_message(request).unwrap();
+    let is_vote =
+        |sent: &Message| sent.get_msg_type() == MessageType::MsgRequestPreVoteResponse && !sent.reject;
+    assert!(member.raw.raft.msgs.iter().any(is_vote), "{:?}", member.raw.raft.msgs);
 }
