@@ -54,7 +54,10 @@ pub fn examine(
     environment: impl Iterator<Item = (String, String)>,
 ) -> (Problems, Option<NodeConfig>) {
     let PartialConfig { tree, node, mut problems, unsafe_to_ignore, .. } = read_all(argument, environment);
-    for problem in problems.0.iter_mut().filter(|problem| unsafe_to_ignore.contains(&problem.path)) {
+    // `edit-config` refuses a `failure_timeout` that cannot work, too.
+    let is_refused =
+        |path: &String| unsafe_to_ignore.contains(path) || path == "bootstrap.dcs.failure_timeout";
+    for problem in problems.0.iter_mut().filter(|problem| is_refused(&problem.path)) {
         problem.severity = Severity::Error;
     }
     let raft_warnings = RaftConfig::access_warnings(&tree);

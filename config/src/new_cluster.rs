@@ -1,6 +1,7 @@
 //! Creates the first configuration of a node in a new cluster on the embedded store
 //! (`--generate-config`). It can be used as it is written.
 
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use crate::environment::{self, Environment};
@@ -70,9 +71,13 @@ impl NewNode {
         put(&mut tree, "scope", &self.scope);
         put(&mut tree, "name", &self.name);
         let [rest, postgres, raft] = PORTS.map(|(_, port)| port);
-        // Nodes on the loopback addresses of one machine share the ports.
-        let is_loopback = self.host.starts_with("127.");
-        let listen = if is_loopback { &self.host } else { "0.0.0.0" };
+        let ip = self.host.trim_matches(['[', ']']).parse::<IpAddr>().ok();
+        let listen = match ip {
+            // Nodes on the loopback addresses of one machine share the ports.
+            Some(ip) if ip.is_loopback() => &self.host,
+            Some(IpAddr::V4(_)) => "0.0.0.0",
+            Some(IpAddr::V6(_)) | None => "*",
+        };
         for (section, port) in [("restapi", rest), ("postgresql", postgres)] {
             put(&mut tree, &format!("{section}.listen"), &format!("{listen}:{port}"));
             put(&mut tree, &format!("{section}.connect_address"), &format!("{}:{port}", self.host));
@@ -86,6 +91,9 @@ impl NewNode {
         if let Some(dir) = &self.own_dir {
             put(&mut tree, "postgresql.pgpass", &path(&dir.join("pgpass")));
             put(&mut tree, "postgresql.parameters.unix_socket_directories", &path(dir));
+        } else {
+            // The default is the same file for all clusters of this host.
+            put(&mut tree, "postgresql.pgpass", &format!("{}.pgpass", self.data_dir.display()));
         }
         put(&mut tree, "postgresql.authentication.superuser.username", "postgres");
         put(&mut tree, "postgresql.authentication.replication.username", "replicator");
@@ -101,6 +109,10 @@ impl NewNode {
         if !other_store {
             put(&mut tree, "raft.data_dir", &format!("{}.raft", self.data_dir.display()));
             put(&mut tree, "raft.self_addr", &format!("{}:{raft}", self.host));
+            if ip.is_none() {
+                // On the host itself, its name may stand for a loopback address.
+                put(&mut tree, "raft.bind_addr", &format!("*:{raft}"));
+            }
             let others = self.others.iter().map(|host| format!("{host}:{raft}"));
             tree.put("raft.partner_addrs", list(&others.collect::<Vec<_>>()));
         }
@@ -153,16 +165,21 @@ mod tests {
         insta::assert_snapshot!(node().write(std::iter::empty()).unwrap());
     }
 
-    #[test]
-    fn the_file_loads_without_a_warning() {
+    fn loaded(node: NewNode, variables: &[(&str, &str)]) -> crate::LoadedConfig {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("n1.yml");
         for (_, name) in PASSWORD_FILES {
             std::fs::write(dir.path().join(name), "0123456789abcdef").unwrap();
         }
-        let node = NewNode { passwords: Some(dir.path().to_owned()), ..node() };
+        let node = NewNode { passwords: Some(dir.path().to_owned()), ..node };
         std::fs::write(&file, node.write(std::iter::empty()).unwrap()).unwrap();
-        let loaded = crate::load(Some(&file), std::iter::empty()).unwrap();
+        let variables = variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
+        crate::load(Some(&file), variables).unwrap()
+    }
+
+    #[test]
+    fn the_file_loads_without_a_warning() {
+        let loaded = loaded(node(), &[]);
         assert_eq!(loaded.warnings, Vec::new());
         assert_eq!(loaded.node.postgresql.roles.superuser.password.unwrap().reveal(), "0123456789abcdef");
     }
@@ -187,5 +204,32 @@ mod tests {
         for wrong in ["10.0.0.1", "=10.0.0.1", "n1=", "n1=10.0.0.1:5432", "n1=0.0.0.0", "a/b=10.0.0.1"] {
             assert_eq!(found(wrong), None, "{wrong}");
         }
+    }
+
+    /// Debian resolves the name of the own host to 127.0.1.1, where no other member can connect.
+    #[test]
+    fn the_other_members_reach_each_port() {
+        for (host, listen, bind) in
+            [("[fd00::1]", "*", None), ("db1", "*", Some("*")), ("10.0.0.1", "0.0.0.0", None)]
+        {
+            let node = loaded(NewNode { host: host.to_owned(), ..node() }, &[]).node;
+            assert_eq!([&node.restapi.listen.host, &node.postgresql.listen.addresses[0]], [listen; 2]);
+            let Some(crate::StoreConfig::Raft(raft)) = node.store else { panic!("another store") };
+            assert_eq!(raft.bind_addr.map(|address| address.host).as_deref(), bind);
+        }
+    }
+
+    /// Each daemon replaces the whole file.
+    #[test]
+    fn two_clusters_of_a_host_do_not_share_their_pgpass() {
+        let pgpass =
+            |dir: &str| loaded(NewNode { data_dir: dir.into(), ..node() }, &[]).node.postgresql.pgpass;
+        assert_ne!(pgpass("/srv/orders"), pgpass("/srv/shop"));
+    }
+
+    #[test]
+    fn a_variable_takes_precedence_over_a_password_file() {
+        let node = loaded(node(), &[("PATRONI_SUPERUSER_PASSWORD", "other")]).node;
+        assert_eq!(node.postgresql.roles.superuser.password.unwrap().reveal(), "other");
     }
 }

@@ -8,6 +8,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use chaos::cluster::process::{ProgramOutput, end_of};
+use chaos::cluster::spec::StoreSpec;
 use chaos::cluster::user::RunAs;
 use chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
 use serde_json::{Value, json};
@@ -74,6 +75,9 @@ async fn each_fault_of_a_host_has_its_line() {
         json!({"matriarch": {"rewind": "snapshot", "quarantine_dir": "/dev/shm/no-such-quarantine"}});
     finds(&cluster, &elsewhere, &json!({"matriarch": null}), "no driver serves here").await;
 
+    let hook = |command: Value| json!({"postgresql": {"pre_promote": command}});
+    finds(&cluster, &hook(json!("/not/there")), &hook(Value::Null), "postgresql.pre_promote").await;
+
     let listener = TcpListener::bind(node.postgres).unwrap();
     finds(&cluster, &json!({}), &json!({}), "is used by another program").await;
     drop(listener);
@@ -120,4 +124,43 @@ async fn a_silent_member_and_a_failing_archive_are_reported() {
     assert_eq!(says("ok       WAL archiving works: ").await.code, Some(0));
     others[0].kill();
     says(&format!("warning  {} does not answer (", others[0].name)).await;
+}
+
+/// `pg_stat_archiver` does not count these failures.
+#[tokio::test]
+async fn an_archive_command_that_does_not_exist_is_reported() {
+    let archive =
+        json!({"postgresql": {"parameters": {"archive_mode": "on", "archive_command": "/not/there %p"}}});
+    let cluster = Cluster::healthy(Spec::new(HaProgram::Matriarch, 1).dcs(&archive)).await.unwrap();
+    let node = &cluster.nodes[0];
+    let segment = node.cell("select pg_walfile_name(pg_switch_wal())").await.unwrap();
+    let ready = std::fs::File::open(node.data().join(format!("pg_wal/archive_status/{segment}.ready")));
+    ready.unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+    finds(&cluster, &json!({}), &json!({}), "waits for the archive since 19").await;
+}
+
+#[tokio::test]
+async fn the_faults_of_an_embedded_store_are_reported() {
+    let cluster = Cluster::healthy(Spec::on(StoreSpec::Embedded, HaProgram::Matriarch, 3)).await.unwrap();
+    let (leader, others) = cluster.roles().await.unwrap();
+    let (dead, matriarch) = (others[0], cluster.binary("matriarch"));
+    dead.kill();
+    let key = cluster.key(&format!("members/{}", dead.name));
+    let is_gone = async || Ok(cluster.store.get(&key).await?.is_none().then_some(()));
+    until(TIMEOUT, "the end of its record", is_gone).await.unwrap();
+    let said = doctor(&matriarch, leader).await;
+    assert!(said.code == Some(0) && said.out.contains("matriarch does not run there"), "{}", said.out);
+
+    let taken = TcpListener::bind((dead.postgres.ip(), 0)).unwrap();
+    let bind_addr = taken.local_addr().unwrap().to_string();
+    dead.edit(&json!({"raft": {"password": "not the password of the others", "bind_addr": bind_addr}}))
+        .unwrap();
+    let said = doctor(&matriarch, dead).await;
+    for words in ["the same raft.password", "is used by another program"] {
+        assert!(
+            said.out.lines().any(|line| line.starts_with("problem") && line.contains(words)),
+            "{}",
+            said.out
+        );
+    }
 }

@@ -102,18 +102,22 @@ fn fencing_time(node: &NodeConfig) -> String {
 
 /// Checks that depend on this machine: files, programs, data.
 async fn check_host(node: NodeConfig) -> Vec<String> {
-    let mut found = Vec::new();
-    let rest = api::server::check_settings(&api::server::ServerSettings::from(&node.restapi));
-    found.extend(rest.err().map(|error| format!("restapi: {error}")));
-    let client = RestClient::new(&ClientSettings::for_peers(&node.ctl));
-    found.extend(client.err().map(|error| format!("ctl: {error}")));
     let paths = settings::paths(&node);
     // Ignore the error, because a missing program was already reported.
     let installed = parameters::installed_version(&paths).await.unwrap_or_default();
+    let (cluster, _) = ClusterConfig::from_document(&node.first_document());
+    let mut found = check_files(&Settings::new(Arc::new(node), Arc::new(cluster), installed));
     found.extend(parameters::version_mismatch(&paths, installed));
-    let document = node.first_document();
-    let (cluster, _) = ClusterConfig::from_document(&document);
-    let settings = Settings::new(Arc::new(node), Arc::new(cluster), installed);
+    found
+}
+
+/// Returns one line for each certificate, command or directory of the settings that cannot be used.
+pub(super) fn check_files(settings: &Settings) -> Vec<String> {
+    let mut found = Vec::new();
+    let rest = api::server::check_settings(&api::server::ServerSettings::from(&settings.node.restapi));
+    found.extend(rest.err().map(|error| format!("restapi: {error}")));
+    let client = RestClient::new(&ClientSettings::for_peers(&settings.node.ctl));
+    found.extend(client.err().map(|error| format!("ctl: {error}")));
     let postgres = &settings.postgres;
     let commands =
         [("pre_promote", &postgres.commands.pre_promote), ("before_stop", &postgres.commands.before_stop)];
@@ -199,6 +203,7 @@ mod tests {
             ("  parameters:", "  config_dir: /bin/sh/main\n  parameters:"),
             ("  parameters:\n", "  parameters:\n    unix_socket_directories: /bin/sh\n"),
             ("  parameters:", "  pgpass: /bin/sh/pgpass\n  parameters:"),
+            ("etcd3:", "bootstrap: {dcs: {failure_timeout: 50ms}}\netcd3:"),
             ("12MB", "12XB"),
             ("local all", "locl all"),
         ];

@@ -326,7 +326,15 @@ pub fn ports_in_use(node: &NodeConfig) -> Vec<(&'static str, String)> {
     let server = &node.postgresql.listen;
     let rest = std::iter::once(("restapi.listen", rest.host.as_str(), rest.port));
     let server = server.addresses.iter().map(|host| ("postgresql.listen", host.as_str(), server.port));
-    let wanted = rest.chain(server);
+    let store = match &node.store {
+        Some(config::StoreConfig::Raft(raft)) => {
+            let bind = raft.bind_addr.as_ref().map(|address| ("raft.bind_addr", address));
+            bind.or(raft.self_addr.as_ref().map(|address| ("raft.self_addr", address)))
+        }
+        _ => None,
+    };
+    let wanted =
+        rest.chain(server).chain(store.map(|(key, address)| (key, address.host.as_str(), address.port)));
     let wanted = wanted.map(|(key, host, port)| (key, if host == "*" { "0.0.0.0" } else { host }, port));
     // Other errors of `bind` are reported when the daemon starts.
     let in_use = |host: &str, port: u16| {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use api::client::{ClientSettings, RestClient};
 use config::{NodeConfig, StoreConfig};
-use dcs::{ClusterKeys, ClusterView, Dcs};
+use dcs::{ClusterKeys, ClusterView, Dcs, StoreError};
 use serde_json::Value;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
@@ -42,6 +42,10 @@ pub(super) async fn check_store(node: &NodeConfig) -> (Option<ClusterView>, Doct
             );
             (Some(view), fine(format!("{name}{place} answers; {leader}")))
         }
+        Ok(Err(error @ StoreError::Auth(_))) if matches!(store, StoreConfig::Raft(_)) => {
+            let advice = "all members need the same raft.password, and the same scope";
+            (None, problem(format!("{name} refuses this node ({}): {advice}", error_chain(&error))))
+        }
         // The embedded store runs in the daemons, so before the first start it does not answer.
         Ok(Err(error)) if matches!(store, StoreConfig::Raft(_)) => {
             let text = format!(
@@ -62,57 +66,55 @@ pub(super) async fn check_store(node: &NodeConfig) -> (Option<ClusterView>, Doct
     }
 }
 
-/// Asks every other member. The records name the members. If the store does not answer, the
-/// addresses of its members in the configuration are tried.
+/// Asks every member that has a record. Also tries the configured members of the embedded store, because the record
+/// of a dead member ends with its lease.
 pub(super) async fn check_members(node: &NodeConfig, view: Option<&ClusterView>) -> Vec<DoctorFinding> {
     let mut requests = JoinSet::new();
-    match (view, &node.store) {
-        (Some(view), _) => {
-            let client = match RestClient::new(&ClientSettings::for_peers(&node.ctl)) {
-                Ok(client) => client,
-                Err(error) => return vec![problem(format!("the other members cannot be asked: {error}"))],
-            };
-            for (name, member) in view.members.iter().filter(|(name, _)| **name != node.name) {
-                let (name, url) = (name.clone(), member.api_url.clone());
-                let (client, scope) = (client.clone(), node.scope.clone());
-                requests.spawn(async move {
-                    let Some(url) = url else { return Err(format!("{name} has no REST address in the store")) };
-                    let advice = "start matriarch there, or open its REST port in the firewalls";
-                    let answer = client.ask("GET", &url, None, TIMEOUT).await;
-                    let answer = answer.map_err(|error| format!("{name} does not answer ({}): {advice}", error_chain(&error)))?;
-                    let document: Option<Value> = answer.json();
-                    if document.is_some_and(|document| is_answer_of(&document, &scope, &name)) {
-                        return Ok(name.to_string());
-                    }
-                    Err(format!("another program answers at {url}, the address of {name}: correct restapi.connect_address there"))
-                });
-            }
+    if let Some(view) = view {
+        let client = match RestClient::new(&ClientSettings::for_peers(&node.ctl)) {
+            Ok(client) => client,
+            Err(error) => return vec![problem(format!("the other members cannot be asked: {error}"))],
+        };
+        for (name, member) in view.members.iter().filter(|(name, _)| **name != node.name) {
+            let (name, url) = (name.clone(), member.api_url.clone());
+            let (client, scope) = (client.clone(), node.scope.clone());
+            requests.spawn(async move {
+                let Some(url) = url else { return Err(format!("{name} has no REST address in the store")) };
+                let advice = "start matriarch there, or open its REST port in the firewalls";
+                let answer = client.ask("GET", &url, None, TIMEOUT).await;
+                let answer = answer.map_err(|error| format!("{name} does not answer ({}): {advice}", error_chain(&error)))?;
+                let document: Option<Value> = answer.json();
+                if document.is_some_and(|document| is_answer_of(&document, &scope, &name)) {
+                    return Ok(Some(name.to_string()));
+                }
+                Err(format!("another program answers at {url}, the address of {name}: correct restapi.connect_address there"))
+            });
         }
-        (None, Some(StoreConfig::Raft(raft))) => {
-            for address in raft.partner_addrs.clone() {
-                requests.spawn(async move {
-                    let opened = TcpStream::connect((address.host.as_str(), address.port));
-                    match tokio::time::timeout(TIMEOUT, opened).await {
-                        Ok(Ok(_)) => Ok(address.to_string()),
-                        Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => Err(format!(
-                            "the host of {address} answers, but matriarch does not run there: start it"
-                        )),
-                        Ok(Err(error)) => {
-                            Err(format!("{address} cannot be reached ({error}): check raft.partner_addrs"))
-                        }
-                        Err(_) => Err(format!(
-                            "{address} does not answer: start this host, or open the port in its firewall"
-                        )),
+    }
+    if let Some(StoreConfig::Raft(raft)) = &node.store {
+        let has_names = view.is_some();
+        for address in raft.partner_addrs.clone() {
+            requests.spawn(async move {
+                let opened = TcpStream::connect((address.host.as_str(), address.port));
+                match tokio::time::timeout(TIMEOUT, opened).await {
+                    Ok(Ok(_)) => Ok((!has_names).then(|| address.to_string())),
+                    Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => Err(format!(
+                        "the host of {address} answers, but matriarch does not run there: start it"
+                    )),
+                    Ok(Err(error)) => {
+                        Err(format!("{address} cannot be reached ({error}): check raft.partner_addrs"))
                     }
-                });
-            }
+                    Err(_) => Err(format!(
+                        "{address} does not answer: start this host, or open the port in its firewall"
+                    )),
+                }
+            });
         }
-        _ => {}
     }
     let (mut reachable, mut failures) = (Vec::new(), Vec::new());
     for result in requests.join_all().await {
         match result {
-            Ok(name) => reachable.push(name),
+            Ok(name) => reachable.extend(name),
             Err(why) => failures.push(why),
         }
     }
@@ -123,11 +125,15 @@ pub(super) async fn check_members(node: &NodeConfig, view: Option<&ClusterView>)
     others.into_iter().chain(failures.into_iter().map(warning)).collect()
 }
 
-/// Reads whether the last WAL file was archived, and when.
+/// Reads whether the last WAL file was archived, and when. The last column is the time since which a file waits, if
+/// nothing was archived for a minute. Postgres counts no failure if `archive_command` is empty, hangs or is not found.
 const ARCHIVER: &str = "SELECT pg_catalog.current_setting('archive_mode'), pg_catalog.pg_is_in_recovery(), \
      last_archived_wal, last_archived_time::pg_catalog.timestamptz(0), \
      last_failed_wal, last_failed_time::pg_catalog.timestamptz(0), \
-     last_failed_time > COALESCE(last_archived_time, '-infinity') FROM pg_catalog.pg_stat_archiver";
+     last_failed_time > COALESCE(last_archived_time, '-infinity'), \
+     (SELECT pg_catalog.min(modification) FROM pg_catalog.pg_ls_archive_statusdir() WHERE name LIKE '%.ready' \
+       AND GREATEST(modification, last_archived_time) < pg_catalog.now() - interval '1 min') \
+     FROM pg_catalog.pg_stat_archiver";
 
 /// Checks if the running server archives its WAL.
 pub(super) async fn check_archiving(settings: &Settings) -> Option<DoctorFinding> {
@@ -146,7 +152,8 @@ pub(super) async fn check_archiving(settings: &Settings) -> Option<DoctorFinding
         }
     };
     let row = rows.into_iter().next()?;
-    let [mode, recovery, last, at, failed, failed_at, fails] = <[Option<String>; 7]>::try_from(row).ok()?;
+    let [mode, recovery, last, at, failed, failed_at, fails, waits_since] =
+        <[Option<String>; 8]>::try_from(row).ok()?;
     let is = |value: &Option<String>, text: &str| value.as_deref() == Some(text);
     let text = |value: Option<String>| value.unwrap_or_default();
     Some(if is(&mode, "off") {
@@ -159,6 +166,10 @@ pub(super) async fn check_archiving(settings: &Settings) -> Option<DoctorFinding
              disk until then",
             text(failed_at),
             text(failed)
+        ))
+    } else if let Some(since) = waits_since {
+        problem(format!(
+            "a WAL file waits for the archive since {since}: archive_command is empty, hangs or is not found; read the Postgres log"
         ))
     } else if last.is_some() {
         fine(format!("WAL archiving works: {} was archived at {}", text(last), text(at)))

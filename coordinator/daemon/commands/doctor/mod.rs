@@ -100,6 +100,7 @@ async fn examine(path: Option<&Path>, loaded: LoadedConfig) -> Vec<DoctorFinding
     };
     let settings = Settings::new(node, std::sync::Arc::new(cluster), version);
     findings.extend(postgres);
+    findings.extend(super::check::check_files(&settings).into_iter().map(problem));
     findings.push(check_fencer(&paths));
     findings.extend(check_watchdog(&settings.node.watchdog));
     findings.extend(check_lease_firewall(settings.node.matriarch.lease_firewall, &paths, daemon).await);
@@ -139,7 +140,7 @@ fn check_configuration(path: Option<&Path>) -> Vec<DoctorFinding> {
 fn check_ports(settings: &Settings, daemon: Option<u32>) -> Vec<DoctorFinding> {
     let taken = crate::settings::ports_in_use(&settings.node);
     let server_runs = matches!(process::find(&settings.paths), Ok(FoundProcesses::Running(_)));
-    let is_ours = |key: &str| if key == "restapi.listen" { daemon.is_some() } else { server_runs };
+    let is_ours = |key: &str| if key == "postgresql.listen" { server_runs } else { daemon.is_some() };
     let foreign = taken.iter().filter(|(key, _)| !is_ours(key));
     let mut findings: Vec<DoctorFinding> = foreign
         .map(|(key, address)| {
