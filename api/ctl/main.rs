@@ -17,6 +17,10 @@ use clap::{CommandFactory, FromArgMatches};
 use crate::cli::{CtlArgs, CtlCommand, ListArgs};
 use crate::cluster::ClusterAccess;
 use crate::cluster::settings::CtlSettings;
+use crate::commands::approvals::ApprovalsCommand;
+use crate::commands::backup::BackupCommand;
+use crate::commands::quarantine::QuarantineCommand;
+use crate::commands::store::StoreCommand;
 use crate::output::{OutputFormat, report};
 
 fn main() -> ExitCode {
@@ -52,27 +56,33 @@ fn is_broken_pipe(error: &anyhow::Error) -> bool {
         .is_some_and(|error| error.kind() == std::io::ErrorKind::BrokenPipe)
 }
 
-/// False for a command that may print before it has changed the cluster.
+/// True for a command that changes nothing. Any other one may print before it has done its work.
 fn only_prints(command: &CtlCommand) -> bool {
     use CtlCommand as C;
-    !matches!(
-        command,
-        C::EditConfig { .. }
-            | C::Switchover { .. }
-            | C::Failover { .. }
-            | C::Restart { .. }
-            | C::Reload { .. }
-            | C::Reinit { .. }
-            | C::Pause { .. }
-            | C::Resume { .. }
-            | C::DemoteCluster { .. }
-            | C::PromoteCluster { .. }
-            | C::Flush { .. }
-            | C::Handover { .. }
-            | C::Restore { .. }
-            | C::Remove { .. }
-            | C::Store { verb: commands::store::StoreCommand::Dump { close: true, .. } }
-    )
+    match command {
+        C::List(_)
+        | C::Topology(_)
+        | C::Top { .. }
+        | C::History { .. }
+        | C::Version { .. }
+        | C::Dsn { .. }
+        | C::ConnectionString(_)
+        | C::Haproxy(_)
+        | C::Query(_)
+        | C::ShowConfig { .. }
+        | C::Why(_)
+        | C::Audit(_)
+        | C::HashPassword => true,
+        C::Store { verb } => {
+            matches!(verb, StoreCommand::Members { .. } | StoreCommand::Dump { close: false, .. })
+        }
+        C::Backup { verb } => matches!(verb, BackupCommand::List { .. }),
+        C::Quarantine { verb } => {
+            matches!(verb, QuarantineCommand::List { .. } | QuarantineCommand::Show { .. })
+        }
+        C::Approvals { verb } => matches!(verb, ApprovalsCommand::List { .. }),
+        _ => false,
+    }
 }
 
 fn run(arguments: &CtlArgs) -> anyhow::Result<()> {
@@ -223,5 +233,18 @@ async fn flush(
         "restart" => commands::maintenance::flush_restart(&access, members, role, force).await,
         "switchover" => commands::maintenance::flush_switchover(&access).await,
         other => bail!("{other:?} cannot be flushed: the last word is restart or switchover"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser as _;
+
+    use super::*;
+
+    #[test]
+    fn a_closed_pipe_is_an_error_of_each_command_that_does_work() {
+        let only_prints = |verb| only_prints(&CtlArgs::parse_from(["matriarchctl", "backup", verb]).command);
+        assert_eq!(["list", "run", "verify"].map(only_prints), [true, false, false]);
     }
 }

@@ -30,7 +30,12 @@ impl OpenConnections {
         answered: Answered,
     ) {
         if self.open.len() >= MAX_CONNECTIONS {
-            let idle = self.open.iter().find(|(_, (_, answered))| !answered.load(Ordering::Relaxed));
+            // The newer half may not have had the time for a request yet.
+            let idle = self
+                .open
+                .iter()
+                .take(MAX_CONNECTIONS / 2)
+                .find(|(_, (_, answered))| !answered.load(Ordering::Relaxed));
             let oldest = idle.or_else(|| self.open.first_key_value()).map(|(number, _)| *number);
             if let Some((task, _)) = oldest.and_then(|number| self.open.remove(&number)) {
                 task.abort();
@@ -98,5 +103,14 @@ mod tests {
             open_connections.admit(pending(), Answered::default());
         }
         assert!(open_connections.ended().await);
+    }
+
+    #[tokio::test]
+    async fn a_new_connection_gets_time_for_its_request() {
+        let mut open_connections = OpenConnections::default();
+        for number in 0..MAX_CONNECTIONS + 2 {
+            open_connections.admit(pending(), Answered::new((number < MAX_CONNECTIONS).into()));
+        }
+        assert!(open_connections.open.contains_key(&(MAX_CONNECTIONS as u64 + 1)));
     }
 }

@@ -69,7 +69,8 @@ pub(crate) async fn readiness(current: StatusAndView, uri: Uri) -> HttpResponse 
 
 pub(crate) async fn patroni(State(node): GetState, method: Method, uri: Uri) -> HttpResponse {
     // Without a leader, Patroni's members ask for these positions too, and do not write `?fresh`.
-    let is_election = query(&uri) == "fresh" || node.view().is_none_or(|view| view.leader.is_none());
+    let is_election = query(&uri) == "fresh"
+        || node.view().is_none_or(|view| view.leader.is_none() && view.patroni_members().next().is_some());
     match method {
         Method::GET if is_election => node.refresh_now().await,
         Method::GET => node.refresh().await,

@@ -225,4 +225,14 @@ mod tests {
                 .starts_with("postgresql+psycopg://app@/my%20shop?host=10.0.0.1,fd00::2&port=5432,5433&")
         );
     }
+
+    #[test]
+    fn the_page_has_the_string_of_each_driver() {
+        let page = include_str!("../../../docs/src/operate/connecting.md");
+        let hosts = ["db1", "db2", "db3"].map(|host| (host.to_owned(), 5432));
+        let target = ConnectionTarget { hosts: &hosts, user: None, dbname: "shop" };
+        for text in ClientDriver::value_variants().iter().map(|driver| target.write(*driver)) {
+            assert!(page.contains(&format!("\n{text}\n")), "{text}");
+        }
+    }
 }

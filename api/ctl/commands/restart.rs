@@ -190,7 +190,8 @@ async fn restart_each(
         let done = done?;
         tally.count(done);
         // One replica at a time, so that the others can replace the leader.
-        let must_stream = done && switch_over && !member.is_leader();
+        let never_streams = member.tags.get("nostream").is_some_and(|tag| *tag == true);
+        let must_stream = done && switch_over && !member.is_leader() && !never_streams;
         if must_stream
             && !wait(access, |member_list| member_list.member(name).is_none_or(is_streaming)).await?
         {

@@ -271,6 +271,17 @@ fn a_restart_of_all_leaves_a_primary_for_writes() {
     assert!(done.out.ends_with(end), "{done:?}");
     assert!(matches!(heard.as_slice(), [RestCommand::Restart(_), RestCommand::Handover(_)]), "{heard:?}");
 
+    // The only replica reads the archive, and never streams.
+    let mut cluster = RestCluster::new();
+    let replica =
+        NODE2.replace("streaming", "in archive recovery").replace(r#""dc1""#, r#""dc1","nostream":true"#);
+    cluster.stage.put("members/node2", &replica.replace("127.0.0.1:9", &cluster.served.address.to_string()));
+    let (done, _) = cluster.run(&all, |command| match command {
+        RestCommand::Handover(_) => CommandReply::text(412, "no good candidates have been found"),
+        _ => reply(command),
+    });
+    assert!(done.code == 0 && done.out.ends_with("restart on member node1\n"), "{done:?}");
+
     let mut cluster = RestCluster::new();
     let (done, heard) = cluster.run(&all, |command| match command {
         RestCommand::Handover(_) => CommandReply::text(412, "no good candidates have been found"),

@@ -202,6 +202,9 @@ fn many_idle_clients_do_not_block_new_ones() {
 /// check is still answered, on a new connection and on one that a load balancer keeps.
 #[test]
 fn unfinished_requests_and_garbage_spoil_no_health_check() {
+    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();
     let served = RestFixture::plain();
     let mut kept = BufReader::new(served.connect());
     let mut unfinished = std::collections::VecDeque::new();
@@ -214,7 +217,7 @@ fn unfinished_requests_and_garbage_spoil_no_health_check() {
         let mut garbage = served.connect();
         garbage.write_all(&[0x16, 3, 1, u8::try_from(round % 256).unwrap(), b'\n', 0, 0xff]).unwrap();
         unfinished.push_back(garbage);
-        unfinished.drain(..unfinished.len().saturating_sub(700));
+        unfinished.drain(..unfinished.len().saturating_sub(3000));
         write!(kept.get_mut(), "HEAD /primary HTTP/1.1\r\nHost: x\r\n\r\n").unwrap();
         let mut head = String::new();
         while !head.ends_with("\r\n\r\n") {

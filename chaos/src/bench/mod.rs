@@ -3,6 +3,7 @@
 
 use clap::{Args, ValueEnum};
 
+use crate::cluster::haproxy::HaproxyTimes;
 use crate::cluster::hosts::HostKind;
 use crate::cluster::spec::{HaProgram, StoreSpec};
 use crate::fault::{Fault, FaultTarget, NodeProcess, OperatorAction, Partition, StoreFault};
@@ -39,6 +40,9 @@ pub struct BenchArgs {
     /// Use the default settings of each program, not its fastest ones.
     #[arg(long)]
     defaults: bool,
+    /// The HAProxy file for Patroni. The fast one, which matriarch has, gives Patroni better results.
+    #[arg(long, value_enum, default_value = "fast")]
+    patroni_haproxy: HaproxyTimes,
     /// Only these [default: all]
     #[arg(long, value_enum, value_name = "CASE")]
     case: Vec<BenchCase>,

@@ -53,6 +53,9 @@ pub async fn play(
     taken: &mut Measurements,
 ) -> anyhow::Result<()> {
     let mut spec = Spec::on(args.store, program, 3).with_haproxy().with_hosts(hosts).with_remote_fencing();
+    if program == HaProgram::Patroni {
+        spec.haproxy = Some(args.patroni_haproxy);
+    }
     if args.defaults {
         spec.dcs = json!({});
     }

@@ -1,6 +1,5 @@
 //! HAProxy for a cluster. Port 5432 leads to the primary, port 5433 to the replicas.
-//! The configuration is the usual one for Patroni: it checks `GET /primary` and `GET /replica` on
-//! port 8008.
+//! It checks `GET /primary` and `GET /replica` on port 8008.
 
 use std::fmt::Write as _;
 use std::net::SocketAddr;
@@ -9,6 +8,15 @@ use std::path::{Path, PathBuf};
 use crate::cluster::net::{POSTGRES, READ, REST, Subnet};
 use crate::cluster::process::{self, Launch};
 use crate::cluster::user::RunAs;
+
+/// The timeouts of HAProxy and of its health checks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub enum HaproxyTimes {
+    /// Those of `matriarchctl haproxy`: a check every 100 ms.
+    Fast,
+    /// Those of the example of Patroni: a check every 3 s.
+    Usual,
+}
 
 /// A running HAProxy. The cluster's reaper ends it.
 #[derive(Debug)]
@@ -26,12 +34,19 @@ impl Haproxy {
     ///
     /// # Errors
     /// If the file cannot be written or the program cannot be started.
-    pub fn start(program: &Path, nodes: u8, net: &Subnet, dir: &Path, user: &RunAs) -> anyhow::Result<Self> {
+    pub fn start(
+        program: &Path,
+        times: HaproxyTimes,
+        nodes: u8,
+        net: &Subnet,
+        dir: &Path,
+        user: &RunAs,
+    ) -> anyhow::Result<Self> {
         let own: PathBuf = dir.join("haproxy");
         std::fs::create_dir_all(&own)?;
         user.own(&own)?;
         let file = own.join("haproxy.cfg");
-        std::fs::write(&file, configuration(nodes, net))?;
+        std::fs::write(&file, configuration(times, nodes, net))?;
         let log = own.join("log");
         let args = ["-db".to_owned(), "-f".to_owned(), file.display().to_string()];
         let child = process::spawn(&Launch { program, args: &args, env: &[], dir: &own, log: &log, user })?;
@@ -40,9 +55,12 @@ impl Haproxy {
     }
 }
 
-/// The configuration file. With `inter 100ms` clients notice a failover quickly. Sessions to a
-/// server that is no longer primary are closed.
-fn configuration(nodes: u8, net: &Subnet) -> String {
+/// The configuration file. Sessions to a server that is no longer primary are closed.
+fn configuration(times: HaproxyTimes, nodes: u8, net: &Subnet) -> String {
+    let (connect, check, retries, checks) = match times {
+        HaproxyTimes::Fast => ("2s", "2s", 0, "inter 100ms fall 1 rise 1"),
+        HaproxyTimes::Usual => ("4s", "5s", 2, "inter 3s fall 3 rise 2"),
+    };
     let front = net.address(5);
     let mut servers = String::new();
     for index in 0..nodes {
@@ -51,8 +69,8 @@ fn configuration(nodes: u8, net: &Subnet) -> String {
     }
     format!(
         "global\n    maxconn 200\n\n\
-         defaults\n    mode tcp\n    timeout connect 2s\n    timeout client 1h\n    timeout server 1h\n    \
-         timeout check 2s\n    retries 0\n    source {front}\n    default-server inter 100ms fall 1 rise 1 on-marked-down shutdown-sessions\n\n\
+         defaults\n    mode tcp\n    timeout connect {connect}\n    timeout client 1h\n    timeout server 1h\n    \
+         timeout check {check}\n    retries {retries}\n    source {front}\n    default-server {checks} on-marked-down shutdown-sessions\n\n\
          frontend pg_write\n    bind {front}:{POSTGRES}\n    default_backend pg_primary\n\n\
          backend pg_primary\n    option httpchk GET /primary\n    http-check expect status 200\n{servers}\n\
          frontend pg_read\n    bind {front}:{READ}\n    default_backend pg_replicas\n\n\

@@ -151,8 +151,8 @@ impl Cluster {
         }
         let store = start_store(&spec, &nodes, &net, dir.path(), &user).await?;
         let haproxy = match spec.haproxy {
-            true => Some(Haproxy::start(&tools.haproxy, count, &net, dir.path(), &user)?),
-            false => None,
+            Some(times) => Some(Haproxy::start(&tools.haproxy, times, count, &net, dir.path(), &user)?),
+            None => None,
         };
         if let ClusterStore::Etcd(etcd) = &store {
             etcd.wait_ready(Duration::from_secs(20)).await?;

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use crate::cluster::canary::Canary;
 use crate::cluster::disk::FileSystem;
 use crate::cluster::embedded::bind_address;
+use crate::cluster::haproxy::HaproxyTimes;
 use crate::cluster::hosts::{Host, HostKind};
 use crate::cluster::net::{ETCD, POSTGRES, RAFT, REST, Subnet};
 
@@ -137,8 +138,8 @@ pub struct Spec {
     pub canary: Option<Canary>,
     /// Programs of another build. The nodes run them until they are upgraded.
     pub older: Option<PathBuf>,
-    /// True to start HAProxy.
-    pub haproxy: bool,
+    /// The timeouts of HAProxy, if the cluster has one.
+    pub haproxy: Option<HaproxyTimes>,
     /// The directory of the Postgres programs, if it is not the default.
     pub postgres: Option<PathBuf>,
     /// The `scope`: the cluster's name in the store.
@@ -163,7 +164,7 @@ impl Spec {
             clocks: false,
             canary: None,
             older: None,
-            haproxy: false,
+            haproxy: None,
             postgres: None,
             scope: "demo".to_owned(),
             dcs: program.calm(),
@@ -231,7 +232,7 @@ impl Spec {
     /// Adds HAProxy.
     #[must_use]
     pub fn with_haproxy(mut self) -> Self {
-        self.haproxy = true;
+        self.haproxy = Some(HaproxyTimes::Fast);
         self
     }
 
@@ -240,7 +241,7 @@ impl Spec {
     pub fn all_hosts(&self) -> Vec<Host> {
         let nodes = (0..u8::try_from(self.nodes.len()).unwrap_or(u8::MAX)).map(Host::Node);
         let store = (0..self.etcd).map(Host::Store);
-        let proxy = self.haproxy.then_some(Host::Proxy);
+        let proxy = self.haproxy.map(|_| Host::Proxy);
         nodes.chain(store).chain(proxy).chain([Host::Clients]).collect()
     }
 

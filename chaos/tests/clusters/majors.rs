@@ -55,6 +55,22 @@ async fn postgres_19() {
     tour(19).await;
 }
 
+#[tokio::test]
+async fn a_reload_reads_the_version_of_new_programs() {
+    let cluster = Cluster::healthy(Spec::matriarch(1)).await.unwrap();
+    let node = &cluster.nodes[0];
+    let same = cluster.dir().join("same-version");
+    std::os::unix::fs::symlink(&cluster.tools.postgres, &same).unwrap();
+    let other = (13..=19).filter_map(packages::find_major).find(|other| *other != cluster.tools.postgres);
+    let other = other.map(|other| (other, "or reload again after the upgrade"));
+    for (bin_dir, words) in other.into_iter().chain([(same, "the next start uses PostgreSQL")]) {
+        node.edit(&json!({"postgresql": {"bin_dir": bin_dir}})).unwrap();
+        node.signal(rustix::process::Signal::HUP);
+        cluster.wait_log(node, words, TIMEOUT).await.unwrap();
+    }
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
+}
+
 /// Tests bootstrap, recovery parameters, a failover with pg_rewind, a switchover, and slots that
 /// survive both.
 async fn tour(major: u32) {

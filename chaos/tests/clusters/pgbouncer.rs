@@ -301,11 +301,13 @@ async fn the_program_on_its_host_ends_a_pause_that_no_member_ends() {
     let leader = cluster.roles().await.unwrap().0;
     let program = socket.join("pgbouncer-resume");
     std::fs::write(&program, include_str!("../../../packaging/pgbouncer-resume")).unwrap();
-    let members = cluster.nodes.iter().map(|node| format!("http://{}", node.rest)).collect();
-    for members in [members, vec!["http://127.0.0.1:1".to_owned()]] {
+    let members: Vec<_> = cluster.nodes.iter().map(|node| format!("http://{}", node.rest)).collect();
+    let dead = vec!["http://127.0.0.1:1".to_owned()];
+    // With the last name of a file, the new address cannot be set.
+    for (members, file) in [(&members, "{name}.ini"), (&dead, "{name}.ini"), (&members, "it's missing")] {
         bouncer.console().await.unwrap().run("pause postgres").await.unwrap();
         let mut command = std::process::Command::new("bash");
-        command.arg(&program).arg(&socket).arg("5432").arg(socket.join("{name}.ini")).args(members);
+        command.arg(&program).arg(&socket).arg("5432").arg(socket.join(file)).args(members);
         command.env("PGBOUNCER_PAUSE_LIMIT", "1").current_dir("/");
         chaos::cluster::user::RunAs::choose().unwrap().apply(&mut command);
         let mut running = command.spawn().unwrap();

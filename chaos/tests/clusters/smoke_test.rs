@@ -59,10 +59,13 @@ async fn a_new_primary_that_fails_its_test_gets_no_client() {
     wait_primary(&cluster, new).await;
     cluster.wait_healthy(TIMEOUT).await.unwrap();
 
-    cluster
-        .patch_config(&json!({"matriarch": {"smoke_test": {"command": null, "sql": "select false"}}}))
-        .await
-        .unwrap();
+    // The test can also be in the files of the nodes.
+    cluster.patch_config(&json!({"matriarch": {"smoke_test": null}})).await.unwrap();
+    for node in &cluster.nodes {
+        node.edit(&json!({"matriarch": {"smoke_test": {"sql": "select false"}}})).unwrap();
+        node.signal(rustix::process::Signal::HUP);
+        cluster.wait_log(node, "configuration reloaded", TIMEOUT).await.unwrap();
+    }
     let (code, text) = switch(new, old).await;
     assert!(code == 503 && text.contains("returned false"), "{code} {text}");
     wait_primary(&cluster, new).await;

@@ -11,6 +11,29 @@ def is_complete(listed):
     return "Leader" in listed and "streaming" in listed
 
 
+def start_writer(leader, replica):
+    """Inserts rows in one session through HAProxy. The first error ends it."""
+    states = "echo show stat | socat stdio /run/haproxy/admin.sock"
+    until("the first health check", lambda: leader.run(f"{states} | grep '^write,{replica.name},.*,DOWN,'"))
+    sql(leader, "create table moved (at timestamptz default now())")
+    inserts = "until [ -e /tmp/stop ]; do echo 'insert into moved default values;'; sleep 0.02; done"
+    psql = "PGPASSWORD=secret1 psql -X -v ON_ERROR_STOP=1 -h 127.0.0.1 -p 5000 -U postgres"
+    leader.write("/tmp/writer", f"exec > /tmp/answers 2>&1; {inserts} | {psql}; echo exit $?")
+    leader.run("systemd-run sh /tmp/writer")
+    until("the first answer", lambda: leader.read("/tmp/answers"))
+
+
+def check_writer(leader, replica):
+    """Ends the writer. It must have kept its session, and each confirmed row must be on the replica."""
+    leader.run("touch /tmp/stop")
+    until("the end of the writer", lambda: "exit" in leader.read("/tmp/answers"))
+    *answers, end = leader.read("/tmp/answers").splitlines()
+    assert end == "exit 0" and set(answers) == {"INSERT 0 1"}, answers[-5:]
+    until("each confirmed row", lambda: sql(replica, "select count(*) from moved") == str(len(answers)))
+    gap = sql(leader, "select max(gap) from (select at - lag(at) over (order by at) as gap from moved) as gaps")
+    print(f"to Patroni and back: {len(answers)} rows, no error, longest time without a write {gap}")
+
+
 def run(machine):
     members = n1, n2 = machine.boot(n1=1, n2=2)
     security, moving = Page("operate/security.md"), Page("operate/moving-from-patroni.md")
@@ -59,6 +82,7 @@ def run(machine):
     started = sql(leader, "select pg_postmaster_start_time()")
     leader.run("sed -i '/^defaults/,$d' /etc/haproxy/haproxy.cfg; matriarchctl haproxy >> /etc/haproxy/haproxy.cfg")
     leader.run("systemctl start haproxy")
+    start_writer(leader, replica)
     check_off, check_on = moving.block("disable health")
     play(leader, check_off, fill={"n1": leader.name})
     play(n1, moving.block("matriarchctl pause"))
@@ -77,6 +101,7 @@ def run(machine):
     play(n1, moving.block("matriarchctl list"), "Leader")
     play(n1, moving.block("matriarchctl resume"))
     play(leader, check_on, fill={"n1": leader.name})
+    check_writer(leader, replica)
     assert sql(healthy(members)[0], "select pg_postmaster_start_time()") == started, "Postgres was restarted"
 
     n1.run(f"export ETCDCTL_ENDPOINTS={etcd3['hosts'][0]}")

@@ -1,12 +1,13 @@
 //! The configuration in force on this node, and what Postgres has not taken over yet.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use dcs::Moment;
 use serde_json::Value;
 
-use crate::postgres::parameters::{ParameterCatalog, PendingParameter};
+use crate::postgres::parameters::{self, ParameterCatalog, PendingParameter};
 use crate::settings::source::ConfigSource;
 use crate::settings::{Settings, source};
 
@@ -32,6 +33,8 @@ pub struct Configuration {
     pub reloaded_at: Moment,
     /// Parameters that the installed server knows.
     pub catalog: ParameterCatalog,
+    /// The `postgres` from which the catalog and the version were read.
+    program: PathBuf,
     /// The settings must be checked against the catalog.
     pub unchecked: bool,
     /// When a failed check is tried again.
@@ -52,6 +55,7 @@ impl Configuration {
             // Without the settings of the cluster, this waits until the store has them.
             must_apply: document.is_some(),
             document,
+            program: settings.paths.program("postgres"),
             settings,
             source,
             warnings,
@@ -63,5 +67,27 @@ impl Configuration {
             unchecked: true,
             check_at: Moment::default(),
         }
+    }
+
+    /// Reads the version and the parameters of Postgres again, if a reload has changed `bin_dir`.
+    ///
+    /// # Errors
+    /// If the new programs do not run, or do not fit the data. The old version then stays.
+    pub async fn read_new_programs(&mut self) -> anyhow::Result<()> {
+        let before = &self.settings;
+        let program = before.paths.program("postgres");
+        if program == self.program {
+            return Ok(());
+        }
+        let version = parameters::installed_version(&before.paths).await?;
+        if let Some(mismatch) = parameters::version_mismatch(&before.paths, version) {
+            anyhow::bail!("{mismatch}, or reload again after the upgrade");
+        }
+        self.catalog = ParameterCatalog::read(&before.paths).await?;
+        let postgres = config::MergedSettings::of(&before.node, &before.cluster, version / 10_000);
+        self.settings = Arc::new(Settings { version, postgres, ..Settings::clone(before) });
+        self.program = program;
+        tracing::info!("the next start uses PostgreSQL {}.{}", version / 10_000, version % 10_000);
+        Ok(())
     }
 }

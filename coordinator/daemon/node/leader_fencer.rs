@@ -16,6 +16,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
 use crate::node::Node;
+use crate::os::timer::SuspendTimer;
 use crate::os::url::rest_address;
 
 /// Questions within one `failure_timeout`.
@@ -171,10 +172,10 @@ async fn ask(
 ) {
     let Some(mut sent) = first_nonce() else { return };
     let (mut answered, mut absent_since, mut due) = (sent, None, Moment::now());
-    let mut packet = [0; PACKET + 1];
+    let (mut packet, timer) = ([0; PACKET + 1], SuspendTimer::new());
     while sent - answered < MISSES_TO_RESOLVE {
         let kill = tokio::select! {
-            () = sleep(Moment::now().until(due)) => None,
+            () = timer.at(due) => None,
             () = kill.notified() => absent_since,
             Ok((size, _)) = socket.recv_from(&mut packet) => {
                 let read = packet.get(..size).and_then(|packet| FencerVerdict::decode(packet, asked.epoch, &asked.key));

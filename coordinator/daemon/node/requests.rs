@@ -386,6 +386,11 @@ impl Node {
     /// Removes parameters that the installed server does not know or cannot read, and limits
     /// numbers to the valid range.
     pub(crate) async fn check_parameters(&mut self) {
+        if let Err(error) = self.config.read_new_programs().await
+            && self.decisions.log_limit.allows("programs", &error.to_string(), Moment::now())
+        {
+            tracing::error!("{error:#}");
+        }
         let mut settings = Settings::clone(&self.config.settings);
         let postgres = &mut settings.postgres;
         let everywhere =

@@ -17,10 +17,8 @@ use crate::os::url::rest_address;
 const DAEMON_CONNECTION_TIME: Duration = Duration::from_millis(500);
 /// The same for one to its Postgres, if the daemon does not answer.
 const POSTGRES_CONNECTION_TIME: Duration = Duration::from_secs(5);
-/// Time limit for a new connection, and for the answer of the daemon.
+/// Time limit for a new connection, and for its end.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// The request to the daemon. A frozen one accepts connections, but does not answer.
-const LIVENESS_REQUEST: &[u8] = b"GET /liveness HTTP/1.1\r\nHost: matriarch\r\n\r\n";
 /// Pause after a connection that was closed at once.
 const RECONNECT_DELAY: Duration = Duration::from_millis(5);
 
@@ -38,8 +36,6 @@ pub enum LeaderLoss {
 struct WatchedLeader {
     leader: NodeName,
     rest: (String, u16),
-    /// Empty if the daemon only speaks TLS.
-    request: &'static [u8],
     postgres: (String, u16),
 }
 
@@ -47,6 +43,8 @@ struct WatchedLeader {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ConnectionResult {
     Open,
+    /// The kernel has accepted it, but the process does not react.
+    Frozen,
     Closed,
     Refused,
     Silent,
@@ -89,11 +87,9 @@ fn next_target(
     let Some(leader) = view.leader.as_ref().map(|key| key.name.clone()) else { return last };
     let member = view.members.get(&leader)?;
     let is_other = state.me.as_ref().is_some_and(|(me, _)| *me != leader);
-    let url = member.api_url.as_deref()?;
-    let request = if url.starts_with("http://") { LIVENESS_REQUEST } else { &[] };
-    let rest = rest_address(url)?;
+    let rest = rest_address(member.api_url.as_deref()?)?;
     let postgres = coordinator::address(member.conn_url.as_deref()?)?;
-    is_other.then_some(WatchedLeader { leader, rest, request, postgres })
+    is_other.then_some(WatchedLeader { leader, rest, postgres })
 }
 
 fn set_loss(state: &watch::Sender<PgBouncerState>, loss: Option<LeaderLoss>) {
@@ -105,7 +101,7 @@ async fn follow(target: &WatchedLeader, state: &watch::Sender<PgBouncerState>) {
         let loss = wait_for_loss(target).await;
         set_loss(state, Some(loss));
         while matches!(
-            probe(&target.postgres, &[], DAEMON_CONNECTION_TIME).await,
+            probe(&target.postgres, DAEMON_CONNECTION_TIME).await,
             ConnectionResult::Refused | ConnectionResult::Silent
         ) {
             sleep(DAEMON_CONNECTION_TIME).await;
@@ -118,11 +114,11 @@ async fn follow(target: &WatchedLeader, state: &watch::Sender<PgBouncerState>) {
 /// only the daemon has ended, Postgres takes writes until the end of the lease.
 async fn wait_for_loss(target: &WatchedLeader) -> LeaderLoss {
     loop {
-        if probe(&target.rest, target.request, DAEMON_CONNECTION_TIME).await == ConnectionResult::Open {
+        if probe(&target.rest, DAEMON_CONNECTION_TIME).await == ConnectionResult::Open {
             continue;
         }
-        match probe(&target.postgres, &[], POSTGRES_CONNECTION_TIME).await {
-            ConnectionResult::Open => {}
+        match probe(&target.postgres, POSTGRES_CONNECTION_TIME).await {
+            ConnectionResult::Open | ConnectionResult::Frozen => {}
             ConnectionResult::Closed => sleep(RECONNECT_DELAY).await,
             ConnectionResult::Refused => return LeaderLoss::Refused,
             ConnectionResult::Silent => return LeaderLoss::Silent,
@@ -130,8 +126,9 @@ async fn wait_for_loss(target: &WatchedLeader) -> LeaderLoss {
     }
 }
 
-/// Opens a connection, sends the request if there is one, and waits `hold_time` for the connection to end.
-async fn probe((host, port): &(String, u16), request: &[u8], hold_time: Duration) -> ConnectionResult {
+/// Opens a connection, and waits `hold_time` for its end. Then closes it, and waits until the other side has done so
+/// too. A frozen process accepts connections, but does not close them. This is the same with and without TLS.
+async fn probe((host, port): &(String, u16), hold_time: Duration) -> ConnectionResult {
     let mut stream = match timeout(CONNECT_TIMEOUT, TcpStream::connect((host.as_str(), *port))).await {
         Ok(Ok(stream)) => stream,
         Ok(Err(error)) if error.kind() == std::io::ErrorKind::ConnectionRefused => {
@@ -139,20 +136,19 @@ async fn probe((host, port): &(String, u16), request: &[u8], hold_time: Duration
         }
         Ok(Err(_)) | Err(_) => return ConnectionResult::Silent,
     };
-    let mut answer = [0; 1024];
-    if !request.is_empty() {
-        let exchange = async {
-            stream.write_all(request).await?;
-            stream.read(&mut answer).await
-        };
-        match timeout(CONNECT_TIMEOUT, exchange).await {
-            Ok(Ok(length)) if length > 0 => {}
-            Ok(_) => return ConnectionResult::Closed,
-            Err(_) => return ConnectionResult::Silent,
-        }
+    if is_closed_within(&mut stream, hold_time).await || stream.shutdown().await.is_err() {
+        return ConnectionResult::Closed;
     }
-    let closed = async { while stream.read(&mut answer).await.is_ok_and(|length| length > 0) {} };
-    if timeout(hold_time, closed).await.is_ok() { ConnectionResult::Closed } else { ConnectionResult::Open }
+    if is_closed_within(&mut stream, CONNECT_TIMEOUT).await {
+        ConnectionResult::Open
+    } else {
+        ConnectionResult::Frozen
+    }
+}
+
+async fn is_closed_within(stream: &mut TcpStream, limit: Duration) -> bool {
+    let closed = async { while stream.read(&mut [0; 64]).await.is_ok_and(|length| length > 0) {} };
+    timeout(limit, closed).await.is_ok()
 }
 
 #[cfg(test)]
@@ -169,22 +165,14 @@ mod tests {
         let (rest, postgres) = (open().await, open().await);
         let leader = NodeName::new("n1").unwrap();
         let (rest_address, postgres_address) = (address(&rest), address(&postgres));
-        let target = WatchedLeader {
-            leader,
-            rest: rest_address,
-            request: LIVENESS_REQUEST,
-            postgres: postgres_address,
-        };
+        let target = WatchedLeader { leader, rest: rest_address, postgres: postgres_address };
         assert!(timeout(CONNECT_TIMEOUT * 2, wait_for_loss(&target)).await.is_err(), "Postgres goes on");
         drop(postgres);
         assert_eq!(wait_for_loss(&target).await, LeaderLoss::Refused);
         let mut daemon = tokio::task::JoinSet::new();
         daemon.spawn(async move {
-            let mut open = Vec::new();
             while let Ok((mut connection, _)) = rest.accept().await {
-                // Some clients have gone meanwhile.
-                let _ = connection.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await;
-                open.push(connection);
+                is_closed_within(&mut connection, Duration::from_secs(60)).await;
             }
         });
         assert!(

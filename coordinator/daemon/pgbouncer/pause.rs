@@ -1,6 +1,7 @@
 //! Pauses PgBouncer before the primary is stopped on purpose: open transactions end, and new
 //! statements wait.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use config::{Address, PgBouncerConfig};
@@ -15,8 +16,8 @@ use crate::postgres::PostgresSession;
 const LONG_TRANSACTION: Duration = Duration::from_millis(20);
 /// The pause begins at most this much later because of long transactions.
 const LONGEST_DELAY: Duration = Duration::from_secs(1);
-/// How often the server is asked for long transactions. A client may begin its next one within milliseconds.
-const POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// How often the server is asked for long transactions.
+const POLL_INTERVAL: Duration = Duration::from_millis(4);
 
 /// The stop was refused, because clients kept transactions open (`on_transaction_timeout`).
 #[derive(Debug, thiserror::Error)]
@@ -88,24 +89,53 @@ impl PgBouncers {
     }
 }
 
-/// Returns at a moment without a long transaction, or after [`LONGEST_DELAY`]. Clients work meanwhile. In the
-/// pause, all of them would wait until the last transaction has ended.
+/// Returns when no long transaction is open or all of them will end soon, at the latest after [`LONGEST_DELAY`].
+/// Clients work meanwhile. In the pause, all of them would wait until the last transaction has ended.
 async fn wait_for_long_transactions(session: &PostgresSession) {
-    let query = format!(
-        "SELECT 1 FROM pg_catalog.pg_stat_get_activity(NULL) WHERE backend_type = 'client backend' \
-         AND xact_start < pg_catalog.now() - interval '{} ms' LIMIT 1",
-        LONG_TRANSACTION.as_millis()
-    );
-    let began = Moment::now();
-    let mut has_seen_long = false;
-    while Moment::now().since(began) < LONGEST_DELAY {
-        let Ok(long) = session.simple(&query).await else { return };
-        // At first, a long transaction may have just begun.
-        if long.is_empty() && (has_seen_long || Moment::now().since(began) > LONG_TRANSACTION) {
+    let query = "SELECT pid, (1000 * EXTRACT(epoch FROM pg_catalog.now() - xact_start))::bigint \
+         FROM pg_catalog.pg_stat_get_activity(NULL) WHERE backend_type = 'client backend' AND xact_start IS NOT NULL";
+    let read = |row: &Vec<Option<String>>| match row.as_slice() {
+        [Some(pid), Some(age)] => Some((pid.parse().ok()?, Duration::from_millis(age.parse().ok()?))),
+        _ => None,
+    };
+    let (began, mut long) = (Moment::now(), LongTransactions::default());
+    while let Ok(rows) = session.simple(query).await {
+        let waited = Moment::now().since(began);
+        if waited >= LONGEST_DELAY || long.end_soon(waited, rows.iter().filter_map(read)) {
             return;
         }
-        has_seen_long |= !long.is_empty();
         tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Estimates when the long transactions end. Applications repeat their work, so each one is expected to last as long
+/// as the last one that ended.
+#[derive(Debug, Default)]
+struct LongTransactions {
+    /// The age of each open one, by the process ID of its backend.
+    open: BTreeMap<u32, Duration>,
+    /// The length of the last one that ended.
+    last_length: Option<Duration>,
+    /// When it ended, counted from the beginning of the wait.
+    last_end: Duration,
+}
+
+impl LongTransactions {
+    /// Notes the age of each open transaction. Returns true if this is a good moment for the pause.
+    fn end_soon(&mut self, waited: Duration, ages: impl Iterator<Item = (u32, Duration)>) -> bool {
+        let open: BTreeMap<_, _> = ages.filter(|(_, age)| *age >= LONG_TRANSACTION).collect();
+        let ended = self.open.iter().filter(|(pid, before)| open.get(pid).is_none_or(|age| age < *before));
+        if let Some(length) = ended.map(|(_, age)| *age).max() {
+            (self.last_length, self.last_end) = (Some(length), waited);
+        }
+        self.open = open;
+        // A client may have begun its next long transaction, which still looks like a short one.
+        let are_all_known = waited >= self.last_end + LONG_TRANSACTION * 2;
+        // The longer the wait, the more is accepted: a better moment may never come.
+        let tolerance = LONG_TRANSACTION + waited / 20;
+        let ends_soon =
+            |age: &Duration| self.last_length.is_some_and(|length| length.abs_diff(*age) <= tolerance);
+        are_all_known && self.open.values().all(ends_soon)
     }
 }
 
@@ -171,5 +201,40 @@ async fn pause(consoles: Vec<(Console, String)>, limit: Duration) -> Result<bool
         // An open transaction can refuse the stop, so it counts more than a wrong name.
         Some(error) if in_time => Err(error),
         _ => Ok(in_time),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns when the pause begins. `ages` has the open transactions at a time. All values are milliseconds.
+    fn pause_time(ages: impl Fn(u64) -> Vec<(u32, u64)>) -> Option<u64> {
+        let mut long = LongTransactions::default();
+        (0..1000).step_by(5).find(|now| {
+            let ages = ages(*now).into_iter().map(|(pid, age)| (pid, Duration::from_millis(age)));
+            long.end_soon(Duration::from_millis(*now), ages)
+        })
+    }
+
+    #[test]
+    fn the_pause_begins_shortly_before_repeated_transactions_end() {
+        for length in [100, 300] {
+            for phase in 0..length {
+                let age = |now, client: u32| (now + phase + u64::from(client) * 5) % (length + 10);
+                let open = |now| {
+                    (0..3).map(move |client| (client, age(now, client))).filter(|(_, age)| *age < length)
+                };
+                let begin = pause_time(|now| open(now).collect()).unwrap();
+                assert!(open(begin).all(|(_, age)| age > length * 6 / 10), "{length}, {phase}: {begin}");
+            }
+        }
+    }
+
+    #[test]
+    fn only_long_transactions_delay_the_pause() {
+        assert_eq!(pause_time(|now| vec![(1, now % 15)]), Some(40));
+        assert_eq!(pause_time(|now| if now < 500 { vec![(1, now)] } else { vec![] }), Some(540));
+        assert_eq!(pause_time(|now| vec![(1, now % 100), (2, now + 5000)]), None);
     }
 }

@@ -75,6 +75,7 @@ impl CommandRunner {
             scheduled_at: request.scheduled_at.map(|(_, text)| text),
             reason: None,
         };
+        let has_test = self.has_smoke_test(&view);
         if !self.write(&record, &view).await {
             return CommandReply::text(503, "failed to write failover key into DCS");
         }
@@ -83,10 +84,6 @@ impl CommandRunner {
         }
         let end = tokio::time::Instant::now() + result_timeout(&view) + SMOKE_TEST;
         let reply = self.wait_for_result(&view, &record, action).await;
-        let has_test = view
-            .config
-            .as_ref()
-            .is_some_and(|config| config::Hooks::of_cluster(&config.value).smoke_test.is_some());
         if reply.code != 200 || action != SWITCHOVER || !has_test {
             return reply;
         }
@@ -103,6 +100,13 @@ impl CommandRunner {
             text.extend(pgbouncer::warnings(&self.retries).iter().map(|warning| format!("\n{warning}")));
         }
         reply
+    }
+
+    /// True if the settings of the cluster or the file of this node have a smoke test.
+    fn has_smoke_test(&self, view: &ClusterView) -> bool {
+        let shared = view.config.as_ref().map(|config| config::Hooks::of_cluster(&config.value));
+        let own = self.trial.as_ref().and_then(|trial| Some(trial.source.load().ok()?.node.hooks));
+        shared.into_iter().chain(own).any(|hooks| hooks.smoke_test.is_some())
     }
 
     /// Waits until the new leader has passed or failed its smoke test.
