@@ -84,7 +84,10 @@ impl NewNode {
         }
         put(&mut tree, "restapi.authentication.username", "matriarch");
         let path = |path: &Path| path.display().to_string();
-        put(&mut tree, "postgresql.data_dir", &path(&self.data_dir));
+        let data_dir =
+            crate::read::path(&given, "postgresql.data_dir").unwrap_or_else(|| self.data_dir.clone());
+        let data_dir = path(data_dir.components().as_path());
+        put(&mut tree, "postgresql.data_dir", &data_dir);
         if let Some(dir) = &self.bin_dir {
             put(&mut tree, "postgresql.bin_dir", &path(dir));
         }
@@ -93,7 +96,7 @@ impl NewNode {
             put(&mut tree, "postgresql.parameters.unix_socket_directories", &path(dir));
         } else {
             // The default is the same file for all clusters of this host.
-            put(&mut tree, "postgresql.pgpass", &format!("{}.pgpass", self.data_dir.display()));
+            put(&mut tree, "postgresql.pgpass", &format!("{data_dir}.pgpass"));
         }
         put(&mut tree, "postgresql.authentication.superuser.username", "postgres");
         put(&mut tree, "postgresql.authentication.replication.username", "replicator");
@@ -107,7 +110,7 @@ impl NewNode {
         tree.put("postgresql.pg_hba", list(&rules.collect::<Vec<_>>()));
         let other_store = ["etcd", "etcd3"].iter().any(|store| given.get(store).is_some());
         if !other_store {
-            put(&mut tree, "raft.data_dir", &format!("{}.raft", self.data_dir.display()));
+            put(&mut tree, "raft.data_dir", &format!("{data_dir}.raft"));
             put(&mut tree, "raft.self_addr", &format!("{}:{raft}", self.host));
             if ip.is_none() {
                 // On the host itself, its name may stand for a loopback address.

@@ -105,6 +105,11 @@ fn is_streaming(member: &ListedMember) -> bool {
     member.state == "streaming"
 }
 
+/// True for a replica without the tag `nostream`.
+fn should_stream(member: &ListedMember) -> bool {
+    !member.is_leader() && member.tags.get("nostream").is_none_or(|tag| *tag != true)
+}
+
 /// Waits until `condition` is true for the members. Returns false after [`SWITCHOVER_TIMEOUT`].
 async fn wait(access: &ClusterAccess, condition: impl Fn(&MemberList) -> bool) -> anyhow::Result<bool> {
     let found = access.wait_until(SWITCHOVER_TIMEOUT, |view| condition(&MemberList::from_view(view)));
@@ -120,6 +125,7 @@ async fn hand_over(access: &ClusterAccess, leader: &ListedMember) -> anyhow::Res
     wait(access, |member_list| {
         let may_lead = |member: &ListedMember| !synchronous || member.role.ends_with("_standby");
         member_list.members.iter().any(|member| is_streaming(member) && may_lead(member))
+            || !member_list.members.iter().any(should_stream)
     })
     .await?;
     let body = json!({ "leader": name });
@@ -190,8 +196,7 @@ async fn restart_each(
         let done = done?;
         tally.count(done);
         // One replica at a time, so that the others can replace the leader.
-        let never_streams = member.tags.get("nostream").is_some_and(|tag| *tag == true);
-        let must_stream = done && switch_over && !member.is_leader() && !never_streams;
+        let must_stream = done && switch_over && should_stream(member);
         if must_stream
             && !wait(access, |member_list| member_list.member(name).is_none_or(is_streaming)).await?
         {

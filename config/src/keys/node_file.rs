@@ -186,7 +186,12 @@ pub(super) const KEYS: &[ConfigKey] = &[
         "",
         "Where the other members of the embedded store reach this one.",
     ),
-    key("raft.bind_addr", ValueType::Address, "", "Where the embedded store listens, if not at self_addr."),
+    key(
+        "raft.bind_addr",
+        ValueType::Address,
+        "",
+        "Where the embedded store listens, if not at self_addr. The host * means all addresses.",
+    ),
     key(
         "raft.partner_addrs",
         ValueType::Names,

@@ -129,13 +129,14 @@ impl LongTransactions {
             (self.last_length, self.last_end) = (Some(length), waited);
         }
         self.open = open;
-        // A client may have begun its next long transaction, which still looks like a short one.
-        let are_all_known = waited >= self.last_end + LONG_TRANSACTION * 2;
         // The longer the wait, the more is accepted: a better moment may never come.
         let tolerance = LONG_TRANSACTION + waited / 20;
+        // A client may have begun its next long transaction, which still looks like a short one.
+        let may_miss_one = waited < self.last_end + LONG_TRANSACTION * 2
+            && self.last_length.is_none_or(|length| length > LONG_TRANSACTION + tolerance);
         let ends_soon =
             |age: &Duration| self.last_length.is_some_and(|length| length.abs_diff(*age) <= tolerance);
-        are_all_known && self.open.values().all(ends_soon)
+        !may_miss_one && self.open.values().all(ends_soon)
     }
 }
 
@@ -234,6 +235,7 @@ mod tests {
     #[test]
     fn only_long_transactions_delay_the_pause() {
         assert_eq!(pause_time(|now| vec![(1, now % 15)]), Some(40));
+        assert_eq!(pause_time(|now| vec![(1, now % 30)]), Some(30));
         assert_eq!(pause_time(|now| if now < 500 { vec![(1, now)] } else { vec![] }), Some(540));
         assert_eq!(pause_time(|now| vec![(1, now % 100), (2, now + 5000)]), None);
     }

@@ -75,7 +75,7 @@ impl CommandRunner {
             scheduled_at: request.scheduled_at.map(|(_, text)| text),
             reason: None,
         };
-        let has_test = self.has_smoke_test(&view);
+        let has_test = action == SWITCHOVER && self.has_smoke_test(&view);
         if !self.write(&record, &view).await {
             return CommandReply::text(503, "failed to write failover key into DCS");
         }
@@ -84,7 +84,7 @@ impl CommandRunner {
         }
         let end = tokio::time::Instant::now() + result_timeout(&view) + SMOKE_TEST;
         let reply = self.wait_for_result(&view, &record, action).await;
-        if reply.code != 200 || action != SWITCHOVER || !has_test {
+        if reply.code != 200 || !has_test {
             return reply;
         }
         let unknown = "Switchover status unknown: the smoke test of the new leader has not ended yet, and the old \

@@ -13,6 +13,7 @@ use tokio::task::JoinSet;
 use super::{DoctorFinding, fine, problem, warning};
 use crate::lease::error_chain;
 use crate::node::peers::is_answer_of;
+use crate::os::url::rest_address;
 use crate::postgres::process::{self, FoundProcesses};
 use crate::postgres::query::{PostgresSession, SessionTimeouts};
 use crate::settings::Settings;
@@ -66,7 +67,7 @@ pub(super) async fn check_store(node: &NodeConfig) -> (Option<ClusterView>, Doct
     }
 }
 
-/// Asks every member that has a record. Also tries the configured members of the embedded store, because the record
+/// Asks every member that has a record. Also tries the other members of the embedded store, because the record
 /// of a dead member ends with its lease.
 pub(super) async fn check_members(node: &NodeConfig, view: Option<&ClusterView>) -> Vec<DoctorFinding> {
     let mut requests = JoinSet::new();
@@ -93,7 +94,10 @@ pub(super) async fn check_members(node: &NodeConfig, view: Option<&ClusterView>)
     }
     if let Some(StoreConfig::Raft(raft)) = &node.store {
         let has_names = view.is_some();
-        for address in raft.partner_addrs.clone() {
+        let urls =
+            view.iter().flat_map(|view| view.members.values()).filter_map(|member| member.api_url.as_deref());
+        let asked: Vec<String> = urls.filter_map(rest_address).map(|(host, _)| host).collect();
+        for address in raft.partner_addrs.iter().filter(|address| !asked.contains(&address.host)).cloned() {
             requests.spawn(async move {
                 let opened = TcpStream::connect((address.host.as_str(), address.port));
                 match tokio::time::timeout(TIMEOUT, opened).await {
