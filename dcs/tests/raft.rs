@@ -660,23 +660,25 @@ async fn a_member_can_listen_on_all_addresses() {
     write(&client, 1).await;
 }
 
-/// Prints how long the store takes no write after a crash of its leader.
+/// Prints how long the store takes no write after a crash of its leader. `MATRIARCH_CHAOS_KILLS` is the number of
+/// crashes.
 #[tokio::test]
-#[ignore = "a measurement"]
 async fn elections_are_timed() {
     let mut members = RaftMembers::started(3);
     let mut times = Vec::new();
-    for round in 0..100 {
+    for round in 0..std::env::var("MATRIARCH_CHAOS_KILLS").map_or(2, |count| count.parse().unwrap()) {
         for member in 0..3 {
             write(&members.dcs(member), round).await;
         }
         let leader = members.leader(0).await;
         let crashed = Moment::now();
         members.crash(leader).await;
-        write(&members.dcs((leader + 1) % 3), round).await;
+        write(&members.dcs((leader + 1) % 3), round + 1).await;
         times.push(Moment::now().since(crashed).as_millis());
+        assert_eq!(read(&members.dcs((leader + 2) % 3)).await, Some(Lsn(round + 1)));
         members.start(leader);
     }
     times.sort_unstable();
-    println!("100 elections, ms: median {}, 90th {}, longest {}", times[50], times[89], times[99]);
+    let [median, most, longest] = [50, 90, 100].map(|percent| times[(times.len() - 1) * percent / 100]);
+    println!("{} elections, ms: median {median}, 90th {most}, longest {longest}", times.len());
 }
