@@ -168,7 +168,7 @@ mod tests {
         insta::assert_snapshot!(node().write(std::iter::empty()).unwrap());
     }
 
-    fn loaded(node: NewNode, variables: &[(&str, &str)]) -> crate::LoadedConfig {
+    fn loaded(node: NewNode) -> crate::LoadedConfig {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("n1.yml");
         for (_, name) in PASSWORD_FILES {
@@ -176,13 +176,12 @@ mod tests {
         }
         let node = NewNode { passwords: Some(dir.path().to_owned()), ..node };
         std::fs::write(&file, node.write(std::iter::empty()).unwrap()).unwrap();
-        let variables = variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
-        crate::load(Some(&file), variables).unwrap()
+        crate::load(Some(&file), std::iter::empty()).unwrap()
     }
 
     #[test]
     fn the_file_loads_without_a_warning() {
-        let loaded = loaded(node(), &[]);
+        let loaded = loaded(node());
         assert_eq!(loaded.warnings, Vec::new());
         assert_eq!(loaded.node.postgresql.roles.superuser.password.unwrap().reveal(), "0123456789abcdef");
     }
@@ -215,7 +214,7 @@ mod tests {
         for (host, listen, bind) in
             [("[fd00::1]", "*", None), ("db1", "*", Some("*")), ("10.0.0.1", "0.0.0.0", None)]
         {
-            let node = loaded(NewNode { host: host.to_owned(), ..node() }, &[]).node;
+            let node = loaded(NewNode { host: host.to_owned(), ..node() }).node;
             assert_eq!([&node.restapi.listen.host, &node.postgresql.listen.addresses[0]], [listen; 2]);
             let Some(crate::StoreConfig::Raft(raft)) = node.store else { panic!("another store") };
             assert_eq!(raft.bind_addr.map(|address| address.host).as_deref(), bind);
@@ -225,14 +224,7 @@ mod tests {
     /// Each daemon replaces the whole file.
     #[test]
     fn two_clusters_of_a_host_do_not_share_their_pgpass() {
-        let pgpass =
-            |dir: &str| loaded(NewNode { data_dir: dir.into(), ..node() }, &[]).node.postgresql.pgpass;
+        let pgpass = |dir: &str| loaded(NewNode { data_dir: dir.into(), ..node() }).node.postgresql.pgpass;
         assert_ne!(pgpass("/srv/orders"), pgpass("/srv/shop"));
-    }
-
-    #[test]
-    fn a_variable_takes_precedence_over_a_password_file() {
-        let node = loaded(node(), &[("PATRONI_SUPERUSER_PASSWORD", "other")]).node;
-        assert_eq!(node.postgresql.roles.superuser.password.unwrap().reveal(), "other");
     }
 }

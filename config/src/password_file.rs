@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::problem::{Problem, ValueOrigin};
+use crate::problem::Problem;
 use crate::read;
 use crate::tree::{YamlNode, YamlValue};
 
@@ -43,10 +43,6 @@ fn insert_one(tree: &mut YamlNode, section: &str, credentials: Option<&str>) -> 
     let place = tree.place_of(&key);
     let wrong = |found: String, advice: &str| Problem::error(&place, &key, found, advice);
     if read::text(tree, &password).is_some() {
-        // As for each setting, a variable takes precedence over the file.
-        if matches!(tree.place_of(&password), ValueOrigin::Variable(_)) {
-            return Ok(());
-        }
         return Err(wrong(format!("is there together with {password}"), "remove one of them"));
     }
     let Some(file) = located(file, credentials) else {
