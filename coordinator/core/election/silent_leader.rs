@@ -13,7 +13,7 @@ use dcs::{ClusterView, Epoch, Moment, SyncState, Versioned};
 use crate::decision::Decision;
 use crate::election::better_candidate;
 use crate::election::candidates::own_obstacle;
-use crate::election::other_primary::wait_after_registration;
+use crate::election::other_primary::{immediate_request, wait_after_registration};
 use crate::memory::Memory;
 use crate::observation::{FailsafeVoters, Observation, Peer, PeerReply};
 use crate::peers::{MAX_ANSWER_AGE, ask, without_recent_answer};
@@ -87,10 +87,13 @@ fn record_for_replacement<'a>(
     // Without votes, the old leader may continue for longer than its lease in failsafe mode.
     let failsafe = failsafe::own_promise(seen).is_some()
         || FailsafeVoters::of(view).is_some_and(|voters| !voters.majority);
+    // Only a switchover for later changes nothing in an election. A request without a leader accepts data loss.
+    let is_requested = view.failover.as_ref().is_some_and(|request| request.value.leader.is_none())
+        || immediate_request(seen, view).is_some();
     let cluster_allows = primary::mode(seen) != SynchronousMode::Off
         && seen.store.reachable
         && seen.store.restored.is_none()
-        && view.failover.is_none()
+        && !is_requested
         && view.members.len() >= MIN_MEMBERS
         && view.patroni_members().next().is_none();
     let can_lead = || {

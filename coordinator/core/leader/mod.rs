@@ -120,8 +120,17 @@ fn run(seen: &Observation, mut memory: Memory, epoch: Epoch) -> Decision {
             Decision::wait(seen, memory, Reason::DataDirNotRead)
         }
         (_, Some(_)) => promote::promote(seen, memory, epoch),
-        (_, None) => crash::handle_silent_server(seen, memory),
+        (_, None) => keep_slow_primary(seen, &memory, epoch)
+            .unwrap_or_else(|| crash::handle_silent_server(seen, memory)),
     }
+}
+
+/// Continues failsafe mode for one `ttl` while the primary does not answer. A leader that steps down cannot come back
+/// without the store. After that time, members that have the store must be able to replace it.
+fn keep_slow_primary(seen: &Observation, memory: &Memory, epoch: Epoch) -> Option<Decision> {
+    let silence = seen.now.since(seen.postgres.silent_since?);
+    let is_slow = seen.may_write() && !seen.postgres.frozen && silence < seen.settings.ttl;
+    is_slow.then(|| failsafe::keep_primary(seen, memory, epoch))?
 }
 
 /// Returns until when a primary keeps the lease although this node must not lead. After a restart of
