@@ -199,11 +199,13 @@ async fn inject(
     Ok(impact)
 }
 
-/// Returns how often each error was seen, without the statement that failed.
-fn counted(errors: &[String]) -> BTreeMap<&str, usize> {
+/// Returns how often each error was seen, with the kind of application and without its statement.
+fn counted(errors: &[String]) -> BTreeMap<String, usize> {
     let mut counts = BTreeMap::new();
     for error in errors {
-        *counts.entry(error.rsplit(": ").next().unwrap_or(error)).or_default() += 1;
+        let (kind, cause) =
+            (error.split(' ').next().unwrap_or(error), error.rsplit(": ").next().unwrap_or(error));
+        *counts.entry(format!("{kind}: {cause}")).or_default() += 1;
     }
     counts
 }

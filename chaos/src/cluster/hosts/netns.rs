@@ -39,6 +39,12 @@ pub struct Namespaces {
 /// # Errors
 /// If it does not. The message says why.
 pub async fn works() -> anyhow::Result<()> {
+    // Try it only once. Two tests that try together would use the same name, and one of them would be skipped.
+    static WORKS: tokio::sync::OnceCell<()> = tokio::sync::OnceCell::const_new();
+    WORKS.get_or_try_init(try_namespace).await.copied()
+}
+
+async fn try_namespace() -> anyhow::Result<()> {
     anyhow::ensure!(rustix::process::geteuid().is_root(), "network namespaces need root");
     let missing: Vec<RequiredProgram> =
         [(RequiredProgram::Iproute, "ip"), (RequiredProgram::Nftables, "nft")]
