@@ -10,12 +10,13 @@ use axum::extract::{Request, State};
 use axum::handler::Handler as _;
 use axum::middleware::{Next, from_fn_with_state};
 use axum::routing::{MethodFilter, MethodRouter, any, on};
-use http::Method;
+use dcs::Moment;
+use http::{Method, Uri};
 
 use crate::response::{self, HttpResponse};
 use crate::routes::{self, Endpoint, ROUTES, Route};
 use crate::state::ApiState;
-use crate::{access, get, post};
+use crate::{access, get, health, post};
 
 type RouterState = Arc<ApiState>;
 type Methods = MethodRouter<RouterState>;
@@ -32,6 +33,17 @@ pub(crate) fn router(node: &RouterState) -> Router {
     }
     let table = paths.into_iter().fold(Router::new(), |table, (path, methods)| table.route(path, methods));
     table.fallback(generic).layer(from_fn_with_state(node.clone(), finish)).with_state(node.clone())
+}
+
+/// Creates a router that answers health checks with only their status code, and all other requests with 503.
+pub(crate) fn only_health_checks(node: &RouterState) -> Router {
+    let check = async |State(node): State<RouterState>, method: Method, uri: Uri| {
+        let is_check = method.is_safe() && routes::acting(&Method::GET, uri.path()).is_none();
+        let code =
+            health::check(uri.path(), uri.query().unwrap_or_default(), &node.status.borrow(), Moment::now());
+        response::bare(if is_check { code } else { health::UNAVAILABLE })
+    };
+    Router::new().fallback(check).layer(from_fn_with_state(node.clone(), finish)).with_state(node.clone())
 }
 
 /// Creates the handler of a route, with an access check if it is protected.

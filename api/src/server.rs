@@ -35,7 +35,7 @@ use crate::identity;
 use crate::listen::{is_at, listen};
 use crate::recording::RecentDecisions;
 use crate::response::ResponseHeaders;
-use crate::router::router;
+use crate::router::{only_health_checks, router};
 use crate::state::{ApiPolicy, ApiState, Caller};
 use crate::status::NodeStatus;
 use crate::tls::{self, ServerFiles, TlsError};
@@ -46,6 +46,8 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a failed health check waits after another daemon was replaced.
 const START_GRACE: Duration = Duration::from_secs(5);
+/// How long a server that stops waits for the first request of a connection.
+const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_millis(250);
 /// Timeout for running requests when the server stops.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -253,13 +255,23 @@ impl RestServer {
 
     /// Runs the server until `shutdown` is true or its sender is dropped. Then waits for running
     /// requests.
-    pub async fn run(self, mut shutdown: watch::Receiver<bool>) {
+    pub async fn run(self, shutdown: watch::Receiver<bool>) {
+        let router = router(&self.reload.api_state);
+        self.accept(router, shutdown).await;
+    }
+
+    /// Like [`Self::run`], but answers only health checks. All other requests get 503.
+    pub async fn run_health_checks(self, shutdown: watch::Receiver<bool>) {
+        let router = only_health_checks(&self.reload.api_state);
+        self.accept(router, shutdown).await;
+    }
+
+    async fn accept(self, router: Router, mut shutdown: watch::Receiver<bool>) {
         let Self { listener, reload, mut moved } = self;
         let Ok(mut listener) = TcpListener::from_std(listener) else {
             tracing::error!("the REST server's socket cannot be watched; restart the daemon");
             return;
         };
-        let router = router(&reload.api_state);
         let (mut open_connections, mut failing) = (OpenConnections::default(), false);
         loop {
             tokio::select! {
@@ -364,10 +376,17 @@ where
         .max_buf_size(64 * 1024)
         .serve_connection(TokioIo::new(stream), service);
     let mut connection = std::pin::pin!(connection);
+    let must_close = async {
+        stopped(&mut stop).await;
+        // Wait for the request of a new connection, because HAProxy ends all sessions after one failed check.
+        if !answered.load(Ordering::Relaxed) {
+            tokio::time::sleep(FIRST_REQUEST_TIMEOUT).await;
+        }
+    };
     let ended = tokio::select! {
         biased;
         ended = connection.as_mut() => ended,
-        () = stopped(&mut stop) => {
+        () = must_close => {
             connection.as_mut().graceful_shutdown();
             connection.await
         }

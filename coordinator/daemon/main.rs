@@ -81,6 +81,9 @@ enum DaemonCommand {
         /// /etc/matriarch/matriarch.yml]
         configfile: Option<PathBuf>,
     },
+    /// Internal: answer health checks until the next daemon runs
+    #[command(hide = true)]
+    HealthChecks { lease_end: u64, configfile: Option<PathBuf> },
     /// Print a JSON schema of the configuration, for editors
     Schema,
     /// Check this host: print what the daemon lacks here and how to correct it; changes nothing
@@ -119,6 +122,9 @@ fn main() -> ExitCode {
         }
         Some(DaemonCommand::Doctor { configfile }) => {
             run(commands::doctor::run(config_file(configfile).as_deref()))
+        }
+        Some(DaemonCommand::HealthChecks { lease_end, configfile }) => {
+            run(startup::handover::answer_health_checks(dcs::Moment(lease_end), configfile.as_deref()))
         }
         Some(DaemonCommand::Schema) => {
             println!("{:#}", config::schema());

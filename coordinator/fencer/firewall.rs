@@ -86,6 +86,7 @@ impl Firewall {
         if filter.wanted && !self.installed {
             self.send(FirewallMessage::Test(filter.clone()));
         }
+        self.installed |= !filter.wanted;
         self.filter = Some(filter);
         self.served = None;
     }
@@ -162,7 +163,7 @@ fn open_time(deadline: Deadline, now: Now) -> Duration {
 /// Tests if the rules can be used, for `matriarch doctor`. Returns 0 or the error number (errno).
 pub fn test() -> i32 {
     let table = format!("matriarch/doctor/{}", std::process::id());
-    let filter = FirewallPort { wanted: true, table, port: 5432, addresses: Vec::new() };
+    let filter = FirewallPort { wanted: true, table, port: 5432, addresses: Vec::new(), refuses_new: false };
     let tested = Nftables::open().and_then(|tables| tables.test(&filter));
     tested.map_or_else(|error| error.raw_os_error().unwrap_or(libc::EIO), |()| 0)
 }

@@ -18,6 +18,9 @@
 //!
 //! The second rule turns each packet of Postgres into a TCP reset. So a client that waits for an
 //! answer gets an error at once, and never the confirmation of a commit.
+//!
+//! While the leader is cut off, `from_clients` has one more rule:
+//! `tcp dport 5432 iif != lo tcp flags syn / syn,ack reject with tcp reset`.
 
 use std::io;
 use std::net::IpAddr;
@@ -231,10 +234,15 @@ impl NetlinkBatch {
             let to_server = chain == "from_clients";
             let addresses = filter.addresses.iter().map(|address| match_address(*address, to_server));
             let addresses = if filter.addresses.is_empty() { vec![Vec::new()] } else { addresses.collect() };
-            for mut rule in addresses {
-                rule.extend(match_closed_port(filter.port, to_server));
-                rule.extend(if to_server { reject() } else { reset() });
-                self.add(NEW_RULE, CREATE, &[table.clone(), text(2, chain), nested(4, &rule)]);
+            let mut rules = vec![[match_expired(), if to_server { reject() } else { reset() }].concat()];
+            if to_server && filter.refuses_new {
+                rules.push([match_new_remote_connection(), reject()].concat());
+            }
+            for address in addresses {
+                for rule in &rules {
+                    let rule = [&address[..], &match_port(filter.port, to_server), rule].concat();
+                    self.add(NEW_RULE, CREATE, &[table.clone(), text(2, chain), nested(4, &rule)]);
+                }
             }
         }
     }
@@ -262,18 +270,23 @@ fn match_address(address: IpAddr, to_server: bool) -> Vec<Vec<u8>> {
     vec![meta(15), equals(&[family]), payload(1, offset, length), equals(&bytes)]
 }
 
-/// Matches TCP packets of the port if it is not in the set.
-fn match_closed_port(port: u16, to_server: bool) -> Vec<Vec<u8>> {
+/// Matches TCP packets of the port, and leaves the port in the register.
+fn match_port(port: u16, to_server: bool) -> Vec<Vec<u8>> {
     let offset = if to_server { 2 } else { 0 };
-    // NFT_META_L4PROTO, and the transport header (2). The register still has the port for the lookup.
-    let lookup = [text(1, LEASE), number(2, REGISTER), number(5, 1)];
-    vec![
-        meta(16),
-        equals(&[6]),
-        payload(2, offset, 2),
-        equals(&port.to_be_bytes()),
-        expression("lookup", &lookup),
-    ]
+    // NFT_META_L4PROTO, and the transport header (2).
+    vec![meta(16), equals(&[6]), payload(2, offset, 2), equals(&port.to_be_bytes())]
+}
+
+/// Matches if the port in the register is not in the set.
+fn match_expired() -> Vec<Vec<u8>> {
+    vec![expression("lookup", &[text(1, LEASE), number(2, REGISTER), number(5, 1)])]
+}
+
+/// Matches the first packet of a TCP connection from another host.
+fn match_new_remote_connection() -> Vec<Vec<u8>> {
+    // NFT_META_IIF is not (1) the loopback interface, which has the index 1. SYN is set, and ACK is not.
+    let is_remote = compare(1, &1u32.to_ne_bytes());
+    vec![meta(4), is_remote, payload(2, 12, 2), change_flags([0, 0x12], [0, 0]), equals(&[0, 0x02])]
 }
 
 /// Answers with a TCP reset.
@@ -283,11 +296,14 @@ fn reject() -> Vec<Vec<u8>> {
 
 /// Changes the flags of a TCP packet to RST and ACK, and corrects its checksum.
 fn reset() -> Vec<Vec<u8>> {
-    let (keep, set) = (attribute(1, &[0xff, 0x10]), attribute(1, &[0, 0x04]));
-    let registers = [number(1, REGISTER), number(2, REGISTER), number(3, 2)];
-    let flags = [registers.concat(), nested(4, &[keep]), nested(5, &[set])];
     let write = [number(5, REGISTER), number(2, 2), number(3, 12), number(4, 2), number(6, 1), number(7, 16)];
-    vec![payload(2, 12, 2), expression("bitwise", &flags), expression("payload", &write)]
+    vec![payload(2, 12, 2), change_flags([0xff, 0x10], [0, 0x04]), expression("payload", &write)]
+}
+
+/// Keeps some bits of the two bytes in the register, and sets others.
+fn change_flags(keep: [u8; 2], set: [u8; 2]) -> Vec<u8> {
+    let registers = [number(1, REGISTER), number(2, REGISTER), number(3, 2)].concat();
+    expression("bitwise", &[registers, nested(4, &[attribute(1, &keep)]), nested(5, &[attribute(1, &set)])])
 }
 
 fn meta(key: u32) -> Vec<u8> {
@@ -295,7 +311,12 @@ fn meta(key: u32) -> Vec<u8> {
 }
 
 fn equals(value: &[u8]) -> Vec<u8> {
-    expression("cmp", &[number(1, REGISTER), number(2, 0), nested(3, &[attribute(1, value)])])
+    compare(0, value)
+}
+
+/// Compares the register with a value (`enum nft_cmp_ops`).
+fn compare(operator: u32, value: &[u8]) -> Vec<u8> {
+    expression("cmp", &[number(1, REGISTER), number(2, operator), nested(3, &[attribute(1, value)])])
 }
 
 fn payload(header: u32, offset: u32, length: u32) -> Vec<u8> {

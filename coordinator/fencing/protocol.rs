@@ -141,6 +141,8 @@ pub struct FirewallPort {
     pub port: u16,
     /// The addresses of the server. Empty: all addresses of the host.
     pub addresses: Vec<IpAddr>,
+    /// True while the leader is cut off: new connections from other hosts are refused.
+    pub refuses_new: bool,
 }
 
 /// The state of the lease firewall.
@@ -251,8 +253,10 @@ impl FencerCommand {
                 message.extend(device.as_os_str().as_bytes());
                 message
             }
-            Self::Firewall(FirewallPort { wanted, table, port, addresses }) => {
-                let mut message = message(b'F', &[(*wanted).into(), (*port).into()]);
+            Self::Firewall(FirewallPort { wanted, table, port, addresses, refuses_new }) => {
+                // An older fencer ignores the kind G, and keeps its rules.
+                let kind = if *refuses_new { b'G' } else { b'F' };
+                let mut message = message(kind, &[(*wanted).into(), (*port).into()]);
                 let addresses: Vec<String> = addresses.iter().map(IpAddr::to_string).collect();
                 message.extend(format!("{}\0{table}", addresses.join(",")).as_bytes());
                 message
@@ -302,12 +306,13 @@ impl FencerCommand {
                 let device = PathBuf::from(OsString::from_vec(rest.to_vec()));
                 Some(Self::Watch(Some(WatchdogSettings { device, testing, timeout, limit })))
             }
-            b'F' => {
+            b'F' | b'G' => {
                 let (wanted, port) = (take(&mut rest)? == 1, take(&mut rest)?.try_into().ok()?);
                 let (addresses, table) = std::str::from_utf8(rest).ok()?.split_once('\0')?;
                 let addresses = addresses.split(',').filter(|address| !address.is_empty());
                 let addresses = addresses.map(str::parse).collect::<Result<_, _>>().ok()?;
-                Some(Self::Firewall(FirewallPort { wanted, table: table.to_owned(), port, addresses }))
+                let (table, refuses_new) = (table.to_owned(), *kind == b'G');
+                Some(Self::Firewall(FirewallPort { wanted, table, port, addresses, refuses_new }))
             }
             b'S' => rest.try_into().ok().map(Self::Claim),
             b'P' => Some(Self::RestPort),
@@ -475,12 +480,14 @@ mod tests {
                 table: "matriarch/demo/n1".into(),
                 port: 5432,
                 addresses: vec!["10.0.0.1".parse().unwrap(), "::1".parse().unwrap()],
+                refuses_new: true,
             }),
             FencerCommand::Firewall(FirewallPort {
                 wanted: false,
                 table: "m".into(),
                 port: 1,
                 addresses: Vec::new(),
+                refuses_new: false,
             }),
         ];
         for order in orders {

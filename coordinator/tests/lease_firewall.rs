@@ -113,6 +113,7 @@ impl NamespaceFencer {
             table,
             port: PORT,
             addresses: Vec::new(),
+            refuses_new: false,
         }));
         fencer.hear_until(|report| report.firewall == FirewallState::Usable);
         fencer

@@ -70,12 +70,13 @@ async fn a_leader_is_removed_as_it_was_seen(fixture: StoreFixture) {
     let (key, seen) = (before.leader.unwrap(), before.sync.unwrap());
     let changed = old.write_sync(&record("n3"), Some(first)).await.unwrap();
     let GuardedWrite::Written(second) = changed else { panic!("no other node writes") };
-    assert!(!next.remove_leader(&key, Some(&seen)).await.unwrap(), "the sync record has changed");
+    assert!(!next.remove_leader(&key, Some(&seen), None).await.unwrap(), "the sync record has changed");
     let now = next.load().await.unwrap().sync.unwrap();
     let other = Leader { revision: Revision(key.revision.0 - 1), ..key.clone() };
-    assert!(!next.remove_leader(&other, Some(&now)).await.unwrap(), "another leader key");
-    assert!(!next.remove_leader(&other, None).await.unwrap(), "the key was written again");
-    assert!(next.remove_leader(&key, Some(&now)).await.unwrap());
+    assert!(!next.remove_leader(&other, Some(&now), None).await.unwrap(), "another leader key");
+    assert!(!next.remove_leader(&other, None, None).await.unwrap(), "the key was written again");
+    assert!(!next.remove_leader(&key, Some(&now), Some(first)).await.unwrap(), "other settings");
+    assert!(next.remove_leader(&key, Some(&now), None).await.unwrap());
     let after = next.load().await.unwrap();
     assert_eq!((after.leader, after.sync.unwrap().value), (None, now.value));
     let late = old.write_sync(&record("n2"), Some(second)).await.unwrap();

@@ -276,6 +276,41 @@ async fn a_handed_over_postgres_runs_on() {
     change_ttl(&cluster, cluster.ttl().as_secs()).await.unwrap();
 }
 
+/// HAProxy ends all sessions after one failed check, and the next daemon has time until the lease ends.
+#[tokio::test]
+async fn health_checks_succeed_between_two_daemons_while_the_primary_runs() {
+    let cluster =
+        Cluster::healthy(Spec::new(HaProgram::Matriarch, 1).dcs(&json!({"ttl": 60}))).await.unwrap();
+    let leader = &cluster.nodes[0];
+    let hand_over = async || {
+        assert_eq!(leader.send("POST", "/matriarch/handover", &json!({})).await.unwrap().status, 202);
+        leader.wait_end(LONG).await.unwrap();
+    };
+    let postmaster = leader.postmaster().unwrap();
+    hand_over().await;
+    // This is longer than the fencer keeps the port, and than a status counts as fresh.
+    let end = Moment::now() + Duration::from_secs(6);
+    while Moment::now() < end {
+        for (path, code) in [("/primary", 200), ("/replica", 503), ("/patroni", 503), ("/liveness", 503)] {
+            assert_eq!(leader.code(path).await, code, "{path}\n{}", leader.log());
+        }
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+    leader.start().unwrap();
+    let started = until(LONG, "the next daemon", async || {
+        assert_eq!(leader.code("/primary").await, 200, "{}", leader.log());
+        Ok((leader.code("/patroni").await == 200).then_some(()))
+    });
+    cluster.explain(started.await).unwrap();
+    cluster.wait_healthy(LONG).await.unwrap();
+    assert_eq!(leader.postmaster(), Some(postmaster));
+
+    hand_over().await;
+    chaos::cluster::process::signal(postmaster, Signal::KILL);
+    let failed = async || Ok((leader.code("/primary").await != 200).then_some(()));
+    until(cluster.ttl() / 3, "a failed check before the lease ends", failed).await.unwrap();
+}
+
 /// The data directory of the running leader is emptied. Its server must end, and another node must
 /// lead the same cluster. No new cluster may be created (F144, B54).
 #[tokio::test]

@@ -6,7 +6,7 @@ use std::time::Duration;
 use chaos::cluster::hosts::{HostKind, netns};
 use chaos::cluster::process::signal;
 use chaos::workload::verified::one_writer;
-use chaos::{Cluster, ClusterNode, HaProgram, Spec, Workload};
+use chaos::{Cluster, ClusterNode, HaProgram, Spec, Workload, until};
 use dcs::Moment;
 use rustix::process::Signal;
 use serde_json::json;
@@ -55,6 +55,35 @@ async fn the_kernel_ends_the_lease_of_a_frozen_node() {
     assert!(last < cluster.ttl() + Duration::from_millis(500));
     ended_before_another_began(&records, old);
     one_writer(&records).unwrap();
+}
+
+/// The embedded store renews all leases at its start. So the next daemon still has the leader key, and the rules of
+/// the killed fencer keep it from connecting to its own Postgres.
+#[tokio::test]
+async fn the_next_daemon_opens_the_port_that_the_kernel_has_closed() {
+    if let Err(why) = netns::works().await {
+        return eprintln!("not tested: {why:#}");
+    }
+    let spec = Spec::embedded(1).with_hosts(HostKind::Namespaces);
+    let cluster =
+        Cluster::healthy(spec.local(&json!({"postgresql": {"use_unix_socket": false}}))).await.unwrap();
+    let node = &cluster.nodes[0];
+    let wait_until_open = async |is_open: bool| {
+        let what = if is_open { "an open port" } else { "a closed port" };
+        let found =
+            until(LONG, what, async || Ok((node.sql("select 1").await.is_ok() == is_open).then_some(())));
+        cluster.explain(found.await).unwrap();
+    };
+    for mode in ["automatic", "off"] {
+        let fencer = node.fencer().unwrap();
+        node.kill_coordinator();
+        signal(fencer, Signal::KILL);
+        wait_until_open(false).await;
+        node.edit(&json!({"matriarch": {"lease_firewall": mode}})).unwrap();
+        node.start().unwrap();
+        wait_until_open(true).await;
+        cluster.wait_healthy(LONG).await.unwrap();
+    }
 }
 
 /// Without the permission, a node that requires the firewall does not lead.

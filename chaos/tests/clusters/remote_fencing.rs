@@ -161,6 +161,21 @@ async fn a_daemon_that_is_slow_replaced_or_under_attack_keeps_its_postgres() {
     keeps_postgres("a handover with a short ttl").await;
 }
 
+/// No election could follow the kill. The standbys do not know that yet, because their next renewal is much later.
+#[tokio::test]
+async fn postgres_is_not_killed_while_the_store_does_not_answer() {
+    let cluster = start(Spec::new(HaProgram::Matriarch, 3)).await;
+    let leader = cluster.wait_healthy(LONG).await.unwrap();
+    wait_answering(&cluster, leader).await;
+    let postmaster = leader.postmaster();
+    cluster.store.freeze().unwrap();
+    leader.signal(Signal::STOP);
+    tokio::time::sleep(FAILURE_TIMEOUT * 3).await;
+    assert_eq!(leader.postmaster(), postmaster, "{}", cluster.report());
+    leader.signal(Signal::CONT);
+    cluster.store.thaw();
+}
+
 #[tokio::test]
 async fn a_frozen_or_killed_daemon_is_replaced_long_before_its_lease_ends() {
     let cluster = start(Spec::new(HaProgram::Matriarch, 3)).await;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use chaos::cluster::hosts::{HostKind, netns};
 use chaos::cluster::pgbouncer::{self, PgBouncer};
+use chaos::cluster::sql::SqlSession;
 use chaos::fault::{
     self, Fault, FaultRepair, FaultTarget, FaultedCluster, InjectedFault, Partition, ScheduledFault,
     partition,
@@ -151,19 +152,51 @@ async fn start_in_namespaces() -> Option<FaultedCluster> {
     Some(FaultedCluster::new(start(spec).await.unwrap()))
 }
 
-/// Cuts the leader off from the members and the store, until another one leads. Returns the old leader, the new
-/// one, and the number of the cut.
-async fn replace_leader(faulted: &FaultedCluster) -> (&ClusterNode, &ClusterNode, u32) {
-    let cluster = &faulted.cluster;
-    let old = cluster.roles().await.unwrap().0;
+/// Cuts the leader off from the members and the store, but not from clients. Returns the number of the cut.
+async fn cut_off_leader(faulted: &FaultedCluster) -> u32 {
     let fault = Fault::Partition(Partition::Isolate);
     let cut = ScheduledFault { at_ms: 0, for_ms: 0, on: FaultTarget::Leader, fault };
     let InjectedFault::Hit { undo: FaultRepair::Mend(cut), .. } = fault::inject(faulted, &cut).await.unwrap()
     else {
         panic!("no leader was cut off")
     };
+    cut
+}
+
+/// Cuts the leader off until another one leads. Returns the old leader, the new one, and the number of the cut.
+async fn replace_leader(faulted: &FaultedCluster) -> (&ClusterNode, &ClusterNode, u32) {
+    let cluster = &faulted.cluster;
+    let old = cluster.roles().await.unwrap().0;
+    let cut = cut_off_leader(faulted).await;
     answers(cluster, old, 503).await;
     (old, cluster.explain(cluster.wait_leader(&[&old.name], TIMEOUT).await).unwrap(), cut)
+}
+
+/// The daemons of the standbys are frozen, so the leader is not replaced, as if the whole network were down.
+#[tokio::test]
+async fn a_leader_that_is_cut_off_sends_its_clients_away_and_shows_no_unconfirmed_row() {
+    let Some(faulted) = start_in_namespaces().await else { return };
+    let cluster = &faulted.cluster;
+    let (leader, standbys) = cluster.roles().await.unwrap();
+    leader.sql("create table orders (id int)").await.unwrap();
+    let postmaster = leader.postmaster();
+    let open = async || SqlSession::open(leader.postgres, TIMEOUT).await;
+    let (writer, reader) = (open().await.unwrap(), open().await.unwrap());
+    // With this setting, the backend notices the closed connection. It must go on waiting.
+    writer.rows("set client_connection_check_interval = 10", TIMEOUT).await.unwrap();
+    standbys.iter().for_each(|standby| standby.signal(Signal::STOP));
+    let cut = cut_off_leader(&faulted).await;
+
+    writer.rows("insert into orders values (1)", TIMEOUT).await.unwrap_err();
+    until(TIMEOUT, "a refused connection", async || Ok(open().await.err())).await.unwrap();
+    let rows = reader.rows("select pg_sleep(0.1); select count(*) from orders", TIMEOUT).await;
+    assert_eq!(cluster.explain(rows).unwrap()[1], ["0"]);
+
+    faulted.repair(cut).await.unwrap();
+    standbys.iter().for_each(|standby| standby.signal(Signal::CONT));
+    let writer = until(TIMEOUT, "an accepted connection", async || Ok(open().await.ok())).await.unwrap();
+    cluster.explain(writer.rows("insert into orders values (2)", TIMEOUT).await).unwrap();
+    assert_eq!(leader.postmaster(), postmaster, "Postgres was not restarted");
 }
 
 /// F53: the network comes back before the old lease ends. The old leader reaches the members before the

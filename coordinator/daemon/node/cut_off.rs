@@ -2,9 +2,13 @@
 //! replace it after `failure_timeout`, so `/primary` answers 503 at the same time, and clients leave it.
 //!
 //! Postgres keeps running until the lease ends, because the whole network may be down for only a moment.
-//! Commits that wait are not cancelled: other sessions would then see rows that no standby has.
+//! Clients without a proxy do not see the 503. So new connections are refused, and clients whose commits wait are
+//! disconnected.
 
+use std::collections::BTreeSet;
+use std::convert::Infallible;
 use std::sync::Arc;
+use std::time::Duration;
 
 use api::status::NodeStatus;
 use coordinator::Observation;
@@ -12,9 +16,14 @@ use dcs::{Dcs, Epoch, Moment};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
+use crate::lease::LeaseFlags;
 use crate::node::host_contact::{self, ContactTarget, HostContact, HostPorts};
 use crate::node::publish::Publisher;
 use crate::pgbouncer::PgBouncers;
+use crate::postgres::{PostgresSession, waiting_commits};
+
+/// How often a leader that is cut off looks for commits that wait.
+const DISCONNECT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The leader's connection attempts to the other members.
 pub struct CutOffWatch {
@@ -22,24 +31,32 @@ pub struct CutOffWatch {
     /// The epoch in which this node leads, while the members may replace it.
     epoch: watch::Sender<Option<Epoch>>,
     status: watch::Receiver<Arc<NodeStatus>>,
+    /// The monitoring session of the local server.
+    session: watch::Sender<Option<Arc<PostgresSession>>>,
 }
 
 impl CutOffWatch {
     /// Starts without members. The returned future must run as long as the daemon. It publishes its result
     /// itself, because the main loop may wait for the store at that time.
-    pub fn new(dcs: Dcs, publisher: &Publisher) -> (Self, impl Future<Output = ()> + use<>) {
+    pub fn new(
+        dcs: Dcs,
+        publisher: &Publisher,
+        lease: Arc<LeaseFlags>,
+    ) -> (Self, impl Future<Output = ()> + use<>) {
         let (members, attempts) = HostContact::new();
         let (epoch, leading) = watch::channel(None);
-        let report =
-            CutOffReport { status: publisher.status.clone(), pgbouncers: publisher.pgbouncers.clone() };
+        let session = watch::Sender::new(None);
+        let (status, pgbouncers) = (publisher.status.clone(), publisher.pgbouncers.clone());
+        let report = CutOffReport { status, pgbouncers, lease, session: session.subscribe() };
         let checks = run(leading, members.clone(), dcs, report);
-        (Self { members, epoch, status: publisher.status.subscribe() }, async {
+        (Self { members, epoch, status: publisher.status.subscribe(), session }, async {
             tokio::join!(attempts, checks);
         })
     }
 
     /// Watches the other members while they may replace this node.
-    pub fn update(&self, seen: &Observation) {
+    pub fn update(&self, seen: &Observation, session: Option<Arc<PostgresSession>>) {
+        self.session.send_replace(session);
         if !seen.holds_lease() && self.status.borrow().lease.is_some() {
             // The lease is lost. The 503 must stay until the status shows that too.
             return;
@@ -106,7 +123,10 @@ async fn check_store(epoch: Epoch, members: &mut HostContact, dcs: &Dcs, report:
             }
             report.publish(true);
             // Read again, because a late answer to the first read may be older than the next leader.
-            confirmed().await;
+            tokio::select! {
+                () = confirmed() => {}
+                never = report.turn_clients_away(members) => match never {},
+            }
             report.publish(false);
         }
         sleep(pause).await;
@@ -118,9 +138,31 @@ async fn check_store(epoch: Epoch, members: &mut HostContact, dcs: &Dcs, report:
 struct CutOffReport {
     status: watch::Sender<Arc<NodeStatus>>,
     pgbouncers: PgBouncers,
+    lease: Arc<LeaseFlags>,
+    session: watch::Receiver<Option<Arc<PostgresSession>>>,
 }
 
 impl CutOffReport {
+    /// Makes clients try another server while the members are silent. Standbys that are back must be able to connect.
+    async fn turn_clients_away(&self, members: &mut HostContact) -> Infallible {
+        let (mut disconnected, mut has_warned) = (BTreeSet::new(), false);
+        loop {
+            let is_silent = members.silence().is_some();
+            self.lease.fencer.refuse_new_connections(is_silent);
+            let session = self.session.borrow().clone().filter(|_| is_silent);
+            if let Some(session) = session
+                && let Err(error) = waiting_commits::disconnect(&session, &mut disconnected).await
+                && !std::mem::replace(&mut has_warned, true)
+            {
+                tracing::warn!(
+                    "clients whose commits wait cannot be disconnected ({error}): they wait until their own timeout, or \
+                     until this server stops"
+                );
+            }
+            let _ = timeout(DISCONNECT_INTERVAL, members.changed()).await;
+        }
+    }
+
     /// Sets the result, and logs a change.
     fn publish(&self, is_cut_off: bool) {
         if self.status.borrow().failover.cut_off == is_cut_off {
@@ -128,10 +170,11 @@ impl CutOffReport {
         }
         self.status.send_modify(|status| Arc::make_mut(status).failover.cut_off = is_cut_off);
         self.pgbouncers.note_cut_off(is_cut_off);
+        self.lease.fencer.refuse_new_connections(is_cut_off);
         if is_cut_off {
             tracing::warn!(
                 "this leader reaches neither the store nor a majority of the members, so another member may replace it: \
-                 /primary answers 503; check the network of this host"
+                 /primary answers 503, and clients whose commits wait are disconnected; check the network of this host"
             );
         } else if self.status.borrow().lease.is_some() {
             tracing::info!("this leader is no longer cut off");

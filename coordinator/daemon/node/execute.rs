@@ -24,6 +24,8 @@ const STEPS: &str = "do what it decided";
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// How long a leader waits for one step. A write to the store may still succeed after that.
 const STEP_TIMEOUT: Duration = Duration::from_millis(700);
+/// Time limit for the read that shows that the store works.
+const STORE_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Node {
     /// Runs the steps of one decision.
@@ -83,6 +85,22 @@ impl Node {
         }
     }
 
+    /// Reads the store before this node acts against a leader that still has its key. The watch notices a silent store
+    /// late, and without the store no other member could lead afterwards.
+    fn check_store_before_replacement(&self) -> impl Future<Output = anyhow::Result<()>> + use<> {
+        let has_leader = self.store.watched.borrow().view.as_ref().is_some_and(|view| view.leader.is_some());
+        let dcs = self.store.dcs.clone();
+        async move {
+            if has_leader {
+                // Limit the wait, because the leader may be back after a late answer.
+                tokio::time::timeout(STORE_CHECK_TIMEOUT, dcs.load())
+                    .await
+                    .context("the store does not answer")??;
+            }
+            Ok(())
+        }
+    }
+
     async fn step(&mut self, step: &Step) -> anyhow::Result<()> {
         if !matches!(step, Step::Ask(_) | Step::AskToDetach(_)) {
             tracing::debug!("step: {step}");
@@ -127,8 +145,13 @@ impl Node {
                 self.wakeup.at = Moment::now();
             }
             Step::RemoveLeader { leader, sync } => {
-                if !self.store.dcs.remove_leader(leader, sync.as_ref()).await? {
-                    bail!("the leader key or the sync record has changed: looking again");
+                // Compare the settings too: with newer ones, the leader's commits may not wait for standbys.
+                let config = self.store.watched.borrow().view.as_ref().and_then(|view| view.config.clone());
+                let in_force = &self.config.settings.cluster.document;
+                let is_newer = config.as_ref().is_some_and(|config| config.value != *in_force);
+                let config = config.map(|config| config.revision);
+                if is_newer || !self.store.dcs.remove_leader(leader, sync.as_ref(), config).await? {
+                    bail!("the leader key, the sync record or the settings have changed: looking again");
                 }
                 let why = match sync {
                     Some(_) => "its host does not answer, and enough standbys are here to go on",
@@ -136,7 +159,10 @@ impl Node {
                 };
                 tracing::warn!("deleted the leader key of {}: {why}", leader.name);
             }
-            Step::Fence(_) => self.members.leader_contact.fencer.fence(),
+            Step::Fence(_) => {
+                self.check_store_before_replacement().await?;
+                self.members.leader_contact.fencer.fence();
+            }
             Step::ClaimTimeline(claim) => {
                 if !self.lease.claim(*claim).await? {
                     bail!("another node leads, or has claimed a timeline since: looking again");
@@ -164,7 +190,10 @@ impl Node {
                 self.members.peers.ask(names, detach_request.as_ref());
             }
             Step::RequestPromises(names) => self.request_promises(names),
-            Step::RequestVotes { names, epoch } => self.request_votes(names, *epoch),
+            Step::RequestVotes { names, epoch } => {
+                self.check_store_before_replacement().await?;
+                self.request_votes(names, *epoch);
+            }
             Step::ExtendLease { epoch, sent, span, until } => self.extend_lease(*epoch, *sent, *span, *until),
             Step::ReadLeaderHistory(member) => self.read_leader_history(member)?,
             Step::Follow(upstream) => self.follow(upstream.as_ref()).await?,

@@ -136,6 +136,8 @@ async fn run(
     mut wanted: watch::Receiver<Option<ContactTarget>>,
     silent_since: watch::Sender<Option<Moment>>,
 ) {
+    // Keep the measurement for the next target, because it describes the network.
+    let mut measured = MeasuredSilence::default();
     loop {
         let target = wanted.borrow_and_update().clone();
         silent_since.send_if_modified(|since| since.take().is_some());
@@ -143,7 +145,8 @@ async fn run(
             match &target {
                 Some(target) => {
                     let (found, known) = watch::channel(BTreeMap::new());
-                    tokio::join!(look_up_names(target, &found), watch_hosts(target, &known, &silent_since));
+                    let attempts = watch_hosts(target, &known, &mut measured, &silent_since);
+                    tokio::join!(look_up_names(target, &found), attempts);
                 }
                 None => std::future::pending().await,
             }
@@ -181,12 +184,13 @@ async fn look_up_names(target: &ContactTarget, found: &watch::Sender<BTreeMap<St
 async fn watch_hosts(
     target: &ContactTarget,
     known: &KnownAddresses,
+    measured: &mut MeasuredSilence,
     silent_since: &watch::Sender<Option<Moment>>,
 ) {
     let pause = target.failure_timeout / ATTEMPTS;
     let mut attempts: JoinSet<(Moment, bool)> = JoinSet::new();
     let mut unanswered: VecDeque<Moment> = VecDeque::new();
-    let (mut last_tick, mut measured) = (Moment::now(), MeasuredSilence::default());
+    let mut last_tick = Moment::now();
     let mut ticks = interval(pause);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -276,8 +280,11 @@ async fn accepts((host, port): &HostAndPort, known: &KnownAddresses) -> bool {
     let addresses =
         host.parse().map(|address| vec![address]).ok().or_else(|| known.borrow().get(host).cloned());
     let Some(addresses) = addresses else { return true };
-    for address in addresses {
-        match TcpStream::connect((address, *port)).await.map_err(|error| error.kind()) {
+    // Try all addresses together, because one of them may drop the packets.
+    let mut attempts: JoinSet<_> =
+        addresses.into_iter().map(|address| TcpStream::connect((address, *port))).collect();
+    while let Some(Ok(connected)) = attempts.join_next().await {
+        match connected.map_err(|error| error.kind()) {
             Err(
                 ConnectionAborted | ConnectionRefused | ConnectionReset | HostUnreachable
                 | NetworkUnreachable | TimedOut,
@@ -339,5 +346,18 @@ mod tests {
             _ = known.wait_for(|known| known.contains_key("localhost")) => {}
         }
         assert!(!accepts(&closed("n1.invalid"), &known).await);
+    }
+
+    /// The kernel drops new connections to a listener whose queue is full.
+    #[tokio::test]
+    async fn one_working_address_of_a_host_is_enough() {
+        let working = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = working.local_addr().unwrap().port();
+        let addresses = [2, 1].map(|last| IpAddr::from([127, 0, 0, last]));
+        let full = tokio::net::TcpSocket::new_v4().unwrap();
+        full.bind((addresses[0], port).into()).unwrap();
+        let _full = (full.listen(0).unwrap(), TcpStream::connect((addresses[0], port)).await.unwrap());
+        let (_, known) = watch::channel(BTreeMap::from([("n1".to_owned(), addresses.to_vec())]));
+        assert!(timeout(Duration::from_secs(20), accepts(&("n1".to_owned(), port), &known)).await.unwrap());
     }
 }

@@ -142,7 +142,8 @@ impl Node {
         let mut background = parts.background;
         let (leader_contact, attempts) = LeaderContact::new();
         background.spawn(attempts);
-        let (cut_off, checks) = CutOffWatch::new(parts.store.dcs.clone(), &publisher);
+        let (cut_off, checks) =
+            CutOffWatch::new(parts.store.dcs.clone(), &publisher, Arc::clone(&parts.lease.flags));
         background.spawn(checks);
         background.spawn(publisher.pgbouncers.clone().run(parts.store.watched.clone(), retries.clone()));
         let events = publisher.events.clone();
@@ -235,7 +236,7 @@ impl Node {
         self.begin_due_restart();
         let observation = self.observe().await;
         self.let_fencer_answer(&observation);
-        self.members.cut_off.update(&observation);
+        self.members.cut_off.update(&observation, self.postgres.instance.session());
         let decision = decide(&observation, self.decisions.memory.clone());
         self.jobs.outcome = None;
         let memory = std::mem::replace(&mut self.decisions.memory, decision.memory.clone());

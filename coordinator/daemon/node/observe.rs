@@ -284,9 +284,11 @@ impl Node {
 
     /// Enforces the hard deadline while the server may be writable.
     async fn note_role(&mut self, postgres: &coordinator::Postgres, leading: bool) {
-        // We cannot log in, so the role is unknown. Without `standby.signal` the server is a
-        // primary.
-        let is_unobserved_primary = postgres.locked_out.is_some()
+        // Treat a server without `standby.signal` as a primary if it cannot be asked. A leader must arm its fencer
+        // then, because the deadline and the firewall rules of the daemon before still apply.
+        let is_silent_leader =
+            leading && postgres.process == ProcessState::Postmaster && self.jobs.running().is_none();
+        let is_unobserved_primary = (postgres.locked_out.is_some() || is_silent_leader)
             && self.postgres.instance.disk().last_result().is_some_and(|found| !found.standby_signal);
         let primary =
             postgres.running.as_ref().map_or(is_unobserved_primary, |running| running.standby.is_none());

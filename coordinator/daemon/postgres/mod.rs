@@ -23,6 +23,7 @@ pub mod start_stop;
 pub mod status_query;
 pub mod timeline_switch;
 pub mod unfinished;
+pub mod waiting_commits;
 pub mod waldump;
 
 #[cfg(test)]

@@ -273,6 +273,9 @@ impl CommandRunner {
             self.lease.borrow().held.is_some_and(|held| Moment::now() < held.hard)
                 || (status.postgres.state == PostgresState::Running
                     && status.postgres.role == PostgresRole::Primary)
+                // The primary of the daemon before may still run.
+                || (matches!(status.postgres.state, PostgresState::Unknown | PostgresState::Starting)
+                    && status.failover.fencer.armed)
         };
         match self.promises.give(&request, &view, status.settings.ttl, leads).await {
             Ok(promise) => {

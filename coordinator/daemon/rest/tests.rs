@@ -372,6 +372,11 @@ async fn failsafe_asks_the_role() {
     fixture.lease.send_modify(|lease| lease.held = Some(held));
     assert_eq!(fixture.reply(asked.clone()).await, (500, "Running as a leader".to_owned()));
     fixture.lease.send_modify(|lease| lease.held = None);
+    // The daemon has just started, and the fencer still guards the primary of the daemon before.
+    let mut inherited = NodeStatus::unknown("batman".to_owned(), standby().name);
+    inherited.failover.fencer.armed = true;
+    fixture.member.send_replace(Arc::new(inherited));
+    assert_eq!(fixture.reply(asked.clone()).await, (500, "Running as a leader".to_owned()));
     let leads = NodeStatus {
         postgres: PostgresStatus {
             role: PostgresRole::Primary,

@@ -53,6 +53,8 @@ pub struct LocalConnection {
     pub address: Address,
     /// The listen settings when the server was started.
     listen: Listen,
+    /// The first listen address of the running server, if the settings do not have it.
+    unlisted: Option<String>,
 }
 
 impl LocalConnection {
@@ -62,8 +64,9 @@ impl LocalConnection {
         let (postgresql, running) = (&node.postgresql, PidFile::read(&paths.pid_file()));
         let listen = &postgresql.listen;
         let port = running.as_ref().and_then(|file| file.port).unwrap_or(listen.port);
-        let is_unlisted = |host: &String| host != "*" && !listen.addresses.contains(host);
-        let host = running.as_ref().and_then(|file| file.listen.clone()).filter(is_unlisted);
+        let is_unlisted = |host: &String| !listen.addresses.contains(host);
+        let unlisted = running.as_ref().and_then(|file| file.listen.clone()).filter(is_unlisted);
+        let host = unlisted.clone().filter(|host| host != "*");
         let socket_dir = running.and_then(|file| file.socket_dir).filter(|dir| dir.starts_with('/'));
         let socket = socket_dir.or_else(|| socket_directory(postgres)).filter(|_| postgresql.use_unix_socket);
         let mut address = postgresql.connect_address.clone();
@@ -71,14 +74,12 @@ impl LocalConnection {
             address.port = port;
         }
         let host = socket.or(host).unwrap_or_else(|| listen.local_host().to_owned());
-        Self { host, port, address, listen: listen.clone() }
+        Self { host, port, address, listen: listen.clone(), unlisted }
     }
-}
 
-impl LocalConnection {
     /// The listen addresses and the port of the server.
-    pub fn listens(&self) -> (&[String], u16) {
-        (&self.listen.addresses, self.port)
+    pub fn listens(&self) -> (Vec<String>, u16) {
+        (self.listen.addresses.iter().chain(&self.unlisted).cloned().collect(), self.port)
     }
 }
 

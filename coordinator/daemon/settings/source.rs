@@ -30,6 +30,11 @@ impl ConfigSource {
         }
     }
 
+    /// The file or directory. `None` if only the environment configures the node.
+    pub fn path(&self) -> Option<&Path> {
+        self.path.as_deref()
+    }
+
     /// Loads the configuration.
     ///
     /// # Errors

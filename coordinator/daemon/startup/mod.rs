@@ -2,6 +2,7 @@
 
 pub(crate) mod data_dir_lock;
 mod early_rest;
+pub(crate) mod handover;
 pub(crate) mod pid1;
 pub(crate) mod wait_for_store;
 
@@ -16,7 +17,7 @@ use api::client::{CallError, RestClient};
 use api::command::PendingCommand;
 use api::recording::{FORMAT, RecentDecisions, RecordingHeader};
 use api::server::{RestServer, ServerInputs};
-use api::status::{NodeStatus, StoreStatus};
+use api::status::NodeStatus;
 use config::{ClusterConfig, LoadedConfig, NodeConfig};
 use dcs::{ClusterKeys, ClusterView, Dcs, Timeline, WatchedView};
 use fencing::test_faults;
@@ -93,7 +94,9 @@ async fn run_daemon(loaded: LoadedConfig, source: ConfigSource) -> anyhow::Resul
     let _lock = data_dir_lock::lock(&paths)?;
     data_dir_lock::clean_up(&paths, &node.matriarch.quarantine_dir, &node.name).await?;
     let launch = FencerLaunch::new(&paths).context("finding the folder of this program")?;
-    let rest_port = run_blocking(move || Ok(rest_port::inherited_listener(&launch))).await?;
+    // Ask both, because both must know that the next daemon is there.
+    let rest_port = move || Ok(rest_port::inherited_listener(&launch).or(handover::take_port(&launch)));
+    let rest_port = run_blocking(rest_port).await?;
 
     let (cached, _) = ClusterConfig::from_document(&source::cached_document(&paths).unwrap_or_default());
     let is_new = crate::node::takeover::is_new(&paths, &node.scope);
@@ -208,7 +211,8 @@ async fn with_store(mut checks: StartupChecks, retries: Retries) -> anyhow::Resu
         retries: retries.clone(),
     };
     background.spawn(secret_task.run());
-    let flags = Arc::clone(&lease.flags);
+    let (flags, last_status) = (Arc::clone(&lease.flags), status.subscribe());
+    let config_path = source.path().map(Path::to_owned);
     let parts = NodeParts {
         config: Configuration::new(settings, source, catalog, warnings),
         store: StoreAccess::new(dcs, seen, connection),
@@ -224,7 +228,11 @@ async fn with_store(mut checks: StartupChecks, retries: Retries) -> anyhow::Resu
         retries,
         is_new,
     };
-    let code = run_node(Node::new(parts), flags, paths).await;
+    let code = run_node(Node::new(parts), &flags, paths).await;
+    if let Some(port) = flags.fencer.kept_rest_port().filter(|_| code == 0) {
+        let last_status = last_status.borrow().clone();
+        handover::leave_health_checks(port, &last_status, config_path.as_deref()).await;
+    }
     end.send_replace(true);
     // Wait for open answers, at most [`EXIT_TIMEOUT`].
     let _ = tokio::time::timeout(EXIT_TIMEOUT, tokio::task::spawn_blocking(move || serving.join())).await;
@@ -329,8 +337,9 @@ impl RestParts<'_> {
             paths,
             known_timeline,
         } = self;
-        let unknown = NodeStatus::unknown(node.scope.clone(), node.name.clone());
-        let unknown = NodeStatus { store: StoreStatus { known_timeline, ..unknown.store }, ..unknown };
+        let mut unknown = NodeStatus::unknown(node.scope.clone(), node.name.clone());
+        (unknown.store.known_timeline, unknown.failover.fencer) =
+            (known_timeline, lease.flags.fencer.status());
         let (status, status_seen) = watch::channel(Arc::new(unknown));
         let (to_commands, commands_inbox) = mpsc::channel(64);
         let (to_node, inbox) = mpsc::channel(64);
@@ -378,7 +387,7 @@ impl RestParts<'_> {
 
 /// Runs the node. If it panics, stops a writable Postgres, because the node cannot step down in
 /// time (F28).
-async fn run_node(node: Node, flags: Arc<LeaseFlags>, paths: Paths) -> i32 {
+async fn run_node(node: Node, flags: &LeaseFlags, paths: Paths) -> i32 {
     let mut running = JoinSet::new();
     running.spawn(node.run());
     match running.join_next().await {

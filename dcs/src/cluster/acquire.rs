@@ -60,7 +60,7 @@ impl Dcs {
 
     /// Deletes the leader key of another node before its lease ends, and writes `sync` again if it
     /// is given. The old leader can then no longer change that record. Guard: the records are exactly
-    /// those that we saw. Returns `false` otherwise.
+    /// those that we saw, and so is the revision of `config`, if it is given. Returns `false` otherwise.
     ///
     /// # Errors
     /// [`StoreError::Unknown`] if the result is unknown: read the records before you try again.
@@ -68,6 +68,7 @@ impl Dcs {
         &self,
         leader: &Leader,
         sync: Option<&Versioned<SyncState>>,
+        config: Option<crate::Revision>,
     ) -> Result<bool, StoreError> {
         let (key, sync_key) = (self.path(&RecordKey::Leader), self.path(&RecordKey::Sync));
         let mut txn = Txn {
@@ -79,6 +80,7 @@ impl Dcs {
             then: vec![Write::Delete(key)],
             read: None,
         };
+        txn.when.extend(config.map(|seen| Condition::Modified(self.path(&RecordKey::Config), seen.0)));
         if let Some(sync) = sync {
             txn.when.push(Condition::Modified(sync_key.clone(), sync.revision.0));
             txn.then.push(Write::Put { key: sync_key, value: json::sync_text(&sync.value), lease: 0 });

@@ -36,7 +36,8 @@ pub fn wanted(settings: &Settings) -> WantedFirewall {
         wanted: mode != LeaseFirewall::Off,
         table: table(&node.scope, node.name.as_str()),
         port,
-        addresses: addresses(listen),
+        addresses: addresses(&listen),
+        refuses_new: false,
     };
     WantedFirewall { filter, required: mode == LeaseFirewall::Required }
 }
@@ -72,12 +73,22 @@ fn addresses(listen: &[String]) -> Vec<IpAddr> {
 
 impl FencerClient {
     /// Sets the port that the fencer protects while it is armed.
-    pub fn set_firewall(&self, wanted: WantedFirewall) {
+    pub fn set_firewall(&self, mut wanted: WantedFirewall) {
         let mut state = self.state();
+        wanted.filter.refuses_new = state.firewall.as_ref().is_some_and(|before| before.filter.refuses_new);
         let failed = matches!(self.firewall(), FirewallState::Failed(_));
         let retest = wanted.required && failed && Moment::now().since(state.tested) >= RETEST_INTERVAL;
         if retest || state.firewall.as_ref() != Some(&wanted) {
             state.firewall = Some(wanted);
+            state.send_firewall();
+        }
+    }
+
+    /// Lets the firewall refuse new connections from other hosts, or accept them again.
+    pub fn refuse_new_connections(&self, refuses: bool) {
+        let mut state = self.state();
+        let Some(wanted) = &mut state.firewall else { return };
+        if std::mem::replace(&mut wanted.filter.refuses_new, refuses) != refuses {
             state.send_firewall();
         }
     }
@@ -182,6 +193,25 @@ mod tests {
         assert_eq!(of(&["10.0.0.1", "localhost"]).len(), 3);
         for all in [&["*"][..], &["10.0.0.1", "0.0.0.0"], &["::"], &["db1.example"]] {
             assert_eq!(of(all), Vec::<IpAddr>::new(), "{all:?}");
+        }
+    }
+
+    #[test]
+    fn a_server_that_still_listens_on_its_old_address_is_protected() {
+        let dir = tempfile::tempdir().unwrap();
+        let (data, file) = (dir.path().display(), dir.path().join("n1.yml"));
+        let text = format!(
+            "scope: demo\nname: n1\nrestapi: {{listen: '10.0.0.2:8008', connect_address: '10.0.0.2:8008'}}\n\
+             etcd3: {{host: '10.0.0.9:2379'}}\npostgresql: {{listen: '10.0.0.2:5432', connect_address: '10.0.0.2:5432', \
+             data_dir: '{data}', authentication: {{superuser: {{username: a}}, replication: {{username: b}}}}}}\n"
+        );
+        std::fs::write(&file, text).unwrap();
+        for (running, count) in [("10.0.0.2", 1), ("10.0.0.1", 2), ("*", 0)] {
+            let lines = format!("1\n{data}\n1\n5432\n/tmp\n{running}\n1 1\nready\n");
+            std::fs::write(dir.path().join("postmaster.pid"), lines).unwrap();
+            let node = config::load(Some(&file), std::iter::empty()).unwrap().node;
+            let settings = Settings::new(node.into(), config::ClusterConfig::default().into(), 0);
+            assert_eq!(wanted(&settings).filter.addresses.len(), count, "{running}");
         }
     }
 }

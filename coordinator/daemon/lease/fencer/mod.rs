@@ -179,6 +179,11 @@ impl FencerClient {
         state.send_rest_port();
     }
 
+    /// Returns the port of the REST server, if it is kept for a next daemon.
+    pub fn kept_rest_port(&self) -> Option<OwnedFd> {
+        self.state().rest_port.as_ref()?.try_clone().ok()
+    }
+
     /// Waits until the fencer confirms that it is armed since the order `number`.
     ///
     /// # Errors

@@ -6,7 +6,7 @@
 use std::io;
 use std::os::fd::OwnedFd;
 
-use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
+use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, Signal, pidfd_getfd, pidfd_open, pidfd_send_signal};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
@@ -44,6 +44,11 @@ impl Pidfd {
     /// A copy of the file descriptor, for another process.
     pub fn handle(&self) -> io::Result<OwnedFd> {
         self.0.get_ref().try_clone()
+    }
+
+    /// Returns a copy of a file descriptor of this process. It needs the same permission as a debugger.
+    pub fn copy_descriptor(&self, number: i32) -> io::Result<OwnedFd> {
+        Ok(pidfd_getfd(self.0.get_ref(), number, PidfdGetfdFlags::empty())?)
     }
 
     /// Sends a signal to this process. Returns `NotFound` if it has ended and was reaped.

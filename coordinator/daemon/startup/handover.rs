@@ -1,0 +1,128 @@
+//! Answers the health checks of a primary between two daemons (`matriarchctl handover`). The next daemon has time until
+//! the lease ends, but HAProxy ends all sessions if one check gets no answer within 2 s.
+//!
+//! The old daemon leaves the process `matriarch health-checks` behind. That process ends when the next daemon takes
+//! the port, when the postmaster ends, or with the lease.
+
+use std::fs::File;
+use std::io::{self, Write as _};
+use std::net::TcpListener;
+use std::os::fd::{AsFd as _, AsRawFd as _, OwnedFd};
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, bail};
+use api::health;
+use api::recording::RecentDecisions;
+use api::server::{RestServer, ServerInputs, ServerSettings};
+use api::status::{LeaseStatus, NodeStatus};
+use dcs::{Epoch, Moment, WatchedView};
+use rustix::event::Timespec;
+use tokio::io::AsyncReadExt as _;
+use tokio::net::UnixListener;
+use tokio::sync::{mpsc, watch};
+use tokio::time::{sleep, timeout};
+
+use crate::lease::fencer::{FencerLaunch, rest_port};
+use crate::postgres::{FoundProcesses, files, process};
+use crate::settings;
+use crate::settings::source::ConfigSource;
+
+/// How long the old daemon waits until the process has read the configuration.
+const START_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the next daemon waits for the port.
+const PORT_TIMEOUT: Timespec = Timespec { tv_sec: 2, tv_nsec: 0 };
+/// How often the process checks the postmaster and the lease.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Starts the process in the old daemon, if `/primary` succeeds now. Not in a pause, because Patroni may then need
+/// the port.
+pub async fn leave_health_checks(port: OwnedFd, status: &NodeStatus, config: Option<&Path>) {
+    let is_primary = health::check("/primary", "", status, Moment::now()) == health::OK;
+    let Some(lease) = status.lease.filter(|_| is_primary && !status.settings.pause) else { return };
+    let started = async {
+        // Run this version, because an upgrade has replaced the program's file.
+        let mut command = tokio::process::Command::new("/proc/self/exe");
+        command.arg0("matriarch").args(["health-checks", &lease.until.0.to_string()]).args(config);
+        let mut child = command.stdin(port).stdout(Stdio::piped()).process_group(0).spawn()?;
+        // Wait for it, because systemd removes the credentials of the service when this daemon ends.
+        timeout(START_TIMEOUT, child.stdout.take().context("it has no output")?.read_u8()).await??;
+        anyhow::Ok(())
+    };
+    if let Err(error) = started.await {
+        tracing::warn!(
+            "the process for health checks did not start ({error}): start the next daemon within 2 s, or HAProxy ends \
+             its sessions"
+        );
+    }
+}
+
+/// Runs the process. Its standard input is the port of the REST server.
+///
+/// # Errors
+/// If the configuration cannot be used, or Postgres does not run.
+pub async fn answer_health_checks(lease_end: Moment, config: Option<&Path>) -> anyhow::Result<i32> {
+    let node = ConfigSource::new(config).load().map_err(|problems| anyhow::anyhow!("{problems}"))?.node;
+    let paths = settings::paths(&node);
+    let port = io::stdin().as_fd().try_clone_to_owned()?;
+    let listener = TcpListener::from(port.try_clone()?);
+    listener.local_addr().context("only the daemon starts this command")?;
+    let FoundProcesses::Running(postmaster) = process::find(&paths)? else { bail!("Postgres does not run") };
+    let (_folder, socket) = socket_path(&FencerLaunch::new(&paths)?)?;
+    files::remove(&socket)?;
+    let next_daemon = UnixListener::bind(&socket)?;
+
+    let lease = Some(LeaseStatus { epoch: Epoch::default(), until: lease_end });
+    let status =
+        watch::Sender::new(Arc::new(NodeStatus { lease, ..NodeStatus::unknown(node.scope, node.name) }));
+    let inputs = ServerInputs {
+        status: status.subscribe(),
+        seen: watch::channel(WatchedView::default()).1,
+        node: mpsc::channel(1).0,
+        refresh: None,
+        recent_decisions: RecentDecisions::default(),
+    };
+    let server = RestServer::resume(&ServerSettings::from(&node.restapi), inputs, listener)?;
+    // Ignore an error: the old daemon may have stopped waiting.
+    let _ = writeln!(io::stdout(), "ready");
+
+    let (end, ended) = watch::channel(false);
+    let until_lease_ends = async {
+        while Moment::now() < lease_end {
+            status.send_modify(|status| {
+                let postgres = &mut Arc::make_mut(status).postgres;
+                (postgres.writable, postgres.checked_at) = (!postmaster.is_frozen(), Moment::now());
+            });
+            sleep(CHECK_INTERVAL).await;
+        }
+    };
+    let watched = async {
+        tokio::select! {
+            () = until_lease_ends => {}
+            () = postmaster.exited() => {}
+            Ok((connection, _)) = next_daemon.accept() => if let Ok(connection) = connection.into_std() {
+                rest_port::pass_on(&connection.into(), &port);
+            },
+        }
+        end.send_replace(true);
+    };
+    tokio::join!(watched, server.run_health_checks(ended));
+    Ok(0)
+}
+
+/// Takes the port in the next daemon, which ends the process. `None` if the process does not run.
+pub fn take_port(launch: &FencerLaunch) -> Option<TcpListener> {
+    let (_folder, socket) = socket_path(launch).ok()?;
+    rest_port::receive(&UnixStream::connect(socket).ok()?.into(), PORT_TIMEOUT).ok()?
+}
+
+/// Returns the path of the process's Unix socket, in the private folder of the fencer. Such a path can have only 107
+/// bytes, so it goes through the open folder.
+fn socket_path(launch: &FencerLaunch) -> io::Result<(File, PathBuf)> {
+    let folder = File::open(&launch.folder)?;
+    let path = format!("/proc/self/fd/{}/health-checks", folder.as_raw_fd());
+    Ok((folder, path.into()))
+}
