@@ -110,12 +110,17 @@ jobs:
             target
           key: test-${{ runner.os }}-${{ hashFiles('Cargo.lock') }}
       - run: cargo install --locked cargo-deb cargo-generate-rpm
+      - name: The packages of the commit before
+        run: |
+          git fetch --deepen 1 origin "$GITHUB_SHA" && git checkout -q HEAD~1
+          packaging/build dev && mv target/packages "$RUNNER_TEMP/before"
+          git checkout -q "$GITHUB_SHA"
       - run: packaging/build dev
       - run: sudo apt-get update && sudo apt-get install -y postgresql
       # Its empty cluster takes the port and the socket.
       - run: sudo systemctl stop postgresql
-      - run: sudo packaging/test target/packages/*.deb
-      - run: sudo apt-get install -y rpm && sudo packaging/test target/packages/*.rpm
+      - run: sudo packaging/test "$RUNNER_TEMP"/before/*.deb target/packages/*.deb
+      - run: sudo apt-get install -y rpm && sudo packaging/test "$RUNNER_TEMP"/before/*.rpm target/packages/*.rpm
 
   style:
     runs-on: ubuntu-latest

@@ -57,7 +57,7 @@ pub fn run(asked: &SimArgs) -> anyhow::Result<()> {
         let missed = catalogue::missed(&tally.marks).len() + reasons::missed(&tally.shown).len();
         anyhow::ensure!(
             missed == 0 || asked.seeds < ENOUGH,
-            "{missed} rows and reasons were not met in as many lives: nothing is known of them"
+            "{missed} rows and reasons were not met in as many seeds: nothing is known of them"
         );
         return Ok(());
     };
@@ -69,7 +69,7 @@ pub fn run(asked: &SimArgs) -> anyhow::Result<()> {
         "\nseed {seed}: {}\nthe shortest schedule found that shows it (cargo sim --seed {seed} --schedule FILE):\n{schedule}",
         why.join("; ")
     );
-    anyhow::bail!("{} of {} lives broke an invariant", tally.failed.len(), tally.lives)
+    anyhow::bail!("{} of {} seeds broke an invariant", tally.failed.len(), tally.lives)
 }
 
 /// Returns a message without names and numbers, to compare the failures of two scripts.
@@ -80,8 +80,9 @@ fn summary(sentence: &str) -> String {
 
 fn print_result(tally: &parallel::SimTotals) {
     println!(
-        "{} lives, each played twice with the same result: {:.1} cluster-hours under faults and load, {:.0} in each minute of one core",
+        "{} seeds, one in {} of them run twice: {:.1} cluster-hours under faults and load, {:.0} in each minute of one core",
         tally.lives,
+        run::REPEAT_INTERVAL,
         tally.lived.as_secs_f64() / 3600.0,
         tally.rate(),
     );

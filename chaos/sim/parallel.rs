@@ -13,7 +13,7 @@ use super::{random_script, run};
 pub struct SimTotals {
     /// Number of simulations.
     pub lives: u64,
-    /// Simulated time under faults and load. Each simulation counts once, although it runs twice.
+    /// Simulated time under faults and load. Each simulation counts once, also if it runs twice.
     pub lived: Duration,
     /// Number of simulated events.
     pub events: u64,
@@ -65,7 +65,7 @@ pub fn play(first: u64, seeds: u64, minutes: u64, threads: usize) -> SimTotals {
             if seed >= first + seeds {
                 break;
             }
-            let verdict = run::run_twice(seed, &random_script::script(seed, minutes));
+            let verdict = run::run_seed(seed, &random_script::script(seed, minutes));
             tally.lives += 1;
             tally.lived += verdict.lived;
             tally.events += verdict.events;

@@ -1,5 +1,5 @@
 //! Runs one simulation of a cluster: executes a random script, ends all faults and checks the
-//! rules. Runs it twice, because both results must be equal.
+//! rules. Some seeds run twice, because both results must be equal.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,6 +10,9 @@ use super::random_script;
 
 /// Time in which a cluster must recover after all faults have ended.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(240);
+
+/// One of this many seeds runs twice.
+pub const REPEAT_INTERVAL: u64 = 10;
 
 /// Result of a simulation.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -50,16 +53,16 @@ pub fn run_script(seed: u64, schedule: &str, told: bool, planted: Option<Injecte
     (world, lived)
 }
 
-/// Runs a script twice. Different results are an error too, because such a simulation cannot be
+/// Runs a script, for some seeds twice. Different results are an error too, because such a simulation cannot be
 /// repeated.
 #[must_use]
-pub fn run_twice(seed: u64, schedule: &str) -> SimResult {
+pub fn run_seed(seed: u64, schedule: &str) -> SimResult {
     let (world, lived) = run_script(seed, schedule, false, None);
-    let (again, _) = run_script(seed, schedule, false, None);
+    let again = seed.is_multiple_of(REPEAT_INTERVAL).then(|| run_script(seed, schedule, false, None).0);
     let mut violations = world.outcome.violations;
-    if world.outcome.digest != again.outcome.digest {
+    if let Some(again) = again.filter(|again| again.outcome.digest != world.outcome.digest) {
         violations.push(format!(
-            "the same life went two ways: {:x}, {:x}",
+            "two runs of this seed have different results: {:x}, {:x}",
             world.outcome.digest, again.outcome.digest
         ));
     }

@@ -6,14 +6,17 @@
 mod packages;
 
 use std::io;
+use std::net::TcpListener;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode};
+use std::process::{Command, ExitCode, Stdio};
 
 use packages::RequiredProgram;
 
 /// The space that the build and the demo take, in MB.
 const SPACE: u64 = 3000;
+/// The ports of Postgres, HAProxy, the REST API and the two stores.
+const PORTS: [u16; 5] = [5432, 5433, 8008, 2222, 2379];
 /// The programs that the demo runs.
 const PROGRAMS: [&str; 5] =
     ["matriarch", "matriarchctl", "matriarch-fencer", "matriarch-guard", "matriarch-chaos"];
@@ -27,7 +30,7 @@ fn main() -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// Checks the space, installs missing programs and loads the libraries.
+/// Checks the space, the ports and the C compiler, installs missing programs and loads the libraries.
 fn ready() -> io::Result<()> {
     let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let target = std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| workspace.join("target"), PathBuf::from);
@@ -40,6 +43,10 @@ fn ready() -> io::Result<()> {
                 dir.display()
             )));
         }
+    }
+    PORTS.into_iter().try_for_each(check_port)?;
+    if !is_built {
+        check_c_compiler()?;
     }
     let found = [
         (RequiredProgram::Postgres, packages::find_postgres().is_some()),
@@ -62,6 +69,29 @@ fn ready() -> io::Result<()> {
     Err(io::Error::other(format!(
         "the libraries cannot be downloaded ({cause}): check the network, or the proxy in ~/.cargo/config.toml"
     )))
+}
+
+/// Fails if a program has this port on all addresses. One on 127.0.0.1 does not matter, because the demo uses 127.64.x.x.
+fn check_port(port: u16) -> io::Result<()> {
+    match TcpListener::bind(("127.64.0.1", port)) {
+        Err(error) if error.kind() == io::ErrorKind::AddrInUse => Err(io::Error::other(format!(
+            "another program listens on port {port} of all addresses, and the demo needs this port: find it with \
+             `sudo ss -ltnp sport = {port}`, then stop it or let it listen only on its own addresses"
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// Fails if C code cannot be compiled. The TLS library has some.
+fn check_c_compiler() -> io::Result<()> {
+    let mut compile = Command::new("sh");
+    compile.args(["-c", "echo '#include <stdint.h>' | timeout 60 ${CC:-cc} -fsyntax-only -x c -"]);
+    if compile.stderr(Stdio::null()).status()?.success() {
+        return Ok(());
+    }
+    Err(io::Error::other(
+        "there is no working C compiler: install one (apt install build-essential, or dnf install gcc), or name it in CC",
+    ))
 }
 
 /// Free space at a path, in MB. `None` if it is not known.
@@ -100,5 +130,18 @@ fn demo() -> io::Error {
         }
         (Err(error), _) | (_, Err(error)) => error,
         _ => io::Error::other("the build has failed: the reason is in the lines above"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_port_that_is_taken_on_all_addresses_stops_the_demo() {
+        for (address, is_usable) in [("127.0.0.1:0", true), ("0.0.0.0:0", false)] {
+            let other = TcpListener::bind(address).unwrap();
+            assert_eq!(check_port(other.local_addr().unwrap().port()).is_ok(), is_usable, "{address}");
+        }
     }
 }

@@ -45,6 +45,7 @@ impl NodeName {
 
     /// The name as text.
     #[must_use]
+    #[inline]
     pub fn as_str(&self) -> &str {
         &self.0
     }

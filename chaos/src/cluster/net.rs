@@ -60,7 +60,10 @@ impl Subnet {
                 return Ok(net);
             }
         }
-        bail!("all {NETWORKS} networks 127.64.x.0/24 are taken: are old clusters still running?")
+        bail!(
+            "all {NETWORKS} networks 127.64.x.0/24 are taken: stop old clusters, and programs that listen on port \
+             {POSTGRES}, {REST} or {ETCD} of all addresses"
+        )
     }
 
     /// The address of the host with this number.
