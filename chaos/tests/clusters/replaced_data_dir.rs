@@ -269,3 +269,25 @@ async fn a_slow_archive_does_not_prevent_the_exchange() {
     cluster.explain(exchanged.await).unwrap();
     cluster.wait_streaming(replicas[0], leader, TIMEOUT).await.unwrap();
 }
+
+/// With the operator's own clone command, the old directory is moved aside first. The new one may come from an old backup.
+#[tokio::test]
+async fn a_copy_that_is_made_after_the_move_must_catch_up_too() {
+    let cluster = Cluster::healthy(Spec::matriarch(3)).await.unwrap();
+    let (leader, replicas) = cluster.roles().await.unwrap();
+    let replica = replicas[0];
+    let (mark, copy) = (replica.dir.join("data.rewind"), replica.dir.join("mark"));
+    let command = format!("sh -c 'cp {} {}; false'", mark.display(), copy.display());
+    let methods = json!({"create_replica_methods": ["own", "basebackup"], "own": {"command": command}});
+    replica.edit(&json!({"postgresql": methods})).unwrap();
+    replica.signal(rustix::process::Signal::HUP);
+    cluster.wait_log(replica, "configuration reloaded", TIMEOUT).await.unwrap();
+    replica.reinitialize(&json!({})).await.unwrap();
+    cluster.wait_log(replica, "the data directory was moved aside", TIMEOUT).await.unwrap();
+    cluster.explain(cluster.wait_streaming(replica, leader, TIMEOUT).await).unwrap();
+    let during_clone: serde_json::Value = serde_json::from_slice(&std::fs::read(copy).unwrap()).unwrap();
+    assert!(during_clone["floor"].as_u64() > Some(0), "{during_clone}");
+    cluster
+        .explain(until(TIMEOUT, "the end of the mark", async || Ok((!mark.exists()).then_some(()))).await)
+        .unwrap();
+}

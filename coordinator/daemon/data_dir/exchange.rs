@@ -211,11 +211,7 @@ pub(super) fn perform(entry: &Path, ticket: &mut Ticket, paths: &Paths) -> Resul
 }
 
 /// Leaves a mark beside the data directory that it was replaced.
-pub(super) fn mark_as_replaced(
-    paths: &Paths,
-    minimum_lsn: Option<u64>,
-    restored: bool,
-) -> Result<(), DataDirError> {
+pub fn mark_as_replaced(paths: &Paths, minimum_lsn: Option<u64>, restored: bool) -> Result<(), DataDirError> {
     let what = "another directory, until it has passed the position of the one before".to_owned();
     let mark = UnfinishedMark { what, minimum_lsn, done: true, restored, ..UnfinishedMark::default() };
     let marked =

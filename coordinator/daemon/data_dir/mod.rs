@@ -24,7 +24,9 @@ mod wal_backup;
 pub(crate) mod tests;
 
 pub use cluster_lock::LockAttempt;
-pub use exchange::{PendingCopy, cannot_be_exchanged, end_earlier_attempts, exchange, prepare};
+pub use exchange::{
+    PendingCopy, cannot_be_exchanged, end_earlier_attempts, exchange, mark_as_replaced, prepare,
+};
 pub use new_copy::{NewDataDir, create_empty, discard_leftovers, install, is_empty};
 pub use outside_parts::free_places;
 pub use permit::{
@@ -73,6 +75,14 @@ pub enum DataDirError {
     InTheWay {
         /// The path that is not empty.
         path: PathBuf,
+    },
+    /// The WAL directory or a tablespace cannot be moved aside with its data directory.
+    #[error("nothing was touched: {} cannot be moved aside with the data directory, because {why}", path.display())]
+    NotMovable {
+        /// The WAL directory or the tablespace.
+        path: PathBuf,
+        /// The cause, and what to do.
+        why: String,
     },
     /// There is a directory at one of our paths that this program did not create.
     #[error("{} was not made by this program: it stays. Move it away by hand", path.display())]

@@ -7,7 +7,9 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::data_dir::rename::{identity, is_file_system_root, is_noted, rename, rename_contents};
+use crate::data_dir::rename::{
+    identity, is_file_system_root, is_mount_point, is_noted, rename, rename_contents,
+};
 use crate::data_dir::{DataDirError, files, outside_parts};
 use crate::postgres::process::ProcessError;
 use crate::postgres::unfinished::{UnfinishedMark, UnfinishedWork};
@@ -76,9 +78,12 @@ fn possible_paths(paths: &Paths) -> [PathBuf; 2] {
 fn place(paths: &Paths) -> PathBuf {
     let [beside, inside] = possible_paths(paths);
     let holds_something = || fs::read_dir(&paths.data_dir).is_ok_and(|mut all| all.next().is_some());
-    // Keep the existing directory if it is a subvolume or a link, or if a killed server left files
-    // in it.
-    let stays = is_file_system_root(&paths.data_dir) || paths.data_dir.is_symlink() || holds_something();
+    // Keep the existing directory if it is a mount point, a subvolume or a link, or if a killed server left
+    // files in it.
+    let stays = is_mount_point(&paths.data_dir)
+        || is_file_system_root(&paths.data_dir)
+        || paths.data_dir.is_symlink()
+        || holds_something();
     if stays { inside } else { beside }
 }
 
@@ -122,7 +127,8 @@ fn discard(paths: &Paths, path: &Path) -> Result<(), DataDirError> {
         Err(error) => return Err(files("examining", path)(error)),
     };
     if !is_noted(&note_file(path), found) {
-        return Err(DataDirError::NotOurs { path: path.to_owned() });
+        // An empty one is left if the note could not be written.
+        return remove_empty(path).map_err(|_| DataDirError::NotOurs { path: path.to_owned() });
     }
     let mut copy_paths = paths.clone();
     path.clone_into(&mut copy_paths.data_dir);

@@ -6,6 +6,8 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use rustix::fs::{Access, access};
+
 use crate::data_dir::quarantine::{Ticket, make_private, plan_move, write_ticket};
 use crate::data_dir::rename::{is_mount_point, rename};
 use crate::data_dir::{DataDirError, files};
@@ -19,6 +21,42 @@ pub(super) fn is_used_by_others(paths: &Paths, place: &Path) -> bool {
         outside_links(user).map_or(user.exists(), |places| places.iter().any(|used| used == place))
     };
     data_dirs_using(place).iter().filter(|user| **user != paths.data_dir).any(links_to_place)
+}
+
+/// Returns the places that must be moved aside with this data directory.
+///
+/// # Errors
+/// If one of them cannot be renamed, or has files of another server.
+pub(super) fn movable_places(data_dir: &Path) -> Result<Vec<PathBuf>, DataDirError> {
+    let places = outside_links(data_dir).map_err(files("reading the links of", data_dir))?;
+    for place in &places {
+        let parent = place.parent().unwrap_or(place);
+        let why = if is_mount_point(place) {
+            "it is a mount point: use a directory below it".to_owned()
+        } else if access(parent, Access::WRITE_OK | Access::EXEC_OK).is_err() {
+            format!("this user cannot write in {}: make it the owner of that directory", parent.display())
+        } else if is_used_by_others(&Paths::new(data_dir), place) {
+            "another data directory links to it: give each server a directory of its own".to_owned()
+        } else if let Some(name) = other_major_version(data_dir, place).map_err(files("reading", place))? {
+            format!("{name} in it belongs to another version of Postgres: move that to another place")
+        } else {
+            continue;
+        };
+        return Err(DataDirError::NotMovable { path: place.clone(), why });
+    }
+    Ok(places)
+}
+
+/// Returns a folder of another server in this tablespace. Each major version has its own, such as `PG_15_202209061`.
+/// Without `PG_VERSION`, a single such folder is that of this data directory.
+fn other_major_version(data_dir: &Path, place: &Path) -> io::Result<Option<String>> {
+    let names = fs::read_dir(place)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
+    let mut folders =
+        names.collect::<io::Result<Vec<_>>>()?.into_iter().filter(|name| name.starts_with("PG_"));
+    Ok(match fs::read_to_string(data_dir.join("PG_VERSION")) {
+        Ok(own) => folders.find(|name| name.split('_').nth(1) != Some(own.trim())),
+        Err(_) => folders.nth(1),
+    })
 }
 
 /// Empties these places for a new data directory: moves aside what the lost one left. Returns the

@@ -20,7 +20,7 @@ use rustix::fs::FlockOperation;
 use serde::{Deserialize, Serialize};
 
 use crate::data_dir::rename::{free_space, identity, is_mount_point, persistent_identity, same_file_system};
-use crate::data_dir::{DataDirError, LockAttempt};
+use crate::data_dir::{DataDirError, LockAttempt, outside_parts};
 use crate::postgres::controldata::ControlFile;
 use crate::postgres::files::write;
 use crate::postgres::process::PidFile;
@@ -166,7 +166,8 @@ pub fn check_without_stopping(paths: &Paths, request: &RemovalRequest) -> Result
         is_ours: true,
         until: evidence.now + LIFETIME,
     });
-    check(&evidence)
+    check(&evidence)?;
+    outside_parts::movable_places(&paths.data_dir).map(drop)
 }
 
 /// Checks whether `pg_rewind` may overwrite data that only this directory has. That data is copied

@@ -9,6 +9,7 @@ use coordinator::data_dir::PurgeObstacle;
 use serde::{Deserialize, Serialize};
 
 use crate::data_dir::exchange::ReplacementDir;
+use crate::data_dir::outside_parts::movable_places;
 use crate::data_dir::permit::{DirectoryLock, RemovalPermit, lock};
 use crate::data_dir::purge::ToDelete;
 use crate::data_dir::rename::{is_mount_point, persistent_identity, rename, rename_contents};
@@ -16,7 +17,6 @@ use crate::data_dir::restore::PutBack;
 use crate::data_dir::snapshot::DataDirSnapshot;
 use crate::data_dir::{DataDirError, exchange, files, rename, restore, snapshot, test_hooks, wal_backup};
 use crate::postgres::files::{remove, sync_file_systems, sync_parent, write};
-use crate::postgres::paths::outside_links;
 use crate::postgres::{Paths, controldata};
 
 /// Prefix of `Ticket::why` for an entry that comes from a backup, not from the data directory.
@@ -251,14 +251,7 @@ pub(super) fn plan_move(from: &Path, to: &Path) -> Result<PlannedMove, DataDirEr
 /// where they are.
 pub(super) fn plan_moves_to_entry(data_dir: &Path, entry: &Path) -> Result<Vec<PlannedMove>, DataDirError> {
     let mut moves = vec![plan_move(data_dir, &entry.join("data"))?];
-    for target in outside_links(data_dir).map_err(files("reading the links of", data_dir))? {
-        if is_mount_point(&target) {
-            return Err(DataDirError::Files {
-                what: "moving a tablespace that is a mount point",
-                path: target,
-                source: std::io::ErrorKind::CrossesDevices.into(),
-            });
-        }
+    for target in movable_places(data_dir)? {
         let mut aside = target.clone().into_os_string();
         aside.push(".retired-");
         aside.push(entry.file_name().unwrap_or_default());

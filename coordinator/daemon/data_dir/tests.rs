@@ -281,6 +281,32 @@ fn tablespaces_are_moved_aside_too() {
     assert_eq!(fs::read_to_string(aside.join("row")).unwrap(), "data");
 }
 
+/// Servers of different major versions can have their tablespaces in the same directory.
+#[test]
+fn a_tablespace_that_another_server_uses_is_not_moved() {
+    let (dir, paths) = directory();
+    let space = dir.path().join("space");
+    for server in ["PG_15_202209061/5", "PG_17_202406281/5"] {
+        fs::create_dir_all(space.join(server)).unwrap();
+    }
+    symlink(&space, paths.data_dir.join("pg_tblspc/16384")).unwrap();
+    let retired = || retire(removal_permit(&paths, stopped(&paths), request(&paths)).unwrap());
+    assert!(retired().unwrap_err().to_string().contains("PG_17_202406281"));
+    assert!(space.exists() && paths.data_dir.exists());
+    super::check_without_stopping(&paths, &request(&paths)).unwrap_err();
+    move_by_hand(space.join("PG_17_202406281"), dir.path().join("elsewhere")).unwrap();
+    retired().unwrap();
+}
+
+/// Not even root can rename a directory in /proc.
+#[test]
+fn nothing_is_moved_if_the_wal_directory_cannot_be_renamed() {
+    let (_dir, paths) = directory();
+    symlink("/proc/sys/fs/inotify", paths.data_dir.join("pg_wal")).unwrap();
+    retire(removal_permit(&paths, stopped(&paths), request(&paths)).unwrap()).unwrap_err();
+    assert!(paths.data_dir.join("PG_VERSION").exists());
+}
+
 /// F22: after a crash, moves that have begun are completed, and others are not started.
 #[test]
 fn an_interrupted_retirement_is_completed_or_was_never_begun() {
@@ -338,6 +364,10 @@ fn only_our_own_unfinished_work_is_removed() {
     discard_leftovers(&paths).unwrap();
     let left: Vec<_> = fs::read_dir(&log).unwrap().map(|entry| entry.unwrap().file_name()).collect();
     assert_eq!(left, ["notes"]);
+
+    // The daemon was killed before it wrote the note.
+    fs::create_dir(paths.beside(".incoming")).unwrap();
+    discard_leftovers(&paths).unwrap();
 
     fs::create_dir(paths.beside(".incoming")).unwrap();
     fs::write(paths.beside(".incoming").join("photos"), "dear").unwrap();

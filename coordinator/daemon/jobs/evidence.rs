@@ -85,7 +85,8 @@ pub(super) async fn content(
         (leader_timelines(context, leader).await?, sync_guarantee(context, leader, timeline).await?);
     Ok(WalEvidence {
         at,
-        is_being_rewound: mark.is_some_and(|mark| !mark.restored),
+        // A new copy has a mark too, but no backup of its WAL.
+        is_being_rewound: mark.is_some_and(|mark| !mark.restored && (!mark.done || mark.log.is_some())),
         timeline: local_wal.timeline,
         end: local_wal.end,
         was_primary: local_wal.was_primary,

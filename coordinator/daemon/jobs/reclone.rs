@@ -67,7 +67,13 @@ pub async fn reclone(
     });
     if let Some(why) = obstacle.await? {
         tracing::info!("the data directory is moved aside before a copy is made, not after: {why}");
+        // A damaged directory has no position.
+        let minimum = minimum_position(context, leader).await.ok();
         retire(context, removal_reason, Some(leader)).await?;
+        if let Some(Lsn(minimum)) = minimum {
+            let paths = settings.paths.clone();
+            run_blocking(move || Ok(data_dir::mark_as_replaced(&paths, Some(minimum), false))).await??;
+        }
         return clone(context, from, basebackup_only).await;
     }
     let exchanged = copy_and_exchange(context, removal_reason, (leader, from), system_id).await;
