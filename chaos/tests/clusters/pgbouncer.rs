@@ -260,6 +260,59 @@ async fn the_address_gets_in_by_a_file_or_a_command() {
     assert_eq!(clients.end(&cluster).await, Vec::<String>::new());
 }
 
+/// PgBouncer runs beside the leader, whose daemon dies. So no daemon writes its `address_file` any more.
+#[tokio::test]
+async fn the_new_address_gets_in_without_the_daemon_that_writes_the_file() {
+    let cluster = Cluster::healthy(Spec::matriarch(3)).await.unwrap();
+    let old = cluster.roles().await.unwrap().0;
+    // As on separate hosts, this path is another file for each node. For PgBouncer it is that of the leader.
+    let file = std::path::Path::new("/proc/self/cwd/primary.ini");
+    let mut section = section(&cluster, &[SocketAddr::from((cluster.net().address(20), 5432))]);
+    (section["config_file"], section["address_file"]) = (Value::Null, json!(file));
+    let folder = cluster.dir().join("pgbouncer");
+    std::fs::create_dir(&folder).unwrap();
+    std::fs::write(old.dir.join("primary.ini"), "").unwrap();
+    std::os::unix::fs::symlink(old.dir.join("primary.ini"), folder.join("primary.ini")).unwrap();
+    let bouncer = PgBouncer::start(&cluster, 0, Some(file), "").await.unwrap();
+    std::os::unix::fs::symlink(old.dir.join("primary.ini.d"), folder.join("primary.ini.d")).unwrap();
+    configure(&cluster, &[section], &[&bouncer]).await;
+    wait_for_server(&cluster, &bouncer, old).await;
+    let console = bouncer.console().await.unwrap();
+    let conffile = console.column("SHOW CONFIG", "conffile", "value").await.unwrap();
+
+    old.kill_coordinator();
+    let next = cluster.wait_leader(&[&old.name], TIMEOUT).await.unwrap();
+    wait_for_server(&cluster, &bouncer, next).await;
+    assert_eq!(console.column("SHOW CONFIG", "conffile", "value").await.unwrap(), conffile);
+    assert_eq!(console.column("SHOW CONFIG", "pool_mode", "value").await.unwrap(), "transaction");
+}
+
+/// There is no other member that could end the pause.
+#[tokio::test]
+async fn a_primary_ends_the_pause_although_its_command_fails() {
+    let cluster = Cluster::healthy(Spec::matriarch(1)).await.unwrap();
+    let (leader, bouncer) = (&cluster.nodes[0], PgBouncer::start(&cluster, 0, None, "").await.unwrap());
+    let mut section = section(&cluster, &[bouncer.address]);
+    (section["config_file"], section["command"], section["pause_timeout"]) =
+        (Value::Null, json!("false"), json!(8));
+    configure(&cluster, &[section], &[]).await;
+    cluster.wait_log(leader, "pgbouncer.command did not succeed", TIMEOUT).await.unwrap();
+    assert_eq!(leader.send("POST", "/restart", &json!({})).await.unwrap().status, 200);
+    wait_for_server(&cluster, &bouncer, leader).await;
+}
+
+/// Without `databases`, it is not known which of PgBouncer's databases must lead to the primary.
+#[tokio::test]
+async fn a_database_for_reads_may_lead_to_a_replica() {
+    let cluster = CLUSTER.lend().await.unwrap();
+    let replica = cluster.roles().await.unwrap().1[0];
+    let reads = format!("[databases]\nreads = host={} port=5432", replica.postgres.ip());
+    let bouncer = PgBouncer::start(&cluster, 2, None, &reads).await.unwrap();
+    let mut section = section(&cluster, &[bouncer.address]);
+    section["databases"] = Value::Null;
+    configure(&cluster, &[section], &[&bouncer]).await;
+}
+
 /// What cannot work is in the log of the leader at once, not at the next switchover.
 #[tokio::test]
 async fn wrong_settings_are_named() {
@@ -287,6 +340,8 @@ async fn wrong_settings_are_named() {
         configure(&cluster, &[section], &[]).await;
         cluster.wait_log(leader, said, TIMEOUT).await.unwrap();
     }
+    let (_, answer) = switch_over(&cluster).await;
+    assert!(answer.contains("a session cannot move to another server"), "{answer}");
 }
 
 /// No member can reach PgBouncer. The program on PgBouncer's host ends the pause, and leads the
@@ -295,16 +350,24 @@ async fn wrong_settings_are_named() {
 async fn the_program_on_its_host_ends_a_pause_that_no_member_ends() {
     let cluster = CLUSTER.lend().await.unwrap();
     let socket = cluster.dir().join("pgbouncer");
-    let bouncer = PgBouncer::start(&cluster, 0, None, &format!("unix_socket_dir = {}", socket.display()))
-        .await
-        .unwrap();
+    let included = cluster.dir().join("pgbouncer/primary.ini");
+    std::fs::create_dir_all(&socket).unwrap();
+    std::fs::write(&included, "[databases]\npostgres = host=127.0.0.1 port=1 pool_size=5\n").unwrap();
+    let bouncer =
+        PgBouncer::start(&cluster, 3, Some(&included), &format!("unix_socket_dir = {}", socket.display()))
+            .await
+            .unwrap();
     let leader = cluster.roles().await.unwrap().0;
     let program = socket.join("pgbouncer-resume");
     std::fs::write(&program, include_str!("../../../packaging/pgbouncer-resume")).unwrap();
     let members: Vec<_> = cluster.nodes.iter().map(|node| format!("http://{}", node.rest)).collect();
     let dead = vec!["http://127.0.0.1:1".to_owned()];
+    let script = socket.join("set-address");
+    std::fs::write(&script, "#!/bin/sh\necho \"$2:$3\" > \"$0.called\"\n").unwrap();
+    std::fs::set_permissions(&script, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
     // With the last name of a file, the new address cannot be set.
-    for (members, file) in [(&members, "{name}.ini"), (&dead, "{name}.ini"), (&members, "it's missing")] {
+    let ways = ["primary.ini", "set-address", "{name}.ini"].map(|way| (&members, way));
+    for (members, file) in ways.into_iter().chain([(&dead, "{name}.ini"), (&members, "it's missing")]) {
         bouncer.console().await.unwrap().run("pause postgres").await.unwrap();
         let mut command = std::process::Command::new("bash");
         command.arg(&program).arg(&socket).arg("5432").arg(socket.join(file)).args(members);
@@ -319,4 +382,8 @@ async fn the_program_on_its_host_ends_a_pause_that_no_member_ends() {
         ended.unwrap();
         wait_for_server(&cluster, &bouncer, leader).await;
     }
+    assert_eq!(
+        std::fs::read_to_string(socket.join("set-address.called")).unwrap().trim(),
+        leader.postgres.to_string()
+    );
 }

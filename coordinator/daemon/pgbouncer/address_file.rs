@@ -1,14 +1,21 @@
 //! Writes the address of the leader into a file that the PgBouncer on this host includes.
+//!
+//! If this daemon is down, the file keeps the old address. For that case there is a configuration file for each member
+//! beside it, which the next primary lets PgBouncer read once.
 
 use std::collections::BTreeMap;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use std::{fs, io};
 
-use dcs::WatchedView;
+use config::{Address, NodeName};
+use dcs::{ClusterView, WatchedView};
 use tokio::sync::watch;
 
+use super::console::{Console, ConsoleError};
 use crate::log::retries::Retries;
-use crate::postgres::{files, run_blocking};
+use crate::postgres::{files, paths, run_blocking};
 
 /// Pause after a failure.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -51,16 +58,95 @@ fn leader(seen: &WatchedView) -> Option<(String, u16)> {
 }
 
 fn text(file: &Path, databases: &BTreeMap<String, String>, host: &str, port: u16) -> String {
-    let mut text = format!(
+    let head = format!(
         "; Written by matriarch when another member leads. The last line of PgBouncer's configuration must be\n\
-         ; %include {}\n[databases]\n",
+         ; %include {}\n",
         file.display()
     );
+    head + &databases_section(databases, host, port)
+}
+
+fn databases_section(databases: &BTreeMap<String, String>, host: &str, port: u16) -> String {
+    let mut text = "[databases]\n".to_owned();
     for (name, settings) in databases {
         text.push_str(format!("{name} = host={host} port={port} {settings}").trim_end());
         text.push('\n');
     }
     text
+}
+
+/// The configuration files that lead one PgBouncer to each member. Each daemon writes them for all PgBouncers, because
+/// it does not know which one runs on its host.
+pub struct MemberFiles {
+    folder: PathBuf,
+    console: Address,
+    /// PgBouncer's own configuration file, which these files include.
+    conffile: Option<String>,
+    written: BTreeMap<PathBuf, String>,
+}
+
+impl MemberFiles {
+    pub fn new(address_file: &Path, console: Address) -> Self {
+        Self { folder: paths::beside(address_file, ".d"), console, conffile: None, written: BTreeMap::new() }
+    }
+
+    fn path(&self, member: &NodeName) -> PathBuf {
+        self.folder.join(format!("{}-{member}.ini", self.console).replace('/', "_"))
+    }
+
+    /// Asks PgBouncer for its configuration file, once for each connection. Another member may just have set one of
+    /// these files.
+    pub async fn read_conffile(&mut self, console: &Console, is_new: bool) -> Result<(), ConsoleError> {
+        if !is_new && self.conffile.is_some() {
+            return Ok(());
+        }
+        let conffile = console.setting("conffile").await?;
+        if !Path::new(&conffile).starts_with(&self.folder) {
+            self.conffile = Some(conffile);
+        }
+        Ok(())
+    }
+
+    /// Writes the files of new members and of new addresses.
+    pub async fn write(
+        &mut self,
+        view: &ClusterView,
+        databases: &BTreeMap<String, String>,
+    ) -> io::Result<()> {
+        let Some(conffile) = &self.conffile else { return Ok(()) };
+        for (name, member) in &view.members {
+            let Some((host, port)) = member.conn_url.as_deref().and_then(coordinator::address) else {
+                continue;
+            };
+            let (path, text) = (
+                self.path(name),
+                format!("%include {conffile}\n{}", databases_section(databases, &host, port)),
+            );
+            if self.written.get(&path) != Some(&text) {
+                let folder = self.folder.clone();
+                let written = run_blocking(move || {
+                    fs::create_dir_all(&folder)?;
+                    // Keep the bit that gives the files the group of the folder.
+                    let mode = fs::metadata(&folder)?.permissions().mode();
+                    if mode & 0o050 != 0o050 {
+                        fs::set_permissions(&folder, fs::Permissions::from_mode(mode | 0o050))?;
+                    }
+                    files::write_if_changed(&path, text.as_bytes(), MODE).map(|_| (path, text))
+                });
+                self.written.extend([written.await?]);
+            }
+        }
+        Ok(())
+    }
+
+    /// Lets PgBouncer read the file of this member, and gives it the name of its own file back. The caller checks the
+    /// address, so a missing file is no error here.
+    pub async fn reload(&self, console: &Console, member: &NodeName) -> Result<(), ConsoleError> {
+        let Some(conffile) = &self.conffile else { return Ok(()) };
+        console.set_conffile(&self.path(member).to_string_lossy()).await?;
+        console.run_each(vec!["RELOAD".to_owned()]).await?;
+        console.set_conffile(conffile).await
+    }
 }
 
 #[cfg(test)]

@@ -104,6 +104,11 @@ impl Console {
         Ok(found.unwrap_or_default().to_owned())
     }
 
+    /// Sets the file that the next `RELOAD` reads.
+    pub async fn set_conffile(&self, file: &str) -> Result<(), ConsoleError> {
+        self.run(&format!("SET conffile = '{}'", file.replace('\'', "''"))).await.map(drop)
+    }
+
     /// Returns the sum of these columns over the databases of this cluster.
     pub async fn sum(
         &self,

@@ -1,7 +1,6 @@
 //! The link to one PgBouncer. Clients wait while the leader is lost, or does not take writes yet. When
 //! the local server takes writes, PgBouncer gets its address and ends the pause.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
@@ -9,11 +8,12 @@ use config::{Address, NewAddress, NodeName, PgBouncerConfig};
 use dcs::{Moment, WatchedView};
 use tokio::sync::watch;
 
+use super::address_file::MemberFiles;
 use super::console::{Console, ConsoleError, for_each_database};
 use super::leader_watch::LeaderLoss;
 use super::member_addresses::MemberAddresses;
 use super::pause::session_pooling_warning;
-use super::{LocalServerRole, PgBouncerState};
+use super::{ConsoleStates, LocalServerRole, PgBouncerState};
 use crate::log::RateLimit;
 use crate::log::retries::Retries;
 use crate::os::operator_command;
@@ -21,10 +21,15 @@ use crate::os::operator_command;
 /// Pause after a failure while clients may wait.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Pause after a failure while another member leads.
-const REPLICA_RETRY_DELAY: Duration = Duration::from_secs(30);
-/// How often each member checks if PgBouncer is paused. While the local primary takes writes, a pause
-/// is not needed, and is ended after this time.
-const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+const REPLICA_RETRY_DELAY: Duration = Duration::from_secs(5);
+/// Pause after a failure on the primary, for [`RESTART_TIME`] after PgBouncer has closed the connection. A restarted
+/// PgBouncer may lead its clients to a replica.
+const RECONNECT_DELAY: Duration = Duration::from_millis(50);
+const RESTART_TIME: Duration = Duration::from_secs(10);
+/// How often each member checks if PgBouncer is paused.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// While the local primary takes writes, a pause is not needed, and is ended after this time.
+const NEEDLESS_PAUSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time limit for the answer to a pause after a failure. The pause begins at once, but its answer waits
 /// for the end of all transactions, also of those on a silent server.
 const PAUSE_ANSWER_TIMEOUT: Duration = Duration::from_millis(100);
@@ -60,6 +65,8 @@ pub struct PgBouncerLink {
     /// The addresses of the other members are in the store.
     seen: watch::Receiver<WatchedView>,
     members: MemberAddresses,
+    /// Only with `address_file`.
+    member_files: Option<MemberFiles>,
     retries: Retries,
     console: Option<Console>,
     /// Clients were paused because there is no primary. It stays true after `pause_timeout`, so that
@@ -95,7 +102,12 @@ impl PgBouncerLink {
         seen: watch::Receiver<WatchedView>,
         retries: Retries,
     ) -> Self {
+        let member_files = match &config.address {
+            NewAddress::File(file) => Some(MemberFiles::new(file, address.clone())),
+            _ => None,
+        };
         Self {
+            member_files,
             config,
             address,
             seen,
@@ -127,18 +139,26 @@ impl PgBouncerLink {
     pub async fn follow(
         mut self,
         mut state: watch::Receiver<PgBouncerState>,
-        unpaused: watch::Sender<BTreeSet<String>>,
+        consoles: watch::Sender<ConsoleStates>,
     ) {
-        let what = self.address_name();
+        let (what, mut restart_ends) = (self.address_name(), Moment::default());
         loop {
             let current = state.borrow_and_update().clone();
             if let Some(view) = &self.seen.borrow().view {
                 self.members.update(view, Moment::now());
             }
             let done = self.step(&current, &state).await;
-            if current.server == LocalServerRole::Starting {
-                unpaused.send_if_modified(|consoles| consoles.remove(&self.address.to_string()));
-            }
+            consoles.send_modify(|consoles| {
+                let name = self.address.to_string();
+                if current.server == LocalServerRole::Starting || done.is_err() {
+                    consoles.unpaused.remove(&name);
+                }
+                if done.is_ok() {
+                    consoles.working.insert(name)
+                } else {
+                    consoles.working.remove(&name)
+                };
+            });
             match &done {
                 Ok(()) => self.retries.succeeded(&what),
                 Err(error) => {
@@ -151,6 +171,12 @@ impl PgBouncerLink {
                 Err(_) if current.server == LocalServerRole::Other && current.loss.is_none() => {
                     REPLICA_RETRY_DELAY
                 }
+                Err(error)
+                    if Moment::now() < restart_ends
+                        && matches!(error.downcast_ref(), Some(ConsoleError::Connect(_))) =>
+                {
+                    RECONNECT_DELAY
+                }
                 Err(_) => RETRY_DELAY,
                 Ok(()) => self.next_check(&current),
             };
@@ -162,7 +188,7 @@ impl PgBouncerLink {
             };
             tokio::select! {
                 changed = state.changed() => if changed.is_err() { return },
-                () = closed => self.console = None,
+                () = closed => (self.console, restart_ends) = (None, Moment::now() + RESTART_TIME),
                 () = tokio::time::sleep(delay) => {}
             }
         }
@@ -196,6 +222,7 @@ impl PgBouncerLink {
         } else if current.server == LocalServerRole::Other {
             self.has_paused = false;
         }
+        self.write_member_files(&console, is_new).await?;
         // A PgBouncer that was restarted has read its first file again, with any address or none.
         let may_be_restarted = is_new && self.config.address != NewAddress::Same;
         if current.server == LocalServerRole::Primary
@@ -204,8 +231,13 @@ impl PgBouncerLink {
             // RECONNECT and RELOAD cancel PgBouncer's logins to the server. Without a pause, clients then
             // get "server login has been failing" (seen with 1.26). So neither is sent without need.
             let is_served = self.points_here && !console.is_paused(&self.config).await?;
-            if !is_served || may_be_restarted {
-                self.set_address(&console, name, own).await?;
+            if (!self.points_here || may_be_restarted)
+                && let Err(error) = self.set_address(&console, name, own).await
+            {
+                // The pause must end after `pause_timeout`, also if no other member is there.
+                self.points_here = false;
+                self.check_pause(&console, state).await?;
+                return Err(error);
             }
             // If the server is about to stop, its clients must go on waiting.
             let is_still_primary = |state: &PgBouncerState| {
@@ -224,6 +256,17 @@ impl PgBouncerLink {
             self.check_pause(&console, state).await?;
         }
         self.console = Some(console);
+        Ok(())
+    }
+
+    /// Keeps the files up to date with which another member can give PgBouncer its address.
+    async fn write_member_files(&mut self, console: &Console, is_new: bool) -> Result<(), ConsoleError> {
+        let Some(files) = &mut self.member_files else { return Ok(()) };
+        files.read_conffile(console, is_new).await?;
+        let view = self.seen.borrow().view.clone().unwrap_or_default();
+        if let Err(error) = files.write(&view, &self.config.databases).await {
+            self.warn(&format!("the files beside pgbouncer.address_file cannot be written ({error}): let the daemon's user write there"));
+        }
         Ok(())
     }
 
@@ -277,7 +320,7 @@ impl PgBouncerLink {
             NewAddress::Same | NewAddress::File(_) => {}
             NewAddress::ConfigFile(file) => {
                 files = file.replace("{name}", name.as_str());
-                console.run(&format!("SET conffile = '{}'", files.replace('\'', "''"))).await?;
+                console.set_conffile(&files).await?;
             }
             NewAddress::Command(line) => {
                 let program = operator_command::program("pgbouncer.command", line)?;
@@ -290,7 +333,12 @@ impl PgBouncerLink {
         loop {
             console.run("RELOAD").await.with_context(|| format!("look at its log and at {files}"))?;
             // PgBouncer 1.18 reports no error if it cannot read its file.
-            let Some(wrong) = self.database_with_other_address(console, name).await? else { return Ok(()) };
+            let mut wrong = self.database_with_other_address(console, name, server).await?;
+            if let Some(member_files) = self.member_files.as_ref().filter(|_| wrong.is_some()) {
+                member_files.reload(console, name).await?;
+                wrong = self.database_with_other_address(console, name, server).await?;
+            }
+            let Some(wrong) = wrong else { return Ok(()) };
             ensure!(
                 Moment::now() < deadline,
                 "{wrong} and not to {server}, after a RELOAD: look at its log and at {files}"
@@ -305,6 +353,7 @@ impl PgBouncerLink {
         &self,
         console: &Console,
         me: &NodeName,
+        own: &Address,
     ) -> Result<Option<String>, ConsoleError> {
         if self.config.address == NewAddress::Same {
             return Ok(None);
@@ -312,12 +361,16 @@ impl PgBouncerLink {
         let rows = console.run("SHOW DATABASES").await?;
         let others = self.members.others(me);
         let databases = &self.config.databases;
-        Ok(rows.iter().find_map(|row| {
-            let (name, host) = (row.get("name")?, row.get("host")?);
-            let place = (host.to_owned(), row.get("port")?.parse().ok()?);
-            let ours = databases.is_empty() || databases.contains_key(name);
-            (ours && others.contains(&place)).then(|| format!("its database {name} leads to {host}"))
-        }))
+        let targets = rows.iter().filter_map(|row| {
+            Some((row.get("name")?, (row.get("host")?.to_owned(), row.get("port")?.parse().ok()?)))
+        });
+        let mut ours = targets.filter(|(name, _)| databases.is_empty() || databases.contains_key(*name));
+        // Without a list, the other databases may lead to replicas on purpose.
+        if databases.is_empty() && ours.clone().any(|(_, place)| place == (own.host.clone(), own.port)) {
+            return Ok(None);
+        }
+        let wrong = ours.find(|(_, place)| others.contains(place));
+        Ok(wrong.map(|(name, (host, _))| format!("its database {name} leads to {host}")))
     }
 
     /// Ends the pause. `RECONNECT` makes PgBouncer forget the parameters of the old server: otherwise it
@@ -340,9 +393,16 @@ impl PgBouncerLink {
         if let Some(refused) = refused.first() {
             self.warn(&format!("PgBouncer at {}: {refused}: {advice}", self.address));
         }
-        self.retries.state(&self.pause_name(), refused.into_iter().next(), advice);
         let sessions = console.pooled_by_session(&self.config).await?;
-        if !sessions.is_empty() {
+        if sessions.is_empty() {
+            self.retries.state(&self.pause_name(), refused.into_iter().next(), advice);
+        } else {
+            let cause = format!(
+                "{} has pool_mode = session, and a session cannot move to another server",
+                sessions.join(", ")
+            );
+            let advice = "set pool_mode = transaction, or leave this database out of pgbouncer.databases";
+            self.retries.state(&self.pause_name(), Some(cause), advice);
             self.warn(&session_pooling_warning(&self.address, &sessions));
         }
         if console.setting("tcp_user_timeout").await? == "0" {
@@ -359,7 +419,7 @@ impl PgBouncerLink {
     /// too late, because it has only seen that the old leader is lost.
     fn is_new_primary(&self, current: &PgBouncerState) -> bool {
         current.server == LocalServerRole::Primary
-            && Moment::now().since(self.address_set_at) < CHECK_INTERVAL
+            && Moment::now().since(self.address_set_at) < NEEDLESS_PAUSE_TIMEOUT
     }
 
     /// True if this member has paused the clients for its own primary, and another member takes writes.
@@ -380,8 +440,9 @@ impl PgBouncerLink {
     /// Returns when the present pause must end.
     fn pause_deadline(&self, current: &PgBouncerState) -> Option<Moment> {
         let limit = match current.server {
+            LocalServerRole::Primary if !self.points_here => self.config.pause_timeout,
             LocalServerRole::Primary if self.is_new_primary(current) => Duration::ZERO,
-            LocalServerRole::Primary => CHECK_INTERVAL,
+            LocalServerRole::Primary => NEEDLESS_PAUSE_TIMEOUT.min(self.config.pause_timeout),
             _ if self.has_paused_too_late(current) => Duration::ZERO,
             _ => self.config.pause_timeout,
         };
@@ -390,11 +451,8 @@ impl PgBouncerLink {
 
     /// Returns the time until the next check of PgBouncer.
     fn next_check(&self, current: &PgBouncerState) -> Duration {
-        // If clients do not wait yet, PgBouncer still reaches a leader that this member does not.
-        let is_soon =
-            self.is_new_primary(current) || self.is_crash_pause || current.must_wait() && !self.has_paused;
-        let limit = self.pause_deadline(current).map_or(CHECK_INTERVAL, |at| Moment::now().until(at));
-        if is_soon { RETRY_DELAY } else { limit.clamp(RETRY_DELAY, CHECK_INTERVAL) }
+        let left = self.pause_deadline(current).map(|at| Moment::now().until(at));
+        left.filter(|left| !left.is_zero()).map_or(CHECK_INTERVAL, |left| left.min(CHECK_INTERVAL))
     }
 
     /// Ends a pause that lasts too long. A former leader that was frozen may have asked for it too late,
@@ -415,7 +473,7 @@ impl PgBouncerLink {
         if self.pause_deadline(&current).is_none_or(|at| Moment::now() < at) {
             return Ok(());
         }
-        if current.server == LocalServerRole::Primary {
+        if current.server == LocalServerRole::Primary && self.points_here {
             tracing::warn!("PgBouncer at {} was paused without a reason: its clients go on", self.address);
         } else {
             if self.has_paused_too_late(&current) {

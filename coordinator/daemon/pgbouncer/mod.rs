@@ -139,12 +139,20 @@ impl CrashWatch {
     }
 }
 
+/// What the tasks for the consoles report, by the address of each console.
+#[derive(Debug, Default)]
+struct ConsoleStates {
+    /// The consoles whose last commands succeeded. A recovery does not wait for the others.
+    working: BTreeSet<String>,
+    /// Those of them that have not yet paused their clients after a crash.
+    unpaused: BTreeSet<String>,
+}
+
 /// The PgBouncers in front of this cluster. Clones share one state.
 #[derive(Debug, Clone, Default)]
 pub struct PgBouncers {
     state: watch::Sender<PgBouncerState>,
-    /// The consoles that have not yet paused their clients after a crash.
-    unpaused: watch::Sender<BTreeSet<String>>,
+    consoles: watch::Sender<ConsoleStates>,
     server: watch::Sender<Option<CrashWatch>>,
 }
 
@@ -187,8 +195,7 @@ impl PgBouncers {
         self.state.send_if_modified(|state| {
             let ends = state.server == LocalServerRole::Primary && !state.is_unmanaged;
             if ends {
-                let consoles = state.config.iter().flat_map(|config| &config.consoles);
-                self.unpaused.send_replace(consoles.map(Address::to_string).collect());
+                self.consoles.send_modify(|consoles| consoles.unpaused.clone_from(&consoles.working));
                 state.set_role(LocalServerRole::Starting);
                 state.has_crashed = true;
             }
@@ -199,17 +206,18 @@ impl PgBouncers {
     /// Gives the tasks for the consoles time to send their `PAUSE` after a crash. They share a thread with
     /// the next cycle, which reads the process table. That takes long while the server's processes end.
     pub async fn let_crash_pause_begin(&self) {
-        let mut unpaused = self.unpaused.subscribe();
-        let _ = tokio::time::timeout(SEND_TIMEOUT, unpaused.wait_for(BTreeSet::is_empty)).await;
+        let mut consoles = self.consoles.subscribe();
+        let _ = tokio::time::timeout(SEND_TIMEOUT, consoles.wait_for(|all| all.unpaused.is_empty())).await;
     }
 
     /// Waits until the clients are paused after a crash. A server in recovery refuses logins, and then
     /// PgBouncer disconnects the clients that are not paused.
     pub async fn wait_for_crash_pause(&self) {
-        let mut unpaused = self.unpaused.subscribe();
+        let mut consoles = self.consoles.subscribe();
         // A PgBouncer that does not answer must not delay the recovery.
-        let _ = tokio::time::timeout(CRASH_PAUSE_TIMEOUT, unpaused.wait_for(BTreeSet::is_empty)).await;
-        self.unpaused.send_replace(BTreeSet::new());
+        let _ =
+            tokio::time::timeout(CRASH_PAUSE_TIMEOUT, consoles.wait_for(|all| all.unpaused.is_empty())).await;
+        self.consoles.send_modify(|consoles| consoles.unpaused.clear());
     }
 
     /// Notes at once that the local server takes writes, without waiting for the next cycle.
@@ -251,12 +259,13 @@ impl PgBouncers {
         loop {
             let config = changes.borrow_and_update().config.clone();
             let mut tasks = JoinSet::new();
+            self.consoles.send_replace(ConsoleStates::default());
             if let Some(config) = &config {
                 tasks.spawn(leader_watch::watch_leader(seen.clone(), self.state.clone()));
                 tasks.spawn(self.clone().notice_crash());
                 for console in config.consoles.clone() {
                     let link = PgBouncerLink::new(config.clone(), console, seen.clone(), retries.clone());
-                    tasks.spawn(link.follow(changes.clone(), self.unpaused.clone()));
+                    tasks.spawn(link.follow(changes.clone(), self.consoles.clone()));
                 }
                 if let NewAddress::File(file) = &config.address {
                     let databases = config.databases.clone();
