@@ -24,7 +24,7 @@ use crate::{cluster_settings, documents, health};
 /// How long members that elect a leader wait for a new check of PostgreSQL.
 const ELECTION_REFRESH_TIMEOUT: Duration = Duration::from_millis(300);
 /// How long all others wait for it. Then they get the last known status, and the check goes on.
-const REFRESH_TIMEOUT: Duration = Duration::from_millis(3);
+const REFRESH_TIMEOUT: Duration = Duration::from_millis(1);
 /// A check of PostgreSQL that is not older than this counts as new.
 const MAX_STATUS_AGE: Duration = Duration::from_millis(20);
 
@@ -151,15 +151,15 @@ impl ApiState {
         }
     }
 
-    /// Waits until a health check succeeds, if the node has just replaced another daemon. A replica
-    /// does not wait, because it will not become the primary now.
+    /// Waits until a health check succeeds, if the node has just replaced another daemon. The wait
+    /// also ends when the role is known.
     pub(crate) async fn wait_for_start(&self, succeeds: impl Fn(&NodeStatus) -> bool) {
         let Some(until) = self.starting.filter(|until| Moment::now() < *until) else { return };
         let mut status = self.status.clone();
         let succeeded = status.wait_for(|status| {
             let follows = status.postgres.role == PostgresRole::Replica
                 && status.postgres.state == PostgresState::Running;
-            follows || succeeds(status)
+            follows || succeeds(status) || health::check("/primary", "", status, Moment::now()) == health::OK
         });
         let _ = tokio::time::timeout(Moment::now().until(until), succeeded).await;
     }

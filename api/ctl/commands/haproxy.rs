@@ -145,6 +145,10 @@ pub async fn haproxy(
         format!("# The cluster {}, by matriarchctl haproxy. Print it again when", access.cluster());
     text += " a member is added or moved.\n";
     text += DEFAULTS;
+    if servers.iter().any(|server| server.postgres.parse::<std::net::SocketAddr>().is_err()) {
+        // Without this, HAProxy does not start while the name of one member cannot be resolved.
+        text += " init-addr last,libc,none";
+    }
     if servers.iter().any(|server| server.tls) {
         text += &tls(ca_file, args.cert.as_deref());
         if ca_file.is_none() {

@@ -288,15 +288,23 @@ async fn health_checks_succeed_between_two_daemons_while_the_primary_runs() {
     };
     let postmaster = leader.postmaster().unwrap();
     hand_over().await;
-    // This is longer than the fencer keeps the port, and than a status counts as fresh.
-    let end = Moment::now() + Duration::from_secs(6);
-    while Moment::now() < end {
-        for (path, code) in [("/primary", 200), ("/replica", 503), ("/patroni", 503), ("/liveness", 503)] {
-            assert_eq!(leader.code(path).await, code, "{path}\n{}", leader.log());
+    let check_for = async |seconds| {
+        let end = Moment::now() + Duration::from_secs(seconds);
+        while Moment::now() < end {
+            for (path, code) in [("/primary", 200), ("/replica", 503), ("/patroni", 503), ("/liveness", 503)]
+            {
+                assert_eq!(leader.code(path).await, code, "{path}\n{}", leader.log());
+            }
+            tokio::time::sleep(Duration::from_millis(200)).await;
         }
-        tokio::time::sleep(Duration::from_millis(200)).await;
-    }
+    };
+    // This is longer than the fencer keeps the port, and than a status counts as fresh.
+    check_for(6).await;
+    // The next daemon must wait for the store.
+    cluster.store.freeze().unwrap();
     leader.start().unwrap();
+    check_for(2).await;
+    cluster.store.thaw();
     let started = until(LONG, "the next daemon", async || {
         assert_eq!(leader.code("/primary").await, 200, "{}", leader.log());
         Ok((leader.code("/patroni").await == 200).then_some(()))

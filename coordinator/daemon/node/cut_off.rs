@@ -13,6 +13,7 @@ use std::time::Duration;
 use api::status::NodeStatus;
 use coordinator::Observation;
 use dcs::{Dcs, Epoch, Moment};
+use fencing::protocol::FirewallState;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -147,9 +148,15 @@ impl CutOffReport {
     async fn turn_clients_away(&self, members: &mut HostContact) -> Infallible {
         let (mut disconnected, mut has_warned) = (BTreeSet::new(), false);
         loop {
-            let is_silent = members.silence().is_some();
-            self.lease.fencer.refuse_new_connections(is_silent);
-            let session = self.session.borrow().clone().filter(|_| is_silent);
+            let was_silent = members.silence().is_some();
+            self.lease.fencer.refuse_new_connections(was_silent);
+            // Disconnect only clients that cannot come back. Each retry would leave one more commit that waits, and
+            // a cancel request would show its rows. The fencer writes its rule in this time.
+            sleep(DISCONNECT_INTERVAL).await;
+            let is_closed = was_silent
+                && members.silence().is_some()
+                && self.lease.fencer.firewall() == FirewallState::Active;
+            let session = self.session.borrow().clone().filter(|_| is_closed);
             if let Some(session) = session
                 && let Err(error) = waiting_commits::disconnect(&session, &mut disconnected).await
                 && !std::mem::replace(&mut has_warned, true)
@@ -159,7 +166,6 @@ impl CutOffReport {
                      until this server stops"
                 );
             }
-            let _ = timeout(DISCONNECT_INTERVAL, members.changed()).await;
         }
     }
 
@@ -174,7 +180,7 @@ impl CutOffReport {
         if is_cut_off {
             tracing::warn!(
                 "this leader reaches neither the store nor a majority of the members, so another member may replace it: \
-                 /primary answers 503, and clients whose commits wait are disconnected; check the network of this host"
+                 /primary answers 503; check the network of this host"
             );
         } else if self.status.borrow().lease.is_some() {
             tracing::info!("this leader is no longer cut off");

@@ -86,10 +86,13 @@ pub async fn promote(
     if ended > 0 {
         tracing::warn!("sessions that held up the promotion were ended: {ended}");
     }
-    // Remove the request, so that it does not promote a later standby.
+    // Remove the request, so that it does not promote a later standby. No sync, because clients wait.
     let file = request.clone();
-    match tokio::time::timeout(REMOVAL_TIMEOUT, run_blocking(move || files::remove(&file))).await {
-        Ok(removed) => drop(removed.map_err(|source| prepare_error(&request, source))?),
+    match tokio::time::timeout(REMOVAL_TIMEOUT, run_blocking(move || fs::remove_file(file))).await {
+        Ok(Err(source)) if source.kind() != io::ErrorKind::NotFound => {
+            return Err(prepare_error(&request, source));
+        }
+        Ok(_) => {}
         // The disk hangs. The next start removes the file.
         Err(_) => tracing::warn!("{} could not be removed in time", request.display()),
     }

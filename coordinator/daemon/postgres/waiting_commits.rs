@@ -35,7 +35,8 @@ pub async fn disconnect(session: &PostgresSession, done: &mut BTreeSet<(u32, Soc
     Ok(())
 }
 
-/// Closes the backend's connection to this client. It can have others, such as those of `postgres_fdw`.
+/// Closes the backend's connection to this client, unless the client is on this host. A backend can have other
+/// connections, such as those of `postgres_fdw`.
 fn close_connection(backend: u32, client: SocketAddr) -> io::Result<()> {
     let process = Pidfd::open(backend)?;
     for entry in fs::read_dir(format!("/proc/{backend}/fd"))?.flatten() {
@@ -44,7 +45,8 @@ fn close_connection(backend: u32, client: SocketAddr) -> io::Result<()> {
         if is_socket && let Ok(number) = entry.file_name().to_string_lossy().parse() {
             let socket = TcpStream::from(process.copy_descriptor(number)?);
             if socket.peer_addr().is_ok_and(|peer| (peer.ip(), peer.port()) == (client.ip(), client.port())) {
-                return socket.shutdown(Shutdown::Both);
+                let is_local = client.ip().is_loopback() || socket.local_addr()?.ip() == client.ip();
+                return if is_local { Ok(()) } else { socket.shutdown(Shutdown::Both) };
             }
         }
     }

@@ -16,6 +16,7 @@ use dcs::{Moment, WatchedView};
 use tokio::sync::{mpsc, watch};
 
 use super::StartupChecks;
+use super::handover::HealthCheckProcess;
 use crate::log::retries::{Retries, STORE};
 use crate::postgres::process;
 use crate::postgres::{Paths, run_blocking};
@@ -36,6 +37,8 @@ pub struct EarlyRest {
     is_new: bool,
     /// The open port of the previous daemon.
     port: Option<TcpListener>,
+    /// While this process runs, it answers on the port.
+    health_checks: Option<Arc<HealthCheckProcess>>,
 }
 
 impl EarlyRest {
@@ -54,6 +57,7 @@ impl EarlyRest {
             paths: paths.clone(),
             retries: retries.clone(),
             is_new: *is_new,
+            health_checks: checks.health_checks.clone(),
             port: rest_port.as_ref().and_then(|port| port.try_clone().ok()),
         };
         (rest, inbox)
@@ -78,6 +82,9 @@ impl EarlyRest {
     /// Serves REST until this future is dropped, which frees the port.
     pub async fn serve(&self) -> Infallible {
         tokio::time::sleep(START_DELAY).await;
+        if let Some(process) = &self.health_checks {
+            process.ended().await;
+        }
         let inputs = ServerInputs {
             status: self.status.subscribe(),
             seen: watch::Sender::new(WatchedView::default()).subscribe(),

@@ -1,14 +1,13 @@
 //! Answers the health checks of a primary between two daemons (`matriarchctl handover`). The next daemon has time until
 //! the lease ends, but HAProxy ends all sessions if one check gets no answer within 2 s.
 //!
-//! The old daemon leaves the process `matriarch health-checks` behind. That process ends when the next daemon takes
-//! the port, when the postmaster ends, or with the lease.
+//! The old daemon leaves the process `matriarch health-checks` behind. That process ends when the next daemon can
+//! answer, when the postmaster ends, or with the lease.
 
 use std::fs::File;
 use std::io::{self, Write as _};
 use std::net::TcpListener;
 use std::os::fd::{AsFd as _, AsRawFd as _, OwnedFd};
-use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::Arc;
@@ -22,12 +21,12 @@ use api::status::{LeaseStatus, NodeStatus};
 use dcs::{Epoch, Moment, WatchedView};
 use rustix::event::Timespec;
 use tokio::io::AsyncReadExt as _;
-use tokio::net::UnixListener;
+use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
 use crate::lease::fencer::{FencerLaunch, rest_port};
-use crate::postgres::{FoundProcesses, files, process};
+use crate::postgres::{FoundProcesses, files, process, run_blocking};
 use crate::settings;
 use crate::settings::source::ConfigSource;
 
@@ -99,13 +98,16 @@ pub async fn answer_health_checks(lease_end: Moment, config: Option<&Path>) -> a
             sleep(CHECK_INTERVAL).await;
         }
     };
+    let until_next_daemon_answers = async {
+        let (mut connection, _) = next_daemon.accept().await?;
+        rest_port::pass_on(&connection.as_fd().try_clone_to_owned()?, &port);
+        connection.read_u8().await
+    };
     let watched = async {
         tokio::select! {
             () = until_lease_ends => {}
             () = postmaster.exited() => {}
-            Ok((connection, _)) = next_daemon.accept() => if let Ok(connection) = connection.into_std() {
-                rest_port::pass_on(&connection.into(), &port);
-            },
+            _ = until_next_daemon_answers => {}
         }
         end.send_replace(true);
     };
@@ -113,10 +115,24 @@ pub async fn answer_health_checks(lease_end: Moment, config: Option<&Path>) -> a
     Ok(0)
 }
 
-/// Takes the port in the next daemon, which ends the process. `None` if the process does not run.
-pub fn take_port(launch: &FencerLaunch) -> Option<TcpListener> {
-    let (_folder, socket) = socket_path(launch).ok()?;
-    rest_port::receive(&UnixStream::connect(socket).ok()?.into(), PORT_TIMEOUT).ok()?
+/// The next daemon's connection to the process. The process ends when this is dropped.
+pub struct HealthCheckProcess(UnixStream);
+
+impl HealthCheckProcess {
+    /// Connects to the process, and gets the port from it. `None` if it does not run.
+    pub async fn connect(launch: &FencerLaunch) -> Option<(Self, TcpListener)> {
+        let (_folder, socket) = socket_path(launch).ok()?;
+        let connection = UnixStream::connect(socket).await.ok()?;
+        let copy = connection.as_fd().try_clone_to_owned().ok()?;
+        Some((Self(connection), run_blocking(move || rest_port::receive(&copy, PORT_TIMEOUT)).await.ok()??))
+    }
+
+    /// Returns when the process has ended by itself.
+    pub async fn ended(&self) {
+        let is_open =
+            || self.0.try_read(&mut [0]).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock);
+        while self.0.readable().await.is_ok() && is_open() {}
+    }
 }
 
 /// Returns the path of the process's Unix socket, in the private folder of the fencer. Such a path can have only 107

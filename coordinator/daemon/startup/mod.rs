@@ -41,6 +41,7 @@ use crate::recorder::Recorder;
 use crate::rest::member_secret;
 use crate::settings::source::ConfigSource;
 use crate::settings::{Settings, source};
+use crate::startup::handover::HealthCheckProcess;
 use crate::store::{StoreAccess, StoreConnection};
 use crate::{log, rest, settings, store};
 
@@ -94,9 +95,9 @@ async fn run_daemon(loaded: LoadedConfig, source: ConfigSource) -> anyhow::Resul
     let _lock = data_dir_lock::lock(&paths)?;
     data_dir_lock::clean_up(&paths, &node.matriarch.quarantine_dir, &node.name).await?;
     let launch = FencerLaunch::new(&paths).context("finding the folder of this program")?;
-    // Ask both, because both must know that the next daemon is there.
-    let rest_port = move || Ok(rest_port::inherited_listener(&launch).or(handover::take_port(&launch)));
-    let rest_port = run_blocking(rest_port).await?;
+    let (health_checks, kept_port) = HealthCheckProcess::connect(&launch).await.unzip();
+    // Ask the fencer in any case, because it must know that the next daemon is there.
+    let rest_port = run_blocking(move || Ok(rest_port::inherited_listener(&launch))).await?.or(kept_port);
 
     let (cached, _) = ClusterConfig::from_document(&source::cached_document(&paths).unwrap_or_default());
     let is_new = crate::node::takeover::is_new(&paths, &node.scope);
@@ -129,6 +130,7 @@ async fn run_daemon(loaded: LoadedConfig, source: ConfigSource) -> anyhow::Resul
         grace,
         is_new,
         rest_port,
+        health_checks: health_checks.map(Arc::new),
         signals,
         source,
     };
@@ -148,6 +150,8 @@ struct StartupChecks {
     is_new: bool,
     /// The open port of the daemon before, if one ran here a moment ago.
     rest_port: Option<TcpListener>,
+    /// Answers on that port until this daemon can.
+    health_checks: Option<Arc<HealthCheckProcess>>,
     signals: mpsc::Receiver<Signal>,
     source: ConfigSource,
 }
@@ -203,6 +207,7 @@ async fn with_store(mut checks: StartupChecks, retries: Retries) -> anyhow::Resu
     };
     let RestHandle { status, inbox, quarantine_worker, refresh, end, serving } =
         rest_parts.start(&mut source, &mut background, &retries)?;
+    drop(checks.health_checks);
     let secret_task = member_secret::SecretTask {
         dcs: dcs.clone(),
         seen: seen.clone(),

@@ -152,7 +152,8 @@ impl FencerClient {
         }
     }
 
-    fn firewall(&self) -> FirewallState {
+    /// Returns the last state that the fencer has reported.
+    pub fn firewall(&self) -> FirewallState {
         self.reports.borrow().map(|report| report.firewall).unwrap_or_default()
     }
 }
