@@ -90,9 +90,11 @@ fn opens_with_purpose(text: &str) -> Vec<String> {
     }
 }
 
-/// Returns the part of a file before its tests.
+/// Returns the part of a file before its tests. A line such as `mod tests;` does not end that part.
 fn before_tests(text: &str) -> &str {
-    text.find("#[cfg(test)]\nmod ").and_then(|at| text.get(..at)).unwrap_or(text)
+    let opens_module = |line: &str| line.trim_start_matches("pub(crate) ").starts_with("mod ") && line.contains('{');
+    let mut marks = text.match_indices("#[cfg(test)]\n").map(|(at, _)| at);
+    marks.find(|at| text[*at..].lines().nth(1).is_some_and(opens_module)).map_or(text, |at| &text[..at])
 }
 
 fn is_short(text: &str) -> Vec<String> {
@@ -399,6 +401,7 @@ fn files_and_functions_are_short() {
     complain(|path, text| if is_rust(path) && !is_test(path) { short(text) } else { vec![] });
     assert!(!is_short(&"x\n".repeat(FILE_LINES)).is_empty());
     assert!(is_short(&format!("#[cfg(test)]\nmod tests {{}}\n{}", "x\n".repeat(FILE_LINES))).is_empty());
+    assert!(!is_short(&format!("#[cfg(test)]\nmod tests;\n{}", "x\n".repeat(FILE_LINES))).is_empty());
     let long = format!(
         "impl A {{\n    pub async fn b(\n        c: u8,\n    ) {{\n{}    }}\n}}\n",
         "        d();\n".repeat(FUNCTION_LINES)

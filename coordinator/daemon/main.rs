@@ -60,7 +60,7 @@ struct DaemonCli {
     #[arg(long, requires = "generate_config")]
     dsn: Option<String>,
     #[command(flatten)]
-    new_cluster: commands::new_cluster::NewClusterArgs,
+    new_cluster: commands::generate_config::NewClusterArgs,
 }
 
 #[derive(Subcommand)]
@@ -124,7 +124,7 @@ fn main() -> ExitCode {
             run(commands::doctor::run(config_file(configfile).as_deref()))
         }
         Some(DaemonCommand::HealthChecks { lease_end, configfile }) => {
-            run(startup::handover::answer_health_checks(dcs::Moment(lease_end), configfile.as_deref()))
+            run(startup::health_checks::answer_health_checks(dcs::Moment(lease_end), configfile.as_deref()))
         }
         Some(DaemonCommand::Schema) => {
             println!("{:#}", config::schema());
@@ -147,7 +147,7 @@ fn main() -> ExitCode {
         None if cli.generate_config => {
             let (file, dsn) = (cli.configfile.as_deref(), cli.dsn.as_deref());
             if cli.new_cluster.is_new() || !commands::generate_config::server_runs(dsn) {
-                commands::new_cluster::write(file, &cli.new_cluster)
+                commands::generate_config::of_new_cluster(file, &cli.new_cluster)
             } else {
                 run(commands::generate_config::of_server(file, dsn))
             }

@@ -12,14 +12,14 @@ use tokio::sync::watch;
 
 use super::archive_gaps::ArchivedSegments;
 use super::drill::RestoreDrill;
+use super::pgbackrest::VerifyReport;
 use super::repository::{self, Repositories};
 use super::scratch::SourceCluster;
 use super::target::{self, ClusterTimelines};
 use super::tool::BackupTool;
-use super::verify_report::VerifyReport;
 use super::{
-    BackupWork, SCHEDULE_INTERVAL, SharedBackups, archive_gaps, archiver, from_replica, now, results,
-    schedule, update_state,
+    BackupWork, SCHEDULE_INTERVAL, SharedBackups, archive_gaps, archiver, from_replica, now, schedule,
+    update_state,
 };
 use crate::jobs::JobContext;
 use crate::jobs::point_in_time::{self, Ancestry};
@@ -208,7 +208,7 @@ impl LeaderWork<'_> {
             update_state(state, |state| state.verified = None);
         }
         self.archive_state.send_modify(|known| known.place = Some(place.clone()));
-        results::synchronize(context, state, &place).await.unwrap_or_else(warn);
+        schedule::synchronize_results(context, state, &place).await.unwrap_or_else(warn);
         self.show_next_drill();
         let failed = state.borrow().drill.as_ref().map(|drill| drill.problems.join("; "));
         let overdue = state.borrow().late_drill(now());

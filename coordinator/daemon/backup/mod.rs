@@ -5,18 +5,15 @@ mod archive_gaps;
 mod archiver;
 mod commands;
 mod drill;
-mod drill_checks;
 mod from_replica;
 mod leader;
 mod pgbackrest;
 mod repository;
 mod restored_copy;
-mod results;
 mod schedule;
 mod scratch;
 mod target;
 mod tool;
-mod verify_report;
 
 use std::sync::Arc;
 use std::time::Duration;

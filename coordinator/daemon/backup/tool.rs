@@ -9,9 +9,8 @@ use config::BackupConfig;
 use dcs::SystemId;
 
 use super::commands::CommandTool;
-use super::pgbackrest::PgBackRest;
+use super::pgbackrest::{PgBackRest, VerifyReport};
 use super::repository::Repositories;
-use super::verify_report::VerifyReport;
 use crate::os::program::Program;
 use crate::postgres::{Paths, run_blocking};
 use crate::settings::Settings;

@@ -3,5 +3,4 @@
 pub(crate) mod check;
 pub(crate) mod doctor;
 pub(crate) mod generate_config;
-pub(crate) mod new_cluster;
 pub(crate) mod witness;

@@ -9,7 +9,7 @@ use dcs::{ClusterView, Epoch, Lsn, Moment};
 
 use crate::node::Node;
 use crate::node::host_contact::{ContactTarget, HostContact, HostPorts};
-use crate::node::leader_fencer::LeaderFencer;
+use crate::node::remote_fencing::LeaderFencer;
 use crate::postgres::status_query::ServerStatus;
 
 /// The connection attempts to the leader, and their result.

@@ -2,19 +2,18 @@
 //! steps.
 
 pub(crate) mod callbacks;
-mod certificates;
 pub(crate) mod configuration;
 mod cut_off;
 pub(crate) mod decisions;
 pub(crate) mod execute;
 pub(crate) mod failsafe;
 mod host_contact;
-pub(crate) mod leader_fencer;
 pub(crate) mod leader_silence;
 pub(crate) mod local_postgres;
 pub(crate) mod observe;
 pub(crate) mod peers;
 pub(crate) mod publish;
+pub(crate) mod remote_fencing;
 pub(crate) mod replication_slots;
 pub(crate) mod requests;
 pub(crate) mod restarts;

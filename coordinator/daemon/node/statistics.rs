@@ -2,17 +2,21 @@
 //! rows, disks, certificates and approvals.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use api::statistics::Statistics;
+use config::{NodeConfig, StoreConfig};
 use dcs::Moment;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
 use tokio::task::JoinSet;
+use x509_cert::Certificate;
+use x509_cert::der::Decode as _;
 
 use crate::data_dir::approvals;
 use crate::jobs::JobContext;
-use crate::node::certificates::{self, CertificateFile};
 use crate::postgres::query::{PostgresSession, QueryError, SessionTimeouts};
 use crate::postgres::{ConnectTarget, run_blocking};
 
@@ -101,7 +105,7 @@ impl StatisticsReader {
 /// Reads all values. Values that cannot be read now are left out.
 async fn read(context: &JobContext, last: &Statistics, counts_rows: bool) -> Statistics {
     let paths = context.settings.paths.clone();
-    let mut files = certificates::configured(&context.settings.node);
+    let mut files = certificate_files(&context.settings.node);
     if let Some(session) = &context.session {
         let named = session.simple(CERTIFICATE).await.unwrap_or_default().into_iter().flatten().flatten();
         // A relative path is below the data directory.
@@ -110,7 +114,7 @@ async fn read(context: &JobContext, last: &Statistics, counts_rows: bool) -> Sta
     let from_files = run_blocking(move || {
         Ok(Statistics {
             disks: disks(&paths.data_dir),
-            certificates: certificates::expiry_times(&files),
+            certificates: certificate_expiry_times(&files),
             approvals: approvals::waiting(&paths).len().try_into().unwrap_or_default(),
             ..Statistics::default()
         })
@@ -183,11 +187,68 @@ fn used_part(blocks: u64, free: u64, available: u64) -> f64 {
     used as f64 / used.saturating_add(available).max(1) as f64
 }
 
+/// A certificate file.
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum CertificateFile {
+    /// A certificate with its chain. It expires when the first of them expires.
+    Chain(PathBuf),
+    /// Certificate authorities. Such a file often still has old ones, so the latest expiry counts.
+    Authorities(PathBuf),
+}
+
+/// Returns the certificate files that the node's configuration names.
+fn certificate_files(node: &NodeConfig) -> Vec<CertificateFile> {
+    let (cert, cacert) = match &node.store {
+        Some(StoreConfig::Etcd(etcd)) => (etcd.cert.as_ref(), etcd.cacert.as_ref()),
+        Some(StoreConfig::Raft(raft)) => raft.tls.as_ref().map(|tls| (&tls.cert, &tls.cacert)).unzip(),
+        None => (None, None),
+    };
+    let chains = [node.restapi.certfile.as_ref(), node.ctl.certfile.as_ref(), cert];
+    let authorities = [node.restapi.cafile.as_ref(), node.ctl.cacert.as_ref(), cacert];
+    let chains = chains.into_iter().flatten().cloned().map(CertificateFile::Chain);
+    chains.chain(authorities.into_iter().flatten().cloned().map(CertificateFile::Authorities)).collect()
+}
+
+/// Returns when each file expires, in seconds since 1970. Files that cannot be read are left out.
+fn certificate_expiry_times(files: &[CertificateFile]) -> BTreeMap<String, u64> {
+    let end = |file: &CertificateFile| match file {
+        CertificateFile::Chain(path) => Some((path.display().to_string(), expiry_of_each(path).min()?)),
+        CertificateFile::Authorities(path) => Some((path.display().to_string(), expiry_of_each(path).max()?)),
+    };
+    // One file can be both. The chains are inserted last, so the earlier expiry counts.
+    files.iter().rev().filter_map(end).collect()
+}
+
+fn expiry_of_each(path: &Path) -> impl Iterator<Item = u64> {
+    let found = CertificateDer::pem_file_iter(path).into_iter().flatten().map_while(Result::ok);
+    let read = found.filter_map(|der| Certificate::from_der(&der).ok());
+    read.map(|certificate| certificate.tbs_certificate.validity.not_after.to_unix_duration().as_secs())
+}
+
 #[cfg(test)]
 mod tests {
     #[test]
     fn reserved_blocks_are_not_used() {
         assert_eq!(super::used_part(250, 210, 40), 0.5);
         assert_eq!(super::used_part(250, 10, 0), 1.0);
+    }
+
+    fn ending_in(year: i32) -> String {
+        let mut parameters = rcgen::CertificateParams::new(["n1".to_owned()]).unwrap();
+        parameters.not_after = rcgen::date_time_ymd(year, 1, 1);
+        parameters.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap().pem()
+    }
+
+    #[test]
+    fn a_chain_ends_with_its_first_certificate_and_authorities_with_their_last() {
+        let directory = tempfile::tempdir().unwrap();
+        let (path, absent) = (directory.path().join("both.pem"), directory.path().join("absent.pem"));
+        std::fs::write(&path, ending_in(2060) + &ending_in(2030)).unwrap();
+        let (chain, authorities) = (CertificateFile::Chain(path.clone()), CertificateFile::Authorities(path));
+        let times =
+            |files: &[CertificateFile]| certificate_expiry_times(files).into_values().collect::<Vec<_>>();
+        assert_eq!(times(&[chain.clone(), CertificateFile::Chain(absent)]), [1_893_456_000]);
+        assert_eq!(times(std::slice::from_ref(&authorities)), [2_840_140_800]);
+        assert_eq!(times(&[chain, authorities]), [1_893_456_000]);
     }
 }

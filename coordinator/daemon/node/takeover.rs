@@ -20,7 +20,7 @@ use crate::postgres::query::{PostgresSession, QueryError, SessionTimeouts};
 use crate::postgres::{
     ConnectTarget, Conninfo, Paths, conf, initdb, parameters, process, run_blocking, start_check,
 };
-use crate::settings::{Settings, own_login, source};
+use crate::settings::{Settings, hba_refusal, source};
 
 /// Delay before failed logins are tested again, because each one writes a line to the server log.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -226,7 +226,7 @@ async fn check_roles(
     }
     found.obstacles.extend(configured_elsewhere(settings, Path::new(&column(1))));
     let conf = settings.primary_conf();
-    found.obstacles.extend(own_login::refusal(settings, &conf, true));
+    found.obstacles.extend(hba_refusal(settings, &conf, true));
     if column(2) == "t" {
         // The other roles log in to the primary.
         return Ok(());

@@ -13,7 +13,7 @@ use crate::postgres::parameters::ParameterCatalog;
 use crate::postgres::query::{PostgresSession, SessionTimeouts};
 use crate::postgres::{parameters, start_check};
 use crate::settings::source::ConfigSource;
-use crate::settings::{Settings, own_login};
+use crate::settings::{Settings, hba_refusal};
 
 /// Merges `change` into `document`: null deletes, objects are merged, other values replace. Returns
 /// true if something changed. Values with the same text are equal.
@@ -93,8 +93,8 @@ impl ConfigTrial {
             if same(&old, &new) {
                 continue;
             }
-            if let Some(why) = own_login::refusal(&after, &new, alone)
-                .filter(|_| own_login::refusal(&before, &old, alone).is_none())
+            if let Some(why) =
+                hba_refusal(&after, &new, alone).filter(|_| hba_refusal(&before, &old, alone).is_none())
             {
                 return Some(format!("{why}; nothing was changed"));
             }

@@ -1,15 +1,15 @@
 //! The settings in force: the node's file, the cluster settings, and the result for the local
 //! Postgres. A reload replaces all of them.
 
-pub(crate) mod own_login;
 pub(crate) mod source;
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
-use std::net::TcpListener;
+use std::net::{IpAddr, TcpListener, ToSocketAddrs as _, UdpSocket};
 use std::path::Path;
 use std::sync::Arc;
 
+use config::hba::{RequiredLogin, rejects};
 use config::{
     Address, ClusterConfig, Credentials, Listen, MergedSettings, NodeConfig, NodeName, RestApiConfig,
     SettingsRole,
@@ -18,10 +18,10 @@ use coordinator::slots::STANDBY_SLOTS;
 use coordinator::{AllowedRepairs, BootstrapPermission, ThisNode, Upstream};
 use dcs::ClusterView;
 
-use crate::postgres::conf::{Conf, STANDBY_NAMES};
+use crate::postgres::conf::{self, Conf, STANDBY_NAMES};
 use crate::postgres::hba_lockout::AllowedRoles;
 use crate::postgres::process::PidFile;
-use crate::postgres::{ConnectTarget, Conninfo, Paths, PostgresLogin, conf};
+use crate::postgres::{ConnectTarget, Conninfo, Paths, PostgresLogin};
 
 /// All settings.
 #[derive(Debug, Clone)]
@@ -365,4 +365,54 @@ pub fn why_without_login(rest: &RestApiConfig, view: Option<&ClusterView>) -> Op
     }
     let others: Vec<&str> = view?.patroni_members().map(NodeName::as_str).collect();
     (!others.is_empty()).then(|| format!("no login is configured, and Patroni runs on {}", others.join(", ")))
+}
+
+/// Returns why `pg_hba` would refuse the daemon's own roles. With `alone`, no standby must get in.
+pub fn hba_refusal(settings: &Settings, conf: &Conf, alone: bool) -> Option<String> {
+    if conf.hba.is_empty() {
+        return None;
+    }
+    let (target, replication) = (settings.local(), &settings.node.postgresql.roles.replication.username);
+    let role = match target.login.user.as_str() {
+        "" => return None,
+        role => role,
+    };
+    let addresses = match target.host.starts_with('/') {
+        true => vec![None],
+        false => login_sources(&target.host, target.port).into_iter().map(Some).collect(),
+    };
+    let is_rejected = |address: Option<IpAddr>| {
+        rejects(&conf.hba, &RequiredLogin { address, database: Some(&target.database), role })
+    };
+    if !addresses.is_empty() && addresses.iter().all(|address| is_rejected(*address)) {
+        let line = match addresses.first().copied().flatten() {
+            Some(address) => format!(
+                "host all {role} {address}/{} scram-sha-256",
+                if address.is_ipv4() { 32 } else { 128 }
+            ),
+            None => format!("local all {role} peer"),
+        };
+        return Some(format!(
+            "postgresql.pg_hba does not let {role} in, the role of matriarch itself: add a line such as \"{line}\""
+        ));
+    }
+    let allows_standbys =
+        alone || conf.hba.iter().any(|lines| lines.contains("replication") || lines.contains("include"));
+    (!allows_standbys).then(|| {
+        format!(
+            "postgresql.pg_hba lets no standby in: add a line such as \"host replication {replication} 10.0.0.0/8 \
+             scram-sha-256\""
+        )
+    })
+}
+
+/// The source addresses of connections from this host to its own server.
+fn login_sources(host: &str, port: u16) -> Vec<IpAddr> {
+    let from = |to: std::net::SocketAddr| {
+        let socket = UdpSocket::bind(if to.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).ok()?;
+        // This does not send anything.
+        socket.connect(to).ok()?;
+        Some(socket.local_addr().ok()?.ip())
+    };
+    (host, port).to_socket_addrs().map(|addresses| addresses.filter_map(from).collect()).unwrap_or_default()
 }

@@ -1,8 +1,7 @@
 //! Starts the node. All checks that can stop the start run before anything is changed.
 
 pub(crate) mod data_dir_lock;
-mod early_rest;
-pub(crate) mod handover;
+pub(crate) mod health_checks;
 pub(crate) mod pid1;
 pub(crate) mod wait_for_store;
 
@@ -25,7 +24,7 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::JoinSet;
 
 use crate::jobs::quarantine_worker::QuarantineWorker;
-use crate::lease::fencer::{FencerLaunch, firewall, rest_port};
+use crate::lease::fencer::{FencerLaunch, firewall, inherited_rest_port};
 use crate::lease::{LeaseFlags, LeaseHandle, LeaseSettings};
 use crate::log::retries::Retries;
 use crate::node::configuration::Configuration;
@@ -41,7 +40,7 @@ use crate::recorder::Recorder;
 use crate::rest::member_secret;
 use crate::settings::source::ConfigSource;
 use crate::settings::{Settings, source};
-use crate::startup::handover::HealthCheckProcess;
+use crate::startup::health_checks::HealthCheckProcess;
 use crate::store::{StoreAccess, StoreConnection};
 use crate::{log, rest, settings, store};
 
@@ -97,7 +96,7 @@ async fn run_daemon(loaded: LoadedConfig, source: ConfigSource) -> anyhow::Resul
     let launch = FencerLaunch::new(&paths).context("finding the folder of this program")?;
     let (health_checks, kept_port) = HealthCheckProcess::connect(&launch).await.unzip();
     // Ask the fencer in any case, because it must know that the next daemon is there.
-    let rest_port = run_blocking(move || Ok(rest_port::inherited_listener(&launch))).await?.or(kept_port);
+    let rest_port = run_blocking(move || Ok(inherited_rest_port(&launch))).await?.or(kept_port);
 
     let (cached, _) = ClusterConfig::from_document(&source::cached_document(&paths).unwrap_or_default());
     let is_new = crate::node::takeover::is_new(&paths, &node.scope);
@@ -236,7 +235,7 @@ async fn with_store(mut checks: StartupChecks, retries: Retries) -> anyhow::Resu
     let code = run_node(Node::new(parts), &flags, paths).await;
     if let Some(port) = flags.fencer.kept_rest_port().filter(|_| code == 0) {
         let last_status = last_status.borrow().clone();
-        handover::leave_health_checks(port, &last_status, config_path.as_deref()).await;
+        health_checks::leave_health_checks(port, &last_status, config_path.as_deref()).await;
     }
     end.send_replace(true);
     // Wait for open answers, at most [`EXIT_TIMEOUT`].

@@ -4,24 +4,30 @@
 
 pub mod firewall;
 pub mod remote;
-pub mod rest_port;
 pub mod supervisor;
 pub mod watchdog;
 
-use std::os::fd::{AsFd, OwnedFd};
+use std::fs::File;
+use std::io::{self, IoSliceMut};
+use std::mem::MaybeUninit;
+use std::net::TcpListener;
+use std::os::fd::{AsFd, AsRawFd as _, OwnedFd};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use api::status::{FencerKill, FencerStatus};
 use dcs::{Epoch, Moment};
-use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
-use tokio::sync::{Notify, watch};
-
 use fencing::deadline::{Deadline, Now};
 use fencing::last_kill::LastKill;
 use fencing::process_table::DataDirIdentity;
-use fencing::protocol::{FencerCommand, FencerReport, FirewallState, WatchdogState};
+use fencing::protocol::{FencerCommand, FencerReport, FirewallState, LARGEST, WatchdogState};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::net::{
+    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage,
+    SendFlags, recvmsg, send, sendmsg,
+};
+use tokio::sync::{Notify, watch};
 
 /// Time limit for the fencer to confirm an order.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
@@ -362,4 +368,54 @@ impl FencerLaunch {
         let program = std::env::current_exe()?.with_file_name("matriarch-fencer");
         Ok(Self { program, folder: paths.beside(".fence") })
     }
+
+    /// Returns the path of a Unix socket in the folder. Such a path can have only 107 bytes, so it goes
+    /// through the open folder. It is valid until the returned file is closed.
+    ///
+    /// # Errors
+    /// Fails if the folder cannot be opened.
+    pub fn socket_path(&self, name: &str) -> io::Result<(File, PathBuf)> {
+        let folder = File::open(&self.folder)?;
+        let path = format!("/proc/self/fd/{}/{name}", folder.as_raw_fd());
+        Ok((folder, path.into()))
+    }
+}
+
+/// How long the fencer of the previous daemon may need to send the REST port.
+const REST_PORT_TIMEOUT: Timespec = Timespec { tv_sec: 0, tv_nsec: 300_000_000 };
+
+/// Gets the open port of the REST server of the previous daemon. Its fencer keeps it for a moment, so
+/// that health checks wait for this daemon instead of failing. `None` if no daemon ran here a moment ago.
+pub fn inherited_rest_port(launch: &FencerLaunch) -> Option<TcpListener> {
+    let answered = ask_for_rest_port(launch);
+    answered.unwrap_or_else(|error| {
+        tracing::warn!("the REST port of the daemon before is not taken over: {error}");
+        None
+    })
+}
+
+fn ask_for_rest_port(launch: &FencerLaunch) -> io::Result<Option<TcpListener>> {
+    let Some(link) = supervisor::connect_to_former(launch)? else { return Ok(None) };
+    send(&link.socket, &FencerCommand::RestPort.encode(), SendFlags::DONTWAIT | SendFlags::NOSIGNAL)?;
+    receive_rest_port(&link.socket, REST_PORT_TIMEOUT)
+}
+
+/// Sends the REST port to the next daemon. If this fails, that daemon opens a port of its own.
+pub fn send_rest_port(next_daemon: &OwnedFd, port: &OwnedFd) {
+    send_without_blocking(next_daemon, &FencerCommand::RestPort, Some(port));
+}
+
+/// Receives the REST port from the process that has kept it open.
+pub fn receive_rest_port(socket: &OwnedFd, limit: Timespec) -> io::Result<Option<TcpListener>> {
+    if poll(&mut [PollFd::new(socket, PollFlags::IN)], Some(&limit))? == 0 {
+        return Err(io::ErrorKind::TimedOut.into());
+    }
+    let (mut buffer, mut space) = ([0; LARGEST], [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))]);
+    let mut control = RecvAncillaryBuffer::new(&mut space);
+    recvmsg(socket, &mut [IoSliceMut::new(&mut buffer)], &mut control, RecvFlags::CMSG_CLOEXEC)?;
+    let port = control.drain().find_map(|message| match message {
+        RecvAncillaryMessage::ScmRights(mut rights) => rights.next(),
+        _ => None,
+    });
+    Ok(port.map(TcpListener::from))
 }

@@ -395,12 +395,10 @@ pub fn adopt(launch: &FencerLaunch) -> io::Result<Option<FencerLink>> {
 pub fn connect_to_former(launch: &FencerLaunch) -> io::Result<Option<FencerLink>> {
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let socket = socket_with(AddressFamily::UNIX, SocketType::SEQPACKET, flags, None)?;
-    // The path of a socket can have at most 107 bytes, so use a short one.
-    let folder = match fs::File::open(&launch.folder) {
+    let (_folder, address) = match launch.socket_path(SOCKET) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         opened => opened?,
     };
-    let address = Path::new("/proc/self/fd").join(folder.as_raw_fd().to_string()).join(SOCKET);
     match connect(&socket, &SocketAddrUnix::new(&address)?) {
         Ok(()) => {}
         Err(rustix::io::Errno::CONNREFUSED | rustix::io::Errno::NOENT) => return Ok(None),

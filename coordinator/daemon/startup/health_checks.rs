@@ -4,11 +4,10 @@
 //! The old daemon leaves the process `matriarch health-checks` behind. That process ends when the next daemon can
 //! answer, when the postmaster ends, or with the lease.
 
-use std::fs::File;
 use std::io::{self, Write as _};
 use std::net::TcpListener;
-use std::os::fd::{AsFd as _, AsRawFd as _, OwnedFd};
-use std::path::{Path, PathBuf};
+use std::os::fd::{AsFd as _, OwnedFd};
+use std::path::Path;
 use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,11 +24,13 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
-use crate::lease::fencer::{FencerLaunch, rest_port};
+use crate::lease::fencer::{FencerLaunch, receive_rest_port, send_rest_port};
 use crate::postgres::{FoundProcesses, files, process, run_blocking};
 use crate::settings;
 use crate::settings::source::ConfigSource;
 
+/// Name of the process's Unix socket, in the private folder of the fencer.
+const SOCKET: &str = "health-checks";
 /// How long the old daemon waits until the process has read the configuration.
 const START_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the next daemon waits for the port.
@@ -70,7 +71,7 @@ pub async fn answer_health_checks(lease_end: Moment, config: Option<&Path>) -> a
     let listener = TcpListener::from(port.try_clone()?);
     listener.local_addr().context("only the daemon starts this command")?;
     let FoundProcesses::Running(postmaster) = process::find(&paths)? else { bail!("Postgres does not run") };
-    let (_folder, socket) = socket_path(&FencerLaunch::new(&paths)?)?;
+    let (_folder, socket) = FencerLaunch::new(&paths)?.socket_path(SOCKET)?;
     files::remove(&socket)?;
     let next_daemon = UnixListener::bind(&socket)?;
 
@@ -100,7 +101,7 @@ pub async fn answer_health_checks(lease_end: Moment, config: Option<&Path>) -> a
     };
     let until_next_daemon_answers = async {
         let (mut connection, _) = next_daemon.accept().await?;
-        rest_port::pass_on(&connection.as_fd().try_clone_to_owned()?, &port);
+        send_rest_port(&connection.as_fd().try_clone_to_owned()?, &port);
         connection.read_u8().await
     };
     let watched = async {
@@ -121,10 +122,10 @@ pub struct HealthCheckProcess(UnixStream);
 impl HealthCheckProcess {
     /// Connects to the process, and gets the port from it. `None` if it does not run.
     pub async fn connect(launch: &FencerLaunch) -> Option<(Self, TcpListener)> {
-        let (_folder, socket) = socket_path(launch).ok()?;
+        let (_folder, socket) = launch.socket_path(SOCKET).ok()?;
         let connection = UnixStream::connect(socket).await.ok()?;
         let copy = connection.as_fd().try_clone_to_owned().ok()?;
-        Some((Self(connection), run_blocking(move || rest_port::receive(&copy, PORT_TIMEOUT)).await.ok()??))
+        Some((Self(connection), run_blocking(move || receive_rest_port(&copy, PORT_TIMEOUT)).await.ok()??))
     }
 
     /// Returns when the process has ended by itself.
@@ -133,12 +134,4 @@ impl HealthCheckProcess {
             || self.0.try_read(&mut [0]).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock);
         while self.0.readable().await.is_ok() && is_open() {}
     }
-}
-
-/// Returns the path of the process's Unix socket, in the private folder of the fencer. Such a path can have only 107
-/// bytes, so it goes through the open folder.
-fn socket_path(launch: &FencerLaunch) -> io::Result<(File, PathBuf)> {
-    let folder = File::open(&launch.folder)?;
-    let path = format!("/proc/self/fd/{}/health-checks", folder.as_raw_fd());
-    Ok((folder, path.into()))
 }

@@ -1,22 +1,26 @@
 //! Takes a snapshot of the data directory before `pg_rewind` or crash recovery changes it. The
-//! first driver that works here is used. Snapshots are stored in the quarantine. Those of the
-//! operator's command have a reference there.
+//! first driver that works here is used: the operator's command, a btrfs subvolume, or a copy with
+//! reflinks, which shares disk space with the original.
+//!
+//! Snapshots are stored in the quarantine. Those of the operator's command have a reference there.
 
-mod btrfs_reflink;
-mod by_command;
-
-use std::fs;
-use std::io;
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::os::unix::fs::{DirBuilderExt as _, symlink};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use rustix::fs::statfs;
+use anyhow::{Context as _, ensure};
+use rustix::fs::{CWD, IFlags, Mode, OFlags, ioctl_ficlone, ioctl_getflags, ioctl_setflags, openat, statfs};
 use serde::{Deserialize, Serialize};
 
-use crate::data_dir::quarantine::write_ticket;
-use crate::data_dir::rename::existing_ancestor;
+use crate::data_dir::quarantine::{UnfinishedEntry, write_ticket};
+use crate::data_dir::rename::{self, existing_ancestor, identity};
 use crate::data_dir::wal_backup::WalBackup;
 use crate::data_dir::{DataDirError, files, purge};
+use crate::os::operator_command;
 use crate::os::program::Program;
 use crate::postgres::files::write;
 use crate::postgres::paths::outside_links;
@@ -185,17 +189,17 @@ impl SnapshotDriver {
             anyhow::bail!("the quarantine lies within the data directory");
         }
         match self {
-            Self::Command => by_command::probe(subject.command.as_deref(), data).await,
-            Self::Subvolume => btrfs_reflink::probe(data, &subject.quarantine).await,
-            Self::Reflink => btrfs_reflink::probe_reflink(data, &subject.quarantine).await,
+            Self::Command => command_probe(subject.command.as_deref(), data).await,
+            Self::Subvolume => probe_subvolume(data, &subject.quarantine).await,
+            Self::Reflink => probe_reflink(data, &subject.quarantine).await,
         }
     }
 
     /// Takes a snapshot. Returns its entry in the quarantine.
     async fn take(self, subject: &SnapshotSource, saved_wal: &WalBackup) -> anyhow::Result<PathBuf> {
         match self {
-            Self::Subvolume => btrfs_reflink::take(subject).await,
-            Self::Reflink => btrfs_reflink::take_reflink(subject).await,
+            Self::Subvolume => take_subvolume(subject).await,
+            Self::Reflink => take_reflink(subject).await,
             Self::Command => take_by_command(subject, saved_wal).await,
         }
     }
@@ -214,7 +218,7 @@ async fn take_by_command(subject: &SnapshotSource, saved_wal: &WalBackup) -> any
         DataDirSnapshot { driver: SnapshotDriver::Command, name: Some(name.clone()), command, taken: false };
     let (folder, noted) = (entry.clone(), begun.clone());
     run_blocking(move || note(&folder, Some(noted)).map_err(io::Error::other)).await?;
-    let taken = by_command::take(subject.command.as_deref(), &subject.paths.data_dir, &name).await;
+    let taken = command_take(subject.command.as_deref(), &subject.paths.data_dir, &name).await;
     let folder = entry.clone();
     if let Err(error) = taken {
         // If this fails, the next attempt or the deletion of the entry removes it.
@@ -253,7 +257,7 @@ impl DataDirSnapshot {
     pub(super) fn release(&self) -> Result<(), DataDirError> {
         let Some(name) = &self.name else { return Ok(()) };
         let freed = tokio::runtime::Handle::try_current().map_err(io::Error::other).and_then(|runtime| {
-            let freed = runtime.block_on(by_command::free(self.command.as_deref(), name));
+            let freed = runtime.block_on(command_free(self.command.as_deref(), name));
             freed.map_err(|error| io::Error::other(format!("{error:#}")))
         });
         freed.map_err(files("freeing the snapshot", name))
@@ -280,6 +284,158 @@ fn system_program(name: &str) -> Program {
     let usual = ["/usr/sbin", "/sbin"].map(|folder| Path::new(folder).join(name));
     let path = usual.into_iter().find(|path| path.is_file()).unwrap_or_else(|| name.into());
     Program::new(path).in_c_locale()
+}
+
+/// The magic number of btrfs (`BTRFS_SUPER_MAGIC`).
+const BTRFS: i64 = 0x9123_683E;
+/// The inode of the top of each subvolume (`BTRFS_FIRST_FREE_OBJECTID`).
+const SUBVOLUME_INODE: u64 = 256;
+
+async fn probe_subvolume(data_dir: &Path, quarantine: &Path) -> anyhow::Result<()> {
+    let is_subvolume = file_system_type(data_dir)? == BTRFS
+        && identity(data_dir).is_ok_and(|(_, inode)| inode == SUBVOLUME_INODE);
+    ensure!(is_subvolume, "the data directory is no subvolume of btrfs");
+    probe_reflink(data_dir, quarantine).await?;
+    system_program("btrfs").arg("--version").succeed(SHORT_COMMAND_TIMEOUT).await?;
+    Ok(())
+}
+
+async fn take_subvolume(subject: &SnapshotSource) -> anyhow::Result<PathBuf> {
+    let quarantine = subject.quarantine.clone();
+    let entry = run_blocking(move || {
+        let entry = UnfinishedEntry::new(&quarantine, "snapshot", "data", "before a repair wrote over it");
+        let entry = entry.map_err(io::Error::other)?;
+        // The snapshot creates this directory itself.
+        rename::remove_empty(entry.path()).map(|()| entry)
+    });
+    let entry = entry.await?;
+    let snapshot = system_program("btrfs").args(["subvolume", "snapshot"]);
+    snapshot.arg(&subject.paths.data_dir).arg(entry.path()).succeed(SNAPSHOT_TIMEOUT).await?;
+    let paths = subject.paths.clone();
+    let completed = run_blocking(move || {
+        entry
+            .mark_complete(&paths, Some(DataDirSnapshot::within(SnapshotDriver::Subvolume)))
+            .map_err(io::Error::other)
+    });
+    Ok(completed.await?)
+}
+
+async fn probe_reflink(data_dir: &Path, quarantine: &Path) -> anyhow::Result<()> {
+    let (from, to) = (data_dir.to_owned(), quarantine.to_owned());
+    let shared = run_blocking(move || shares_space(&from, &to)).await;
+    shared.context("files cannot share space between the data directory and the quarantine")
+}
+
+async fn take_reflink(subject: &SnapshotSource) -> anyhow::Result<PathBuf> {
+    // If the caller stops waiting, it may start the server. The copy is then discarded, because its
+    // files may differ in time.
+    let cancel_guard = CancelOnDrop(Arc::new(AtomicBool::new(false)));
+    let (subject, cancelled) = (subject.clone(), Arc::clone(&cancel_guard.0));
+    let copied = run_blocking(move || copy_with_reflinks(&subject, &cancelled)).await;
+    drop(cancel_guard);
+    Ok(copied?)
+}
+
+fn copy_with_reflinks(subject: &SnapshotSource, cancelled: &AtomicBool) -> io::Result<PathBuf> {
+    let data_dir = &subject.paths.data_dir;
+    let entry =
+        UnfinishedEntry::new(&subject.quarantine, "snapshot", "data", "before a repair wrote over it");
+    let entry = entry.map_err(io::Error::other)?;
+    copy_tree(data_dir, entry.path(), cancelled)?;
+    fs::set_permissions(entry.path(), fs::metadata(data_dir)?.permissions())?;
+    if cancelled.load(Ordering::SeqCst) {
+        return Err(io::ErrorKind::Interrupted.into());
+    }
+    entry
+        .mark_complete(&subject.paths, Some(DataDirSnapshot::within(SnapshotDriver::Reflink)))
+        .map_err(io::Error::other)
+}
+
+/// Stops the copy when this is dropped, because the caller no longer waits for it.
+struct CancelOnDrop(Arc<AtomicBool>);
+
+impl Drop for CancelOnDrop {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::SeqCst);
+    }
+}
+
+/// Checks with temporary files if `to` can hold reflinks to files of `from`.
+fn shares_space(from: &Path, to: &Path) -> io::Result<()> {
+    let temp_file = |near: &Path| -> io::Result<File> {
+        let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
+        Ok(openat(CWD, existing_ancestor(near)?.0, flags, Mode::RUSR | Mode::WUSR)?.into())
+    };
+    let source = match File::open(from.join("PG_VERSION")) {
+        Ok(file) => file,
+        Err(_) => {
+            let mut file = temp_file(from)?;
+            file.write_all(b"17\n")?;
+            file
+        }
+    };
+    reflink(&source, &temp_file(to)?)
+}
+
+/// Copies the content of a directory into an existing one, with permissions, but not the PID file.
+/// Fails with `Interrupted` after `cancelled` becomes true.
+fn copy_tree(from: &Path, to: &Path, cancelled: &AtomicBool) -> io::Result<()> {
+    for entry in fs::read_dir(from)? {
+        if cancelled.load(Ordering::Relaxed) {
+            return Err(io::ErrorKind::Interrupted.into());
+        }
+        let entry = entry?;
+        let (name, kind) = (entry.file_name(), entry.file_type()?);
+        let (source, target) = (entry.path(), to.join(&name));
+        if name == "postmaster.pid" {
+            continue;
+        }
+        if kind.is_dir() {
+            fs::DirBuilder::new().mode(0o700).create(&target)?;
+            copy_tree(&source, &target, cancelled)?;
+            fs::set_permissions(&target, fs::metadata(&source)?.permissions())?;
+        } else if kind.is_symlink() {
+            symlink(fs::read_link(&source)?, &target)?;
+        } else if kind.is_file() {
+            let (source, copy) = (File::open(&source)?, File::create(&target)?);
+            reflink(&source, &copy)?;
+            copy.set_permissions(source.metadata()?.permissions())?;
+        }
+    }
+    Ok(())
+}
+
+fn reflink(source: &File, to: &File) -> io::Result<()> {
+    match ioctl_ficlone(to, source) {
+        // On btrfs, reflinks need the same copy-on-write setting on both files.
+        Err(rustix::io::Errno::INVAL) if ioctl_getflags(source)?.contains(IFlags::NOCOW) => {
+            ioctl_setflags(to, ioctl_getflags(to)? | IFlags::NOCOW)?;
+            Ok(ioctl_ficlone(to, source)?)
+        }
+        done => Ok(done?),
+    }
+}
+
+/// Prepares the operator's command. It runs without a shell, as `COMMAND probe|take NAME DATA_DIR` or
+/// `COMMAND free NAME`. It must return 0 if the step is possible, done, or was done before.
+fn snapshot_command(line: Option<&str>, verb: &str, name: &str) -> anyhow::Result<Program> {
+    let line = line.context("not set")?;
+    Ok(operator_command::program("matriarch.snapshot_command", line)?.args([verb, name]))
+}
+
+async fn command_probe(line: Option<&str>, data_dir: &Path) -> anyhow::Result<()> {
+    snapshot_command(line, "probe", "matriarch-probe")?.arg(data_dir).succeed(SHORT_COMMAND_TIMEOUT).await?;
+    Ok(())
+}
+
+async fn command_take(line: Option<&str>, data_dir: &Path, name: &str) -> anyhow::Result<()> {
+    snapshot_command(line, "take", name)?.arg(data_dir).succeed(SNAPSHOT_TIMEOUT).await?;
+    Ok(())
+}
+
+async fn command_free(line: Option<&str>, name: &str) -> anyhow::Result<()> {
+    snapshot_command(line, "free", name)?.succeed(SNAPSHOT_TIMEOUT).await?;
+    Ok(())
 }
 
 #[cfg(test)]
