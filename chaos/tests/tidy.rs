@@ -9,12 +9,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 /// The packages in the order of their dependencies, with the folder of each manifest.
-const PACKAGES: [(&str, &str); 7] = [
+const PACKAGES: [(&str, &str); 9] = [
     ("config", "config"),
     ("dcs", "dcs"),
     ("api", "api"),
     ("coordinator", "coordinator/core"),
     ("fencing", "coordinator/fencing"),
+    ("os", "coordinator/os"),
+    ("postgres", "coordinator/postgres"),
     ("matriarch", "coordinator"),
     ("chaos", "chaos"),
 ];
@@ -92,7 +94,8 @@ fn opens_with_purpose(text: &str) -> Vec<String> {
 
 /// Returns the part of a file before its tests. A line such as `mod tests;` does not end that part.
 fn before_tests(text: &str) -> &str {
-    let opens_module = |line: &str| line.trim_start_matches("pub(crate) ").starts_with("mod ") && line.contains('{');
+    let opens_module =
+        |line: &str| line.trim_start_matches("pub(crate) ").starts_with("mod ") && line.contains('{');
     let mut marks = text.match_indices("#[cfg(test)]\n").map(|(at, _)| at);
     marks.find(|at| text[*at..].lines().nth(1).is_some_and(opens_module)).map_or(text, |at| &text[..at])
 }
@@ -195,8 +198,7 @@ fn folders_are_planned<'a>(found: impl Iterator<Item = &'a str>) -> Vec<String> 
     stray.map(|name| format!("{name}/ is not in the plan: put it into one of {FOLDERS:?}")).collect()
 }
 
-/// The order is `config ← dcs ← api ← coordinator ← matriarch ← chaos`. Each package may use those
-/// to its left.
+/// Each package may use only those before it in `PACKAGES`.
 fn depends_leftwards(krate: &str, manifest: &str) -> Vec<String> {
     let place = |name: &str| PACKAGES.iter().position(|(known, _)| *known == name);
     let used = manifest.lines().filter_map(|line| {

@@ -13,14 +13,15 @@ mod log;
 #[path = "../../packaging/manual.rs"]
 mod manual;
 mod node;
-mod os;
 mod pgbouncer;
-mod postgres;
 mod recorder;
 mod rest;
 mod settings;
 mod startup;
 mod store;
+#[cfg(test)]
+mod tests;
+
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
@@ -195,7 +196,7 @@ fn exit(code: i32) -> ExitCode {
 }
 
 #[cfg(test)]
-mod tests {
+mod manual_tests {
     use clap::CommandFactory as _;
 
     #[test]

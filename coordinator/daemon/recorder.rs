@@ -14,10 +14,10 @@ use std::time::Duration;
 use api::recording;
 use api::recording::{DecisionSummary, FORMAT, NEW, OLD, RecentDecisions, RecordingHeader};
 use coordinator::{Decision, Memory, Observation, RecordedDecision, SlotChange, Step};
+use postgres::files;
 use serde::Serialize;
 
 use crate::log::retries::Retries;
-use crate::postgres::files;
 
 /// Maximum number of decisions that wait for the disk.
 const QUEUE: usize = 128;

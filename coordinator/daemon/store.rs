@@ -10,11 +10,11 @@ use dcs::{
     ClusterKeys, Dcs, ETCD_CLOCK, EmbeddedMember, MemberAction, MemberChange, RAFT_CLOCK, StoreError,
     WatchedView,
 };
+use postgres::{Paths, run_blocking};
 use tokio::sync::watch;
 
 use crate::data_dir::audit as journal;
 use crate::node::decisions::SavedMemory;
-use crate::postgres::{Paths, run_blocking};
 
 /// How long a member may take to close its log.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);

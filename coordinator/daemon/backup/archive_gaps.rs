@@ -11,11 +11,11 @@ use anyhow::{Context as _, ensure};
 use api::backups::{ArchiveGap, BackupEntry};
 use config::BackupConfig;
 use dcs::{Lsn, Timeline};
+use postgres::{Paths, controldata, files, promote, run_blocking, waldump};
 
 use super::tool::{BackupTool, SHORT_TIMEOUT};
 use crate::jobs::archive;
 use crate::jobs::point_in_time::Ancestry;
-use crate::postgres::{Paths, controldata, files, promote, run_blocking, waldump};
 
 /// How many timeline numbers below the present one are checked, at most.
 const MAX_TIMELINES: u32 = 200;

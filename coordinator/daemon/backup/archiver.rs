@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
-
-use crate::postgres::ConnectTarget;
-use crate::postgres::query::{PostgresSession, SessionTimeouts};
+use postgres::ConnectTarget;
+use postgres::query::{PostgresSession, SessionTimeouts};
 
 /// Time between two queries.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

@@ -7,13 +7,13 @@ use anyhow::{Context as _, bail, ensure};
 use api::backups::BackupEntry;
 use config::{BackupCommands, BackupConfig};
 use dcs::{Lsn, SystemId};
+use os::program::{Output, Program};
+use postgres::{ConnectTarget, paths, run_blocking};
 use serde::Deserialize;
 
 use super::archiver;
 use super::repository::{Repositories, newest, other_cluster};
 use super::tool::{CpuPriority, LONG_TIMEOUT, SHORT_TIMEOUT};
-use crate::os::program::{Output, Program};
-use crate::postgres::{ConnectTarget, paths, run_blocking};
 use crate::settings::Settings;
 
 /// The operator's commands, with what they need to know about this server.

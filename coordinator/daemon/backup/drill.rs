@@ -14,6 +14,8 @@ use anyhow::{Context as _, anyhow, bail, ensure};
 use api::backups::DrillResult;
 use config::{BackupConfig, DrillSettings};
 use dcs::Moment;
+use postgres::query::{PostgresSession, SessionTimeouts};
+use postgres::{ConnectTarget, files, run_blocking};
 
 use super::archiver::{self, query_value};
 use super::now;
@@ -21,8 +23,6 @@ use super::scratch::{self, ScratchServer, SourceCluster};
 use super::target::{RecoveryTarget, RestorePlan};
 use super::tool::{BackupTool, CpuPriority, LONG_TIMEOUT};
 use crate::data_dir::{free_space, list};
-use crate::postgres::query::{PostgresSession, SessionTimeouts};
-use crate::postgres::{ConnectTarget, files, run_blocking};
 use crate::settings::Settings;
 
 /// Port in the name of the socket.

@@ -8,6 +8,7 @@ use api::backups::{AFTER_DAMAGE, BackupEntry, BackupVerification, RunningBackupW
 use config::BackupConfig;
 use dcs::{Lsn, Timeline};
 use jiff::ZonedDateTime;
+use postgres::query::PostgresSession;
 use tokio::sync::watch;
 
 use super::archive_gaps::ArchivedSegments;
@@ -24,7 +25,6 @@ use super::{
 use crate::jobs::JobContext;
 use crate::jobs::point_in_time::{self, Ancestry};
 use crate::log::retries::Retries;
-use crate::postgres::query::PostgresSession;
 
 /// Time until the next run, if Postgres cannot be backed up yet.
 const NOT_READY_DELAY: Duration = Duration::from_secs(2);

@@ -8,12 +8,12 @@ use anyhow::{Context as _, anyhow, bail, ensure};
 use api::backups::{BackupEntry, ReplicaFiles};
 use config::{BackupConfig, Repository};
 use dcs::{Lsn, SystemId};
+use os::program::{Output, Program, tail};
+use postgres::{ConnectTarget, conninfo, files, run_blocking};
 use serde::Deserialize;
 
 use super::repository::{Repositories, newest, other_cluster, place};
 use super::tool::{CpuPriority, LONG_TIMEOUT, SHORT_TIMEOUT};
-use crate::os::program::{Output, Program, tail};
-use crate::postgres::{ConnectTarget, conninfo, files, run_blocking};
 use crate::settings::Settings;
 
 /// Status of `info`: the stanza does not exist.

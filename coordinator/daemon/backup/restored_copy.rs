@@ -10,6 +10,8 @@ use anyhow::{Context as _, bail, ensure};
 use api::backups::RestoredCopy;
 use config::BackupConfig;
 use dcs::Lsn;
+use postgres::query::PostgresSession;
+use postgres::{files, run_blocking};
 use tokio::sync::{oneshot, watch};
 
 use super::archiver::{LONG_TIMEOUTS, query_value};
@@ -19,8 +21,6 @@ use super::target::{RecoveryTarget, RestorePlan};
 use super::tool::{BackupTool, CpuPriority};
 use super::{SharedBackups, now, update_state};
 use crate::jobs::point_in_time::{copy_directory as usual_place, note_file};
-use crate::postgres::query::PostgresSession;
-use crate::postgres::{files, run_blocking};
 use crate::settings::Settings;
 
 /// How long the server runs, at most. Then the copy is removed.

@@ -10,16 +10,16 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow, ensure};
 use config::BackupConfig;
 use dcs::{SystemId, Timeline};
+use os::program::{CommandError, Output};
+use postgres::process::{self, FoundProcesses};
+use postgres::query::{PostgresSession, SessionTimeouts};
+use postgres::{ConnectTarget, Paths, controldata, files, promote, run_blocking};
 use rustix::process::Signal;
 
 use super::archiver::{LONG_TIMEOUTS, query_value};
 use super::target::RestorePlan;
 use super::tool::{BackupTool, CpuPriority};
 use crate::data_dir::free_space;
-use crate::os::program::{CommandError, Output};
-use crate::postgres::process::{self, FoundProcesses};
-use crate::postgres::query::{PostgresSession, SessionTimeouts};
-use crate::postgres::{ConnectTarget, Paths, controldata, files, promote, run_blocking};
 use crate::settings::{Settings, login};
 
 /// The start of the error text if a recovery has replayed all WAL, and has not reached its target.
@@ -256,7 +256,7 @@ pub(super) fn why_ended(log: &str) -> String {
     let fatal =
         |line: &str| Some(line.split_once("FATAL:").or(line.split_once("PANIC:"))?.1.trim().to_owned());
     let fatal = log.lines().filter(|line| !is_refusal(line)).find_map(fatal);
-    let fatal = fatal.unwrap_or_else(|| crate::os::program::tail(log.as_bytes()));
+    let fatal = fatal.unwrap_or_else(|| os::program::tail(log.as_bytes()));
     match (after("ERROR:"), last) {
         (Some(tool), _) => format!("{fatal} ({tool})"),
         (None, Some(last))

@@ -7,12 +7,12 @@ use anyhow::Context as _;
 use api::backups::BackupEntry;
 use config::BackupConfig;
 use dcs::SystemId;
+use os::program::Program;
+use postgres::{Paths, run_blocking};
 
 use super::commands::CommandTool;
 use super::pgbackrest::{PgBackRest, VerifyReport};
 use super::repository::Repositories;
-use crate::os::program::Program;
-use crate::postgres::{Paths, run_blocking};
 use crate::settings::Settings;
 
 /// Time limit for reading the catalogue, and for one WAL segment.

@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use api::client::{ClientSettings, RestClient};
 use config::{ClusterConfig, NodeConfig, StoreConfig, SynchronousMode};
+use os::operator_command;
+use postgres::{parameters, paths};
 
-use crate::os::operator_command;
-use crate::postgres::{parameters, paths};
 use crate::settings;
 use crate::settings::Settings;
 use crate::settings::source::ConfigSource;

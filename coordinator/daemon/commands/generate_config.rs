@@ -15,9 +15,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use config::{NewNode, PASSWORD_FILES, Passwords, RunningServer, SampleInput, Secret};
-
-use crate::postgres::query::{PostgresSession, SessionTimeouts};
-use crate::postgres::{ConnectTarget, Conninfo, PostgresLogin, files};
+use postgres::query::{PostgresSession, SessionTimeouts};
+use postgres::{ConnectTarget, Conninfo, PostgresLogin, files};
 
 /// libpq keywords that are copied to the configuration, with their environment variables.
 const COPIED_OPTIONS: [(&str, &str); 10] = [

@@ -6,10 +6,10 @@ use std::path::Path;
 use anyhow::bail;
 use config::WitnessConfig;
 use dcs::EmbeddedMember;
+use os::systemd;
+use os::systemd::Signal;
 
 use crate::log;
-use crate::os::systemd;
-use crate::os::systemd::Signal;
 use crate::store::StoreConnection;
 
 /// Runs the witness until it is stopped. Returns the exit status.

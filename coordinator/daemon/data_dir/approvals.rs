@@ -16,11 +16,11 @@ use coordinator::data_dir::approval::{
     VerifiedUser,
 };
 use dcs::Moment;
+use postgres::Paths;
+use postgres::files::{rename, write};
 use serde::{Deserialize, Serialize};
 
 use crate::data_dir::{DataDirError, files};
-use crate::postgres::Paths;
-use crate::postgres::files::{rename, write};
 
 /// Time limit for approving a request.
 const REQUEST_LIFETIME: Duration = Duration::from_secs(15 * 60);

@@ -12,10 +12,10 @@ use std::sync::{Mutex, PoisonError};
 use api::audit;
 use api::audit::{AuditEvent, AuditHead, AuditVerdict};
 use dcs::Lsn;
+use postgres::files::sync_parent;
+use postgres::{CompleteDataDir, Paths, Stopped};
 
 use crate::data_dir::{DataDirError, PendingCopy, RemovalRequest, files, purge, restore};
-use crate::postgres::files::sync_parent;
-use crate::postgres::{CompleteDataDir, Paths, Stopped};
 
 /// Name of the action that moves the data directory into the quarantine.
 pub const RETIRE: &str = "retire";

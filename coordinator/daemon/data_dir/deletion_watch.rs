@@ -11,6 +11,10 @@ use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use os::timer;
+use postgres::process::Postmaster;
+use postgres::unfinished::{UnfinishedMark, UnfinishedWork};
+use postgres::{Paths, files, run_blocking};
 use rustix::fs::inotify;
 use rustix::fs::inotify::{CreateFlags, Reader, WatchFlags};
 use tokio::io::unix::AsyncFd;
@@ -18,10 +22,6 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::log::CRITICAL;
-use crate::os::timer;
-use crate::postgres::process::Postmaster;
-use crate::postgres::unfinished::{UnfinishedMark, UnfinishedWork};
-use crate::postgres::{Paths, files, run_blocking};
 
 /// Files that every data directory has. Postgres overwrites them in place and never removes them.
 const FILES: [&str; 2] = ["PG_VERSION", "global/pg_control"];

@@ -10,6 +10,9 @@ use config::ToolArguments;
 use coordinator::RemovalReason;
 use coordinator::data_dir::RemovalRefusal;
 use dcs::Lsn;
+use postgres::paths::outside_links;
+use postgres::unfinished::{UnfinishedMark, UnfinishedWork};
+use postgres::{CompleteDataDir, Paths};
 use serde::{Deserialize, Serialize};
 
 use crate::data_dir::permit::{RemovalPermit, lock};
@@ -19,9 +22,6 @@ use crate::data_dir::quarantine::{
 use crate::data_dir::rename::{exchange as swap, is_mount_point, persistent_identity, rename};
 use crate::data_dir::test_hooks::reached;
 use crate::data_dir::{DataDirError, files, test_hooks};
-use crate::postgres::paths::outside_links;
-use crate::postgres::unfinished::{UnfinishedMark, UnfinishedWork};
-use crate::postgres::{CompleteDataDir, Paths};
 
 /// Folder in the quarantine where copies are made.
 const INCOMING: &str = "incoming";

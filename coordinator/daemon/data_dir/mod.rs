@@ -39,8 +39,7 @@ use std::io;
 use std::path::PathBuf;
 
 use coordinator::data_dir::{PurgeObstacle, RemovalRefusal};
-
-use crate::postgres::process::ProcessError;
+use postgres::process::ProcessError;
 
 /// Why a directory was not moved or deleted.
 #[derive(Debug, thiserror::Error)]
@@ -137,7 +136,7 @@ pub(crate) mod tests {
 
     use super::new_copy::is_empty;
     use super::*;
-    use crate::postgres::{FoundProcesses, Paths, Stopped, process};
+    use postgres::{FoundProcesses, Paths, Stopped, process};
 
     pub(crate) fn stopped(paths: &Paths) -> Stopped {
         match process::find(paths).unwrap() {

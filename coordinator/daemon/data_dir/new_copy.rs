@@ -7,13 +7,14 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use postgres::process::ProcessError;
+use postgres::unfinished::{UnfinishedMark, UnfinishedWork};
+use postgres::{CompleteDataDir, FoundProcesses, Paths, paths, process};
+
 use crate::data_dir::rename::{
     identity, is_file_system_root, is_mount_point, is_noted, rename, rename_contents,
 };
 use crate::data_dir::{DataDirError, files, outside_parts};
-use crate::postgres::process::ProcessError;
-use crate::postgres::unfinished::{UnfinishedMark, UnfinishedWork};
-use crate::postgres::{CompleteDataDir, FoundProcesses, Paths, paths, process};
 
 /// Folder for a new directory inside of the data directory, used if that is a mount point or a
 /// link.
@@ -45,7 +46,7 @@ impl NewDataDir {
 /// Notes the inode of the directory that we created, after the outside directories that it uses.
 fn write_note(path: &Path, places: &str) -> io::Result<()> {
     let (_, inode) = identity(path)?;
-    crate::postgres::files::write(&note_file(path), format!("{places}{inode}\n").as_bytes(), 0o600)
+    postgres::files::write(&note_file(path), format!("{places}{inode}\n").as_bytes(), 0o600)
 }
 
 /// Returns true if this name in a data directory is our new directory or the note beside it.
@@ -152,7 +153,7 @@ fn discard(paths: &Paths, path: &Path) -> Result<(), DataDirError> {
 )]
 fn remove_unfinished(path: &Path) -> io::Result<()> {
     fs::remove_dir_all(path)?;
-    crate::postgres::files::remove(&note_file(path)).map(drop)
+    postgres::files::remove(&note_file(path)).map(drop)
 }
 
 /// Returns the directories outside of an unfinished one that it filled: the noted ones and the
@@ -194,11 +195,11 @@ pub fn install(paths: &Paths, incoming: NewDataDir, complete: CompleteDataDir) -
                 UnfinishedWork::Bootstrap.clear(paths)?;
             }
             remove_empty(&path)?;
-            crate::postgres::files::remove(&note_file(&path)).map(drop)
+            postgres::files::remove(&note_file(&path)).map(drop)
         } else {
             remove_empty(&paths.data_dir)?;
             rename(&path, &paths.data_dir)?;
-            crate::postgres::files::remove(&note_file(&path)).map(drop)
+            postgres::files::remove(&note_file(&path)).map(drop)
         }
     };
     move_in().map_err(files("putting the new directory in place of", &paths.data_dir))

@@ -6,14 +6,14 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use postgres::paths::{beside, data_dirs_using, outside_links};
+use postgres::process::ProcessError;
+use postgres::{FoundProcesses, Paths, process};
 use rustix::fs::{Access, access};
 
 use crate::data_dir::quarantine::{Ticket, make_private, plan_move, write_ticket};
 use crate::data_dir::rename::{is_mount_point, rename};
 use crate::data_dir::{DataDirError, files};
-use crate::postgres::paths::{beside, data_dirs_using, outside_links};
-use crate::postgres::process::ProcessError;
-use crate::postgres::{FoundProcesses, Paths, process};
 
 /// Returns true if another data directory links to this place.
 pub(super) fn is_used_by_others(paths: &Paths, place: &Path) -> bool {
@@ -145,7 +145,7 @@ mod tests {
     use super::*;
     use crate::data_dir::tests::directory;
     use crate::data_dir::{create_empty, list};
-    use crate::postgres::paths::{NOTE, note_places};
+    use postgres::paths::{NOTE, note_places};
 
     /// Creates a data directory with WAL and a tablespace elsewhere, writes the notes, and then
     /// loses it.

@@ -16,15 +16,15 @@ use coordinator::data_dir::{
 use dcs::{Lsn, Moment, SystemId, Timeline};
 use fencing::test_faults;
 use fencing::test_faults::Safety;
+use postgres::controldata::ControlFile;
+use postgres::files::write;
+use postgres::process::PidFile;
+use postgres::{FoundProcesses, Paths, Stopped, controldata, paths, process};
 use rustix::fs::FlockOperation;
 use serde::{Deserialize, Serialize};
 
 use crate::data_dir::rename::{free_space, identity, is_mount_point, persistent_identity, same_file_system};
 use crate::data_dir::{DataDirError, LockAttempt, outside_parts};
-use crate::postgres::controldata::ControlFile;
-use crate::postgres::files::write;
-use crate::postgres::process::PidFile;
-use crate::postgres::{FoundProcesses, Paths, Stopped, controldata, paths, process};
 
 /// Time after which a permit expires.
 const LIFETIME: Duration = Duration::from_secs(30);

@@ -12,6 +12,9 @@ use coordinator::data_dir::{
     LeaderEvidence, MemberCopy, PurgeAuthorization, PurgeEntry, PurgeEvidence, PurgeObstacle, WalEvidence,
 };
 use dcs::Moment;
+use postgres::process::FoundProcesses;
+use postgres::unfinished::{UnfinishedMark, UnfinishedWork};
+use postgres::{Paths, controldata, process};
 use serde::{Deserialize, Serialize};
 
 use crate::data_dir::permit::{DirectoryLock, lock};
@@ -19,9 +22,6 @@ use crate::data_dir::quarantine::{Ticket, remove_empty_entry, write_ticket};
 use crate::data_dir::rename::{identity, persistent_identity, rename};
 use crate::data_dir::test_hooks::reached;
 use crate::data_dir::{DataDirError, LockAttempt, files, list, permit, rename, wal_backup};
-use crate::postgres::process::FoundProcesses;
-use crate::postgres::unfinished::{UnfinishedMark, UnfinishedWork};
-use crate::postgres::{Paths, controldata, process};
 
 /// Time after which a permit expires.
 const LIFETIME: Duration = Duration::from_secs(30);
@@ -320,7 +320,7 @@ mod tests {
     use super::*;
     use crate::data_dir::tests::{cluster_lock, directory, request as retirement, stopped};
     use crate::data_dir::{list, removal_permit as to_retire, retire};
-    use crate::postgres::paths::outside_links;
+    use postgres::paths::outside_links;
 
     /// Creates a retired data directory with a tablespace elsewhere.
     fn retired() -> (tempfile::TempDir, Paths, PathBuf) {

@@ -6,6 +6,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use coordinator::data_dir::PurgeObstacle;
+use postgres::files::{remove, sync_file_systems, sync_parent, write};
+use postgres::{Paths, controldata};
 use serde::{Deserialize, Serialize};
 
 use crate::data_dir::exchange::ReplacementDir;
@@ -16,8 +18,6 @@ use crate::data_dir::rename::{is_mount_point, persistent_identity, rename, renam
 use crate::data_dir::restore::PutBack;
 use crate::data_dir::snapshot::DataDirSnapshot;
 use crate::data_dir::{DataDirError, exchange, files, rename, restore, snapshot, test_hooks, wal_backup};
-use crate::postgres::files::{remove, sync_file_systems, sync_parent, write};
-use crate::postgres::{Paths, controldata};
 
 /// Prefix of `Ticket::why` for an entry that comes from a backup, not from the data directory.
 pub const ADMITTED: &str = "restored from a backup";

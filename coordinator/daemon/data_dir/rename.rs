@@ -8,14 +8,14 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
+use postgres::Paths;
+use postgres::files::{remove, sync_parent};
 use rustix::fs::{
     AtFlags, CWD, Dir, FileType, Mode, OFlags, RenameFlags, Stat, StatxAttributes, StatxFlags, fstat,
     fstatvfs, openat, renameat_with, statat, statx, unlinkat,
 };
 
 use crate::data_dir::test_hooks::reached;
-use crate::postgres::Paths;
-use crate::postgres::files::{remove, sync_parent};
 
 /// Returns the device and the inode of a path. Links are not followed.
 pub fn identity(path: &Path) -> io::Result<(u64, u64)> {

@@ -8,6 +8,8 @@ use coordinator::RemovalReason;
 use coordinator::data_dir as checks;
 use coordinator::data_dir::PurgeObstacle;
 use dcs::{Lsn, Moment, SystemId};
+use postgres::Paths;
+use postgres::paths::{links, outside_links};
 use serde::{Deserialize, Serialize};
 
 use crate::data_dir::exchange::ReplacementDir;
@@ -19,8 +21,6 @@ use crate::data_dir::quarantine::{
 use crate::data_dir::rename::{identity, is_mount_point, persistent_identity};
 use crate::data_dir::test_hooks::reached;
 use crate::data_dir::{DataDirError, exchange, files, purge, rename};
-use crate::postgres::Paths;
-use crate::postgres::paths::{links, outside_links};
 
 /// The end of the name of an entry with the data from before a restore of the cluster.
 pub const BEFORE_RESTORE: &str = "-before-restore";
@@ -206,7 +206,7 @@ mod tests {
     use crate::data_dir::rename::{exchange, rename};
     use crate::data_dir::tests::{directory, make, request, stopped};
     use crate::data_dir::{complete_interrupted, list, removal_permit, retire};
-    use crate::postgres::unfinished::UnfinishedWork;
+    use postgres::unfinished::UnfinishedWork;
 
     /// Creates a data directory, moves it into the quarantine, and creates another one at its path.
     fn replaced() -> (tempfile::TempDir, Paths, PathBuf) {
@@ -309,7 +309,7 @@ mod restore_parts_tests {
     use crate::data_dir::restore::restore;
     use crate::data_dir::tests::{directory, make, request, stopped};
     use crate::data_dir::{complete_interrupted, list, removal_permit, retire};
-    use crate::postgres::unfinished::UnfinishedWork;
+    use postgres::unfinished::UnfinishedWork;
 
     const PARTS: [(&str, &str); 2] = [("pg_tblspc/16400", "space"), ("pg_wal", "log")];
 

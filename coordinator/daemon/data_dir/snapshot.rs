@@ -13,6 +13,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use os::operator_command;
+use os::program::Program;
+use postgres::files::write;
+use postgres::paths::outside_links;
+use postgres::unfinished::UnfinishedWork;
+use postgres::{Paths, Stopped, run_blocking};
 use rustix::fs::{CWD, IFlags, Mode, OFlags, ioctl_ficlone, ioctl_getflags, ioctl_setflags, openat, statfs};
 use serde::{Deserialize, Serialize};
 
@@ -20,12 +26,6 @@ use crate::data_dir::quarantine::{UnfinishedEntry, write_ticket};
 use crate::data_dir::rename::{self, existing_ancestor, identity};
 use crate::data_dir::wal_backup::WalBackup;
 use crate::data_dir::{DataDirError, files, purge};
-use crate::os::operator_command;
-use crate::os::program::Program;
-use crate::postgres::files::write;
-use crate::postgres::paths::outside_links;
-use crate::postgres::unfinished::UnfinishedWork;
-use crate::postgres::{Paths, Stopped, run_blocking};
 
 /// Time limit for checking a driver.
 const SHORT_COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
@@ -444,7 +444,7 @@ mod tests {
     use crate::data_dir::list;
     use crate::data_dir::quarantine::UnfinishedEntry;
     use crate::data_dir::tests::directory;
-    use crate::postgres::unfinished::UnfinishedMark;
+    use postgres::unfinished::UnfinishedMark;
 
     fn subject(paths: &Paths) -> SnapshotSource {
         SnapshotSource { paths: paths.clone(), quarantine: paths.beside(".quarantine"), command: None }

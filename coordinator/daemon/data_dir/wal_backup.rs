@@ -6,14 +6,14 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use dcs::{Lsn, Timeline};
+use postgres::controldata::ControlFile;
+use postgres::files::{sync_file_systems, write};
+use postgres::unfinished::UnfinishedWork;
+use postgres::waldump::segment_number;
+use postgres::{Paths, Stopped};
 
 use crate::data_dir::quarantine::UnfinishedEntry;
 use crate::data_dir::{DataDirError, files, purge};
-use crate::postgres::controldata::ControlFile;
-use crate::postgres::files::{sync_file_systems, write};
-use crate::postgres::unfinished::UnfinishedWork;
-use crate::postgres::waldump::segment_number;
-use crate::postgres::{Paths, Stopped};
 
 /// Proof that the WAL from a position on, the control file and the history files were copied
 /// without a gap.

@@ -18,6 +18,8 @@ use api::status::{NodeStatus, PostgresRole, PostgresState};
 use config::{Hooks, NodeName};
 use coordinator::data_dir::approval::ApprovalRequest;
 use dcs::{Moment, Timeline, WatchedView};
+use os::operator_command;
+use postgres::{Paths, files, run_blocking};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -25,8 +27,6 @@ use crate::data_dir::approvals;
 use crate::events::last_leader::{LastLeader, Outage};
 use crate::events::queue::{ClusterEvent, EventQueue, EventReceiver};
 use crate::log::retries::Retries;
-use crate::os::operator_command;
-use crate::postgres::{Paths, files, run_blocking};
 use crate::settings::Settings;
 
 /// Longest time between two checks. Requests for an approval are in a file, so they must be polled.

@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use coordinator::{ControlData, ControlState, DataDirState, ProcessState, Unfinished};
 use dcs::Moment;
+use postgres::controldata::{ControlFile, ControlFileHead, DbState};
+use postgres::process::PidFile;
+use postgres::unfinished::{UnfinishedMark, UnfinishedWork};
+use postgres::{Paths, controldata, paths, progress};
 use tokio::task::JoinSet;
 
 use crate::data_dir;
 use crate::instance::Instance;
-use crate::postgres::controldata::{ControlFile, ControlFileHead, DbState};
-use crate::postgres::process::PidFile;
-use crate::postgres::unfinished::{UnfinishedMark, UnfinishedWork};
-use crate::postgres::{Paths, controldata, paths, progress};
 use crate::settings::Settings;
 
 /// Timeout for one read. After it, the previous result is used.

@@ -8,19 +8,19 @@ use std::time::Duration;
 
 use coordinator::{ProcessState, Upstream};
 use dcs::{Lsn, Moment, Timeline};
+use postgres::connection_test::{self, ConnectionTest};
+use postgres::controldata::ControlFile;
+use postgres::process::{FoundProcesses, PidFile, Postmaster};
+use postgres::progress::ReplayRate;
+use postgres::query::{PostgresSession, SessionTimeouts};
+use postgres::status_query::ServerStatus;
+use postgres::timeline_switch::MissingSegment;
+use postgres::{controldata, process, start_stop};
 
 use crate::instance::data_dir::DataDirReader;
 use crate::instance::standby_timeline::StandbyTimeline;
 use crate::lease::error_chain;
 use crate::log::RateLimit;
-use crate::postgres::connection_test::{self, ConnectionTest};
-use crate::postgres::controldata::ControlFile;
-use crate::postgres::process::{FoundProcesses, PidFile, Postmaster};
-use crate::postgres::progress::ReplayRate;
-use crate::postgres::query::{PostgresSession, SessionTimeouts};
-use crate::postgres::status_query::ServerStatus;
-use crate::postgres::timeline_switch::MissingSegment;
-use crate::postgres::{controldata, process, start_stop};
 use crate::settings::Settings;
 
 /// How often the server is checked without an event. REST requests trigger a new check if the last

@@ -5,12 +5,12 @@ use std::io;
 use std::path::Path;
 
 use dcs::{Lsn, Timeline};
+use postgres::replication;
+use postgres::status_query::ServerStatus;
+use postgres::timeline_switch::{self, MissingSegment};
 use tokio::task::JoinSet;
 
 use crate::instance::QUERY_TIMEOUT;
-use crate::postgres::replication;
-use crate::postgres::status_query::ServerStatus;
-use crate::postgres::timeline_switch::{self, MissingSegment};
 
 /// What the WAL files of the running server have shown.
 #[derive(Debug, Default)]

@@ -11,19 +11,17 @@ use anyhow::{Context as _, ensure};
 use config::{VersionFeature, quantity};
 use coordinator::Upstream;
 use dcs::{Lsn, Timeline};
+use os::program::Program;
+use postgres::conf::Conf;
+use postgres::controldata::DbState;
+use postgres::replication::TimelineSwitch;
+use postgres::unfinished::UnfinishedWork;
+use postgres::{Paths, Postmaster, conf, controldata, files, replication, run_blocking, start_stop, waldump};
 
 use crate::data_dir::{free_space, list};
 use crate::jobs::JobContext;
 use crate::jobs::dropped_wal::DroppedWal;
 use crate::jobs::rewind::{RewindError, failed};
-use crate::os::program::Program;
-use crate::postgres::conf::Conf;
-use crate::postgres::controldata::DbState;
-use crate::postgres::replication::TimelineSwitch;
-use crate::postgres::unfinished::UnfinishedWork;
-use crate::postgres::{
-    Paths, Postmaster, conf, controldata, files, replication, run_blocking, start_stop, waldump,
-};
 use crate::settings::Settings;
 
 /// The parameter with which a standby reads the archive.
@@ -584,7 +582,7 @@ pub fn shell(paths: &Paths, command: &str, segment: &str, path: &str) -> Program
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::postgres::unfinished::UnfinishedMark;
+    use postgres::unfinished::UnfinishedMark;
 
     #[test]
     fn a_torn_segment_is_not_restored_and_everything_else_is() {

@@ -9,19 +9,19 @@ use anyhow::Context as _;
 use config::CustomMethod;
 use coordinator::RemovalReason;
 use dcs::{Epoch, Initialize};
+use os::operator_command;
+use postgres::progress::{ClonePhase, CloneProgress};
+use postgres::query::{PostgresSession, SessionTimeouts};
+use postgres::start_stop::wait_ready;
+use postgres::unfinished::{UnfinishedMark, UnfinishedWork};
+use postgres::{
+    ConnectTarget, Postmaster, conf, conninfo, controldata, files, initdb, parameters, paths, run_blocking,
+};
 
 use crate::data_dir;
 use crate::jobs::initdb_clone::CloneSource;
 use crate::jobs::start_stop::start_primary;
 use crate::jobs::{JobContext, JobEffect, archive, bootstrap, initdb_clone, quarantine_worker, start_stop};
-use crate::os::operator_command;
-use crate::postgres::progress::{ClonePhase, CloneProgress};
-use crate::postgres::query::{PostgresSession, SessionTimeouts};
-use crate::postgres::start_stop::wait_ready;
-use crate::postgres::unfinished::{UnfinishedMark, UnfinishedWork};
-use crate::postgres::{
-    ConnectTarget, Postmaster, conf, conninfo, controldata, files, initdb, parameters, paths, run_blocking,
-};
 
 /// Time limit for creating a role.
 const CREATE_ROLE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -208,7 +208,7 @@ pub async fn recover(context: &JobContext, epoch: Epoch) -> anyhow::Result<()> {
 }
 
 fn log_tail(context: &JobContext, postmaster: &Postmaster) -> String {
-    crate::postgres::start_stop::log_tail(&context.settings.paths, postmaster.log_from())
+    postgres::start_stop::log_tail(&context.settings.paths, postmaster.log_from())
 }
 
 /// Reads the recovery target and the action at the target.

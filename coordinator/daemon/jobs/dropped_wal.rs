@@ -4,9 +4,9 @@
 //! standby or a restore would replay them instead. That first segment has all WAL before the switch.
 
 use dcs::{Lsn, Timeline};
+use postgres::{controldata, waldump};
 
 use crate::jobs::{JobContext, point_in_time};
-use crate::postgres::{controldata, waldump};
 
 /// Where the old timelines of the cluster end.
 #[derive(Debug, Default)]

@@ -11,14 +11,14 @@ use config::{NodeName, SynchronousMode};
 use coordinator::RemovalReason;
 use coordinator::data_dir::{CommitGuarantee, LeaderTimelines, RegisteredCluster, WalEvidence};
 use dcs::{Dcs, Lsn, Moment, Timeline};
+use postgres::controldata::{ControlFile, DbState};
+use postgres::query::{PostgresSession, SessionTimeouts};
+use postgres::unfinished::UnfinishedWork;
+use postgres::{Paths, controldata, replication, run_blocking, waldump};
 
 use crate::data_dir::{RemovalRequest, RequiredSpace, audit as audit_log};
 use crate::jobs::initdb_clone::address;
 use crate::jobs::{JobContext, point_in_time};
-use crate::postgres::controldata::{ControlFile, DbState};
-use crate::postgres::query::{PostgresSession, SessionTimeouts};
-use crate::postgres::unfinished::UnfinishedWork;
-use crate::postgres::{Paths, controldata, replication, run_blocking, waldump};
 
 /// Extra space for a copy: the WAL that is written meanwhile, and temporary files.
 const EXTRA_SPACE: u64 = 64 << 20;

@@ -9,13 +9,13 @@ use config::{NodeName, ReplicaMethod, StandbyCluster};
 use coordinator::RemovalReason;
 use coordinator::data_dir::{LeaderAnswer, LeaderEvidence, RemovalSettings};
 use dcs::{Initialize, Moment, SystemId};
+use postgres::clone::CloneOptions;
+use postgres::query::{PostgresSession, SessionTimeouts};
+use postgres::unfinished::{UnfinishedMark, UnfinishedWork};
+use postgres::{ConnectTarget, Paths, clone, conf, initdb as tool, paths, process, run_blocking};
 
 use crate::data_dir::{LockAttempt, RemovalRequest};
 use crate::jobs::{JobContext, JobEffect, archive, bootstrap, evidence};
-use crate::postgres::clone::CloneOptions;
-use crate::postgres::query::{PostgresSession, SessionTimeouts};
-use crate::postgres::unfinished::{UnfinishedMark, UnfinishedWork};
-use crate::postgres::{ConnectTarget, Paths, clone, conf, initdb as tool, paths, process, run_blocking};
 use crate::settings::login;
 use crate::{data_dir, settings};
 
@@ -83,7 +83,7 @@ pub async fn initdb(context: &JobContext) -> anyhow::Result<JobEffect> {
 async fn install(
     context: &JobContext,
     new_dir: data_dir::NewDataDir,
-    complete: crate::postgres::CompleteDataDir,
+    complete: postgres::CompleteDataDir,
 ) -> anyhow::Result<()> {
     let paths = context.settings.paths.clone();
     run_blocking(move || {

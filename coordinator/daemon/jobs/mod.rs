@@ -23,6 +23,9 @@ use std::sync::Arc;
 
 use coordinator::{Job, JobOutcome, Task, Upstream};
 use dcs::{ClusterView, Dcs, Moment, RecordKey};
+use postgres::progress::CloneProgress;
+use postgres::timeline_switch::MissingSegment;
+use postgres::{PostgresSession, Postmaster};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 
@@ -30,9 +33,6 @@ use crate::jobs::point_in_time::Replacement;
 use crate::lease::LeaseHandle;
 use crate::log::retries::Retries;
 use crate::pgbouncer::{OpenTransactions, PgBouncers};
-use crate::postgres::progress::CloneProgress;
-use crate::postgres::timeline_switch::MissingSegment;
-use crate::postgres::{PostgresSession, Postmaster};
 use crate::settings::Settings;
 
 /// The input of a job.

@@ -11,6 +11,8 @@ use api::audit::AuditEvent;
 use api::backups::BackupEntry;
 use coordinator::{RemovalReason, StopMode};
 use dcs::{Dcs, Lsn, RecordKey, TimelineClaim};
+use postgres::query::{PostgresSession, SessionTimeouts};
+use postgres::{Paths, controldata, files, paths, process, replication, run_blocking};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -21,8 +23,6 @@ use crate::jobs::initdb_clone::{
 };
 use crate::jobs::purge::folder;
 use crate::jobs::{JobContext, JobEffect, evidence, start_stop};
-use crate::postgres::query::{PostgresSession, SessionTimeouts};
-use crate::postgres::{Paths, controldata, files, paths, process, replication, run_blocking};
 use crate::settings::Settings;
 
 /// Time to wait for the server of the copy to stop.

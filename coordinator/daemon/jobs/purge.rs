@@ -10,14 +10,14 @@ use config::NodeName;
 use coordinator::data_dir::approval::ApprovalLevel;
 use coordinator::data_dir::{MemberCopy, PurgeAuthorization};
 use dcs::Moment;
+use postgres::query::{PostgresSession, SessionTimeouts};
+use postgres::{ConnectTarget, Paths, replication, run_blocking};
 use tokio::task::JoinSet;
 
 use crate::data_dir;
 use crate::data_dir::{approvals, purge};
 use crate::jobs::initdb_clone::{address, verify_leader, wait_for_cluster_lock, with_cluster_lock};
 use crate::jobs::{JobContext, evidence};
-use crate::postgres::query::{PostgresSession, SessionTimeouts};
-use crate::postgres::{ConnectTarget, Paths, replication, run_blocking};
 
 /// Time to wait for the lock.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(10);

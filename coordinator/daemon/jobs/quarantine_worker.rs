@@ -7,6 +7,8 @@ use std::time::Duration;
 use coordinator::data_dir::PurgeAuthorization;
 use coordinator::data_dir::approval::ApprovalLevel;
 use dcs::{Moment, Timeline};
+use postgres::query::{PostgresSession, SessionTimeouts};
+use postgres::{controldata, files, replication, run_blocking};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 
@@ -16,8 +18,6 @@ use crate::jobs::archive::ArchiveBacklog;
 use crate::jobs::purge::PurgeOrder;
 use crate::jobs::{JobContext, archive, purge as purge_job};
 use crate::log::retries::Retries;
-use crate::postgres::query::{PostgresSession, SessionTimeouts};
-use crate::postgres::{controldata, files, replication, run_blocking};
 
 /// Maximum size of the Postgres log beside the data directory, in bytes. Then it is rotated, and
 /// one old file is kept.

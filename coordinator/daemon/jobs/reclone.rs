@@ -9,6 +9,13 @@ use config::{NodeName, ReplicaMethod};
 use coordinator::RemovalReason;
 use coordinator::data_dir::VerifiedCopy;
 use dcs::{Initialize, Lsn, SystemId};
+use postgres::clone::CloneOptions;
+use postgres::query::{PostgresSession, SessionTimeouts};
+use postgres::replication::TimelineHistory;
+use postgres::unfinished::UnfinishedWork;
+use postgres::{
+    CompleteDataDir, Paths, clone as tool, conf, controldata, process, replication, run_blocking,
+};
 
 use crate::data_dir;
 use crate::data_dir::{LockAttempt, PendingCopy, restore};
@@ -18,13 +25,6 @@ use crate::jobs::initdb_clone::{
 };
 use crate::jobs::purge::folder;
 use crate::jobs::{JobContext, JobEffect, archive, evidence, rewind};
-use crate::postgres::clone::CloneOptions;
-use crate::postgres::query::{PostgresSession, SessionTimeouts};
-use crate::postgres::replication::TimelineHistory;
-use crate::postgres::unfinished::UnfinishedWork;
-use crate::postgres::{
-    CompleteDataDir, Paths, clone as tool, conf, controldata, process, replication, run_blocking,
-};
 
 /// Time to wait for the cluster-wide lock. It is long, because otherwise the finished copy would be
 /// lost.

@@ -9,6 +9,16 @@ use std::time::Duration;
 use config::{NodeName, RewindPolicy, ToolArguments, VersionFeature};
 use coordinator::RemovalReason;
 use dcs::{Lsn, Timeline};
+use os::program::{CommandError, Program};
+use postgres::conninfo::write_pgpass;
+use postgres::controldata::{ControlError, DbState};
+use postgres::query::{PostgresSession, SessionTimeouts};
+use postgres::unfinished::{UnfinishedMark, UnfinishedWork};
+use postgres::waldump::READ_TIMEOUT;
+use postgres::{
+    ConnectTarget, Conninfo, Paths, Stopped, conf, controldata, files, process, query, replication,
+    run_blocking, start_stop, waldump,
+};
 
 use crate::data_dir;
 use crate::data_dir::snapshot::{SnapshotError, SnapshotSource};
@@ -19,16 +29,6 @@ use crate::jobs::initdb_clone::{
     with_cluster_lock,
 };
 use crate::jobs::{JobContext, JobEffect, archive, evidence};
-use crate::os::program::{CommandError, Program};
-use crate::postgres::conninfo::write_pgpass;
-use crate::postgres::controldata::{ControlError, DbState};
-use crate::postgres::query::{PostgresSession, SessionTimeouts};
-use crate::postgres::unfinished::{UnfinishedMark, UnfinishedWork};
-use crate::postgres::waldump::READ_TIMEOUT;
-use crate::postgres::{
-    ConnectTarget, Conninfo, Paths, Stopped, conf, controldata, files, process, query, replication,
-    run_blocking, start_stop, waldump,
-};
 
 /// Time to wait while other members do the same repair.
 const LOCK_WAIT: Duration = Duration::from_secs(300);
@@ -355,7 +355,7 @@ pub async fn run_pg_rewind(
         if !archives_all {
             skip_archiving(&wal)?;
         }
-        let mut places = crate::postgres::paths::outside_links(&data_dir)?;
+        let mut places = postgres::paths::outside_links(&data_dir)?;
         places.push(data_dir);
         files::sync_file_systems(&places)
     })

@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use dcs::Timeline;
+use postgres::query::{PostgresSession, SessionTimeouts};
+use postgres::{Paths, files, process, run_blocking, waldump};
 use tokio::task::JoinSet;
 
 use crate::jobs::{JobContext, archive};
-use crate::postgres::query::{PostgresSession, SessionTimeouts};
-use crate::postgres::{Paths, files, process, run_blocking, waldump};
 
 /// Time to wait for the archive, if this standby has streamed all WAL that the leader has published.
 const TIMEOUT_IF_CURRENT: Duration = Duration::from_secs(3);

@@ -7,11 +7,11 @@ use anyhow::{Context as _, ensure};
 use config::{NodeName, PermanentSlot};
 use coordinator::{StopMode, Upstream};
 use dcs::Lsn;
+use postgres::query::{PostgresSession, SessionTimeouts};
+use postgres::slots::LeaderSlot;
+use postgres::{run_blocking, slots};
 
 use crate::jobs::{JobContext, JobEffect, initdb_clone, start_stop};
-use crate::postgres::query::{PostgresSession, SessionTimeouts};
-use crate::postgres::slots::LeaderSlot;
-use crate::postgres::{run_blocking, slots};
 
 /// Time limit for a query to the leader. It also sends WAL segments.
 const QUERY_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);

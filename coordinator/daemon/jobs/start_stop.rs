@@ -7,16 +7,16 @@ use anyhow::{Context as _, bail, ensure};
 use coordinator::sync::standby_names;
 use coordinator::{StopMode, Upstream};
 use dcs::{Epoch, Lsn, Timeline};
-
-use crate::jobs::{JobContext, JobEffect, archive, point_in_time, skip_restore_command};
-use crate::os::operator_command;
-use crate::postgres::progress::{RecoveryProgress, ShutdownTimeout};
-use crate::postgres::query::{PostgresSession, SessionTimeouts};
-use crate::postgres::start_stop::{RunError, ShutdownMode, StartRole};
-use crate::postgres::{
+use os::operator_command;
+use postgres::progress::{RecoveryProgress, ShutdownTimeout};
+use postgres::query::{PostgresSession, SessionTimeouts};
+use postgres::start_stop::{RunError, ShutdownMode, StartRole};
+use postgres::{
     Postmaster, Stopped, conf, conninfo, controldata, files, hba_lockout, process, promote, run_blocking,
     start_check, start_stop, waldump,
 };
+
+use crate::jobs::{JobContext, JobEffect, archive, point_in_time, skip_restore_command};
 
 /// Time limit for killing all processes of the instance.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);

@@ -3,9 +3,9 @@
 
 use anyhow::ensure;
 use dcs::Timeline;
+use postgres::{PostgresSession, controldata, files, replication, run_blocking, waldump};
 
 use super::{JobContext, archive};
-use crate::postgres::{PostgresSession, controldata, files, replication, run_blocking, waldump};
 
 /// Names in the list of retries.
 const ARCHIVE: &str = "archive the WAL of this primary";

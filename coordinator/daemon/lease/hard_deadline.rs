@@ -9,12 +9,12 @@ use std::time::Duration;
 use dcs::Moment;
 use fencing::kill::kill;
 use fencing::process_table::DataDirIdentity;
+use os::timer::SuspendTimer;
+use postgres::{Paths, Postmaster, process};
 use tokio::sync::{Notify, watch};
 
 use crate::lease::fencer::{FencerClient, Unguarded};
 use crate::lease::{LeaseState, error_chain};
-use crate::os::timer::SuspendTimer;
-use crate::postgres::{Paths, Postmaster, process};
 
 /// Time limit for killing all processes of the instance.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);

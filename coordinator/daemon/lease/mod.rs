@@ -17,11 +17,11 @@ use dcs::{
     ClusterKeys, Epoch, Moment, RenewError, StatusRecord, StoreError, StoreSession, TimelineClaim,
     WriteAuthority,
 };
+use postgres::Paths;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::lease::fencer::supervisor::supervise;
 use crate::lease::fencer::{FencerLaunch, Unguarded};
-use crate::postgres::Paths;
 use crate::store::StoreConnection;
 
 /// The current state of the lease.

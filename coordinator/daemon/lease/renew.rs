@@ -10,11 +10,11 @@ use dcs::{
     AcquireResult, AdoptResult, Dcs, Epoch, Leadership, Moment, RenewError, StatusRecord, StoreError,
     StoreSession, TimelineClaim, authority,
 };
+use os::timer::SuspendTimer;
 use tokio::sync::{mpsc, watch};
 
 use crate::lease::fencer::Unguarded;
 use crate::lease::{AdoptError, LeaseCommand, LeaseFlags, LeaseSettings, LeaseState, error_chain};
-use crate::os::timer::SuspendTimer;
 
 /// Minimum time between the start of a failed attempt and the next attempt.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -436,8 +436,8 @@ mod tests {
 
     use super::*;
     use crate::lease::fencer::FencerLaunch;
-    use crate::postgres::Paths;
     use crate::store::StoreConnection;
+    use postgres::Paths;
 
     /// The store moves the leader key to a lease with the new `ttl`, but its answer is lost. The node stays
     /// leader in the same epoch.

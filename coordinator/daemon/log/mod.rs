@@ -220,7 +220,7 @@ impl RotatingFile {
     fn rotate(&mut self) -> io::Result<()> {
         for number in (0..self.keep).rev() {
             // A missing file is no error.
-            let _ = crate::postgres::files::rename(&self.name(number), &self.name(number + 1));
+            let _ = postgres::files::rename(&self.name(number), &self.name(number + 1));
         }
         self.file = append(&self.path, self.mode)?;
         self.size = 0;
@@ -457,7 +457,6 @@ mod rotated_tests {
     use std::sync::{Arc, Mutex};
 
     use tracing_subscriber::fmt as layer;
-    use tracing_subscriber::prelude::*;
 
     #[derive(Clone, Default)]
     struct CapturedLines(Arc<Mutex<Vec<u8>>>);

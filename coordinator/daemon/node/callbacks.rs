@@ -10,13 +10,13 @@ use std::time::Duration;
 
 use api::status::{NodeStatus, PostgresRole, PostgresState};
 use coordinator::{ProcessState, StopIntent, StopMode, Task};
+use os::operator_command;
+use os::pidfd::Pidfd;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, Signal, kill_process_group};
 
 use crate::log::retries::Retries;
 use crate::node::Node;
-use crate::os::operator_command;
-use crate::os::program::pidfd::Pidfd;
 use crate::settings::Settings;
 
 /// How long the release of the lease waits for the callback of a crashed primary.

@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use dcs::Moment;
+use postgres::parameters::{self, ParameterCatalog, PendingParameter};
 use serde_json::Value;
 
-use crate::postgres::parameters::{self, ParameterCatalog, PendingParameter};
 use crate::settings::source::ConfigSource;
 use crate::settings::{Settings, source};
 

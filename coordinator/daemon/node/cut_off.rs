@@ -14,6 +14,7 @@ use api::status::NodeStatus;
 use coordinator::Observation;
 use dcs::{Dcs, Epoch, Moment};
 use fencing::protocol::FirewallState;
+use postgres::{PostgresSession, waiting_commits};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -21,7 +22,6 @@ use crate::lease::LeaseFlags;
 use crate::node::host_contact::{self, ContactTarget, HostContact, HostPorts};
 use crate::node::publish::Publisher;
 use crate::pgbouncer::PgBouncers;
-use crate::postgres::{PostgresSession, waiting_commits};
 
 /// How often a leader that is cut off looks for commits that wait.
 const DISCONNECT_INTERVAL: Duration = Duration::from_millis(100);

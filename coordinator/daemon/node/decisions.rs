@@ -12,6 +12,9 @@ use coordinator::{
     ReplacedSyncRecord, StoreMemory, SyncMemory, Task, is_rejoin,
 };
 use dcs::{Lsn, Moment};
+use postgres::progress::ClonePhase;
+use postgres::status_query::ServerStatus;
+use postgres::{Paths, files, run_blocking, start_stop};
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
@@ -19,9 +22,6 @@ use crate::log;
 use crate::log::RateLimit;
 use crate::log::retries::{STORE, summary};
 use crate::node::Node;
-use crate::postgres::progress::ClonePhase;
-use crate::postgres::status_query::ServerStatus;
-use crate::postgres::{Paths, files, run_blocking, start_stop};
 use crate::recorder::Recorder;
 use crate::settings::{WAY_OUT, why_without_login};
 

@@ -9,13 +9,13 @@ use coordinator::{
     ReinitCheck, RequestReply, RequestedAction, SlotChange, Step, StopIntent, StopMode, Task, Upstream,
 };
 use dcs::{Lsn, Moment, StatusRecord, StoreError};
+use postgres::replication::UpstreamChange;
+use postgres::{conninfo, replication, run_blocking, slots};
 use serde_json::json;
 
 use crate::jobs::archive::standby_conf;
 use crate::jobs::{FinishedJob, JobContext, JobEffect, RestartChanges};
 use crate::node::{Node, timeline_history};
-use crate::postgres::replication::UpstreamChange;
-use crate::postgres::{conninfo, replication, run_blocking, slots};
 use crate::settings::source;
 
 /// Name of this work in the list of retries.

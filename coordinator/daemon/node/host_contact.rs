@@ -8,12 +8,11 @@ use std::pin::pin;
 use std::time::Duration;
 
 use dcs::{Member, Moment, format_duration};
+use os::url::rest_address;
 use tokio::net::{TcpStream, lookup_host};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
-
-use crate::os::url::rest_address;
 
 /// Attempts within one `failure_timeout`.
 pub const ATTEMPTS: u32 = 4;

@@ -6,11 +6,11 @@ use std::time::Duration;
 use config::{NodeName, SynchronousMode};
 use coordinator::LeaderSilence;
 use dcs::{ClusterView, Epoch, Lsn, Moment};
+use postgres::status_query::ServerStatus;
 
 use crate::node::Node;
 use crate::node::host_contact::{ContactTarget, HostContact, HostPorts};
 use crate::node::remote_fencing::LeaderFencer;
-use crate::postgres::status_query::ServerStatus;
 
 /// The connection attempts to the leader, and their result.
 pub struct LeaderContact {

@@ -4,6 +4,8 @@ use api::status::ForeignWalSenders;
 use coordinator::slots::SlotProblem;
 use coordinator::{LeaderHistory, ProcessState};
 use dcs::{Lsn, Moment};
+use postgres::controldata::DbState;
+use postgres::{Paths, controldata, waldump};
 use tokio::task::JoinSet;
 
 use crate::backup::BackupWorker;
@@ -14,8 +16,6 @@ use crate::node::replication_slots::{LogicalSlots, SlotSyncAttempts};
 use crate::node::statistics::StatisticsReader;
 use crate::node::takeover::Takeover;
 use crate::node::timeline_history::{HistoryReader, LocalHistory};
-use crate::postgres::controldata::DbState;
-use crate::postgres::{Paths, controldata, waldump};
 
 /// The local Postgres server.
 pub struct LocalPostgres {

@@ -31,6 +31,8 @@ use api::client::RestClient;
 use api::status::NodeStatus;
 use coordinator::{JobOutcome, RequestedAction, Task, decide};
 use dcs::Moment;
+use os::systemd;
+use os::systemd::Signal;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 
@@ -51,8 +53,6 @@ use crate::node::publish::Publisher;
 use crate::node::requests::Requests;
 use crate::node::smoke_test::SmokeTest;
 use crate::node::wakeup::Wakeup;
-use crate::os::systemd;
-use crate::os::systemd::Signal;
 use crate::settings::{Settings, source};
 use crate::store::StoreAccess;
 

@@ -7,13 +7,13 @@ use coordinator::{
     Unfinished, Upstream, WalSender,
 };
 use dcs::{Lsn, Moment, Timeline};
+use postgres::status_query::ServerStatus;
+use postgres::unfinished::UnfinishedWork;
+use postgres::{Conninfo, parameters, replication, run_blocking};
 
 use crate::lease::fencer::{firewall, watchdog};
 use crate::node::Node;
 use crate::node::decisions::UNREADABLE;
-use crate::postgres::status_query::ServerStatus;
-use crate::postgres::unfinished::UnfinishedWork;
-use crate::postgres::{Conninfo, parameters, replication, run_blocking};
 
 /// How long a cycle waits for the removal of a marker file.
 const MARKER_REMOVAL_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(500);
@@ -371,7 +371,7 @@ fn running(at: Moment, server_status: &ServerStatus, commit: Option<&str>) -> Ru
 /// Returns a standby that replicates. `None` for a base backup, or a connection that has not
 /// started to stream.
 fn sender_of(
-    sender: &crate::postgres::status_query::WalSenderRow,
+    sender: &postgres::status_query::WalSenderRow,
     server_status: &ServerStatus,
     commit: Option<&str>,
 ) -> Option<WalSender> {

@@ -11,13 +11,13 @@ use coordinator::{FencerAnswer, Observation, fencer_permission};
 use dcs::{ClusterView, Epoch, Moment};
 use fencing::protocol::RemoteTerms;
 use fencing::remote::{FencerKey, FencerRequest, FencerVerdict, PACKET, first_nonce};
+use os::timer::SuspendTimer;
+use os::url::rest_address;
 use tokio::net::{UdpSocket, lookup_host};
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
 use crate::node::Node;
-use crate::os::timer::SuspendTimer;
-use crate::os::url::rest_address;
 
 /// Questions within one `failure_timeout`.
 const QUESTIONS: u32 = 2;

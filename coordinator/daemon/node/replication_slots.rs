@@ -9,12 +9,12 @@ use std::time::Duration;
 use coordinator::slots::{STANDBY_SLOTS, SlotProblem};
 use coordinator::{Observation, SlotChange, slots};
 use dcs::Moment;
+use postgres::query::{PostgresSession, QueryError, SessionTimeouts};
+use postgres::slots::{advance, create_logical};
 use tokio::task::JoinSet;
 
 use crate::log::retries::Retries;
 use crate::node::Node;
-use crate::postgres::query::{PostgresSession, QueryError, SessionTimeouts};
-use crate::postgres::slots::{advance, create_logical};
 use crate::settings::Settings;
 
 /// Delay before Postgres is told again to synchronise slots.
@@ -128,7 +128,7 @@ async fn apply_change(settings: &Settings, change: &SlotChange) -> Result<(), Qu
     else {
         return Ok(());
     };
-    let target = crate::postgres::ConnectTarget { database: database.clone(), ..settings.local() };
+    let target = postgres::ConnectTarget { database: database.clone(), ..settings.local() };
     let timeouts = SessionTimeouts { deadline: CHANGE_TIMEOUT, statement_timeout: Duration::ZERO };
     let session = tokio::time::timeout(TIMEOUT, PostgresSession::open(&target, timeouts));
     let session = session.await.map_err(|_| QueryError::TimedOut(TIMEOUT))??;

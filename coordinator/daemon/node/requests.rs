@@ -10,6 +10,11 @@ use api::command::{CommandReply, PendingCommand, RestCommand};
 use config::{NodeName, SettingsRole, StoreConfig, SynchronousMode};
 use coordinator::{DetachRequest, OperatorRequest, ReinitCheck, RequestedAction, Task};
 use dcs::Moment;
+use os::systemd;
+use os::systemd::{Signal, SystemdState};
+use postgres::conninfo::write_pgpass;
+use postgres::parameters::PendingParameter;
+use postgres::{conf, controldata, parameters, run_blocking, start_stop};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 
@@ -20,11 +25,6 @@ use crate::jobs::archive::standby_conf;
 use crate::jobs::point_in_time::Replacement;
 use crate::node::Node;
 use crate::node::restarts::ScheduledRestart;
-use crate::os::systemd;
-use crate::os::systemd::{Signal, SystemdState};
-use crate::postgres::conninfo::write_pgpass;
-use crate::postgres::parameters::PendingParameter;
-use crate::postgres::{conf, controldata, parameters, run_blocking, start_stop};
 use crate::settings::{Settings, role_of_standby};
 
 /// The shortest lease under which a leader leaves Postgres to the next daemon.

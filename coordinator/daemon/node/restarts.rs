@@ -9,13 +9,13 @@ use api::status::NodeStatus;
 use api::wall_clock;
 use coordinator::{RequestedAction, Task};
 use dcs::Moment;
+use postgres::Postmaster;
 use serde_json::Value;
 use tokio::sync::{oneshot, watch};
 
 use crate::jobs::{FinishedJob, JobEffect};
 use crate::node::Node;
 use crate::node::publish::documents::format_time;
-use crate::postgres::Postmaster;
 
 /// The minimum delay after which a missed restart is cancelled. Cycles may be some seconds apart.
 const MIN_SCHEDULE_TOLERANCE: Duration = Duration::from_secs(5);

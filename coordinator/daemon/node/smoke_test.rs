@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use config::{NodeName, SmokeTestConfig};
 use dcs::{Failover, Moment};
+use os::operator_command;
+use postgres::query::{PostgresSession, SessionTimeouts};
 use tokio::task::JoinSet;
 
 use crate::jobs::JobContext;
 use crate::log;
 use crate::node::Node;
-use crate::os::operator_command;
-use crate::postgres::query::{PostgresSession, SessionTimeouts};
 
 /// How long the old primary is asked to lead again. After that, clients are let in here.
 const RETURN_TIME: Duration = Duration::from_secs(60);

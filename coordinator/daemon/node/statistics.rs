@@ -9,6 +9,8 @@ use std::time::Duration;
 use api::statistics::Statistics;
 use config::{NodeConfig, StoreConfig};
 use dcs::Moment;
+use postgres::query::{PostgresSession, QueryError, SessionTimeouts};
+use postgres::{ConnectTarget, run_blocking};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use tokio::task::JoinSet;
@@ -17,8 +19,6 @@ use x509_cert::der::Decode as _;
 
 use crate::data_dir::approvals;
 use crate::jobs::JobContext;
-use crate::postgres::query::{PostgresSession, QueryError, SessionTimeouts};
-use crate::postgres::{ConnectTarget, run_blocking};
 
 /// Time between two readings.
 const READ_INTERVAL: Duration = Duration::from_secs(60);
@@ -227,10 +227,11 @@ fn expiry_of_each(path: &Path) -> impl Iterator<Item = u64> {
 
 #[cfg(test)]
 mod tests {
+    use super::*;
     #[test]
     fn reserved_blocks_are_not_used() {
-        assert_eq!(super::used_part(250, 210, 40), 0.5);
-        assert_eq!(super::used_part(250, 10, 0), 1.0);
+        assert_eq!(used_part(250, 210, 40), 0.5);
+        assert_eq!(used_part(250, 10, 0), 1.0);
     }
 
     fn ending_in(year: i32) -> String {

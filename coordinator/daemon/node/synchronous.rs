@@ -8,11 +8,11 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use coordinator::SyncWrites;
 use dcs::{ClusterView, Epoch, GuardedWrite, Moment, Revision, StoreError, SyncState};
+use postgres::conf::{self, STANDBY_NAMES};
+use postgres::start_stop;
+use postgres::status_query::{ServerStatus, WalReceiverRow};
 
 use crate::node::Node;
-use crate::postgres::conf::{self, STANDBY_NAMES};
-use crate::postgres::start_stop;
-use crate::postgres::status_query::{ServerStatus, WalReceiverRow};
 
 /// How long the server may need to apply a new list.
 const APPLY_TIMEOUT: Duration = Duration::from_millis(500);

@@ -9,17 +9,17 @@ use std::time::Duration;
 use anyhow::Context as _;
 use config::Credentials;
 use dcs::Moment;
+use os::program::Program;
+use postgres::initdb::{identifier, literal};
+use postgres::query::{PostgresSession, QueryError, SessionTimeouts};
+use postgres::{
+    ConnectTarget, Conninfo, Paths, conf, initdb, parameters, process, run_blocking, start_check,
+};
 use tokio::task::JoinSet;
 
 use crate::lease::error_chain;
 use crate::node::Node;
 use crate::node::decisions::SavedMemory;
-use crate::os::program::Program;
-use crate::postgres::initdb::{identifier, literal};
-use crate::postgres::query::{PostgresSession, QueryError, SessionTimeouts};
-use crate::postgres::{
-    ConnectTarget, Conninfo, Paths, conf, initdb, parameters, process, run_blocking, start_check,
-};
 use crate::settings::{Settings, hba_refusal, source};
 
 /// Delay before failed logins are tested again, because each one writes a line to the server log.

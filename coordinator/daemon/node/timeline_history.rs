@@ -9,11 +9,11 @@ use api::wall_clock;
 use config::NodeName;
 use coordinator::LeaderHistory;
 use dcs::{ClusterView, Epoch, HistoryRow, Lsn, Moment, Timeline};
+use postgres::query::{PostgresSession, SessionTimeouts};
+use postgres::{ConnectTarget, Paths, replication};
 use tokio::task::JoinSet;
 
 use crate::log::RateLimit;
-use crate::postgres::query::{PostgresSession, SessionTimeouts};
-use crate::postgres::{ConnectTarget, Paths, replication};
 
 /// Start of the reason in rows of timelines that the leader has skipped.
 const LEFT_OUT: &str = "left out";

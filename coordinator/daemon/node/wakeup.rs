@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use config::SynchronousMode;
 use dcs::Moment;
+use os::timer::SuspendTimer;
 use tokio::sync::Notify;
 
 use crate::node::Node;
-use crate::os::timer::SuspendTimer;
 
 /// What ends the wait of the main loop if no other event does.
 pub struct Wakeup {

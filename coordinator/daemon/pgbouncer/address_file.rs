@@ -11,11 +11,11 @@ use std::{fs, io};
 
 use config::{Address, NodeName};
 use dcs::{ClusterView, WatchedView};
+use postgres::{files, paths, run_blocking};
 use tokio::sync::watch;
 
 use super::console::{Console, ConsoleError};
 use crate::log::retries::Retries;
-use crate::postgres::{files, paths, run_blocking};
 
 /// Pause after a failure.
 const RETRY_DELAY: Duration = Duration::from_secs(5);

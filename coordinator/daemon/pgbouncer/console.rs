@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use config::{Address, PgBouncerConfig};
+use postgres::query::{QueryError, open_console};
+use postgres::{ConnectTarget, PostgresLogin};
 use tokio::task::JoinSet;
 use tokio_postgres::{Client, SimpleQueryMessage, SimpleQueryRow};
-
-use crate::postgres::query::{QueryError, open_console};
-use crate::postgres::{ConnectTarget, PostgresLogin};
 
 /// Time limit for a connection, and for each command that does not wait for clients.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use config::NodeName;
 use dcs::WatchedView;
+use os::url::rest_address;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::PgBouncerState;
-use crate::os::url::rest_address;
 
 /// A connection to the leader's daemon stays open for this time, because it ends with the daemon.
 const DAEMON_CONNECTION_TIME: Duration = Duration::from_millis(500);

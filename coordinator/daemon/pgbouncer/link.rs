@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use config::{Address, NewAddress, NodeName, PgBouncerConfig};
 use dcs::{Moment, WatchedView};
+use os::operator_command;
 use tokio::sync::watch;
 
 use super::address_file::MemberFiles;
@@ -16,7 +17,6 @@ use super::pause::session_pooling_warning;
 use super::{ConsoleStates, LocalServerRole, PgBouncerState};
 use crate::log::RateLimit;
 use crate::log::retries::Retries;
-use crate::os::operator_command;
 
 /// Pause after a failure while clients may wait.
 const RETRY_DELAY: Duration = Duration::from_secs(1);

@@ -19,14 +19,14 @@ use std::time::Duration;
 use api::status::{NodeStatus, PostgresRole, PostgresState};
 use config::{Address, NewAddress, NodeName, PgBouncerConfig};
 use dcs::WatchedView;
+use leader_watch::LeaderLoss;
+use link::PgBouncerLink;
+use postgres::{PostgresSession, Postmaster};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::log::retries::Retries;
-use crate::postgres::{PostgresSession, Postmaster};
 use crate::settings::Settings;
-use leader_watch::LeaderLoss;
-use link::PgBouncerLink;
 
 pub use link::warnings;
 pub use pause::OpenTransactions;

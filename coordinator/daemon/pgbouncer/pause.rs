@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use config::{Address, PgBouncerConfig};
 use dcs::Moment;
+use postgres::PostgresSession;
 use tokio::task::JoinSet;
 
 use super::console::{Console, ConsoleError};
 use super::{LocalServerRole, PgBouncers};
-use crate::postgres::PostgresSession;
 
 /// A transaction that has been open for this time counts as long.
 const LONG_TRANSACTION: Duration = Duration::from_millis(20);

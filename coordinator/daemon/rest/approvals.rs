@@ -13,6 +13,7 @@ use coordinator::data_dir::approval::{
 };
 use coordinator::data_dir::{PurgeAuthorization, approval};
 use jiff::Timestamp;
+use postgres::{Paths, run_blocking};
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
 
@@ -20,7 +21,6 @@ use crate::data_dir::approvals::{ApprovalError, StoredApproval, UNPROTECTED_TIME
 use crate::data_dir::{DataDirError, approvals, audit as audit_log, list, purge};
 use crate::jobs::purge::PurgeOrder;
 use crate::jobs::quarantine_worker::QuarantineTask;
-use crate::postgres::{Paths, run_blocking};
 use crate::rest::CommandRunner;
 use crate::{data_dir, jobs};
 

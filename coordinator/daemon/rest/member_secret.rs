@@ -7,10 +7,10 @@ use std::time::Duration;
 use api::client::RestClient;
 use config::Secret;
 use dcs::{Dcs, StoreError, WatchedView};
+use postgres::files;
 use tokio::sync::watch;
 
 use crate::log::retries::Retries;
-use crate::postgres::files;
 
 /// Delay after a failed write.
 const RETRY_DELAY: Duration = Duration::from_secs(5);

@@ -325,7 +325,7 @@ mod tests {
     use super::{CommandQueue, CommandRunner};
     use crate::lease::LeaseState;
     use crate::node::failsafe::Promises;
-    use crate::postgres::Paths;
+    use postgres::Paths;
 
     const BASE: &str = "/service/batman/";
 

@@ -6,12 +6,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use config::ClusterConfig;
+use postgres::conf::Conf;
+use postgres::parameters::ParameterCatalog;
+use postgres::query::{PostgresSession, SessionTimeouts};
+use postgres::{parameters, start_check};
 use serde_json::Value;
 
-use crate::postgres::conf::Conf;
-use crate::postgres::parameters::ParameterCatalog;
-use crate::postgres::query::{PostgresSession, SessionTimeouts};
-use crate::postgres::{parameters, start_check};
 use crate::settings::source::ConfigSource;
 use crate::settings::{Settings, hba_refusal};
 

@@ -17,11 +17,10 @@ use config::{
 use coordinator::slots::STANDBY_SLOTS;
 use coordinator::{AllowedRepairs, BootstrapPermission, ThisNode, Upstream};
 use dcs::ClusterView;
-
-use crate::postgres::conf::{self, Conf, STANDBY_NAMES};
-use crate::postgres::hba_lockout::AllowedRoles;
-use crate::postgres::process::PidFile;
-use crate::postgres::{ConnectTarget, Conninfo, Paths, PostgresLogin};
+use postgres::conf::{self, Conf, STANDBY_NAMES};
+use postgres::hba_lockout::AllowedRoles;
+use postgres::process::PidFile;
+use postgres::{ConnectTarget, Conninfo, Paths, PostgresLogin};
 
 /// All settings.
 #[derive(Debug, Clone)]

@@ -8,10 +8,10 @@ use std::path::{Path, PathBuf};
 use api::client::{ClientSettings, RestClient};
 use api::server::{ServerError, ServerReload};
 use config::{LoadedConfig, LogConfig, NodeConfig, Problems, RaftConfig, StoreConfig};
+use postgres::{Paths, files};
 use serde_json::Value;
 
 use crate::log;
-use crate::postgres::{Paths, files};
 
 /// The source of the node's configuration.
 pub struct ConfigSource {

@@ -8,12 +8,12 @@ use std::path::Path;
 
 use anyhow::{Context as _, bail};
 use config::NodeName;
+use postgres::{Paths, files, initdb, run_blocking};
 use rustix::fs::FlockOperation;
 use rustix::io::Errno;
 
 use crate::data_dir;
 use crate::lease::error_chain;
-use crate::postgres::{Paths, files, initdb, run_blocking};
 
 /// Locks the data directory, so that no second daemon uses it. The kernel releases the lock when
 /// the process ends.

@@ -18,6 +18,7 @@ use api::recording::RecentDecisions;
 use api::server::{RestServer, ServerInputs, ServerSettings};
 use api::status::{LeaseStatus, NodeStatus};
 use dcs::{Epoch, Moment, WatchedView};
+use postgres::{FoundProcesses, files, process, run_blocking};
 use rustix::event::Timespec;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::{UnixListener, UnixStream};
@@ -25,7 +26,6 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
 use crate::lease::fencer::{FencerLaunch, receive_rest_port, send_rest_port};
-use crate::postgres::{FoundProcesses, files, process, run_blocking};
 use crate::settings;
 use crate::settings::source::ConfigSource;
 

@@ -18,6 +18,11 @@ use api::wall_clock;
 use config::StoreConfig;
 use coordinator::Reason;
 use dcs::{ClusterKeys, ClusterView, Dcs, Moment, StoreError, WatchedView};
+use os::systemd::Signal;
+use postgres::controldata::{self, DbState};
+use postgres::process::{self, FoundProcesses};
+use postgres::start_stop::{self, ShutdownMode};
+use postgres::{Paths, run_blocking};
 use tokio::sync::{mpsc, watch};
 
 use super::StartupChecks;
@@ -25,11 +30,6 @@ use super::health_checks::HealthCheckProcess;
 use crate::lease::error_chain;
 use crate::log::RateLimit;
 use crate::log::retries::{Retries, STORE};
-use crate::os::systemd::Signal;
-use crate::postgres::controldata::{self, DbState};
-use crate::postgres::process::{self, FoundProcesses};
-use crate::postgres::start_stop::{self, ShutdownMode};
-use crate::postgres::{Paths, run_blocking};
 use crate::store::StoreConnection;
 
 /// Pause between two tries.

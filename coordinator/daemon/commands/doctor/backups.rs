@@ -7,9 +7,9 @@ use std::time::Duration;
 use api::backups::{AFTER_DAMAGE, BackupCatalog};
 use api::client::{ClientSettings, RestClient};
 use dcs::ClusterView;
+use os::program::Program;
 
 use super::{DoctorFinding, fine, problem, warning};
-use crate::os::program::Program;
 use crate::settings::Settings;
 
 /// Time limit for an answer.

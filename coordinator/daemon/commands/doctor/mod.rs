@@ -11,6 +11,10 @@ use std::time::Duration;
 
 use config::{ClusterConfig, LeaseFirewall, LoadedConfig, Problem, RewindPolicy, Severity, WatchdogMode};
 use coordinator::data_dir::RemovalRefusal;
+use os::program::Program;
+use postgres::parameters::version_mismatch;
+use postgres::process::FoundProcesses;
+use postgres::{Paths, parameters, process, run_blocking};
 use rustix::fs::{Access, access};
 use rustix::process::{Pid, Resource, getrlimit};
 use rustix::thread::{CapabilitySet, capabilities};
@@ -19,10 +23,6 @@ use crate::data_dir::snapshot::SnapshotSource;
 use crate::data_dir::{list, snapshot};
 use crate::lease::fencer::{FencerLaunch, firewall, watchdog};
 use crate::node::takeover;
-use crate::os::program::Program;
-use crate::postgres::parameters::version_mismatch;
-use crate::postgres::process::FoundProcesses;
-use crate::postgres::{Paths, parameters, process, run_blocking};
 use crate::settings::source::ConfigSource;
 use crate::settings::{Settings, source};
 use crate::startup::data_dir_lock;
@@ -177,7 +177,7 @@ async fn check_logins(settings: &Settings) -> Vec<DoctorFinding> {
 
 /// Deadlines do not depend on the wall clock. Logs, schedules and certificates do.
 fn check_clock() -> DoctorFinding {
-    match crate::os::timer::is_synchronised() {
+    match os::timer::is_synchronised() {
         Some(true) => fine("the clock is synchronised"),
         Some(false) => warning(
             "nothing synchronises the clock: logs, history and schedules of the members will not fit together, and certificates may \

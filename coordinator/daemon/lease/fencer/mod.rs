@@ -364,7 +364,7 @@ impl FencerLaunch {
     ///
     /// # Errors
     /// Fails if the path of the running program is unknown.
-    pub fn new(paths: &crate::postgres::Paths) -> std::io::Result<Self> {
+    pub fn new(paths: &postgres::Paths) -> std::io::Result<Self> {
         let program = std::env::current_exe()?.with_file_name("matriarch-fencer");
         Ok(Self { program, folder: paths.beside(".fence") })
     }

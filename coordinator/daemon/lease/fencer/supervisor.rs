@@ -5,10 +5,9 @@
 use std::fs;
 use std::fs::DirBuilder;
 use std::io;
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::OwnedFd;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::os::unix::net::UnixDatagram as StdDatagram;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,6 +15,8 @@ use dcs::Moment;
 use fencing::last_kill::{FILE, LastKill};
 use fencing::protocol::{FencerCommand, FencerReport, LARGEST, NONCE, NONCE_FILE, SOCKET};
 use fencing::test_faults;
+use os::pidfd::Pidfd;
+use os::program::Program;
 use rustix::net::sockopt::socket_peercred;
 use rustix::net::{
     AddressFamily, SendFlags, SocketAddrUnix, SocketFlags, SocketType, connect, send, socket_with, socketpair,
@@ -26,8 +27,6 @@ use tokio::sync::{oneshot, watch};
 
 use crate::lease::fencer::{FencerClient, FencerLaunch, remote};
 use crate::lease::{LeaseFlags, LeaseState, error_chain};
-use crate::os::program::Program;
-use crate::os::program::pidfd::Pidfd;
 
 /// Time limit for an answer of the fencer. Each new deadline needs an answer. This is also the
 /// longest time without a fencer.
@@ -331,7 +330,7 @@ pub enum FencerStartError {
     Start(#[source] io::Error),
     /// The program could not be started.
     #[error(transparent)]
-    Command(#[from] crate::os::program::CommandError),
+    Command(#[from] os::program::CommandError),
 }
 
 /// A connection to a fencer.

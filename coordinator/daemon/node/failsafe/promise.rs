@@ -11,11 +11,11 @@ use std::time::Duration;
 use config::NodeName;
 use coordinator::OwnPromise;
 use dcs::{ClusterView, Epoch, Lsn, Moment, Timeline};
+use postgres::{Paths, files, run_blocking};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::node::failsafe::promise_text;
-use crate::postgres::{Paths, files, run_blocking};
 
 /// The longest possible promise. It is longer than any useful `ttl`.
 pub const MAX_PROMISE: Duration = Duration::from_secs(600);

@@ -11,10 +11,10 @@ use coordinator::slots::inherit_logical_slots;
 use coordinator::tags::{is_true, slot_name};
 use coordinator::{DataDirState, Memory, Task};
 use dcs::{ClusterView, Lsn, Member, MemberWal, Moment, StatusRecord};
+use postgres::status_query::{ServerStatus, SlotRow};
 use serde_json::Value;
 
 use crate::node::Node;
-use crate::postgres::status_query::{ServerStatus, SlotRow};
 
 /// The leader's `status`: its position, its slots, and the member slots to keep. Unusable slots are
 /// left out, so that standbys keep their copies.
@@ -270,9 +270,7 @@ impl Node {
         let at = self.postgres.instance.serves_others()?;
         // After a crash in strict mode the server may run with a file that lets no clients in.
         let started = std::fs::read_to_string(self.config.settings.paths.data_dir.join("postmaster.opts"));
-        if started
-            .is_ok_and(|line| line.trim_end().split('"').any(crate::postgres::hba_lockout::is_lockout_file))
-        {
+        if started.is_ok_and(|line| line.trim_end().split('"').any(postgres::hba_lockout::is_lockout_file)) {
             return None;
         }
         let DataDirState::Present(control) = data else { return None };

@@ -1,0 +1,80 @@
+//! Tests if the local server accepts new connections. This needs no login and no free connection slot,
+//! and leaves no line in the server's log.
+//!
+//! When thousands of clients connect at once, the test waits behind them. The server is then busy, not
+//! dead, and a failover would only move these clients to the next server. The postmaster takes one
+//! connection from each of its sockets in turn, so it still answers at once on its other socket.
+
+use std::io::{self, ErrorKind};
+use std::path::Path;
+use std::time::Duration;
+
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::{TcpStream, UnixStream};
+
+use crate::process::PidFile;
+
+/// The message `SSLRequest`: its length, and 1234.5679 as protocol version.
+const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x2f];
+
+/// The result of a test.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ConnectionTest {
+    /// The usual socket answered.
+    Accepted,
+    /// Only the other socket answered: too many clients wait at the usual one.
+    Busy,
+    /// The server refused the connection, or did not answer.
+    Failed,
+}
+
+/// Tests the socket of `host` and `port`, and after half of the `timeout` also that of `other_host`. A host
+/// is a name, an IP address, or the absolute path of a socket directory.
+pub async fn test(host: &str, port: u16, other_host: Option<&str>, timeout: Duration) -> ConnectionTest {
+    let usual = async {
+        match connect(host, port).await {
+            Ok(()) => ConnectionTest::Accepted,
+            // A Unix socket with a full queue returns this error, where TCP waits.
+            Err(error) if error.kind() == ErrorKind::WouldBlock => std::future::pending().await,
+            Err(_) => ConnectionTest::Failed,
+        }
+    };
+    let other = async {
+        tokio::time::sleep(timeout / 2).await;
+        match other_host {
+            Some(host) if connect(host, port).await.is_ok() => ConnectionTest::Busy,
+            _ => std::future::pending().await,
+        }
+    };
+    tokio::select! {
+        biased;
+        result = usual => result,
+        result = other => result,
+        () = tokio::time::sleep(timeout) => ConnectionTest::Failed,
+    }
+}
+
+/// The server's socket directory if `host` uses TCP, and otherwise its TCP address.
+pub fn other_host(host: &str, file: &PidFile, data_dir: &Path) -> Option<String> {
+    if host.starts_with('/') {
+        let listen = file.listen.as_deref()?;
+        return Some(if listen == "*" { "localhost" } else { listen }.to_owned());
+    }
+    // A relative path starts in the data directory. A name with `@` is an abstract socket, which has no path.
+    let directory = file.socket_dir.as_ref().filter(|directory| !directory.starts_with('@'))?;
+    data_dir.join(directory).into_os_string().into_string().ok()
+}
+
+async fn connect(host: &str, port: u16) -> io::Result<()> {
+    if host.starts_with('/') {
+        send_ssl_request(UnixStream::connect(format!("{host}/.s.PGSQL.{port}")).await?).await
+    } else {
+        send_ssl_request(TcpStream::connect((host, port)).await?).await
+    }
+}
+
+async fn send_ssl_request(mut socket: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<()> {
+    socket.write_all(&SSL_REQUEST).await?;
+    // Any answer is good: `S`, `N` or an error message.
+    socket.read_u8().await.map(drop)
+}

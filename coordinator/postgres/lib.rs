@@ -1,0 +1,58 @@
+//! Controls the local Postgres server: its processes, configuration files, queries and replication.
+//! Data directories are moved and deleted only in `data_dir`.
+
+pub mod clone;
+pub mod conf;
+pub mod connection_test;
+pub mod conninfo;
+pub mod controldata;
+pub mod files;
+pub mod hba_lockout;
+pub mod initdb;
+mod original_conf;
+pub mod parameters;
+pub mod paths;
+pub mod process;
+pub mod progress;
+pub mod promote;
+pub mod query;
+pub mod replication;
+pub mod slots;
+pub mod start_check;
+pub mod start_stop;
+pub mod status_query;
+pub mod timeline_switch;
+pub mod unfinished;
+pub mod waiting_commits;
+pub mod waldump;
+
+pub use conninfo::{ConnectTarget, Conninfo, PostgresLogin};
+pub use paths::Paths;
+pub use process::{FoundProcesses, Postmaster, Stopped};
+pub use query::PostgresSession;
+
+/// A finished, verified data directory that is not in its final place yet. Only `initdb` and
+/// `clone` create it.
+#[derive(Debug)]
+pub struct CompleteDataDir {
+    directory: std::path::PathBuf,
+}
+
+impl CompleteDataDir {
+    /// Its path.
+    pub fn directory(&self) -> &std::path::Path {
+        &self.directory
+    }
+}
+
+/// Runs file operations in another thread. If the disk hangs, the main loop must still be able to
+/// release the lease (F108).
+pub async fn run_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
+) -> std::io::Result<T> {
+    let (sender, result) = tokio::sync::oneshot::channel();
+    // With one type for all callers, the code of tokio's task is compiled only once.
+    let task: Box<dyn FnOnce() + Send> = Box::new(move || drop(sender.send(work())));
+    tokio::task::spawn_blocking(task).await.map_err(std::io::Error::other)?;
+    result.await.map_err(std::io::Error::other)?
+}
