@@ -220,18 +220,19 @@ fn member(view: &ClusterView, name: &str, member: &Member) -> String {
     out.finish()
 }
 
+/// True if the sync record has a leader and lists this member as a synchronous standby.
+#[must_use]
+pub fn is_sync_standby(view: &ClusterView, name: &str) -> bool {
+    let record = view.sync.as_ref().map(|sync| &sync.value).filter(|record| record.leader.is_some());
+    record.is_some_and(|record| record.standbys.iter().any(|standby| standby.eq_ignore_ascii_case(name)))
+}
+
 fn role(view: &ClusterView, name: &str, leads: bool) -> &'static str {
-    let in_sync = || {
-        view.sync
-            .as_ref()
-            .filter(|sync| sync.value.leader.is_some())
-            .is_some_and(|sync| sync.value.standbys.iter().any(|standby| standby.eq_ignore_ascii_case(name)))
-    };
     match cluster_settings::synchronous(view) {
         _ if leads && cluster_settings::standby_cluster(view) => "standby_leader",
         _ if leads => "leader",
-        SynchronousMode::On if in_sync() => "sync_standby",
-        SynchronousMode::Quorum if in_sync() => "quorum_standby",
+        SynchronousMode::On if is_sync_standby(view, name) => "sync_standby",
+        SynchronousMode::Quorum if is_sync_standby(view, name) => "quorum_standby",
         _ => "replica",
     }
 }

@@ -182,7 +182,7 @@ fn warnings(status: &NodeStatus) -> Vec<String> {
             "A request on {name} waits for a second person. Log in on the status page of {name}."
         ));
     }
-    let now_seconds = u64::try_from(wall_clock::now().as_second()).unwrap_or_default();
+    let now_seconds = wall_clock::unix_time();
     for (path, end) in stats.certificates.iter().filter(|(_, end)| **end < now_seconds + 30 * DAY) {
         let when = match end.checked_sub(now_seconds) {
             Some(left) => format!("ends in {} days", left / DAY),

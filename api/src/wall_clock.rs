@@ -11,6 +11,12 @@ pub fn now() -> Timestamp {
     Timestamp::now()
 }
 
+/// Returns the current Unix time in whole seconds.
+#[must_use]
+pub fn unix_time() -> u64 {
+    u64::try_from(now().as_second()).unwrap_or_default()
+}
+
 /// Returns the Unix time in seconds, with a fraction.
 #[must_use]
 pub fn epoch(time: Timestamp) -> f64 {

@@ -229,35 +229,34 @@ impl Program {
     /// Starts the program in its own session, so that it survives the daemon. Its output is
     /// appended to `log`. Returns the process ID.
     pub fn start_detached(self, log: File) -> Result<u32, CommandError> {
-        let start = |source| CommandError::Start { program: self.name.clone(), source };
+        let copy =
+            log.try_clone().map_err(|source| CommandError::Start { program: self.name.clone(), source })?;
         let mut command = self.restricted();
-        own_session(&mut command);
-        command.stdin(Stdio::null());
-        command.stdout(log.try_clone().map_err(start)?).stderr(log);
-        let child = tokio::process::Command::from(command).spawn().map_err(start)?;
-        // The runtime reaps a dropped child. Its end is observed through a pidfd.
-        child.id().ok_or_else(|| start(std::io::ErrorKind::NotFound.into()))
+        command.stdin(Stdio::null()).stdout(copy).stderr(log);
+        self.start_in_own_session(command)
     }
 
     /// Starts the program in its own session, so that it survives the daemon. It uses the daemon's
     /// output. Returns the process ID, which is also the ID of its process group.
     pub fn start_apart(self) -> Result<u32, CommandError> {
-        let start = |source| CommandError::Start { program: self.name.clone(), source };
         let mut command = self.restricted();
-        own_session(&mut command);
         command.stdin(Stdio::null());
-        let child = tokio::process::Command::from(command).spawn().map_err(start)?;
-        child.id().ok_or_else(|| start(std::io::ErrorKind::NotFound.into()))
+        self.start_in_own_session(command)
     }
 
     /// Starts the program in its own session, so that it survives the daemon. Its standard input is
     /// a socket to the daemon. Returns the process ID.
     pub fn start_companion(self, socket: std::os::fd::OwnedFd) -> Result<u32, CommandError> {
-        let start = |source| CommandError::Start { program: self.name.clone(), source };
         let mut command = self.command();
-        own_session(&mut command);
         command.stdin(socket).stdout(Stdio::null()).stderr(Stdio::null());
+        self.start_in_own_session(command)
+    }
+
+    fn start_in_own_session(&self, mut command: std::process::Command) -> Result<u32, CommandError> {
+        let start = |source| CommandError::Start { program: self.name.clone(), source };
+        own_session(&mut command);
         let child = tokio::process::Command::from(command).spawn().map_err(start)?;
+        // The runtime reaps a dropped child. Its end is observed through a pidfd.
         child.id().ok_or_else(|| start(std::io::ErrorKind::NotFound.into()))
     }
 

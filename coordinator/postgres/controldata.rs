@@ -88,8 +88,6 @@ pub struct ControlFile {
     pub redo: Lsn,
     /// Timeline of the latest checkpoint.
     pub timeline: Timeline,
-    /// The timeline before it.
-    pub previous_timeline: Timeline,
     /// Position up to which a standby must replay to be consistent. 0 on a primary.
     pub min_recovery: Lsn,
     /// Timeline of `min_recovery`. 0 on a primary.
@@ -154,7 +152,6 @@ fn parse(text: &str) -> Result<ControlFile, ControlError> {
         checkpoint: lsn("Latest checkpoint location")?,
         redo: lsn("Latest checkpoint's REDO location")?,
         timeline: timeline("Latest checkpoint's TimeLineID")?,
-        previous_timeline: timeline("Latest checkpoint's PrevTimeLineID")?,
         min_recovery: lsn("Minimum recovery ending location")?,
         min_recovery_timeline: timeline("Min recovery ending loc's timeline")?,
         wal_log_hints: get("wal_log_hints setting")? == "on",

@@ -111,7 +111,7 @@ impl MemberList {
         let members = view.members.iter().map(|(name, member)| {
             let role = if leader == Some(name.as_str()) {
                 if modes.standby_cluster { "standby_leader" } else { "leader" }
-            } else if modes.synchronous && is_synchronous(view, name.as_str()) {
+            } else if modes.synchronous && api::documents::is_sync_standby(view, name.as_str()) {
                 if modes.quorum { "quorum_standby" } else { "sync_standby" }
             } else {
                 "replica"
@@ -212,13 +212,6 @@ impl ClusterModes {
             standby_cluster,
         }
     }
-}
-
-fn is_synchronous(view: &ClusterView, name: &str) -> bool {
-    view.sync.as_ref().is_some_and(|sync| {
-        sync.value.leader.is_some()
-            && sync.value.standbys.iter().any(|standby| standby.eq_ignore_ascii_case(name))
-    })
 }
 
 fn entry(name: &str, member: &Member, role: &str, is_leader: bool, optime: Lsn) -> ListedMember {

@@ -264,7 +264,7 @@ impl PercentReport {
 }
 
 fn progress(since: u64, percent: f64) -> String {
-    let took = api::wall_clock::now().as_second().unsigned_abs().saturating_sub(since);
+    let took = api::wall_clock::unix_time().saturating_sub(since);
     match Duration::try_from_secs_f64(Duration::from_secs(took).as_secs_f64() * (100.0 - percent) / percent) {
         Ok(left) if percent < 100.0 => {
             format!("{percent:.0} % are done, about {} left", time::age(left.as_secs().cast_signed()))

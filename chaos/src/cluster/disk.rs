@@ -2,7 +2,7 @@
 //! directory of the cluster are changed.
 
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -43,7 +43,7 @@ impl FileSystem {
             Self::Btrfs => "btrfs",
         };
         // The kernel may have it as a module that is not loaded yet.
-        run_blocking("modprobe", &["--quiet", name]);
+        process::run_blocking("modprobe", &["--quiet", name]);
         let known = std::fs::read_to_string("/proc/filesystems").context("read /proc/filesystems")?;
         let is_known = known.lines().any(|line| line.split_whitespace().last() == Some(name));
         anyhow::ensure!(is_known, "this kernel has no {name}");
@@ -126,12 +126,12 @@ pub fn fill(at: &Path) -> anyhow::Result<()> {
 
 /// Thaws every volume below a directory. Processes that wait for a frozen volume cannot be killed.
 pub fn thaw(dir: &Path) {
-    mounted_below(dir).iter().for_each(|at| run_blocking("fsfreeze", &["--unfreeze", at]));
+    mounted_below(dir).iter().for_each(|at| process::run_blocking("fsfreeze", &["--unfreeze", at]));
 }
 
 /// Unmounts everything below a directory.
 pub fn release(dir: &Path) {
-    mounted_below(dir).iter().rev().for_each(|at| run_blocking("umount", &["-l", at]));
+    mounted_below(dir).iter().rev().for_each(|at| process::run_blocking("umount", &["-l", at]));
 }
 
 /// Returns the mount points below `dir`, in the order in which they were mounted.
@@ -149,13 +149,4 @@ pub async fn tool(name: &str, args: &[&str]) -> anyhow::Result<String> {
     let mut command = Command::new(packages::find(name).with_context(|| format!("{name} is missing"))?);
     command.args(args);
     process::run(command, TIMEOUT).await.with_context(|| format!("{name} {}", args.join(" ")))
-}
-
-/// Runs a tool without the async runtime, for clean-up.
-pub fn run_blocking(name: &str, args: &[&str]) {
-    if let Some(program) = packages::find(name) {
-        let mut command = Command::new(program);
-        command.args(args).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-        let _best_effort = command.status();
-    }
 }

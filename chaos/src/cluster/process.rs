@@ -116,6 +116,15 @@ fn belongs(pid: i32, dir: &Path) -> bool {
     })
 }
 
+/// Runs a program without the async runtime, for clean-up.
+pub fn run_blocking(name: &str, args: &[&str]) {
+    if let Some(program) = super::packages::find(name) {
+        let mut command = Command::new(program);
+        command.args(args).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+        let _best_effort = command.status();
+    }
+}
+
 /// True if a process has ended, even if its parent has not collected its exit status.
 #[must_use]
 pub fn is_over(pid: i32) -> bool {

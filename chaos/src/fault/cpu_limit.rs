@@ -14,6 +14,7 @@ use rustix::process::{Pid, Signal, setpriority_process};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
 use crate::cluster::process::signal;
+use crate::fault::processes::is_stopped;
 
 /// How long the processes run and stand still in each round.
 #[derive(Debug, Clone, Copy)]
@@ -70,11 +71,6 @@ impl Drop for Throttle {
             let _ = turn.join();
         }
     }
-}
-
-fn is_stopped(pid: i32) -> bool {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    stat.rsplit_once(") ").is_some_and(|(_, rest)| rest.starts_with('T'))
 }
 
 /// Makes a thread of another process share one CPU with busy threads (`rivals`), until it is

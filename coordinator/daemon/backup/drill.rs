@@ -12,13 +12,13 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use api::backups::DrillResult;
+use api::wall_clock::unix_time;
 use config::{BackupConfig, DrillSettings};
 use dcs::Moment;
 use postgres::query::{PostgresSession, SessionTimeouts};
 use postgres::{ConnectTarget, files, run_blocking};
 
 use super::archiver::{self, query_value};
-use super::now;
 use super::scratch::{self, ScratchServer, SourceCluster};
 use super::target::{RecoveryTarget, RestorePlan};
 use super::tool::{BackupTool, CpuPriority, LONG_TIMEOUT};
@@ -76,13 +76,13 @@ impl RestoreDrill<'_> {
         let mut result = DrillResult {
             member: self.settings.node.name.to_string(),
             backup: plan.backup.label.clone(),
-            began: now(),
+            began: unix_time(),
             ..DrillResult::default()
         };
         let done = self.restore_and_check(plan, progress, &mut result).await;
         let errors = [done, clean_up(self.settings).await].into_iter().filter_map(Result::err);
         result.problems.extend(errors.map(|error| format!("{error:#}")));
-        DrillResult { ended: now(), ..result }
+        DrillResult { ended: unix_time(), ..result }
     }
 
     async fn restore_and_check(

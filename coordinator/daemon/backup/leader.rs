@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use api::backups::{AFTER_DAMAGE, BackupEntry, BackupVerification, RunningBackupWork};
+use api::wall_clock::unix_time;
 use config::BackupConfig;
 use dcs::{Lsn, Timeline};
 use jiff::ZonedDateTime;
@@ -19,7 +20,7 @@ use super::scratch::SourceCluster;
 use super::target::{self, ClusterTimelines};
 use super::tool::BackupTool;
 use super::{
-    BackupWork, SCHEDULE_INTERVAL, SharedBackups, archive_gaps, archiver, from_replica, now, schedule,
+    BackupWork, SCHEDULE_INTERVAL, SharedBackups, archive_gaps, archiver, from_replica, schedule,
     update_state,
 };
 use crate::jobs::JobContext;
@@ -90,7 +91,7 @@ impl LeaderWork<'_> {
         let scheduled = || schedule::due(self.backup, &known, &ZonedDateTime::now());
         let work = requested.or_else(|| self.needs_backup(&timelines.present).then_some(BackupWork::Full));
         let Some(work) = work.or_else(scheduled) else { return Ok(SCHEDULE_INTERVAL) };
-        let running = RunningBackupWork { what: work.name().to_owned(), since: now(), percent: None };
+        let running = RunningBackupWork { what: work.name().to_owned(), since: unix_time(), percent: None };
         update_state(self.state, |state| state.running = Some(running));
         self.perform(&tool, work, &timelines).await?;
         self.read(&tool).await?;
@@ -125,7 +126,7 @@ impl LeaderWork<'_> {
             BackupWork::Verify => self.verify(tool, &timelines.present).await?,
             BackupWork::Drill => {
                 let backups = self.state.borrow().backups.clone();
-                let plan = target::plan((Some("latest"), None), &backups, timelines, now());
+                let plan = target::plan((Some("latest"), None), &backups, timelines, unix_time());
                 let source = restore_source(self.context, &timelines.present)?;
                 let drill =
                     RestoreDrill { settings: &self.context.settings, backup: self.backup, tool, source };
@@ -157,7 +158,7 @@ impl LeaderWork<'_> {
         let newest = backups.last().map(|newest| &newest.label);
         problems.extend(gaps.iter().filter(|gap| Some(&gap.after) == newest).map(ToString::to_string));
         update_state(self.state, |state| {
-            state.verified = Some(BackupVerification { at: now(), problems, gaps });
+            state.verified = Some(BackupVerification { at: unix_time(), problems, gaps });
         });
         Ok(())
     }
@@ -173,8 +174,9 @@ impl LeaderWork<'_> {
     ) -> anyhow::Result<()> {
         let known = self.archive_state.borrow().clone();
         let server = (self.context.postmaster.as_ref().map(|postmaster| postmaster.pid()), present.timeline);
-        let is_recent =
-            known.compared.is_some_and(|(checked, at)| checked == server && now() < at + COMPARE_SECONDS);
+        let is_recent = known
+            .compared
+            .is_some_and(|(checked, at)| checked == server && unix_time() < at + COMPARE_SECONDS);
         let newest = backups.last().filter(|newest| present.contains(newest));
         let Some(newest) = newest.filter(|_| !is_recent && known.filled_timeline == Some(present.timeline))
         else {
@@ -183,8 +185,8 @@ impl LeaderWork<'_> {
         let written = (present, session.status().await?.flush);
         let gap = archive_gaps::find_skipped(&self.context.settings.paths, tool, written, newest).await?;
         self.archive_state.send_modify(|known| {
-            known.compared = Some((server, now()));
-            known.gap_at = gap.as_ref().map(|_| now().max(newest.stop + 1)).or(known.gap_at);
+            known.compared = Some((server, unix_time()));
+            known.gap_at = gap.as_ref().map(|_| unix_time().max(newest.stop + 1)).or(known.gap_at);
         });
         if let Some(gap) = gap {
             tracing::warn!("{gap}, so a new backup is made");
@@ -211,7 +213,7 @@ impl LeaderWork<'_> {
         schedule::synchronize_results(context, state, &place).await.unwrap_or_else(warn);
         self.show_next_drill();
         let failed = state.borrow().drill.as_ref().map(|drill| drill.problems.join("; "));
-        let overdue = state.borrow().late_drill(now());
+        let overdue = state.borrow().late_drill(unix_time());
         let way_out =
             "remove the cause, make a new backup if this one is damaged, and run matriarchctl backup drill";
         self.retries.state(VERIFY, state.borrow().damage(), AFTER_DAMAGE);
@@ -240,7 +242,7 @@ impl LeaderWork<'_> {
         }
         self.archive_state.send_modify(|knowledge| knowledge.timelines = Some(timelines.clone()));
         update_state(state, |state| {
-            (state.backups, state.archived_at, state.read_at) = (backups, archived_at, Some(now()));
+            (state.backups, state.archived_at, state.read_at) = (backups, archived_at, Some(unix_time()));
         });
         self.show_next_drill();
         Ok(timelines)
@@ -267,7 +269,7 @@ impl LeaderWork<'_> {
                 }
                 self.archive_state.send_modify(|knowledge| {
                     knowledge.filled_timeline = Some(present.timeline);
-                    knowledge.gap_at = lost.map(|_| now()).or(knowledge.gap_at);
+                    knowledge.gap_at = lost.map(|_| unix_time()).or(knowledge.gap_at);
                 });
             }
             Err(error) => {

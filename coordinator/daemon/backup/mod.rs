@@ -20,20 +20,20 @@ use std::time::Duration;
 
 use api::backups::{BackupCatalog, NOT_SET_UP, RestoreRequest, RestoredCopy, RunningBackupWork};
 use api::command::CommandReply;
+use api::wall_clock::unix_time;
 use config::BackupConfig;
 use dcs::{Moment, Timeline};
-use jiff::Timestamp;
-use tokio::sync::{oneshot, watch};
-use tokio::task::JoinSet;
-
-use crate::jobs::JobContext;
-use crate::log::retries::Retries;
-use crate::settings::Settings;
 use leader::{ArchiveKnowledge, DamagedRepository, LeaderWork};
 use repository::WrongRepository;
 use restored_copy::{CopyOrder, CopyStopped, ServedCopy};
 use target::ClusterTimelines;
+use tokio::sync::{oneshot, watch};
+use tokio::task::JoinSet;
 use tool::BackupTool;
+
+use crate::jobs::JobContext;
+use crate::log::retries::Retries;
+use crate::settings::Settings;
 
 /// Time between two checks of the schedule.
 const SCHEDULE_INTERVAL: Duration = Duration::from_secs(60);
@@ -133,7 +133,7 @@ impl BackupWorker {
         }
         // Abort the present task. It only reads the catalogue, or waits for its next run.
         self.working.abort_all();
-        let running = RunningBackupWork { what: work.name().to_owned(), since: now(), percent: None };
+        let running = RunningBackupWork { what: work.name().to_owned(), since: unix_time(), percent: None };
         update_state(&self.state, |state| state.running = Some(running));
         (self.requested, self.due) = (Some(work), Moment::now());
         Ok(())
@@ -191,8 +191,8 @@ impl BackupWorker {
         // A damaged backup is used only if no other one leads to the target.
         let undamaged: Vec<_> =
             known.backups.iter().filter(|entry| !known.is_damaged(entry)).cloned().collect();
-        let plan = target::plan(asked, &undamaged, &timelines, now())
-            .or_else(|_| target::plan(asked, &known.backups, &timelines, now()))
+        let plan = target::plan(asked, &undamaged, &timelines, unix_time())
+            .or_else(|_| target::plan(asked, &known.backups, &timelines, unix_time()))
             .map_err(|why| CommandReply::text(400, why))?;
         let source = leader::restore_source(context, &timelines.present)
             .map_err(|why| CommandReply::text(503, why.to_string()))?;
@@ -210,7 +210,8 @@ impl BackupWorker {
         };
         let label = plan.backup.label.clone();
         let target = request.to.unwrap_or_else(|| format!("the end of the backup {label}"));
-        let copy = RestoredCopy { target, backup: label, into, since: now(), ..RestoredCopy::default() };
+        let copy =
+            RestoredCopy { target, backup: label, into, since: unix_time(), ..RestoredCopy::default() };
         update_state(&self.state, |state| state.copy = Some(copy.clone()));
         let (sender, receiver) = oneshot::channel();
         self.stop_sender = Some(sender);
@@ -413,8 +414,4 @@ fn update_state(state: &SharedBackups, change: impl FnOnce(&mut BackupCatalog)) 
         change(Arc::make_mut(state));
         **state != before
     });
-}
-
-fn now() -> u64 {
-    u64::try_from(Timestamp::now().as_second()).unwrap_or_default()
 }

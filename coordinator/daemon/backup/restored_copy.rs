@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use api::backups::RestoredCopy;
+use api::wall_clock::unix_time;
 use config::BackupConfig;
 use dcs::Lsn;
 use postgres::query::PostgresSession;
@@ -19,7 +20,7 @@ use super::repository::Repositories;
 use super::scratch::{self, ScratchServer, SourceCluster};
 use super::target::{RecoveryTarget, RestorePlan};
 use super::tool::{BackupTool, CpuPriority};
-use super::{SharedBackups, now, update_state};
+use super::{SharedBackups, update_state};
 use crate::jobs::point_in_time::{copy_directory as usual_place, note_file};
 use crate::settings::Settings;
 
@@ -239,9 +240,10 @@ impl ServedCopy {
     /// Runs the server of the copy until the time limit.
     async fn serve(&self) -> anyhow::Result<()> {
         // The time counts from the moment at which the copy could be read first.
-        let since = if self.copy.socket.is_some() { self.copy.since } else { now() };
-        let server =
-            self.server.run(MAX_LIFETIME.saturating_sub(Duration::from_secs(now().saturating_sub(since))));
+        let since = if self.copy.socket.is_some() { self.copy.since } else { unix_time() };
+        let server = self
+            .server
+            .run(MAX_LIFETIME.saturating_sub(Duration::from_secs(unix_time().saturating_sub(since))));
         tokio::pin!(server);
         let address = &self.server.address;
         tokio::select! {

@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use api::audit::AuditEvent;
 use api::backups::BackupEntry;
+use api::wall_clock::unix_time;
 use coordinator::{RemovalReason, StopMode};
 use dcs::{Dcs, Lsn, RecordKey, TimelineClaim};
 use postgres::query::{PostgresSession, SessionTimeouts};
@@ -103,10 +104,6 @@ async fn write_restores(context: &JobContext, restores: &[PastRestore]) -> anyho
     let last = restores.get(restores.len().saturating_sub(MAX_RESTORES)..).unwrap_or_default();
     let written = context.write_backup_record(&RecordKey::Restores, serde_json::to_string(last)?).await;
     written.context("noting the restore in the store")
-}
-
-fn now() -> u64 {
-    u64::try_from(jiff::Timestamp::now().as_second()).unwrap_or_default()
 }
 
 /// The directory of the copy that was restored from a backup.
@@ -255,7 +252,7 @@ async fn exchange(
     };
     let (file, name) = (former_entry_file(settings), aside.file_name().unwrap_or_default().to_owned());
     run_blocking(move || files::write(&file, name.as_encoded_bytes(), 0o600)).await?;
-    restores.iter_mut().rev().take(1).for_each(|restore| restore.resumed = now() + 1);
+    restores.iter_mut().rev().take(1).for_each(|restore| restore.resumed = unix_time() + 1);
     if let Err(error) = write_restores(context, &restores).await {
         tracing::warn!("{error:#}");
     }
@@ -276,7 +273,7 @@ async fn archive_last(context: &JobContext) -> anyhow::Result<PastRestore> {
     let timeouts = SessionTimeouts { deadline: STOP_TIMEOUT, statement_timeout: STOP_TIMEOUT };
     let session = PostgresSession::open(&context.settings.local(), timeouts).await?;
     let before = Ancestry::of_primary(&context.settings.paths, &session).await?;
-    let stopped = now();
+    let stopped = unix_time();
     // A recovery must see a commit after its target to stop there.
     for sql in ["SET synchronous_commit = local", "SELECT txid_current()", "SELECT pg_switch_wal()"] {
         if let Err(error) = session.simple(sql).await {

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use api::command::{CommandReply, HandoverRequest, ReplyBody};
+use api::documents::is_sync_standby;
 use api::peer::PeerAnswer;
 use config::{ClusterConfig, NodeName, SynchronousMode};
 use coordinator::slots::{left_behind_text, missing_on_member};
@@ -283,7 +284,7 @@ fn candidates(
     }
     let synchronous = api::synchronous(view) == SynchronousMode::On;
     if let Some(candidate) = &request.candidate {
-        if action == SWITCHOVER && synchronous && !in_sync(view, candidate) {
+        if action == SWITCHOVER && synchronous && !is_sync_standby(view, candidate) {
             return Err("candidate name does not match with sync_standby".to_owned());
         }
         let member = view.members.iter().find(|(name, _)| name.as_str() == candidate);
@@ -293,7 +294,7 @@ fn candidates(
         view.members.iter().filter(|(name, _)| wanted(name)).map(|(_, member)| member.clone()).collect()
     };
     let (members, problem) = if synchronous {
-        (chosen(&|name| in_sync(view, name.as_str())), "can not find sync_standby")
+        (chosen(&|name| is_sync_standby(view, name.as_str())), "can not find sync_standby")
     } else {
         (chosen(&|name| Some(name) != leader), "cluster does not have members except leader")
     };
@@ -301,13 +302,6 @@ fn candidates(
         return Err(format!("{} is not possible: {problem}", action.noun));
     }
     Ok(members)
-}
-
-fn in_sync(view: &ClusterView, name: &str) -> bool {
-    view.sync.as_ref().is_some_and(|sync| {
-        sync.value.leader.is_some()
-            && sync.value.standbys.iter().any(|standby| standby.eq_ignore_ascii_case(name))
-    })
 }
 
 /// Returns true if the server runs, or will recover a restored backup when it becomes leader.

@@ -166,7 +166,7 @@ impl Settings {
     /// Another member's server, with the rewind role or the superuser.
     pub fn remote(&self, host: &str, port: u16) -> ConnectTarget {
         let postgresql = &self.node.postgresql;
-        let credentials = postgresql.roles.rewind.as_ref().unwrap_or(&postgresql.roles.superuser);
+        let credentials = postgresql.rewind_login();
         ConnectTarget {
             host: host.to_owned(),
             port,

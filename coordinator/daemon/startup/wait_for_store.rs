@@ -303,7 +303,7 @@ impl EarlyRest {
         self.status.send_modify(|status| {
             let why = &mut Arc::make_mut(status).why;
             if why.because.is_empty() {
-                why.since = u64::try_from(wall_clock::now().as_second()).unwrap_or_default();
+                why.since = wall_clock::unix_time();
             }
             why.because = because;
         });

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command};
 use std::time::Duration;
 
 use anyhow::Context;
@@ -146,7 +146,7 @@ pub fn remove(third: u8) {
         let name = entry.file_name().to_string_lossy().into_owned();
         if name.starts_with(&prefix) {
             any = true;
-            run_blocking(&["netns", "del", &name]);
+            process::run_blocking("ip", &["netns", "del", &name]);
         }
     }
     // A namespace exists until its last process has ended. Remove its network interface now.
@@ -154,11 +154,11 @@ pub fn remove(third: u8) {
     for entry in std::fs::read_dir("/sys/class/net").into_iter().flatten().flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
         if name.strip_prefix(&outer).is_some_and(|number| number.parse::<u8>().is_ok()) {
-            run_blocking(&["link", "del", &name]);
+            process::run_blocking("ip", &["link", "del", &name]);
         }
     }
     if any {
-        run_blocking(&["link", "del", &bridge(third)]);
+        process::run_blocking("ip", &["link", "del", &bridge(third)]);
     }
 }
 
@@ -208,13 +208,4 @@ pub(super) async fn ip(args: &[&str]) -> anyhow::Result<String> {
     let mut command = Command::new(packages::find("ip").context("ip is missing: install iproute2")?);
     command.args(args);
     process::run(command, TIMEOUT).await.with_context(|| format!("ip {}", args.join(" ")))
-}
-
-/// Runs `ip` without the async runtime, for clean-up.
-fn run_blocking(args: &[&str]) {
-    if let Some(program) = packages::find("ip") {
-        let mut command = Command::new(program);
-        command.args(args).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-        let _gone_is_fine = command.status();
-    }
 }

@@ -41,7 +41,7 @@ pub(super) async fn examine(settings: &Settings, view: Option<&ClusterView>) -> 
     }
     match catalog_of_leader(settings, view).await {
         Some(catalog) => {
-            findings.extend(evaluate(&catalog, api::wall_clock::now().as_second().unsigned_abs()));
+            findings.extend(evaluate(&catalog, api::wall_clock::unix_time()));
         }
         None => findings.push(warning("the state of the backups is not known, because no leader answers")),
     }

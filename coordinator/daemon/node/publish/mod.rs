@@ -217,8 +217,7 @@ impl Node {
         let because = self.decisions.last.as_ref().map(|last| last.because.to_string()).unwrap_or_default();
         if because != self.publisher.writes.why.text {
             self.publisher.writes.why.text.clone_from(&because);
-            self.publisher.writes.why.since =
-                u64::try_from(wall_clock::now().as_second()).unwrap_or_default();
+            self.publisher.writes.why.since = wall_clock::unix_time();
         }
         let unlisted = self.members.peers.addresses().keys().filter(|name| !view.members.contains_key(*name));
         let has_slot = |name: &NodeName| view.status.retain_slots.contains(&*slot_name(name.as_str()));
@@ -345,10 +344,7 @@ impl Node {
         let mut record = Member {
             conn_url: Some(format!("postgres://{}/{database}", self.config.settings.server.address)),
             api_url: Some(node.restapi.api_url()),
-            proxy_url: postgresql
-                .proxy_address
-                .as_ref()
-                .map(|proxy| format!("postgres://{proxy}/{database}")),
+            proxy_url: postgresql.proxy_url(),
             state: status.postgres.state.text().to_owned(),
             role: status.postgres.role.text().to_owned(),
             version: Some(PATRONI_VERSION.to_owned()),
