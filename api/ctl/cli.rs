@@ -21,7 +21,8 @@ use crate::output::OutputFormat;
 #[command(arg_required_else_help = true, args_override_self = true)]
 pub struct CtlArgs {
     /// Configuration file: a node's file, or one with the store's section only.
-    /// [env: MATRIARCHCTL_CONFIG_FILE, PATRONICTL_CONFIG_FILE] [default: ~/.config/patroni/patronictl.yaml, else /etc/matriarch/matriarch.yml]
+    /// [env: MATRIARCHCTL_CONFIG_FILE, PATRONICTL_CONFIG_FILE]
+    /// [default: ~/.config/patroni/patronictl.yaml, else /etc/matriarch/matriarch.yml]
     #[arg(short = 'c', long, value_name = "FILE")]
     pub config_file: Option<PathBuf>,
     /// The store, as etcd://HOST:PORT/NAMESPACE; replaces the one in the configuration file

@@ -17,7 +17,7 @@ const MAX_PER_CLIENT: usize = 8;
 /// The queue of password checks. Clones share it.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct PasswordQueue {
-    turn: Arc<tokio::sync::Mutex<()>>,
+    one_at_a_time: Arc<tokio::sync::Mutex<()>>,
     waiting: WaitingClients,
 }
 
@@ -36,13 +36,13 @@ impl PasswordQueue {
         address: IpAddr,
     ) -> Result<bool, AccessDenied> {
         let place = self.enter(client_network(address)).ok_or(AccessDenied::Busy)?;
-        let turn = Arc::clone(&self.turn).lock_owned().await;
+        let locked = Arc::clone(&self.one_at_a_time).lock_owned().await;
         let (password, hash) = (password.to_owned(), known.cloned().unwrap_or_else(identity::of_no_password));
         // This is slow, so use another thread. Health checks are answered meanwhile. The thread keeps
-        // the turn, because it goes on if the client closes the connection.
+        // the lock, because it goes on if the client closes the connection.
         let is_valid = tokio::task::spawn_blocking(move || {
             let is_valid = identity::matches_password(&password, &hash);
-            drop((turn, place));
+            drop((locked, place));
             is_valid
         });
         Ok(is_valid.await.unwrap_or(false) && known.is_some())
@@ -90,12 +90,12 @@ mod tests {
             let busy = tokio::task::spawn_blocking(move || wait.recv());
             for from in 0..20 {
                 assert_eq!(check(from), None);
-                assert!(queue.turn.try_lock().is_err(), "the check of client {from} is not over");
+                assert!(queue.one_at_a_time.try_lock().is_err(), "the check of client {from} is not over");
             }
             assert_eq!(queue.waiting.lock().unwrap().len(), 1, "only the first has begun");
             release.send(()).unwrap();
             busy.await.unwrap().unwrap();
-            drop(queue.turn.lock().await);
+            drop(queue.one_at_a_time.lock().await);
         });
     }
 

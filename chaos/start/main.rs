@@ -71,7 +71,8 @@ fn ready() -> io::Result<()> {
     )))
 }
 
-/// Fails if a program has this port on all addresses. One on 127.0.0.1 does not matter, because the demo uses 127.64.x.x.
+/// Fails if a program has this port on all addresses. One on 127.0.0.1 does not matter,
+/// because the demo uses 127.64.x.x.
 fn check_port(port: u16) -> io::Result<()> {
     match TcpListener::bind(("127.64.0.1", port)) {
         Err(error) if error.kind() == io::ErrorKind::AddrInUse => Err(io::Error::other(format!(

@@ -381,7 +381,7 @@ async fn a_cluster_is_initialised_once(fixture: StoreFixture) {
 }
 
 /// Only one member at a time can hold the cluster-wide lock. It ends when the session of that member ends.
-async fn one_has_the_turn(fixture: StoreFixture) {
+async fn one_member_holds_the_cluster_lock(fixture: StoreFixture) {
     let (one, other) = (fixture.node().await, fixture.node().await);
     let (mine, theirs) = (one.open_session(TTL).await.unwrap(), other.open_session(TTL).await.unwrap());
     assert_eq!(one.take_cluster_lock(&mine, "n1: rewind").await.unwrap(), None);
@@ -676,7 +676,7 @@ async fn keeps_its_promises(store: BackendKind) {
     promises.spawn(a_lost_answer_is_resolved(fixture()));
     promises.spawn(failures_of_a_renewal_are_told_apart(fixture()));
     promises.spawn(a_cluster_is_initialised_once(fixture()));
-    promises.spawn(one_has_the_turn(fixture()));
+    promises.spawn(one_member_holds_the_cluster_lock(fixture()));
     promises.spawn(guards_hold(fixture()));
     promises.spawn(records_round_trip(fixture()));
     promises.spawn(changes_arrive(fixture()));

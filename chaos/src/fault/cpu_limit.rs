@@ -29,7 +29,7 @@ pub struct DutyCycle {
 #[derive(Debug)]
 pub struct Throttle {
     enough: Option<Sender<()>>,
-    turn: Option<JoinHandle<()>>,
+    thread: Option<JoinHandle<()>>,
     stops: Arc<AtomicU32>,
 }
 
@@ -40,7 +40,7 @@ impl Throttle {
         let stops = Arc::new(AtomicU32::new(0));
         let counted = Arc::clone(&stops);
         let over = move |span| ended.recv_timeout(span) != Err(RecvTimeoutError::Timeout);
-        let turn = std::thread::spawn(move || {
+        let thread = std::thread::spawn(move || {
             loop {
                 let stopped = victims();
                 stopped.iter().for_each(|pid| signal(*pid, Signal::STOP));
@@ -54,7 +54,7 @@ impl Throttle {
                 }
             }
         });
-        Self { enough: Some(enough), turn: Some(turn), stops }
+        Self { enough: Some(enough), thread: Some(thread), stops }
     }
 
     /// Number of rounds in which a process was stopped.
@@ -67,8 +67,8 @@ impl Throttle {
 impl Drop for Throttle {
     fn drop(&mut self) {
         drop(self.enough.take());
-        if let Some(turn) = self.turn.take() {
-            let _ = turn.join();
+        if let Some(thread) = self.thread.take() {
+            let _ = thread.join();
         }
     }
 }

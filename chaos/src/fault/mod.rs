@@ -153,9 +153,9 @@ pub enum FaultRepair {
     /// Start these daemons if they do not run.
     Start(Vec<u8>),
     /// Remove the cuts with this number.
-    Mend(u32),
+    RemoveCuts(u32),
     /// Remove the cuts and start the daemons.
-    MendAndStart(u32, Vec<u8>),
+    RemoveCutsAndStart(u32, Vec<u8>),
     /// End the delay of packets.
     EndDelays(Vec<PacketDelay>),
     /// Repair the store.
@@ -227,8 +227,8 @@ pub async fn undo(faulted: &FaultedCluster, undo: FaultRepair) -> anyhow::Result
         FaultRepair::Continue(pids) => processes::resume(&pids),
         FaultRepair::Release(held) => held.release(),
         FaultRepair::Start(nodes) => faulted.start(&nodes),
-        FaultRepair::Mend(number) => partition::repair(faulted, number).await,
-        FaultRepair::MendAndStart(number, nodes) => {
+        FaultRepair::RemoveCuts(number) => partition::repair(faulted, number).await,
+        FaultRepair::RemoveCutsAndStart(number, nodes) => {
             partition::repair(faulted, number).await?;
             faulted.start(&nodes)
         }

@@ -111,10 +111,7 @@ pub async fn cut(
     let cuts = cuts(partition, node, &faulted.all(), faulted.cluster.spec.etcd);
     let probes: Vec<Cut> =
         cuts.iter().copied().filter(|cut| cut.from != Host::Proxy && cut.to != Host::Proxy).collect();
-    anyhow::ensure!(
-        answers(faulted, &probes).await?.contains(&true),
-        "there is nothing that answers over these lines"
-    );
+    anyhow::ensure!(answers(faulted, &probes).await?.contains(&true), "nothing answers over these links");
     let number = faulted.cut(cuts.clone()).await?;
     let after = answers(faulted, &probes).await;
     if after.as_ref().is_ok_and(|after| !after.contains(&true)) {
@@ -137,8 +134,8 @@ pub async fn inject(
 ) -> anyhow::Result<InjectedFault> {
     let (number, cuts) = cut(faulted, node, partition).await?;
     let name = &faulted.node(node)?.name;
-    let words = format!("{partition:?} around {name}: {} lines carry nothing any more", cuts.len());
-    Ok(InjectedFault::hit(node, words, FaultRepair::Mend(number)))
+    let words = format!("{partition:?} around {name}: {} links are cut", cuts.len());
+    Ok(InjectedFault::hit(node, words, FaultRepair::RemoveCuts(number)))
 }
 
 /// Drops a percentage of the packets between a node, the other nodes and the store.
@@ -154,7 +151,7 @@ pub async fn drop_packets(faulted: &FaultedCluster, node: u8, percent: u8) -> an
     let cuts: BTreeSet<Cut> = cuts.into_iter().map(|cut| Cut { percent, ..cut }).collect();
     let number = faulted.cut(cuts.clone()).await?;
     let words = format!("{percent} % of the packets to and from {} are lost", faulted.node(node)?.name);
-    Ok(InjectedFault::hit(node, words, FaultRepair::Mend(number)))
+    Ok(InjectedFault::hit(node, words, FaultRepair::RemoveCuts(number)))
 }
 
 /// Delays the packets from one node, or from all, to the other nodes and the store by `ms` milliseconds.
@@ -195,11 +192,11 @@ pub async fn repair(faulted: &FaultedCluster, number: u32) -> anyhow::Result<()>
         .copied()
         .find(|cut| matches!(cut.to, Host::Store(_)) && matches!(cut.from, Host::Node(_)));
     let Some(probe) = probe else { return Ok(()) };
-    let carries = until(RECONNECT_TIMEOUT, "a mended line to carry again", async || {
+    let connects = until(RECONNECT_TIMEOUT, "a connection after the end of the partition", async || {
         let open = answers(faulted, &[probe]).await?;
         Ok(open.first().copied().unwrap_or_default().then_some(()))
     });
-    carries.await
+    connects.await
 }
 
 /// Tests if each connection works. The test starts on the host that is cut off.

@@ -235,7 +235,9 @@ pub async fn host_dies(
     anyhow::ensure!(left.is_empty(), "{} should be dead, but {left:?} lives", node.name);
     let (how, undo) = match behind {
         None => ("host", FaultRepair::Start(vec![index])),
-        Some(number) => ("host, its line cut before,", FaultRepair::MendAndStart(number, vec![index])),
+        Some(number) => {
+            ("host, its network cut before,", FaultRepair::RemoveCutsAndStart(number, vec![index]))
+        }
     };
     Ok(InjectedFault::hit(index, format!("the {how} of {} is dead ({count} processes)", node.name), undo))
 }

@@ -205,7 +205,10 @@ async fn silence(faulted: &FaultedCluster) -> anyhow::Result<InjectedFault> {
             let cuts =
                 all.iter().flat_map(|node| partition::cuts(Partition::StoreOnly, *node, &all, 0)).collect();
             let number = faulted.cut(cuts).await?;
-            Ok(InjectedFault::all("no line between members of the store carries", FaultRepair::Mend(number)))
+            Ok(InjectedFault::all(
+                "all links between members of the store are cut",
+                FaultRepair::RemoveCuts(number),
+            ))
         }
     }
 }

@@ -103,7 +103,7 @@ pub fn of_others() -> Vec<Scenario> {
             FaultTarget::Leader,
             Fault::PacketsDelayed(300),
         ),
-        of("flapping-line", "The leader's line comes and goes.", &[64])
+        of("flapping-line", "The leader's network fails again and again.", &[64])
             .at_once(2_500, FaultTarget::Leader, part(Partition::Isolate))
             .then(5_000, 2_500, FaultTarget::Same, part(Partition::Isolate))
             .then(5_000, 2_500, FaultTarget::Same, part(Partition::Isolate))

@@ -49,28 +49,28 @@ async fn wait_outside(cluster: &Cluster, outside: usize) {
     cluster.explain(seen.await).unwrap();
 }
 
-/// Stops a replica, runs `spoil` and starts it. It must log all `words` in one line, while the
-/// leader runs on under writes. After `mend` it must be a member and a replica again.
+/// Stops a replica, runs `damage` and starts it. It must log all `words` in one line, while the
+/// leader runs on under writes. After `repair` it must be a member and a replica again.
 async fn stays_outside(
     words: &[&str],
-    spoil: impl AsyncFnOnce(&Cluster, &ClusterNode),
-    mend: impl AsyncFnOnce(&ClusterNode),
+    damage: impl AsyncFnOnce(&Cluster, &ClusterNode),
+    repair: impl AsyncFnOnce(&ClusterNode),
 ) {
-    outside_of(&CLUSTER.lend().await.unwrap(), words, spoil, mend).await;
+    outside_of(&CLUSTER.lend().await.unwrap(), words, damage, repair).await;
 }
 
 async fn outside_of(
     cluster: &Cluster,
     words: &[&str],
-    spoil: impl AsyncFnOnce(&Cluster, &ClusterNode),
-    mend: impl AsyncFnOnce(&ClusterNode),
+    damage: impl AsyncFnOnce(&Cluster, &ClusterNode),
+    repair: impl AsyncFnOnce(&ClusterNode),
 ) {
     let workload = under_writes(cluster, CommitSafety::Wait).await.unwrap();
     let (leader, _) = cluster.roles().await.unwrap();
     let (node, postmaster) = (victim(cluster).await, leader.postmaster());
     node.stop(TIMEOUT).await.unwrap();
     let before = node.log();
-    spoil(cluster, node).await;
+    damage(cluster, node).await;
     node.start().unwrap();
     let what = format!("{} to say {words:?}", node.name);
     let said = until(TIMEOUT, &what, async || {
@@ -86,7 +86,7 @@ async fn outside_of(
     assert_ne!(node.code("/primary").await, 200);
     node.stop(TIMEOUT).await.unwrap();
     assert_no_flood(&said_since(node, &before));
-    mend(node).await;
+    repair(node).await;
     node.start().unwrap();
     nothing_is_lost(cluster, workload).await.unwrap();
     assert_eq!(leader.postmaster(), postmaster, "the leader was disturbed");
@@ -107,22 +107,25 @@ fn copy(from: &Path, to: &Path) {
 /// With a wrong password the daemon logs which setting to correct.
 #[tokio::test]
 async fn a_wrong_password_is_told() {
-    let spoil =
+    let damage =
         async |_: &Cluster, node: &ClusterNode| node.edit(&json!({"raft": {"password": "guess"}})).unwrap();
-    let mend = async |node: &ClusterNode| node.edit(&json!({"raft": {"password": STORE_PASSWORD}})).unwrap();
-    stays_outside(&["does not know the password of the embedded store (raft.password)"], spoil, mend).await;
+    let repair =
+        async |node: &ClusterNode| node.edit(&json!({"raft": {"password": STORE_PASSWORD}})).unwrap();
+    stays_outside(&["does not know the password of the embedded store (raft.password)"], damage, repair)
+        .await;
 }
 
 /// The daemon has no password, but the other members have one.
 #[tokio::test]
 async fn a_missing_password_is_told() {
-    let spoil =
+    let damage =
         async |_: &Cluster, node: &ClusterNode| node.edit(&json!({"raft": {"password": null}})).unwrap();
-    let mend = async |node: &ClusterNode| node.edit(&json!({"raft": {"password": STORE_PASSWORD}})).unwrap();
+    let repair =
+        async |node: &ClusterNode| node.edit(&json!({"raft": {"password": STORE_PASSWORD}})).unwrap();
     stays_outside(
         &["it has a password of the embedded store (raft.password) and this program has none"],
-        spoil,
-        mend,
+        damage,
+        repair,
     )
     .await;
 }
@@ -140,15 +143,15 @@ async fn the_identity_of_another_member_is_refused() {
     copy(&other.dir.join("raft"), &copied);
     other.start().unwrap();
     cluster.wait_healthy(TIMEOUT).await.unwrap();
-    let spoil = async |_: &Cluster, node: &ClusterNode| {
+    let damage = async |_: &Cluster, node: &ClusterNode| {
         rename(&node.dir.join("raft"), &node.dir.join("own"));
         rename(&copied, &node.dir.join("raft"));
     };
-    let mend = async |node: &ClusterNode| {
+    let repair = async |node: &ClusterNode| {
         rename(&node.dir.join("raft"), &node.dir.join("copied"));
         rename(&node.dir.join("own"), &node.dir.join("raft"));
     };
-    outside_of(&cluster, &["its data_dir is a copy", "empty"], spoil, mend).await;
+    outside_of(&cluster, &["its data_dir is a copy", "empty"], damage, repair).await;
 }
 
 /// The directory belongs to a member of another store (F93).
@@ -157,15 +160,15 @@ async fn a_member_of_another_store_is_refused() {
     let stranger = Cluster::healthy(Spec::embedded(1)).await.unwrap();
     stranger.nodes[0].stop(TIMEOUT).await.unwrap();
     let foreign = stranger.nodes[0].dir.join("raft");
-    let spoil = async |_: &Cluster, node: &ClusterNode| {
+    let damage = async |_: &Cluster, node: &ClusterNode| {
         rename(&node.dir.join("raft"), &node.dir.join("own"));
         copy(&foreign, &node.dir.join("raft"));
     };
-    let mend = async |node: &ClusterNode| {
+    let repair = async |node: &ClusterNode| {
         rename(&node.dir.join("raft"), &node.dir.join("foreign"));
         rename(&node.dir.join("own"), &node.dir.join("raft"));
     };
-    stays_outside(&["belongs to another embedded store", "cannot be merged"], spoil, mend).await;
+    stays_outside(&["belongs to another embedded store", "cannot be merged"], damage, repair).await;
 }
 
 /// Without password and certificates the store may listen only on loopback addresses.

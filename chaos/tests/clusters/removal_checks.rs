@@ -102,7 +102,7 @@ async fn no_directory_moves_if_one_check_fails() {
     cluster.explain(each_proof(&cluster).await).unwrap();
 }
 
-async fn waits_for_its_turn(cluster: &Cluster) -> anyhow::Result<()> {
+async fn waits_for_the_cluster_lock(cluster: &Cluster) -> anyhow::Result<()> {
     let (leader, replicas) = cluster.roles().await?;
     let (one, other) = (replicas[0], replicas[1]);
     let key = cluster.key("matriarch/turn");
@@ -135,7 +135,7 @@ async fn waits_for_its_turn(cluster: &Cluster) -> anyhow::Result<()> {
     }
     cluster.wait_healthy(TIMEOUT).await?;
     // If the store is slow, the key disappears only when its lease expires.
-    let free = until(TIMEOUT, "the turn given back", async || {
+    let free = until(TIMEOUT, "the cluster lock to be released", async || {
         Ok(cluster.store.get(&key).await?.is_none().then_some(()))
     });
     free.await
@@ -146,7 +146,7 @@ async fn waits_for_its_turn(cluster: &Cluster) -> anyhow::Result<()> {
 #[tokio::test]
 async fn one_member_at_a_time_acts_on_a_data_directory() {
     let cluster = Cluster::healthy(Spec::tested(3)).await.unwrap();
-    cluster.explain(waits_for_its_turn(&cluster).await).unwrap();
+    cluster.explain(waits_for_the_cluster_lock(&cluster).await).unwrap();
 }
 
 /// The name of the synchronous standby in the sync key.

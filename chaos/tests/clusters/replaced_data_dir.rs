@@ -16,7 +16,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const STEPS: [(&str, bool); 7] = [
     ("ticket", false),
     ("cloned", false),
-    ("warrant", false),
+    ("permit", false),
     ("journal", false),
     ("exchanged", true),
     ("aside", true),
@@ -96,7 +96,7 @@ async fn a_reclone_killed_at_any_step_leaves_the_old_or_the_new_directory() {
 
 /// Starts a replica that is killed at this step, with one old directory in its quarantine. Returns
 /// the leader and the quarantine entry.
-async fn doomed<'a>(
+async fn entry_to_purge<'a>(
     cluster: &'a Cluster,
     replica: &ClusterNode,
     step: &str,
@@ -131,7 +131,7 @@ async fn serves(cluster: &Cluster, replica: &ClusterNode, leader: &ClusterNode) 
 
 async fn dies_restoring(cluster: &Cluster, step: &str, restored: bool) -> anyhow::Result<()> {
     let replica = cluster.roles().await?.1[0];
-    let (leader, entry) = doomed(cluster, replica, step).await?;
+    let (leader, entry) = entry_to_purge(cluster, replica, step).await?;
     let in_quarantine = |entry: &str| inode(&replica.dir.join("data.quarantine").join(entry).join("data"));
     let (present, old) = (inode(&replica.data())?, in_quarantine(&entry)?);
     let _killed =
@@ -146,7 +146,7 @@ async fn dies_restoring(cluster: &Cluster, step: &str, restored: bool) -> anyhow
 
 async fn dies_freeing(cluster: &Cluster, step: &str, begun: bool) -> anyhow::Result<()> {
     let replica = cluster.roles().await?.1[0];
-    let (leader, entry) = doomed(cluster, replica, step).await?;
+    let (leader, entry) = entry_to_purge(cluster, replica, step).await?;
     let folder = replica.dir.join("data.quarantine").join(&entry);
     let _killed = free(cluster, replica, &entry).await?;
     again(cluster, replica, leader).await?;
@@ -172,7 +172,7 @@ async fn a_killed_restore_or_purge_is_completed() {
         cluster.explain(outcome.map_err(|error| error.context(step.to_owned()))).unwrap();
     }
     let steps = [
-        ("purge-warrant", false),
+        ("purge-permit", false),
         ("purge-journal", true),
         ("purge-renamed", true),
         ("purge-half", true),
@@ -270,7 +270,8 @@ async fn a_slow_archive_does_not_prevent_the_exchange() {
     cluster.wait_streaming(replicas[0], leader, TIMEOUT).await.unwrap();
 }
 
-/// With the operator's own clone command, the old directory is moved aside first. The new one may come from an old backup.
+/// With the operator's own clone command, the old directory is moved aside first.
+/// The new one may come from an old backup.
 #[tokio::test]
 async fn a_copy_that_is_made_after_the_move_must_catch_up_too() {
     let cluster = Cluster::healthy(Spec::matriarch(3)).await.unwrap();

@@ -156,7 +156,8 @@ async fn start_in_namespaces() -> Option<FaultedCluster> {
 async fn cut_off_leader(faulted: &FaultedCluster) -> u32 {
     let fault = Fault::Partition(Partition::Isolate);
     let cut = ScheduledFault { at_ms: 0, for_ms: 0, on: FaultTarget::Leader, fault };
-    let InjectedFault::Hit { undo: FaultRepair::Mend(cut), .. } = fault::inject(faulted, &cut).await.unwrap()
+    let InjectedFault::Hit { undo: FaultRepair::RemoveCuts(cut), .. } =
+        fault::inject(faulted, &cut).await.unwrap()
     else {
         panic!("no leader was cut off")
     };

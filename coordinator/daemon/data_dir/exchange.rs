@@ -130,7 +130,7 @@ pub fn exchange(
     }
     drop(complete);
     removal_permit.check_again()?;
-    reached("warrant");
+    reached("permit");
     ticket.evidence = format!("{:?}", removal_permit.evidence);
     ticket.system_id = removal_permit.evidence.directory.system_id.map(|id| id.to_string());
     // Record the directory that was checked now. Another one may have stood there when the copy

@@ -143,7 +143,7 @@ pub fn delete(removal_permit: PurgePermit) -> Result<u64, DataDirError> {
     }
     // Check the local evidence again, immediately before the deletion.
     checks::check_purge(&collect_evidence(&paths, &request)).map_err(DataDirError::Kept)?;
-    reached("purge-warrant");
+    reached("purge-permit");
     ticket.to_delete = directories(&request.entry, &ticket).map_err(files("examining", &request.entry))?;
     write_ticket(&request.entry, &ticket)?;
     reached("purge-journal");
