@@ -214,6 +214,35 @@ async fn a_restarted_pgbouncer_gets_the_address_again() {
     }
 }
 
+/// Without a pause, `RECONNECT` can disconnect clients (findings/pgbouncer-reconnect-during-login.sh). So new
+/// settings and a new daemon beside the same primary must leave PgBouncer's connections alone.
+#[tokio::test]
+async fn pgbouncer_keeps_its_connections_while_the_primary_stays() {
+    let cluster = Cluster::healthy(Spec::matriarch(1)).await.unwrap();
+    let (leader, bouncer) = (&cluster.nodes[0], PgBouncer::start(&cluster, 0, None, "").await.unwrap());
+    let mut section = section(&cluster, &[bouncer.address]);
+    configure(&cluster, &[section.clone()], &[&bouncer]).await;
+    let client = SqlSession::open(bouncer.address, STATEMENT).await.unwrap();
+    let backend = async || client.rows("select pg_backend_pid()", STATEMENT).await.unwrap();
+    let wait_until_told = async |times: usize| {
+        let told =
+            async || Ok((leader.whole_log().matches("leads its clients").count() >= times).then_some(()));
+        cluster.explain(until(TIMEOUT, "the address in PgBouncer", told).await).unwrap();
+    };
+    let first = backend().await;
+
+    section["pause_timeout"] = json!(50);
+    configure(&cluster, &[section], &[]).await;
+    wait_until_told(2).await;
+    assert_eq!(backend().await, first, "after a reload");
+
+    assert_eq!(leader.send("POST", "/matriarch/handover", &json!({})).await.unwrap().status, 202);
+    leader.wait_end(TIMEOUT).await.unwrap();
+    leader.start().unwrap();
+    wait_until_told(3).await;
+    assert_eq!(backend().await, first, "after a restart of the daemon");
+}
+
 /// Waits until a new client of PgBouncer reaches the server of this node.
 pub async fn wait_for_server(cluster: &Cluster, bouncer: &PgBouncer, node: &ClusterNode) {
     const ONE_TRY: Duration = Duration::from_secs(3);

@@ -69,22 +69,30 @@ pub struct PgBouncerLink {
     member_files: Option<MemberFiles>,
     retries: Retries,
     console: Option<Console>,
-    /// Clients were paused because there is no primary. It stays true after `pause_timeout`, so that
-    /// they are not paused again for the same reason.
-    has_paused: bool,
-    /// This member began the present pause, because its primary had crashed or was killed.
-    is_crash_pause: bool,
+    pause: KnownPause,
     /// The value of `PgBouncerState::primary_starts` when PgBouncer was last pointed to the local primary.
     known_starts: u64,
     /// PgBouncer points to the local server, and that has been the primary ever since.
     points_here: bool,
+    /// The local server has taken writes since this link began: only the daemon or its settings are new.
+    was_always_primary: bool,
     /// When PgBouncer got the address of the local primary.
     address_set_at: Moment,
-    /// Since when clients have been seen to wait.
-    paused_since: Option<Moment>,
     /// When to restore `server_login_retry`, and its earlier value.
     saved_login_retry: Option<(Moment, String)>,
     log_limit: RateLimit,
+}
+
+/// What this member knows of the pause of one PgBouncer.
+#[derive(Debug, Default)]
+struct KnownPause {
+    /// Clients were paused because there is no primary. It stays true after `pause_timeout`, so that
+    /// they are not paused again for the same reason.
+    was_requested: bool,
+    /// This member began the present pause, because its primary had crashed or was killed.
+    is_for_crash: bool,
+    /// Since when clients have been seen to wait.
+    since: Option<Moment>,
 }
 
 impl Drop for PgBouncerLink {
@@ -114,12 +122,11 @@ impl PgBouncerLink {
             members: MemberAddresses::default(),
             retries,
             console: None,
-            has_paused: false,
-            is_crash_pause: false,
+            pause: KnownPause::default(),
             known_starts: 0,
             points_here: false,
+            was_always_primary: true,
             address_set_at: Moment::default(),
-            paused_since: None,
             saved_login_retry: None,
             log_limit: RateLimit::default(),
         }
@@ -201,6 +208,7 @@ impl PgBouncerLink {
         state: &watch::Receiver<PgBouncerState>,
     ) -> anyhow::Result<()> {
         let Some((name, own)) = &current.me else { return Ok(()) };
+        self.was_always_primary &= !current.is_read_only && current.server != LocalServerRole::Starting;
         if current.is_cut_off {
             // If this node stays the leader, it ends the pause of the other members at once, as a new primary does.
             self.address_set_at = Moment::now();
@@ -214,13 +222,13 @@ impl PgBouncerLink {
         if current.must_wait() {
             let is_sure =
                 current.server == LocalServerRole::Starting || current.loss == Some(LeaderLoss::Refused);
-            if !self.has_paused && (is_sure || !self.is_served(&console, state.clone()).await?) {
-                self.is_crash_pause = current.has_crashed && current.server == LocalServerRole::Starting;
+            if !self.pause.was_requested && (is_sure || !self.is_served(&console, state.clone()).await?) {
+                self.pause.is_for_crash = current.has_crashed && current.server == LocalServerRole::Starting;
                 self.console = Some(self.pause_clients(console).await?);
                 return Ok(());
             }
         } else if current.server == LocalServerRole::Other {
-            self.has_paused = false;
+            self.pause.was_requested = false;
         }
         self.write_member_files(&console, is_new).await?;
         // A PgBouncer that was restarted has read its first file again, with any address or none.
@@ -248,7 +256,7 @@ impl PgBouncerLink {
                     self.resume(&console).await?;
                 }
                 self.points_here = true;
-                (self.known_starts, self.has_paused, self.address_set_at) =
+                (self.known_starts, self.pause.was_requested, self.address_set_at) =
                     (current.primary_starts, false, Moment::now());
                 tracing::info!("PgBouncer at {} leads its clients to {own}", self.address);
             }
@@ -287,7 +295,7 @@ impl PgBouncerLink {
                 Err(error) => return Err(error),
             }
         }
-        (self.has_paused, self.paused_since) = (true, self.paused_since.or(Some(Moment::now())));
+        (self.pause.was_requested, self.pause.since) = (true, self.pause.since.or(Some(Moment::now())));
         tracing::info!("clients of PgBouncer at {} wait, because there is no primary", self.address);
         match usable {
             Some(console) => Ok(console),
@@ -386,9 +394,13 @@ impl PgBouncerLink {
         console.run(&format!("SET server_login_retry = '{LOGIN_RETRY_SECONDS}'")).await?;
         let delay = login_retry.parse().ok().and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
         self.saved_login_retry = delay.map(|delay| (Moment::now() + delay, login_retry));
-        let mut refused = console.run_each(for_each_database("RECONNECT", &self.config)).await?;
+        let mut refused = Vec::new();
+        // Without a pause, RECONNECT can disconnect clients (findings/pgbouncer-reconnect-during-login.sh).
+        if !self.was_always_primary || console.is_paused(&self.config).await? {
+            refused = console.run_each(for_each_database("RECONNECT", &self.config)).await?;
+        }
         refused.extend(console.resume(&self.config).await?);
-        (self.paused_since, self.is_crash_pause) = (None, false);
+        (self.pause.since, self.pause.is_for_crash) = (None, false);
         let advice = "correct pgbouncer.databases in the node's file";
         if let Some(refused) = refused.first() {
             self.warn(&format!("PgBouncer at {}: {refused}: {advice}", self.address));
@@ -429,7 +441,7 @@ impl PgBouncerLink {
         let leader =
             seen.view.as_ref().and_then(|view| view.members.get_key_value(&view.leader.as_ref()?.name));
         let is_other = |name: &NodeName| current.me.as_ref().is_some_and(|(me, _)| me != name);
-        self.is_crash_pause
+        self.pause.is_for_crash
             && current.server == LocalServerRole::Other
             && current.loss.is_none()
             && leader.is_some_and(|(name, member)| {
@@ -446,7 +458,7 @@ impl PgBouncerLink {
             _ if self.has_paused_too_late(current) => Duration::ZERO,
             _ => self.config.pause_timeout,
         };
-        self.paused_since.map(|since| since + limit)
+        self.pause.since.map(|since| since + limit)
     }
 
     /// Returns the time until the next check of PgBouncer.
@@ -467,8 +479,8 @@ impl PgBouncerLink {
             console.run(&format!("SET server_login_retry = '{login_retry}'")).await?;
         }
         let is_paused = console.is_paused(&self.config).await?;
-        self.paused_since = is_paused.then(|| self.paused_since.unwrap_or(Moment::now()));
-        self.is_crash_pause &= is_paused;
+        self.pause.since = is_paused.then(|| self.pause.since.unwrap_or(Moment::now()));
+        self.pause.is_for_crash &= is_paused;
         let current = state.borrow().clone();
         if self.pause_deadline(&current).is_none_or(|at| Moment::now() < at) {
             return Ok(());
@@ -495,7 +507,7 @@ impl PgBouncerLink {
             {
                 self.warn(&format!("PgBouncer at {} may lead to an old primary: {error:#}", self.address));
             }
-            self.has_paused = true;
+            self.pause.was_requested = true;
         }
         Ok(self.resume(console).await?)
     }

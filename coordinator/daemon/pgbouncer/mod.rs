@@ -65,6 +65,8 @@ struct PgBouncerState {
     has_crashed: bool,
     /// A job has reported that the server takes writes. The status still describes the time before.
     is_status_old: bool,
+    /// The local server is known to take no writes: it is a standby, or it does not run.
+    is_read_only: bool,
     /// This leader is cut off, so PgBouncer may point to another member already.
     is_cut_off: bool,
 }
@@ -92,6 +94,7 @@ impl PgBouncerState {
     fn note_status(&mut self, status: &NodeStatus, postmaster: Option<u32>) {
         self.is_unmanaged = status.settings.pause || status.settings.standby_cluster;
         self.ended_pid = self.ended_pid.filter(|ended| postmaster == Some(*ended));
+        self.is_read_only = !status.postgres.writable && status.postgres.state != PostgresState::Unknown;
         let role = server_role(status, self.server);
         let is_old =
             self.is_status_old && matches!(role, LocalServerRole::Stopping | LocalServerRole::Starting);
