@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use chaos::cluster::disk;
-use chaos::{Cluster, Spec, Workload};
+use chaos::{Cluster, Spec, Workload, until};
 use dcs::Moment;
+
+use crate::quarantine;
 
 const LONG: Duration = Duration::from_secs(90);
 
@@ -35,4 +37,27 @@ async fn a_leader_with_a_full_disk_hands_over() {
     cluster.explain(cluster.wait_healthy(LONG).await).unwrap();
     let verdict = workload.verdict(next.postgres).await.unwrap();
     assert!(verdict.lost.is_empty() && verdict.phantom.is_empty(), "{verdict:?}");
+}
+
+/// An old data directory is the first thing to delete from a full disk. The request, its approval and the audit log
+/// are files on the same disk.
+#[tokio::test]
+async fn an_old_data_directory_is_deleted_from_a_full_disk() {
+    if let Err(why) = disk::works() {
+        return println!("not tried on this machine: {why:#}");
+    }
+    let spec = Spec { volumes: Some(disk::FileSystem::Ext4), ..Spec::matriarch(3) };
+    let cluster = Cluster::healthy(spec.local(&quarantine::users())).await.unwrap();
+    let (leader, replicas) = cluster.roles().await.unwrap();
+    let (node, volume) = (replicas[0], replicas[0].dir.join("disk"));
+    quarantine::reinitialize(&cluster, node, leader).await;
+    let entry = quarantine::entries(node, "retired").await.unwrap().pop().unwrap();
+    let counted = async || Ok(cluster.matriarchctl(&["list"]).await?.out.contains("Old data").then_some(()));
+    cluster.explain(until(LONG, "the size of the old data", counted).await).unwrap();
+
+    disk::fill(&volume).unwrap();
+    cluster.wait_log(node, "no room is left where Postgres writes", LONG).await.unwrap();
+    let freed = cluster.explain(quarantine::free(&cluster, node, &entry).await).unwrap();
+    assert!(freed.code == Some(0) && freed.out.contains("bytes are free"), "{freed:?}");
+    assert_eq!(quarantine::entries(node, "retired").await.unwrap(), Vec::<String>::new());
 }

@@ -114,6 +114,7 @@ fn store(paths: &Paths, mut stored: Vec<StoredApproval>) -> Result<(), DataDirEr
     stored.drain(..stored.len().saturating_sub(MAX_STORED));
     let path = path(paths);
     let text = serde_json::to_vec_pretty(&stored).map_err(|error| files("writing", &path)(error.into()))?;
+    super::reserved_space::release_if_full(paths);
     write(&path, &text, 0o600).map_err(files("writing", &path))
 }
 

@@ -15,7 +15,7 @@ use dcs::Lsn;
 use postgres::files::sync_parent;
 use postgres::{CompleteDataDir, Paths, Stopped};
 
-use crate::data_dir::{DataDirError, PendingCopy, RemovalRequest, files, purge, restore};
+use crate::data_dir::{DataDirError, PendingCopy, RemovalRequest, files, purge, reserved_space, restore};
 
 /// Name of the action that moves the data directory into the quarantine.
 pub const RETIRE: &str = "retire";
@@ -147,7 +147,9 @@ pub fn restore(
 /// Deletes an entry of the quarantine, and writes the same audit lines. Returns the freed bytes.
 pub fn purge(paths: &Paths, request: purge::PurgeRequest, event: &AuditEvent) -> Result<u64, DataDirError> {
     let freed = |bytes: &u64| format!("{bytes} bytes are free");
-    with_audit_lines(paths, event, purge::removal_permit(paths, request), freed, purge::delete)
+    let removal_permit =
+        purge::removal_permit(paths, request).inspect(|_| reserved_space::release_if_full(paths));
+    with_audit_lines(paths, event, removal_permit, freed, purge::delete)
 }
 
 fn location_text(entry: &Path) -> String {

@@ -15,6 +15,7 @@ mod permit;
 pub mod purge;
 mod quarantine;
 mod rename;
+pub mod reserved_space;
 pub mod restore;
 pub mod snapshot;
 mod test_hooks;

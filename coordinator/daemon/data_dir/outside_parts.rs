@@ -48,13 +48,14 @@ pub(super) fn movable_places(data_dir: &Path) -> Result<Vec<PathBuf>, DataDirErr
 }
 
 /// Returns a folder of another server in this tablespace. Each major version has its own, such as `PG_15_202209061`.
-/// Without `PG_VERSION`, a single such folder is that of this data directory.
+/// If `PG_VERSION` is missing or damaged, a single such folder is that of this data directory.
 fn other_major_version(data_dir: &Path, place: &Path) -> io::Result<Option<String>> {
     let names = fs::read_dir(place)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
     let mut folders =
         names.collect::<io::Result<Vec<_>>>()?.into_iter().filter(|name| name.starts_with("PG_"));
-    Ok(match fs::read_to_string(data_dir.join("PG_VERSION")) {
-        Ok(own) => folders.find(|name| name.split('_').nth(1) != Some(own.trim())),
+    let version = fs::read_to_string(data_dir.join("PG_VERSION")).unwrap_or_default();
+    Ok(match version.trim().parse::<u32>() {
+        Ok(own) => folders.find(|name| !name.starts_with(&format!("PG_{own}_"))),
         Err(_) => folders.nth(1),
     })
 }
@@ -195,6 +196,20 @@ mod tests {
         refused(&places[0]);
         fs::remove_file(beside(&places[1], NOTE)).unwrap();
         refused(&places[1]);
+    }
+
+    #[test]
+    fn a_damaged_version_file_does_not_make_the_own_tablespace_foreign() {
+        let (dir, paths) = directory();
+        let space = dir.path().join("space");
+        fs::create_dir_all(space.join("PG_15_202209061")).unwrap();
+        symlink(&space, paths.data_dir.join("pg_tblspc/16384")).unwrap();
+        for damaged in ["", "\0\0\0"] {
+            fs::write(paths.data_dir.join("PG_VERSION"), damaged).unwrap();
+            assert_eq!(movable_places(&paths.data_dir).unwrap(), std::slice::from_ref(&space));
+        }
+        fs::create_dir(space.join("PG_16_202307071")).unwrap();
+        assert!(matches!(movable_places(&paths.data_dir), Err(DataDirError::NotMovable { .. })));
     }
 
     #[test]

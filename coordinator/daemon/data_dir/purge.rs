@@ -481,4 +481,15 @@ mod tests {
         delete(removal_permit(&paths, request(&paths, &entry)).unwrap()).unwrap();
         assert!(!entry.exists() && moved_space(dir.path()) == 0);
     }
+
+    /// The ID of an XFS file system is its device number. A tablespace may be on another one than the quarantine.
+    #[test]
+    fn another_number_of_a_second_file_system_makes_no_other_directory() {
+        let (dir, paths, entry) = retired();
+        let mut ticket = read(&entry).unwrap();
+        ticket.moves.last_mut().unwrap().system = 7_777_777;
+        write_ticket(&entry, &ticket).unwrap();
+        delete(removal_permit(&paths, request(&paths, &entry)).unwrap()).unwrap();
+        assert!(!entry.exists() && moved_space(dir.path()) == 0);
+    }
 }

@@ -2,6 +2,7 @@
 //! Each entry has a ticket that lists all moves. The ticket is synced to disk before the first
 //! move, so that after a crash the moves can be completed.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -14,7 +15,9 @@ use crate::data_dir::exchange::ReplacementDir;
 use crate::data_dir::outside_parts::movable_places;
 use crate::data_dir::permit::{DirectoryLock, RemovalPermit, lock};
 use crate::data_dir::purge::ToDelete;
-use crate::data_dir::rename::{is_mount_point, persistent_identity, rename, rename_contents};
+use crate::data_dir::rename::{
+    is_file_system_root, is_mount_point, persistent_identity, rename, rename_contents,
+};
 use crate::data_dir::restore::PutBack;
 use crate::data_dir::snapshot::DataDirSnapshot;
 use crate::data_dir::{DataDirError, exchange, files, rename, restore, snapshot, test_hooks, wal_backup};
@@ -72,17 +75,20 @@ pub(super) struct Ticket {
 }
 
 impl Ticket {
-    /// Parses the ticket. If the ID of the file system has changed since, for example after a
+    /// Parses the ticket. If the ID of a file system has changed since, for example after a
     /// reboot, updates it in the ticket.
     pub(super) fn of(entry: &Path, text: &[u8]) -> serde_json::Result<Self> {
         let mut ticket: Self = serde_json::from_slice(text)?;
-        let (then, now) = (ticket.home, persistent_identity(entry).map_or(ticket.home, |(system, _)| system));
+        let outside = ticket.moves.iter().filter(|step| !step.to.starts_with(entry));
+        let mut new_ids: BTreeMap<u64, u64> =
+            outside.filter_map(|step| Some((step.system, step.file_system_after_move()?))).collect();
+        new_ids.extend(persistent_identity(entry).map(|(system, _)| (ticket.home, system)));
         let back = ticket.put_back.iter_mut().flat_map(|back| &mut back.moves);
         let moves = ticket.moves.iter_mut().chain(back).map(|step| &mut step.system);
         let renewals = ticket.renewal.iter_mut().chain(&mut ticket.restoration).map(|new| &mut new.system);
         let to_delete = ticket.to_delete.iter_mut().map(|place| &mut place.system);
-        for system in moves.chain(renewals).chain(to_delete).filter(|system| **system == then) {
-            *system = now;
+        for system in moves.chain(renewals).chain(to_delete) {
+            *system = new_ids.get(system).copied().unwrap_or(*system);
         }
         Ok(ticket)
     }
@@ -97,6 +103,15 @@ pub(super) struct PlannedMove {
     pub(super) inode: u64,
     /// True for a mount point: only its content is moved.
     pub(super) contents: bool,
+}
+
+impl PlannedMove {
+    /// Returns the present ID of the file system, if the moved directory is at its new path. That path has the name of
+    /// the entry in it, so no other volume has it.
+    fn file_system_after_move(&self) -> Option<u64> {
+        let (system, inode) = persistent_identity(&self.to).ok()?;
+        (inode == self.inode && !is_file_system_root(&self.to)).then_some(system)
+    }
 }
 
 /// Moves the data directory into the quarantine. The ticket contains the old paths, so it can be

@@ -219,8 +219,12 @@ async fn run_round(context: &JobContext, mut memory: WorkerMemory, retries: &Ret
     );
     let retention = context.settings.postgres.matriarch.quarantine_retention;
     let (quarantine, known) = (context.settings.node.matriarch.quarantine_dir.clone(), memory.sizes.clone());
+    let paths = context.settings.paths.clone();
     let read = run_blocking(move || {
         let sizes = data_dir::list::sizes(&quarantine, &known).map_err(std::io::Error::other)?;
+        if let Err(error) = data_dir::reserved_space::update(&paths, !sizes.is_empty()) {
+            tracing::debug!("no space is reserved for a purge from a full disk: {error}");
+        }
         let old = purge::older_than(&quarantine, retention).map_err(std::io::Error::other)?;
         Ok((sizes, old, purge::replaced(&quarantine).map_err(std::io::Error::other)?))
     });
