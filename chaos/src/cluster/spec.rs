@@ -98,7 +98,7 @@ impl HaProgram {
     /// The settings for tests. On a busy machine a leader would lose a shorter lease. Without failsafe
     /// mode, tests can see what the lease does.
     #[must_use]
-    pub fn calm(self) -> Value {
+    pub fn test_settings(self) -> Value {
         match self {
             Self::Matriarch => {
                 json!({"ttl": 10, "loop_wait": 1, "retry_timeout": 3, "failsafe_mode": false})
@@ -167,7 +167,7 @@ impl Spec {
             haproxy: None,
             postgres: None,
             scope: "demo".to_owned(),
-            dcs: program.calm(),
+            dcs: program.test_settings(),
             local: Vec::new(),
         }
     }

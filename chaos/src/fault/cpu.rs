@@ -66,7 +66,7 @@ pub async fn limit(faulted: &FaultedCluster, index: u8, percent: u8) -> anyhow::
         Some(group) => CpuLimit::Group(group),
         None => {
             let runs = PERIOD * u32::from(percent) / 100;
-            let (share, dir) = (DutyCycle { runs, stands: PERIOD - runs }, node.dir.clone());
+            let (share, dir) = (DutyCycle { runs, stopped: PERIOD - runs }, node.dir.clone());
             CpuLimit::Turns(Throttle::processes(move || process::within(&dir), share))
         }
     };

@@ -22,7 +22,7 @@ pub struct DutyCycle {
     /// Time running.
     pub runs: Duration,
     /// Time stopped.
-    pub stands: Duration,
+    pub stopped: Duration,
 }
 
 /// Limits processes until it is dropped.
@@ -44,7 +44,7 @@ impl Throttle {
             loop {
                 let stopped = victims();
                 stopped.iter().for_each(|pid| signal(*pid, Signal::STOP));
-                let last = over(share.stands);
+                let last = over(share.stopped);
                 if stopped.iter().any(|pid| is_stopped(*pid)) {
                     counted.fetch_add(1, Ordering::Relaxed);
                 }

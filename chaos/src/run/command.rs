@@ -192,7 +192,7 @@ pub(super) fn write(history: &RunHistory, to: &Path) -> anyhow::Result<(String, 
     std::fs::write(&html, html_report::html(history, &verdicts))?;
     print!("{}", html_report::lines(history, &verdicts));
     println!("  {}", html.display());
-    Ok((name, html_report::is_well(&verdicts)))
+    Ok((name, html_report::all_invariants_hold(&verdicts)))
 }
 
 /// Lists every scenario.
@@ -224,7 +224,7 @@ pub fn report(file: &Path) -> anyhow::Result<ExitCode> {
     println!("{}, seed {}", history.schedule.name, history.schedule.seed);
     print!("{}", html_report::lines(&history, &verdicts));
     println!("  {}", html.display());
-    Ok(if html_report::is_well(&verdicts) { ExitCode::SUCCESS } else { ExitCode::from(1) })
+    Ok(if html_report::all_invariants_hold(&verdicts) { ExitCode::SUCCESS } else { ExitCode::from(1) })
 }
 
 #[cfg(test)]

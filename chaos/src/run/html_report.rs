@@ -38,8 +38,8 @@ pub fn html(history: &RunHistory, verdicts: &[CheckVerdict]) -> String {
          <title>{0}, seed {1}</title><style>{STYLE}</style><body><h1>{0} <span class=\"{3}\">{2}</span></h1>",
         escape(&schedule.name),
         schedule.seed,
-        if is_well(verdicts) { "every invariant was kept" } else { "an invariant was broken" },
-        if is_well(verdicts) { "kept" } else { "broken" },
+        if all_invariants_hold(verdicts) { "every invariant was kept" } else { "an invariant was broken" },
+        if all_invariants_hold(verdicts) { "kept" } else { "broken" },
     );
     let _infallible = write!(
         text,
@@ -100,7 +100,7 @@ const KEY: &str = "<p class=\"key dim\"><span><i style=\"background:var(--p)\"><
 
 /// True if no invariant was broken.
 #[must_use]
-pub fn is_well(verdicts: &[CheckVerdict]) -> bool {
+pub fn all_invariants_hold(verdicts: &[CheckVerdict]) -> bool {
     verdicts.iter().all(|verdict| verdict.finding != CheckOutcome::Broken)
 }
 

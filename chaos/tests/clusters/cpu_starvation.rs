@@ -18,7 +18,7 @@ use crate::ttl_change::change_ttl;
 const LONG: Duration = Duration::from_secs(90);
 
 /// 2.5 % of the time. A lease renewal that normally takes 1 ms then takes 40 ms or a whole round.
-const SHARE: DutyCycle = DutyCycle { runs: Duration::from_millis(20), stands: Duration::from_millis(780) };
+const SHARE: DutyCycle = DutyCycle { runs: Duration::from_millis(20), stopped: Duration::from_millis(780) };
 
 /// The `ttl` in seconds. It is so short that a starving leader loses its lease.
 const TTL: u64 = 5;

@@ -131,7 +131,7 @@ async fn a_daemon_that_is_slow_replaced_or_under_attack_keeps_its_postgres() {
     keeps_postgres("garbage").await;
 
     let pid = leader.pid().unwrap();
-    let share = DutyCycle { runs: Duration::from_millis(20), stands: Duration::from_millis(380) };
+    let share = DutyCycle { runs: Duration::from_millis(20), stopped: Duration::from_millis(380) };
     let starved = Throttle::processes(move || vec![pid], share);
     tokio::time::sleep(FAILURE_TIMEOUT * 2).await;
     drop(starved);

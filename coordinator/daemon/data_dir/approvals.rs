@@ -337,9 +337,9 @@ mod tests {
         approve(&paths, word(&request), &now).unwrap();
         assert!(loss_agreed(&paths) && is_protected(&paths, true));
         let (kept, object) = (read(&paths).unwrap(), data_directory(&paths));
-        let stands = |now: Clocks| valid_approval(&kept, ProtectedAction::Lose, &object, &now).is_some();
-        assert!(stands(later(now, 3599)) && !stands(later(now, 3602)));
-        assert!(!stands(Clocks { boot: now.boot ^ 1, ..now }));
+        let is_valid = |now: Clocks| valid_approval(&kept, ProtectedAction::Lose, &object, &now).is_some();
+        assert!(is_valid(later(now, 3599)) && !is_valid(later(now, 3602)));
+        assert!(!is_valid(Clocks { boot: now.boot ^ 1, ..now }));
         // Create both before removing one, so that they have different inodes.
         let other = paths.beside(".other");
         fs::create_dir(&other).unwrap();

@@ -272,14 +272,14 @@ mod tests {
         write_ticket(&beside.entry, &beside.ticket).unwrap();
     }
 
-    fn stands(paths: &Paths) -> String {
+    fn current_text(paths: &Paths) -> String {
         fs::read_to_string(paths.data_dir.join("PG_VERSION")).unwrap()
     }
 
     fn completed(paths: &Paths, beside: &PendingCopy) {
         let quarantine = paths.beside(".quarantine");
         assert_eq!(complete_interrupted(&quarantine, paths).unwrap(), std::slice::from_ref(&beside.entry));
-        assert_eq!(stands(paths), "new");
+        assert_eq!(current_text(paths), "new");
         assert_eq!(fs::read_to_string(beside.entry.join("data/PG_VERSION")).unwrap(), "old");
         let mark = UnfinishedWork::Rewind.read(paths).unwrap().unwrap();
         assert_eq!((mark.minimum_lsn, mark.done), (Some(77), true));
@@ -290,7 +290,7 @@ mod tests {
 
     fn given_up(paths: &Paths, beside: &PendingCopy) {
         assert!(complete_interrupted(&paths.beside(".quarantine"), paths).unwrap().is_empty());
-        assert_eq!(stands(paths), "old");
+        assert_eq!(current_text(paths), "old");
         assert!(!beside.path.exists() && !beside.entry.exists());
         assert!(UnfinishedWork::Rewind.read(paths).unwrap().is_none());
     }

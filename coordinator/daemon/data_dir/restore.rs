@@ -266,7 +266,7 @@ mod tests {
                 "old",
             ),
         ];
-        for (number, (step, stands)) in steps.into_iter().enumerate() {
+        for (number, (step, expected)) in steps.into_iter().enumerate() {
             let (_dir, paths, entry) = replaced();
             let (quarantine, data) = (paths.beside(".quarantine"), entry.join("data"));
             let aside = quarantine.join("zzz-restored");
@@ -286,8 +286,8 @@ mod tests {
             write_ticket(&aside, &ticket).unwrap();
             step(&paths, &data, &aside.join("data"));
             complete_interrupted(&quarantine, &paths).unwrap();
-            assert_eq!(text(&paths.data_dir), stands, "step {number}");
-            let kept = if stands == "new" { (&entry, "old") } else { (&aside, "new") };
+            assert_eq!(text(&paths.data_dir), expected, "step {number}");
+            let kept = if expected == "new" { (&entry, "old") } else { (&aside, "new") };
             assert_eq!(text(&kept.0.join("data")), kept.1, "step {number}");
             let found = list::list(&quarantine).unwrap();
             assert_eq!(
@@ -314,7 +314,7 @@ mod restore_parts_tests {
     const PARTS: [(&str, &str); 2] = [("pg_tblspc/16400", "space"), ("pg_wal", "log")];
 
     /// Creates WAL and a tablespace elsewhere, with this text in each and in the data directory.
-    fn furnish(paths: &Paths, text: &str) {
+    fn create_parts(paths: &Paths, text: &str) {
         fs::write(paths.data_dir.join("postgresql.conf"), text).unwrap();
         for (link, name) in PARTS {
             let target = paths.beside("").with_file_name(name);
@@ -327,15 +327,15 @@ mod restore_parts_tests {
     /// Creates an old directory in the quarantine, and a new one that uses the same paths.
     fn replaced() -> (tempfile::TempDir, Paths, PathBuf) {
         let (dir, paths) = directory();
-        furnish(&paths, "old");
+        create_parts(&paths, "old");
         let entry = retire(removal_permit(&paths, stopped(&paths), request(&paths)).unwrap()).unwrap();
         make(&paths.data_dir);
-        furnish(&paths, "new");
+        create_parts(&paths, "new");
         (dir, paths, entry.entry().to_owned())
     }
 
     /// Returns the text of the current directory. All parts must have the same text.
-    fn stands(paths: &Paths) -> String {
+    fn current_text(paths: &Paths) -> String {
         let text = fs::read_to_string(paths.data_dir.join("postgresql.conf")).unwrap();
         for (link, _) in PARTS {
             assert_eq!(fs::read_to_string(paths.data_dir.join(link).join("rows")).unwrap(), text, "{link}");
@@ -355,12 +355,12 @@ mod restore_parts_tests {
     fn a_restore_brings_back_outside_parts_and_keeps_the_old_ones() {
         let (_dir, paths, entry) = replaced();
         let aside = put_back(&paths, &entry).unwrap();
-        assert_eq!((stands(&paths).as_str(), kinds(&paths)), ("old", vec!["retired"]));
+        assert_eq!((current_text(&paths).as_str(), kinds(&paths)), ("old", vec!["retired"]));
         assert!(!entry.exists());
         let mark = UnfinishedWork::Rewind.read(&paths).unwrap().unwrap();
         assert_eq!((mark.minimum_lsn, mark.done, mark.restored), (Some(77), true, true));
         put_back(&paths, &aside).unwrap();
-        assert_eq!((stands(&paths).as_str(), kinds(&paths)), ("new", vec!["retired"]));
+        assert_eq!((current_text(&paths).as_str(), kinds(&paths)), ("new", vec!["retired"]));
     }
 
     /// Nothing moves if another directory is at the path of a tablespace, or if the ticket does not
@@ -374,7 +374,7 @@ mod restore_parts_tests {
         symlink(dir.path().join("space"), paths.data_dir.join("pg_tblspc/16400")).unwrap();
         symlink(dir.path().join("theirs"), entry.join("data/pg_tblspc/16401")).unwrap();
         put_back(&paths, &entry).unwrap_err();
-        assert_eq!((stands(&paths).as_str(), kinds(&paths)), ("new", vec!["retired"]));
+        assert_eq!((current_text(&paths).as_str(), kinds(&paths)), ("new", vec!["retired"]));
     }
 
     /// Tests a crash after each number of moves, before and after the ticket says that the path is
@@ -404,7 +404,7 @@ mod restore_parts_tests {
             complete_interrupted(&quarantine, &paths).unwrap();
             let whole = if done == 0 { "new" } else { "old" };
             assert_eq!(
-                (stands(&paths).as_str(), kinds(&paths)),
+                (current_text(&paths).as_str(), kinds(&paths)),
                 (whole, vec!["retired"]),
                 "after {done} moves"
             );
