@@ -49,6 +49,8 @@ const FOLDERS: [&str; 11] = [
 const FILE_LINES: usize = 600;
 const FUNCTION_LINES: usize = 100;
 const STRUCT_FIELDS: usize = 15;
+/// Maximum width of a line of text in the book.
+const COLUMNS: usize = 120;
 
 /// Words that are not allowed, and what to do instead.
 const WORDS: [(&str, &str); 9] = [
@@ -191,6 +193,19 @@ fn panics_in_tests_only(text: &str) -> Vec<String> {
 fn names_no_place(text: &str) -> Vec<String> {
     let found = PLACES.iter().filter(|place| text.contains(**place));
     found.map(|place| format!("{place} exists on one machine only")).collect()
+}
+
+/// Rows of tables and code blocks cannot be wrapped.
+fn text_is_wrapped(page: &str) -> Vec<String> {
+    let lines = page.split("```").step_by(2).flat_map(str::lines);
+    let long = lines.filter(|line| line.chars().count() > COLUMNS && !line.trim_start().starts_with('|'));
+    long.map(|line| format!("wrap at {COLUMNS} columns: {line}")).collect()
+}
+
+fn decision_has_three_parts(page: &str) -> Vec<String> {
+    const PARTS: [&str; 3] = ["Problem", "Decision", "Consequences"];
+    let parts: Vec<&str> = page.lines().filter_map(|line| line.strip_prefix("## ")).collect();
+    if parts == PARTS { vec![] } else { vec![format!("its parts must be {PARTS:?}, not {parts:?}")] }
 }
 
 fn folders_are_planned<'a>(found: impl Iterator<Item = &'a str>) -> Vec<String> {
@@ -488,6 +503,23 @@ fn no_file_names_a_path_of_one_machine() {
     for place in PLACES {
         assert_eq!(names_no_place(&format!("see {place}x")).len(), 1, "{place}");
     }
+}
+
+#[test]
+fn the_book_is_wrapped() {
+    // That page is made from the help texts, which the terminal wraps.
+    let is_written = |path: &str| path.ends_with(".md") && path != "docs/src/reference/cli.md";
+    complain(|path, text| if is_written(path) { text_is_wrapped(text) } else { vec![] });
+    let long = "x".repeat(COLUMNS + 1);
+    assert_eq!(text_is_wrapped(&long).len(), 1);
+    assert!(text_is_wrapped(&format!("| {long} |\n```\n{long}\n```\n")).is_empty());
+}
+
+#[test]
+fn decisions_have_three_parts() {
+    let is_decision = |path: &str| path.starts_with("docs/src/decisions/0");
+    complain(|path, text| if is_decision(path) { decision_has_three_parts(text) } else { vec![] });
+    assert_eq!(decision_has_three_parts("## Problem\n## Decision\n## Measured\n## Consequences").len(), 1);
 }
 
 #[test]

@@ -31,8 +31,9 @@ Results are on standard output; questions and progress on standard error.
 
 ## Output for programs
 
-Every command takes `-f json` (`query` only `--format json`). A command that shows a table prints an array with one object
-for each row. Its keys are the columns of the table. If it fails, it prints nothing. All other commands print one object:
+Every command takes `-f json` (`query` only `--format json`). A command that shows a table prints an array with one
+object for each row. Its keys are the columns of the table. If it fails, it prints nothing. All other commands print
+one object:
 
 | key | value |
 |---|---|
@@ -41,9 +42,9 @@ for each row. Its keys are the columns of the table. If it fails, it prints noth
 | `messages` | the lines that it prints otherwise |
 | `error` | why it failed, and what to do; otherwise `null` |
 
-Some output is that of `patronictl`. `list` prints one array for each cluster and each round of `--watch`, and the line of
-`--timestamp` before it. A cluster that is not in the store has no rows. `query` with several statements prints the last
-result, with all values as text.
+Some output is that of `patronictl`. `list` prints one array for each cluster and each round of `--watch`, and the
+line of `--timestamp` before it. A cluster that is not in the store has no rows. `query` with several statements prints
+the last result, with all values as text.
 
 Questions are still asked, on standard error. Add `--force` where a command has it.
 ";
