@@ -44,6 +44,15 @@ fn sections(command: &Command, page: &mut String) -> io::Result<()> {
     Ok(())
 }
 
+/// Leaves out the hidden commands of `matriarch`, because `clap_complete` would offer them.
+fn without_hidden(command: &Command) -> Command {
+    if !command.get_subcommands().any(Command::is_hide_set) {
+        return command.clone();
+    }
+    let shown = command.get_subcommands().filter(|inner| !inner.is_hide_set());
+    Command::new("matriarch").args(command.get_arguments()).subcommands(shown)
+}
+
 /// Compares the files in `packaging/manual` with the command line, and returns the names of the old
 /// ones. `MATRIARCH_BLESS=1` writes them again.
 ///
@@ -59,7 +68,7 @@ pub fn outdated(command: &Command) -> io::Result<Vec<String>> {
     let mut files = vec![(format!("{name}.1"), page(command)?)];
     for (shell, file) in shells {
         let mut text = Vec::new();
-        generate(shell, &mut command.clone(), name, &mut text);
+        generate(shell, &mut without_hidden(command), name, &mut text);
         files.push((file, String::from_utf8_lossy(&text).into_owned()));
     }
     if std::env::var_os("MATRIARCH_BLESS").is_some() {

@@ -25,9 +25,6 @@ _matriarch() {
             matriarch,guard)
                 cmd="matriarch__subcmd__guard"
                 ;;
-            matriarch,health-checks)
-                cmd="matriarch__subcmd__health__subcmd__checks"
-                ;;
             matriarch,help)
                 cmd="matriarch__subcmd__help"
                 ;;
@@ -52,9 +49,6 @@ _matriarch() {
             matriarch__subcmd__help,guard)
                 cmd="matriarch__subcmd__help__subcmd__guard"
                 ;;
-            matriarch__subcmd__help,health-checks)
-                cmd="matriarch__subcmd__help__subcmd__health__subcmd__checks"
-                ;;
             matriarch__subcmd__help,help)
                 cmd="matriarch__subcmd__help__subcmd__help"
                 ;;
@@ -77,7 +71,7 @@ _matriarch() {
 
     case "${cmd}" in
         matriarch)
-            opts="-i -p -h --version --validate-config --ignore-listen-port --print --generate-sample-config --generate-config --dsn --members --name --scope --help run witness check health-checks schema doctor guard shell help"
+            opts="-i -p -h --version --validate-config --ignore-listen-port --print --generate-sample-config --generate-config --dsn --members --name --scope --help run witness check schema doctor guard shell help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 1 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -148,22 +142,8 @@ _matriarch() {
             COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
             return 0
             ;;
-        matriarch__subcmd__health__subcmd__checks)
-            opts="-h --help"
-            if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
-                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
-                return 0
-            fi
-            case "${prev}" in
-                *)
-                    COMPREPLY=()
-                    ;;
-            esac
-            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
-            return 0
-            ;;
         matriarch__subcmd__help)
-            opts="run witness check health-checks schema doctor guard shell help"
+            opts="run witness check schema doctor guard shell help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -205,20 +185,6 @@ _matriarch() {
             return 0
             ;;
         matriarch__subcmd__help__subcmd__guard)
-            opts=""
-            if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
-                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
-                return 0
-            fi
-            case "${prev}" in
-                *)
-                    COMPREPLY=()
-                    ;;
-            esac
-            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
-            return 0
-            ;;
-        matriarch__subcmd__help__subcmd__health__subcmd__checks)
             opts=""
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
