@@ -314,6 +314,31 @@ async fn the_new_address_gets_in_without_the_daemon_that_writes_the_file() {
     wait_for_server(&cluster, &bouncer, next).await;
     assert_eq!(console.column("SHOW CONFIG", "conffile", "value").await.unwrap(), conffile);
     assert_eq!(console.column("SHOW CONFIG", "pool_mode", "value").await.unwrap(), "transaction");
+
+    // New daemons have never seen the old leader, whose address is still in the file.
+    let left =
+        async || Ok((!next.get("/cluster").await?.body.contains(&format!("\"{}\"", old.name))).then_some(()));
+    cluster.explain(until(TIMEOUT, "the end of the old leader's record", left).await).unwrap();
+    let other = cluster.others(old).into_iter().find(|node| node.name != next.name).unwrap();
+    let restart = async |node: &ClusterNode| {
+        assert_eq!(node.send("POST", "/matriarch/handover", &json!({})).await.unwrap().status, 202);
+        node.wait_end(TIMEOUT).await.unwrap();
+        node.start().unwrap();
+    };
+    let times_told = || next.whole_log().matches("leads its clients").count();
+    let before = times_told();
+    restart(next).await;
+    until(TIMEOUT, "the new daemon", async || Ok((times_told() > before).then_some(()))).await.unwrap();
+    wait_for_server(&cluster, &bouncer, next).await;
+
+    // A primary was interrupted before it gave PgBouncer the name of its own file back.
+    let member_file = format!("{}.d/{}-{}.ini", file.display(), bouncer.address, next.name);
+    console.run(&format!("set conffile = '{member_file}'")).await.unwrap();
+    restart(other).await;
+    cluster.wait_streaming(other, next, TIMEOUT).await.unwrap();
+    cluster.switch_over(next, &json!({"leader": next.name, "candidate": other.name})).await.unwrap();
+    wait_for_server(&cluster, &bouncer, other).await;
+    assert_eq!(console.column("SHOW CONFIG", "conffile", "value").await.unwrap(), conffile);
 }
 
 /// There is no other member that could end the pause.
@@ -347,7 +372,8 @@ async fn a_database_for_reads_may_lead_to_a_replica() {
 async fn wrong_settings_are_named() {
     let cluster = CLUSTER.lend().await.unwrap();
     let bouncer = PgBouncer::start(&cluster, 0, None, "").await.unwrap();
-    let sessions = PgBouncer::start(&cluster, 1, None, "pool_mode = session").await.unwrap();
+    let sessions =
+        PgBouncer::start(&cluster, 1, None, "pool_mode = session\nmin_pool_size = 2").await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     // An earlier test may have left its settings, which would lead this PgBouncer to the leader.
     configure(&cluster, &[Value::Null], &[]).await;
@@ -369,6 +395,7 @@ async fn wrong_settings_are_named() {
         configure(&cluster, &[section], &[]).await;
         cluster.wait_log(leader, said, TIMEOUT).await.unwrap();
     }
+    cluster.wait_log(leader, "postgres has a min_pool_size", TIMEOUT).await.unwrap();
     let (_, answer) = switch_over(&cluster).await;
     assert!(answer.contains("a session cannot move to another server"), "{answer}");
 }

@@ -94,8 +94,8 @@ impl MemberFiles {
         self.folder.join(format!("{}-{member}.ini", self.console).replace('/', "_"))
     }
 
-    /// Asks PgBouncer for its configuration file, once for each connection. Another member may just have set one of
-    /// these files.
+    /// Asks PgBouncer for its configuration file, once for each connection. If another member has set one of these
+    /// files, the local copy of that file has the name.
     pub async fn read_conffile(&mut self, console: &Console, is_new: bool) -> Result<(), ConsoleError> {
         if !is_new && self.conffile.is_some() {
             return Ok(());
@@ -103,6 +103,9 @@ impl MemberFiles {
         let conffile = console.setting("conffile").await?;
         if !Path::new(&conffile).starts_with(&self.folder) {
             self.conffile = Some(conffile);
+        } else if let Ok(text) = run_blocking(move || fs::read_to_string(conffile)).await {
+            let included = text.lines().next().and_then(|line| line.strip_prefix("%include "));
+            self.conffile = self.conffile.take().or(included.map(str::to_owned));
         }
         Ok(())
     }
@@ -142,10 +145,10 @@ impl MemberFiles {
     /// Lets PgBouncer read the file of this member, and gives it the name of its own file back. The caller checks the
     /// address, so a missing file is no error here.
     pub async fn reload(&self, console: &Console, member: &NodeName) -> Result<(), ConsoleError> {
-        let Some(conffile) = &self.conffile else { return Ok(()) };
+        let found = console.setting("conffile").await?;
         console.set_conffile(&self.path(member).to_string_lossy()).await?;
         console.run_each(vec!["RELOAD".to_owned()]).await?;
-        console.set_conffile(conffile).await
+        console.set_conffile(self.conffile.as_ref().unwrap_or(&found)).await
     }
 }
 

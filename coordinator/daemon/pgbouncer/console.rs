@@ -190,6 +190,17 @@ impl Console {
         Ok(names.filter(|name| mode(name) == "session").map(str::to_owned).collect())
     }
 
+    /// Returns the databases of this cluster to which PgBouncer connects during their pause, because of `min_pool_size`.
+    /// It counts that as a failed login, and disconnects clients after the pause
+    /// (findings/pgbouncer-login-in-a-pause.sh).
+    pub async fn connecting_in_pause(&self, config: &PgBouncerConfig) -> Result<Vec<String>, ConsoleError> {
+        if config.databases.is_empty() && self.is_all_paused().await?.is_some() {
+            return Ok(Vec::new());
+        }
+        self.databases(config, |row| matches!(row.try_get("min_pool_size"), Ok(Some(size)) if size != "0"))
+            .await
+    }
+
     /// Returns when PgBouncer has closed the connection, for example because it ended.
     pub async fn closed(&mut self) {
         let _ = self.connection.join_next().await;

@@ -377,7 +377,10 @@ impl PgBouncerLink {
         if databases.is_empty() && ours.clone().any(|(_, place)| place == (own.host.clone(), own.port)) {
             return Ok(None);
         }
-        let wrong = ours.find(|(_, place)| others.contains(place));
+        // The daemons write each line of `address_file`. So any other address is old, also that of a member that has left.
+        let written = self.member_files.as_ref().and_then(|_| self.members.get(me));
+        let wrong =
+            ours.find(|(_, place)| written.map_or_else(|| others.contains(place), |own| own != place));
         Ok(wrong.map(|(name, (host, _))| format!("its database {name} leads to {host}")))
     }
 
@@ -401,22 +404,39 @@ impl PgBouncerLink {
         }
         refused.extend(console.resume(&self.config).await?);
         (self.pause.since, self.pause.is_for_crash) = (None, false);
-        let advice = "correct pgbouncer.databases in the node's file";
-        if let Some(refused) = refused.first() {
-            self.warn(&format!("PgBouncer at {}: {refused}: {advice}", self.address));
+        self.check_settings(console, refused.into_iter().next()).await
+    }
+
+    /// Reports settings with which clients get errors in a switchover. `refused` is a command that PgBouncer has refused.
+    async fn check_settings(
+        &mut self,
+        console: &Console,
+        refused: Option<String>,
+    ) -> Result<(), ConsoleError> {
+        let mut problem = refused.map(|refused| (refused, "correct pgbouncer.databases in the node's file"));
+        let connecting = console.connecting_in_pause(&self.config).await?;
+        if problem.is_none() && !connecting.is_empty() {
+            let names = connecting.join(", ");
+            let cause =
+                format!("{names} has a min_pool_size, so PgBouncer can disconnect clients after a pause");
+            problem = Some((cause, "set min_pool_size = 0"));
+        }
+        if let Some((cause, advice)) = &problem {
+            self.warn(&format!("PgBouncer at {}: {cause}: {advice}", self.address));
         }
         let sessions = console.pooled_by_session(&self.config).await?;
-        if sessions.is_empty() {
-            self.retries.state(&self.pause_name(), refused.into_iter().next(), advice);
-        } else {
-            let cause = format!(
-                "{} has pool_mode = session, and a session cannot move to another server",
-                sessions.join(", ")
-            );
-            let advice = "set pool_mode = transaction, or leave this database out of pgbouncer.databases";
-            self.retries.state(&self.pause_name(), Some(cause), advice);
+        if !sessions.is_empty() {
+            let names = sessions.join(", ");
+            let cause =
+                format!("{names} has pool_mode = session, and a session cannot move to another server");
+            problem = Some((
+                cause,
+                "set pool_mode = transaction, or leave this database out of pgbouncer.databases",
+            ));
             self.warn(&session_pooling_warning(&self.address, &sessions));
         }
+        let (cause, advice) = problem.unzip();
+        self.retries.state(&self.pause_name(), cause, advice.unwrap_or_default());
         if console.setting("tcp_user_timeout").await? == "0" {
             self.warn(&format!(
                 "PgBouncer at {} has tcp_user_timeout = 0: if the host of the primary loses its power, statements that \

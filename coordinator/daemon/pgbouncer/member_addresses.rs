@@ -27,6 +27,11 @@ impl MemberAddresses {
         self.0.retain(|_, (_, seen_at)| now.since(*seen_at) < LIFETIME);
     }
 
+    /// Returns the address of this member.
+    pub fn get(&self, member: &NodeName) -> Option<&(String, u16)> {
+        self.0.get(member).map(|(address, _)| address)
+    }
+
     /// Returns the addresses of all members except this one.
     pub fn others(&self, member: &NodeName) -> Vec<(String, u16)> {
         let others = self.0.iter().filter(|(name, _)| *name != member);
