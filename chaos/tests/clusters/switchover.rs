@@ -52,26 +52,28 @@ async fn a_switchover_to_a_candidate_loses_nothing_and_restarts_no_other_member(
     assert_eq!(row[4], candidate.name.as_str(), "{row}");
 }
 
-/// After a change of the timeline, each standby receives the current WAL segment again from its beginning.
+/// After a change of the timeline, each standby receives the current WAL segment again from its beginning. A switch to
+/// the next segment sends the standbys the unused rest instead, so it only helps if that is less.
 #[tokio::test]
 async fn a_switchover_takes_place_early_in_a_wal_segment() {
     let cluster = THREE.lend().await.unwrap();
-    let (leader, replicas) = cluster.roles().await.unwrap();
-    leader.sql("select pg_switch_wal()").await.unwrap();
-    let end =
-        leader.cell("select pg_logical_emit_message(true, 'test', repeat('x', 5000000))").await.unwrap();
-    let replayed = format!("select pg_last_wal_replay_lsn() >= '{end}'");
-    until(TIMEOUT, "the replay", async || Ok((replicas[0].cell(&replayed).await? == "t").then_some(())))
-        .await
-        .unwrap();
-    cluster
-        .switch_over(leader, &json!({"leader": leader.name, "candidate": replicas[0].name}))
-        .await
-        .unwrap();
-    let next = cluster.wait_healthy(TIMEOUT).await.unwrap();
-    let offset =
-        next.cell("select (pg_walfile_name_offset(pg_last_wal_replay_lsn())).file_offset").await.unwrap();
-    assert!(offset.parse::<u32>().unwrap() < 2_000_000, "{offset}");
+    for (written, expected) in [(10_000_000, 0..2_000_000), (3_000_000, 3_000_000..5_000_000)] {
+        let (leader, replicas) = cluster.roles().await.unwrap();
+        leader.sql("select pg_switch_wal()").await.unwrap();
+        let write = format!("select pg_logical_emit_message(true, 'test', repeat('x', {written}))");
+        let replayed = format!("select pg_last_wal_replay_lsn() >= '{}'", leader.cell(&write).await.unwrap());
+        until(TIMEOUT, "the replay", async || Ok((replicas[0].cell(&replayed).await? == "t").then_some(())))
+            .await
+            .unwrap();
+        cluster
+            .switch_over(leader, &json!({"leader": leader.name, "candidate": replicas[0].name}))
+            .await
+            .unwrap();
+        let next = cluster.wait_healthy(TIMEOUT).await.unwrap();
+        let offset =
+            next.cell("select (pg_walfile_name_offset(pg_last_wal_replay_lsn())).file_offset").await.unwrap();
+        assert!(expected.contains(&offset.parse::<u32>().unwrap()), "{written} bytes were written: {offset}");
+    }
 }
 
 /// Each invalid argument has its own answer (P087). A failover needs a candidate (P091). Unknown

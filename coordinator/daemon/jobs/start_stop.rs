@@ -349,9 +349,11 @@ pub async fn stop(context: &JobContext, mode: StopMode) -> anyhow::Result<JobEff
 /// promotion, each standby receives the current segment again from its beginning. With `archive_mode`, the shutdown
 /// itself switches.
 async fn begin_wal_segment(context: &JobContext) -> anyhow::Result<()> {
-    const SWITCH: &str = "SELECT pg_catalog.pg_switch_wal() WHERE pg_catalog.current_setting('archive_mode') = 'off' \
-         AND CASE WHEN NOT pg_catalog.pg_is_in_recovery() \
-         THEN (pg_catalog.pg_walfile_name_offset(pg_catalog.pg_current_wal_lsn())).file_offset > 2 * 1024 * 1024 END";
+    // The standbys receive the unused rest of the segment too, and synchronous commits wait for that.
+    const SWITCH: &str = "SELECT pg_catalog.pg_switch_wal() FROM pg_catalog.pg_control_init() \
+         WHERE pg_catalog.current_setting('archive_mode') = 'off' AND CASE WHEN NOT pg_catalog.pg_is_in_recovery() \
+         THEN bytes_per_wal_segment - (pg_catalog.pg_walfile_name_offset(pg_catalog.pg_current_wal_lsn())).file_offset \
+           < LEAST(bytes_per_wal_segment / 2, 8 * 1024 * 1024) END";
     let wal = context.settings.paths.wal();
     let space = run_blocking(move || Ok(rustix::fs::statvfs(&wal)?)).await?;
     ensure!(space.f_bavail.saturating_mul(space.f_frsize) > WAL_SWITCH_SPACE, "the disk is nearly full");
