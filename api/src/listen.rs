@@ -9,7 +9,8 @@ use crate::server::ServerError;
 const BACKLOG: i32 = 512;
 
 /// Returns true if the socket listens at `host:port`.
-pub(crate) fn is_at(listener: &Listener, listen: &str) -> bool {
+#[must_use]
+pub fn is_at(listener: &Listener, listen: &str) -> bool {
     let at = listener.local_addr().ok();
     addresses(listen).is_ok_and(|addresses| addresses.into_iter().any(|address| Some(address) == at))
 }

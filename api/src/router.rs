@@ -38,10 +38,13 @@ pub(crate) fn router(node: &RouterState) -> Router {
 /// Creates a router that answers health checks with only their status code, and all other requests with 503.
 pub(crate) fn only_health_checks(node: &RouterState) -> Router {
     let check = async |State(node): State<RouterState>, method: Method, uri: Uri| {
-        let is_check = method.is_safe() && routes::acting(&Method::GET, uri.path()).is_none();
-        let code =
-            health::check(uri.path(), uri.query().unwrap_or_default(), &node.status.borrow(), Moment::now());
-        response::bare(if is_check { code } else { health::UNAVAILABLE })
+        let (query, status) = (uri.query().unwrap_or_default(), node.status.borrow());
+        response::bare(match uri.path() {
+            _ if !method.is_safe() => health::UNAVAILABLE,
+            "/readiness" => health::readiness(query, &status, Moment::now()),
+            path if routes::acting(&Method::GET, path).is_some() => health::UNAVAILABLE,
+            path => health::check(path, query, &status, Moment::now()),
+        })
     };
     Router::new().fallback(check).layer(from_fn_with_state(node.clone(), finish)).with_state(node.clone())
 }

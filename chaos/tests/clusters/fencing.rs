@@ -279,8 +279,8 @@ async fn a_handed_over_postgres_runs_on() {
 /// HAProxy ends all sessions after one failed check, and the next daemon has time until the lease ends.
 #[tokio::test]
 async fn health_checks_succeed_between_two_daemons_while_the_primary_runs() {
-    let cluster =
-        Cluster::healthy(Spec::new(HaProgram::Matriarch, 1).dcs(&json!({"ttl": 60}))).await.unwrap();
+    let spec = Spec::new(HaProgram::Matriarch, 1).dcs(&json!({"ttl": 60}));
+    let cluster = Cluster::healthy(spec.local(&json!({"tags": {"site": "a"}}))).await.unwrap();
     let leader = &cluster.nodes[0];
     let hand_over = async || {
         assert_eq!(leader.send("POST", "/matriarch/handover", &json!({})).await.unwrap().status, 202);
@@ -291,8 +291,9 @@ async fn health_checks_succeed_between_two_daemons_while_the_primary_runs() {
     let check_for = async |seconds| {
         let end = Moment::now() + Duration::from_secs(seconds);
         while Moment::now() < end {
-            for (path, code) in [("/primary", 200), ("/replica", 503), ("/patroni", 503), ("/liveness", 503)]
-            {
+            let good = ["/primary", "/health", "/readiness", "/read-only-sync", "/read-only?tag_site=a"];
+            let bad = ["/replica", "/sync", "/read-only?tag_site=b", "/patroni", "/liveness"];
+            for (path, code) in good.map(|path| (path, 200)).into_iter().chain(bad.map(|path| (path, 503))) {
                 assert_eq!(leader.code(path).await, code, "{path}\n{}", leader.log());
             }
             tokio::time::sleep(Duration::from_millis(200)).await;
@@ -317,6 +318,31 @@ async fn health_checks_succeed_between_two_daemons_while_the_primary_runs() {
     chaos::cluster::process::signal(postmaster, Signal::KILL);
     let failed = async || Ok((leader.code("/primary").await != 200).then_some(()));
     until(cluster.ttl() / 3, "a failed check before the lease ends", failed).await.unwrap();
+}
+
+/// The process that answers between two daemons has the old port open. All addresses of a host include each single one.
+#[tokio::test]
+async fn the_next_daemon_may_listen_at_another_address_with_the_same_port() {
+    let spec = Spec::new(HaProgram::Matriarch, 1).dcs(&json!({"ttl": 60}));
+    let cluster = Cluster::healthy(spec).await.unwrap();
+    let leader = &cluster.nodes[0];
+    // All tests share this host, so no other address may use the port. Outgoing connections use higher ones.
+    let port = (18008..19000).find(|port| std::net::TcpListener::bind(("0.0.0.0", *port)).is_ok()).unwrap();
+    let address = std::net::SocketAddr::new(leader.rest.ip(), port);
+    let mut rest = leader.rest;
+    for listen in [address.to_string(), format!("0.0.0.0:{port}")] {
+        let answer = chaos::cluster::http::request(rest, "POST", "/matriarch/handover", Some("{}"), LONG);
+        assert_eq!(answer.await.unwrap().status, 202);
+        leader.wait_end(LONG).await.unwrap();
+        leader.edit(&json!({"restapi": {"listen": listen, "connect_address": address.to_string()}})).unwrap();
+        leader.start().unwrap();
+        rest = address;
+        let runs = until(Duration::from_secs(30), "the next daemon", async || {
+            let code = async |path| chaos::cluster::http::request(rest, "GET", path, None, LONG).await;
+            Ok((code("/patroni").await?.status == 200 && code("/primary").await?.status == 200).then_some(()))
+        });
+        cluster.explain(runs.await).unwrap();
+    }
 }
 
 /// The data directory of the running leader is emptied. Its server must end, and another node must

@@ -16,8 +16,10 @@ use anyhow::{Context as _, bail};
 use api::health;
 use api::recording::RecentDecisions;
 use api::server::{RestServer, ServerInputs, ServerSettings};
-use api::status::{LeaseStatus, NodeStatus};
-use dcs::{Epoch, Moment, WatchedView};
+use api::status::{LeaseStatus, NodeStatus, PostgresRole, PostgresState, ServerInfo, WalPosition};
+use config::NodeConfig;
+use dcs::{Epoch, Lsn, Moment, WatchedView};
+use os::pidfd::Pidfd;
 use postgres::{FoundProcesses, files, process, run_blocking};
 use rustix::event::Timespec;
 use tokio::io::AsyncReadExt as _;
@@ -35,6 +37,8 @@ const SOCKET: &str = "health-checks";
 const START_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the next daemon waits for the port.
 const PORT_TIMEOUT: Timespec = Timespec { tv_sec: 2, tv_nsec: 0 };
+/// How long the next daemon waits until the process has closed the port.
+const END_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often the process checks the postmaster and the lease.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -75,9 +79,7 @@ pub async fn answer_health_checks(lease_end: Moment, config: Option<&Path>) -> a
     files::remove(&socket)?;
     let next_daemon = UnixListener::bind(&socket)?;
 
-    let lease = Some(LeaseStatus { epoch: Epoch::default(), until: lease_end });
-    let status =
-        watch::Sender::new(Arc::new(NodeStatus { lease, ..NodeStatus::unknown(node.scope, node.name) }));
+    let status = watch::Sender::new(Arc::new(primary_status(&node, lease_end)));
     let inputs = ServerInputs {
         status: status.subscribe(),
         seen: watch::channel(WatchedView::default()).1,
@@ -93,8 +95,9 @@ pub async fn answer_health_checks(lease_end: Moment, config: Option<&Path>) -> a
     let until_lease_ends = async {
         while Moment::now() < lease_end {
             status.send_modify(|status| {
-                let postgres = &mut Arc::make_mut(status).postgres;
-                (postgres.writable, postgres.checked_at) = (!postmaster.is_frozen(), Moment::now());
+                let (status, runs) = (Arc::make_mut(status), !postmaster.is_frozen());
+                (status.postgres.writable, status.postgres.checked_at) = (runs, Moment::now());
+                status.postgres.state = if runs { PostgresState::Running } else { PostgresState::Unknown };
             });
             sleep(CHECK_INTERVAL).await;
         }
@@ -116,16 +119,47 @@ pub async fn answer_health_checks(lease_end: Moment, config: Option<&Path>) -> a
     Ok(0)
 }
 
+/// Returns a status with which each health check has the same result as on a primary with a daemon.
+fn primary_status(node: &NodeConfig, lease_end: Moment) -> NodeStatus {
+    let mut status = NodeStatus::unknown(node.scope.clone(), node.name.clone());
+    status.lease = Some(LeaseStatus { epoch: Epoch::default(), until: lease_end });
+    // The last answer of the store is valid as long as the lease.
+    status.store.last_answer = Some((Moment::now(), 0));
+    status.settings.ttl = Moment::now().until(lease_end);
+    status.settings.tags = node.tags.clone();
+    status.postgres.role = PostgresRole::Primary;
+    // This process answers only with status codes, so no client sees these values.
+    status.postgres.server = Some(ServerInfo {
+        started: String::new(),
+        started_epoch: 0.0,
+        version: 0,
+        timeline: None,
+        position: WalPosition::Primary(Lsn::default()),
+        replication_state: None,
+        senders: Vec::new(),
+    });
+    status
+}
+
 /// The next daemon's connection to the process. The process ends when this is dropped.
 pub struct HealthCheckProcess(UnixStream);
 
 impl HealthCheckProcess {
-    /// Connects to the process, and gets the port from it. `None` if it does not run.
-    pub async fn connect(launch: &FencerLaunch) -> Option<(Self, TcpListener)> {
+    /// Connects to the process, and gets the port from it. `None` if it does not run. If the port is not at
+    /// `listen`, the process ends first, because it could keep the next daemon from opening that address.
+    pub async fn connect(launch: &FencerLaunch, listen: &str) -> Option<(Self, TcpListener)> {
         let (_folder, socket) = launch.socket_path(SOCKET).ok()?;
         let connection = UnixStream::connect(socket).await.ok()?;
         let copy = connection.as_fd().try_clone_to_owned().ok()?;
-        Some((Self(connection), run_blocking(move || receive_rest_port(&copy, PORT_TIMEOUT)).await.ok()??))
+        let port = run_blocking(move || receive_rest_port(&copy, PORT_TIMEOUT)).await.ok()??;
+        if api::server::is_at(&port, listen) {
+            return Some((Self(connection), port));
+        }
+        let process = Pidfd::open(connection.peer_cred().ok()?.pid()?.try_into().ok()?).ok()?;
+        drop(connection);
+        // If it does not end, the daemon reports that the port is in use.
+        let _ = timeout(END_TIMEOUT, process.exited()).await;
+        None
     }
 
     /// Returns when the process has ended by itself.

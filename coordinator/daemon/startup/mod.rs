@@ -94,7 +94,10 @@ async fn run_daemon(loaded: LoadedConfig, source: ConfigSource) -> anyhow::Resul
     let _lock = data_dir_lock::lock(&paths)?;
     data_dir_lock::clean_up(&paths, &node.matriarch.quarantine_dir, &node.name).await?;
     let launch = FencerLaunch::new(&paths).context("finding the folder of this program")?;
-    let (health_checks, kept_port) = HealthCheckProcess::connect(&launch).await.unzip();
+    let (health_checks, kept_port) =
+        HealthCheckProcess::connect(&launch, &api::server::ServerSettings::from(&node.restapi).listen)
+            .await
+            .unzip();
     // Ask the fencer in any case, because it must know that the next daemon is there.
     let rest_port = run_blocking(move || Ok(inherited_rest_port(&launch))).await?.or(kept_port);
 
