@@ -81,6 +81,10 @@ async fn each_fault_of_a_host_has_its_line() {
     let listener = TcpListener::bind(node.postgres).unwrap();
     finds(&cluster, &json!({}), &json!({}), "is used by another program").await;
     drop(listener);
+    // The file was copied from another host. No host has an address of this network (RFC 5737).
+    let listen = |address: String| json!({"postgresql": {"listen": address}});
+    let (copied, own) = (listen("192.0.2.1:5432".to_owned()), listen(node.postgres.to_string()));
+    finds(&cluster, &copied, &own, "postgresql.listen: 192.0.2.1:5432 is no address of this host").await;
 
     std::fs::create_dir(node.data()).unwrap();
     std::fs::write(node.data().join("PG_VERSION"), "9.6\n").unwrap();
@@ -124,6 +128,8 @@ async fn a_silent_member_and_a_failing_archive_are_reported() {
     assert_eq!(says("ok       WAL archiving works: ").await.code, Some(0));
     others[0].kill();
     says(&format!("warning  {} does not answer (", others[0].name)).await;
+    // Its record ends with its lease.
+    says(&format!("warning  earlier members that are missing now: {};", others[0].name)).await;
 }
 
 /// `pg_stat_archiver` does not count these failures.

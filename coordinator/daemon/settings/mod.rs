@@ -322,6 +322,11 @@ pub fn login(credentials: &Credentials) -> PostgresLogin {
 
 /// Returns the key and the address of each port that is already in use.
 pub fn ports_in_use(node: &NodeConfig) -> Vec<(&'static str, String)> {
+    ports_that_fail(node, ErrorKind::AddrInUse)
+}
+
+/// Returns the key and the address of each port that cannot be opened because of this error.
+pub fn ports_that_fail(node: &NodeConfig, kind: ErrorKind) -> Vec<(&'static str, String)> {
     let rest = &node.restapi.listen;
     let server = &node.postgresql.listen;
     let rest = std::iter::once(("restapi.listen", rest.host.as_str(), rest.port));
@@ -336,12 +341,8 @@ pub fn ports_in_use(node: &NodeConfig) -> Vec<(&'static str, String)> {
     let wanted =
         rest.chain(server).chain(store.map(|(key, address)| (key, address.host.as_str(), address.port)));
     let wanted = wanted.map(|(key, host, port)| (key, if host == "*" { "0.0.0.0" } else { host }, port));
-    // Other errors of `bind` are reported when the daemon starts.
-    let in_use = |host: &str, port: u16| {
-        TcpListener::bind((host, port)).is_err_and(|error| error.kind() == ErrorKind::AddrInUse)
-    };
     wanted
-        .filter(|(_, host, port)| in_use(host, *port))
+        .filter(|(_, host, port)| TcpListener::bind((*host, *port)).is_err_and(|error| error.kind() == kind))
         .map(|(key, host, port)| (key, shown(host, port)))
         .collect()
 }

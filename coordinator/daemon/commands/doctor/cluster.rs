@@ -15,6 +15,7 @@ use tokio::task::JoinSet;
 
 use super::{DoctorFinding, fine, problem, warning};
 use crate::lease::error_chain;
+use crate::node::decisions::SavedMemory;
 use crate::node::peers::is_answer_of;
 use crate::settings::Settings;
 use crate::store::StoreConnection;
@@ -127,6 +128,20 @@ pub(super) async fn check_members(node: &NodeConfig, view: Option<&ClusterView>)
     let others =
         (!reachable.is_empty()).then(|| fine(format!("other members that answer: {}", reachable.join(", "))));
     others.into_iter().chain(failures.into_iter().map(warning)).collect()
+}
+
+/// Names the members that this node has known and that have no record now. The embedded store has a list of its own,
+/// which [`check_members`] uses.
+pub(super) fn check_earlier_members(settings: &Settings, view: &ClusterView) -> Option<DoctorFinding> {
+    if matches!(settings.node.store, Some(StoreConfig::Raft(_))) {
+        return None;
+    }
+    let known = SavedMemory::load(&settings.paths, &settings.node.scope).members();
+    let missing =
+        known.keys().filter(|name| **name != settings.node.name && !view.members.contains_key(*name));
+    let names = missing.map(ToString::to_string).collect::<Vec<_>>().join(", ");
+    let advice = "start matriarch there, unless you have removed them on purpose";
+    (!names.is_empty()).then(|| warning(format!("earlier members that are missing now: {names}; {advice}")))
 }
 
 /// Reads whether the last WAL file was archived, and when. The last column is the time since which a file waits, if

@@ -107,6 +107,7 @@ async fn examine(path: Option<&Path>, loaded: LoadedConfig) -> Vec<DoctorFinding
     findings.extend(check_space(&settings).await);
     findings.push(store);
     findings.extend(cluster::check_members(&settings.node, view.as_ref()).await);
+    findings.extend(view.as_ref().and_then(|view| cluster::check_earlier_members(&settings, view)));
     findings.extend(check_logins(&settings).await);
     findings.extend(cluster::check_archiving(&settings).await);
     findings.extend(backups::examine(&settings, view.as_ref()).await);
@@ -136,7 +137,7 @@ fn check_configuration(path: Option<&Path>) -> Vec<DoctorFinding> {
     findings
 }
 
-/// Checks that each port is free or used by this node.
+/// Checks that each address is one of this host, and that its port is free or used by this node.
 fn check_ports(settings: &Settings, daemon: Option<u32>) -> Vec<DoctorFinding> {
     let taken = crate::settings::ports_in_use(&settings.node);
     let server_runs = matches!(process::find(&settings.paths), Ok(FoundProcesses::Running(_)));
@@ -149,6 +150,13 @@ fn check_ports(settings: &Settings, daemon: Option<u32>) -> Vec<DoctorFinding> {
             ))
         })
         .collect();
+    for (key, address) in
+        crate::settings::ports_that_fail(&settings.node, std::io::ErrorKind::AddrNotAvailable)
+    {
+        findings.push(problem(format!(
+            "{key}: {address} is no address of this host: write one that \"ip address\" shows"
+        )));
+    }
     if findings.is_empty() {
         findings.push(match daemon {
             Some(pid) => fine(format!("this node runs (process {pid}), and its ports are its own")),
