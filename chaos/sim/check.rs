@@ -22,9 +22,9 @@ impl World {
     /// Checks all rules for the present state.
     pub(super) fn check(&mut self) {
         for name in self.names().iter() {
-            let (node, leads) = (&self.nodes[name], self.has_lease(name));
-            let unwatched =
-                node.server.writable() && (node.server.writes.unwatched && !leads || node.knows_no_promise());
+            let node = &self.nodes[name];
+            let unwatched = node.server.writable()
+                && (node.server.writes.unwatched && !self.has_lease(name) || node.knows_no_promise());
             if unwatched != node.server.writes.unwatched {
                 self.node(name).server.writes.unwatched = unwatched;
             }

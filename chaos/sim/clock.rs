@@ -1,10 +1,15 @@
 //! The clock of one simulated host. It has its own start value and speed, and may be set. So a test
 //! fails if code compares times of different hosts.
 
+use std::time::Duration;
+
 use dcs::Moment;
 
 /// Start of the simulation in true time.
 pub const DAWN: Moment = Moment(1_000_000_000_000);
+
+/// Largest speed error that the lease allows for, in parts per million.
+const MAX_SLEW: i64 = 100_000;
 
 /// A clock that includes suspend time, like `CLOCK_BOOTTIME`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -19,12 +24,33 @@ impl SimClock {
     /// Returns the value of this clock at a true time.
     #[must_use]
     pub fn shows(&self, at: Moment) -> Moment {
+        Moment(DAWN.0.saturating_add_signed(self.elapsed(at) + self.ahead))
+    }
+
+    /// Returns the nanoseconds from the start until a true time, at the present speed.
+    fn elapsed(&self, at: Moment) -> i64 {
         let since = i64::try_from(at.0.saturating_sub(DAWN.0)).unwrap_or(i64::MAX);
         let gained = match since.checked_mul(self.fast) {
             Some(product) => product / 1_000_000,
             None => i64::try_from(i128::from(since) * i128::from(self.fast) / 1_000_000).unwrap_or(0),
         };
-        Moment(DAWN.0.saturating_add_signed(since + gained + self.ahead))
+        since + gained
+    }
+
+    /// True if the speed is more wrong than the lease allows. All clocks and timers of the host then
+    /// have this speed.
+    #[must_use]
+    pub fn is_broken(&self) -> bool {
+        self.fast.abs() > MAX_SLEW
+    }
+
+    /// Returns the true duration of a timer. Only a broken clock changes it.
+    #[must_use]
+    pub fn true_span(&self, span: Duration) -> Duration {
+        if !self.is_broken() {
+            return span;
+        }
+        span * 1_000_000 / u32::try_from(1_000_000 + self.fast).unwrap_or(1)
     }
 
     /// Returns the first true time at which this clock shows at least `shown`.
@@ -39,7 +65,7 @@ impl SimClock {
         let mut at = Moment(DAWN.0.saturating_add_signed(since.max(0)));
         while self.shows(at) < shown {
             let short = self.shows(at).until(shown);
-            at = at + short.max(std::time::Duration::from_nanos(1_000));
+            at = at + short.max(Duration::from_nanos(1_000));
         }
         at
     }
@@ -52,10 +78,9 @@ impl SimClock {
 
     /// Changes the speed without a jump.
     pub fn slew(&mut self, now: Moment, fast: i64) {
-        let before = self.shows(now);
+        let before = self.elapsed(now);
         self.fast = fast;
-        let after = self.shows(now);
-        self.ahead += i64::try_from(before.0).unwrap_or(0) - i64::try_from(after.0).unwrap_or(0);
+        self.ahead += before - self.elapsed(now);
     }
 }
 

@@ -104,6 +104,9 @@ fn print_result(tally: &parallel::SimTotals) {
         reasons::ELSEWHERE.len(),
         list(&reasons::missed(&tally.shown)),
     );
+    for (what, seeds) in &tally.counted {
+        println!("{seeds} seeds with {what}");
+    }
     for (seed, why) in tally.failed.iter().take(20) {
         println!("seed {seed}: {}", why.join("; "));
     }

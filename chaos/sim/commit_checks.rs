@@ -149,16 +149,17 @@ impl World {
 
     /// True if the test has recently broken an assumption of the lease.
     pub(super) fn is_old_epoch_allowed(&self) -> bool {
-        self.store.settings.pause || self.checks.commits.excused.is_some_and(|until| self.now <= until)
+        self.store.settings.pause
+            || self.checks.commits.excused.is_some_and(|until| self.now <= until)
+            || self.nodes.values().any(|node| node.clock.is_broken())
     }
 
-    /// Clients write to every server that accepts writes.
-    pub(super) fn clients(&mut self) {
+    /// Clients write to every server that accepts writes. Returns false if no write is due.
+    pub(super) fn clients(&mut self) -> bool {
         if self.clients_due.is_none_or(|due| due > self.now) {
-            return;
+            return false;
         }
-        self.clients_due =
-            Some(self.now + Duration::from_millis(100 + self.chances.roll(RandomPurpose::Clients, 400)));
+        self.clients_due = Some(self.now + self.client_pause());
         for name in self.names().iter() {
             let node = &self.nodes[name];
             let server = &node.server;
@@ -173,9 +174,10 @@ impl World {
             if let Some(dir) = &mut self.node(name).server.dir {
                 dir.wal.end += bytes;
                 let wal = dir.wal.clone();
-                self.commit(name, wal);
+                self.node(name).server.commits.waiting.push(wal);
             }
         }
+        true
     }
 
     /// Checks that the leader has every commit that was acknowledged in a synchronous mode, unless
@@ -198,19 +200,19 @@ impl World {
                 && self.store.records.leader.as_ref().is_some_and(|leader| Some(leader.epoch) == epoch)
         });
         let Some(node) = leading else { return };
-        let Some(wal) = node.server.dir.as_ref().map(|dir| dir.wal.clone()) else { return };
-        let (name, asked) = (node.name.clone(), self.store.records.failover.is_some());
+        let Some(wal) = node.server.dir.as_ref().map(|dir| &dir.wal) else { return };
+        let (name, asked) = (&node.name, self.store.records.failover.is_some());
         if self.checks.commits.losing {
             let taken = self.store.records.sync.as_ref().and_then(|sync| sync.value.leader.clone());
             // Commits that the old leader acknowledges until it stops are lost too.
             let alone = self.nodes.values().filter(|node| node.server.writable()).count() == 1;
             if !asked && alone && (off || taken.as_deref() == Some(name.as_str())) {
                 self.checks.commits.losing = false;
-                self.checks.commits.promised.retain(|written| written.is_part_of(&wal));
+                self.checks.commits.promised.retain(|written| written.is_part_of(wal));
             }
             return;
         }
-        if let Some(lost) = self.checks.commits.promised.iter().find(|written| !written.is_part_of(&wal)) {
+        if let Some(lost) = self.checks.commits.promised.iter().find(|written| !written.is_part_of(wal)) {
             let at = Lsn(lost.end);
             self.broken(format!("{name} takes writes and lacks a commit at {at} that was acknowledged"));
         }

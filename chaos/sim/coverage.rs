@@ -63,7 +63,8 @@ impl World {
         self.store.records.leader.as_ref().is_some_and(|leader| leader.name.as_str() == name)
     }
 
-    fn writers(&self) -> usize {
+    /// Returns the number of servers that take writes.
+    pub(super) fn writers(&self) -> usize {
         self.nodes.values().filter(|node| node.server.writable()).count()
     }
 

@@ -92,7 +92,7 @@ impl World {
                 false => self.answer_leader(name, who, given),
             };
             let local = self.clock(name);
-            let at = self.nodes[who].member().wal.xlog_location;
+            let at = self.nodes[who].running_position();
             let leave = self.daemon(name).answers(*votes).entry(who.clone());
             let none =
                 FailsafeAnswer { asked: local, open: false, reply: said.clone(), given: None, at: None };
@@ -175,6 +175,7 @@ impl World {
         };
         let granted = authority(span, sent, epoch, held.revision);
         let soft = granted.soft.min(until);
+        self.outcome.counted.insert("a leader in failsafe mode");
         let daemon = self.daemon(name);
         daemon.lease.held =
             Some(HeldLease { soft: held.soft.max(soft), hard: held.hard.max(granted.hard), ..held });
@@ -220,15 +221,16 @@ impl World {
             return;
         }
         let members = || self.store.records.members.iter().filter(|_| on);
-        let wanted: BTreeMap<NodeName, String> = members()
-            .filter_map(|(name, (member, _))| Some((name.clone(), member.api_url.clone()?)))
-            .collect();
+        let wanted = || members().filter_map(|(name, (member, _))| Some((name, member.api_url.as_ref()?)));
         let able = members().filter(|(other, (member, _))| *other == name || !forbids_leading(&member.tags));
         // Nodes that forget their promises run Patroni.
         let majority =
             members().all(|(other, _)| self.nodes.get(other).is_none_or(|node| !node.config.forgetful));
-        let voters: BTreeSet<NodeName> = able.filter(|_| majority).map(|(other, _)| other.clone()).collect();
-        if self.store.records.failsafe.as_ref() != Some(&wanted) || self.store.records.voters != voters {
+        let voters = able.filter(|_| majority).map(|(other, _)| other);
+        let is_listed = self.store.records.failsafe.as_ref().is_some_and(|listed| listed.iter().eq(wanted()));
+        if !is_listed || !self.store.records.voters.iter().eq(voters.clone()) {
+            let wanted = wanted().map(|(name, url)| (name.clone(), url.clone())).collect();
+            let voters = voters.cloned().collect();
             (self.store.records.failsafe, self.store.records.voters) = (Some(wanted), voters);
             let revision = self.store.commit();
             self.store.records.failsafe_at = revision;

@@ -53,6 +53,7 @@ impl World {
                 }
             }
             ["deafen", from, to] => {
+                self.outcome.counted.insert("a one-way cut");
                 self.network.one_way_cuts.insert(((*from).to_owned(), (*to).to_owned()));
             }
             ["cut-wal", one, other] => return Some(self.cut_kind(Traffic::Wal, one, other)),
@@ -99,8 +100,8 @@ impl World {
             ("sleep", [span]) => return Some(self.sleep(name, span, false)),
             ("halt", [span]) => return Some(self.sleep(name, span, true)),
             ("slew", [millionths]) => match millionths.parse() {
-                Ok(fast) => self.node(name).clock.slew(now, fast),
-                Err(_) => return Some(Err("by how many millionths?".into())),
+                Ok(fast) if fast > -1_000_000 => self.slew(name, fast),
+                _ => return Some(Err("by how many millionths?".into())),
             },
             ("wall", [seconds]) => self.node(name).faults.wall_ahead = seconds.parse().unwrap_or(0),
             ("loses", [hundredths]) => self.node(name).faults.lost_percent = hundredths.parse().unwrap_or(0),
@@ -206,6 +207,26 @@ impl World {
         }
     }
 
+    /// Changes the speed of a host's clock. A broken clock also moves the timers that already run.
+    pub(super) fn slew(&mut self, name: &NodeName, fast: i64) {
+        let (now, node) = (self.now, self.node(name));
+        let before = node.clock;
+        node.clock.slew(now, fast);
+        let after = node.clock;
+        if !before.is_broken() && !after.is_broken() {
+            return;
+        }
+        self.outcome.counted.insert("a clock that is wrong by more than 10 %");
+        let node = self.node(name);
+        let fires = node.fencer.as_mut().and_then(|fencer| fencer.fires.as_mut());
+        let renews = node.daemon.as_mut().map(|daemon| &mut daemon.lease.renew_due);
+        for at in [fires, node.port_closes.as_mut(), renews].into_iter().flatten().filter(|at| **at > now) {
+            *at = after.reaches(before.shows(*at));
+        }
+        // A lease from the time of the broken clock may still be valid on this host.
+        self.allow_old_epoch(self.store.longest() + Duration::from_millis(200));
+    }
+
     /// Suspends a host. With `clock_too` its clock stops too, as a hypervisor can do.
     fn sleep(&mut self, name: &NodeName, span: &str, clock_too: bool) -> CommandResult {
         let span = duration(span)?;
@@ -241,6 +262,7 @@ impl World {
             let left = held.map_or(Duration::ZERO, |held| held.hard.since(self.clock(name)));
             self.allow_old_epoch(self.store.longest().max(left) + Duration::from_millis(200));
             self.hit("F41");
+            self.outcome.counted.insert("a halted host");
         } else if led && slept >= self.store.settings.ttl {
             self.hit("F40");
         } else if led && slept <= Duration::from_secs(2) {

@@ -40,7 +40,7 @@ impl World {
         let by_clock = node.clock.reaches(hard);
         // The second clock is never slewed. It counts the rest of the time span from now.
         let past = node.clock.shows(now).since(sent);
-        let unslowed = now + hard.since(sent).saturating_sub(past);
+        let unslowed = now + node.clock.true_span(hard.since(sent).saturating_sub(past));
         if let Some(fencer) = &mut node.fencer {
             fencer.fires = Some(by_clock.min(unslowed) + late);
         }
@@ -92,6 +92,7 @@ impl World {
 
     /// Kills all Postgres processes of this host.
     pub(super) fn kill_instance(&mut self, name: &NodeName, who: &str) {
+        self.note_change();
         let node = self.node(name);
         // A promotion may continue although the daemon has died.
         let promoting = node.server.promotes.is_some()

@@ -68,10 +68,10 @@ impl World {
     }
 
     fn send(&mut self, name: &NodeName) {
-        let (now, local) = (self.now, self.clock(name));
+        let (now, local, clock) = (self.now, self.clock(name), self.nodes[name].clock);
         let daemon = self.daemon(name);
         let ttl = daemon.settings.ttl;
-        let pace = (ttl / 10).max(Duration::from_millis(200));
+        let pace = clock.true_span((ttl / 10).max(Duration::from_millis(200)));
         // A leader renews less often if its last renewal was answered.
         let calm = daemon.lease.held.is_some() && daemon.store.reachable;
         daemon.lease.renew_due = now + if calm { pace * 2 } else { pace };

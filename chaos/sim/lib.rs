@@ -9,6 +9,7 @@
     reason = "a world that contradicts itself must stop at once: its judgements would be worth nothing"
 )]
 
+mod activity;
 pub mod catalogue;
 mod check;
 mod client_gate;
@@ -96,6 +97,8 @@ pub struct World {
     pub outcome: SimOutcome,
     /// Time of the clients' next write.
     clients_due: Option<Moment>,
+    /// Time of the last line of the script, step or new reason.
+    changed_at: Moment,
     /// The text of what happened.
     pub transcript: SimTranscript,
     node_names: Arc<[NodeName]>,
@@ -132,6 +135,8 @@ pub struct CheckState {
 pub struct SimOutcome {
     /// Rows of the fault catalogue that this simulation has covered.
     pub covered: BTreeSet<&'static str>,
+    /// Faults and kinds of failover that occurred, for the totals.
+    pub counted: BTreeSet<&'static str>,
     /// Rules that were broken.
     pub violations: Vec<String>,
     /// A hash of all events.
@@ -236,6 +241,7 @@ impl World {
         self.transcript.quiet = false;
         self.transcript.told = self.now.0;
         self.transcript.mints_then = self.mints;
+        self.note_change();
         self.clients_due = self.chances.are_there().then_some(self.now);
     }
 
@@ -263,7 +269,9 @@ impl World {
     /// Handles everything that is due now.
     fn event(&mut self) {
         self.overlook_lists();
-        if self.store.faults.back.take_if(|at| *at <= self.now).is_some() {
+        let revision = self.store.revision;
+        let mut changed = self.store.faults.back.take_if(|at| *at <= self.now).is_some();
+        if changed {
             self.store_returns();
         }
         self.delayed_write();
@@ -271,20 +279,23 @@ impl World {
             self.say("store", &told);
         }
         for name in self.names().iter() {
-            self.wake_up(name);
-            let idle = self.nodes.due(name).is_none_or(|due| due > self.now);
-            if idle || self.nodes[name].stopped.host.is_some() {
+            if self.nodes.due(name).is_none_or(|due| due > self.now) {
                 continue;
             }
+            changed |= !self.nodes[name].only_renews(self.now);
+            self.wake_up(name);
             self.fence(name);
             self.promote_unattended(name);
             let stopped = self.nodes[name].stopped.daemon.is_some();
             if self.nodes[name].daemon.is_some() && !stopped {
-                self.run_daemon(name);
+                changed |= self.run_daemon(name);
             }
         }
-        self.clients();
-        self.settle();
+        changed |= self.clients();
+        // Most events are parts of a renewal. While one server takes writes, no check depends on them.
+        if changed || self.store.revision != revision || self.writers() > 1 {
+            self.settle();
+        }
     }
 
     /// Handles the direct results of the last event: replication, watches and checks.
@@ -307,12 +318,16 @@ impl World {
         self.check();
     }
 
-    /// Runs one daemon: received messages, lease, job and cycle.
-    fn run_daemon(&mut self, name: &NodeName) {
+    /// Runs one daemon: received messages, lease, job and cycle. Returns false if it only renewed its
+    /// session.
+    fn run_daemon(&mut self, name: &NodeName) -> bool {
         let now = self.now;
         let mut woken = self.nodes[name].stopped.lease.is_none() && self.renew(name);
         if self.nodes[name].stopped.main_loop.is_some() {
-            return;
+            return true;
+        }
+        if !woken && self.nodes[name].daemon.as_ref().is_some_and(|daemon| daemon.next_in_loop() > now) {
+            return false;
         }
         woken |= self.arrivals(name) | self.receive_answers(name);
         let daemon = self.daemon(name);
@@ -335,6 +350,7 @@ impl World {
                 self.publish(name);
             }
         }
+        true
     }
 
     fn arrivals(&mut self, name: &NodeName) -> bool {

@@ -57,6 +57,11 @@ impl SimNode {
             && record.tags == self.published_tags()
     }
 
+    /// Returns the end of the WAL, if the server answers.
+    pub fn running_position(&self) -> Option<Lsn> {
+        self.server.dir.as_ref().filter(|_| self.server.answers()).map(|dir| Lsn(dir.wal.end))
+    }
+
     /// Returns the member record for the store.
     pub fn member(&self) -> Member {
         let dir = self.server.dir.as_ref().filter(|_| self.server.answers());

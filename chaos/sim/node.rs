@@ -210,7 +210,12 @@ impl SimDaemon {
         if stopped.main_loop.is_some() {
             return at;
         }
-        at = at.min(self.cycle.wake);
+        at.min(self.next_in_loop())
+    }
+
+    /// Returns when the main loop must act again, as true time.
+    pub fn next_in_loop(&self) -> Moment {
+        let mut at = self.cycle.wake;
         if let Some((_, ends)) = &self.job {
             at = at.min(*ends);
         }
@@ -295,6 +300,16 @@ impl SimNode {
         };
         let recovery = self.server.promotes.as_ref().map(|(ends, ..)| *ends);
         [fires, daemon, recovery, self.server.standby.arrives].into_iter().flatten().min()
+    }
+
+    /// True if nothing but the daemon is due on this host, and its lease, if any, is valid.
+    pub fn only_renews(&self, now: Moment) -> bool {
+        let (Some(daemon), Some(fencer)) = (&self.daemon, &self.fencer) else { return false };
+        let recovery = self.server.promotes.as_ref().map(|(ends, ..)| *ends);
+        let is_due =
+            [fencer.fires, recovery, self.server.standby.arrives].into_iter().flatten().any(|at| at <= now);
+        let is_valid = daemon.lease.held.is_none_or(|held| self.clock.shows(now) < held.soft);
+        is_valid && !is_due && fencer.stopped.is_none() && self.stopped.host.is_none()
     }
 
     /// True during a checkpoint. The checkpointer does not load new settings then.

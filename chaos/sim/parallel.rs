@@ -25,6 +25,8 @@ pub struct SimTotals {
     pub shown: BTreeSet<String>,
     /// For each row of the fault catalogue, the number of simulations that covered it.
     pub marks: BTreeMap<&'static str, u64>,
+    /// For some faults and kinds of failover, the number of simulations that had them.
+    pub counted: BTreeMap<&'static str, u64>,
     /// Number of acknowledged commits.
     pub commits: u64,
     /// Number of commits acknowledged by an older epoch while a test had broken an assumption.
@@ -43,6 +45,9 @@ impl SimTotals {
         self.late += other.late;
         for (row, times) in other.marks {
             *self.marks.entry(row).or_default() += times;
+        }
+        for (what, times) in other.counted {
+            *self.counted.entry(what).or_default() += times;
         }
     }
 
@@ -74,6 +79,9 @@ pub fn play(first: u64, seeds: u64, minutes: u64, threads: usize) -> SimTotals {
             tally.late += verdict.commits.1;
             for row in verdict.marks {
                 *tally.marks.entry(row).or_default() += 1;
+            }
+            for what in verdict.counted {
+                *tally.counted.entry(what).or_default() += 1;
             }
             if !verdict.violations.is_empty() {
                 tally.failed.insert(seed, verdict.violations);

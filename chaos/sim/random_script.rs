@@ -111,7 +111,8 @@ fn event(kind: FaultFamily, sequence: &mut RandomSequence) -> String {
             4..=6 => {
                 format!("wall {node} {}{}", if sequence.roll(2) == 0 { "-" } else { "" }, sequence.roll(3600))
             }
-            _ => format!("slew {node} {}", sequence.roll(200)),
+            7 | 8 => format!("slew {node} {}", sequence.roll(200)),
+            _ => broken_clock(sequence.pick(&["@leader", node]), sequence),
         },
         FaultFamily::Links => links(roll, node, other, sequence),
         FaultFamily::Lines => match roll {
@@ -166,6 +167,23 @@ fn event(kind: FaultFamily, sequence: &mut RandomSequence) -> String {
         FaultFamily::Disks => disks(roll, node, sequence),
         FaultFamily::Commits => commits(roll, node, other, sequence),
     }
+}
+
+/// Lets the clocks of a host run up to 100 times too slowly or 10 times too fast, while the leader loses
+/// the store or all links. Sometimes the main loop of a member hangs too.
+/// Two servers may then take writes, but no confirmed commit may be lost.
+fn broken_clock(node: &str, sequence: &mut RandomSequence) -> String {
+    let speed = match sequence.roll(2) {
+        0 => format!("-{}", 100_001 + sequence.roll(890_000)),
+        _ => format!("{}", 100_001 + sequence.roll(8_900_000)),
+    };
+    let cut = sequence.pick(&["cut @leader store", "partition @leader", "deafen store @leader", ""]);
+    let hangs = if sequence.roll(4) == 0 { sequence.pick(&NODES) } else { "none" };
+    let (soon, later) = (sequence.roll(15_000), sequence.roll(30_000));
+    let repaired = NODES.map(|node| format!("slew {node} 0")).join("\n");
+    format!(
+        "slew {node} {speed}\n{cut}\nwait {soon}ms\nstop-loop {hangs}\nwait {later}ms\n{repaired}\ncontinue {hangs}\nheal"
+    )
 }
 
 /// Restores a backup of the store. In half of the cases another member was promoted since.
@@ -460,7 +478,7 @@ fn faults(seed: u64, minutes: u64) -> String {
             1 => sequence.roll(5_000),
             _ => sequence.roll(60_000),
         };
-        lines.push(format!("wait {span}ms"));
+        lines.push(format!("wait {}ms", span.min(left)));
         left = left.saturating_sub(span.max(100));
     }
     if sequence.roll(40) == 0 {

@@ -29,6 +29,8 @@ pub struct SimResult {
     pub shown: BTreeSet<String>,
     /// Covered rows of the fault catalogue.
     pub marks: BTreeSet<&'static str>,
+    /// Faults and kinds of failover that occurred.
+    pub counted: BTreeSet<&'static str>,
     /// Number of acknowledged commits, and of those from an older epoch while this was allowed.
     pub commits: (u64, u64),
 }
@@ -74,5 +76,6 @@ pub fn run_seed(seed: u64, schedule: &str) -> SimResult {
         commits: (world.checks.commits.commits, world.checks.commits.late),
         shown: world.transcript.reasons,
         marks: world.outcome.covered,
+        counted: world.outcome.counted,
     }
 }

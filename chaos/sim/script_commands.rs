@@ -21,6 +21,7 @@ impl World {
         let named = self.resolve_targets(words)?;
         let words: &[&str] = &named.iter().map(String::as_str).collect::<Vec<_>>();
         self.mark_verb(words);
+        self.note_change();
         if let Some(done) = self.fault(words) {
             done?;
             self.run(Duration::ZERO);
@@ -29,7 +30,7 @@ impl World {
         match words {
             ["cluster", parts @ ..] => self.cluster(parts),
             ["wait", span] => {
-                self.run(duration(span)?);
+                self.wait(duration(span)?);
                 Ok(())
             }
             ["await", job, span] => self.await_job(job, span),
@@ -353,6 +354,7 @@ impl World {
 
     /// Ends all faults and repairs what they broke.
     pub(super) fn end_faults(&mut self) {
+        self.note_change();
         self.network.cuts.clear();
         self.network.one_way_cuts.clear();
         self.network.traffic_cuts.clear();
@@ -372,6 +374,9 @@ impl World {
         }
         for name in self.names().iter() {
             self.end_wait_for_standby(name);
+            if self.nodes[name].clock.is_broken() {
+                self.slew(name, 0);
+            }
             let node = self.node(name);
             node.faults.failing_jobs.clear();
             node.faults.slow_jobs.clear();

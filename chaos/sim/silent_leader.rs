@@ -115,6 +115,10 @@ impl World {
         }
         self.store.records.leader = None;
         let revision = self.store.commit();
+        self.outcome.counted.insert(match sync {
+            Some(_) => "a silent leader that was replaced",
+            None => "a leader that was fenced remotely",
+        });
         // A fenced leader must have stopped already, so only a silent one may still run.
         if sync.is_some() {
             self.store.records.sync.iter_mut().for_each(|sync| sync.revision = revision);

@@ -114,6 +114,7 @@ impl World {
         let whole =
             whole.iter().filter_map(|slot| Some((slot.name.clone(), slot.confirmed.or(slot.restart)?)));
         let lost = lost.iter().filter(|slot| !slot.physical).map(|slot| slot.name.clone());
+        let retained = std::mem::take(&mut self.store.records.status.retain_slots);
         let mut status = StatusRecord {
             slots: whole.collect(),
             lost_slots: lost.collect(),
@@ -132,8 +133,13 @@ impl World {
             seen.filter(|(_, at)| now.since(**at) <= keep).map(|(slot, _)| Cow::Borrowed(slot.as_str()));
         let members = self.store.records.members.keys().map(|member| slot_name(member.as_str()));
         let retain = kept.chain(members).chain([slot_name(name.as_str())]);
-        status.retain_slots = retain.map(Cow::into_owned).collect();
-        let news = self.store.records.status != status;
+        let mut retain: Vec<Cow<str>> = retain.collect();
+        retain.sort_unstable();
+        retain.dedup();
+        let is_same = retained.iter().map(String::as_str).eq(retain.iter().map(AsRef::as_ref));
+        let news = !is_same || self.store.records.status != status;
+        status.retain_slots =
+            if is_same { retained } else { retain.into_iter().map(Cow::into_owned).collect() };
         self.store.records.status = status;
         news
     }

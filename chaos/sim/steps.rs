@@ -11,7 +11,7 @@ use dcs::{Epoch, HistoryRow, Initialize, Lsn, Revision, SystemId, Timeline, Time
 use super::injected::InjectedBug;
 use super::lease_thread::authority;
 use super::network::{Traffic, WriteDelivery};
-use super::{ANSWER_DELAY, IDLE_INTERVAL, NEXT_CYCLE_DELAY, TIMEOUT, World};
+use super::{ANSWER_DELAY, NEXT_CYCLE_DELAY, TIMEOUT, World};
 
 /// Returns the name of a reason, as in the source code.
 pub fn variant(reason: &Reason) -> String {
@@ -39,9 +39,16 @@ impl World {
         self.change_decision(name, &seen, &mut decision);
         let ends = seen.lease.map(|held| held.soft).filter(|soft| seen.now < *soft);
         let wake = self.nodes[name].clock.reaches(ends.map_or(decision.wake, |soft| soft.min(decision.wake)));
+        let is_routine = |step: &Step| only_asks(step) || matches!(step, Step::Slots(_));
+        let before = self.daemon(name).cycle.reason.as_ref().map(std::mem::discriminant);
+        if before != Some(std::mem::discriminant(&decision.because)) || !decision.steps.iter().all(is_routine)
+        {
+            self.note_change();
+        }
+        let interval = self.cycle_interval(name);
         let daemon = self.daemon(name);
         daemon.ended = None;
-        daemon.cycle.wake = wake.min(now + IDLE_INTERVAL).max(now + Duration::from_millis(1));
+        daemon.cycle.wake = wake.min(now + interval).max(now + Duration::from_millis(1));
         daemon.memory = std::mem::take(&mut decision.memory);
         self.mark_cycle(name, &seen, &decision);
         let mut done: Vec<String> = Vec::new();

@@ -249,7 +249,7 @@ impl SimStore {
     /// Ends expired sessions and returns messages about them. A store that is down ends none,
     /// because without a quorum nothing is committed.
     pub fn expire(&mut self, now: Moment) -> Vec<String> {
-        if !self.up {
+        if !self.up || self.leases.expiry.values().all(|at| *at > now) {
             return Vec::new();
         }
         let over: Vec<i64> =

@@ -18,7 +18,8 @@ use super::script_commands::CommandResult;
 use super::server::{SimServer, Wal};
 use super::standby_names::SimStandbyNames;
 
-/// How long some Postgres processes still use the old list.
+/// How long some Postgres processes still use the old list, on the clock of their host. Postgres does not
+/// report this, so the leader must assume a limit (S1).
 const RELOAD_DELAY: Duration = Duration::from_millis(1500);
 
 /// Maximum delay in milliseconds of a write that has had no answer.
@@ -89,7 +90,7 @@ impl World {
     /// Executes a step that changes the sync record or the list.
     pub(super) fn synchronous(&mut self, name: &NodeName, step: &Step) -> Result<(), String> {
         if let Step::SetStandbyNames(text) = step {
-            let now = self.now;
+            let now = self.clock(name);
             let server = &mut self.node(name).server;
             let old = std::mem::replace(&mut server.commits.names, SimStandbyNames::new(text.clone()));
             server.commits.names_by_hand = None;
@@ -209,8 +210,8 @@ impl World {
         if self.nodes.values().all(|node| node.server.commits.waiting.is_empty()) {
             return;
         }
-        let now = self.now;
         for name in self.names().iter() {
+            let now = self.clock(name);
             if self.nodes[name].server.commits.older_names.iter().any(|(until, _)| *until <= now) {
                 self.node(name).server.commits.older_names.retain(|(until, _)| *until > now);
             }

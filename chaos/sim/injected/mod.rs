@@ -296,7 +296,7 @@ pub const PLANTED: [(InjectedBug, &str, &str); 67] = [
         "lacks a commit",
     ),
     (InjectedBug::FormerLeaderHeeded, "scenario synchronous-quorum-key-deleted", "lacks a commit"),
-    (InjectedBug::DetachRequestIgnored, "scenario synchronous-quorum-voter-called", "lacks a commit"),
+    (InjectedBug::DetachRequestIgnored, "scenario synchronous-quorum-voter-called", "it is not so"),
     (
         InjectedBug::WritesOnAlone,
         "set synchronous_mode=on\nwait 10s\nstore down\nwait 25s\nstore up\nwait 600ms\npartition n1\nwait 200ms\nwrite n1 100\nkill n1\nwait 60s",
