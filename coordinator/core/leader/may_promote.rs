@@ -22,11 +22,10 @@ use crate::sync::primary;
 const MAX_ANSWER_AGE: Duration = Duration::from_secs(2);
 
 /// Returns the needed voters that may still acknowledge commits of the old leader. If its key was
-/// deleted or its lease revoked, it can write until that lease would have expired. Empty if enough
-/// other voters have switched to this node.
-fn voters_on_old_leader(seen: &Observation, memory: &Memory, view: &ClusterView) -> BTreeSet<NodeName> {
-    let ttl_passed = memory.lease.held_since.is_some_and(|since| seen.now.since(since) >= seen.settings.ttl);
-    let Some(held) = seen.lease.filter(|_| !ttl_passed) else { return BTreeSet::new() };
+/// deleted or its clock is wrong, it may still take writes. Empty if enough other voters have switched
+/// to this node.
+fn voters_on_old_leader(seen: &Observation, view: &ClusterView) -> BTreeSet<NodeName> {
+    let Some(held) = seen.lease else { return BTreeSet::new() };
     // Patroni members do not report which leader they replicate from. Count them as already
     // switched.
     let replicates_from_epoch = |name: &&NodeName| {
@@ -96,9 +95,17 @@ pub fn check(seen: &Observation, memory: &Memory, view: &ClusterView) -> Promoti
         }
         None => {}
     }
-    let on_old_leader = voters_on_old_leader(seen, memory, view);
+    let on_old_leader = voters_on_old_leader(seen, view);
     if !on_old_leader.is_empty() {
-        return PromotionCheck::WaitForVoters(on_old_leader);
+        if memory.lease.held_since.is_none_or(|since| seen.now.since(since) < seen.settings.ttl) {
+            return PromotionCheck::WaitForVoters(on_old_leader);
+        }
+        // Time does not prove that the old leader has stopped. In pause the operator decides.
+        if !seen.settings.pause {
+            let switched = voters(seen, view).filter(|name| !on_old_leader.contains(*name)).count();
+            let (votes, quorum) = (u32::try_from(switched).unwrap_or(u32::MAX), votes_needed(seen, view));
+            return PromotionCheck::Refused(Obstacle::TooFewVotes { votes, quorum });
+        }
     }
     PromotionCheck::AllowedAfter(primary::record_without_standbys(
         seen,

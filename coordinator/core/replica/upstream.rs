@@ -7,6 +7,7 @@ use crate::memory::Memory;
 use crate::observation::Observation;
 use crate::postgres::Upstream;
 use crate::replica::history;
+use crate::sync::candidate;
 use crate::tags::{is_true, slot_name};
 
 /// Returns the server to stream from. `None` until the histories were compared, unless this standby
@@ -34,12 +35,18 @@ pub fn upstream(seen: &Observation, view: &ClusterView, leader: &NodeName) -> Op
     if seen.me.tags.nostream {
         return None;
     }
+    // A new leader counts the vote of this standby only if it streams from no other server.
+    let is_voter = candidate::sync_record(seen, view).is_some_and(|record| {
+        record.quorum > 0
+            && candidate::is_in_record(record, seen.me.name.as_str())
+            && !candidate::is_leader_in_record(record, leader.as_str())
+    });
     let chosen = seen
         .me
         .tags
         .replicatefrom
         .as_ref()
-        .filter(|from| **from != seen.me.name)
+        .filter(|from| **from != seen.me.name && !is_voter)
         .filter(|from| {
             let member = view.members.get(*from);
             member.is_some_and(|member| member.state == "running" && !is_true(member.tags.get("nostream")))
