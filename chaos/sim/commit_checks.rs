@@ -83,7 +83,7 @@ impl World {
             Some((newest, who)) if *newest > epoch && self.checks.commits.is_its_own(name, who) => {}
             Some((newest, _))
                 if *newest > epoch
-                    && (self.is_old_epoch_allowed() || unwatched || self.has_unnoticed_list(name)) =>
+                    && (self.is_old_epoch_allowed() || unwatched || self.confirms_without_standbys(name)) =>
             {
                 self.checks.commits.late += 1;
             }
@@ -104,6 +104,12 @@ impl World {
         let until = self.now + span;
         self.checks.commits.excused =
             Some(self.checks.commits.excused.map_or(until, |before| before.max(until)));
+    }
+
+    /// Returns the longest time that a lease can last. A stopped daemon does not know of a shorter `ttl`.
+    pub(super) fn longest_lease(&self) -> Duration {
+        let daemons = self.nodes.values().filter_map(|node| node.daemon.as_ref());
+        daemons.map(|daemon| daemon.settings.ttl).fold(self.store.longest(), Duration::max)
     }
 
     /// Handles a new leader after the store lost its data. If no reachable node knows the old

@@ -42,6 +42,7 @@ impl World {
             ["store", "watches-lag", span] => self.watches_lag(duration(span).unwrap_or_default()),
             ["store-clock", thousandths] => self.store.faults.fast = thousandths.parse().unwrap_or(0),
             ["store", "mutes-write"] => self.store.faults.mutes_write = true,
+            ["store", "delays-write", span] => self.store.faults.delays_write = duration(span).ok(),
             ["store", "saved"] => self.store.save(),
             ["store", "restored"] => {
                 let claimed = self.store.records.claimed.1;
@@ -224,7 +225,7 @@ impl World {
             *at = after.reaches(before.shows(*at));
         }
         // A lease from the time of the broken clock may still be valid on this host.
-        self.allow_old_epoch(self.store.longest() + Duration::from_millis(200));
+        self.allow_old_epoch(self.longest_lease() + Duration::from_millis(200));
     }
 
     /// Suspends a host. With `clock_too` its clock stops too, as a hypervisor can do.
@@ -309,11 +310,11 @@ impl World {
             return;
         };
         if self.store.leases.expiry.contains_key(&session) {
+            self.allow_old_epoch(self.longest_lease());
             // Delete them at once, even during an election in the store.
             if let Some(told) = self.store.end(session) {
                 self.say("store", &told);
             }
-            self.allow_old_epoch(self.store.longest());
             self.store.leases.revoked = Some(session);
             self.hit("F77");
             if self.store.faults.back.is_some() || !self.store.up {

@@ -80,12 +80,14 @@ impl World {
     }
 
     /// True if this replaced leader confirms commits by the operator's own list of standbys, and its
-    /// daemon had no time to notice. No program can prevent this (F132).
-    pub(super) fn has_unnoticed_list(&self, name: &NodeName) -> bool {
+    /// daemon had no time to notice (F132). Or if a foreign server acknowledges them under the name of a
+    /// member (F133). No program can prevent this.
+    pub(super) fn confirms_without_standbys(&self, name: &NodeName) -> bool {
         let server = &self.nodes[name].server;
         let is_recent =
             server.commits.names_by_hand.is_some_and(|since| self.now.since(since) <= NOTICE_DELAY);
-        is_recent && self.checks.replaced.may_run(server.writes.epoch, self.now)
+        (is_recent || server.faults.foreign_sender.is_some())
+            && self.checks.replaced.may_run(server.writes.epoch, self.now)
     }
 
     /// An injected fault: a standby replicates from the replaced leader again.

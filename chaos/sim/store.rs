@@ -50,6 +50,8 @@ pub struct StoreFaults {
     pub delayed: Option<(Moment, SyncState, Option<Revision>)>,
     /// True if the next write of the sync record gets no answer.
     pub mutes_write: bool,
+    /// Set if the next write of the sync record gets no answer, and arrives after this time.
+    pub delays_write: Option<Duration>,
 }
 
 /// The records of the cluster.
@@ -227,15 +229,7 @@ impl SimStore {
                 next_id: now.leases.next_id,
             },
             up: now.up,
-            faults: StoreFaults {
-                back: now.faults.back,
-                full: now.faults.full,
-                fast: now.faults.fast,
-                slow: now.faults.slow,
-                watch_delay: now.faults.watch_delay,
-                delayed: now.faults.delayed,
-                mutes_write: now.faults.mutes_write,
-            },
+            faults: now.faults,
             revision: now.revision,
             identities: now.identities,
             saved: None,

@@ -111,6 +111,13 @@ impl World {
             Step::DeleteSync { guard } => *guard,
             _ => Revision::default(),
         };
+        if let Step::WriteSync { sync, guard } = step
+            && let Some(delay) = self.store.faults.delays_write.take()
+        {
+            self.mark_unknown(name, replaces);
+            self.store.faults.delayed = Some((self.now + delay, sync.clone(), *guard));
+            return Err("no answer".to_owned());
+        }
         if asked.is_err() && self.chances.are_there() {
             self.mark_unknown(name, replaces);
             if let Step::WriteSync { sync, guard } = step {
