@@ -143,8 +143,10 @@ fn sufficient_promises(
 pub fn may_continue(seen: &Observation) -> bool {
     let view = seen.view();
     let promised = || sufficient_promises(seen, &possible_records(seen, &view)?, seen.lease?.epoch);
-    seen.settings.failsafe_mode
-        && promised().is_some_and(|(sent, _)| seen.now < sent + max_promise_time(seen))
+    // Members can vote when their promises end. The last third is left for errors of the clocks and for a stop.
+    let is_valid =
+        |(sent, span): (Moment, Duration)| seen.now < sent + max_promise_time(seen).min(span * 2 / 3);
+    seen.settings.failsafe_mode && promised().is_some_and(is_valid)
 }
 
 /// True if this member must be asked now.
