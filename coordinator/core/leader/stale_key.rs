@@ -10,7 +10,7 @@ use dcs::ClusterView;
 
 use crate::decision::Decision;
 use crate::election::candidates::lag_obstacle;
-use crate::memory::Memory;
+use crate::memory::{Memory, StopIntent};
 use crate::observation::Observation;
 use crate::obstacle::Obstacle;
 use crate::postgres::{ControlData, DataDirState};
@@ -107,9 +107,12 @@ pub fn key_obstacle(seen: &Observation, view: &ClusterView, control: &ControlDat
 /// standby that lags too far; a manual failover does.
 pub fn ask_members_first(seen: &Observation, memory: &mut Memory) -> Option<Decision> {
     let since = memory.lease.old_key_adopted_at?;
-    let objection = store_rollback::member_with_later_timeline(seen, memory, &seen.view())
-        .or_else(|| lag_obstacle(seen, &seen.view()));
-    let objection = objection.map(Reason::LeaseWithoutRight);
+    let later = store_rollback::member_with_later_timeline(seen, memory, &seen.view());
+    if let Some(obstacle) = later.clone() {
+        // Remember the answer, because the release can fail and the member may not answer again.
+        memory.intent = Some(StopIntent::GiveUp(Reason::LeaseWithoutRight(obstacle)));
+    }
+    let objection = later.or_else(|| lag_obstacle(seen, &seen.view())).map(Reason::LeaseWithoutRight);
     let mut to_ask = peers::without_recent_answer(seen, &seen.view(), since);
     to_ask.extend(peers::unlisted(seen, memory, &seen.view(), since));
     let silent =
