@@ -203,6 +203,10 @@ fn update_sync(sync: &mut SyncMemory, seen: &Observation) {
         // The WAL of the next server process may end at another position.
         sync.closed_server = None;
     }
+    if restarted || seen.postgres.process != ProcessState::Postmaster {
+        // After a restart, clients can read commits that were still waiting. Standbys must have these too.
+        sync.active_names.iter_mut().for_each(|active| active.barrier = None);
+    }
     if seen.standby().is_some() {
         // After its promotion, some processes may still use a list from before.
         sync.active_names = None;
