@@ -128,6 +128,15 @@ fn advance(
             sync_steps.steps.push(Step::WriteSync { sync, guard: Some(record.revision) });
             return sync_steps;
         }
+        Some(SyncChange::Names(_))
+            if situation.wait != RequiredAcks::NoStandby && may_have_unknown_write(seen, record) =>
+        {
+            // That write relies on the present list. A new revision lets it fail.
+            sync_steps
+                .steps
+                .push(Step::WriteSync { sync: record.value.clone(), guard: Some(record.revision) });
+            return sync_steps;
+        }
         Some(SyncChange::Names(wait)) => standby_names::text(&wait, any),
         // The mode changed: write the same list in the syntax of the new mode.
         None if situation.wait != RequiredAcks::Foreign => standby_names::text(&situation.wait, any),
@@ -166,6 +175,11 @@ pub fn is_view_stale(seen: &Observation, view: &ClusterView) -> bool {
 pub fn is_write_pending(seen: &Observation, view: &ClusterView) -> bool {
     let stored = view.sync.as_ref().map(|sync| sync.revision).unwrap_or_default();
     seen.sync.uncertain && stored == seen.sync.replaces
+}
+
+/// True if an earlier daemon of this node may have sent a write of the sync record that can still arrive.
+fn may_have_unknown_write(seen: &Observation, record: &Versioned<SyncState>) -> bool {
+    seen.sync.written.is_none() && seen.lease.is_some_and(|held| record.revision < held.revision)
 }
 
 /// Returns the sync record if it names this node as leader.
