@@ -225,7 +225,10 @@ impl World {
             *at = after.reaches(before.shows(*at));
         }
         // A lease from the time of the broken clock may still be valid on this host.
-        self.allow_old_epoch(self.longest_lease() + Duration::from_millis(200));
+        let fires =
+            self.nodes[name].fencer.as_ref().and_then(|fencer| fencer.fires).filter(|_| !after.is_broken());
+        let left = fires.map_or(Duration::ZERO, |fires| fires.since(now));
+        self.allow_old_epoch(self.longest_lease().max(left) + Duration::from_millis(200));
     }
 
     /// Suspends a host. With `clock_too` its clock stops too, as a hypervisor can do.
@@ -261,6 +264,8 @@ impl World {
             // No clock of the host shows the suspension (reliability 6.3). It continues for the
             // rest of its lease.
             let left = held.map_or(Duration::ZERO, |held| held.hard.since(self.clock(name)));
+            let fires = self.nodes[name].fencer.as_ref().and_then(|fencer| fencer.fires);
+            let left = left.max(fires.map_or(Duration::ZERO, |fires| fires.since(now)));
             self.allow_old_epoch(self.store.longest().max(left) + Duration::from_millis(200));
             self.hit("F41");
             self.outcome.counted.insert("a halted host");
