@@ -50,6 +50,8 @@ pub struct StoreFaults {
     pub delayed: Option<(Moment, SyncState, Option<Revision>)>,
     /// True if the next write of the sync record gets no answer.
     pub mutes_write: bool,
+    /// Set if the next write of the sync record gets no answer, and arrives after this time.
+    pub delays_write: Option<Duration>,
 }
 
 /// The records of the cluster.
@@ -227,15 +229,7 @@ impl SimStore {
                 next_id: now.leases.next_id,
             },
             up: now.up,
-            faults: StoreFaults {
-                back: now.faults.back,
-                full: now.faults.full,
-                fast: now.faults.fast,
-                slow: now.faults.slow,
-                watch_delay: now.faults.watch_delay,
-                delayed: now.faults.delayed,
-                mutes_write: now.faults.mutes_write,
-            },
+            faults: now.faults,
             revision: now.revision,
             identities: now.identities,
             saved: None,
@@ -249,7 +243,7 @@ impl SimStore {
     /// Ends expired sessions and returns messages about them. A store that is down ends none,
     /// because without a quorum nothing is committed.
     pub fn expire(&mut self, now: Moment) -> Vec<String> {
-        if !self.up {
+        if !self.up || self.leases.expiry.values().all(|at| *at > now) {
             return Vec::new();
         }
         let over: Vec<i64> =
