@@ -53,7 +53,8 @@ pub enum CtlCommand {
     Top {
         #[command(flatten)]
         cluster: ClusterArg,
-        /// For programs: print the view and a form feed each time it changes, and read keys from standard input until it ends
+        /// For programs: print the view and a form feed each time it changes, and read keys from standard
+        /// input until it ends
         #[arg(short, long)]
         batch: bool,
     },

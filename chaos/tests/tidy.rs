@@ -166,6 +166,13 @@ fn comments_are_precise(text: &str) -> Vec<String> {
     found.map(|word| format!("{word} in a comment: name the node, the process or the person")).collect()
 }
 
+/// rustfmt does not wrap comments.
+fn comments_are_wrapped(text: &str) -> Vec<String> {
+    let long =
+        text.lines().filter(|line| line.trim_start().starts_with("//") && line.chars().count() > COLUMNS);
+    long.map(|line| format!("wrap at {COLUMNS} columns: {}", line.trim_start())).collect()
+}
+
 /// The same words must not be a part of the name of a function or a test.
 fn function_names_are_precise(text: &str) -> Vec<String> {
     let names = text.split("fn ").skip(1).filter_map(|rest| rest.split(['(', '<', ' ']).next());
@@ -503,6 +510,12 @@ fn no_file_names_a_path_of_one_machine() {
     for place in PLACES {
         assert_eq!(names_no_place(&format!("see {place}x")).len(), 1, "{place}");
     }
+}
+
+#[test]
+fn each_comment_is_wrapped() {
+    complain(|path, text| if is_rust(path) { comments_are_wrapped(text) } else { vec![] });
+    assert_eq!(comments_are_wrapped(&format!("    // {}", "x".repeat(COLUMNS))).len(), 1);
 }
 
 #[test]

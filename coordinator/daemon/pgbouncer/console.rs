@@ -190,8 +190,8 @@ impl Console {
         Ok(names.filter(|name| mode(name) == "session").map(str::to_owned).collect())
     }
 
-    /// Returns the databases of this cluster to which PgBouncer connects during their pause, because of `min_pool_size`.
-    /// It counts that as a failed login, and disconnects clients after the pause
+    /// Returns the databases of this cluster to which PgBouncer connects during their pause, because of
+    /// `min_pool_size`. It counts that as a failed login, and disconnects clients after the pause
     /// (findings/pgbouncer-login-in-a-pause.sh).
     pub async fn connecting_in_pause(&self, config: &PgBouncerConfig) -> Result<Vec<String>, ConsoleError> {
         if config.databases.is_empty() && self.is_all_paused().await?.is_some() {

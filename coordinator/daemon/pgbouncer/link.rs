@@ -377,7 +377,8 @@ impl PgBouncerLink {
         if databases.is_empty() && ours.clone().any(|(_, place)| place == (own.host.clone(), own.port)) {
             return Ok(None);
         }
-        // The daemons write each line of `address_file`. So any other address is old, also that of a member that has left.
+        // The daemons write each line of `address_file`. So any other address is old, also that of a member
+        // that has left.
         let written = self.member_files.as_ref().and_then(|_| self.members.get(me));
         let wrong =
             ours.find(|(_, place)| written.map_or_else(|| others.contains(place), |own| own != place));
@@ -407,7 +408,8 @@ impl PgBouncerLink {
         self.check_settings(console, refused.into_iter().next()).await
     }
 
-    /// Reports settings with which clients get errors in a switchover. `refused` is a command that PgBouncer has refused.
+    /// Reports settings with which clients get errors in a switchover. `refused` is a command that PgBouncer
+    /// has refused.
     async fn check_settings(
         &mut self,
         console: &Console,
