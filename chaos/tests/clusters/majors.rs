@@ -112,11 +112,11 @@ async fn tour(major: u32) {
 }
 
 /// Waits until every node has a copy of the slot. Replicas restart once for it, and cannot take
-/// over before.
+/// over before. A temporary copy of Postgres 17 does not count, because that restart is still to come.
 async fn slot_everywhere(cluster: &Cluster, major: u32) {
     for node in &cluster.nodes {
         let copied = "select current_setting('server_version_num')::int / 10000 from pg_replication_slots \
-                      where slot_name = 'changes'";
+                      where slot_name = 'changes' and not temporary";
         cluster.wait_answer(node, copied, &major.to_string(), TIMEOUT).await.unwrap();
     }
     cluster.wait_healthy(TIMEOUT).await.unwrap();
