@@ -145,7 +145,9 @@ fn restart(seen: &Observation, memory: Memory, id: u64, timeout: Option<Duration
         _ if standby_cluster::is_standby_leader(seen) && !seen.is_primary() => {
             Some(standby_cluster::wal_source(seen))
         }
-        _ if seen.is_primary() || seen.holds_lease() => None,
+        _ if seen.is_primary() || seen.holds_lease() && seen.may_write() => None,
+        // A standby with the lease stays a standby. Only its promotion checks that it has all commits.
+        _ if seen.holds_lease() => Some(None),
         LeaderKeyState::HeldBy(name) => Some(upstream::upstream(seen, &seen.view(), &name)),
         _ => Some(None),
     };
