@@ -18,6 +18,7 @@ use crate::replica::history::{
 };
 use crate::replica::upstream;
 use crate::step::Step;
+use crate::sync::candidate;
 use crate::task::{RemovalReason, Task};
 use crate::{bootstrap, step_down};
 
@@ -193,6 +194,15 @@ fn can_rewind(seen: &Observation, control: &ControlData) -> bool {
     seen.me.repair.rewind && control.rewindable
 }
 
+/// True if the sync record names this node, and another leader than `leader`. Each leader writes its own
+/// record first. So the key may have been written by hand, and a repair could remove acknowledged commits.
+fn may_have_commits_that_leader_lacks(seen: &Observation, leader: &NodeName) -> bool {
+    candidate::sync_record(seen, &seen.view()).is_some_and(|record| {
+        candidate::is_in_record(record, seen.me.name.as_str())
+            && !candidate::is_leader_in_record(record, leader.as_str())
+    })
+}
+
 /// The local WAL is not part of the leader's history. Rewinds, or clones again if that is allowed.
 fn handle_divergence(
     seen: &Observation,
@@ -202,6 +212,9 @@ fn handle_divergence(
     history: &LeaderHistory,
     fork: Lsn,
 ) -> Decision {
+    if may_have_commits_that_leader_lacks(seen, leader) {
+        return Decision::wait(seen, memory, Reason::LeaderNotReady(leader.clone()));
+    }
     let because = Reason::Diverged { fork, timeline: control.wal_end_timeline() };
     if !history.settled {
         return read_leader_history(seen, memory, leader, Reason::WaitForLeaderCheckpoint(leader.clone()));
