@@ -198,6 +198,12 @@ fn run_as_primary(
         decision.steps.splice(0..0, terminate);
         return decision;
     }
+    if memory.lease.adopted_before_status
+        && let Some(decision) = stale_key::ask_members_as_primary(seen, &memory)
+    {
+        return decision;
+    }
+    memory.lease.adopted_before_status = false;
     if let Some(failover) = &view.failover {
         let decision = switchover::handle_request(seen, &memory, failover);
         if let Some(decision) = decision {

@@ -5,8 +5,8 @@
 use alloc::collections::BTreeSet;
 use core::time::Duration;
 
-use config::NodeName;
-use dcs::ClusterView;
+use config::{NodeName, SynchronousMode};
+use dcs::{ClusterView, Moment};
 
 use crate::decision::Decision;
 use crate::election::candidates::lag_obstacle;
@@ -18,7 +18,7 @@ use crate::reason::Reason;
 use crate::replica::rejoin::ran_as_standby;
 use crate::step::Step;
 use crate::step_down::release;
-use crate::sync::candidate;
+use crate::sync::{candidate, primary};
 use crate::{peers, step_down, store_rollback, system_id};
 
 /// How long silent members are asked again before a recovered key is trusted. After a store
@@ -52,6 +52,12 @@ pub fn adopt(seen: &Observation, mut memory: Memory) -> Decision {
         let because = Reason::LeaseWithoutRight(obstacle);
         return Decision::act(seen, memory, because, [Step::Adopt { revision: leader.revision }]);
     }
+    if seen.lease.is_none() && !seen.settings.pause {
+        if let Some(decision) = ask_members_as_primary(seen, &memory) {
+            return decision;
+        }
+        memory.lease.adopted_before_status = seen.may_write() && seen.postgres.running.is_none();
+    }
     // If this node checkpointed in this epoch before the daemon restarted, do not repeat it.
     let record = view.members.get(&seen.me.name).filter(|_| seen.is_primary());
     let settled = record.is_some_and(|record| record.takes_writes() && !record.checkpoint_pending);
@@ -59,6 +65,26 @@ pub fn adopt(seen: &Observation, mut memory: Memory) -> Decision {
     memory.leader.checkpoint_epoch = checkpointed;
     memory.lease.old_key_adopted_at = Some(seen.now);
     Decision::act(seen, memory, Reason::TakeBackOwnKey, [Step::Adopt { revision: leader.revision }])
+}
+
+/// Asks the members if a running primary with a recovered key lacks its synchronous standbys. Stops it if
+/// one of them knows a later timeline. They may have elected another leader, and the key may come from a
+/// backup of the store. A primary with its standbys does not wait, because `/primary` fails without the lease.
+pub fn ask_members_as_primary(seen: &Observation, memory: &Memory) -> Option<Decision> {
+    let running = seen.postgres.running.as_ref().filter(|_| seen.is_primary())?;
+    if primary::mode(seen) == SynchronousMode::Off || primary::has_its_standbys(seen, running) {
+        return None;
+    }
+    let view = seen.view();
+    let is_later = |obstacle: &Obstacle| matches!(obstacle, Obstacle::LaterTimeline { timeline, .. } if *timeline > running.timeline);
+    if let Some(obstacle) = store_rollback::member_with_later_timeline(seen, memory, &view).filter(is_later) {
+        return Some(step_down::give_up(seen, memory.clone(), Reason::LeaseWithoutRight(obstacle)));
+    }
+    let to_ask = peers::without_recent_answer(seen, &view, Moment::default());
+    (!to_ask.is_empty()).then(|| {
+        Decision::act(seen, memory.clone(), Reason::TakeBackOwnKey, peers::ask(seen, to_ask))
+            .wake_by(seen.now + POLL_INTERVAL)
+    })
 }
 
 /// Releases a key that this node must not use. The node's own session may keep the key alive, so it

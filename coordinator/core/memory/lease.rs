@@ -19,6 +19,10 @@ pub struct LeaseMemory {
     /// When this node took over an old leader key with its own name. Cleared when the other members
     /// have answered, or when this server takes writes.
     pub old_key_adopted_at: Option<Moment>,
+    /// True if this node took over that key before its running primary answered. The other members may
+    /// still have to be asked.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub adopted_before_status: bool,
     /// Failsafe mode: the epoch of the last promises, and when the oldest of them was requested.
     pub promises: Option<(Epoch, Moment)>,
 }

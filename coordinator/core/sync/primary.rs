@@ -390,6 +390,16 @@ pub fn flush_position(seen: &Observation, running: &RunningPostgres, name: &str)
     sender.flushed.filter(|_| sender.streaming)
 }
 
+/// True if as many standbys stream as a commit waits for, and at least one.
+pub fn has_its_standbys(seen: &Observation, running: &RunningPostgres) -> bool {
+    match awaited_standbys(&seen.view(), &running.standby_names) {
+        RequiredAcks::For { names, count } => {
+            names.iter().filter_map(|name| flush_position(seen, running, name)).count() >= count
+        }
+        _ => running.senders.iter().any(|sender| sender.streaming),
+    }
+}
+
 /// Ends WAL senders for servers outside the cluster that use a member's name, because Postgres
 /// would count their acknowledgements. Works without the store. Waits a moment unless the real
 /// member is connected too.
