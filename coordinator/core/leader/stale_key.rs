@@ -137,6 +137,8 @@ pub fn ask_members_first(seen: &Observation, memory: &mut Memory) -> Option<Deci
     if let Some(obstacle) = later.clone() {
         // Remember the answer, because the release can fail and the member may not answer again.
         memory.intent = Some(StopIntent::GiveUp(Reason::LeaseWithoutRight(obstacle)));
+        // Do not restore the sync record from before, because its members may lack the later commits.
+        memory.sync.replaced_record = None;
     }
     let objection = later.or_else(|| lag_obstacle(seen, &seen.view())).map(Reason::LeaseWithoutRight);
     let mut to_ask = peers::without_recent_answer(seen, &seen.view(), since);
