@@ -54,8 +54,15 @@ pub fn acquire_step(seen: &Observation, memory: &Memory) -> Step {
     let used = highest_used(seen, memory, None).max(memory.store.known.timeline);
     // The leader of a standby cluster creates no timeline. It reserves one when it is promoted.
     let creates_timeline = !seen.is_primary() && seen.settings.standby_cluster.is_none();
-    let timeline =
-        if !creates_timeline { used } else { Timeline(skip_timelines(seen, used).0.saturating_add(1)) };
+    let timeline = if creates_timeline {
+        Timeline(skip_timelines(seen, used).0.saturating_add(1))
+    } else if seen.is_primary() && seen.view().claim.timeline > seen.timeline() {
+        // Reserve a number above that of a member that was never promoted. Otherwise a backup of the store
+        // from that member's epoch would not look old.
+        Timeline(used.0.saturating_add(1))
+    } else {
+        used
+    };
     let timeline = timeline.max(first_timeline(seen, memory));
     Step::Acquire(TimelineClaim { after: seen.view().claim.revision, timeline })
 }
