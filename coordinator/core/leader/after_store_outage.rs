@@ -49,7 +49,8 @@ pub fn stop_standby(seen: &Observation, memory: &Memory, epoch: Epoch) -> Option
         let mut memory = memory.clone();
         memory.intent = resume_intent(epoch);
         let mut decision = step_down::stop(seen, memory, Reason::ContinueAsPrimary, StopMode::Fast);
-        decision.steps.splice(0..0, set_standby_names(seen, &view));
+        let first = [primary::cancel_unknown_write(seen, &view), set_standby_names(seen, &view)];
+        decision.steps.splice(0..0, first.into_iter().flatten());
         decision
     })
 }

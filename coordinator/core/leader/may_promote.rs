@@ -85,7 +85,8 @@ pub fn check(seen: &Observation, memory: &Memory, view: &ClusterView) -> Promoti
         return PromotionCheck::Refused(obstacle);
     }
     if is_only_candidate(record, seen.me.name.as_str()) && !primary::is_write_pending(seen, view) {
-        return PromotionCheck::Allowed;
+        return primary::cancel_unknown_write(seen, view)
+            .map_or(PromotionCheck::Allowed, PromotionCheck::AllowedAfter);
     }
     match quorum_obstacle(seen, view) {
         Some(_) if lacks_answers(seen, view, record) => return PromotionCheck::AskMembers,

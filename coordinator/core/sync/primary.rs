@@ -182,6 +182,14 @@ fn may_have_unknown_write(seen: &Observation, record: &Versioned<SyncState>) -> 
     seen.sync.written.is_none() && seen.lease.is_some_and(|held| record.revision < held.revision)
 }
 
+/// Returns a step that writes this node's sync record again, if an earlier write may still arrive. That write
+/// then fails. It relies on a list that a server loses when it runs as a standby.
+pub fn cancel_unknown_write(seen: &Observation, view: &ClusterView) -> Option<Step> {
+    let record = own_record(seen, view).filter(|_| mode(seen) != SynchronousMode::Off)?;
+    (is_write_pending(seen, view) || may_have_unknown_write(seen, record))
+        .then(|| Step::WriteSync { sync: record.value.clone(), guard: Some(record.revision) })
+}
+
 /// Returns the sync record if it names this node as leader.
 pub fn own_record<'a>(seen: &Observation, view: &'a ClusterView) -> Option<&'a Versioned<SyncState>> {
     let me = seen.me.name.as_str();
