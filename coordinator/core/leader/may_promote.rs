@@ -44,8 +44,8 @@ fn voters_on_old_leader(seen: &Observation, view: &ClusterView) -> BTreeSet<Node
 pub enum PromotionCheck {
     /// It can be promoted now.
     Allowed,
-    /// First write this sync record, which allows only this node to lead. It will have commits that
-    /// no other member has.
+    /// First change the sync record with this step, so that it names no other member. This node will have
+    /// commits that no other member has.
     AllowedAfter(Step),
     /// First ask the other members again.
     AskMembers,
@@ -68,7 +68,11 @@ pub fn check(seen: &Observation, memory: &Memory, view: &ClusterView) -> Promoti
         return match primary::mode(seen) {
             // The replaced leader may still wait for standbys, because it does not know the new mode.
             SynchronousMode::Off if has_replaced_live_leader(seen, memory) => PromotionCheck::Wait,
-            SynchronousMode::Off => PromotionCheck::Allowed,
+            // Delete an old record first. It would count again if the mode is switched on.
+            SynchronousMode::Off => match view.sync.as_ref().filter(|sync| !sync.value.standbys.is_empty()) {
+                Some(sync) => PromotionCheck::AllowedAfter(Step::DeleteSync { guard: sync.revision }),
+                None => PromotionCheck::Allowed,
+            },
             _ if primary::is_view_stale(seen, view) || is_view_older_than_lease(view, seen) => {
                 PromotionCheck::Wait
             }
