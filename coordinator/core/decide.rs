@@ -48,7 +48,7 @@ type SpecialCase = fn(&Observation, &Memory) -> Option<Decision>;
 
 /// The special cases. They are checked in this order, and the first that applies decides. If none
 /// does, the leader key decides.
-const SPECIAL_CASES: [SpecialCase; 8] = [
+const SPECIAL_CASES: [SpecialCase; 9] = [
     // A running server that was not started by this cluster serves until it can be taken over.
     takeover::decide,
     // A job runs: a start, a promotion, a copy.
@@ -64,6 +64,8 @@ const SPECIAL_CASES: [SpecialCase; 8] = [
     data_dir_deleted,
     // The new leader asks this standby to leave the old leader.
     detach::handle_request,
+    // An operator has changed the list of standbys, and this primary could be replaced.
+    silent_leader::stop_if_commits_do_not_wait,
 ];
 
 fn choose_rule(observation: &Observation, memory: Memory) -> Decision {

@@ -213,11 +213,13 @@ fn update_sync(sync: &mut SyncMemory, seen: &Observation) {
     }
     let is_unseen = |_: &dcs::SyncState| {
         let view = seen.view();
-        seen.holds_lease() && (primary::is_view_stale(seen, &view) || primary::is_write_pending(seen, &view))
+        seen.lease.is_some()
+            && (primary::is_view_stale(seen, &view) || primary::is_write_pending(seen, &view))
     };
     sync.unseen_record = sync.unseen_record.take().filter(is_unseen);
+    // Check this until the hard deadline, because a primary runs on while it tries to take its key back.
     let is_uncovered = silent_leader::is_switched_on(seen)
-        && seen.holds_lease()
+        && seen.lease.is_some()
         && primary::is_uncovered(seen, sync.unseen_record.as_ref());
     sync.uncovered_since = sync.uncovered_since.or(Some(seen.now)).filter(|_| is_uncovered);
     let is_needed = |before: &ReplacedSyncRecord| !seen.is_primary() && before.may_need_restore(seen);

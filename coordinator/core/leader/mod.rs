@@ -19,7 +19,7 @@ use core::time::Duration;
 use dcs::{Epoch, Moment};
 
 use crate::decision::Decision;
-use crate::election::{candidates, silent_leader};
+use crate::election::candidates;
 use crate::memory::{Memory, StopIntent};
 use crate::observation::Observation;
 use crate::postgres::{DataDirState, ProcessState, RunningPostgres};
@@ -36,9 +36,6 @@ pub fn decide(seen: &Observation, mut memory: Memory) -> Decision {
     let Some(epoch) = seen.lease.map(|held| held.epoch) else {
         return Decision::wait(seen, memory, Reason::LeaseLost);
     };
-    if let Some(decision) = silent_leader::stop_if_commits_do_not_wait(seen, &memory) {
-        return decision;
-    }
     if let Some(StopIntent::HandOver { revision, candidate, since }) = memory.intent.clone() {
         return handover::next_step(seen, memory, revision, candidate.as_deref(), since);
     }
