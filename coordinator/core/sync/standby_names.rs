@@ -46,7 +46,8 @@ pub fn of_record(settings: &ClusterConfig, record: &SyncState) -> Option<String>
     (all != RequiredAcks::NoStandby).then(|| text(&all, settings.synchronous.mode == SynchronousMode::Quorum))
 }
 
-/// Returns the value of the setting (as in Patroni); quorum mode uses `ANY`.
+/// Returns the value of the setting (as in Patroni); quorum mode uses `ANY`. So does a list from quorum
+/// mode that does not wait for all its standbys, because `read` accepts it only in this form.
 #[must_use]
 pub fn text(wait: &RequiredAcks<String>, any: bool) -> String {
     let listed =
@@ -55,7 +56,9 @@ pub fn text(wait: &RequiredAcks<String>, any: bool) -> String {
         RequiredAcks::NoStandby | RequiredAcks::Foreign => String::new(),
         RequiredAcks::Forever if any => format!("ANY 1 ({PLACEHOLDER})"),
         RequiredAcks::Forever => PLACEHOLDER.to_string(),
-        RequiredAcks::For { names, count } if any => format!("ANY {count} ({})", listed(names)),
+        RequiredAcks::For { names, count } if any || *count < names.len() => {
+            format!("ANY {count} ({})", listed(names))
+        }
         RequiredAcks::For { names, count: 1 } if names.len() == 1 => listed(names),
         RequiredAcks::For { names, count } => format!("{count} ({})", listed(names)),
     }
