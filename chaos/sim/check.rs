@@ -12,6 +12,7 @@ use super::steps::only_asks;
 
 /// Maximum number of times that a node may repeat a step within a minute.
 const OFTEN: usize = 50;
+const MINUTE: Duration = Duration::from_secs(60);
 /// How long two servers may take writes while one of them is being stopped.
 const OVERLAP: Duration = Duration::from_secs(1);
 
@@ -106,13 +107,15 @@ impl World {
         if !self.store.faults.watch_delay.is_zero() {
             return;
         }
+        // Count the minute on a fast clock of the host, because all its timers end earlier.
+        let minute = self.nodes[name].clock.true_span(MINUTE).min(MINUTE);
         let Some(daemon) = &mut self.node(name).daemon else { return };
         let taken = daemon
             .cycle
             .step_times
             .entry(format!("{step}{}", if failed { " in vain" } else { "" }))
             .or_default();
-        taken.retain(|at| now.since(*at) < Duration::from_secs(60));
+        taken.retain(|at| now.since(*at) < minute);
         taken.push(now);
         if taken.len() > often {
             taken.clear();
