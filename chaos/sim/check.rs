@@ -194,6 +194,10 @@ impl World {
         if (!follows && !node.server.writable()) || !node.server.answers() {
             return Some(format!("{} leads and takes no writes", leader.name));
         }
+        let job = node.daemon.as_ref().and_then(|daemon| daemon.job.as_ref());
+        if job.is_some_and(|(job, _)| matches!(job.task, Task::Stop(_))) {
+            return Some(format!("{} leads and is stopping Postgres", leader.name));
+        }
         if node.server.commits.closed {
             return Some(format!("{} leads and lets no clients in", leader.name));
         }
