@@ -198,10 +198,12 @@ impl World {
         if settings.pause || (self.checks.commits.promised.is_empty() && !self.checks.commits.losing) {
             return;
         }
-        // A leader key that another process wrote for this node does not count.
+        // A leader key that another process wrote for this node does not count. A suspended host
+        // takes no writes, so it is checked when it resumes.
         let leading = self.nodes.values().find(|node| {
             let epoch = node.daemon.as_ref().and_then(|daemon| daemon.lease.held).map(|held| held.epoch);
             node.server.writable()
+                && node.stopped.host.is_none()
                 && node.daemon.as_ref().is_some_and(|daemon| daemon.leads(node.clock.shows(self.now)))
                 && self.store.records.leader.as_ref().is_some_and(|leader| Some(leader.epoch) == epoch)
         });
