@@ -1,9 +1,11 @@
 //! Records the acknowledged commits and checks two rules. Only one epoch takes writes at a time
 //! (S2), and no promised commit is lost (S1).
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use config::{NodeName, SynchronousMode};
+use coordinator::PeerReply;
 use dcs::{Epoch, Lsn, Moment, Timeline};
 
 use super::World;
@@ -39,6 +41,8 @@ pub struct AcknowledgedCommits {
     pub restored: bool,
     /// A leader that could not know about a later leader.
     unaware_leader: Option<NodeName>,
+    /// The nodes to which a member has reported the timeline that the store forgot.
+    informed: BTreeMap<NodeName, Timeline>,
     /// Number of acknowledged commits.
     pub commits: u64,
     /// Number of commits that an older epoch acknowledged while this was allowed.
@@ -130,6 +134,22 @@ impl World {
         }
         self.forget_missing_commits(name);
         self.checks.commits.unaware_leader = Some(name.clone());
+    }
+
+    /// Handles the answer of a member after the store lost its data. A member that could be reached when
+    /// this node took an old key may be gone when it is asked. This excuses no node that has had an answer.
+    pub(super) fn after_answer(&mut self, name: &NodeName, answer: &PeerReply) {
+        let Some(claimed) = self.checks.commits.forgot else { return };
+        if let PeerReply::Answered(_, answer) = answer {
+            if answer.known >= Some(claimed) {
+                self.checks.commits.informed.insert(name.clone(), claimed);
+            }
+            return;
+        }
+        let is_informed = self.checks.commits.informed.get(name) == Some(&claimed);
+        if !is_informed && self.has_lease(name) && !self.nodes[name].server.writable() {
+            self.after_store_loss(name);
+        }
     }
 
     /// Removes commits that this node lacks from those that must not be lost.

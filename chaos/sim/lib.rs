@@ -389,6 +389,7 @@ impl World {
             let theirs = other.clock.shows(now);
             let answer =
                 if heard { PeerReply::Answered(local, other.answer(theirs)) } else { PeerReply::Nothing };
+            self.after_answer(name, &answer);
             let daemon = self.daemon(name);
             let asked = daemon.members.peers.get(&who).map_or(local, |peer| peer.asked);
             Arc::make_mut(&mut daemon.members.peers).insert(who, Peer { asked, answer });
