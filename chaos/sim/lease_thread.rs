@@ -249,7 +249,12 @@ impl World {
         if end > local {
             return false;
         }
+        let missed = daemon.lease.held.is_some_and(|held| daemon.lease.given_up != Some(held.epoch));
         (daemon.lease.held, daemon.lease.unleased_since) = (None, None);
+        // Let the session expire, like the daemon. A suspended host passes both deadlines at once.
+        if missed && self.planted != Some(InjectedBug::RenewsForEver) {
+            self.forget_session(name, local);
+        }
         if !paused && !spared {
             self.kill_instance(name, "the daemon");
         }
