@@ -1,9 +1,11 @@
 //! Records the acknowledged commits and checks two rules. Only one epoch takes writes at a time
 //! (S2), and no promised commit is lost (S1).
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use config::{NodeName, SynchronousMode};
+use coordinator::PeerReply;
 use dcs::{Epoch, Lsn, Moment, Timeline};
 
 use super::World;
@@ -39,6 +41,8 @@ pub struct AcknowledgedCommits {
     pub restored: bool,
     /// A leader that could not know about a later leader.
     unaware_leader: Option<NodeName>,
+    /// The nodes to which a member has reported the timeline that the store forgot.
+    informed: BTreeMap<NodeName, Timeline>,
     /// Number of acknowledged commits.
     pub commits: u64,
     /// Number of commits that an older epoch acknowledged while this was allowed.
@@ -132,6 +136,22 @@ impl World {
         self.checks.commits.unaware_leader = Some(name.clone());
     }
 
+    /// Handles the answer of a member after the store lost its data. A member that could be reached when
+    /// this node took an old key may be gone when it is asked. This excuses no node that has had an answer.
+    pub(super) fn after_answer(&mut self, name: &NodeName, answer: &PeerReply) {
+        let Some(claimed) = self.checks.commits.forgot else { return };
+        if let PeerReply::Answered(_, answer) = answer {
+            if answer.known >= Some(claimed) {
+                self.checks.commits.informed.insert(name.clone(), claimed);
+            }
+            return;
+        }
+        let is_informed = self.checks.commits.informed.get(name) == Some(&claimed);
+        if !is_informed && self.has_lease(name) && !self.nodes[name].server.writable() {
+            self.after_store_loss(name);
+        }
+    }
+
     /// Removes commits that this node lacks from those that must not be lost.
     fn forget_missing_commits(&mut self, name: &NodeName) {
         if let Some(dir) = &self.nodes[name].server.dir {
@@ -198,10 +218,12 @@ impl World {
         if settings.pause || (self.checks.commits.promised.is_empty() && !self.checks.commits.losing) {
             return;
         }
-        // A leader key that another process wrote for this node does not count.
+        // A leader key that another process wrote for this node does not count. A suspended host
+        // takes no writes, so it is checked when it resumes.
         let leading = self.nodes.values().find(|node| {
             let epoch = node.daemon.as_ref().and_then(|daemon| daemon.lease.held).map(|held| held.epoch);
             node.server.writable()
+                && node.stopped.host.is_none()
                 && node.daemon.as_ref().is_some_and(|daemon| daemon.leads(node.clock.shows(self.now)))
                 && self.store.records.leader.as_ref().is_some_and(|leader| Some(leader.epoch) == epoch)
         });
