@@ -37,6 +37,12 @@ const IDLE_DELAY: Duration = Duration::from_secs(5);
 const IDLE_DURATION: Duration = Duration::from_secs(30);
 /// Number of applications of each kind behind PgBouncer: 20 in all.
 const EACH: usize = 4;
+/// The role of these applications.
+const APPLICATION_ROLE: &str = "app";
+/// Its SCRAM secret, with one iteration and not 4096. Only the client computes the iterations, about 10 ms for each
+/// login. All clients here share one thread, so their waits would mostly be waits for the logins of the others.
+const APPLICATION_SECRET: &str = "SCRAM-SHA-256$1:c2FsdC1vZi10aGUtdGVzdA==$\
+    UDAyqF9KnIFArVr/CE/LuV1utNd8vX6W95nl9OMfPn4=:+66/qdNeefH4FoBKJowDaC1gfQNM8IxXKoRT4gJMWYg=";
 /// Number of the client that connects through HAProxy, as most applications do.
 const ROUTED: u16 = 0;
 /// Number of the client that connects to the first server that accepts writes.
@@ -90,6 +96,8 @@ pub async fn play(
 /// Starts a PgBouncer in front of the cluster. The daemons of matriarch lead it to the primary. With
 /// Patroni it connects to HAProxy, as is usual.
 async fn pgbouncer(program: HaProgram, cluster: &Cluster) -> anyhow::Result<PgBouncer> {
+    let create = format!("create role {APPLICATION_ROLE} superuser login password '{APPLICATION_SECRET}'");
+    cluster.wait_healthy(TIMEOUT).await?.sql(&create).await?;
     if program == HaProgram::Patroni {
         let proxy = cluster.haproxy.as_ref().context("the cluster has no HAProxy")?.write;
         let file = cluster.dir().join("databases.ini");
@@ -171,7 +179,7 @@ async fn inject(
     let history_writer = HistoryWriter::new(Moment::now());
     let routed = cluster.haproxy.as_ref().map(|proxy| proxy.write);
     let running_clients = RunningClients::inserting(routed, &cluster.servers(), &history_writer);
-    let applications = Applications::start(leader, &[bouncer.address], EACH).await?;
+    let applications = Applications::start_as(APPLICATION_ROLE, leader, &[bouncer.address], EACH).await?;
     acknowledged(&running_clients, &history_writer).await?;
     tokio::time::sleep(PAUSE).await;
     let (from, began) = (history_writer.now(), Moment::now());

@@ -74,10 +74,11 @@ pub async fn keeps_prepared_statements() -> anyhow::Result<bool> {
     Ok((version.0?, version.1?) >= (1, 21))
 }
 
-/// The SCRAM secret of the role `postgres`, if the cluster has a leader. With a plain password,
-/// PgBouncer computes the secret again for each login, and serves no other client meanwhile.
-async fn scram_secret(cluster: &Cluster) -> Option<String> {
-    let sql = "select rolpassword from pg_authid where rolname = 'postgres' and rolpassword like 'SCRAM%'";
+/// The lines of `auth_file` for the superusers, if the cluster has a leader. They have SCRAM secrets: with a plain
+/// password, PgBouncer computes the secret again for each login, and serves no other client meanwhile.
+async fn scram_secrets(cluster: &Cluster) -> Option<String> {
+    let sql = r#"select string_agg(format('"%s" "%s"', rolname, rolpassword), chr(10)) from pg_authid
+        where rolsuper and rolpassword like 'SCRAM%' having count(*) > 0"#;
     cluster.leader().await?.cell(sql).await.ok()
 }
 
@@ -97,8 +98,9 @@ impl PgBouncer {
         let (dir, user) = (directory(cluster), RunAs::choose()?);
         std::fs::create_dir_all(&dir)?;
         let (console, password) = CONSOLE_LOGIN;
-        let secret = scram_secret(cluster).await.unwrap_or_else(|| SUPERUSER_PASSWORD.to_owned());
-        let users = format!("\"{console}\" \"{password}\"\n\"postgres\" \"{secret}\"\n");
+        let plain = || format!("\"postgres\" \"{SUPERUSER_PASSWORD}\"");
+        let secrets = scram_secrets(cluster).await.unwrap_or_else(plain);
+        let users = format!("\"{console}\" \"{password}\"\n{secrets}\n");
         std::fs::write(dir.join("users"), users)?;
         let address = match cluster.net().kind() {
             HostKind::Plain => SocketAddr::from((cluster.net().address(20 + number), POSTGRES)),

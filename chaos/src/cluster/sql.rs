@@ -27,8 +27,16 @@ impl SqlSession {
     /// # Errors
     /// If the server refuses or does not answer within `limit`.
     pub async fn open(server: SocketAddr, limit: Duration) -> anyhow::Result<Self> {
+        Self::open_as("postgres", server, limit).await
+    }
+
+    /// Connects as `user`, who has the password of the superuser.
+    ///
+    /// # Errors
+    /// If the server refuses or does not answer within `limit`.
+    pub async fn open_as(user: &str, server: SocketAddr, limit: Duration) -> anyhow::Result<Self> {
         let mut config = tokio_postgres::Config::new();
-        config.host(server.ip().to_string()).port(server.port()).user("postgres").dbname("postgres");
+        config.host(server.ip().to_string()).port(server.port()).user(user).dbname("postgres");
         config.password(SUPERUSER_PASSWORD).application_name("matriarch-chaos").tcp_user_timeout(limit);
         let connected = tokio::time::timeout(limit, config.connect(NoTls)).await;
         let connected = connected.with_context(|| format!("{server} did not answer within {limit:?}"))?;

@@ -50,6 +50,8 @@ impl ApplicationKind {
 struct ApplicationLog {
     /// True if the applications use prepared statements.
     prepares: bool,
+    /// The role with which they log in.
+    user: &'static str,
     next: AtomicI64,
     acked: Mutex<BTreeSet<i64>>,
     count: AtomicU64,
@@ -93,9 +95,22 @@ impl Applications {
     /// # Errors
     /// If the leader refuses the table, or nothing is written within a minute.
     pub async fn start(leader: &ClusterNode, servers: &[SocketAddr], each: usize) -> anyhow::Result<Self> {
+        Self::start_as("postgres", leader, servers, each).await
+    }
+
+    /// Like [`Self::start`], with another role.
+    ///
+    /// # Errors
+    /// As for [`Self::start`].
+    pub async fn start_as(
+        user: &'static str,
+        leader: &ClusterNode,
+        servers: &[SocketAddr],
+        each: usize,
+    ) -> anyhow::Result<Self> {
         leader.sql("drop table if exists orders; create table orders (id bigint primary key)").await?;
         let prepares = pgbouncer::keeps_prepared_statements().await?;
-        let log = Arc::new(ApplicationLog { prepares, ..ApplicationLog::default() });
+        let log = Arc::new(ApplicationLog { prepares, user, ..ApplicationLog::default() });
         let mut applications = Self { log, running: JoinSet::new(), stop: watch::channel(false).0 };
         for server in servers {
             for kind in std::iter::repeat_n(ApplicationKind::ALL, each).flatten() {
@@ -169,7 +184,7 @@ async fn work(
 ) -> anyhow::Result<Vec<i64>> {
     let (open, mut prepared) = match session.take() {
         Some(open) => open,
-        None => (log.timed(SqlSession::open(server, STATEMENT_TIMEOUT)).await?, None),
+        None => (log.timed(SqlSession::open_as(log.user, server, STATEMENT_TIMEOUT)).await?, None),
     };
     let id = log.next.fetch_add(2, Ordering::SeqCst);
     let insert = |id: i64| format!("insert into orders values ({id})");
