@@ -47,6 +47,8 @@ const FOLDERS: [&str; 11] = [
 /// Maximum number of lines of a file before its tests. Divide a file by subject before it reaches
 /// this.
 const FILE_LINES: usize = 600;
+/// A file with this many lines before its tests gets a warning.
+const FILE_LINES_WARNING: usize = 400;
 const FUNCTION_LINES: usize = 100;
 const STRUCT_FIELDS: usize = 15;
 /// Maximum width of a line of text in the book.
@@ -432,6 +434,21 @@ fn files_and_functions_are_short() {
     );
     assert_eq!(functions_are_short(&long).len(), 1);
     assert!(functions_are_short("fn a() {\n    b();\n}\n").is_empty());
+}
+
+/// Only prints a warning. It writes to the stream itself, because the test runner hides what `eprintln!` prints.
+#[test]
+fn long_files_get_a_warning() {
+    let is_long = |text: &str| before_tests(text).lines().count() >= FILE_LINES_WARNING;
+    assert!(is_long(&"x\n".repeat(FILE_LINES_WARNING)) && !is_long("x\n"));
+    let mut files = files();
+    files.retain(|path, text| is_rust(path) && !is_test(path) && is_long(text));
+    if !files.is_empty() {
+        let names = files.into_keys().collect::<Vec<_>>().join(" ");
+        let warning =
+            format!("warning: {FILE_LINES_WARNING} lines or more, divide by subject if possible: {names}\n");
+        std::io::Write::write_all(&mut std::io::stderr(), warning.as_bytes()).unwrap();
+    }
 }
 
 #[test]

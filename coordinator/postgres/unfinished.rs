@@ -28,7 +28,7 @@ pub struct UnfinishedMark {
     pub what: String,
     /// For a rewind: the WAL position of the server before it, in bytes. The server neither votes
     /// nor leads until it has passed this position (F19).
-    #[serde(rename = "floor", default)]
+    #[serde(alias = "floor", default)]
     pub minimum_lsn: Option<u64>,
     /// For a rewind: `pg_rewind` has finished and the WAL must be replayed. For a bootstrap: the
     /// backup is restored and must recover.

@@ -45,7 +45,7 @@ pub enum RecordKey {
     /// `matriarch/audit/<name>`: number and hash of the last line in a node's audit log (only
     /// matriarch).
     Audit(NodeName),
-    /// `matriarch/turn`: the lock for actions on a data directory, with its own lease (only
+    /// `matriarch/cluster_lock`: the lock for actions on a data directory, with its own lease (only
     /// matriarch).
     ClusterLock,
     /// `matriarch/unprotected`: set while two operators have disabled the protection (only
@@ -113,7 +113,7 @@ impl ClusterKeys {
             RecordKey::BackupResults => format!("{base}/matriarch/backup_results"),
             RecordKey::Restores => format!("{base}/matriarch/restores"),
             RecordKey::Audit(name) => format!("{base}/matriarch/audit/{name}"),
-            RecordKey::ClusterLock => format!("{base}/matriarch/turn"),
+            RecordKey::ClusterLock => format!("{base}/matriarch/cluster_lock"),
         }
     }
 
@@ -135,7 +135,7 @@ impl ClusterKeys {
             "matriarch/epoch" => RecordKey::Epoch,
             "matriarch/claim" => RecordKey::Claim,
             "matriarch/voters" => RecordKey::Voters,
-            "matriarch/turn" => RecordKey::ClusterLock,
+            "matriarch/cluster_lock" => RecordKey::ClusterLock,
             "matriarch/unprotected" => RecordKey::Unprotected,
             "matriarch/secret" => RecordKey::Secret,
             "matriarch/repositories" => RecordKey::Repositories,

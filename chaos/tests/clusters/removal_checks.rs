@@ -105,7 +105,7 @@ async fn no_directory_moves_if_one_check_fails() {
 async fn waits_for_the_cluster_lock(cluster: &Cluster) -> anyhow::Result<()> {
     let (leader, replicas) = cluster.roles().await?;
     let (one, other) = (replicas[0], replicas[1]);
-    let key = cluster.key("matriarch/turn");
+    let key = cluster.key("matriarch/cluster_lock");
     cluster.store.put(&key, "n9: a rewind of n9").await?;
     let old = inodes(one)?;
     one.reinitialize(&json!({})).await?;

@@ -287,7 +287,7 @@ async fn a_copy_that_is_made_after_the_move_must_catch_up_too() {
     cluster.wait_log(replica, "the data directory was moved aside", TIMEOUT).await.unwrap();
     cluster.explain(cluster.wait_streaming(replica, leader, TIMEOUT).await).unwrap();
     let during_clone: serde_json::Value = serde_json::from_slice(&std::fs::read(copy).unwrap()).unwrap();
-    assert!(during_clone["floor"].as_u64() > Some(0), "{during_clone}");
+    assert!(during_clone["minimum_lsn"].as_u64() > Some(0), "{during_clone}");
     cluster
         .explain(until(TIMEOUT, "the end of the mark", async || Ok((!mark.exists()).then_some(()))).await)
         .unwrap();

@@ -35,7 +35,7 @@ pub(super) struct ReplacementDir {
     pub(super) system: u64,
     pub(super) inode: u64,
     /// WAL position that the new server must pass before it votes or counts as a copy.
-    #[serde(rename = "floor")]
+    #[serde(alias = "floor")]
     pub(super) minimum_lsn: Option<u64>,
     /// True if the copy is complete and the exchange was allowed. After a crash, an exchange that
     /// has begun is completed.
@@ -86,7 +86,7 @@ pub fn prepare(
         make_private(directory)?;
     }
     let (system, inode) = persistent_identity(&path).map_err(files("examining", &path))?;
-    let renewal =
+    let new_copy =
         ReplacementDir { incoming: path.clone(), system, inode, minimum_lsn: None, exchanging: false };
     let ticket = Ticket {
         at: now.to_string(),
@@ -94,7 +94,7 @@ pub fn prepare(
         evidence: String::new(),
         system_id: None,
         moves: vec![plan_move(&paths.data_dir, &entry.join("data"))?],
-        renewal: Some(renewal),
+        new_copy: Some(new_copy),
         ..Ticket::default()
     };
     write_ticket(&entry, &ticket)?;
@@ -121,7 +121,7 @@ pub fn exchange(
     minimum_lsn: Option<Lsn>,
 ) -> Result<PathBuf, DataDirError> {
     let PendingCopy { entry, mut ticket, path } = new_copy;
-    let expected = ticket.renewal.as_ref().map(|renewal| (renewal.system, renewal.inode));
+    let expected = ticket.new_copy.as_ref().map(|new_copy| (new_copy.system, new_copy.inode));
     if complete.directory() != path
         || persistent_identity(&path).ok() != expected
         || removal_permit.evidence.copy.is_none()
@@ -136,9 +136,9 @@ pub fn exchange(
     // Record the directory that was checked now. Another one may have stood there when the copy
     // began.
     ticket.moves = vec![plan_move(&removal_permit.paths.data_dir, &entry.join("data"))?];
-    if let Some(renewal) = &mut ticket.renewal {
-        renewal.minimum_lsn = minimum_lsn.map(|minimum_lsn| minimum_lsn.0);
-        renewal.exchanging = true;
+    if let Some(new_copy) = &mut ticket.new_copy {
+        new_copy.minimum_lsn = minimum_lsn.map(|minimum_lsn| minimum_lsn.0);
+        new_copy.exchanging = true;
     }
     write_ticket(&entry, &ticket)?;
     reached("journal");
@@ -150,12 +150,12 @@ pub fn exchange(
 /// After a crash, completes an exchange that has begun; otherwise removes the copy. Returns true if
 /// the copy is in place.
 pub(super) fn resume(entry: &Path, ticket: &mut Ticket, paths: &Paths) -> Result<bool, DataDirError> {
-    let (Some(renewal), Some(old)) = (incoming(ticket), ticket.moves.first().cloned()) else {
+    let (Some(new_copy), Some(old)) = (incoming(ticket), ticket.moves.first().cloned()) else {
         return Ok(false);
     };
     let current = persistent_identity(&old.from).ok();
     let moved = current.is_none() && persistent_identity(&old.to).ok() == Some(id(&old));
-    if renewal.exchanging && (current == Some((renewal.system, renewal.inode)) || moved) {
+    if new_copy.exchanging && (current == Some((new_copy.system, new_copy.inode)) || moved) {
         perform(entry, ticket, paths)?;
         return Ok(true);
     }
@@ -163,14 +163,14 @@ pub(super) fn resume(entry: &Path, ticket: &mut Ticket, paths: &Paths) -> Result
     // quarantine.
     match ticket.restoration {
         Some(_) => remove_empty_entry(entry)?,
-        None => discard(entry, &renewal)?,
+        None => discard(entry, &new_copy)?,
     }
     Ok(false)
 }
 
 /// Returns the directory that replaces the old one: a new copy or a quarantine entry.
 fn incoming(ticket: &Ticket) -> Option<ReplacementDir> {
-    ticket.renewal.as_ref().or(ticket.restoration.as_ref()).cloned()
+    ticket.new_copy.as_ref().or(ticket.restoration.as_ref()).cloned()
 }
 
 fn id(step: &PlannedMove) -> (u64, u64) {
@@ -221,10 +221,10 @@ pub fn mark_as_replaced(paths: &Paths, minimum_lsn: Option<u64>, restored: bool)
 
 /// Removes our unfinished copy and its ticket. Renames the copy first and then checks the inode, so
 /// that another directory with the same name is not removed.
-fn discard(entry: &Path, renewal: &ReplacementDir) -> Result<(), DataDirError> {
-    let path = &renewal.incoming;
+fn discard(entry: &Path, new_copy: &ReplacementDir) -> Result<(), DataDirError> {
+    let path = &new_copy.incoming;
     let to_delete = path.with_extension("unfinished");
-    let ours = |at: &Path| persistent_identity(at).ok() == Some((renewal.system, renewal.inode));
+    let ours = |at: &Path| persistent_identity(at).ok() == Some((new_copy.system, new_copy.inode));
     if persistent_identity(path).is_ok() {
         if !ours(path) {
             return Err(DataDirError::NotOurs { path: path.clone() });
@@ -267,8 +267,8 @@ mod tests {
     }
 
     fn plan(beside: &mut PendingCopy) {
-        let renewal = beside.ticket.renewal.as_mut().unwrap();
-        (renewal.exchanging, renewal.minimum_lsn) = (true, Some(77));
+        let new_copy = beside.ticket.new_copy.as_mut().unwrap();
+        (new_copy.exchanging, new_copy.minimum_lsn) = (true, Some(77));
         write_ticket(&beside.entry, &beside.ticket).unwrap();
     }
 

@@ -68,6 +68,16 @@ pub fn sizes(
     Ok(sizes)
 }
 
+/// Renames the keys of a ticket that an earlier build has written, as the aliases of `Ticket` do.
+fn with_present_keys(mut ticket: Map<String, Value>) -> Map<String, Value> {
+    for (former, present) in [("doomed", "to_delete"), ("renewal", "new_copy")] {
+        if let Some(value) = ticket.remove(former) {
+            ticket.insert(present.to_owned(), value);
+        }
+    }
+    ticket
+}
+
 fn read_entry(path: &Path, name: &str) -> QuarantineEntry {
     let is_folder = |path: &Path| fs::symlink_metadata(path).is_ok_and(|found| found.is_dir());
     let has_data = is_folder(&path.join("data"));
@@ -97,25 +107,25 @@ fn read_entry(path: &Path, name: &str) -> QuarantineEntry {
         }
         Err(error) => Err(error.to_string()),
     };
-    match ticket {
+    match ticket.map(with_present_keys) {
         Err(error) => {
             let problem = format!("its ticket cannot be read ({error}): its content stays; look at it");
             found("damaged", Some(&problem), Map::new())
         }
         // Nothing was moved yet: the entry is being created. If that is interrupted, it is deleted.
         Ok(ticket)
-            if ticket.contains_key("doomed")
+            if ticket.contains_key("to_delete")
                 && ticket.get("moves").and_then(Value::as_array).is_some_and(Vec::is_empty) =>
         {
             found("copying", None, ticket)
         }
-        Ok(ticket) if ticket.contains_key("doomed") => {
+        Ok(ticket) if ticket.contains_key("to_delete") => {
             let problem =
                 "it is being deleted and is incomplete; an interrupted deletion continues within minutes";
             found("purging", Some(problem), ticket)
         }
         Ok(ticket) if ticket.get("done").and_then(Value::as_bool) != Some(true) => {
-            if ticket.contains_key("renewal") && !has_data {
+            if ticket.contains_key("new_copy") && !has_data {
                 return found("copying", None, ticket);
             }
             let problem = "its move was begun and not ended: the daemon ends it when it starts";
@@ -249,7 +259,9 @@ mod tests {
         put("5-strange/letter", b"");
         put("6-file", b"");
         put("7-gone/ticket.json", done);
-        put("9-copy/ticket.json", br#"{"done": false, "renewal": {}}"#);
+        put("9-copy/ticket.json", br#"{"done": false, "new_copy": {}}"#);
+        put("9-former-copy/ticket.json", br#"{"done": false, "renewal": {}}"#);
+        put("9-former-purge/ticket.json", br#"{"done": true, "doomed": [{}]}"#);
         std::os::unix::fs::symlink("/", quarantine.join("8-link")).unwrap();
         let found = list(quarantine).unwrap();
         let kinds: Vec<_> = found.iter().map(|found| (found.kind, found.problem.is_some())).collect();
@@ -263,6 +275,8 @@ mod tests {
             ("damaged", true),
             ("unknown", true),
             ("copying", false),
+            ("copying", false),
+            ("purging", true),
         ];
         assert_eq!(kinds, expected);
         assert_eq!(found[0].row()["why"], "Diverged");

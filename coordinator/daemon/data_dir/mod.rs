@@ -308,7 +308,7 @@ pub(crate) mod tests {
             refused(&paths, RemovalRequest { identity_when_decided: Some((1, 1)), ..request(&paths) }),
             RemovalRefusal::Exchanged
         );
-        fs::write(paths.data_dir.join("photos"), "dear").unwrap();
+        fs::write(paths.data_dir.join("photos"), "valuable").unwrap();
         assert_eq!(refused(&paths, request(&paths)), RemovalRefusal::UnknownFiles("photos".into()));
         fs::remove_file(paths.data_dir.join("photos")).unwrap();
         let control = fs::read(paths.data_dir.join("global/pg_control")).unwrap();
@@ -491,7 +491,7 @@ pub(crate) mod tests {
         discard_leftovers(&paths).unwrap();
 
         fs::create_dir(paths.beside(".incoming")).unwrap();
-        fs::write(paths.beside(".incoming").join("photos"), "dear").unwrap();
+        fs::write(paths.beside(".incoming").join("photos"), "valuable").unwrap();
         assert!(matches!(create_empty(&paths).unwrap_err(), DataDirError::NotOurs { .. }));
         assert!(paths.beside(".incoming").join("photos").exists());
 

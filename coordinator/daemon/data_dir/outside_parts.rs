@@ -218,7 +218,7 @@ mod tests {
         let (paths, space) = (Paths::new(dir.path().join("pg")), dir.path().join("space"));
         create_empty(&paths).unwrap().reserve(std::slice::from_ref(&space)).unwrap();
         fs::create_dir_all(space.join("PG_15_202209061/5")).unwrap();
-        fs::write(space.join("letter"), "dear").unwrap();
+        fs::write(space.join("letter"), "valuable").unwrap();
         crate::data_dir::discard_leftovers(&paths).unwrap();
         let left: Vec<_> = fs::read_dir(&space).unwrap().map(|entry| entry.unwrap().file_name()).collect();
         assert_eq!(left, ["letter"]);

@@ -333,7 +333,7 @@ mod tests {
         let entry = retire(to_retire(&paths, stopped(&paths), retirement(&paths)).unwrap()).unwrap();
         // The new server has its tablespace at the old path.
         fs::create_dir(&space).unwrap();
-        fs::write(space.join("dear"), "in use").unwrap();
+        fs::write(space.join("valuable"), "in use").unwrap();
         (dir, paths, entry.entry().to_owned())
     }
 
@@ -381,7 +381,7 @@ mod tests {
         let freed = delete(removal_permit(&paths, request(&paths, &entry)).unwrap()).unwrap();
         assert!(freed > 50_000, "{freed}");
         assert!(!entry.exists() && moved_space(dir.path()) == 0 && kind(&paths).is_empty());
-        assert_eq!(fs::read(dir.path().join("space/dear")).unwrap(), b"in use", "links are not followed");
+        assert_eq!(fs::read(dir.path().join("space/valuable")).unwrap(), b"in use", "links are not followed");
     }
 
     #[test]
@@ -464,7 +464,7 @@ mod tests {
             drop(busy.unwrap());
             assert_eq!(resume(&quarantine).0, std::slice::from_ref(&entry), "step {number}");
             assert!(!entry.exists() && moved_space(dir.path()) == 0, "step {number}");
-            assert!(dir.path().join("space/dear").exists());
+            assert!(dir.path().join("space/valuable").exists());
         }
     }
 

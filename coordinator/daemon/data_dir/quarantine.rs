@@ -55,8 +55,8 @@ pub(super) struct Ticket {
     /// The moves, in this order.
     pub(super) moves: Vec<PlannedMove>,
     /// The new copy that replaces the data directory, if there is one.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) renewal: Option<ReplacementDir>,
+    #[serde(alias = "renewal", default, skip_serializing_if = "Option::is_none")]
+    pub(super) new_copy: Option<ReplacementDir>,
     /// The quarantine entry that replaces the data directory, if there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) restoration: Option<ReplacementDir>,
@@ -68,7 +68,7 @@ pub(super) struct Ticket {
     pub(super) snapshot: Option<DataDirSnapshot>,
     /// The directories that are being deleted. If this is not empty, the entry can no longer be
     /// restored.
-    #[serde(rename = "doomed", default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(alias = "doomed", default, skip_serializing_if = "Vec::is_empty")]
     pub(super) to_delete: Vec<ToDelete>,
     /// True if all moves are done.
     pub(super) done: bool,
@@ -85,9 +85,9 @@ impl Ticket {
         new_ids.extend(persistent_identity(entry).map(|(system, _)| (ticket.home, system)));
         let back = ticket.put_back.iter_mut().flat_map(|back| &mut back.moves);
         let moves = ticket.moves.iter_mut().chain(back).map(|step| &mut step.system);
-        let renewals = ticket.renewal.iter_mut().chain(&mut ticket.restoration).map(|new| &mut new.system);
+        let new_dirs = ticket.new_copy.iter_mut().chain(&mut ticket.restoration).map(|new| &mut new.system);
         let to_delete = ticket.to_delete.iter_mut().map(|place| &mut place.system);
-        for system in moves.chain(renewals).chain(to_delete) {
+        for system in moves.chain(new_dirs).chain(to_delete) {
             *system = new_ids.get(system).copied().unwrap_or(*system);
         }
         Ok(ticket)
@@ -192,7 +192,7 @@ pub fn complete_interrupted(quarantine: &Path, paths: &Paths) -> Result<Vec<Path
             continue;
         }
         // If the first move did not happen, do not start it, because its evidence is outdated.
-        if ticket.renewal.is_some() || ticket.restoration.is_some() {
+        if ticket.new_copy.is_some() || ticket.restoration.is_some() {
             if ours && !ticket.done && exchange::resume(&entry.path(), &mut ticket, paths)? {
                 completed.push(entry.path());
             }

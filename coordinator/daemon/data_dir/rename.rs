@@ -301,23 +301,23 @@ mod remove_tree_tests {
     #[test]
     fn removing_a_tree_does_not_follow_links() {
         let dir = tempfile::tempdir().unwrap();
-        let (to_delete, dear) = (dir.path().join("doomed"), dir.path().join("dear"));
+        let (to_delete, valuable) = (dir.path().join("to_delete"), dir.path().join("valuable"));
         fs::create_dir_all(to_delete.join("a/b")).unwrap();
-        fs::create_dir(&dear).unwrap();
-        fs::write(dear.join("row"), "dear").unwrap();
+        fs::create_dir(&valuable).unwrap();
+        fs::write(valuable.join("row"), "valuable").unwrap();
         fs::write(to_delete.join("a/b/file"), vec![7; 100_000]).unwrap();
-        symlink(&dear, to_delete.join("a/link")).unwrap();
-        symlink(dear.join("row"), to_delete.join("row")).unwrap();
+        symlink(&valuable, to_delete.join("a/link")).unwrap();
+        symlink(valuable.join("row"), to_delete.join("row")).unwrap();
         let id = persistent_identity(&to_delete).unwrap();
         // Another directory, or a link to the right one, is not deleted.
-        remove_tree(&dear, id).unwrap_err();
+        remove_tree(&valuable, id).unwrap_err();
         let link = dir.path().join("link");
         symlink(&to_delete, &link).unwrap();
         remove_tree(&link, id).unwrap_err();
         assert!(is_on_one_device(&to_delete).unwrap());
         assert!(remove_tree(&to_delete, id).unwrap() >= 100_000);
         assert!(!to_delete.exists());
-        assert_eq!(fs::read(dear.join("row")).unwrap(), b"dear");
+        assert_eq!(fs::read(valuable.join("row")).unwrap(), b"valuable");
         assert_eq!(remove_tree(&to_delete, id).unwrap(), 0, "it is gone already");
     }
 

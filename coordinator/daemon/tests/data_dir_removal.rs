@@ -151,7 +151,7 @@ fn on_disk(node: &TestInstance, control: &ControlFile) {
         assert_eq!((refusal.proof_number(), inodes(data) == before), (proof, true), "{what}: {refusal}");
         assert!(!node.paths.beside(".quarantine").exists(), "{what}: something was begun");
     };
-    fs::write(data.join("photos"), "dear").unwrap();
+    fs::write(data.join("photos"), "valuable").unwrap();
     missing("a file of another program", 1, &node.paths);
     fs::remove_file(data.join("photos")).unwrap();
     let set_aside = root.join("set-aside");

@@ -110,9 +110,9 @@ impl KnownCluster {
         }
     }
 
-    /// Checks that the answer comes from our cluster. If `floor` is given, its revision must not be
+    /// Checks that the answer comes from our cluster. If `minimum` is given, its revision must not be
     /// lower.
-    pub fn check(&self, stamp: ResponseStamp, floor: Option<i64>) -> Result<(), StoreError> {
+    pub fn check(&self, stamp: ResponseStamp, minimum: Option<i64>) -> Result<(), StoreError> {
         self.check_revision()?;
         if stamp.cluster != 0 {
             let set = self.cluster.compare_exchange(0, stamp.cluster, Ordering::AcqRel, Ordering::Acquire);
@@ -122,7 +122,7 @@ impl KnownCluster {
                 return Err(StoreError::Replaced { was, now: stamp.cluster });
             }
         }
-        if let Some(seen) = floor {
+        if let Some(seen) = minimum {
             if stamp.revision < seen {
                 return Err(StoreError::Regressed { seen, now: stamp.revision });
             }
@@ -327,7 +327,7 @@ impl EndpointPool {
                     continue;
                 }
             };
-            let floor = self.known.revision.load(Ordering::Acquire);
+            let minimum = self.known.revision.load(Ordering::Acquire);
             let sent = AtomicBool::new(false);
             // Boxed here and below, because etcd-client's futures need tens of kilobytes.
             let attempt = Box::pin(async {
@@ -336,7 +336,7 @@ impl EndpointPool {
                 call(client).await.map_err(|error| outcome(&error))
             });
             let outcome = match tokio::time::timeout(attempt_timeout, attempt).await {
-                Ok(Ok(answer)) => match self.known.check(answer.stamp, Some(floor)) {
+                Ok(Ok(answer)) => match self.known.check(answer.stamp, Some(minimum)) {
                     Ok(()) => {
                         endpoint.silent.store(0, Ordering::Release);
                         Box::pin(self.refresh_members(&endpoint)).await;
