@@ -103,6 +103,50 @@ async fn switchovers_and_restarts_fail_no_statement() {
     assert!(failed.len() <= 2 * ApplicationKind::ALL.len(), "{failed:#?}");
 }
 
+/// A pause would cancel this login, and PgBouncer would disconnect clients after the pause because of that
+/// (findings/pgbouncer-login-in-a-pause.sh). So the old primary must still serve the client that caused the login.
+#[tokio::test]
+async fn the_pause_waits_for_a_login_to_the_server() {
+    let cluster = Cluster::in_slot(Spec::matriarch(2)).await.unwrap();
+    cluster.nodes.iter().try_for_each(ClusterNode::start).unwrap();
+    let leader = cluster.wait_healthy(TIMEOUT).await.unwrap();
+    let hold = leader.dir.join("hold");
+    let wait = format!("sh -c 'touch {0}; while [ -e {0} ]; do sleep 0.02; done'", hold.display());
+    leader.edit(&json!({"postgresql": {"before_stop": wait}})).unwrap();
+    let bouncer = PgBouncer::start(&cluster, 0, None, "").await.unwrap();
+    configure(&cluster, &[section(&cluster, &[bouncer.address])], &[&bouncer]).await;
+    let (client, console) = (SqlSession::open(bouncer.address, STATEMENT).await, bouncer.console().await);
+    let (client, console) = (client.unwrap(), console.unwrap());
+    let server = SqlSession::open(leader.postgres, STATEMENT).await.unwrap();
+    let delay_logins = async |delay: &str| {
+        server.rows(&format!("alter system set pre_auth_delay = '{delay}'"), STATEMENT).await.unwrap();
+        server.rows("select pg_reload_conf()", STATEMENT).await.unwrap();
+        let is_set =
+            async || Ok((server.rows("show pre_auth_delay", STATEMENT).await? == [[delay]]).then_some(()));
+        until(TIMEOUT, "the new pre_auth_delay", is_set).await.unwrap();
+    };
+    let pool_has = async |column: &str, count: &str| {
+        let has =
+            async || Ok((console.column("SHOW POOLS", "postgres", column).await? == count).then_some(()));
+        until(TIMEOUT, column, has).await.unwrap();
+    };
+    let slow_login = async {
+        until(TIMEOUT, "before_stop", async || Ok(hold.exists().then_some(()))).await.unwrap();
+        console.run("RECONNECT postgres").await.unwrap();
+        pool_has("sv_idle", "0").await;
+        delay_logins("1s").await;
+        let go_on = async {
+            pool_has("sv_login", "1").await;
+            delay_logins("0").await;
+            std::fs::remove_file(&hold).unwrap();
+        };
+        tokio::join!(client.rows("select host(inet_server_addr())", STATEMENT), go_on).0.unwrap()
+    };
+    let ((status, text), served_by) = tokio::join!(switch_over(&cluster), slow_login);
+    assert_eq!(status, 200, "{text}");
+    assert_eq!(served_by, [[leader.postgres.ip().to_string()]]);
+}
+
 /// Opens a transaction through PgBouncer, which keeps a switchover waiting.
 async fn hold_open(bouncer: &PgBouncer) -> SqlSession {
     let session = SqlSession::open(bouncer.address, STATEMENT).await.unwrap();

@@ -16,7 +16,9 @@ use super::{LocalServerRole, PgBouncers};
 const LONG_TRANSACTION: Duration = Duration::from_millis(20);
 /// The pause begins at most this much later because of long transactions.
 const LONGEST_DELAY: Duration = Duration::from_secs(1);
-/// How often the server is asked for long transactions.
+/// It begins at most this much later because PgBouncer logs in to the server.
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often the server is asked for long transactions, and PgBouncer for logins.
 const POLL_INTERVAL: Duration = Duration::from_millis(4);
 
 /// The stop was refused, because clients kept transactions open (`on_transaction_timeout`).
@@ -62,6 +64,7 @@ impl PgBouncers {
         if let Some(session) = session.filter(|_| !ready.is_empty()) {
             wait_for_long_transactions(session).await;
         }
+        wait_for_logins(&config, &ready).await;
         self.state.send_modify(|state| state.set_role(LocalServerRole::Stopping));
         let (mut pausing, limit) = (JoinSet::new(), config.transaction_timeout);
         for (address, consoles) in ready {
@@ -104,6 +107,28 @@ async fn wait_for_long_transactions(session: &PostgresSession) {
         if waited >= LONGEST_DELAY || long.end_soon(waited, rows.iter().filter_map(read)) {
             return;
         }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Returns when no PgBouncer logs in to the server, at the latest after [`LOGIN_TIMEOUT`]. A pause cancels a login.
+/// PgBouncer counts it as failed, and disconnects clients after the pause (findings/pgbouncer-login-in-a-pause.sh).
+async fn wait_for_logins(config: &PgBouncerConfig, ready: &[(Address, Vec<(Console, String)>)]) {
+    let deadline = Moment::now() + LOGIN_TIMEOUT;
+    let mut consoles: Vec<_> = ready.iter().filter_map(|(_, consoles)| consoles.first()).collect();
+    while Moment::now() < deadline {
+        let (mut logins, mut answering) = (0, Vec::new());
+        for entry in consoles {
+            // The `PAUSE` reports a console that does not answer.
+            if let Ok(count) = entry.0.sum("SHOW POOLS", &["sv_login"], config).await {
+                logins += count;
+                answering.push(entry);
+            }
+        }
+        if logins == 0 {
+            return;
+        }
+        consoles = answering;
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
