@@ -12,6 +12,7 @@ use super::steps::only_asks;
 
 /// Maximum number of times that a node may repeat a step within a minute.
 const OFTEN: usize = 50;
+/// The time in which the repetitions of a step are counted.
 const MINUTE: Duration = Duration::from_secs(60);
 /// How long two servers may take writes while one of them is being stopped.
 const OVERLAP: Duration = Duration::from_secs(1);

@@ -290,6 +290,8 @@ pub enum Reason {
     ReadLeaderHistory(NodeName),
     /// The leader has not written a checkpoint on its new timeline yet.
     WaitForLeaderCheckpoint(NodeName),
+    /// The sync record names this node and another leader, so a rewind could remove confirmed commits.
+    LeaderMayLackCommits(NodeName),
     /// The history of this node differs from that of the leader.
     Diverged {
         /// The last common position known.

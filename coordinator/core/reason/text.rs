@@ -156,6 +156,7 @@ impl fmt::Display for Reason {
             Self::LeaseLost => f.write_str("demoting: the lease is not mine any more"),
             Self::NeedClone(leader) => write!(f, "no data here: cloning, {leader} leads"),
             Self::ReadLeaderHistory(leader) => write!(f, "comparing histories with the leader ({leader})"),
+            Self::LeaderMayLackCommits(leader) => write!(f, "not rewinding: this node may have confirmed commits that the leader ({leader}) lacks; if the leader key was written by hand, delete it; if the data of {leader} is to stay, clone this node again (matriarchctl reinit)"),
             Self::WaitForLeaderCheckpoint(leader) => write!(f, "waiting for a checkpoint of the leader ({leader}) on its timeline before rewinding"),
             Self::Diverged { fork, timeline } => write!(f, "running pg_rewind: my history left the leader's at {fork} of timeline {timeline}"),
             Self::RestoredCopy(leader) => write!(f, "there is a backup_label, so this is a copy that has not recovered yet: starting it as a standby, following the leader ({leader})"),

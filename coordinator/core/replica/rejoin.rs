@@ -213,7 +213,7 @@ fn handle_divergence(
     fork: Lsn,
 ) -> Decision {
     if may_have_commits_that_leader_lacks(seen, leader) {
-        return Decision::wait(seen, memory, Reason::LeaderNotReady(leader.clone()));
+        return Decision::wait(seen, memory, Reason::LeaderMayLackCommits(leader.clone()));
     }
     let because = Reason::Diverged { fork, timeline: control.wal_end_timeline() };
     if !history.settled {

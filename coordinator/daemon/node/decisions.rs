@@ -283,6 +283,7 @@ fn needs_operator(because: &Reason) -> bool {
             | Reason::RepairControlFile(_)
             | Reason::LoginRefusedOnStandby(_)
             | Reason::NotTakenOver(_)
+            | Reason::LeaderMayLackCommits(_)
             | Reason::CannotRejoin(_)
             | Reason::RejoinFailed(_)
             | Reason::BootstrapFailed(_)
