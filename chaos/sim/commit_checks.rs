@@ -39,6 +39,8 @@ pub struct AcknowledgedCommits {
     pub forgot: Option<Timeline>,
     /// True if the store was restored from a backup.
     pub restored: bool,
+    /// The epoch of a replaced leader whose key came back with a backup, and until when it must notice that.
+    restored_key: Option<(Epoch, Moment)>,
     /// A leader that could not know about a later leader.
     unaware_leader: Option<NodeName>,
     /// The nodes to which a member has reported the timeline that the store forgot.
@@ -68,6 +70,9 @@ impl World {
     pub(super) fn note_acknowledged(&mut self, name: &NodeName, log: &Wal, promises: bool) {
         self.checks.commits.commits += 1;
         keep(&mut self.checks.commits.acknowledged, log);
+        if self.has_restored_key(name) && !self.confirms_without_standbys(name) {
+            self.checks.commits.restored_key = None;
+        }
         // In pause a server runs without a lease. After the pause it may run until the daemon knows
         // that and has stopped it.
         let node = &self.nodes[name];
@@ -136,6 +141,21 @@ impl World {
         self.checks.commits.unaware_leader = Some(name.clone());
     }
 
+    /// Notes if a restore brought back the key of a replaced leader that still has its lease.
+    pub(super) fn note_restored_key(&mut self, last_epoch: Option<Epoch>) {
+        let mut leases = self.nodes.values().filter_map(|node| node.daemon.as_ref()?.lease.held);
+        let key = self.store.records.leader.as_ref().map(|leader| leader.epoch);
+        let key = key.filter(|epoch| Some(*epoch) < last_epoch && leases.any(|held| held.epoch == *epoch));
+        self.checks.commits.restored_key = key.map(|epoch| (epoch, self.now + self.store.longest()));
+    }
+
+    /// True if this replaced leader has its key back from a backup, and has confirmed no commit since. It
+    /// cannot know of the later leader before it has asked the members.
+    pub(super) fn has_restored_key(&self, name: &NodeName) -> bool {
+        let is_own = |epoch| self.nodes[name].server.writes.epoch == Some(epoch);
+        self.checks.commits.restored_key.is_some_and(|(epoch, until)| is_own(epoch) && self.now <= until)
+    }
+
     /// Handles the answer of a member after the store lost its data. A member that could be reached when
     /// this node took an old key may be gone when it is asked. This excuses no node that has had an answer.
     pub(super) fn after_answer(&mut self, name: &NodeName, answer: &PeerReply) {
@@ -146,8 +166,14 @@ impl World {
             }
             return;
         }
-        let is_informed = self.checks.commits.informed.get(name) == Some(&claimed);
-        if !is_informed && self.has_lease(name) && !self.nodes[name].server.writable() {
+        self.after_question(name);
+    }
+
+    /// Excuses a leader with an old key that asks the members now, if it reaches none that knows better.
+    pub(super) fn after_question(&mut self, name: &NodeName) {
+        let is_informed = self.checks.commits.informed.get(name) == self.checks.commits.forgot.as_ref();
+        let confirms_nothing = !self.nodes[name].server.writable() || self.has_restored_key(name);
+        if !is_informed && self.has_lease(name) && confirms_nothing {
             self.after_store_loss(name);
         }
     }
@@ -227,7 +253,7 @@ impl World {
                 && node.daemon.as_ref().is_some_and(|daemon| daemon.leads(node.clock.shows(self.now)))
                 && self.store.records.leader.as_ref().is_some_and(|leader| Some(leader.epoch) == epoch)
         });
-        let Some(node) = leading else { return };
+        let Some(node) = leading.filter(|node| !self.has_restored_key(&node.name)) else { return };
         let Some(wal) = node.server.dir.as_ref().map(|dir| &dir.wal) else { return };
         let (name, asked) = (&node.name, self.store.records.failover.is_some());
         if self.checks.commits.losing {

@@ -46,10 +46,12 @@ impl World {
             ["store", "saved"] => self.store.save(),
             ["store", "restored"] => {
                 let claimed = self.store.records.claimed.1;
+                let last_epoch = self.store.records.epoch;
                 if self.store.restore(self.now + self.store.settings.ttl) {
                     self.hit("F74");
                     self.checks.commits.forgot = self.checks.commits.forgot.max(Some(claimed));
                     self.checks.commits.restored = true;
+                    self.note_restored_key(last_epoch);
                     self.allow_old_epoch(self.store.longest());
                 }
             }

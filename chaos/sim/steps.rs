@@ -378,6 +378,9 @@ impl World {
     }
 
     fn ask(&mut self, name: &NodeName, names: &BTreeSet<NodeName>) {
+        if self.has_restored_key(name) {
+            self.after_question(name);
+        }
         for who in names {
             let linked = self.passes(Traffic::Rest, name, who);
             let silent = self.nodes.get(who).is_some_and(|node| node.stopped.daemon.is_some());

@@ -20,6 +20,9 @@ pub struct SyncMemory {
     /// The last record with standbys that this leader wrote, until its view shows the result of that write.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unseen_record: Option<SyncState>,
+    /// Since when this leader asks the members if it was replaced.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub asking_since: Option<Moment>,
     /// What the standbys must have received before this leader accepts clients.
     pub closed_server: Option<ClosedServer>,
     /// When a restart failed that would have let clients connect again.

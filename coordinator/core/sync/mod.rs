@@ -5,6 +5,7 @@ pub mod client_gate;
 pub(crate) mod detach;
 pub mod leave;
 pub mod primary;
+mod replaced_leader;
 pub mod resolver;
 pub mod standby_names;
 

@@ -15,8 +15,9 @@ use crate::memory::{ActiveNames, Memory};
 use crate::observation::Observation;
 use crate::postgres::{RunningPostgres, WalSender};
 use crate::step::Step;
+use crate::sync::replaced_leader::ReplacementCheck;
 use crate::sync::resolver::{RequiredAcks, SyncChange, SyncSituation, SyncVoters};
-use crate::sync::{resolver, standby_names};
+use crate::sync::{replaced_leader, resolver, standby_names};
 use crate::tags::{forbids_leading, is_true, slot_name};
 
 /// Time until all Postgres processes use a new list (as in Patroni): each reads it between two
@@ -29,6 +30,8 @@ const CONFIRM_INTERVAL: Duration = Duration::from_millis(200);
 /// Pause between checks that the synchronous standbys are still connected, because commits wait for
 /// a lost one.
 const CONNECTION_CHECK_INTERVAL: Duration = Duration::from_millis(400);
+/// Pause before a leader without standbys asks the members again if it was replaced.
+const ASK_AGAIN_INTERVAL: Duration = Duration::from_secs(2);
 /// How long an unknown server that uses a member's name is watched before it counts as foreign.
 /// Postgres does not report its WAL senders and slots at the same moment.
 const FOREIGN_WALSENDER_DELAY: Duration = Duration::from_millis(300);
@@ -77,6 +80,7 @@ fn advance(
     running: &RunningPostgres,
 ) -> SyncSteps {
     let mut sync_steps = SyncSteps::default();
+    let asking_since = memory.sync.asking_since.take();
     if is_view_stale(seen, view) {
         // Wait until the view shows this node's own last write.
         return sync_steps;
@@ -142,7 +146,22 @@ fn advance(
         None if situation.wait != RequiredAcks::Foreign => standby_names::text(&situation.wait, any),
         None => in_force.text.clone(),
     };
-    if wanted != in_force.text || not_loaded {
+    let changes = wanted != in_force.text || not_loaded;
+    if let Some(standbys) =
+        possible_successors(seen, &situation.wait, &in_force).filter(|_| changes || sync_steps.blocked)
+    {
+        // In strict mode the list does not change when all standbys are lost, so repeat the question.
+        let since = asking_since.filter(|since| changes || seen.now.since(*since) < ASK_AGAIN_INTERVAL);
+        let since = *memory.sync.asking_since.insert(since.unwrap_or(seen.now));
+        if let ReplacementCheck::Wait(ask_step, until) =
+            replaced_leader::check(seen, memory, epoch, &standbys, since)
+        {
+            sync_steps.steps.extend(ask_step);
+            sync_steps.wake = Some(until);
+            return sync_steps;
+        }
+    }
+    if changes {
         set_standby_names(seen, memory, &mut sync_steps, wanted);
     } else if !situation.settled {
         sync_steps.wake = Some((in_force.since + RELOAD_TIME).max(seen.now + CONFIRM_INTERVAL));
@@ -150,6 +169,21 @@ fn advance(
         sync_steps.wake = Some(seen.now + CONFIRM_INTERVAL);
     }
     sync_steps
+}
+
+/// Returns the standbys of the list if this leader may have been replaced. A new leader that still has its
+/// first list cannot have been, so a failover does not wait for the members.
+fn possible_successors(
+    seen: &Observation,
+    wait: &RequiredAcks<String>,
+    in_force: &ActiveNames,
+) -> Option<BTreeSet<String>> {
+    match wait {
+        _ if seen.settings.pause || seen.settings.failover.failure_timeout.is_zero() => None,
+        RequiredAcks::For { names, .. } => Some(names.clone()),
+        RequiredAcks::Forever if in_force.asked.is_some() => Some(BTreeSet::new()),
+        _ => None,
+    }
 }
 
 /// Sets the list, unless the same list was set a moment ago.
