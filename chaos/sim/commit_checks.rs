@@ -39,8 +39,8 @@ pub struct AcknowledgedCommits {
     pub forgot: Option<Timeline>,
     /// True if the store was restored from a backup.
     pub restored: bool,
-    /// The epoch of a replaced leader whose key came back with a backup, and until when it must notice that.
-    restored_key: Option<(Epoch, Moment)>,
+    /// The epoch of a replaced leader whose key came back with a backup, until it confirms a commit.
+    restored_key: Option<Epoch>,
     /// A leader that could not know about a later leader.
     unaware_leader: Option<NodeName>,
     /// The nodes to which a member has reported the timeline that the store forgot.
@@ -145,15 +145,17 @@ impl World {
     pub(super) fn note_restored_key(&mut self, last_epoch: Option<Epoch>) {
         let mut leases = self.nodes.values().filter_map(|node| node.daemon.as_ref()?.lease.held);
         let key = self.store.records.leader.as_ref().map(|leader| leader.epoch);
-        let key = key.filter(|epoch| Some(*epoch) < last_epoch && leases.any(|held| held.epoch == *epoch));
-        self.checks.commits.restored_key = key.map(|epoch| (epoch, self.now + self.store.longest()));
+        self.checks.commits.restored_key =
+            key.filter(|epoch| Some(*epoch) < last_epoch && leases.any(|held| held.epoch == *epoch));
     }
 
     /// True if this replaced leader has its key back from a backup, and has confirmed no commit since. It
     /// cannot know of the later leader before it has asked the members.
     pub(super) fn has_restored_key(&self, name: &NodeName) -> bool {
-        let is_own = |epoch| self.nodes[name].server.writes.epoch == Some(epoch);
-        self.checks.commits.restored_key.is_some_and(|(epoch, until)| is_own(epoch) && self.now <= until)
+        self.checks
+            .commits
+            .restored_key
+            .is_some_and(|epoch| self.nodes[name].server.writes.epoch == Some(epoch))
     }
 
     /// Handles the answer of a member after the store lost its data. A member that could be reached when
@@ -276,7 +278,10 @@ impl World {
     /// many may lack one, because a candidate asks the others.
     pub(super) fn candidates_have_every_commit(&mut self) {
         let Some(sync) = self.store.records.sync.as_ref().map(|sync| &sync.value) else { return };
-        let is_off = self.checks.commits.losing || self.store.settings.pause || self.store.sync_is_old;
+        // A record that a replaced leader writes under its restored key is old too.
+        let is_old = self.store.sync_is_old
+            || self.checks.commits.restored_key.is_some_and(|epoch| self.store.records.epoch == Some(epoch));
+        let is_off = self.checks.commits.losing || self.store.settings.pause || is_old;
         if self.checks.commits.promised.is_empty() || is_off {
             return;
         }

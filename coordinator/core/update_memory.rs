@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use config::NodeName;
-use dcs::{ClusterView, Epoch, Initialize, Lsn, Moment};
+use dcs::{ClusterView, Initialize, Lsn, Moment};
 
 use crate::election::silent_leader;
 use crate::failure::Failure;
@@ -44,7 +44,7 @@ pub fn update(mut memory: Memory, seen: &Observation) -> Memory {
         update_slots(&mut memory.slots, seen, view);
     }
     if let Some(ended) = &seen.jobs.ended {
-        job_ended(&mut memory, ended, seen.lease.map(|held| held.epoch));
+        job_ended(&mut memory, ended, seen);
     } else if seen.jobs.running.is_none() && seen.storage.data == DataDirState::Empty {
         // Another node claimed `initialize`, or the unfinished data directory was removed.
         memory.bootstrap.running = false;
@@ -237,7 +237,8 @@ fn forget_leader_state(intent: Option<StopIntent>) -> Option<StopIntent> {
 }
 
 /// Notes the result of a job.
-fn job_ended(memory: &mut Memory, ended: &JobOutcome, epoch: Option<Epoch>) {
+fn job_ended(memory: &mut Memory, ended: &JobOutcome, seen: &Observation) {
+    let epoch = seen.lease.map(|held| held.epoch);
     if let Some(what) = &ended.failure {
         match ended.task {
             Task::Initdb | Task::CloneRemote | Task::FirstStart { .. } => memory.bootstrap.running = false,
@@ -270,7 +271,10 @@ fn job_ended(memory: &mut Memory, ended: &JobOutcome, epoch: Option<Epoch>) {
             memory.failure = None;
             (memory.replica.diverged, memory.replica.same_history) = (None, None);
             // The new data belong to the history in the current store. Forget what the old data knew.
-            memory.store.known = KnownStore::default();
+            // But a backup may have brought back the key of this node during the job. That key stays old.
+            let known = KnownStore { led: None, ..memory.store.known };
+            let has_old_key = known.old.is_some() && seen.state_of_key() == LeaderKeyState::StaleOwnKey;
+            memory.store.known = if has_old_key { known } else { KnownStore::default() };
         }
         _ => {}
     }

@@ -105,9 +105,11 @@ fn is_strict(seen: &Observation) -> bool {
     primary::mode(seen) != SynchronousMode::Off && seen.settings.synchronous.strict
 }
 
-/// True if the sync record is uncertain, because a write is pending or the view is old.
+/// True if the sync record is uncertain, because a write is pending or the view is old. A record without
+/// standbys from a backup of the store is uncertain too, because a later record may have let a standby lead.
 fn is_record_uncertain(seen: &Observation, view: &ClusterView) -> bool {
-    primary::is_write_pending(seen, view) || primary::is_view_stale(seen, view)
+    let is_from_backup = seen.store.restored.is_some() && record_with_standbys(seen, view).is_none();
+    is_from_backup || primary::is_write_pending(seen, view) || primary::is_view_stale(seen, view)
 }
 
 /// Returns this leader's sync record if it allows another member to lead.

@@ -13,8 +13,8 @@ use api::peer::PeerAnswer;
 use config::NodeName;
 use dcs::{Epoch, Moment};
 
-use crate::memory::{Memory, StopIntent};
-use crate::observation::{Observation, PeerReply};
+use crate::memory::{KnownStore, Memory, StopIntent};
+use crate::observation::{Observation, OldRecords, PeerReply};
 use crate::obstacle::Obstacle;
 use crate::reason::Reason;
 use crate::step::Step;
@@ -75,7 +75,9 @@ pub fn check(
     let later = members.iter().find_map(|name| Some((name.clone(), later_timeline(answer(name)?)?)));
     let Some((member, timeline)) = later else { return ReplacementCheck::Passed };
     // Remember that a later epoch exists. The sync record names this node, and the member may not answer again.
-    (memory.store.known.timeline, memory.store.known.epoch) = (timeline, None);
+    let sync = view.sync.as_ref().map(|sync| sync.revision);
+    let old = Some(OldRecords { epoch: Some(epoch), sync, asked: view.revision });
+    memory.store.known = KnownStore { timeline, epoch: None, old, ..memory.store.known };
     let because = Reason::LeaseWithoutRight(Obstacle::LaterTimeline { member, timeline });
     memory.intent = Some(StopIntent::GiveUp(because));
     ReplacementCheck::Wait(None, seen.now)
