@@ -1,9 +1,11 @@
-//! Functions of the operating system: programs, timers, memory, systemd.
+//! Functions of the operating system: programs, sockets, memory, systemd.
 
+pub mod adjtimex;
+pub mod async_fd;
+pub mod defer_accept;
 pub mod malloc;
 pub mod operator_command;
 pub mod pidfd;
 pub mod program;
 pub mod systemd;
-pub mod timer;
 pub mod url;

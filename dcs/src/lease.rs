@@ -11,6 +11,8 @@ use config::NodeName;
 use crate::cluster::Dcs;
 use crate::keys::RecordKey;
 use crate::records::{Epoch, Revision, StatusRecord};
+use crate::store::backend::Backend;
+use crate::store::raft::RaftStore;
 use crate::store::{Condition, Record, Store as _, StoreError, Timeouts, Txn, Write};
 use crate::{Moment, json};
 
@@ -195,9 +197,13 @@ impl Dcs {
     ) -> Result<Moment, StoreError> {
         let sent = Moment::now();
         self.backend().keep_lease(session.lease(), time_limit).await?;
+        Ok(self.note_renewal(session, sent))
+    }
+
+    fn note_renewal(&self, session: &StoreSession, sent: Moment) -> Moment {
         self.note_answer(sent);
         session.0.renewed.fetch_max(sent.0, Ordering::AcqRel);
-        Ok(sent)
+        sent
     }
 
     /// Revokes the lease of a session. Our member record and the leader key under it are deleted.
@@ -248,17 +254,21 @@ impl Dcs {
         self.prove_within(leadership, self.timeouts()).await
     }
 
+    /// Returns the transaction that compares the leader key with our last write.
+    fn proof(&self, leadership: &Leadership) -> Txn {
+        let key = self.path(&RecordKey::Leader);
+        // The read makes the transaction linearizable. Without it, an etcd member answers from its
+        // own, possibly old, state.
+        Txn { when: leadership.conditions(&key), then: Vec::new(), read: Some(key) }
+    }
+
     async fn prove_within(
         &self,
         leadership: &Leadership,
         time_limit: Timeouts,
     ) -> Result<LeaseProof, RenewError> {
         let sent = Moment::now();
-        let key = self.path(&RecordKey::Leader);
-        // The read makes the transaction linearizable. Without it, an etcd member answers from its
-        // own, possibly old, state.
-        let txn = Txn { when: leadership.conditions(&key), then: Vec::new(), read: Some(key) };
-        let answer = self.commit_within(&txn, time_limit).await?;
+        let answer = self.commit_within(&self.proof(leadership), time_limit).await?;
         if answer.held {
             return Ok(LeaseProof { sent });
         }
@@ -272,6 +282,17 @@ impl Dcs {
     /// [`RenewError::Lost`] and [`RenewError::LeaseGone`] end authority now. After
     /// [`RenewError::Store`], authority continues until its deadline.
     pub async fn renew(&self, session: &StoreSession, leadership: &Leadership) -> Result<Moment, RenewError> {
+        // A member of the embedded store does both with one answer of a majority, which saves CPU time on each host.
+        // Only clients in its process ask so, because another member may have an older version.
+        if let Backend::Raft(store @ RaftStore::Local(_)) = self.backend() {
+            let (sent, time_limit) = (Moment::now(), self.renewal_timeout(session));
+            match Box::pin(store.renew(session.lease(), self.proof(leadership), time_limit)).await {
+                Ok(answer) if answer.held => return Ok(self.note_renewal(session, sent)),
+                // The two requests below find out what has happened.
+                Ok(_) | Err(StoreError::LeaseGone | StoreError::Refused(_)) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
         // Boxed, because the two futures are large.
         let renewal = Box::pin(self.renew_session(session));
         let proof = Box::pin(self.prove_within(leadership, self.renewal_timeout(session)));

@@ -13,6 +13,7 @@ mod lsn;
 mod moment;
 mod records;
 mod store;
+mod timer;
 pub mod tls;
 
 pub use client_network::client_network;
@@ -38,3 +39,4 @@ pub use store::memory::{MemoryStore, StoreFlaw};
 pub use store::raft::{
     EmbeddedMember, MemberAction, MemberChange, RAFT_CLOCK, RawKey, RawStore, StoreMember,
 };
+pub use timer::SuspendTimer;

@@ -41,14 +41,14 @@ impl Moment {
         Self(u64::try_from(now).unwrap_or_default())
     }
 
-    /// Returns `self + span`. A span of whole seconds is rounded down to a full second of the
-    /// clock, so that all threads of an idle daemon wake together. This saves a fifth of the
-    /// wake-ups' cost.
+    /// Returns `self + span`. If the span consists of whole, half or quarter seconds, the result is rounded down to
+    /// such a step of the clock. So the timers of an idle daemon end together, and it wakes up less often.
     #[must_use]
     pub fn add_aligned(self, span: Duration) -> Self {
         let end = self + span;
-        let whole = span.subsec_nanos() == 0 && !span.is_zero();
-        if whole { Self(end.0 - end.0 % 1_000_000_000) } else { end }
+        let fits = |step: &u32| !span.is_zero() && span.subsec_nanos().is_multiple_of(*step);
+        let step = [1_000_000_000, 500_000_000, 250_000_000].into_iter().find(fits);
+        step.map_or(end, |step| Self(end.0 - end.0 % u64::from(step)))
     }
 
     /// The time from `earlier` to `self`; zero if `earlier` is later.
@@ -106,6 +106,7 @@ mod tests {
         let after = |nanos, millis| Moment(nanos).add_aligned(Duration::from_millis(millis)).0;
         assert_eq!([after(7_000_000_300, 1000), after(7_900_000_000, 2000)], [8_000_000_000, 9_000_000_000]);
         assert_eq!([after(7_000_000_000, 1000), after(7_999_999_999, 1000)], [8_000_000_000, 8_000_000_000]);
+        assert_eq!([after(7_300_000_000, 250), after(7_300_000_000, 1500)], [7_500_000_000, 8_500_000_000]);
         assert_eq!([after(7_000_000_300, 400), after(7_000_000_300, 0)], [7_400_000_300, 7_000_000_300]);
     }
 }

@@ -472,6 +472,7 @@ async fn a_cut_off_leader_renews_nothing() {
     let others: Vec<usize> = (0..3).filter(|member| *member != leader).collect();
     let alone = Dcs::embedded(members.get(leader), keys(), Duration::from_secs(1));
     let session = alone.open_session(Duration::from_secs(60)).await.unwrap();
+    let leadership = won(&alone, &name("n1"), &session).await;
     alone.renew_session(&session).await.unwrap();
     members.get(leader).cut(&others.iter().map(|member| members.address(*member)).collect::<Vec<_>>());
     let renewed = session.renewed();
@@ -485,6 +486,7 @@ async fn a_cut_off_leader_renews_nothing() {
     let last = session.renewed();
     for _ in 0..3 {
         assert!(alone.renew_session(&session).await.is_err());
+        assert!(matches!(alone.renew(&session, &leadership).await, Err(RenewError::Store(_))));
     }
     assert!(last >= renewed && session.renewed() == last);
     // The others know the lease, and renew it.

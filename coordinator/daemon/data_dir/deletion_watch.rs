@@ -11,7 +11,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use os::timer;
+use os::async_fd;
 use postgres::process::Postmaster;
 use postgres::unfinished::{UnfinishedMark, UnfinishedWork};
 use postgres::{Paths, files, run_blocking};
@@ -146,7 +146,7 @@ impl WatchedFiles {
             Ok((open, events, was_marked))
         })
         .await?;
-        Ok((Self { paths: files, open: Arc::new(open), events: timer::register(events)? }, was_marked))
+        Ok((Self { paths: files, open: Arc::new(open), events: async_fd::register(events)? }, was_marked))
     }
 
     /// Waits until a file is missing, and returns its name.

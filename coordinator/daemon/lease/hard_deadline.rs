@@ -6,10 +6,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use dcs::Moment;
+use dcs::{Moment, SuspendTimer};
 use fencing::kill::kill;
 use fencing::process_table::DataDirIdentity;
-use os::timer::SuspendTimer;
 use postgres::{Paths, Postmaster, process};
 use tokio::sync::{Notify, watch};
 

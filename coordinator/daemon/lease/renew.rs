@@ -8,9 +8,8 @@ use std::time::Duration;
 use coordinator::HeldLease;
 use dcs::{
     AcquireResult, AdoptResult, Dcs, Epoch, Leadership, Moment, RenewError, StatusRecord, StoreError,
-    StoreSession, TimelineClaim, authority,
+    StoreSession, SuspendTimer, TimelineClaim, authority,
 };
-use os::timer::SuspendTimer;
 use tokio::sync::{mpsc, watch};
 
 use crate::lease::fencer::Unguarded;

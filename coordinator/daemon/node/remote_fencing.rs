@@ -8,10 +8,9 @@ use std::time::Duration;
 
 use config::NodeName;
 use coordinator::{FencerAnswer, Observation, fencer_permission};
-use dcs::{ClusterView, Epoch, Moment};
+use dcs::{ClusterView, Epoch, Moment, SuspendTimer};
 use fencing::protocol::RemoteTerms;
 use fencing::remote::{FencerKey, FencerRequest, FencerVerdict, PACKET, first_nonce};
-use os::timer::SuspendTimer;
 use os::url::rest_address;
 use tokio::net::{UdpSocket, lookup_host};
 use tokio::sync::{Notify, watch};
@@ -198,7 +197,7 @@ async fn ask(
         if sent - answered >= MISSES_TO_FORGET {
             answer.send_if_modified(|answer| answer.take().is_some());
         }
-        (sent, due) = (sent + 1, Moment::now() + asked.pause);
+        (sent, due) = (sent + 1, Moment::now().add_aligned(asked.pause));
         // A request that cannot be sent counts as one without an answer.
         let _ = socket
             .send_to(&FencerRequest { nonce: sent, epoch: asked.epoch, kill }.encode(&asked.key), address)

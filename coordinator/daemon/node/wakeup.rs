@@ -3,8 +3,7 @@
 use std::sync::Arc;
 
 use config::SynchronousMode;
-use dcs::Moment;
-use os::timer::SuspendTimer;
+use dcs::{Moment, SuspendTimer};
 use tokio::sync::Notify;
 
 use crate::node::Node;
@@ -38,7 +37,9 @@ impl Node {
             .instance
             .check_interval(self.commits_wait())
             .min(self.config.settings.cluster.ttl / 2);
-        let next = self.wakeup.at.min(Moment::now().add_aligned(interval));
+        // A decision that is due within the interval needs no other cycle before it.
+        let now = Moment::now();
+        let next = if self.wakeup.at <= now + interval { self.wakeup.at } else { now.add_aligned(interval) };
         self.lease.state.borrow().leading().map_or(next, |held| next.min(held.soft))
     }
 

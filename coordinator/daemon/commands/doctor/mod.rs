@@ -185,7 +185,7 @@ async fn check_logins(settings: &Settings) -> Vec<DoctorFinding> {
 
 /// Deadlines do not depend on the wall clock. Logs, schedules and certificates do.
 fn check_clock() -> DoctorFinding {
-    match os::timer::is_synchronised() {
+    match os::adjtimex::is_synchronised() {
         Some(true) => fine("the clock is synchronised"),
         Some(false) => warning(
             "nothing synchronises the clock: logs, history and schedules of the members will not fit together, and certificates may \

@@ -34,6 +34,7 @@ fn requests() -> Vec<RaftRequest> {
         RaftRequest::Load { prefix: "/".to_owned() },
         RaftRequest::Look(Txn::default()),
         RaftRequest::Lease { lease: 1 },
+        RaftRequest::Renew { lease: 1, look: Txn::default() },
         RaftRequest::Length,
         RaftRequest::Members,
         RaftRequest::Introduce,
@@ -62,6 +63,7 @@ fn is_open_to_clients(request: &RaftRequest) -> bool {
         )
         | RaftRequest::Load { .. }
         | RaftRequest::Look(_)
+        | RaftRequest::Renew { .. }
         | RaftRequest::Lease { .. }
         | RaftRequest::Length
         | RaftRequest::Members

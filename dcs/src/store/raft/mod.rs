@@ -109,6 +109,14 @@ impl RaftStore {
         }
     }
 
+    /// Renews a lease, and runs a transaction without writes.
+    pub async fn renew(&self, lease: i64, look: Txn, time_limit: Timeouts) -> Result<Committed, StoreError> {
+        match self.ask(RaftRequest::Renew { lease, look }, time_limit).await? {
+            RaftReply::Committed(done) => Ok(done),
+            _ => Err(unexpected_reply()),
+        }
+    }
+
     pub async fn members(&self, time_limit: Timeouts) -> Result<Vec<StoreMember>, StoreError> {
         match self.ask(RaftRequest::Members, time_limit).await? {
             RaftReply::Members(members) => Ok(members),

@@ -22,7 +22,7 @@ use crate::store::raft::request::{RaftReply, RaftRequest};
 use crate::store::raft::state_machine::StateMachine;
 use crate::store::raft::ticks::{Ticks, Timing};
 use crate::store::raft::transport::{RaftInput, Transport};
-use crate::{LogLimit, Moment};
+use crate::{LogLimit, Moment, SuspendTimer};
 
 /// Maximum number of inputs that are written to disk together.
 const BATCH: usize = 256;
@@ -164,12 +164,13 @@ impl RaftNode {
         mut self: Box<Self>,
         inputs: &mut mpsc::Receiver<RaftInput>,
     ) -> Result<(), RaftNodeError> {
+        let timer = SuspendTimer::new();
         loop {
-            let sleep_time = self.sleep_time(Moment::now());
-            let mut next = match tokio::time::timeout(sleep_time, inputs.recv()).await {
-                Ok(None) => return Ok(()),
-                Ok(input) => input,
-                Err(_) => None,
+            let wake = self.wake_time(Moment::now());
+            let mut next = tokio::select! {
+                biased;
+                input = inputs.recv() => if input.is_some() { input } else { return Ok(()) },
+                () = timer.at(wake) => None,
             };
             for _ in 0..BATCH {
                 let Some(input) = next else { break };
@@ -309,8 +310,14 @@ impl RaftNode {
             RaftRequest::Run(RaftAction::Touch { .. }) if self.machine.renews_in_memory => {
                 return self.pending.read(PendingRead { request, reply, end });
             }
+            RaftRequest::Renew { .. } if !self.machine.renews_in_memory => {
+                let _ =
+                    reply.send(Err(StoreError::Refused("renewals are still written to the log".to_owned())));
+                return;
+            }
             RaftRequest::Run(what) => what,
             RaftRequest::Load { .. }
+            | RaftRequest::Renew { .. }
             | RaftRequest::Look(_)
             | RaftRequest::Lease { .. }
             | RaftRequest::Length => {
@@ -456,6 +463,10 @@ impl RaftNode {
                 RaftRequest::Look(txn) => Ok(RaftReply::Committed(self.machine.read_only_transaction(&txn))),
                 RaftRequest::Run(RaftAction::Touch { lease }) => {
                     self.machine.lease(lease).map(|_| RaftReply::Done).ok_or(StoreError::LeaseGone)
+                }
+                RaftRequest::Renew { lease, look } => {
+                    let done = self.machine.lease(lease).map(|_| self.machine.read_only_transaction(&look));
+                    done.map(RaftReply::Committed).ok_or(StoreError::LeaseGone)
                 }
                 RaftRequest::Lease { lease } => Ok(RaftReply::Lease(self.machine.lease(lease))),
                 RaftRequest::Length => Ok(RaftReply::Length(self.applied)),

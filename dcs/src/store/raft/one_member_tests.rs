@@ -6,12 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use config::Address;
-use raft::eraftpb::{ConfState, Message, MessageType, Snapshot};
+use raft::eraftpb::{ConfState, Entry, Message, MessageType, Snapshot};
 use tokio::sync::mpsc;
 
 use crate::Moment;
 use crate::store::raft::access_tests::settings;
 use crate::store::raft::log::{LogError, MemberIdentity, RaftLog};
+use crate::store::raft::logger;
 use crate::store::raft::node::{RaftNode, RaftNodeError};
 use crate::store::raft::request::Introduction;
 use crate::store::raft::security::Security;
@@ -78,11 +79,34 @@ fn a_follower_that_slept_answers_the_first_candidate() {
     member.raw.raft.set_randomized_election_timeout(7);
     let heard = Moment::now() - member.timing.tick * 5;
     member.ticks = Ticks::start(heard);
-    member.sleep_time(heard);
+    member.wake_time(heard);
     let msg_type = MessageType::MsgRequestPreVote as i32;
     let request = Message { msg_type, from: 9, to: 7, term: 3, log_term: 1, index: 1, ..Message::default() };
     member.handle_message(request).unwrap();
     let is_vote =
         |sent: &Message| sent.get_msg_type() == MessageType::MsgRequestPreVoteResponse && !sent.reject;
     assert!(member.raw.raft.msgs.iter().any(is_vote), "{:?}", member.raw.raft.msgs);
+}
+
+/// The heartbeat of a read replaces the next one, but only if a majority has answered it. Otherwise the repeated
+/// reads of a leader that is cut off would stop its clock, and it would never step down.
+#[test]
+fn only_an_answered_read_postpones_the_next_heartbeat() {
+    let dir = tempfile::tempdir().unwrap();
+    let members = [7, 8, 9].map(|id| (id, format!("127.0.0.1:{id}")));
+    let mut member = member(dir.path(), members.into(), vec![7, 8, 9]);
+    member.raw.raft.become_candidate();
+    member.raw.raft.become_leader();
+    let (start, interval) = (Moment::now(), member.timing.tick * 2);
+    let read_at = start + Duration::from_millis(100);
+    member.ticks = Ticks::start(start);
+    member.ticks.last_heartbeat = read_at;
+    let entries = vec![Entry { data: vec![1], ..Entry::default() }];
+    member.raw.raft.read_only.add_request(1, Message { entries, ..Message::default() }, 7);
+    assert_eq!(member.wake_time(read_at), start + interval);
+    member.raw.raft.read_only.advance(&[1], &logger::logger());
+    member.raw.raft.lead_transferee = Some(8);
+    assert_eq!(member.wake_time(read_at), start + interval);
+    member.raw.raft.lead_transferee = None;
+    assert_eq!(member.wake_time(read_at), read_at + interval);
 }

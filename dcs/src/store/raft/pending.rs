@@ -110,7 +110,9 @@ impl PendingRequests {
             self.in_flight.get_or_insert_with(|| (id, now, std::mem::take(&mut self.reads)));
         *sent = now;
         let leases = reads.iter().filter_map(|reading| match &reading.request {
-            RaftRequest::Run(RaftAction::Touch { lease }) => Some(lease.cast_unsigned()),
+            RaftRequest::Run(RaftAction::Touch { lease }) | RaftRequest::Renew { lease, .. } => {
+                Some(lease.cast_unsigned())
+            }
             _ => None,
         });
         Some(id.into_iter().chain(leases).flat_map(u64::to_be_bytes).collect())
@@ -212,6 +214,17 @@ pub(crate) fn renewed_by(question: &[u8]) -> Vec<i64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::store::Txn;
+
+    #[test]
+    fn a_question_names_the_leases_of_both_kinds_of_renewal() {
+        let (mut pending, now) = (PendingRequests::default(), Moment::now());
+        let both = RaftRequest::Renew { lease: 6, look: Txn::default() };
+        for request in [RaftRequest::Run(RaftAction::Touch { lease: 5 }), RaftRequest::Length, both] {
+            pending.read(PendingRead { request, reply: oneshot::channel().0, end: now });
+        }
+        assert_eq!(renewed_by(&pending.question(7, 1, now).unwrap()), [5, 6]);
+    }
 
     #[test]
     fn an_answer_may_be_slower_than_the_next_question() {

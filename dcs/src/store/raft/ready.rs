@@ -58,6 +58,9 @@ impl RaftNode {
         for mut message in messages {
             self.renewals.attach(&mut message, Moment::monotonic_raw);
             let (to, kind) = (message.to, message.get_msg_type());
+            if kind == MessageType::MsgHeartbeat {
+                self.ticks.last_heartbeat = Moment::now();
+            }
             if self.transport.send(to, Frame::Raft(Box::new(message))) {
                 continue;
             }

@@ -15,6 +15,9 @@ pub(crate) enum RaftRequest {
     Load { prefix: String },
     /// Runs a transaction without writes. The read is linearizable.
     Look(Txn),
+    /// Does [`RaftAction::Touch`] and [`RaftRequest::Look`] with one question to the leader. Refused while renewals
+    /// are written to the log.
+    Renew { lease: i64, look: Txn },
     /// Reads the state of a lease. The read is linearizable.
     Lease { lease: i64 },
     /// Reads the length of the log.
@@ -76,6 +79,7 @@ impl RaftRequest {
             },
             Self::Load { .. }
             | Self::Look(_)
+            | Self::Renew { .. }
             | Self::Lease { .. }
             | Self::Length
             | Self::Members

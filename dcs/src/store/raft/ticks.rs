@@ -34,6 +34,8 @@ pub(crate) struct Ticks {
     wake: Moment,
     /// When [`RaftNode::maintain`] ran last.
     maintained: Moment,
+    /// When this member, as the leader, last sent a heartbeat.
+    pub last_heartbeat: Moment,
     backoff: ElectionBackoff,
 }
 
@@ -75,7 +77,13 @@ impl ElectionBackoff {
 
 impl Ticks {
     pub fn start(now: Moment) -> Self {
-        Self { counted: now, wake: now, maintained: now, backoff: ElectionBackoff::default() }
+        Self {
+            counted: now,
+            wake: now,
+            maintained: now,
+            last_heartbeat: now,
+            backoff: ElectionBackoff::default(),
+        }
     }
 
     /// Starts the time until the next election again: the leader was heard.
@@ -85,8 +93,9 @@ impl Ticks {
 }
 
 impl RaftNode {
-    /// Returns how long this member can sleep if it receives nothing.
-    pub fn sleep_time(&mut self, now: Moment) -> Duration {
+    /// Returns until when this member can sleep if it receives nothing.
+    pub fn wake_time(&mut self, now: Moment) -> Moment {
+        self.postpone_heartbeat();
         let raft = &self.raw.raft;
         let ticks = match raft.state {
             _ if !self.pending.is_empty() => 1,
@@ -99,7 +108,20 @@ impl RaftNode {
             self.ticks.wake = end.map_or(self.ticks.wake, |end| self.ticks.wake.min(now + end));
         }
         self.ticks.wake = self.pending.first_timeout().map_or(self.ticks.wake, |at| self.ticks.wake.min(at));
-        now.until(self.ticks.wake)
+        self.ticks.wake
+    }
+
+    /// Counts the time until the next heartbeat from the last one. Each read and each renewal sends a heartbeat too,
+    /// but the Raft library does not count it.
+    ///
+    /// This also delays the leader's other timeouts. So it is done only if a majority has answered all reads: a leader
+    /// that is cut off steps down as early as without it. And a transfer of the leadership must still time out.
+    fn postpone_heartbeat(&mut self) {
+        let raft = &self.raw.raft;
+        if self.is_leader() && raft.pending_read_count() == 0 && raft.lead_transferee.is_none() {
+            let counted = self.ticks.last_heartbeat + self.timing.tick * count(raft.heartbeat_elapsed());
+            self.ticks.counted = self.ticks.counted.max(counted);
+        }
     }
 
     /// The number of ticks until the next election, if the leader is not heard.
