@@ -1,8 +1,7 @@
-//! Functions of the operating system: programs, sockets, memory, systemd.
+//! Functions of the operating system: programs, descriptors, memory, systemd.
 
 pub mod adjtimex;
 pub mod async_fd;
-pub mod defer_accept;
 pub mod malloc;
 pub mod operator_command;
 pub mod pidfd;

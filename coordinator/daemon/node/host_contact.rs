@@ -65,8 +65,6 @@ pub struct HostPorts {
     pub rest: HostAndPort,
     /// Its Postgres.
     pub postgres: HostAndPort,
-    /// False for a member that runs Patroni.
-    pub is_matriarch: bool,
 }
 
 impl HostPorts {
@@ -74,7 +72,7 @@ impl HostPorts {
     pub fn of(member: &Member) -> Option<Self> {
         let rest = member.api_url.as_deref().and_then(rest_address)?;
         let postgres = member.conn_url.as_deref().and_then(coordinator::address)?;
-        Some(Self { rest, postgres, is_matriarch: member.matriarch.is_some() })
+        Some(Self { rest, postgres })
     }
 }
 
@@ -259,12 +257,10 @@ async fn are_enough_reached(target: &ContactTarget, known: &KnownAddresses) -> b
 /// True if the host accepts a connection to one of the two ports, or if this cannot be found out.
 async fn is_reached(host: &HostPorts, known: &KnownAddresses, failure_timeout: Duration) -> bool {
     let time_limit = failure_timeout * 2;
-    // A reset does not wake the other daemon (`os::defer_accept`). Other programs may log it as an error.
-    let rest =
-        async { timeout(time_limit, accepts(&host.rest, known, host.is_matriarch)).await.unwrap_or(false) };
+    let rest = async { timeout(time_limit, accepts(&host.rest, known)).await.unwrap_or(false) };
     let postgres = async {
         sleep(failure_timeout / ATTEMPTS).await;
-        timeout(time_limit, accepts(&host.postgres, known, false)).await.unwrap_or(false)
+        timeout(time_limit, accepts(&host.postgres, known)).await.unwrap_or(false)
     };
     let (mut rest, mut postgres) = (pin!(rest), pin!(postgres));
     tokio::select! {
@@ -274,8 +270,8 @@ async fn is_reached(host: &HostPorts, known: &KnownAddresses, failure_timeout: D
 }
 
 /// True if the port accepts a connection. An error of this host, or a name that was never found, says
-/// nothing about the other host. With `reset`, the connection is not closed in the normal way.
-async fn accepts((host, port): &HostAndPort, known: &KnownAddresses, reset: bool) -> bool {
+/// nothing about the other host.
+async fn accepts((host, port): &HostAndPort, known: &KnownAddresses) -> bool {
     use std::io::ErrorKind::{
         ConnectionAborted, ConnectionRefused, ConnectionReset, HostUnreachable, NetworkUnreachable, TimedOut,
     };
@@ -286,9 +282,6 @@ async fn accepts((host, port): &HostAndPort, known: &KnownAddresses, reset: bool
     let mut attempts: JoinSet<_> =
         addresses.into_iter().map(|address| TcpStream::connect((address, *port))).collect();
     while let Some(Ok(connected)) = attempts.join_next().await {
-        if reset && let Ok(connection) = &connected {
-            let _ = connection.set_zero_linger();
-        }
         match connected.map_err(|error| error.kind()) {
             Err(
                 ConnectionAborted | ConnectionRefused | ConnectionReset | HostUnreachable
@@ -327,11 +320,7 @@ mod tests {
     #[tokio::test]
     async fn any_hosts_can_make_the_needed_number() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let at = |port| HostPorts {
-            rest: ("127.0.0.1".into(), port),
-            postgres: ("127.0.0.1".into(), port),
-            is_matriarch: true,
-        };
+        let at = |port| HostPorts { rest: ("127.0.0.1".into(), port), postgres: ("127.0.0.1".into(), port) };
         let hosts = vec![at(1), at(listener.local_addr().unwrap().port()), at(1)];
         for (needed, expected) in [(0, true), (1, true), (2, false)] {
             let failure_timeout = Duration::from_millis(400);
@@ -344,21 +333,17 @@ mod tests {
     #[tokio::test]
     async fn a_host_name_keeps_its_last_address_without_the_name_service() {
         let closed = |name: &str| (name.to_owned(), 1);
-        let hosts =
-            vec![HostPorts { rest: closed("n1.invalid"), postgres: closed("localhost"), is_matriarch: true }];
+        let hosts = vec![HostPorts { rest: closed("n1.invalid"), postgres: closed("localhost") }];
         let target =
             ContactTarget { name: String::new(), hosts, needed: 1, failure_timeout: LOOKUP_INTERVAL };
         let before = ("n1.invalid".to_owned(), vec![IpAddr::from([127, 0, 0, 1])]);
         let (found, mut known) = watch::channel(BTreeMap::from([before]));
-        assert!(
-            accepts(&closed("localhost"), &known, false).await,
-            "an unknown address is not a silent host"
-        );
+        assert!(accepts(&closed("localhost"), &known).await, "an unknown address is not a silent host");
         tokio::select! {
             () = look_up_names(&target, &found) => {}
             _ = known.wait_for(|known| known.contains_key("localhost")) => {}
         }
-        assert!(!accepts(&closed("n1.invalid"), &known, false).await);
+        assert!(!accepts(&closed("n1.invalid"), &known).await);
     }
 
     /// The kernel drops new connections to a listener whose queue is full.
@@ -371,8 +356,6 @@ mod tests {
         full.bind((addresses[0], port).into()).unwrap();
         let _full = (full.listen(0).unwrap(), TcpStream::connect((addresses[0], port)).await.unwrap());
         let (_, known) = watch::channel(BTreeMap::from([("n1".to_owned(), addresses.to_vec())]));
-        assert!(
-            timeout(Duration::from_secs(20), accepts(&("n1".to_owned(), port), &known, false)).await.unwrap()
-        );
+        assert!(timeout(Duration::from_secs(20), accepts(&("n1".to_owned(), port), &known)).await.unwrap());
     }
 }

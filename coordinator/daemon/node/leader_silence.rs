@@ -121,8 +121,7 @@ mod tests {
         ];
         let [rest, postgres] =
             listeners.each_ref().map(|open| ("127.0.0.1".to_owned(), open.local_addr().unwrap().port()));
-        let (leader, ports) =
-            (NodeName::new("n1").unwrap(), HostPorts { rest, postgres, is_matriarch: true });
+        let (leader, ports) = (NodeName::new("n1").unwrap(), HostPorts { rest, postgres });
         let (mut contact, work) = LeaderContact::new();
         let mut background = JoinSet::new();
         background.spawn(work);

@@ -239,7 +239,7 @@ impl Node {
         }
         match self.config.source.reloaded(&node) {
             Ok(None) => {}
-            Ok(port) => self.lease.flags.fencer.keep_rest_port(port.inspect(os::defer_accept::wait_for_data)),
+            Ok(port) => self.lease.flags.fencer.keep_rest_port(port),
             Err(error) => {
                 tracing::error!("the REST interface keeps its old settings: {error}");
                 node.restapi = self.config.settings.node.restapi.clone();

@@ -364,7 +364,7 @@ impl RestParts<'_> {
             Some(former) => RestServer::resume(&settings, inputs, former)?,
             None => RestServer::bind(&settings, inputs)?,
         };
-        lease.flags.fencer.keep_rest_port(server.socket().ok().inspect(os::defer_accept::wait_for_data));
+        lease.flags.fencer.keep_rest_port(server.socket().ok());
         server.ask_members_with(client.clone());
         source.serve_with(server.reloader(), client.clone());
         let (end, ended) = watch::channel(false);
