@@ -88,8 +88,11 @@ pub fn runs_on_after_pause(seen: &Observation, memory: &Memory) -> bool {
 pub fn members_to_ask(seen: &Observation, memory: &Memory, view: &ClusterView) -> BTreeSet<NodeName> {
     let since = memory.election.lease_free_since.unwrap_or(seen.now);
     let mut to_ask = without_recent_answer(seen, view, since);
+    // A leader key that this node saw for less than `ttl` may be from a backup of the store. The members
+    // that the backup lacks may not have registered again yet (F74).
+    let is_new = memory.election.registered_since.is_none_or(|at| since < at + seen.settings.ttl);
     // After a pause, a primary that lost the store may still run. The store does not list it.
-    if !memory.election.members_complete || memory.election.free_in_pause.is_some() {
+    if !memory.election.members_complete || is_new || memory.election.free_in_pause.is_some() {
         to_ask.extend(unlisted(seen, memory, view, since));
     }
     to_ask
