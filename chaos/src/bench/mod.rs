@@ -43,6 +43,9 @@ pub struct BenchArgs {
     /// The HAProxy file for Patroni. The fast one, which matriarch has, gives Patroni better results.
     #[arg(long, value_enum, default_value = "fast")]
     patroni_haproxy: HaproxyTimes,
+    /// Run without PgBouncer and its twenty clients, which use most of two cores.
+    #[arg(long)]
+    no_pgbouncer: bool,
     /// Only these [default: all]
     #[arg(long, value_enum, value_name = "CASE")]
     case: Vec<BenchCase>,

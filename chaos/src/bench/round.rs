@@ -10,7 +10,7 @@ use rustix::process::Signal;
 use serde_json::json;
 
 use super::load::LoadResult;
-use super::table::{ClientImpact, IdleMetric, Measurements};
+use super::table::{ClientImpact, IdleMetric, Measurements, PgBouncerImpact};
 use super::{BenchArgs, BenchCase};
 use crate::check::single_writer;
 use crate::cluster::Cluster;
@@ -78,13 +78,16 @@ pub async fn play(
     cluster.wait_healthy(TIMEOUT).await?;
     taken.add(IdleMetric::EmptyToHealthy, Moment::now().since(started).as_secs_f64());
     idle(cluster, taken).await?;
-    let bouncer = pgbouncer(program, cluster).await.context("PgBouncer")?;
+    let bouncer = match args.no_pgbouncer {
+        true => None,
+        false => Some(pgbouncer(program, cluster).await.context("PgBouncer")?),
+    };
     primary_requests(cluster, taken).await?;
     let cases = if args.case.is_empty() { &BenchCase::ALL } else { args.case.as_slice() };
     let applies =
         |case: &&BenchCase| program == HaProgram::Matriarch || **case != BenchCase::DaemonAndFencerFrozen;
     for case in cases.iter().filter(applies).flat_map(|case| std::iter::repeat_n(case, args.times)) {
-        let impact = inject(*case, &faulted, &bouncer)
+        let impact = inject(*case, &faulted, bouncer.as_ref())
             .await
             .with_context(|| format!("{program}: {}", case.description()))?;
         println!("  {}: {impact}", case.description());
@@ -170,7 +173,7 @@ async fn primary_requests(cluster: &Cluster, taken: &mut Measurements) -> anyhow
 async fn inject(
     case: BenchCase,
     faulted: &FaultedCluster,
-    bouncer: &PgBouncer,
+    bouncer: Option<&PgBouncer>,
 ) -> anyhow::Result<ClientImpact> {
     let cluster = &faulted.cluster;
     let leader = cluster.wait_healthy(TIMEOUT).await?;
@@ -179,7 +182,12 @@ async fn inject(
     let history_writer = HistoryWriter::new(Moment::now());
     let routed = cluster.haproxy.as_ref().map(|proxy| proxy.write);
     let running_clients = RunningClients::inserting(routed, &cluster.servers(), &history_writer);
-    let applications = Applications::start_as(APPLICATION_ROLE, leader, &[bouncer.address], EACH).await?;
+    let applications = match bouncer {
+        Some(bouncer) => {
+            Some(Applications::start_as(APPLICATION_ROLE, leader, &[bouncer.address], EACH).await?)
+        }
+        None => None,
+    };
     acknowledged(&running_clients, &history_writer).await?;
     tokio::time::sleep(PAUSE).await;
     let (from, began) = (history_writer.now(), Moment::now());
@@ -195,12 +203,16 @@ async fn inject(
     }
     let leader = cluster.wait_healthy(TIMEOUT).await?;
     acknowledged(&running_clients, &history_writer).await?;
-    applications.work().await?;
+    if let Some(applications) = &applications {
+        applications.work().await?;
+    }
     tokio::time::sleep(PAUSE).await;
-    let (journal, behind) = (running_clients.stop().await, applications.end().await);
+    let journal = running_clients.stop().await;
     let mut impact = impact(&journal, from, &present(leader, "writes").await?);
+    let Some(applications) = applications else { return Ok(impact) };
+    let behind = applications.end().await;
     impact.lost += behind.acked.difference(&present(leader, "orders").await?).count();
-    (impact.errors, impact.wait) = (behind.failed.len(), behind.longest);
+    impact.pgbouncer = Some(PgBouncerImpact { errors: behind.failed.len(), wait: behind.longest });
     for (error, count) in counted(&behind.failed) {
         println!("  behind PgBouncer {count} times: {error}");
     }
@@ -245,8 +257,7 @@ fn impact(journal: &ClientHistory, from: u64, present: &BTreeSet<i64>) -> Client
         any_client: outage(journal, None, from),
         lost,
         overlap: Duration::from_micros(single_writer::overlap_of(&journal.inserts)),
-        errors: 0,
-        wait: Duration::ZERO,
+        pgbouncer: None,
     }
 }
 

@@ -23,9 +23,16 @@ pub struct ClientImpact {
     pub lost: usize,
     /// How long two servers accepted writes at the same time.
     pub overlap: Duration,
-    /// Errors that the applications behind PgBouncer got.
+    /// The effect on the applications behind PgBouncer. `None` if the run has no PgBouncer.
+    pub pgbouncer: Option<PgBouncerImpact>,
+}
+
+/// The effect of one fault on the applications behind PgBouncer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PgBouncerImpact {
+    /// Errors that the applications got.
     pub errors: usize,
-    /// The longest time that one piece of work took behind PgBouncer.
+    /// The longest time that one piece of work took.
     pub wait: Duration,
 }
 
@@ -36,11 +43,11 @@ impl std::fmt::Display for ClientImpact {
         write!(
             f,
             "writes out {outage:.2} s (direct {direct:.2} s, any client {any_client:.2} s), {} rows lost, \
-             {overlap:.2} s of two writers; behind PgBouncer {} errors, longest wait {:.2} s",
+             {overlap:.2} s of two writers",
             self.lost,
-            self.errors,
-            self.wait.as_secs_f64()
-        )
+        )?;
+        let Some(PgBouncerImpact { errors, wait }) = self.pgbouncer else { return Ok(()) };
+        write!(f, "; behind PgBouncer {errors} errors, longest wait {:.2} s", wait.as_secs_f64())
     }
 }
 
@@ -180,14 +187,17 @@ fn cells(impact: &[ClientImpact]) -> String {
         false => format!("{:.2}", overlap.as_secs_f64()),
     };
     let (routed, direct) = (outages(impact, |impact| impact.outage), outages(impact, |impact| impact.direct));
-    let errors = impact.iter().map(|impact| impact.errors).max().unwrap_or_default();
-    let wait = outages(impact, |impact| impact.wait);
+    let behind: Vec<PgBouncerImpact> = impact.iter().filter_map(|impact| impact.pgbouncer).collect();
+    let pgbouncer = match behind.iter().map(|behind| behind.errors).max() {
+        Some(errors) => format!("{errors} | {}", outages(&behind, |behind| behind.wait)),
+        None => "– | –".to_owned(),
+    };
     let any_client = outages(impact, |impact| impact.any_client);
-    format!(" {routed} | {direct} | {any_client} | {lost} | {overlap} | {errors} | {wait} |")
+    format!(" {routed} | {direct} | {any_client} | {lost} | {overlap} | {pgbouncer} |")
 }
 
 /// The median, followed by the worst value in brackets.
-fn outages(impact: &[ClientImpact], of: impl Fn(&ClientImpact) -> Duration) -> String {
+fn outages<T>(impact: &[T], of: impl Fn(&T) -> Duration) -> String {
     let mut outages: Vec<Duration> = impact.iter().map(of).collect();
     outages.sort_unstable();
     let median = outages.get(outages.len() / 2).copied().unwrap_or_default();
@@ -207,8 +217,7 @@ mod tests {
             any_client: Duration::from_millis(outage / 100),
             lost,
             overlap: Duration::from_millis(overlap),
-            errors: lost,
-            wait: Duration::from_millis(outage),
+            pgbouncer: Some(PgBouncerImpact { errors: lost, wait: Duration::from_millis(outage) }),
         };
         let mut one = Measurements::default();
         one.impact.insert(
@@ -218,10 +227,13 @@ mod tests {
         one.idle.insert(IdleMetric::Traffic, vec![3.0, 1.0, 2.0]);
         let mut other = Measurements::default();
         other.impact.insert(BenchCase::DaemonFrozen, vec![impact(20_000, 7, 12_500)]);
+        let without_pgbouncer = ClientImpact { pgbouncer: None, ..impact(1_000, 0, 0) };
+        other.impact.insert(BenchCase::StoreOutage, vec![without_pgbouncer]);
         let taken = [(HaProgram::Matriarch, one), (HaProgram::Patroni, other)];
         let text = tables(&taken, "nothing");
         let row = "| the leader's daemon frozen for 30 s (1) | 1.00 (5.00) | 0.10 (0.50) | 0.01 (0.05) | 3 | 0 | 3 | 1.00 (5.00) | 20.00 (20.00) | 2.00 (2.00) | 0.20 (0.20) | 7 | 12.50 | 7 | 20.00 (20.00) |";
         assert!(text.contains(row), "{text}");
+        assert!(text.contains("| 0.01 (0.01) | 0 | 0 | – | – |\n"), "{text}");
         assert!(text.contains("KiB per minute | 2 | – |"), "{text}");
         assert!(!text.contains("postmaster killed"), "{text}");
     }
