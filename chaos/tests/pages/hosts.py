@@ -4,6 +4,7 @@ import contextlib
 import os
 import pathlib
 import shutil
+import stat
 import subprocess
 import sys
 import tempfile
@@ -47,6 +48,15 @@ def own_cgroups():
     return [pathlib.Path(at + paths[name]) for at, name in names.items()]
 
 
+def hide_temporary_files(upper, keep):
+    """Hides this machine's files in /var/tmp from a host, because the pages create files there. `keep` stays."""
+    (upper / "var/tmp").mkdir()
+    (upper / "var/tmp").chmod(0o1777)
+    for path in set(pathlib.Path("/var/tmp").iterdir()) - set(keep.parents):
+        # For overlayfs, this device means that the file is deleted.
+        os.mknod(upper / "var/tmp" / path.name, stat.S_IFCHR, os.makedev(0, 0))
+
+
 class Host:
     def __init__(self, machine, name, address):
         self.name, self.address = name, address
@@ -57,6 +67,7 @@ class Host:
         for path in EMPTY.split():
             (upper / path).mkdir(parents=True)
             os.setxattr(upper / path, "trusted.overlay.opaque", b"y")
+        hide_temporary_files(upper, keep=pathlib.Path(machine.patroni))
         layers = f"lowerdir={machine.package}:/,upperdir={upper},workdir={directory}/work,xino=on"
         call("mount", "-t", "overlay", "-o", layers, "overlay", self.root)
         for path in ["etc/machine-id", "etc/hostname", "etc/fstab", "usr/sbin/policy-rc.d"]:

@@ -22,13 +22,15 @@ LAST_PART = "breaking"
 # clusters/symptoms.rs causes the faults of this page, and plays its commands.
 SYMPTOMS = "operate/symptoms.md"
 PLAYED = "played: "
+REASON = "reason: "
 
 
 def play_part(name, built, patroni):
     machine = hosts.machine(book.SOURCE.parents[1], pathlib.Path(built), patroni)
     try:
         importlib.import_module(name).run(machine)
-    except BaseException:
+    except BaseException as error:
+        print(REASON + json.dumps(str(error)))
         for host in machine.hosts:
             print(f"\nthe log of {host.name}:\n" + host.run("journalctl -q -o cat -t matriarch -t patroni -n 30"))
         raise
@@ -36,18 +38,24 @@ def play_part(name, built, patroni):
 
 
 def play_all():
+    logs = []
+
     def passes(name):
         command = [sys.executable, "-B", *sys.argv, name]
         ended = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
         log, _, played = ended.stdout.partition(PLAYED)
-        print(f"{name}: {'FAILED' if ended.returncode else 'ok'}\n{log if ended.returncode else ''}", flush=True)
+        if ended.returncode:
+            # The reasons come before all logs, because a report of CI has only the first lines.
+            reasons = [line.removeprefix(REASON) for line in log.splitlines() if line.startswith(REASON)]
+            print(f"{name}: FAILED", *reasons, flush=True)
+            logs.append(f"\nthe output of {name}:\n{log}")
         book.PLAYED.update(json.loads(played or "[]"))
         return not ended.returncode
 
     with concurrent.futures.ThreadPoolExecutor(2) as pool:
         passed = list(pool.map(passes, PARTS))
     if not all([*passed, passes(LAST_PART)]):
-        sys.exit(1)
+        sys.exit("".join(logs))
     files = [*book.SOURCE.glob("operate/*.md"), *book.SOURCE.glob("concepts/*.md"), book.SOURCE / "tutorial.md"]
     pages = [book.Page(str(file.relative_to(book.SOURCE))) for file in sorted(files)]
     missing = [f"{page.name}: {command}" for page in pages if page.name != SYMPTOMS for command in page.unplayed()]

@@ -60,6 +60,9 @@ def run(machine):
     play(n2, page.block("/var/tmp/old"), "server started", user="postgres", fill=names)
     play(n2, page.command("psql -h /var/tmp/old"), "orders", typed="\\d\n", user="postgres")
     play(n2, page.command("pg_ctl stop -D"), user="postgres")
+    # The same commands must not start the first copy in place of a second one.
+    play(n2, page.block("/var/tmp/old"), "File exists", user="postgres", fill=names)
+    n2.run("test ! -e /var/tmp/old/postmaster.pid")
     play(n2, page.block("quarantine restore"), fill=names)
     healthy(members)
     names[EXAMPLE_ENTRY] = entry(n2, "retired")["ENTRY"]
