@@ -64,6 +64,9 @@ pub struct ClosedServer {
     pub epoch: Epoch,
     /// Clients can read commits up to this position.
     pub until: Lsn,
+    /// A backup of the store was restored meanwhile, so a sync record without standbys does not open the server.
+    #[serde(default)]
+    pub needs_standbys: bool,
 }
 
 /// A synchronous standby that is about to stop its server.

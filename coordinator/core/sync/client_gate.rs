@@ -79,10 +79,16 @@ pub fn check_opening(
         return None;
     }
     let known = memory.sync.closed_server.filter(|known| known.epoch == epoch);
-    let until = known.unwrap_or(ClosedServer { epoch, until: running.position }).until;
-    memory.sync.closed_server = Some(ClosedServer { epoch, until });
-    let verdict = match record_with_standbys(seen, view).filter(|_| is_strict(seen)) {
-        _ if is_strict(seen) && is_record_uncertain(seen, view) => {
+    let until = known.map_or(running.position, |known| known.until);
+    // Keep this after the leader has replaced the record of the backup. Its new record has no standbys
+    // either, and does not show that a standby may have led in between.
+    let needs_standbys = is_from_backup(seen, view) || known.is_some_and(|known| known.needs_standbys);
+    memory.sync.closed_server = Some(ClosedServer { epoch, until, needs_standbys });
+    let record = record_with_standbys(seen, view);
+    let is_uncertain = is_record_uncertain(seen, view) || (needs_standbys && record.is_none());
+    let verdict = match record {
+        _ if !is_strict(seen) => GateVerdict::Admit,
+        _ if is_uncertain => {
             let standbys = String::from("the synchronous standbys");
             GateVerdict::Hold(Reason::ClosedToClients { standbys, lacks: Some(0) })
         }
@@ -105,11 +111,14 @@ fn is_strict(seen: &Observation) -> bool {
     primary::mode(seen) != SynchronousMode::Off && seen.settings.synchronous.strict
 }
 
-/// True if the sync record is uncertain, because a write is pending or the view is old. A record without
-/// standbys from a backup of the store is uncertain too, because a later record may have let a standby lead.
+/// True if the sync record is uncertain, because it is from a backup, a write is pending or the view is old.
 fn is_record_uncertain(seen: &Observation, view: &ClusterView) -> bool {
-    let is_from_backup = seen.store.restored.is_some() && record_with_standbys(seen, view).is_none();
-    is_from_backup || primary::is_write_pending(seen, view) || primary::is_view_stale(seen, view)
+    is_from_backup(seen, view) || primary::is_write_pending(seen, view) || primary::is_view_stale(seen, view)
+}
+
+/// True if a backup of the store names no standby of this leader. A later record may have let one lead.
+fn is_from_backup(seen: &Observation, view: &ClusterView) -> bool {
+    seen.store.restored.is_some() && record_with_standbys(seen, view).is_none()
 }
 
 /// Returns this leader's sync record if it allows another member to lead.
