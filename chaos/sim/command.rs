@@ -57,7 +57,7 @@ pub fn run(asked: &SimArgs) -> anyhow::Result<()> {
         let missed = catalogue::missed(&tally.marks).len() + reasons::missed(&tally.shown).len();
         anyhow::ensure!(
             missed == 0 || asked.seeds < ENOUGH,
-            "{missed} rows and reasons were not met in as many seeds: nothing is known of them"
+            "no promise was broken, but no seed reached {missed} of the faults and reasons: see \"not met\" above"
         );
         return Ok(());
     };

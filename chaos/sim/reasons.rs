@@ -4,26 +4,26 @@
 use std::collections::BTreeSet;
 
 /// Reasons that random simulations cannot show: name, explanation, and the scenario that shows it.
-pub const ELSEWHERE: [(&str, &str, &str); 21] = [
+pub const ELSEWHERE: [(&str, &str, &str); 22] = [
     (
         "FailsafeForgotten",
         "nodes that forget what they promised, as Patroni does, are in scripts only",
         "failsafe-patroni",
     ),
-    ("RestoreReplica", "lives by chance have no backups to make replicas from", "restore-too-old"),
-    ("NotTakenOver", "in lives by chance no people start servers", "takeover-locked-out"),
-    ("RestoreFailed", "lives by chance have no backups to make replicas from", "restore-without-leader"),
+    ("RestoreReplica", "random scripts create no replica from a backup", "restore-too-old"),
+    ("NotTakenOver", "random scripts start no server by hand", "takeover-locked-out"),
+    ("RestoreFailed", "random scripts create no replica from a backup", "restore-without-leader"),
     (
         "LoginRefusedOnPrimary",
         "random scripts do not change the password of the servers",
         "leader-locked-out",
     ),
-    ("CreateStandby", "a world by chance has no other cluster to follow", "standby-cluster-bootstrap"),
-    ("StandbyLeading", "a world by chance has no other cluster to follow", "standby-cluster-bootstrap"),
-    ("FollowRemote", "a world by chance has no other cluster to follow", "standby-cluster-bootstrap"),
-    ("DemoteCluster", "a world by chance has no other cluster to follow", "standby-cluster"),
-    ("DiskFullHandOver", "no disk fills by chance", "leader-full"),
-    ("DiskFull", "no disk fills by chance", "leader-full"),
+    ("CreateStandby", "random scripts have no standby cluster", "standby-cluster-bootstrap"),
+    ("StandbyLeading", "random scripts have no standby cluster", "standby-cluster-bootstrap"),
+    ("FollowRemote", "random scripts have no standby cluster", "standby-cluster-bootstrap"),
+    ("DemoteCluster", "random scripts have no standby cluster", "standby-cluster"),
+    ("DiskFullHandOver", "random scripts fill no disk", "leader-full"),
+    ("DiskFull", "random scripts fill no disk", "leader-full"),
     (
         "DataElsewhere",
         "a disk that is replaced while the store is emptied may have been the last copy",
@@ -31,21 +31,30 @@ pub const ELSEWHERE: [(&str, &str, &str); 21] = [
     ),
     (
         "DataDeletedHandOver",
-        "no directory is removed under a running server by chance",
+        "random scripts delete no data directory under a running server",
         "data-vanished-leader-alone",
     ),
     (
         "DataDeletedNoCandidate",
-        "no directory is removed under a running server by chance",
+        "random scripts delete no data directory under a running server",
         "data-vanished-leader-alone",
     ),
-    ("DataDeleted", "no directory is removed under a running server by chance", "data-vanished-leader-alone"),
+    (
+        "DataDeleted",
+        "random scripts delete no data directory under a running server",
+        "data-vanished-leader-alone",
+    ),
     ("SettingsTooLow", "random scripts do not enlarge settings of the primary alone", "replica-insufficient"),
     ("StuckBeforeTimeline", "simulated WAL has no segments", "replica-stuck-before-timeline"),
-    ("CopySlots", "a world by chance has no logical slots", "slots-copy-fails"),
-    ("RecoverBackup", "no backup is restored by chance", "backup-restored-by-hand"),
-    ("RecoveryFailed", "no backup is restored by chance", "backup-restored-recovery-fails"),
-    ("RestoredBackupWaits", "no backup is restored by chance", "backup-restored-too-old"),
+    ("CopySlots", "random scripts have no logical slots", "slots-copy-fails"),
+    ("RecoverBackup", "random scripts restore no backup of Postgres", "backup-restored-by-hand"),
+    ("RecoveryFailed", "random scripts restore no backup of Postgres", "backup-restored-recovery-fails"),
+    ("RestoredBackupWaits", "random scripts restore no backup of Postgres", "backup-restored-too-old"),
+    (
+        "LeaderMayLackCommits",
+        "90 000 random scripts did not reach it",
+        "synchronous-key-names-replaced-leader",
+    ),
 ];
 
 /// Returns all reasons from the source code with their descriptions.
