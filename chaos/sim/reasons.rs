@@ -52,7 +52,7 @@ pub const ELSEWHERE: [(&str, &str, &str); 22] = [
     ("RestoredBackupWaits", "random scripts restore no backup of Postgres", "backup-restored-too-old"),
     (
         "LeaderMayLackCommits",
-        "90 000 random scripts did not reach it",
+        "a million random scripts hardly ever reach it",
         "synchronous-key-names-replaced-leader",
     ),
 ];
