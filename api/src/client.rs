@@ -90,20 +90,20 @@ pub enum CallError {
     #[error("{0:?} is no URL such as http://10.0.0.1:8008/patroni")]
     Url(String),
     /// The connection was refused, or the host cannot be reached.
-    #[error("cannot connect to {url}: {source}")]
+    #[error("cannot connect to {url}: {cause}")]
     Connect {
         /// The URL of the call.
         url: String,
         /// The cause.
-        source: std::io::Error,
+        cause: std::io::Error,
     },
     /// The connection failed during the call. The request may have been executed.
-    #[error("{url} did not answer properly: {source}")]
+    #[error("{url} did not answer properly: {cause:#}")]
     Exchange {
         /// The URL of the call.
         url: String,
         /// The cause.
-        source: Box<dyn std::error::Error + Send + Sync>,
+        cause: anyhow::Error,
     },
     /// There was no answer in time. The request may have been executed.
     #[error("{url} did not answer within {deadline:?}")]
@@ -225,10 +225,11 @@ impl ClientPool {
         let connection = self
             .connect(host, port, secure)
             .await
-            .map_err(|source| CallError::Connect { url: url.to_owned(), source })?;
-        self.exchange(&origin, connection, request()?)
-            .await
-            .map_err(|source| CallError::Exchange { url: url.to_owned(), source })
+            .map_err(|cause| CallError::Connect { url: url.to_owned(), cause })?;
+        self.exchange(&origin, connection, request()?).await.map_err(|cause| CallError::Exchange {
+            url: url.to_owned(),
+            cause: anyhow::Error::from_boxed(cause),
+        })
     }
 
     fn request(

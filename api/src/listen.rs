@@ -30,12 +30,12 @@ pub(crate) fn listen(listen: &str) -> Result<Listener, ServerError> {
             Err(error) => last = error,
         }
     }
-    Err(ServerError::Bind { listen: listen.to_owned(), source: last })
+    Err(ServerError::Bind { listen: listen.to_owned(), cause: last })
 }
 
 /// Returns the addresses of `host:port`, the preferred first.
 fn addresses(listen: &str) -> Result<Vec<SocketAddr>, ServerError> {
-    let bad = |source| ServerError::Address { listen: listen.to_owned(), source };
+    let bad = |cause| ServerError::Address { listen: listen.to_owned(), cause };
     let (host, port) = listen
         .rsplit_once(':')
         .and_then(|(host, port)| Some((host.trim_matches(['[', ']']), port.parse::<u16>().ok()?)))

@@ -18,7 +18,7 @@ const END: &str = "-----END ENCRYPTED PRIVATE KEY-----";
 /// # Errors
 /// [`TlsError`] with a solution.
 pub fn read(path: &Path, password: Option<&Secret>) -> Result<PrivateKeyDer<'static>, TlsError> {
-    PrivateKeyDer::from_pem_file(path).or_else(|source| {
+    PrivateKeyDer::from_pem_file(path).or_else(|cause| {
         let text = std::fs::read_to_string(path).unwrap_or_default();
         let encrypted =
             text.find(BEGIN).zip(text.find(END)).and_then(|(from, to)| text.get(from..to + END.len()));
@@ -28,7 +28,7 @@ pub fn read(path: &Path, password: Option<&Secret>) -> Result<PrivateKeyDer<'sta
             (Some(_), None) => Err(TlsError::EncryptedKey(path.to_owned())),
             // The format of OpenSSL before version 1.0.
             (None, _) if text.contains("Proc-Type: 4,ENCRYPTED") => Err(TlsError::OldKey(path.to_owned())),
-            (None, _) => Err(TlsError::Read { what: "a private key", path: path.to_owned(), source }),
+            (None, _) => Err(TlsError::Read { what: "a private key", path: path.to_owned(), cause }),
         }
     })
 }

@@ -72,12 +72,12 @@ pub struct Recording {
 #[derive(Debug, thiserror::Error)]
 pub enum RecordingError {
     /// The operating system returned an error.
-    #[error("{} cannot be read: {source}", file.display())]
+    #[error("{} cannot be read: {cause}", file.display())]
     Unreadable {
         /// The path of the file.
         file: PathBuf,
         /// The cause.
-        source: io::Error,
+        cause: io::Error,
     },
     /// The directory contains no recording.
     #[error(
@@ -134,7 +134,7 @@ pub fn read(path: &Path) -> Result<Vec<Recording>, RecordingError> {
 
 fn read_file(file: &Path) -> Result<Option<Recording>, RecordingError> {
     let bytes =
-        std::fs::read(file).map_err(|source| RecordingError::Unreadable { file: file.to_owned(), source })?;
+        std::fs::read(file).map_err(|cause| RecordingError::Unreadable { file: file.to_owned(), cause })?;
     let mut lines = bytes.split_inclusive(|byte| *byte == b'\n');
     let first = lines.next().unwrap_or_default();
     let Some(header) = header(first) else {

@@ -122,23 +122,23 @@ pub struct ServerInputs {
 #[derive(Debug, thiserror::Error)]
 pub enum ServerError {
     /// The address has no port, or the host name cannot be resolved.
-    #[error("restapi.listen {listen:?} is not usable: {source}; write host:port, such as 0.0.0.0:8008")]
+    #[error("restapi.listen {listen:?} is not usable: {cause}; write host:port, such as 0.0.0.0:8008")]
     Address {
         /// The configured address.
         listen: String,
         /// The cause.
-        source: io::Error,
+        cause: io::Error,
     },
     /// The port is in use, or opening it is not allowed.
     #[error(
-        "cannot listen on {listen}: {source}; another program has the port, or the address is not of \
+        "cannot listen on {listen}: {cause}; another program has the port, or the address is not of \
          this machine: change restapi.listen, or stop the other program"
     )]
     Bind {
         /// The configured address.
         listen: String,
         /// The cause.
-        source: io::Error,
+        cause: io::Error,
     },
     /// The TLS files cannot be used.
     #[error(transparent)]

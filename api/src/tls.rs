@@ -19,14 +19,14 @@ use crate::private_key;
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     /// The file cannot be read, or has no PEM data of the expected type.
-    #[error("cannot read {what} from {path}: {source}; check the path, its permissions, and that it is PEM")]
+    #[error("cannot read {what} from {path}: {cause}; check the path, its permissions, and that it is PEM")]
     Read {
         /// The expected content.
         what: &'static str,
         /// The path of the file.
         path: PathBuf,
         /// The cause.
-        source: rustls::pki_types::pem::Error,
+        cause: rustls::pki_types::pem::Error,
     },
     /// The key is encrypted, but no password is configured.
     #[error("the key in {0} is encrypted: write its password as keyfile_password")]
@@ -48,20 +48,20 @@ pub enum TlsError {
     )]
     NoAuthority,
     /// Certificate and key do not match, or a CA certificate is invalid.
-    #[error("cannot use {path} for TLS: {source}")]
+    #[error("cannot use {path} for TLS: {cause}")]
     Unusable {
         /// The path of the certificate.
         path: PathBuf,
         /// The cause.
-        source: rustls::Error,
+        cause: rustls::Error,
     },
     /// The CA certificates cannot be used to check other certificates.
-    #[error("cannot verify certificates with {path}: {source}")]
+    #[error("cannot verify certificates with {path}: {cause}")]
     Authority {
         /// The path of the CA file.
         path: PathBuf,
         /// The cause.
-        source: rustls::client::VerifierBuilderError,
+        cause: rustls::client::VerifierBuilderError,
     },
 }
 
@@ -125,7 +125,7 @@ fn provider() -> Arc<CryptoProvider> {
 pub fn server(files: &ServerFiles) -> Result<ServerConfig, TlsError> {
     let builder = ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
-        .map_err(|source| TlsError::Unusable { path: files.certfile.clone(), source })?;
+        .map_err(|cause| TlsError::Unusable { path: files.certfile.clone(), cause })?;
     let builder = match files.verify_client {
         VerifyClient::None => builder.with_no_client_auth(),
         mode => {
@@ -136,7 +136,7 @@ pub fn server(files: &ServerFiles) -> Result<ServerConfig, TlsError> {
                 VerifyClient::Optional => verifier.allow_unauthenticated(),
                 _ => verifier,
             };
-            let verifier = verifier.build().map_err(|source| TlsError::Authority { path, source })?;
+            let verifier = verifier.build().map_err(|cause| TlsError::Authority { path, cause })?;
             builder.with_client_cert_verifier(Arc::new(ClientVerifier { chain: verifier, trusted }))
         }
     };
@@ -154,7 +154,7 @@ pub fn client(files: &ClientFiles) -> Result<ClientConfig, TlsError> {
     let own = files.certfile.as_ref().map_or_else(PathBuf::new, |(path, _)| path.clone());
     let builder = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
-        .map_err(|source| TlsError::Unusable { path: own.clone(), source })?;
+        .map_err(|cause| TlsError::Unusable { path: own.clone(), cause })?;
     let verifier = server_verifier(files)?;
     let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
     match &files.certfile {
@@ -178,7 +178,7 @@ fn server_verifier(files: &ClientFiles) -> Result<ServerVerifier, TlsError> {
         }
     };
     let chain = roots.map(|roots| WebPkiServerVerifier::builder_with_provider(roots, provider()).build());
-    let chain = chain.transpose().map_err(|source| TlsError::Authority { path, source })?;
+    let chain = chain.transpose().map_err(|cause| TlsError::Authority { path, cause })?;
     Ok(ServerVerifier {
         chain,
         trusted,
@@ -193,7 +193,7 @@ fn identity(
     keyfile: Option<&Path>,
     password: Option<&Secret>,
 ) -> Result<Arc<SingleCertAndKey>, TlsError> {
-    let unusable = |source| TlsError::Unusable { path: certfile.to_owned(), source };
+    let unusable = |cause| TlsError::Unusable { path: certfile.to_owned(), cause };
     let chain = certificates(certfile)?;
     let key = private_key::read(keyfile.unwrap_or(certfile), password)?;
     let key = provider().key_provider.load_private_key(key).map_err(unusable)?;
@@ -207,7 +207,7 @@ fn identity(
 }
 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let failed = |source| TlsError::Read { what: "certificates", path: path.to_owned(), source };
+    let failed = |cause| TlsError::Read { what: "certificates", path: path.to_owned(), cause };
     CertificateDer::pem_file_iter(path).map_err(failed)?.collect::<Result<Vec<_>, _>>().map_err(failed)
 }
 
@@ -216,7 +216,7 @@ fn roots(path: &Path, trusted: &[CertificateDer<'static>]) -> Result<Arc<RootCer
     for certificate in trusted {
         roots
             .add(certificate.clone())
-            .map_err(|source| TlsError::Unusable { path: path.to_owned(), source })?;
+            .map_err(|cause| TlsError::Unusable { path: path.to_owned(), cause })?;
     }
     Ok(Arc::new(roots))
 }

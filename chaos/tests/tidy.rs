@@ -199,6 +199,17 @@ fn panics_in_tests_only(text: &str) -> Vec<String> {
     found.map(|call| format!("{call} outside tests: return an error")).collect()
 }
 
+/// Finds errors that print their cause and also return it as their source. `{error:#}` would print it twice.
+fn causes_appear_once(text: &str) -> Vec<String> {
+    let variants = before_tests(text).split("#[error(").skip(1).filter_map(|rest| rest.split_once(")]\n"));
+    let twice = variants.filter(|(message, rest)| {
+        let variant = rest.lines().next().unwrap_or_default();
+        let is_source = variant.contains("#[source]") || variant.contains("#[from]");
+        message.contains("{source") || (is_source && message.contains("{0"))
+    });
+    twice.map(|(message, _)| format!("{message}: call the field `cause`, and do not mark it")).collect()
+}
+
 fn names_no_place(text: &str) -> Vec<String> {
     let found = PLACES.iter().filter(|place| text.contains(**place));
     found.map(|place| format!("{place} exists on one machine only")).collect()
@@ -519,6 +530,13 @@ fn only_tests_panic() {
             "{call}"
         );
     }
+}
+
+#[test]
+fn errors_print_their_cause_once() {
+    complain(|path, text| if is_rust(path) && !is_test(path) { causes_appear_once(text) } else { vec![] });
+    assert_eq!(causes_appear_once("#[error(\"a: {0}\")]\nA(#[from] B),").len(), 1);
+    assert!(causes_appear_once("#[error(\"a: {0}\")]\nA(B),").is_empty());
 }
 
 #[test]

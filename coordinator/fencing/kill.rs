@@ -20,14 +20,14 @@ use super::process_table::{DataDirIdentity, DirectoryMatch, ProcessScan, Process
 pub enum ProcessError {
     /// The process table could not be read.
     #[error("the process table could not be read: {0}")]
-    Scan(#[source] io::Error),
+    Scan(io::Error),
     /// A process of the instance could not be killed.
-    #[error("process {pid} of the instance could not be killed: {source}")]
+    #[error("process {pid} of the instance could not be killed: {cause}")]
     Kill {
         /// The process ID.
         pid: u32,
         /// The cause.
-        source: io::Error,
+        cause: io::Error,
     },
     /// Some processes still run.
     #[error(
@@ -101,7 +101,7 @@ fn kill_one(scan: &ProcessScan, pid: u32) -> Result<Option<OwnedFd>, ProcessErro
     let Some(number) = i32::try_from(pid).ok().and_then(Pid::from_raw) else { return Ok(None) };
     let failed = |error: rustix::io::Errno| match error {
         rustix::io::Errno::SRCH => Ok(None),
-        other => Err(ProcessError::Kill { pid, source: other.into() }),
+        other => Err(ProcessError::Kill { pid, cause: other.into() }),
     };
     let pidfd = match pidfd_open(number, PidfdFlags::empty()) {
         Ok(pidfd) => pidfd,

@@ -30,13 +30,13 @@ const KEEP_ERRORS: usize = 64 << 10;
 pub enum CommandError {
     /// The program could not be started.
     #[error(
-        "{program} could not be started: {source}. Check that it exists and that this user may execute it"
+        "{program} could not be started: {cause}. Check that it exists and that this user may execute it"
     )]
     Start {
         /// The program's path.
         program: String,
         /// Why.
-        source: std::io::Error,
+        cause: std::io::Error,
     },
     /// The program was still running at its deadline and was killed with its process group.
     #[error("{program} had not finished after {after:?} and was killed. Its last words: {tail}")]
@@ -186,7 +186,7 @@ impl Program {
         on_output: impl FnMut(&[u8]),
     ) -> Result<Output, CommandError> {
         let program = self.name.clone();
-        let start_error = |source| CommandError::Start { program: program.clone(), source };
+        let start_error = |cause| CommandError::Start { program: program.clone(), cause };
         let mut command = self.restricted();
         command.process_group(0);
         end_with_parent(&mut command);
@@ -230,7 +230,7 @@ impl Program {
     /// appended to `log`. Returns the process ID.
     pub fn start_detached(self, log: File) -> Result<u32, CommandError> {
         let copy =
-            log.try_clone().map_err(|source| CommandError::Start { program: self.name.clone(), source })?;
+            log.try_clone().map_err(|cause| CommandError::Start { program: self.name.clone(), cause })?;
         let mut command = self.restricted();
         command.stdin(Stdio::null()).stdout(copy).stderr(log);
         self.start_in_own_session(command)
@@ -253,7 +253,7 @@ impl Program {
     }
 
     fn start_in_own_session(&self, mut command: std::process::Command) -> Result<u32, CommandError> {
-        let start = |source| CommandError::Start { program: self.name.clone(), source };
+        let start = |cause| CommandError::Start { program: self.name.clone(), cause };
         own_session(&mut command);
         let child = tokio::process::Command::from(command).spawn().map_err(start)?;
         // The runtime reaps a dropped child. Its end is observed through a pidfd.

@@ -28,7 +28,7 @@ pub enum CloneError {
     Pgpass(std::io::Error),
     /// The copy could not be synced to disk.
     #[error("the copy could not be synced to disk: {0}")]
-    Sync(#[source] std::io::Error),
+    Sync(std::io::Error),
     /// `pg_basebackup` or `pg_verifybackup` failed twice.
     #[error(transparent)]
     Run(#[from] CommandError),

@@ -19,7 +19,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 pub enum ControlError {
     /// `pg_controldata` failed.
     #[error("the control file could not be read: {0}")]
-    Run(#[from] CommandError),
+    Run(CommandError),
     /// The output has no valid value for this field.
     #[error("pg_controldata printed no usable {field:?}; the control file may be damaged")]
     Field {
@@ -134,7 +134,7 @@ pub async fn read(paths: &Paths) -> Result<ControlFile, ControlError> {
 /// Reads the control file of another directory, such as an unfinished clone.
 pub async fn read_from(paths: &Paths, data_dir: &Path) -> Result<ControlFile, ControlError> {
     let program = Program::new(paths.program("pg_controldata")).arg("-D").arg(data_dir).in_c_locale();
-    parse(&program.succeed(TIMEOUT).await?.text())
+    parse(&program.succeed(TIMEOUT).await.map_err(ControlError::Run)?.text())
 }
 
 fn parse(text: &str) -> Result<ControlFile, ControlError> {

@@ -13,12 +13,12 @@ use crate::{Paths, files, run_blocking};
 #[derive(Debug, thiserror::Error)]
 pub enum LockoutError {
     /// A file could not be read or written.
-    #[error("{}: {source}", file.display())]
+    #[error("{}: {cause}", file.display())]
     File {
         /// The file.
         file: PathBuf,
         /// The cause.
-        source: io::Error,
+        cause: io::Error,
     },
     /// The original file does not admit a role that matriarch needs.
     #[error(
@@ -54,11 +54,11 @@ pub async fn write(paths: &Paths, conf: &Conf, roles: &AllowedRoles) -> Result<P
     let closed = paths.closed_hba();
     let from = original.clone();
     let text = run_blocking(move || std::fs::read_to_string(from)).await;
-    let text = text.map_err(|source| LockoutError::File { file: original.clone(), source })?;
+    let text = text.map_err(|cause| LockoutError::File { file: original.clone(), cause })?;
     let text = restrict(&text, roles).map_err(|role| LockoutError::NoLineForRole { file: original, role })?;
     let (file, mode) = (closed.clone(), files::mode_for(&paths.data_dir));
     let written = run_blocking(move || files::replace_if_changed(&file, text.as_bytes(), mode)).await;
-    written.map_err(|source| LockoutError::File { file: closed.clone(), source })?;
+    written.map_err(|cause| LockoutError::File { file: closed.clone(), cause })?;
     Ok(closed)
 }
 

@@ -19,10 +19,10 @@ const TIMEOUT: Duration = Duration::from_secs(300);
 pub enum InitdbError {
     /// The password file could not be written.
     #[error("the superuser's password could not be handed to initdb: {0}")]
-    Password(#[source] io::Error),
+    Password(io::Error),
     /// The new directory could not be synced to disk.
     #[error("the new data directory could not be synced to disk: {0}")]
-    Sync(#[source] io::Error),
+    Sync(io::Error),
     /// `initdb` failed.
     #[error(transparent)]
     Run(#[from] CommandError),

@@ -229,7 +229,7 @@ fn kill(scan: &ProcessScan, pid: u32) -> Result<Option<Pidfd>, ProcessError> {
     let pidfd = match Pidfd::open(pid) {
         Ok(pidfd) => pidfd,
         Err(error) if gone(&error) => return Ok(None),
-        Err(source) => return Err(ProcessError::Kill { pid, source }),
+        Err(cause) => return Err(ProcessError::Kill { pid, cause }),
     };
     if !ProcessStat::read(pid).is_some_and(|stat| scan.is_same(pid, stat.started)) {
         return Ok(None);
@@ -237,7 +237,7 @@ fn kill(scan: &ProcessScan, pid: u32) -> Result<Option<Pidfd>, ProcessError> {
     match pidfd.signal(Signal::KILL) {
         Ok(()) => Ok(Some(pidfd)),
         Err(error) if gone(&error) => Ok(None),
-        Err(source) => Err(ProcessError::Kill { pid, source }),
+        Err(cause) => Err(ProcessError::Kill { pid, cause }),
     }
 }
 

@@ -89,8 +89,8 @@ pub async fn promote(
     // Remove the request, so that it does not promote a later standby. No sync, because clients wait.
     let file = request.clone();
     match tokio::time::timeout(REMOVAL_TIMEOUT, run_blocking(move || fs::remove_file(file))).await {
-        Ok(Err(source)) if source.kind() != io::ErrorKind::NotFound => {
-            return Err(prepare_error(&request, source));
+        Ok(Err(cause)) if cause.kind() != io::ErrorKind::NotFound => {
+            return Err(prepare_error(&request, cause));
         }
         Ok(_) => {}
         // The disk hangs. The next start removes the file.
@@ -126,7 +126,7 @@ async fn request_promotion(
         OpenOptions::new().create(true).truncate(true).write(true).mode(mode).open(&file).map(drop)
     })
     .await
-    .map_err(|source| prepare_error(request, source))?;
+    .map_err(|cause| prepare_error(request, cause))?;
     if !still_leader() {
         return Err(RunError::TooLate);
     }

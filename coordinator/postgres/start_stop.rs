@@ -37,12 +37,20 @@ const COLLECTOR: &str = "Future log output will appear in directory \"";
 #[derive(Debug, thiserror::Error)]
 pub enum RunError {
     /// A file could not be prepared.
-    #[error("{what} could not be prepared: {source}")]
+    #[error("{what} could not be prepared: {cause}")]
     Prepare {
         /// The file.
         what: String,
         /// The cause.
-        source: io::Error,
+        cause: io::Error,
+    },
+    /// The file for the server's output could not be opened.
+    #[error("{} cannot be opened ({cause}): Postgres writes its log there, so this user must be able to write it", file.display())]
+    Log {
+        /// The file.
+        file: PathBuf,
+        /// The cause.
+        cause: io::Error,
     },
     /// The program could not be started.
     #[error(transparent)]
@@ -64,7 +72,7 @@ pub enum RunError {
     },
     /// A signal could not be sent.
     #[error("the postmaster could not be signalled: {0}")]
-    Signal(#[source] io::Error),
+    Signal(io::Error),
     /// The leader lease has expired.
     #[error("the leader lease ran out before Postgres could be made writable")]
     TooLate,
@@ -98,9 +106,9 @@ pub async fn start(
     still_leader: impl FnOnce() -> bool,
 ) -> Result<Postmaster, RunError> {
     let prepare_paths = paths.clone();
-    let log = run_blocking(move || prepare(&prepare_paths, start))
+    let log = run_blocking(move || prepare(&prepare_paths, start).map(|()| open_log(&prepare_paths)))
         .await
-        .map_err(|source| prepare_error(&paths.data_dir, source))?;
+        .map_err(|cause| prepare_error(&paths.data_dir, cause))??;
     let mut program = Program::new(paths.program("postgres"))
         .args(paths.server_arguments(&paths.conf()))
         .args(command_line.iter().map(|(name, value)| format!("--{name}={value}")))
@@ -154,7 +162,7 @@ pub fn syncs_at_once(paths: &Paths) -> bool {
     VersionFeature::SyncsAtOnce.of_major(version) && kernel >= (5, 8) && !is_set
 }
 
-fn prepare(paths: &Paths, start: StartRole) -> io::Result<fs::File> {
+fn prepare(paths: &Paths, start: StartRole) -> io::Result<()> {
     let mode = files::mode_for(&paths.data_dir);
     match start {
         // A restore of the cluster keeps a note in this file.
@@ -169,8 +177,12 @@ fn prepare(paths: &Paths, start: StartRole) -> io::Result<fs::File> {
     files::remove(&paths.data_dir.join("promote"))?;
     promote::release_timelines(paths)?;
     note_places(paths);
-    remove_stale_locks(&paths.data_dir)?;
-    OpenOptions::new().create(true).append(true).mode(0o600).open(&paths.log)
+    remove_stale_locks(&paths.data_dir)
+}
+
+fn open_log(paths: &Paths) -> Result<fs::File, RunError> {
+    let opened = OpenOptions::new().create(true).append(true).mode(0o600).open(&paths.log);
+    opened.map_err(|cause| RunError::Log { file: paths.log.clone(), cause })
 }
 
 /// Waits until the server accepts connections. Fails at once if it ends.
@@ -281,8 +293,8 @@ async fn ignores_shutdown(paths: &Paths, postmaster: &Postmaster, stop: Shutdown
     }
 }
 
-pub(super) fn prepare_error(file: &Path, source: io::Error) -> RunError {
-    RunError::Prepare { what: file.display().to_string(), source }
+pub(super) fn prepare_error(file: &Path, cause: io::Error) -> RunError {
+    RunError::Prepare { what: file.display().to_string(), cause }
 }
 
 /// Makes the server reload its configuration files.

@@ -86,6 +86,12 @@ async fn each_fault_of_a_host_has_its_line() {
     let (copied, own) = (listen("192.0.2.1:5432".to_owned()), listen(node.postgres.to_string()));
     finds(&cluster, &copied, &own, "postgresql.listen: 192.0.2.1:5432 is no address of this host").await;
 
+    let log = format!("{}.log", node.data().display());
+    std::fs::write(&log, "").unwrap();
+    std::fs::set_permissions(&log, std::os::unix::fs::PermissionsExt::from_mode(0o400)).unwrap();
+    finds(&cluster, &json!({}), &json!({}), &format!("{log} cannot be opened")).await;
+    std::fs::remove_file(&log).unwrap();
+
     std::fs::create_dir(node.data()).unwrap();
     std::fs::write(node.data().join("PG_VERSION"), "9.6\n").unwrap();
     finds(&cluster, &json!({}), &json!({}), "are of PostgreSQL 9.6").await;

@@ -101,20 +101,20 @@ pub enum DataDirError {
     #[error(transparent)]
     Process(#[from] ProcessError),
     /// An operation on a file failed.
-    #[error("{what} {}: {source}", path.display())]
+    #[error("{what} {}: {cause}", path.display())]
     Files {
         /// The operation.
         what: &'static str,
         /// The path.
         path: PathBuf,
         /// The cause.
-        source: io::Error,
+        cause: io::Error,
     },
 }
 
 pub(crate) fn files(what: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> DataDirError {
     let path = path.into();
-    move |source| DataDirError::Files { what, path, source }
+    move |cause| DataDirError::Files { what, path, cause }
 }
 
 #[cfg(test)]

@@ -84,12 +84,12 @@ pub enum SnapshotError {
     #[error("no driver for snapshots serves here ({0})")]
     NoDriver(String),
     /// The driver failed.
-    #[error("{driver} failed: {source:#}")]
+    #[error("{driver} failed: {cause:#}")]
     Failed {
         /// The driver.
         driver: SnapshotDriver,
         /// The cause.
-        source: anyhow::Error,
+        cause: anyhow::Error,
     },
 }
 
@@ -112,7 +112,7 @@ pub async fn take(
     stopped: &Stopped,
     saved_wal: &WalBackup,
 ) -> Result<Option<PathBuf>, SnapshotError> {
-    let failed = |driver| move |source| SnapshotError::Failed { driver, source };
+    let failed = |driver| move |cause| SnapshotError::Failed { driver, cause };
     let mut reasons = Vec::new();
     for driver in DRIVERS {
         if let Err(error) = driver.is_usable(subject).await {

@@ -399,12 +399,12 @@ fn missing_segment(errors: &str) -> Option<String> {
 #[derive(Debug, thiserror::Error)]
 pub enum RewindError {
     /// A file could not be written.
-    #[error("{what}: {source}")]
+    #[error("{what}: {cause}")]
     Files {
         /// The operation.
         what: &'static str,
         /// The cause.
-        source: io::Error,
+        cause: io::Error,
     },
     /// A program failed.
     #[error(transparent)]
@@ -434,7 +434,7 @@ pub enum RewindError {
 }
 
 pub fn failed(what: &'static str) -> impl FnOnce(io::Error) -> RewindError {
-    move |source| RewindError::Files { what, source }
+    move |cause| RewindError::Files { what, cause }
 }
 
 #[cfg(test)]

@@ -441,7 +441,7 @@ async fn refuse_duplicate(node: &NodeConfig, view: &ClusterView, client: &RestCl
 
 /// Returns true if no program listens at the address. After any other error, the node may still run.
 fn is_refused(error: &CallError) -> bool {
-    matches!(error, CallError::Connect { source, .. } if source.kind() == io::ErrorKind::ConnectionRefused)
+    matches!(error, CallError::Connect { cause, .. } if cause.kind() == io::ErrorKind::ConnectionRefused)
 }
 
 /// The settings of the cluster: from the store, or the cached copy, or the defaults of a new

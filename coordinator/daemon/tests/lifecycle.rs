@@ -1,6 +1,8 @@
 //! Tests starting, taking over, killing, restarting and promoting a server.
 
 use std::cell::Cell;
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::Duration;
 
@@ -40,6 +42,23 @@ fn a_running_server_is_adopted_and_stopped_cleanly() {
             (head.system_id, head.checkpoint, head.redo)
         );
         assert!(data.allows_rewind() && data.limits.len() == 5);
+    });
+}
+
+/// The error names the log file, and not the data directory: the operator must not repair the wrong one.
+#[test]
+fn a_log_file_that_cannot_be_opened_is_named() {
+    real(async |bench: &TestDir| {
+        let node = bench.node("n1");
+        std::fs::create_dir(&node.paths.data_dir).unwrap();
+        std::fs::write(&node.paths.log, "").unwrap();
+        std::fs::set_permissions(&node.paths.log, Permissions::from_mode(0o400)).unwrap();
+        let line = conf::command_line(&node.parameters);
+        let started =
+            start_stop::start(&node.paths, node.stopped(), StartRole::Primary, &line, || true).await;
+        let message = format!("{:#}", anyhow::Error::from(started.unwrap_err()));
+        assert!(message.contains(&format!("{} cannot be opened", node.paths.log.display())), "{message}");
+        assert_eq!(message.matches("Permission denied").count(), 1, "{message}");
     });
 }
 

@@ -14,6 +14,7 @@ use coordinator::data_dir::RemovalRefusal;
 use os::program::Program;
 use postgres::parameters::version_mismatch;
 use postgres::process::FoundProcesses;
+use postgres::start_stop::RunError;
 use postgres::{Paths, parameters, process, run_blocking};
 use rustix::fs::{Access, access};
 use rustix::process::{Pid, Resource, getrlimit};
@@ -320,6 +321,12 @@ fn check_directories(settings: &Settings) -> Vec<DoctorFinding> {
         ))];
     }
     let mut findings = Vec::new();
+    let log = &settings.paths.log;
+    if let Some(error) =
+        access(log, Access::WRITE_OK).err().filter(|error| *error != rustix::io::Errno::NOENT)
+    {
+        findings.push(problem(RunError::Log { file: log.clone(), cause: error.into() }.to_string()));
+    }
     if !data_dir::same_file_system(&own.quarantine_dir.join("entry"), data) {
         findings.push(warning(format!(
             "the quarantine {} is on another file system than the data directory, so that nothing can be moved into it: {}",

@@ -318,16 +318,16 @@ pub enum FencerStartError {
     #[error("there is no {0}: install matriarch-fencer in the same folder as matriarch")]
     NoProgram(String),
     /// The working folder cannot be used.
-    #[error("{folder}, where matriarch-fencer works, cannot be used: {source}")]
+    #[error("{folder}, where matriarch-fencer works, cannot be used: {cause}")]
     Folder {
         /// Path of the folder.
         folder: String,
         /// The cause.
-        source: io::Error,
+        cause: io::Error,
     },
     /// A system call failed.
     #[error("matriarch-fencer could not be started: {0}")]
-    Start(#[source] io::Error),
+    Start(io::Error),
     /// The program could not be started.
     #[error(transparent)]
     Command(#[from] os::program::CommandError),
@@ -344,7 +344,7 @@ pub struct FencerLink {
 
 /// Creates the working folder. Only its owner can enter it.
 pub fn create_folder(launch: &FencerLaunch) -> Result<(), FencerStartError> {
-    let failed = |source| FencerStartError::Folder { folder: launch.folder.display().to_string(), source };
+    let failed = |cause| FencerStartError::Folder { folder: launch.folder.display().to_string(), cause };
     match DirBuilder::new().mode(0o700).create(&launch.folder) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(failed(error)),
         _ => {}

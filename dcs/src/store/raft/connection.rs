@@ -30,9 +30,9 @@ const MAX_PASSWORDS: usize = 2;
 /// Why a connection failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LinkError {
-    #[error("{0}")]
+    #[error(transparent)]
     Frame(#[from] FrameError),
-    #[error("{0}")]
+    #[error(transparent)]
     Io(#[from] std::io::Error),
     #[error(
         "the certificates do not fit ({0}): raft.cacert, raft.cert and raft.key must be of one authority on every member, and \

@@ -27,7 +27,7 @@ pub(crate) enum FrameError {
     Seal,
     #[error("a frame cannot be read: {0}")]
     Garbage(String),
-    #[error("{0}")]
+    #[error(transparent)]
     Io(#[from] std::io::Error),
 }
 

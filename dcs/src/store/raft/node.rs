@@ -37,7 +37,7 @@ pub(crate) enum RaftNodeError {
     #[error(transparent)]
     Log(#[from] LogError),
     #[error("the embedded store's consensus failed: {0}")]
-    Raft(#[from] raft::Error),
+    Raft(raft::Error),
     #[error(
         "entry {0} of the embedded store's log cannot be understood: it was written by a newer version; use the same version on \
          every node"
@@ -45,6 +45,12 @@ pub(crate) enum RaftNodeError {
     Unreadable(u64),
     #[error("the system gives no random numbers")]
     Random,
+}
+
+impl From<raft::Error> for RaftNodeError {
+    fn from(error: raft::Error) -> Self {
+        Self::Raft(error)
+    }
 }
 
 /// The state of the Raft node.
