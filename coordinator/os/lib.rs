@@ -6,5 +6,6 @@ pub mod malloc;
 pub mod operator_command;
 pub mod pidfd;
 pub mod program;
+pub mod sched_setattr;
 pub mod systemd;
 pub mod url;

@@ -19,6 +19,7 @@ use fencing::process_table::{
 };
 use os::pidfd::Pidfd;
 use rustix::process::Signal;
+use tokio::net::unix::pipe;
 
 use crate::Paths;
 use crate::progress::ReplayRate;
@@ -103,9 +104,39 @@ impl Postmaster {
         self.stat_file.read_at(&mut head, 0).is_ok_and(|length| head.get(..length).is_some_and(is_frozen))
     }
 
-    /// Returns true if it has begun to exit. Its sessions end then, and [`Self::exited`] returns only later:
-    /// after 25 ms on a host with 2 cores and 20 sessions.
-    pub fn is_exiting(&self) -> bool {
+    /// Waits until it begins to exit. Its backends notice that at the same moment, and [`Self::exited`] returns only
+    /// later: after 25 ms on a host with 2 cores and 20 sessions. Without [`Self::alive_pipe`] it waits for the end.
+    pub async fn begins_to_exit(&self) {
+        let pipe_is_closed = async {
+            let Some(pipe) = self.alive_pipe() else { return false };
+            pipe.readable().await.is_ok() && self.is_exiting()
+        };
+        tokio::select! {
+            biased;
+            () = self.exited() => {}
+            true = pipe_is_closed => {}
+        }
+    }
+
+    /// Opens the pipe by which its backends notice its end (`postmaster_alive_fds` in `postmaster.c`). The pipe
+    /// becomes readable when the postmaster exits. It is the only one of which the postmaster keeps both ends, except
+    /// that of its log. Returns `None` early in its start, and if `/proc` does not show its files.
+    pub fn alive_pipe(&self) -> Option<pipe::Receiver> {
+        let folder = PathBuf::from(format!("/proc/{}/fd", self.pid));
+        let mut seen = BTreeSet::new();
+        let log = fs::read_link(folder.join("2")).ok();
+        let second_end =
+            fs::read_dir(&folder).ok()?.filter_map(|entry| Some(entry.ok()?.path())).find(|link| {
+                let target = fs::read_link(link).ok().filter(|target| Some(target) != log.as_ref());
+                target.is_some_and(|target| {
+                    target.to_string_lossy().starts_with("pipe:") && !seen.insert(target)
+                })
+            });
+        // This makes a new reading end, also from the link of the writing end.
+        pipe::OpenOptions::new().open_receiver(second_end?).ok()
+    }
+
+    fn is_exiting(&self) -> bool {
         let mut head = [0; 128];
         self.stat_file.read_at(&mut head, 0).is_ok_and(|length| head.get(..length).is_some_and(is_exiting))
     }

@@ -45,7 +45,7 @@ impl SessionTimeouts {
 pub struct PostgresSession {
     client: Client,
     /// The task of the connection. It ends when the session is dropped.
-    driver: tokio::sync::Mutex<JoinSet<()>>,
+    _driver: JoinSet<()>,
     deadline: Duration,
     broken: AtomicBool,
     version: u32,
@@ -74,7 +74,7 @@ impl PostgresSession {
             let version = u32::try_from(first.get::<_, i32>(0)).unwrap_or_default();
             Ok(Self {
                 client,
-                driver: driver.into(),
+                _driver: driver,
                 deadline: timeouts.deadline,
                 broken: AtomicBool::new(false),
                 version,
@@ -98,11 +98,6 @@ impl PostgresSession {
     /// Returns true if the connection works and no earlier query blocks it.
     pub fn is_usable(&self) -> bool {
         !self.client.is_closed() && !self.broken.load(Ordering::Relaxed)
-    }
-
-    /// Returns when the server has closed the connection.
-    pub async fn closed(&self) {
-        self.driver.lock().await.join_next().await;
     }
 
     /// `server_version_num`.

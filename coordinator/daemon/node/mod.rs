@@ -279,7 +279,6 @@ impl Node {
                 }
                 self.postgres.instance.note_end(expected);
                 self.publish_server_end();
-                self.publisher.pgbouncers.let_crash_pause_begin().await;
             }
             end = self.postgres.wal_end.read() => self.postgres.instance.note_wal_end(end),
             () = self.postgres.statistics.due() => {

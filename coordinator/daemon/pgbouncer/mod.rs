@@ -21,8 +21,8 @@ use config::{Address, NewAddress, NodeName, PgBouncerConfig};
 use dcs::WatchedView;
 use leader_watch::LeaderLoss;
 use link::PgBouncerLink;
-use postgres::{PostgresSession, Postmaster};
-use tokio::sync::watch;
+use postgres::Postmaster;
+use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 
 use crate::log::retries::Retries;
@@ -111,34 +111,19 @@ impl PgBouncerState {
 
 /// The longest time that the start of a crashed primary waits for the pause of the PgBouncers.
 const CRASH_PAUSE_TIMEOUT: Duration = Duration::from_millis(500);
-/// The longest time that the main loop waits after a crash, so that the `PAUSE` is sent first.
-const SEND_TIMEOUT: Duration = Duration::from_millis(20);
 
-/// Notices a crash of the local server, which must pause the clients.
+/// The local server, whose crash must pause the clients.
 #[derive(Debug, Clone)]
-pub struct CrashWatch {
-    /// The postmaster.
-    pub postmaster: Arc<Postmaster>,
-    /// The monitoring session, if there is one.
-    pub session: Option<Arc<PostgresSession>>,
+struct CrashWatch {
+    postmaster: Arc<Postmaster>,
+    /// The watch begins again when the server takes writes: a postmaster that starts has no pipe to watch yet.
+    primary_starts: u64,
 }
 
 impl CrashWatch {
-    /// Returns as soon as it is known that the postmaster ends. The monitoring session ends at the same time
-    /// as the sessions of PgBouncer. So the pause usually begins before PgBouncer fails to log in again.
-    async fn ends(&self) {
-        if let Some(session) = &self.session {
-            tokio::select! {
-                () = session.closed() => if self.postmaster.is_exiting() { return },
-                () = self.postmaster.exited() => return,
-            }
-        }
-        self.postmaster.exited().await;
-    }
-
-    /// Returns a value that differs for each postmaster and session.
+    /// Returns a value that differs for each postmaster and start.
     fn identity(&self) -> impl PartialEq + use<> {
-        (Arc::as_ptr(&self.postmaster), self.session.as_ref().map(Arc::as_ptr))
+        (Arc::as_ptr(&self.postmaster), self.primary_starts)
     }
 }
 
@@ -161,14 +146,14 @@ pub struct PgBouncers {
 
 impl PgBouncers {
     /// Notes the settings and the state of the local server. Called after each cycle.
-    pub fn note(&self, settings: &Settings, status: &NodeStatus, server: Option<CrashWatch>) {
+    pub fn note(&self, settings: &Settings, status: &NodeStatus, server: Option<Arc<Postmaster>>) {
         self.state.send_if_modified(|state| {
             let mut updated = state.clone();
             if updated.config != settings.node.pgbouncer {
                 updated.config.clone_from(&settings.node.pgbouncer);
             }
             updated.me = Some((settings.node.name.clone(), settings.server.address.clone()));
-            updated.note_status(status, server.as_ref().map(|server| server.postmaster.pid()));
+            updated.note_status(status, server.as_deref().map(Postmaster::pid));
             let changed = updated != *state;
             *state = updated;
             changed
@@ -179,7 +164,9 @@ impl PgBouncers {
     }
 
     /// Makes [`Self::notice_crash`] wait for the end of this server.
-    fn watch_server(&self, server: Option<CrashWatch>) {
+    fn watch_server(&self, postmaster: Option<Arc<Postmaster>>) {
+        let primary_starts = self.state.borrow().primary_starts;
+        let server = postmaster.map(|postmaster| CrashWatch { postmaster, primary_starts });
         self.server.send_if_modified(|known| {
             let is_same =
                 known.as_ref().map(CrashWatch::identity) == server.as_ref().map(CrashWatch::identity);
@@ -195,22 +182,31 @@ impl PgBouncers {
 
     /// Notes at once that the local primary has ended without a planned stop.
     pub fn note_crash(&self) {
-        self.state.send_if_modified(|state| {
-            let ends = state.server == LocalServerRole::Primary && !state.is_unmanaged;
-            if ends {
-                self.consoles.send_modify(|consoles| consoles.unpaused.clone_from(&consoles.working));
-                state.set_role(LocalServerRole::Starting);
-                state.has_crashed = true;
-            }
-            ends
-        });
+        self.state.send_if_modified(|state| self.begin_crash_pause(state));
     }
 
-    /// Gives the tasks for the consoles time to send their `PAUSE` after a crash. They share a thread with
-    /// the next cycle, which reads the process table. That takes long while the server's processes end.
-    pub async fn let_crash_pause_begin(&self) {
-        let mut consoles = self.consoles.subscribe();
-        let _ = tokio::time::timeout(SEND_TIMEOUT, consoles.wait_for(|all| all.unpaused.is_empty())).await;
+    /// Makes the tasks for the consoles pause the clients, if the local server was their primary.
+    fn begin_crash_pause(&self, state: &mut PgBouncerState) -> bool {
+        let ends = state.server == LocalServerRole::Primary && !state.is_unmanaged;
+        if ends {
+            self.consoles.send_modify(|consoles| consoles.unpaused.clone_from(&consoles.working));
+            state.set_role(LocalServerRole::Starting);
+            state.has_crashed = true;
+        }
+        ends
+    }
+
+    /// Notes that this postmaster ends, in one step: the main loop may bring an older status at any moment.
+    fn note_exit(&self, server: &CrashWatch) {
+        self.state.send_if_modified(|state| {
+            // The end of an earlier postmaster is no crash of the present one.
+            let is_present = state.primary_starts == server.primary_starts;
+            if is_present {
+                self.begin_crash_pause(state);
+                state.ended_pid = Some(server.postmaster.pid());
+            }
+            is_present
+        });
     }
 
     /// Waits until the clients are paused after a crash. A server in recovery refuses logins, and then
@@ -226,10 +222,11 @@ impl PgBouncers {
     /// Notes at once that the local server takes writes, without waiting for the next cycle.
     pub fn note_writable(&self, postmaster: &Arc<Postmaster>) {
         self.state.send_modify(PgBouncerState::note_writable);
-        self.watch_server(Some(CrashWatch { postmaster: Arc::clone(postmaster), session: None }));
+        self.watch_server(Some(Arc::clone(postmaster)));
     }
 
-    /// Notices the end of the local postmaster while the main loop may still be busy.
+    /// Notices the end of the local postmaster as early as its backends, while the main loop may still be busy. The
+    /// pause must begin before PgBouncer fails to log in again.
     async fn notice_crash(self) {
         let mut running = self.server.subscribe();
         loop {
@@ -237,17 +234,13 @@ impl PgBouncers {
             let ended = async {
                 match &server {
                     Some(server) => {
-                        server.ends().await;
-                        self.note_crash();
-                        let pid = Some(server.postmaster.pid());
-                        self.state
-                            .send_if_modified(|state| std::mem::replace(&mut state.ended_pid, pid) != pid);
+                        server.postmaster.begins_to_exit().await;
+                        self.note_exit(server);
                     }
                     None => std::future::pending().await,
                 }
             };
             tokio::select! {
-                // The end of an earlier postmaster is no crash of the present one.
                 biased;
                 _ = running.changed() => {}
                 // Wait for the next postmaster, so that this crash is noted only once.
@@ -256,8 +249,35 @@ impl PgBouncers {
         }
     }
 
-    /// Runs as long as the daemon, with one task for each console. Changed settings start new tasks.
+    /// Runs as long as the daemon. With a PgBouncer, the work is done in a thread that gets a CPU at once. After a
+    /// crash all backends exit together, and an ordinary thread waited up to 50 ms for a CPU. PgBouncer had then
+    /// failed to log in, and disconnected clients that had no transaction.
     pub async fn run(self, seen: watch::Receiver<WatchedView>, retries: Retries) {
+        let _ = self.state.subscribe().wait_for(|state| state.config.is_some()).await;
+        let work = self.clone().follow_settings(seen.clone(), retries.clone());
+        let (mut running, ended) = oneshot::channel::<()>();
+        let _ = std::thread::Builder::new().name("pgbouncer".to_owned()).spawn(move || {
+            let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() else { return };
+            if !os::sched_setattr::prefer_this_thread() {
+                tracing::info!(
+                    "the daemon may not take real-time priority (LimitRTPRIO=40, or CAP_SYS_NICE): if Postgres crashes \
+                     on a busy host, PgBouncer may be paused too late, and disconnect more clients"
+                );
+            }
+            runtime.block_on(async {
+                tokio::select! {
+                    () = work => {}
+                    () = running.closed() => {}
+                }
+            });
+        });
+        let _ = ended.await;
+        tracing::warn!("there is no thread for PgBouncer, so its pause after a crash can begin later");
+        self.follow_settings(seen, retries).await;
+    }
+
+    /// Runs one task for each console. Changed settings start new tasks.
+    async fn follow_settings(self, seen: watch::Receiver<WatchedView>, retries: Retries) {
         let mut changes = self.state.subscribe();
         loop {
             let config = changes.borrow_and_update().config.clone();

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use dcs::{Moment, Timeline};
+use os::pidfd::Pidfd;
 use os::program::Program;
 use postgres::conf::Conf;
 use postgres::controldata::{self, DbState};
@@ -62,19 +63,30 @@ fn a_log_file_that_cannot_be_opened_is_named() {
     });
 }
 
-/// The end of a session tells of a crash only together with the state of the postmaster.
+/// The daemon watches the same pipe as the backends. The logging collector has a pipe too.
 #[test]
-fn a_session_ends_alone_or_with_its_postmaster() {
+fn the_pipe_of_the_postmaster_shows_its_end_and_nothing_else() {
     real(async |bench: &TestDir| {
-        let (node, postmaster, session) = bench.primary("n1").await;
-        let other = node.session().await;
-        other.simple("SELECT pg_terminate_backend(pg_backend_pid())").await.unwrap_err();
-        tokio::time::timeout(LONG, other.closed()).await.unwrap();
-        assert!(!postmaster.is_exiting());
-        postmaster.signal(Signal::KILL).unwrap();
-        tokio::time::timeout(LONG, session.closed()).await.unwrap();
-        // After its parent has collected it, the kernel tells nothing about it.
-        assert!(postmaster.is_exiting() || !Path::new(&format!("/proc/{}", postmaster.pid())).exists());
+        let (mut node, _, _) = bench.primary("n1").await;
+        for collector in ["off", "on"] {
+            process::kill_all(&node.paths, LONG).await.unwrap();
+            node.parameters.insert("logging_collector".into(), collector.into());
+            node.follow(None);
+            let (postmaster, session) = node.start(StartRole::Primary).await;
+            let pipe = postmaster.alive_pipe().unwrap();
+            let read = || rustix::io::read(&pipe, &mut [0; 1]);
+            session.simple("SELECT pg_terminate_backend(pg_backend_pid())").await.unwrap_err();
+            assert_eq!(read(), Err(rustix::io::Errno::AGAIN), "{collector}");
+            // A stopped process keeps its end of the log's pipe open. So only the right pipe is closed below.
+            let other = node.session().await;
+            let rows = other.simple("SELECT pg_backend_pid()").await.unwrap();
+            let backend = Pidfd::open(rows[0][0].as_ref().unwrap().parse().unwrap()).unwrap();
+            backend.signal(Signal::STOP).unwrap();
+            postmaster.signal(Signal::KILL).unwrap();
+            tokio::time::timeout(LONG, postmaster.begins_to_exit()).await.unwrap();
+            tokio::time::timeout(LONG, pipe.readable()).await.unwrap().unwrap();
+            assert_eq!(read(), Ok(0), "{collector}");
+        }
         process::kill_all(&node.paths, LONG).await.unwrap();
     });
 }

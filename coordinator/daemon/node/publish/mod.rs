@@ -28,7 +28,7 @@ use crate::node::publish::documents::{
 };
 use crate::node::publish::last_writes::{LastWrites, SPACE_CHECK_INTERVAL, WriteKind};
 use crate::node::restarts::ScheduledRestart;
-use crate::pgbouncer::{CrashWatch, PgBouncers};
+use crate::pgbouncer::PgBouncers;
 
 /// How long the daemon waits for its last writes before it exits.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -63,9 +63,7 @@ impl Node {
         self.lease.flags.pause(paused);
         let status = Arc::new(status);
         self.publisher.status.send_replace(Arc::clone(&status));
-        let (postmaster, session) = (self.postgres.instance.postmaster(), self.postgres.instance.session());
-        let server = postmaster.map(|postmaster| CrashWatch { postmaster, session });
-        self.publisher.pgbouncers.note(&self.config.settings, &status, server);
+        self.publisher.pgbouncers.note(&self.config.settings, &status, self.postgres.instance.postmaster());
         self.publisher.events.note(&self.config.settings, &status);
         self.call_back(&status);
         self.write_member(&status, &lease);
