@@ -290,7 +290,11 @@ pub struct StoppedThread {
 }
 
 impl StoppedThread {
-    fn take(tid: i32) -> anyhow::Result<Self> {
+    /// Stops the thread with this ID.
+    ///
+    /// # Errors
+    /// If this process may not trace it.
+    pub fn take(tid: i32) -> anyhow::Result<Self> {
         let tid = nix::unistd::Pid::from_raw(tid);
         let (let_go, wait): (Sender<()>, Receiver<()>) = channel();
         let (said, taken) = channel();
@@ -309,7 +313,7 @@ impl StoppedThread {
             }
             if is_held { ptrace::detach(tid, None) } else { Ok(()) }
         });
-        taken.recv().context("the thread that holds another has died")?.context("hold the lease thread")?;
+        taken.recv().context("the thread that holds another has died")?.context("hold the thread")?;
         Ok(Self { let_go, holder })
     }
 

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use chaos::cluster::pgbouncer::{PgBouncer, section};
 use chaos::cluster::sql::SqlSession;
+use chaos::fault::processes::StoppedThread;
 use chaos::workload::applications::Applications;
-use chaos::{SharedCluster, Spec, until};
+use chaos::{Cluster, ClusterNode, SharedCluster, Spec, until};
 use rustix::process::Signal;
 use serde_json::json;
 use tokio::task::JoinSet;
@@ -45,6 +46,33 @@ async fn clients_wait_while_the_host_of_the_leader_is_dead() {
     });
     cluster.explain(restored.await).unwrap();
     cluster.wait_healthy(TIMEOUT).await.unwrap();
+}
+
+/// After a crash, the exiting backends keep the daemon's main thread from a CPU. The pause must not wait for it:
+/// PgBouncer would fail to log in first, and disconnect clients that have no transaction.
+#[tokio::test]
+async fn the_pause_after_a_crash_does_not_need_the_main_thread() {
+    let cluster = Cluster::in_slot(Spec::matriarch(1)).await.unwrap();
+    cluster.nodes.iter().try_for_each(ClusterNode::start).unwrap();
+    let leader = cluster.wait_healthy(TIMEOUT).await.unwrap();
+    let bouncer = PgBouncer::start(&cluster, 0, None, "").await.unwrap();
+    configure(&cluster, &[section(&cluster, &[bouncer.address])], &[&bouncer]).await;
+    let daemon = leader.pid().unwrap();
+    // Outside a system call (-1), the thread may hold a lock that the other threads need.
+    let stopped = until(TIMEOUT, "a stop in a system call", async || {
+        let stopped = StoppedThread::take(daemon)?;
+        match std::fs::read_to_string(format!("/proc/{daemon}/syscall"))?.starts_with("-1") {
+            true => stopped.release().map(|()| None),
+            false => Ok(Some(stopped)),
+        }
+    });
+    let stopped = stopped.await.unwrap();
+    leader.kill_postmaster();
+    let paused = until(TIMEOUT, "the pause", async || Ok(bouncer.is_paused().await?.then_some(()))).await;
+    stopped.release().unwrap();
+    cluster.explain(paused).unwrap();
+    let session = SqlSession::open(bouncer.address, STATEMENT).await.unwrap();
+    assert_eq!(cluster.explain(session.rows("select 1", STATEMENT).await).unwrap().concat(), ["1"]);
 }
 
 /// A frozen daemon that goes on first sees the end of its Postgres, and pauses PgBouncer. It must end
