@@ -63,7 +63,9 @@ impl RaftMembers {
     }
 
     pub fn start(&mut self, member: usize) {
-        self.running[member] = Some(EmbeddedMember::start(&self.configs[member]).unwrap());
+        let config = &self.configs[member];
+        wait_until_closed(config.bind_addr.as_ref().or(config.self_addr.as_ref()).unwrap());
+        self.running[member] = Some(EmbeddedMember::start(config).unwrap());
     }
 
     /// Stops a member without a clean shutdown.
@@ -140,6 +142,16 @@ pub fn address() -> Address {
     let host = super::servers::address();
     let port = std::net::TcpListener::bind((host.as_str(), 0)).unwrap().local_addr().unwrap().port();
     Address { host, port }
+}
+
+/// Waits until nothing listens at this address. While another test starts a program, the new process has a copy of
+/// each socket and file of this one, also of those that were just closed here.
+fn wait_until_closed(address: &Address) {
+    let deadline = dcs::Moment::now() + TIMEOUT;
+    while std::net::TcpStream::connect((address.host.as_str(), address.port)).is_ok() {
+        assert!(dcs::Moment::now() < deadline, "{address} is still open");
+        std::thread::sleep(Duration::from_millis(10));
+    }
 }
 
 fn fastrand() -> u64 {
