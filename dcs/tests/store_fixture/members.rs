@@ -147,11 +147,11 @@ pub fn address() -> Address {
 /// Waits until nothing listens at this address. While another test starts a program, the new process has a copy of
 /// each socket and file of this one, also of those that were just closed here.
 fn wait_until_closed(address: &Address) {
-    let deadline = dcs::Moment::now() + TIMEOUT;
-    while std::net::TcpStream::connect((address.host.as_str(), address.port)).is_ok() {
-        assert!(dcs::Moment::now() < deadline, "{address} is still open");
-        std::thread::sleep(Duration::from_millis(10));
-    }
+    let Ok(mut waiting) = std::net::TcpStream::connect((address.host.as_str(), address.port)) else { return };
+    waiting.set_read_timeout(Some(TIMEOUT)).unwrap();
+    // No program accepts this connection. The kernel resets it when the last copy is closed.
+    let ended = std::io::Read::read(&mut waiting, &mut [0]).map_err(|error| error.kind());
+    assert_eq!(ended, Err(std::io::ErrorKind::ConnectionReset), "{address} is still open");
 }
 
 fn fastrand() -> u64 {
