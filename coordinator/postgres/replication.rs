@@ -121,21 +121,21 @@ pub fn has_entered(wal: &Path, known: Timeline, timeline: Timeline) -> io::Resul
 }
 
 /// A WAL segment in `pg_wal`.
-struct SegmentFile {
-    timeline: Timeline,
-    number: u64,
+pub(crate) struct SegmentFile {
+    pub timeline: Timeline,
+    pub number: u64,
     /// In bytes.
-    size: u64,
+    pub size: u64,
 }
 
 impl SegmentFile {
-    fn contains(&self, position: Lsn) -> bool {
+    pub fn contains(&self, position: Lsn) -> bool {
         self.number == position.0 / self.size
     }
 }
 
 /// Returns the segments in this WAL directory whose timeline is later than `known`.
-fn segments_after(wal: &Path, known: Timeline) -> io::Result<Vec<SegmentFile>> {
+pub(crate) fn segments_after(wal: &Path, known: Timeline) -> io::Result<Vec<SegmentFile>> {
     let mut segments = Vec::new();
     for entry in fs::read_dir(wal)? {
         let entry = entry?;

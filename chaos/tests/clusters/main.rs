@@ -81,6 +81,7 @@ mod symptoms;
 mod synchronous;
 mod tablespaces;
 mod takeover;
+mod timeline_switch;
 mod top;
 mod ttl_change;
 mod upstream;

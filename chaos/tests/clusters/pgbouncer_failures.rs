@@ -203,7 +203,7 @@ async fn kill_during_switchovers(victim: Victim) {
             seen.longest
         );
         assert!(!bouncer.is_paused().await.unwrap(), "{}", cluster.report());
-        assert!(seen.longest < PAUSE + PAUSE / 2, "{}", cluster.report());
+        assert!(seen.longest < PAUSE, "{}", cluster.report());
     }
 }
 

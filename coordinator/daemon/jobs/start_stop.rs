@@ -12,8 +12,8 @@ use postgres::progress::{RecoveryProgress, ShutdownTimeout};
 use postgres::query::{PostgresSession, SessionTimeouts};
 use postgres::start_stop::{RunError, ShutdownMode, StartRole};
 use postgres::{
-    Postmaster, Stopped, conf, conninfo, controldata, files, hba_lockout, process, promote, run_blocking,
-    start_check, start_stop, waldump,
+    Paths, Postmaster, Stopped, conf, conninfo, controldata, files, hba_lockout, process, promote,
+    run_blocking, start_check, start_stop, timeline_switch, waldump,
 };
 
 use crate::jobs::{JobContext, JobEffect, archive, point_in_time, skip_restore_command};
@@ -64,7 +64,12 @@ pub(super) async fn start_standby_from(
     context.lease.flags.disarm();
     let control = controldata::read(&settings.paths).await?;
     let ((own, reached), paths) = (local_wal_end(context, &control).await, settings.paths.clone());
-    let foreign = run_blocking(move || promote::remove_foreign_histories(&paths, own, reached)).await?;
+    let foreign = run_blocking(move || {
+        let foreign = promote::remove_foreign_histories(&paths, own, reached)?;
+        complete_first_segments(&paths, own)?;
+        Ok(foreign)
+    });
+    let foreign = foreign.await?;
     if !foreign.is_empty() {
         tracing::info!(
             "timelines {foreign:?} left {own} before {reached}, where this server is: their histories are fetched again if needed"
@@ -73,6 +78,17 @@ pub(super) async fn start_standby_from(
     let conf = write_standby_conf(context, upstream, &control, (own, reached), keeps_upstream).await?;
     let wait = timeout.unwrap_or(settings.postgres.pg_ctl_timeout).min(CONSISTENCY_TIMEOUT);
     start(context, stopped, (StartRole::Standby, upstream), &conf, None, wait, false).await
+}
+
+/// Lets Postgres find all WAL that this standby has confirmed, also after it has learned of a later timeline.
+/// `replayed` is the timeline in the control file.
+fn complete_first_segments(paths: &Paths, replayed: Timeline) -> std::io::Result<()> {
+    for name in timeline_switch::complete_first_segments(&paths.wal(), replayed)? {
+        tracing::info!(
+            "completed the WAL segment {name} up to the timeline switch, from the timeline before it"
+        );
+    }
+    Ok(())
 }
 
 /// Returns the timeline of a stopped server, and how far it replays that timeline. If Postgres knows a newer
@@ -297,22 +313,21 @@ pub async fn promote(context: &JobContext, epoch: Epoch, above: Timeline) -> any
     }
     let skipped = skip_restore_command::skip_if_unneeded(context, above).await;
     prove_lease_and_arm_fencer(context, epoch).await?;
-    let own = match session.status().await {
-        Ok(server_status) => server_status.timeline,
+    let status = match session.status().await {
+        Ok(status) => status,
         // The monitoring session has a short timeout. Ask again, so that one late answer does not
         // cancel the promotion.
         Err(_) => {
-            PostgresSession::open(&settings.local(), SessionTimeouts::default())
-                .await?
-                .status()
-                .await?
-                .timeline
+            PostgresSession::open(&settings.local(), SessionTimeouts::default()).await?.status().await?
         }
     };
     let paths = settings.paths.clone();
-    run_blocking(move || promote::reserve_timelines(&paths, own, above).map(drop))
-        .await
-        .context("marking the timelines that are used already")?;
+    run_blocking(move || {
+        complete_first_segments(&paths, status.standby.control_timeline)?;
+        promote::reserve_timelines(&paths, status.timeline, above)
+    })
+    .await
+    .context("preparing pg_wal for the promotion")?;
     let still_leader = || context.lease.leads_in(epoch);
     let promotion = promote::promote(&settings.paths, postmaster, session, PROMOTION_TIMEOUT, still_leader);
     let promoted = skip_restore_command::run_promotion(skipped, &settings.paths, promotion).await;

@@ -1,0 +1,83 @@
+//! The first WAL segment of a later timeline on a standby.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
+use dcs::Lsn;
+use serde_json::json;
+
+use crate::backups::shell;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// The size of a WAL segment, in bytes.
+const SEGMENT: u64 = 16 << 20;
+
+/// An empty first segment of a timeline. Postgres never reads it, because it stops its search for
+/// timelines at the first number without a history file.
+struct UnusedTimeline {
+    segment: PathBuf,
+    /// The WAL of the parent timeline in this segment, up to the switch.
+    expected: Vec<u8>,
+}
+
+impl UnusedTimeline {
+    fn create(node: &ClusterNode, (parent, timeline): (u32, u32), switch: Lsn) -> anyhow::Result<Self> {
+        let wal = node.data().join("pg_wal");
+        let segment_on = |timeline: u32| wal.join(format!("{timeline:08X}{:016X}", switch.0 / SEGMENT));
+        let (history, segment) = (wal.join(format!("{timeline:08X}.history")), segment_on(timeline));
+        std::fs::write(&history, format!("{parent}\t{switch}\tno recovery target specified\n"))?;
+        std::fs::File::create(&segment)?.set_len(SEGMENT)?;
+        let owner = std::fs::metadata(&wal)?;
+        for file in [&history, &segment] {
+            std::os::unix::fs::chown(file, Some(owner.uid()), Some(owner.gid()))?;
+        }
+        let mut expected = std::fs::read(segment_on(parent))?;
+        expected.truncate(usize::try_from(switch.0 % SEGMENT)?);
+        Ok(Self { segment, expected })
+    }
+
+    fn is_complete(&self) -> bool {
+        std::fs::read(&self.segment).is_ok_and(|content| content.starts_with(&self.expected))
+    }
+}
+
+/// Writes some pages of WAL. Returns their end, when the standby has replayed them.
+async fn replicate(leader: &ClusterNode, standby: &ClusterNode, table: &str) -> anyhow::Result<Lsn> {
+    leader.sql(&format!("create table {table} as select generate_series(1, 1000)")).await?;
+    let end = leader.cell("select pg_current_wal_flush_lsn()").await?;
+    let sql = format!("select pg_last_wal_replay_lsn() >= '{end}'");
+    until(TIMEOUT, "the rows on the standby", async || Ok((standby.cell(&sql).await? == "t").then_some(())))
+        .await?;
+    Ok(end.parse()?)
+}
+
+/// The daemon completes such a segment before a promotion, and before a start.
+#[tokio::test]
+async fn the_first_segment_of_a_later_timeline_is_completed() {
+    let cluster = Cluster::healthy(Spec::new(HaProgram::tested(), 2)).await.unwrap();
+    let (first, replicas) = cluster.roles().await.unwrap();
+    let second = replicas[0];
+    let switch = replicate(first, second, "before_promotion").await.unwrap();
+    // In the present segment, the daemon would count the standby as being on the unused timeline.
+    first.sql("select pg_switch_wal()").await.unwrap();
+    replicate(first, second, "next_segment").await.unwrap();
+    let unused = UnusedTimeline::create(second, (1, 9), switch).unwrap();
+    let body = json!({"leader": first.name, "candidate": second.name});
+    assert_eq!(first.send("POST", "/switchover", &body).await.unwrap().status, 200);
+    cluster.explain(cluster.wait_healthy(TIMEOUT).await).unwrap();
+    assert!(unused.is_complete(), "{}", cluster.report());
+
+    replicate(second, first, "before_start").await.unwrap();
+    first.stop(TIMEOUT).await.unwrap();
+    let program = cluster.tools.postgres.join("pg_controldata");
+    let script =
+        format!("LC_ALL=C '{}' . | sed -n 's/^Minimum recovery ending location: *//p'", program.display());
+    let switch = shell(&first.data(), &script).parse().unwrap();
+    let unused = UnusedTimeline::create(first, (2, 9), switch).unwrap();
+    first.start().unwrap();
+    let started = until(TIMEOUT, "the standby", async || first.cell("select 1").await.map(Some));
+    cluster.explain(started.await).unwrap();
+    assert!(unused.is_complete(), "{}", cluster.report());
+}
