@@ -302,6 +302,13 @@ pub fn reload(postmaster: &Postmaster) -> Result<(), RunError> {
     postmaster.signal(Signal::HUP).map_err(RunError::Signal)
 }
 
+/// Wakes the postmaster, so that it starts a WAL receiver that is due. It changes nothing else.
+///
+/// On a busy host, Postgres 15.18 sometimes starts the WAL receiver 15 s late, unless a client connects.
+pub fn wake(postmaster: &Postmaster) -> Result<(), RunError> {
+    postmaster.signal(Signal::CHILD).map_err(RunError::Signal)
+}
+
 /// Returns the last lines of the server's log after its first `from` bytes, which belong to earlier
 /// starts. With `logging_collector`, the last lines of the collector's newest file follow.
 pub fn log_tail(paths: &Paths, from: u64) -> String {

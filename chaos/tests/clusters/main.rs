@@ -43,6 +43,7 @@ mod fencing;
 mod generate_config;
 mod harness;
 mod hooks;
+mod idle_postgres;
 mod lasting_problems;
 mod lease_firewall;
 mod logins;

@@ -494,6 +494,18 @@ const NO_WAL_WARNING_DELAY: Duration = Duration::from_secs(15);
 const LOG_READ_TIMEOUT: Duration = Duration::from_millis(300);
 
 impl Node {
+    /// Wakes the postmaster of a standby that has no WAL receiver. Synchronous commits may wait for it.
+    pub(crate) fn wake_standby_without_receiver(&self) {
+        let instance = &self.postgres.instance;
+        let has_none = instance
+            .last_status()
+            .is_some_and(|(_, status)| status.in_recovery && status.standby.receiver.is_none());
+        if let Some(postmaster) = instance.postmaster().filter(|_| has_none) {
+            // It fails only if the postmaster has ended, and the main loop notices that.
+            let _ = start_stop::wake(&postmaster);
+        }
+    }
+
     /// Warns if this standby receives no WAL from its upstream server.
     pub(crate) async fn watch_stream(&mut self, because: &Reason) {
         let now = Moment::now();

@@ -18,6 +18,9 @@ use crate::node::Node;
 const APPLY_TIMEOUT: Duration = Duration::from_millis(500);
 /// How often the new value is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// Writes a small WAL record, so that the standbys reply. Postgres releases waiting commits only after a reply, and
+/// an idle standby sends one every 10 s (findings/postgres-new-standby-commit-waits.sh). This commit does not wait.
+const REQUEST_REPLIES: &str = "SELECT pg_catalog.txid_current() WHERE NOT pg_catalog.pg_is_in_recovery()";
 
 impl Node {
     /// Epoch of the only leader that this standby replicates from. 0 if it may still replicate from
@@ -119,16 +122,20 @@ impl Node {
                     .and_then(|row| row.first())
                     .is_some_and(|shown| shown.as_deref() == Some(names))
                 {
-                    return Ok(());
+                    return anyhow::Ok(());
                 }
             }
         };
         match tokio::time::timeout(APPLY_TIMEOUT, applied).await {
-            Ok(done) => done,
+            Ok(done) => done?,
             Err(_) => bail!(
                 "the server does not take it over; ALTER SYSTEM RESET synchronous_standby_names if that was used to set it"
             ),
         }
+        if let Err(error) = session.simple(REQUEST_REPLIES).await {
+            tracing::info!("waiting commits return only after the next reply of a standby: {error:#}");
+        }
+        Ok(())
     }
 
     /// Terminates WAL senders of connections that use a member's name but not its slot.
