@@ -75,6 +75,35 @@ async fn the_pause_after_a_crash_does_not_need_the_main_thread() {
     assert_eq!(cluster.explain(session.rows("select 1", STATEMENT).await).unwrap().concat(), ["1"]);
 }
 
+/// Before a planned stop, clients work during the checkpoint and `before_stop`. A crash in this time pauses them
+/// like any other crash.
+#[tokio::test]
+async fn a_crash_before_a_planned_stop_pauses_at_once() {
+    let cluster = Cluster::in_slot(Spec::matriarch(1)).await.unwrap();
+    cluster.nodes.iter().try_for_each(ClusterNode::start).unwrap();
+    let leader = cluster.wait_healthy(TIMEOUT).await.unwrap();
+    let hold = leader.dir.join("hold");
+    let wait = format!("sh -c 'touch {0}; while [ -e {0} ]; do sleep 0.02; done'", hold.display());
+    leader.edit(&json!({"postgresql": {"before_stop": wait, "pg_ctl_timeout": 600}})).unwrap();
+    let bouncer = PgBouncer::start(&cluster, 0, None, "").await.unwrap();
+    configure(&cluster, &[section(&cluster, &[bouncer.address])], &[&bouncer]).await;
+    let crash = async {
+        let stops = until(TIMEOUT, "before_stop", async || {
+            Ok((hold.exists() && leader.get("/patroni").await?.json()["state"] == "restarting").then_some(()))
+        });
+        cluster.explain(stops.await).unwrap();
+        leader.kill_postmaster();
+        let paused = until(TIMEOUT, "the pause", async || Ok(bouncer.is_paused().await?.then_some(()))).await;
+        std::fs::remove_file(&hold).unwrap();
+        cluster.explain(paused).unwrap();
+    };
+    let body = json!({});
+    let (answer, ()) = tokio::join!(leader.send("POST", "/restart", &body), crash);
+    assert_eq!(answer.unwrap().status, 200, "{}", cluster.report());
+    let session = SqlSession::open(bouncer.address, STATEMENT).await.unwrap();
+    assert_eq!(cluster.explain(session.rows("select 1", STATEMENT).await).unwrap().concat(), ["1"]);
+}
+
 /// A frozen daemon that goes on first sees the end of its Postgres, and pauses PgBouncer. It must end
 /// this pause itself: here the other members do not know this PgBouncer.
 #[tokio::test]

@@ -63,6 +63,8 @@ struct PgBouncerState {
     ended_pid: Option<u32>,
     /// The local primary has ended without a planned stop, and has not taken writes since.
     has_crashed: bool,
+    /// The job that stops the primary has begun its pause. Until then, the end of the server is a crash.
+    is_paused_for_stop: bool,
     /// A job has reported that the server takes writes. The status still describes the time before.
     is_status_old: bool,
     /// The local server is known to take no writes: it is a standby, or it does not run.
@@ -85,6 +87,7 @@ impl PgBouncerState {
     fn set_role(&mut self, server: LocalServerRole) {
         self.primary_starts += u64::from(server == LocalServerRole::Primary && self.server != server);
         self.has_crashed &= server != LocalServerRole::Primary;
+        self.is_paused_for_stop &= server == LocalServerRole::Stopping;
         self.server = server;
         self.is_status_old = false;
     }
@@ -187,7 +190,8 @@ impl PgBouncers {
 
     /// Makes the tasks for the consoles pause the clients, if the local server was their primary.
     fn begin_crash_pause(&self, state: &mut PgBouncerState) -> bool {
-        let ends = state.server == LocalServerRole::Primary && !state.is_unmanaged;
+        let is_primary = matches!(state.server, LocalServerRole::Primary | LocalServerRole::Stopping);
+        let ends = is_primary && !state.is_paused_for_stop && !state.is_unmanaged;
         if ends {
             self.consoles.send_modify(|consoles| consoles.unpaused.clone_from(&consoles.working));
             state.set_role(LocalServerRole::Starting);

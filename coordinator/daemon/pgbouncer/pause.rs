@@ -65,7 +65,10 @@ impl PgBouncers {
             wait_for_long_transactions(session).await;
         }
         wait_for_logins(&config, &ready).await;
-        self.state.send_modify(|state| state.set_role(LocalServerRole::Stopping));
+        self.state.send_modify(|state| {
+            state.set_role(LocalServerRole::Stopping);
+            state.is_paused_for_stop = true;
+        });
         let (mut pausing, limit) = (JoinSet::new(), config.transaction_timeout);
         for (address, consoles) in ready {
             pausing.spawn(async move { (address, pause(consoles, limit).await) });
