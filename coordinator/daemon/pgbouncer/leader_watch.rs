@@ -15,8 +15,11 @@ use super::PgBouncerState;
 
 /// A connection to the leader's daemon stays open for this time, because it ends with the daemon.
 const DAEMON_CONNECTION_TIME: Duration = Duration::from_millis(500);
-/// The same for one to its Postgres, if the daemon does not answer.
-const POSTGRES_CONNECTION_TIME: Duration = Duration::from_secs(5);
+/// The same for the first one to its Postgres, if the daemon does not answer. It is short, because a shutdown of
+/// Postgres waits for this connection.
+const FIRST_POSTGRES_CONNECTION_TIME: Duration = Duration::from_millis(200);
+/// Later ones grow to this time, because each one starts a process there.
+const MAX_POSTGRES_CONNECTION_TIME: Duration = Duration::from_secs(5);
 /// Time limit for a new connection, and for its end.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause after a connection that was closed at once.
@@ -113,12 +116,16 @@ async fn follow(target: &WatchedLeader, state: &watch::Sender<PgBouncerState>) {
 /// Returns when the daemon of the leader does not answer, and its Postgres accepts no connection. If
 /// only the daemon has ended, Postgres takes writes until the end of the lease.
 async fn wait_for_loss(target: &WatchedLeader) -> LeaderLoss {
+    let mut hold_time = FIRST_POSTGRES_CONNECTION_TIME;
     loop {
         if probe(&target.rest, DAEMON_CONNECTION_TIME).await == ConnectionResult::Open {
+            hold_time = FIRST_POSTGRES_CONNECTION_TIME;
             continue;
         }
-        match probe(&target.postgres, POSTGRES_CONNECTION_TIME).await {
-            ConnectionResult::Open | ConnectionResult::Frozen => {}
+        match probe(&target.postgres, hold_time).await {
+            ConnectionResult::Open | ConnectionResult::Frozen => {
+                hold_time = (hold_time + hold_time / 4).min(MAX_POSTGRES_CONNECTION_TIME);
+            }
             ConnectionResult::Closed => sleep(RECONNECT_DELAY).await,
             ConnectionResult::Refused => return LeaderLoss::Refused,
             ConnectionResult::Silent => return LeaderLoss::Silent,
@@ -156,6 +163,23 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
+
+    /// The daemon may have died in a switchover, while its Postgres shuts down.
+    #[tokio::test]
+    async fn the_first_connection_to_postgres_is_short() {
+        let postgres = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let at = |port| ("127.0.0.1".to_owned(), port);
+        let (leader, port) = (NodeName::new("n1").unwrap(), postgres.local_addr().unwrap().port());
+        let target = WatchedLeader { leader, rest: at(1), postgres: at(port) };
+        let is_closed = async {
+            let (mut connection, _) = postgres.accept().await.unwrap();
+            is_closed_within(&mut connection, Duration::from_secs(4)).await
+        };
+        tokio::select! {
+            is_closed = is_closed => assert!(is_closed),
+            loss = wait_for_loss(&target) => panic!("{loss:?}"),
+        }
+    }
 
     /// A listener that never answers stands for a frozen daemon.
     #[tokio::test]
