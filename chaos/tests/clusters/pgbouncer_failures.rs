@@ -6,12 +6,12 @@ use chaos::cluster::pgbouncer::{PgBouncer, section};
 use chaos::cluster::sql::SqlSession;
 use chaos::fault::processes::StoppedThread;
 use chaos::workload::applications::Applications;
-use chaos::{Cluster, ClusterNode, SharedCluster, Spec, until};
+use chaos::{Cluster, SharedCluster, Spec, until};
 use rustix::process::Signal;
 use serde_json::json;
 use tokio::task::JoinSet;
 
-use crate::pgbouncer::{STATEMENT, TIMEOUT, configure};
+use crate::pgbouncer::{STATEMENT, TIMEOUT, configure, wait_for_server};
 
 static CLUSTER: SharedCluster = SharedCluster::new(|| Spec::matriarch(3));
 
@@ -19,6 +19,8 @@ static CLUSTER: SharedCluster = SharedCluster::new(|| Spec::matriarch(3));
 const PAUSE: Duration = Duration::from_secs(20);
 /// A switchover takes about this long, in milliseconds. Something is killed at a random moment of it.
 const SWITCHOVER: u64 = 600;
+/// With this setting, PgBouncer does not try again during a test after a failed login.
+const LONG_LOGIN_RETRY: &str = "server_login_retry = 600";
 
 /// The other members pause PgBouncer, and the next leader ends the pause.
 #[tokio::test]
@@ -52,11 +54,8 @@ async fn clients_wait_while_the_host_of_the_leader_is_dead() {
 /// PgBouncer would fail to log in first, and disconnect clients that have no transaction.
 #[tokio::test]
 async fn the_pause_after_a_crash_does_not_need_the_main_thread() {
-    let cluster = Cluster::in_slot(Spec::matriarch(1)).await.unwrap();
-    cluster.nodes.iter().try_for_each(ClusterNode::start).unwrap();
-    let leader = cluster.wait_healthy(TIMEOUT).await.unwrap();
-    let bouncer = PgBouncer::start(&cluster, 0, None, "").await.unwrap();
-    configure(&cluster, &[section(&cluster, &[bouncer.address])], &[&bouncer]).await;
+    let (cluster, bouncer) = single_node().await;
+    let leader = &cluster.nodes[0];
     let daemon = leader.pid().unwrap();
     // Outside a system call (-1), the thread may hold a lock that the other threads need.
     let stopped = until(TIMEOUT, "a stop in a system call", async || {
@@ -75,33 +74,95 @@ async fn the_pause_after_a_crash_does_not_need_the_main_thread() {
     assert_eq!(cluster.explain(session.rows("select 1", STATEMENT).await).unwrap().concat(), ["1"]);
 }
 
-/// Before a planned stop, clients work during the checkpoint and `before_stop`. A crash in this time pauses them
-/// like any other crash.
-#[tokio::test]
-async fn a_crash_before_a_planned_stop_pauses_at_once() {
-    let cluster = Cluster::in_slot(Spec::matriarch(1)).await.unwrap();
-    cluster.nodes.iter().try_for_each(ClusterNode::start).unwrap();
-    let leader = cluster.wait_healthy(TIMEOUT).await.unwrap();
+/// Starts a single node with a PgBouncer.
+async fn single_node() -> (Cluster, PgBouncer) {
+    let cluster = Cluster::healthy(Spec::matriarch(1)).await.unwrap();
+    let bouncer = PgBouncer::start(&cluster, 0, None, LONG_LOGIN_RETRY).await.unwrap();
+    configure(&cluster, &[section(&cluster, &[bouncer.address])], &[&bouncer]).await;
+    (cluster, bouncer)
+}
+
+/// Restarts the primary. Runs `meanwhile` in its `before_stop`, so before the daemon pauses PgBouncer.
+async fn restart_after<T>(cluster: &Cluster, meanwhile: impl Future<Output = T>) -> T {
+    let leader = &cluster.nodes[0];
     let hold = leader.dir.join("hold");
     let wait = format!("sh -c 'touch {0}; while [ -e {0} ]; do sleep 0.02; done'", hold.display());
-    leader.edit(&json!({"postgresql": {"before_stop": wait, "pg_ctl_timeout": 600}})).unwrap();
-    let bouncer = PgBouncer::start(&cluster, 0, None, "").await.unwrap();
-    configure(&cluster, &[section(&cluster, &[bouncer.address])], &[&bouncer]).await;
-    let crash = async {
+    leader
+        .edit(&json!({"postgresql": {"before_stop": wait, "pg_ctl_timeout": 600}, "tags": {"held": true}}))
+        .unwrap();
+    leader.signal(Signal::HUP);
+    let reloaded = async || Ok(leader.get("/patroni").await?.body.contains("held").then_some(()));
+    until(TIMEOUT, "the new settings", reloaded).await.unwrap();
+    let held = async {
         let stops = until(TIMEOUT, "before_stop", async || {
             Ok((hold.exists() && leader.get("/patroni").await?.json()["state"] == "restarting").then_some(()))
         });
         cluster.explain(stops.await).unwrap();
-        leader.kill_postmaster();
-        let paused = until(TIMEOUT, "the pause", async || Ok(bouncer.is_paused().await?.then_some(()))).await;
+        let result = meanwhile.await;
         std::fs::remove_file(&hold).unwrap();
-        cluster.explain(paused).unwrap();
+        result
     };
     let body = json!({});
-    let (answer, ()) = tokio::join!(leader.send("POST", "/restart", &body), crash);
+    let (answer, result) = tokio::join!(leader.send("POST", "/restart", &body), held);
     assert_eq!(answer.unwrap().status, 200, "{}", cluster.report());
-    let session = SqlSession::open(bouncer.address, STATEMENT).await.unwrap();
-    assert_eq!(cluster.explain(session.rows("select 1", STATEMENT).await).unwrap().concat(), ["1"]);
+    result
+}
+
+/// Before a planned stop, clients work during the checkpoint and `before_stop`. A crash in this time pauses them
+/// like any other crash.
+#[tokio::test]
+async fn a_crash_before_a_planned_stop_pauses_at_once() {
+    let (cluster, bouncer) = single_node().await;
+    let crash = async {
+        cluster.nodes[0].kill_postmaster();
+        until(TIMEOUT, "the pause", async || Ok(bouncer.is_paused().await?.then_some(()))).await
+    };
+    cluster.explain(restart_after(&cluster, crash).await).unwrap();
+    wait_for_server(&cluster, &bouncer, &cluster.nodes[0]).await;
+}
+
+/// Replaces a PgBouncer by one with a wrong address.
+async fn restart_with_wrong_address(cluster: &Cluster, bouncer: PgBouncer) -> PgBouncer {
+    let first_file = cluster.dir().join("pgbouncer/first.ini");
+    std::fs::write(&first_file, "[databases]\npostgres = host=127.0.0.1 port=1\n").unwrap();
+    drop(bouncer);
+    PgBouncer::start(cluster, 0, Some(&first_file), LONG_LOGIN_RETRY).await.unwrap()
+}
+
+#[tokio::test]
+async fn a_pgbouncer_that_is_restarted_during_a_planned_stop_gets_the_address() {
+    let (cluster, bouncer) = single_node().await;
+    let replace = async {
+        let log = cluster.dir().join("pgbouncer/log0");
+        let logins = || std::fs::read_to_string(&log).unwrap().matches("login attempt: db=pgbouncer").count();
+        let before = logins();
+        let bouncer = restart_with_wrong_address(&cluster, bouncer).await;
+        // One of the logins is that of this test.
+        until(TIMEOUT, "the daemon's login", async || Ok((logins() >= before + 2).then_some(())))
+            .await
+            .unwrap();
+        bouncer
+    };
+    let bouncer = restart_after(&cluster, replace).await;
+    wait_for_server(&cluster, &bouncer, &cluster.nodes[0]).await;
+}
+
+/// A client comes before the daemon. PgBouncer must not wait `server_login_retry` after its failed login.
+#[tokio::test]
+async fn a_restarted_pgbouncer_does_not_wait_after_a_failed_login() {
+    let (cluster, bouncer) = single_node().await;
+    let leader = &cluster.nodes[0];
+    let thread = StoppedThread::take(leader.thread("pgbouncer").unwrap()).unwrap();
+    let bouncer = restart_with_wrong_address(&cluster, bouncer).await;
+    let failed = until(TIMEOUT, "a failed login", async || {
+        let _ = SqlSession::open(bouncer.address, Duration::from_millis(200)).await;
+        Ok(std::fs::read_to_string(cluster.dir().join("pgbouncer/log0"))?
+            .contains("connect failed")
+            .then_some(()))
+    });
+    failed.await.unwrap();
+    thread.release().unwrap();
+    wait_for_server(&cluster, &bouncer, leader).await;
 }
 
 /// A frozen daemon that goes on first sees the end of its Postgres, and pauses PgBouncer. It must end

@@ -1,9 +1,9 @@
-//! Switchovers through REST and through the store.
+//! Switchovers through REST and through the store, and by a stop of the leader's daemon.
 
 use std::time::Duration;
 
 use chaos::cluster::process;
-use chaos::{Workload, until};
+use chaos::{Cluster, HaProgram, Spec, Workload, until};
 use dcs::Moment;
 use rustix::process::Signal;
 use serde_json::json;
@@ -251,4 +251,17 @@ async fn the_checkpoint_before_a_switchover_costs_no_writes() {
     println!("{}", answer.unwrap().body);
     cluster.wait_leader(&[&leader.name], TIMEOUT).await.unwrap();
     assert_eq!(cluster.wait_healthy(TIMEOUT).await.unwrap().name, replicas[0].name);
+}
+
+/// A shutdown sends the last WAL only to connected standbys. Just after a restart of the primary, there are none.
+#[tokio::test]
+async fn sigterm_just_after_a_restart_loses_no_commit() {
+    let slow = json!({"postgresql": {"parameters": {"wal_retrieve_retry_interval": "2s"}}});
+    let cluster = Cluster::healthy(Spec::new(HaProgram::Matriarch, 2).dcs(&slow)).await.unwrap();
+    let (leader, replicas) = cluster.roles().await.unwrap();
+    assert_eq!(leader.send("POST", "/restart", &json!({})).await.unwrap().status, 200);
+    leader.sql("create table kept as select 1 as id").await.unwrap();
+    leader.stop(TIMEOUT).await.unwrap();
+    cluster.wait_leader(&[&leader.name], TIMEOUT).await.unwrap();
+    assert_eq!(cluster.explain(replicas[0].cell("select id from kept").await).unwrap(), "1");
 }

@@ -2,6 +2,7 @@
 //! time. Each [`Task`] has its own function, which gets its input in a [`JobContext`].
 
 pub mod archive;
+mod before_handover;
 mod bootstrap;
 mod dropped_wal;
 mod evidence;

@@ -16,17 +16,13 @@ use postgres::{
     run_blocking, start_check, start_stop, timeline_switch, waldump,
 };
 
-use crate::jobs::{JobContext, JobEffect, archive, point_in_time, skip_restore_command};
+use crate::jobs::{JobContext, JobEffect, archive, before_handover, point_in_time, skip_restore_command};
 
 /// Time limit for killing all processes of the instance.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time limit for the checkpoint before a stop. Clients continue to work, but the main loop waits.
 /// The shutdown then writes its own checkpoint.
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(60);
-/// Time limit for the switch to a new WAL segment before a switchover.
-const WAL_SWITCH_TIMEOUT: Duration = Duration::from_secs(2);
-/// That switch needs this much free space, in bytes. It is the largest size of a segment.
-const WAL_SWITCH_SPACE: u64 = 1 << 30;
 /// Time limit for an immediate shutdown. After that, all processes are killed.
 const IMMEDIATE_STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time to wait for a standby to become consistent. It may need to stream WAL for that, and its
@@ -349,41 +345,14 @@ pub async fn promote(context: &JobContext, epoch: Epoch, above: Timeline) -> any
 
 /// Stops the server. At the deadline, kills all processes of the instance.
 pub async fn stop(context: &JobContext, mode: StopMode) -> anyhow::Result<JobEffect> {
-    if mode == StopMode::Handover && context.refusable {
-        // This only makes the switchover shorter.
-        let _ = tokio::time::timeout(WAL_SWITCH_TIMEOUT, begin_wal_segment(context)).await;
+    if mode == StopMode::Handover {
+        before_handover::prepare(context).await;
     }
     shut_down(context, mode).await?;
     if context.settings.cluster.standby_cluster.is_some() {
         archive::archive_last_checkpoint(context).await;
     }
     Ok(JobEffect::Stopped)
-}
-
-/// Switches to a new WAL segment while clients still work, and waits until the standbys have the old one. After the
-/// promotion, each standby receives the current segment again from its beginning. With `archive_mode`, the shutdown
-/// itself switches.
-async fn begin_wal_segment(context: &JobContext) -> anyhow::Result<()> {
-    // The standbys receive the unused rest of the segment too, and synchronous commits wait for that.
-    const SWITCH: &str = "SELECT pg_catalog.pg_switch_wal() FROM pg_catalog.pg_control_init() \
-         WHERE pg_catalog.current_setting('archive_mode') = 'off' AND CASE WHEN NOT pg_catalog.pg_is_in_recovery() \
-         THEN bytes_per_wal_segment - (pg_catalog.pg_walfile_name_offset(pg_catalog.pg_current_wal_lsn())).file_offset \
-           < LEAST(bytes_per_wal_segment / 2, 8 * 1024 * 1024) END";
-    let wal = context.settings.paths.wal();
-    let space = run_blocking(move || Ok(rustix::fs::statvfs(&wal)?)).await?;
-    ensure!(space.f_bavail.saturating_mul(space.f_frsize) > WAL_SWITCH_SPACE, "the disk is nearly full");
-    let session = PostgresSession::open(&context.settings.local(), SessionTimeouts::default()).await?;
-    if session.simple_within(SWITCH, WAL_SWITCH_TIMEOUT).await?.is_empty() {
-        return Ok(());
-    }
-    // The checkpoint is the first record in the new segment, so all servers create that file now.
-    session.checkpoint(WAL_SWITCH_TIMEOUT).await?;
-    const BEHIND: &str = "SELECT 1 FROM pg_catalog.pg_stat_replication, pg_catalog.pg_control_checkpoint() \
-         WHERE state = 'streaming' AND flush_lsn <= checkpoint_lsn";
-    while !session.simple(BEHIND).await?.is_empty() {
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-    Ok(())
 }
 
 pub async fn shut_down(context: &JobContext, mode: StopMode) -> anyhow::Result<Stopped> {

@@ -74,6 +74,9 @@ pub struct PgBouncerLink {
     known_starts: u64,
     /// PgBouncer points to the local server, and that has been the primary ever since.
     points_here: bool,
+    /// The connection is newer than the last address from this member. A restarted PgBouncer has read its first
+    /// file again, with any address or none.
+    may_be_restarted: bool,
     /// The local server has taken writes since this link began: only the daemon or its settings are new.
     was_always_primary: bool,
     /// When PgBouncer got the address of the local primary.
@@ -125,6 +128,7 @@ impl PgBouncerLink {
             pause: KnownPause::default(),
             known_starts: 0,
             points_here: false,
+            may_be_restarted: false,
             was_always_primary: true,
             address_set_at: Moment::default(),
             saved_login_retry: None,
@@ -219,6 +223,7 @@ impl PgBouncerLink {
             Some(console) => (console, false),
             None => (Console::open(&self.config, &self.address).await?, true),
         };
+        self.may_be_restarted |= is_new;
         if current.must_wait() {
             let is_sure =
                 current.server == LocalServerRole::Starting || current.loss == Some(LeaderLoss::Refused);
@@ -231,15 +236,14 @@ impl PgBouncerLink {
             self.pause.was_requested = false;
         }
         self.write_member_files(&console, is_new).await?;
-        // A PgBouncer that was restarted has read its first file again, with any address or none.
-        let may_be_restarted = is_new && self.config.address != NewAddress::Same;
         if current.server == LocalServerRole::Primary
-            && (self.known_starts != current.primary_starts || may_be_restarted)
+            && (self.known_starts != current.primary_starts || self.may_be_restarted)
         {
             // RECONNECT and RELOAD cancel PgBouncer's logins to the server. Without a pause, clients then
             // get "server login has been failing" (seen with 1.26). So neither is sent without need.
             let is_served = self.points_here && !console.is_paused(&self.config).await?;
-            if (!self.points_here || may_be_restarted)
+            let may_point_elsewhere = self.may_be_restarted && self.config.address != NewAddress::Same;
+            if (!self.points_here || may_point_elsewhere)
                 && let Err(error) = self.set_address(&console, name, own).await
             {
                 // The pause must end after `pause_timeout`, also if no other member is there.
@@ -254,8 +258,10 @@ impl PgBouncerLink {
             if is_still_primary(&state.borrow()) {
                 if !is_served {
                     self.resume(&console).await?;
+                } else if self.may_be_restarted {
+                    self.end_login_delay(&console).await?;
                 }
-                self.points_here = true;
+                (self.points_here, self.may_be_restarted) = (true, false);
                 (self.known_starts, self.pause.was_requested, self.address_set_at) =
                     (current.primary_starts, false, Moment::now());
                 tracing::info!("PgBouncer at {} leads its clients to {own}", self.address);
@@ -385,9 +391,8 @@ impl PgBouncerLink {
         Ok(wrong.map(|(name, (host, _))| format!("its database {name} leads to {host}")))
     }
 
-    /// Ends the pause. `RECONNECT` makes PgBouncer forget the parameters of the old server: otherwise it
-    /// reports to new clients that the server is a standby.
-    async fn resume(&mut self, console: &Console) -> Result<(), ConsoleError> {
+    /// Makes PgBouncer log in at once, also if its last login has failed. `check_pause` restores its own delay.
+    async fn end_login_delay(&mut self, console: &Console) -> Result<(), ConsoleError> {
         let mut login_retry = console.setting("server_login_retry").await?;
         // After a second pause in a short time, PgBouncer still has our own value.
         if let Some((_, saved)) =
@@ -398,6 +403,13 @@ impl PgBouncerLink {
         console.run(&format!("SET server_login_retry = '{LOGIN_RETRY_SECONDS}'")).await?;
         let delay = login_retry.parse().ok().and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
         self.saved_login_retry = delay.map(|delay| (Moment::now() + delay, login_retry));
+        Ok(())
+    }
+
+    /// Ends the pause. `RECONNECT` makes PgBouncer forget the parameters of the old server: otherwise it
+    /// reports to new clients that the server is a standby.
+    async fn resume(&mut self, console: &Console) -> Result<(), ConsoleError> {
+        self.end_login_delay(console).await?;
         let mut refused = Vec::new();
         // Without a pause, RECONNECT can disconnect clients (findings/pgbouncer-reconnect-during-login.sh).
         if !self.was_always_primary || console.is_paused(&self.config).await? {
