@@ -23,6 +23,7 @@ pub(crate) mod synchronous;
 pub(crate) mod takeover;
 pub(crate) mod timeline_history;
 pub(crate) mod wakeup;
+mod wal_receiver;
 
 use std::sync::Arc;
 use std::time::Duration;
