@@ -265,3 +265,18 @@ async fn sigterm_just_after_a_restart_loses_no_commit() {
     cluster.wait_leader(&[&leader.name], TIMEOUT).await.unwrap();
     assert_eq!(cluster.explain(replicas[0].cell("select id from kept").await).unwrap(), "1");
 }
+
+/// All daemons get SIGTERM when a whole cluster is stopped. Then no standby will connect.
+#[tokio::test]
+async fn a_stopping_leader_does_not_wait_for_a_member_that_stops_too() {
+    let cluster = Cluster::healthy(Spec::new(HaProgram::Matriarch, 2)).await.unwrap();
+    let (leader, replicas) = cluster.roles().await.unwrap();
+    let user = leader.cell("select usename from pg_stat_replication").await.unwrap();
+    leader.sql(&format!("alter role {user} nologin")).await.unwrap();
+    leader.sql("select pg_terminate_backend(pid, 30000) from pg_stat_replication").await.unwrap();
+    leader.signal(Signal::TERM);
+    cluster.wait_log(leader, "waiting for a standby", TIMEOUT).await.unwrap();
+    replicas[0].stop(TIMEOUT).await.unwrap();
+    assert_eq!(leader.wait_end(TIMEOUT).await.unwrap(), Some(0));
+    assert!(!leader.whole_log().contains("may lack the last commits"), "{}", cluster.report());
+}

@@ -97,6 +97,6 @@ def run(machine):
         leader = healthy(members)[0]
         leader.run(f"rm {DATA}/{file}")
         until("the message", lambda: "was removed under" in leader.run("journalctl -q -t matriarch --since -20s"))
-        until("the end of Postgres", lambda: leader.run("! pgrep -x postgres && echo none"))
+        until("the end of Postgres", lambda: not leader.run("pgrep -x postgres || true"))
         play(leader, put_back, user="postgres")
     healthy(members)

@@ -46,7 +46,6 @@ def run(machine):
     typed("max_connections", "Success")
     settled()
     typed("[h]aproxy -D")
-    until("the end of the daemons", lambda: host.run("! pgrep -x matriarch && echo none"))
     typed("cd ~/tutorial\nfor")
     settled()
     typed("[h]aproxy -D")

@@ -30,26 +30,38 @@ pub(super) async fn prepare(context: &JobContext) {
     }
 }
 
-/// Returns when a member that can lead streams from this server, if there is such a member. A shutdown sends the
+/// Returns when a member that can lead streams from this server, or when no such member runs. A shutdown sends the
 /// last WAL only to connected standbys, and just after a start or a promotion there are none.
 async fn wait_for_successor(context: &JobContext) {
-    let can_lead = context.view.members.iter().filter(|(name, member)| {
+    const CONNECTED: &str =
+        "SELECT application_name FROM pg_catalog.pg_stat_replication WHERE state IN ('catchup', 'streaming')";
+    let Some(session) = &context.session else { return };
+    let mut is_first = true;
+    // A server that does not answer is stopped without this wait.
+    while let Ok(rows) = session.simple(CONNECTED).await {
+        let names = possible_successors(context);
+        let mut connected = rows.iter().flatten().flatten();
+        if names.is_empty()
+            || connected.any(|standby| names.iter().any(|name| standby.eq_ignore_ascii_case(name)))
+        {
+            return;
+        }
+        if std::mem::take(&mut is_first) {
+            tracing::info!("waiting for a standby before the stop: {} may connect", names.join(" or "));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Returns the other members that run and can lead. It uses the newest view, because they may be stopped too.
+fn possible_successors(context: &JobContext) -> Vec<String> {
+    let view = context.dcs.newest_view().unwrap_or_default();
+    let can_lead = view.members.iter().filter(|(name, member)| {
         **name != context.settings.node.name
             && matches!(member.state.as_str(), "running" | "starting" | "restarting")
             && !coordinator::forbids_leading(&member.tags)
     });
-    let names: Vec<&str> = can_lead.map(|(name, _)| name.as_str()).collect();
-    let Some(session) = context.session.as_ref().filter(|_| !names.is_empty()) else { return };
-    const CONNECTED: &str =
-        "SELECT application_name FROM pg_catalog.pg_stat_replication WHERE state IN ('catchup', 'streaming')";
-    // A server that does not answer is stopped without this wait.
-    while let Ok(rows) = session.simple(CONNECTED).await {
-        let mut connected = rows.iter().flatten().flatten();
-        if connected.any(|standby| names.iter().any(|name| standby.eq_ignore_ascii_case(name))) {
-            return;
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    can_lead.map(|(name, _)| name.to_string()).collect()
 }
 
 /// Switches to a new WAL segment while clients still work, and waits until the standbys have the old one. After the

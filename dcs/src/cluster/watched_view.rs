@@ -119,6 +119,12 @@ impl Dcs {
         (async move { dcs.follow_on().await }, receiver)
     }
 
+    /// Returns the newest view of [`Dcs::follow`], without a request to the store.
+    #[must_use]
+    pub fn newest_view(&self) -> Option<Arc<ClusterView>> {
+        self.seen().borrow().view.clone()
+    }
+
     async fn follow_on(&self) {
         let mut pauses = RetryDelays::new(Duration::from_millis(50), Duration::from_secs(1));
         let mut builder: Option<ViewBuilder> = None;
