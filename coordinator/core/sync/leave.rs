@@ -20,13 +20,13 @@ pub fn before_stopping(seen: &Observation, memory: &Memory) -> Option<Decision> 
     if !named || seen.me.tags.nosync || seen.postgres.running.is_none() {
         return None;
     }
-    // In strict mode a commit needs at least one standby. If this is the only one, the request
-    // would only delay the stop.
+    // If all other standbys stop too, the request may only delay the stop: in strict mode a commit needs at least one
+    // standby, and without a leader no member will answer it.
     let other = |(name, member): (&NodeName, &Member)| {
         let leads = view.leader.as_ref().is_some_and(|leader| leader.name == *name);
         !leads && name.as_str() != me && member.state == "running" && !is_true(member.tags.get("nosync"))
     };
-    if seen.settings.synchronous.strict && !view.members.iter().any(other) {
+    if (seen.settings.synchronous.strict || view.leader.is_none()) && !view.members.iter().any(other) {
         return None;
     }
     let since = memory.sync.leaving.map_or(seen.now, |leaving| leaving.since);
