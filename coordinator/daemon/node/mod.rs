@@ -216,7 +216,8 @@ impl Node {
         self.lease.flags.note_cycle();
         self.extend_systemd_timeout();
         self.load_cluster_settings();
-        self.postgres.instance.refresh(&self.config.settings).await;
+        let may_rewind = self.has_other_leader() || self.config.settings.cluster.standby_cluster.is_some();
+        self.postgres.instance.refresh(&self.config.settings, may_rewind).await;
         if self.postgres.instance.is_new(&self.config.settings) {
             // An operator may have started the server.
             Arc::make_mut(&mut self.config.settings).read_address();
