@@ -84,7 +84,9 @@ async fn watch_files(paths: Paths, mut server: watch::Receiver<WatchedServer>, n
         if let Some(postmaster) = postmaster {
             match WatchedFiles::start(&paths).await {
                 Ok((watched, was_marked)) => {
-                    drop(open_files.take());
+                    if let Some(deleted) = open_files.take() {
+                        WatchedFiles::close(deleted);
+                    }
                     if was_marked {
                         notify.send_modify(|times| *times += 1);
                     }
@@ -100,6 +102,8 @@ async fn watch_files(paths: Paths, mut server: watch::Receiver<WatchedServer>, n
                         report_deletion(&paths, &watched, what, primary).await;
                         open_files = Some(watched);
                         notify.send_modify(|times| *times += 1);
+                    } else {
+                        watched.close();
                     }
                 }
                 Err(error) => tracing::warn!(
@@ -147,6 +151,12 @@ impl WatchedFiles {
         })
         .await?;
         Ok((Self { paths: files, open: Arc::new(open), events: async_fd::register(events)? }, was_marked))
+    }
+
+    /// Ends the watch in another thread. Linux needs 7 to 18 ms to close an inotify instance, and the main loop has
+    /// urgent work when the server has just ended.
+    fn close(self) {
+        drop(tokio::task::spawn_blocking(move || drop(self)));
     }
 
     /// Waits until a file is missing, and returns its name.
