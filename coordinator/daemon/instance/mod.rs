@@ -144,7 +144,7 @@ impl Instance {
         let waits_for_standbys =
             silent && self.disk.last_result().is_some_and(|found| found.waits_for_standbys);
         self.ending.lingering = waits_for_standbys.then(|| self.ending.lingering.unwrap_or(Moment::now()));
-        // After a clean stop of a primary, only a rewind needs `pg_controldata`. Clients would wait for it in a handover.
+        // After a clean stop of a primary, only a rewind needs `pg_controldata`. It would delay a handover.
         let head = self.disk.last_result().and_then(|found| found.head);
         let is_needed = may_rewind || head.is_some_and(|head| head.state != DbState::ShutDown);
         if self.postmaster.is_none() && self.control.is_none() && is_needed {
