@@ -14,8 +14,6 @@ use super::{LocalServerRole, PgBouncers};
 
 /// A transaction that has been open for this time counts as long.
 const LONG_TRANSACTION: Duration = Duration::from_millis(20);
-/// At first, the pause begins only if all long transactions are expected to end within this time. It is two polls.
-const FIRST_TOLERANCE: Duration = Duration::from_millis(8);
 /// The pause begins at most this much later because of long transactions.
 const LONGEST_DELAY: Duration = Duration::from_secs(1);
 /// It begins at most this much later because PgBouncer logs in to the server.
@@ -160,7 +158,7 @@ impl LongTransactions {
         }
         self.open = open;
         // The longer the wait, the more is accepted: a better moment may never come.
-        let tolerance = FIRST_TOLERANCE + waited / 20;
+        let tolerance = LONG_TRANSACTION + waited / 20;
         // A client may have begun its next long transaction, which still looks like a short one.
         let may_miss_one = waited < self.last_end + LONG_TRANSACTION * 2
             && self.last_length.is_none_or(|length| length > LONG_TRANSACTION + tolerance);
