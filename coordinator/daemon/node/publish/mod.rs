@@ -66,6 +66,10 @@ impl Node {
         self.publisher.pgbouncers.note(&self.config.settings, &status, self.postgres.instance.postmaster());
         self.publisher.events.note(&self.config.settings, &status);
         self.call_back(&status);
+        if self.requests.exit_code.is_some() {
+            // Let an older write end first. Otherwise the last record is left out, and the store still says "running".
+            self.publisher.writes.wait_for_writes(EXIT_TIMEOUT).await;
+        }
         self.write_member(&status, &lease);
         self.end_failsafe(self.store.watched.borrow().reachable && !lease.silent);
         self.write_record(&lease);
