@@ -136,9 +136,13 @@ impl Postmaster {
         pipe::OpenOptions::new().open_receiver(second_end?).ok()
     }
 
+    /// Returns true if it has begun to exit, or is gone: on a busy host it may be reaped before this is asked.
     fn is_exiting(&self) -> bool {
         let mut head = [0; 128];
-        self.stat_file.read_at(&mut head, 0).is_ok_and(|length| head.get(..length).is_some_and(is_exiting))
+        match self.stat_file.read_at(&mut head, 0) {
+            Ok(length) => head.get(..length).is_some_and(is_exiting),
+            Err(error) => rustix::io::Errno::from_io_error(&error) == Some(rustix::io::Errno::SRCH),
+        }
     }
 
     /// Returns a new pidfd for another process.
