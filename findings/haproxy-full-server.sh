@@ -9,7 +9,7 @@
 # For you: the busiest server leaves the load balancer, its work is lost, and its clients move on to
 # the next server. Let HAProxy ask something that needs no free connection. packaging/haproxy.cfg asks
 # matriarch (GET /primary, GET /replica), which keeps its session with the server, and tests new
-# connections without a login (coordinator/postgres/status_query.rs).
+# connections without a login (coordinator/postgres/src/status_query.rs).
 set -u
 dir=$(mktemp -d) || exit 2
 servers=()

@@ -9,7 +9,7 @@
 # For you: a new standby may start on one host and fail on the next, more often in containers, where
 # process numbers are low. Delete the copied lock file, or set unix_socket_directories to a folder
 # outside the data directory. matriarch deletes lock files without a socket before each start
-# (coordinator/postgres/paths.rs).
+# (coordinator/postgres/src/paths.rs).
 set -u
 dir=$(mktemp -d) || exit 2
 servers=()

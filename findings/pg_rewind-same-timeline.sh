@@ -6,8 +6,8 @@
 #
 # For you: after a split brain, exit code 0 of pg_rewind does not prove that a server can follow the
 # other one. Compare the newest pg_wal/*.history of both; if they differ, clone the server again.
-# matriarch never calls pg_rewind for such twins (coordinator/core/replica/rejoin.rs), and reserves
-# the number of a timeline before a promotion (coordinator/postgres/promote.rs).
+# matriarch never calls pg_rewind for such twins (coordinator/core/src/replica/rejoin.rs), and reserves
+# the number of a timeline before a promotion (coordinator/postgres/src/promote.rs).
 set -u
 dir=$(mktemp -d) || exit 2
 servers=()

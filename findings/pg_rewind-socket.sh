@@ -7,7 +7,7 @@
 #
 # For you: set unix_socket_directories to a folder outside the data directory before you need
 # pg_rewind. After this error, only a new copy of the source helps. matriarch refuses to rewind from
-# such a server, before anything is changed (coordinator/daemon/jobs/rewind.rs).
+# such a server, before anything is changed (coordinator/daemon/src/jobs/rewind.rs).
 set -u
 dir=$(mktemp -d) || exit 2
 servers=()

@@ -9,7 +9,7 @@
 # For you: after a switchover, applications that go through PgBouncer get "cannot execute … in a
 # read-only transaction" although they asked for the primary. Run RECONNECT in PgBouncer's console
 # after each change of roles, for example in the callback on_role_change. With pgbouncer: in its
-# configuration, matriarch does that (coordinator/daemon/pgbouncer/link.rs).
+# configuration, matriarch does that (coordinator/daemon/src/pgbouncer/link.rs).
 set -u
 dir=$(mktemp -d) || exit 2
 servers=()

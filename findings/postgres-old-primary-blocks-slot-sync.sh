@@ -8,7 +8,7 @@
 #
 # For you: drop the failover slots on the old primary when it has become a standby. Otherwise they keep its WAL,
 # and after the next switchover your subscribers find a stale slot or none. matriarch drops them
-# (blocks_slot_sync in coordinator/core/slots/mod.rs).
+# (blocks_slot_sync in coordinator/core/src/slots/mod.rs).
 set -u
 dir=$(mktemp -d) || exit 2
 servers=()

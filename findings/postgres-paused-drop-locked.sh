@@ -7,7 +7,7 @@
 # decide" so works for every table but the one that was dropped.
 #
 # For you: promote the copy before you read the table. matriarch does so with a copy of an earlier state
-# (coordinator/daemon/backup).
+# (coordinator/daemon/src/backup).
 set -u
 dir=$(mktemp -d) || exit 2
 servers=()

@@ -7,7 +7,7 @@
 #
 # For you: do not compare standbys for a failover by the timeline in the control file. The one with the
 # last commits can look older than the others. matriarch reads the names of the WAL files
-# (later_timeline in coordinator/postgres/replication.rs).
+# (later_timeline in coordinator/postgres/src/replication.rs).
 set -u
 dir=$(mktemp -d) || exit 2
 as=(env)

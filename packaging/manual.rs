@@ -59,7 +59,10 @@ fn without_hidden(command: &Command) -> Command {
 /// # Errors
 /// If a file cannot be written.
 pub fn outdated(command: &Command) -> io::Result<Vec<String>> {
-    let (name, dir) = (command.get_name(), Path::new(env!("CARGO_MANIFEST_DIR")).join("../packaging/manual"));
+    // Packages at different depths include this file.
+    let mut dirs = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().map(|dir| dir.join("packaging/manual"));
+    let dir = dirs.find(|dir| dir.is_dir()).ok_or(io::ErrorKind::NotFound)?;
+    let name = command.get_name();
     let shells = [
         (Shell::Bash, format!("{name}.bash")),
         (Shell::Zsh, format!("_{name}")),

@@ -36,7 +36,7 @@ jobs:
             ~/.cargo/registry
             target
           key: test-${{ runner.os }}-${{ hashFiles('Cargo.lock') }}
-      - run: .ci/run -p chaos
+      - run: .ci/run -p matriarch-chaos
         env:
           MATRIARCH_TEST_STORE: embedded
 
@@ -54,7 +54,7 @@ jobs:
           key: test-${{ runner.os }}-${{ hashFiles('Cargo.lock') }}
       - run: sudo apt-get install -y postgresql-common && sudo /usr/share/postgresql-common/pgdg/apt.postgresql.org.sh -y
       - run: for major in 13 14 15 16 17 18 19; do sudo apt-get install -y postgresql-$major || true; done
-      - run: cargo test -p chaos --test clusters -- majors:: failover_slots:: archive:: store_rollback::
+      - run: cargo test -p matriarch-chaos --test clusters -- majors:: failover_slots:: archive:: store_rollback::
 
   simulation:
     runs-on: ubuntu-latest

@@ -1,16 +1,16 @@
 //! A REST server with one unchanging status, for measuring: prints its address, then the CPU
 //! time that it used per request whenever a line arrives on standard input.
-//! `cargo run --release -p api --example rest_static`, then `wrk -c16 http://ADDRESS/primary`.
+//! `cargo run --release -p matriarch-api --example rest_static`, then `wrk -c16 http://ADDRESS/primary`.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::server::{RestServer, ServerInputs, ServerSettings};
-use api::status::{
+use matriarch_api::server::{RestServer, ServerInputs, ServerSettings};
+use matriarch_api::status::{
     LeaseStatus, NodeStatus, PostgresRole, PostgresState, PostgresStatus, ServerInfo, StoreStatus,
     WalPosition,
 };
-use dcs::{Epoch, Lsn, Moment, WatchedView};
+use matriarch_dcs::{Epoch, Lsn, Moment, WatchedView};
 use tokio::sync::{mpsc, watch};
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -24,7 +24,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         replication_state: None,
         senders: Vec::new(),
     };
-    let unknown = NodeStatus::unknown("batman".to_owned(), config::NodeName::new("node1")?);
+    let unknown = NodeStatus::unknown("batman".to_owned(), matriarch_config::NodeName::new("node1")?);
     let status = NodeStatus {
         postgres: PostgresStatus {
             checked_at: later,

@@ -10,10 +10,10 @@ use axum::extract::{Request, State};
 use axum::middleware::Next;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use config::{RestUser, UserRight, VerifyClient};
-use dcs::{ClusterView, Moment};
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, Method};
+use matriarch_config::{RestUser, UserRight, VerifyClient};
+use matriarch_dcs::{ClusterView, Moment};
 
 use crate::MEMBER_SECRET;
 use crate::failed_logins::FailedLogins;

@@ -1,7 +1,7 @@
 //! Reads the settings from the cluster's dynamic configuration that REST answers need.
 
-use config::SynchronousMode;
-use dcs::ClusterView;
+use matriarch_config::SynchronousMode;
+use matriarch_dcs::ClusterView;
 use serde_json::Value;
 
 fn setting<'a>(view: &'a ClusterView, name: &str) -> Option<&'a Value> {

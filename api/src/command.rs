@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use config::NodeName;
-use dcs::{Epoch, Lsn};
+use matriarch_config::NodeName;
+use matriarch_dcs::{Epoch, Lsn};
 use serde_json::Value;
 
 use crate::identity::CallerIdentity;
@@ -13,7 +13,7 @@ use crate::identity::CallerIdentity;
 #[derive(Debug, Clone, PartialEq)]
 pub enum RestCommand {
     /// `POST /switchover`, or `POST /failover` (without `leader`).
-    Handover(HandoverRequest),
+    Switchover(SwitchoverRequest),
     /// `DELETE /switchover`.
     CancelSwitchover,
     /// `POST /restart`.
@@ -94,7 +94,7 @@ pub enum ApprovalCommand {
 
 /// A request for a switchover or failover.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct HandoverRequest {
+pub struct SwitchoverRequest {
     /// The current leader, which steps down. Absent for a failover.
     pub leader: Option<String>,
     /// The member that becomes leader.

@@ -1,8 +1,8 @@
 //! Creates the JSON documents of the REST API: `/patroni`, `/cluster`, `/members`, `/history`,
 //! `/api/role` and `/why`.
 
-use config::SynchronousMode;
-use dcs::{ClusterView, HistoryRow, Lsn, Member, Moment};
+use matriarch_config::SynchronousMode;
+use matriarch_dcs::{ClusterView, HistoryRow, Lsn, Member, Moment};
 use serde_json::Value;
 
 use crate::cluster_settings;

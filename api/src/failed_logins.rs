@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use dcs::{Moment, client_network};
+use matriarch_dcs::{Moment, client_network};
 
 /// Maximum number of wrong passwords of one client within [`PERIOD`].
 const MAX_FAILURES: u32 = 20;

@@ -6,9 +6,9 @@ use std::sync::atomic::Ordering;
 
 use axum::Extension;
 use axum::extract::{FromRequestParts, State};
-use dcs::{ClusterView, Moment};
 use http::request::Parts;
 use http::{HeaderMap, Method, Uri};
+use matriarch_dcs::{ClusterView, Moment};
 use serde_json::json;
 
 use crate::identity::CallerIdentity;

@@ -5,8 +5,8 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
-use config::quantity;
-use dcs::{Lsn, Moment};
+use matriarch_config::quantity;
+use matriarch_dcs::{Lsn, Moment};
 use serde_json::Value;
 
 use crate::status::{NodeStatus, PostgresRole, PostgresState, WalPosition};

@@ -3,7 +3,7 @@
 use argon2::{Algorithm, Argon2, Block, Params, Version};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use config::{PasswordHash, RestUser, Secret, UserRight};
+use matriarch_config::{PasswordHash, RestUser, Secret, UserRight};
 
 /// The cost of a new hash: 19 MiB and two passes, the minimum that OWASP recommends.
 const COST: (u32, u32, u32) = (19 * 1024, 2, 1);

@@ -3,7 +3,7 @@
 
 use std::fmt::Write as _;
 
-use dcs::{ClusterView, Moment};
+use matriarch_dcs::{ClusterView, Moment};
 
 use crate::backups::BackupCatalog;
 use crate::cluster_settings;

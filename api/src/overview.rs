@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use config::NodeName;
-use dcs::{ClusterView, Epoch, Moment};
 use futures::future::join_all;
+use matriarch_config::NodeName;
+use matriarch_dcs::{ClusterView, Epoch, Moment};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::sync::Mutex;

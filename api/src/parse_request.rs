@@ -3,13 +3,13 @@
 
 use std::time::Duration;
 
-use config::{NodeName, quantity};
-use dcs::Epoch;
 use jiff::Timestamp;
+use matriarch_config::{NodeName, quantity};
+use matriarch_dcs::Epoch;
 use serde_json::{Map, Value};
 
 use crate::cluster_settings::is_on;
-use crate::command::{ApprovalCommand, CommandReply, HandoverRequest, RestCommand, RestartRequest};
+use crate::command::{ApprovalCommand, CommandReply, RestCommand, RestartRequest, SwitchoverRequest};
 use crate::identity::CallerIdentity;
 use crate::wall_clock::{self, BadSchedule};
 
@@ -53,7 +53,7 @@ pub fn handover(
     if leader.is_some() && leader == candidate {
         return refuse("Switchover target and source are the same");
     }
-    Ok(RestCommand::Handover(HandoverRequest { leader, candidate, scheduled_at }))
+    Ok(RestCommand::Switchover(SwitchoverRequest { leader, candidate, scheduled_at }))
 }
 
 /// Reads `POST /restart`.

@@ -4,8 +4,8 @@
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use config::PasswordHash;
-use dcs::client_network;
+use matriarch_config::PasswordHash;
+use matriarch_dcs::client_network;
 
 use crate::access::AccessDenied;
 use crate::identity;

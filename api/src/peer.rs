@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dcs::{Epoch, Lsn, SystemId, Timeline};
+use matriarch_dcs::{Epoch, Lsn, SystemId, Timeline};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 

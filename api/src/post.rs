@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use axum::Extension;
 use axum::extract::{FromRequest as _, Request, State};
-use config::{UserRight, command_settings};
-use dcs::ClusterView;
 use http::Uri;
+use matriarch_config::{UserRight, command_settings};
+use matriarch_dcs::ClusterView;
 use serde_json::{Map, Value};
 
 use crate::access::ChangedSettings;

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use config::Secret;
+use matriarch_config::Secret;
 use pkcs8::{EncryptedPrivateKeyInfoRef, SecretDocument};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};

@@ -10,8 +10,8 @@ use axum::extract::{Request, State};
 use axum::handler::Handler as _;
 use axum::middleware::{Next, from_fn_with_state};
 use axum::routing::{MethodFilter, MethodRouter, any, on};
-use dcs::Moment;
 use http::{Method, Uri};
+use matriarch_dcs::Moment;
 
 use crate::response::{self, HttpResponse};
 use crate::routes::{self, Endpoint, ROUTES, Route};

@@ -12,14 +12,14 @@ use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use axum::Router;
-use config::{RestApiConfig, RestUser, Secret, ServerTokens};
-use dcs::{Moment, WatchedView};
 use http::Request;
 use http::header::{HeaderName, HeaderValue};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use matriarch_config::{RestApiConfig, RestUser, Secret, ServerTokens};
+use matriarch_dcs::{Moment, WatchedView};
 use rustls::ServerConfig;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};

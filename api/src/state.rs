@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use axum::body::Bytes;
-use dcs::{ClusterView, LogLimit, Moment, WatchedView};
+use matriarch_dcs::{ClusterView, LogLimit, Moment, WatchedView};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 use crate::access::AccessRules;

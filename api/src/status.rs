@@ -6,8 +6,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use config::{NodeName, Tags};
-use dcs::{Epoch, Lsn, Moment, SystemId, Timeline};
+use matriarch_config::{NodeName, Tags};
+use matriarch_dcs::{Epoch, Lsn, Moment, SystemId, Timeline};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 

@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use config::{CtlSection, Secret, VerifyClient};
-use dcs::tls::{ClientVerifier, ServerVerifier, is_of_first_version};
+use matriarch_config::{CtlSection, Secret, VerifyClient};
+use matriarch_dcs::tls::{ClientVerifier, ServerVerifier, is_of_first_version};
 use rustls::client::WebPkiServerVerifier;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::CertificateDer;

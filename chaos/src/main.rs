@@ -5,14 +5,14 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use chaos::bench::{self, BenchArgs, load};
-use chaos::cluster::{hosts, process, relay};
-use chaos::demo::{self, live};
-use chaos::drill::DrillArgs;
-use chaos::run::canary::CanaryArgs;
-use chaos::run::command::RunArgs;
-use chaos::{HaProgram, StoreSpec, drill, replay, run};
 use clap::{Parser, Subcommand};
+use matriarch_chaos::bench::{self, BenchArgs, load};
+use matriarch_chaos::cluster::{hosts, process, relay};
+use matriarch_chaos::demo::{self, live};
+use matriarch_chaos::drill::DrillArgs;
+use matriarch_chaos::run::canary::CanaryArgs;
+use matriarch_chaos::run::command::RunArgs;
+use matriarch_chaos::{HaProgram, StoreSpec, drill, replay, run};
 
 /// Runs clusters on one machine for demos, benchmarks and fault tests.
 #[derive(Debug, Parser)]

@@ -5,8 +5,8 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use anyhow::Context;
-use api::recording::{self, Recording};
-use coordinator::{Decision, RecordedDecision};
+use matriarch_api::recording::{self, Recording};
+use matriarch_core::{Decision, RecordedDecision};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -54,7 +54,7 @@ impl ReplayResult {
                      replay it with the matriarch-chaos of that version",
                     file.display(),
                     header.version,
-                    api::MATRIARCH_VERSION
+                    matriarch_api::MATRIARCH_VERSION
                 )
             })?;
             self.decisions += 1;

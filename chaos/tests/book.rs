@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use chaos::cluster::packages::{self, RequiredProgram};
+use matriarch_chaos::cluster::packages::{self, RequiredProgram};
 
 /// The folders with the source code.
 const CRATES: [&str; 5] = ["config/", "dcs/", "api/", "coordinator/", "chaos/"];
@@ -179,7 +179,7 @@ async fn the_shipped_haproxy_works_as_printed() {
     let file = root().join("packaging/haproxy.cfg");
     let printed = blocks(&read(&root().join("docs/src/operate/haproxy.md")), "");
     assert!(printed.contains(&read(&file)), "the page prints another one");
-    let haproxy = &chaos::cluster::setup::tools().await.unwrap().haproxy;
+    let haproxy = &matriarch_chaos::cluster::setup::tools().await.unwrap().haproxy;
     let done = std::process::Command::new(haproxy).arg("-c").arg("-f").arg(&file).output().unwrap();
     assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
 }
@@ -195,12 +195,12 @@ fn the_alerts_pass_their_tests() {
 /// The schema for editors must accept correct files and find mistakes. A library for Python judges.
 #[tokio::test]
 async fn the_schema_of_the_configuration_finds_mistakes() {
-    let python = chaos::cluster::setup::python_with("jsonschema", "4.26.0").await.unwrap();
+    let python = matriarch_chaos::cluster::setup::python_with("jsonschema", "4.26.0").await.unwrap();
     let directory = tempfile::tempdir().unwrap();
     let schema = directory.path().join("schema.json");
-    std::fs::write(&schema, config::schema().to_string()).unwrap();
+    std::fs::write(&schema, matriarch_config::schema().to_string()).unwrap();
     let judge = |text: &str| {
-        let tree = config::yaml_value(text).unwrap_or_else(|error| panic!("{error}: {text}"));
+        let tree = matriarch_config::yaml_value(text).unwrap_or_else(|error| panic!("{error}: {text}"));
         let script = "import json, sys, jsonschema\n\
                       schema = json.load(open(sys.argv[1]))\n\
                       jsonschema.Draft202012Validator.check_schema(schema)\n\

@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use chaos::scenarios;
+use matriarch_chaos::scenarios;
 
 /// The number of rows of the catalogue.
 const ROWS: u16 = 175;

@@ -5,10 +5,10 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use config::NodeName;
-use coordinator::{Obstacle, Reason, Unfinished};
-use dcs::{Lsn, SystemId, Timeline};
-use sim::variant;
+use matriarch_config::NodeName;
+use matriarch_core::{Obstacle, Reason, Unfinished};
+use matriarch_dcs::{Lsn, SystemId, Timeline};
+use matriarch_sim::variant;
 
 /// One example of every reason.
 fn samples() -> Vec<Reason> {

@@ -12,9 +12,9 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use sim::injected::PLANTED;
-use sim::reasons::{ELSEWHERE, declared};
-use sim::{self, World, script};
+use matriarch_sim::injected::PLANTED;
+use matriarch_sim::reasons::{ELSEWHERE, declared};
+use matriarch_sim::{self, World, script};
 
 fn files() -> Vec<PathBuf> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scenarios");
@@ -122,8 +122,8 @@ fn the_invariants_hold_under_random_faults() {
     };
     let mut wrong = Vec::new();
     for seed in seeds {
-        let plot = sim::random_script::script(seed, 10);
-        let (world, _) = sim::run::run_script(seed, &plot, true, None);
+        let plot = matriarch_sim::random_script::script(seed, 10);
+        let (world, _) = matriarch_sim::run::run_script(seed, &plot, true, None);
         let short: Vec<&str> = plot.lines().take(5).collect();
         let plot = if one.is_some() { plot.clone() } else { short.join("\n") };
         if one.is_some() {

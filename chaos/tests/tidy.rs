@@ -10,25 +10,25 @@ use std::path::{Path, PathBuf};
 
 /// The packages in the order of their dependencies, with the folder of each manifest.
 const PACKAGES: [(&str, &str); 9] = [
-    ("config", "config"),
-    ("dcs", "dcs"),
-    ("api", "api"),
-    ("coordinator", "coordinator/core"),
-    ("fencing", "coordinator/fencing"),
-    ("os", "coordinator/os"),
-    ("postgres", "coordinator/postgres"),
-    ("matriarch", "coordinator"),
-    ("chaos", "chaos"),
+    ("matriarch-config", "config"),
+    ("matriarch-dcs", "dcs"),
+    ("matriarch-api", "api"),
+    ("matriarch-core", "coordinator/core"),
+    ("matriarch-fencing", "coordinator/fencing"),
+    ("matriarch-os", "coordinator/os"),
+    ("matriarch-postgres", "coordinator/postgres"),
+    ("matriarch", "coordinator/daemon"),
+    ("matriarch-chaos", "chaos"),
 ];
 /// The source folders whose subfolders must not import each other in a circle.
 const SOURCES: [&str; 8] = [
-    "api/ctl",
+    "api/src/bin/matriarchctl",
     "api/src",
-    "chaos/sim",
+    "chaos/sim/src",
     "chaos/src",
     "config/src",
-    "coordinator/core",
-    "coordinator/daemon",
+    "coordinator/core/src",
+    "coordinator/daemon/src",
     "dcs/src",
 ];
 const FOLDERS: [&str; 11] = [
@@ -584,12 +584,19 @@ fn folders_and_dependencies_keep_to_the_plan() {
         let manifest = std::fs::read_to_string(workspace().join(folder).join("Cargo.toml")).unwrap();
         assert_eq!(depends_leftwards(krate, &manifest), Vec::<String>::new());
     }
-    assert_eq!(depends_leftwards("dcs", "config.workspace = true\napi = { path = \"../api\" }\n").len(), 1);
+    assert_eq!(
+        depends_leftwards(
+            "matriarch-dcs",
+            "matriarch-config.workspace = true\nmatriarch-api = { path = \"../api\" }\n"
+        )
+        .len(),
+        1
+    );
 }
 
 #[test]
 fn the_deciding_library_is_pure() {
-    complain(|path, text| match path.strip_prefix("coordinator/core/") {
+    complain(|path, text| match path.strip_prefix("coordinator/core/src/") {
         Some(file) if is_rust(path) => library_is_pure(text, file == "lib.rs"),
         _ => vec![],
     });

@@ -8,7 +8,7 @@ const HEAD: &str = "\
 # Configuration
 
 <!-- Generated from config/src/keys: change it there, then run
-     MATRIARCH_BLESS=1 cargo test -p config --test reference -->
+     MATRIARCH_BLESS=1 cargo test -p matriarch-config --test reference -->
 
 matriarch reads the configuration of Patroni 4.1 without changes. This is one YAML file, or a directory. The `*.yml`
 and `*.yaml` files of a directory are merged in the order of their names. A later value replaces an earlier one, and

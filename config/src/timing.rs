@@ -103,7 +103,7 @@ fn fit_short(config: &mut ClusterConfig) {
 }
 
 /// Explains why a `ttl` below 2 s is refused. `None` if the `ttl` is long enough. The rule is in
-/// `dcs::authority`.
+/// `matriarch_dcs::authority`.
 pub(crate) fn too_short(text: &str) -> Option<String> {
     let ttl = quantity::seconds(text).filter(|ttl| *ttl < 2 * SECOND)?;
     Some(format!(" ({}, and it is renewed every 0.4 s)", leader_time_text(ttl)))

@@ -28,7 +28,7 @@ fn said(text: &str, directory: &Path) -> String {
     let file = directory.join("n1.yml");
     std::fs::write(&file, text.replace("DATA", directory.join("data").to_str().unwrap())).unwrap();
     std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o600)).unwrap();
-    config::unprotected_settings(Some(&file), std::iter::empty()).to_string()
+    matriarch_config::unprotected_settings(Some(&file), std::iter::empty()).to_string()
 }
 
 #[test]

@@ -4,7 +4,7 @@
 
 use std::path::{Path, PathBuf};
 
-use config::{
+use matriarch_config::{
     BootstrapMethod, ClusterConfig, Endpoints, LoadedConfig, LogLevel, MergedSettings, ServerTokens,
     StoreConfig, load, load_ctl,
 };
@@ -66,7 +66,7 @@ fn the_full_seed_loads_and_says_what_it_leaves_out() {
     assert_eq!(effective.parameters["random_page_cost"], "1.1");
     assert_eq!(effective.parameters["work_mem"], "4130kB");
     assert_eq!(effective.cloning.basebackup.as_slice(), ["--max-rate=100M", "--checkpoint=fast"]);
-    let methods = effective.cloning.create_replica_methods.iter().map(config::ReplicaMethod::name);
+    let methods = effective.cloning.create_replica_methods.iter().map(matriarch_config::ReplicaMethod::name);
     assert_eq!(methods.collect::<Vec<_>>(), ["basebackup", "pgbackrest"]);
     assert!(effective.repair.use_pg_rewind);
 }
@@ -80,7 +80,7 @@ fn a_standby_cluster_names_its_own_methods() {
         let (cluster, problems) = ClusterConfig::from_document(&json!({"standby_cluster": standby}));
         assert_eq!(problems, []);
         let effective = MergedSettings::of(&node, &cluster, 15);
-        let names = |methods: &[config::ReplicaMethod]| {
+        let names = |methods: &[matriarch_config::ReplicaMethod]| {
             methods.iter().map(|method| method.name().to_owned()).collect::<Vec<_>>().join(" ")
         };
         (names(&effective.cloning.create_replica_methods), names(&effective.cloning.first_standby_methods))
@@ -144,7 +144,7 @@ fn the_environment_lies_over_the_file() {
     assert_eq!(node.restapi.authentication.as_ref().unwrap().username, "admin");
     assert_eq!(node.restapi.http_extra_headers["X-B"], "two");
     assert_eq!(node.restapi.allowlist, ["10.0.0.0/8", "127.0.0.1"]);
-    assert_eq!(node.log.level, config::LogLevel::Debug);
+    assert_eq!(node.log.level, matriarch_config::LogLevel::Debug);
     assert_eq!(node.matriarch.quarantine_dir, Path::new("/srv/quarantine"));
     assert_eq!(node.matriarch.recorder.dir, Path::new("/srv/other.decisions"));
     assert_eq!(node.matriarch.recorder.size, 1 << 20);
@@ -226,7 +226,7 @@ fn understood_variables_are_listed_so_that_children_do_not_see_them() {
         ["MATRIARCH_REWIND", "PATRONI_CONSUL_TOKEN", "PATRONI_NAME", "PATRONI_SUPERUSER_PASSWORD"]
     );
     assert_eq!(found.node.name.as_str(), "n1", "an empty variable says nothing");
-    assert_eq!(found.node.matriarch.rewind, config::RewindPolicy::Never);
+    assert_eq!(found.node.matriarch.rewind, matriarch_config::RewindPolicy::Never);
 }
 
 // P115
@@ -321,7 +321,7 @@ fn every_key_of_the_rest_interface_is_accepted() {
     assert_eq!(rest.keyfile_password.as_ref().unwrap().reveal(), "c");
     let files = [&rest.certfile, &rest.keyfile, &rest.cafile].map(|file| file.as_deref().unwrap());
     assert_eq!(files, ["/c.pem", "/k.pem", "/ca.pem"].map(Path::new));
-    assert_eq!(rest.verify_client, config::VerifyClient::Optional);
+    assert_eq!(rest.verify_client, matriarch_config::VerifyClient::Optional);
     assert_eq!(
         (rest.allowlist.as_slice(), rest.allowlist_include_members),
         (&["10.0.0.0/8".to_owned()][..], true)
@@ -330,7 +330,7 @@ fn every_key_of_the_rest_interface_is_accepted() {
         (rest.http_extra_headers["X-A"].as_str(), rest.https_extra_headers["X-C"].as_str()),
         ("b", "d")
     );
-    assert_eq!(rest.server_tokens, config::ServerTokens::Minimal);
+    assert_eq!(rest.server_tokens, matriarch_config::ServerTokens::Minimal);
 }
 
 #[test]

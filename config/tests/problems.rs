@@ -5,7 +5,7 @@
 
 use std::fmt::Write;
 
-use config::{ClusterConfig, load};
+use matriarch_config::{ClusterConfig, load};
 use serde_json::json;
 
 /// A correct file. The tests change it in one place.
@@ -115,10 +115,11 @@ fn all_that_is_wrong_is_told_at_once() {
         tags: {nofailovr: true}\ndcs: {ttl: 30}\nname: n2\nscope: other\n\
         bootstrap:\n  dcs:\n    loop_wait: 0\n    ignore_slots: {name: x}\n    postgresql: {parameters: {max_conections: 100}}\n";
     std::fs::write(directory.path().join("a.yml"), tired + more).unwrap();
-    let one = config::examine(Some(&directory.path().join("a.yml")), std::iter::empty()).0.to_string();
+    let one =
+        matriarch_config::examine(Some(&directory.path().join("a.yml")), std::iter::empty()).0.to_string();
     std::fs::write(directory.path().join("b.yml"), "scope: [a\n").unwrap();
     std::fs::write(directory.path().join("c.yml"), "\tscope: a\n").unwrap();
-    let several = config::examine(Some(directory.path()), std::iter::empty()).0.to_string();
+    let several = matriarch_config::examine(Some(directory.path()), std::iter::empty()).0.to_string();
     let said = format!("{one}\n\n{several}\n");
     insta::assert_snapshot!(said.replace(&format!("{}/", directory.path().display()), ""));
 }
@@ -273,7 +274,7 @@ fn files_that_logins_name_are_looked_for() {
     let text = GOOD.replace("{username: replicator, password: hunter2}", login);
     let examined = |root: &str| {
         std::fs::write(&file, text.replace("ROOT", root)).unwrap();
-        config::examine(Some(&file), std::iter::empty()).0
+        matriarch_config::examine(Some(&file), std::iter::empty()).0
     };
     assert!(!examined("system").any_error());
     let said = examined("/nowhere/ca.pem").to_string();
@@ -346,8 +347,8 @@ fn an_open_embedded_store_is_named() {
     let examined = |raft: &str| {
         let raft = format!("raft:\n  data_dir: /srv/raft\n{raft}");
         std::fs::write(&file, with("etcd3:\n  hosts: 10.0.0.1:2379\n", &raft)).unwrap();
-        config::load(Some(&file), std::iter::empty()).unwrap();
-        config::examine(Some(&file), std::iter::empty()).0.to_string()
+        matriarch_config::load(Some(&file), std::iter::empty()).unwrap();
+        matriarch_config::examine(Some(&file), std::iter::empty()).0.to_string()
     };
     let here = "  self_addr: 127.0.0.1:2222\n";
     let several = "  self_addr: 127.0.0.1:2222\n  partner_addrs: [127.0.0.2:2222]\n";
@@ -374,7 +375,7 @@ fn examined(more: &str) -> (String, bool) {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("n1.yml");
     std::fs::write(&file, format!("{GOOD}{more}")).unwrap();
-    let problems = config::examine(Some(&file), std::iter::empty()).0;
+    let problems = matriarch_config::examine(Some(&file), std::iter::empty()).0;
     let usable = !problems.any_error();
     (problems.to_string().replace(&format!("{}/", directory.path().display()), ""), usable)
 }

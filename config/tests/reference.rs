@@ -5,7 +5,7 @@ use std::path::Path;
 #[test]
 fn the_reference_page_is_up_to_date() {
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/src/reference/config.md");
-    let wanted = config::reference();
+    let wanted = matriarch_config::reference();
     if std::env::var_os("MATRIARCH_BLESS").is_some() {
         std::fs::create_dir_all(page.parent().unwrap()).unwrap();
         std::fs::write(&page, &wanted).unwrap();
@@ -13,6 +13,6 @@ fn the_reference_page_is_up_to_date() {
     let written = std::fs::read_to_string(&page).unwrap_or_default();
     assert!(
         written == wanted,
-        "docs/src/reference/config.md is not what the keys make; run MATRIARCH_BLESS=1 cargo test -p config --test reference"
+        "docs/src/reference/config.md is not what the keys make; run MATRIARCH_BLESS=1 cargo test -p matriarch-config --test reference"
     );
 }

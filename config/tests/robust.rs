@@ -1,6 +1,6 @@
 //! Tests that loading never panics and never hangs, with random input.
 
-use config::{ClusterConfig, MergedSettings, load};
+use matriarch_config::{ClusterConfig, MergedSettings, load};
 use proptest::prelude::*;
 use serde_json::Value;
 

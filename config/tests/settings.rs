@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use config::{
+use matriarch_config::{
     ClusterConfig, ClusterKind, MergedSettings, NodeConfig, PermanentSlot, PostgresTool, SlotMatcher,
     SynchronousMode, ToolArguments, leader_obstacles, load,
 };
@@ -67,7 +67,7 @@ fn a_short_ttl_costs_something_on_etcd_and_nothing_on_the_embedded_store() {
     let file = directory.path().join("c.yml");
     let store = |text: &str| {
         std::fs::write(&file, text).unwrap();
-        config::load_ctl(Some(&file), std::iter::empty()).unwrap().store
+        matriarch_config::load_ctl(Some(&file), std::iter::empty()).unwrap().store
     };
     for ttl in [2, 3, 5, 10] {
         let (found, problems) = ClusterConfig::from_document(&json!({"ttl": ttl}));
@@ -345,7 +345,7 @@ fn an_unusable_safety_setting_prevents_leadership() {
     // Loading does not check if the host has a watchdog.
     let required = node_with("", "watchdog: {mode: required, driver: testing}");
     assert_eq!(leader_obstacles(&cluster(&json!({}))), none);
-    assert!(required.watchdog.testing && required.watchdog.mode == config::WatchdogMode::Required);
+    assert!(required.watchdog.testing && required.watchdog.mode == matriarch_config::WatchdogMode::Required);
     assert!(
         !leader_obstacles(&cluster(&json!([]))).is_empty(),
         "an unreadable document may have promised anything"
@@ -449,14 +449,17 @@ fn a_standby_cluster_has_a_source() {
 fn our_own_settings_may_stand_in_either_document() {
     let document = json!({"matriarch": {"rewind": "never", "single": true}});
     let found = effective("", &document).matriarch;
-    assert_eq!((found.rewind, found.single), (config::RewindPolicy::Never, true));
+    assert_eq!((found.rewind, found.single), (matriarch_config::RewindPolicy::Never, true));
     let local = node_with("", "matriarch: {rewind: saved_wal}");
     let found = MergedSettings::of(&local, &cluster(&document), 15).matriarch;
-    assert_eq!((found.rewind, found.single), (config::RewindPolicy::WalBackup, true));
+    assert_eq!((found.rewind, found.single), (matriarch_config::RewindPolicy::WalBackup, true));
     let local = node_with("", "matriarch: {rewind: snapshot, snapshot_command: /usr/local/bin/snap -v}");
     let found = MergedSettings::of(&local, &cluster(&document), 15).matriarch;
     let command = found.snapshot_command.as_deref();
-    assert_eq!((found.rewind, command), (config::RewindPolicy::Snapshot, Some("/usr/local/bin/snap -v")));
+    assert_eq!(
+        (found.rewind, command),
+        (matriarch_config::RewindPolicy::Snapshot, Some("/usr/local/bin/snap -v"))
+    );
 }
 
 // P188, P189

@@ -1,7 +1,7 @@
 //! The store's keys of a cluster, as in Patroni. Keys that only matriarch uses are below
 //! `<base>/matriarch/`.
 
-use config::NodeName;
+use matriarch_config::NodeName;
 
 /// The keys of one cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]

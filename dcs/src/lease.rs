@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use config::NodeName;
+use matriarch_config::NodeName;
 
 use crate::cluster::Dcs;
 use crate::keys::RecordKey;

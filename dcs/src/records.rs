@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use config::{NodeName, Secret};
+use matriarch_config::{NodeName, Secret};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use crate::store_fixture::{BackendKind, StoreFixture, name, won, written};
-use dcs::{
+use matriarch_dcs::{
     AcquireResult, Dcs, Dump, DumpError, Epoch, MemoryStore, RecordKey, RenewError, SystemId, TimelineClaim,
 };
 use serde_json::json;
@@ -21,8 +21,10 @@ async fn acquired(fixture: &StoreFixture, me: &str) -> AcquireResult {
     let dcs = fixture.node().await;
     let session = dcs.open_session(TTL).await.unwrap();
     let view = dcs.load().await.unwrap();
-    let claim =
-        TimelineClaim { after: view.claim.revision, timeline: dcs::Timeline(view.claim.timeline.0 + 1) };
+    let claim = TimelineClaim {
+        after: view.claim.revision,
+        timeline: matriarch_dcs::Timeline(view.claim.timeline.0 + 1),
+    };
     dcs.acquire(&name(me), &session, claim).await.unwrap()
 }
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::store_fixture::{BackendKind, Follower, StoreFixture, name, renew, until, view, won, written};
-use dcs::{
+use matriarch_dcs::{
     AcquireResult, AdoptResult, Epoch, Failover, GuardedWrite, HistoryRow, Initialize, Leader, Lsn, Member,
     MemberWal, MemoryStore, Moment, RecordKey, RenewError, RequestFault, RequestKind, Revision, StatusRecord,
     StoreError, StoreFlaw, SyncState, SystemId, Timeline, TimelineClaim, WatchFault, WatchedView,
@@ -298,7 +298,7 @@ async fn a_lost_answer_is_resolved(fixture: StoreFixture) {
     lose_reply_then_store();
     assert!(matches!(dcs.release(leadership).await, Err(StoreError::Unknown(_))));
     let claim = dcs.load().await.unwrap().claim;
-    let claim = dcs::TimelineClaim { after: claim.revision, timeline: claim.timeline };
+    let claim = matriarch_dcs::TimelineClaim { after: claim.revision, timeline: claim.timeline };
     lose_reply_then_store();
     assert!(matches!(dcs.acquire(&me, &session, claim).await, Err(StoreError::Unknown(_))));
     let AdoptResult::Won(leadership, _) = dcs.adopt(&me, &session).await.unwrap() else { panic!("no key") };
@@ -640,7 +640,11 @@ fn store_calls_can_be_spawned() {
         let size = std::mem::size_of_val(future);
         assert!(size < 4 * 1024, "{} takes {size} bytes", std::any::type_name::<F>());
     }
-    let dcs = dcs::Dcs::in_memory(MemoryStore::new(), dcs::ClusterKeys::new("service", "batman"), TTL);
+    let dcs = matriarch_dcs::Dcs::in_memory(
+        MemoryStore::new(),
+        matriarch_dcs::ClusterKeys::new("service", "batman"),
+        TTL,
+    );
     let (me, asked) = (name("n1"), Failover::default());
     is_send(&dcs.load());
     is_send(&dcs.follow());

@@ -8,9 +8,9 @@ use crate::store_fixture::servers::{EtcdServer, one};
 use crate::store_fixture::{
     BackendKind, Follower, StoreFixture, TIMEOUT, name, raw, renew, until, view, won, written,
 };
-use config::{Endpoints, EtcdConfig, Secret, StoreConfig};
-use dcs::{ClusterKeys, Dcs, Lsn, Moment, RecordKey, RenewError, StatusRecord, StoreError};
 use etcd_client::Permission;
+use matriarch_config::{Endpoints, EtcdConfig, Secret, StoreConfig};
+use matriarch_dcs::{ClusterKeys, Dcs, Lsn, Moment, RecordKey, RenewError, StatusRecord, StoreError};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 const TTL: Duration = Duration::from_secs(10);
@@ -345,7 +345,7 @@ async fn users_are_logged_in_again() {
     admin = etcd_client::Client::connect([url.as_str()], Some(options)).await.unwrap();
     admin.user_change_password("batman", "oracle").await.unwrap();
     assert!(matches!(dcs.load().await, Err(StoreError::Auth(_))));
-    dcs::change_etcd(&login("robin"), &login("oracle"));
+    matriarch_dcs::change_etcd(&login("robin"), &login("oracle"));
     write(&dcs, 5).await;
     sees(&mut follower, 5).await;
     renew(&dcs, &session, &leadership).await;
@@ -393,11 +393,11 @@ async fn hosts_follow_the_settings_and_wrong_ones_do_no_harm() {
     let (wrong, right) = (settings(&[&nowhere.url], false), settings(&[&server.url], false));
     let dcs = connect(wrong.clone(), Duration::from_secs(1)).await;
     assert!(matches!(dcs.load().await, Err(StoreError::Unreachable(_))));
-    dcs::change_etcd(&wrong, &right);
+    matriarch_dcs::change_etcd(&wrong, &right);
     dcs.set_timeout(TIMEOUT);
     write(&dcs, 1).await;
     let other = EtcdServer::new("http", &[]);
-    dcs::change_etcd(&right, &settings(&[&other.url], false));
+    matriarch_dcs::change_etcd(&right, &settings(&[&other.url], false));
     write(&dcs, 2).await;
     assert_eq!(dcs.load().await.unwrap().status, at(2));
 }
@@ -539,7 +539,7 @@ async fn every_form_of_address_connects() {
             );
             let file = server.path("node.yml");
             std::fs::write(&file, &yaml).unwrap();
-            let loaded = config::load(Some(&file), std::iter::empty()).unwrap();
+            let loaded = matriarch_config::load(Some(&file), std::iter::empty()).unwrap();
             let dcs =
                 Dcs::connect(&loaded.node.store.unwrap(), ClusterKeys::new("service", "batman"), TIMEOUT)
                     .await

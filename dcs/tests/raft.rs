@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use crate::store_fixture::members::{RaftMembers, address, keys};
 use crate::store_fixture::{Follower, keep, name, view, won, written};
-use config::StoreConfig;
-use dcs::{Dcs, EmbeddedMember, Lsn, Moment, RawStore, RenewError, StatusRecord, StoreError};
+use matriarch_config::StoreConfig;
+use matriarch_dcs::{Dcs, EmbeddedMember, Lsn, Moment, RawStore, RenewError, StatusRecord, StoreError};
 use tokio::task::JoinSet;
 
 async fn write(dcs: &Dcs, lsn: u64) {
@@ -420,10 +420,13 @@ async fn changes_of_the_members_are_told() {
     let members = RaftMembers::started(1);
     write(&members.dcs(0), 1).await;
     let outside = Dcs::connect(&members.client(), keys(), Duration::from_secs(4)).await.unwrap();
-    let address = config::Address::parse("127.0.0.9:2222").unwrap();
+    let address = matriarch_config::Address::parse("127.0.0.9:2222").unwrap();
     outside.admit_store_member(&address).await.unwrap();
     let change = members.get(0).member_change().await;
-    assert_eq!((change.act, change.member.as_str()), (dcs::MemberAction::Admitted, "127.0.0.9:2222"));
+    assert_eq!(
+        (change.act, change.member.as_str()),
+        (matriarch_dcs::MemberAction::Admitted, "127.0.0.9:2222")
+    );
     assert!(change.asker.is_some_and(|asker| asker.starts_with("127.")));
 }
 
@@ -499,7 +502,7 @@ async fn a_renewal_waits_for_a_late_answer() {
     let mut members = RaftMembers::started(3);
     members.leader(0).await;
     let dcs = members.dcs(0);
-    let ttl = Duration::from_secs(config::new_cluster_ttl(true, true));
+    let ttl = Duration::from_secs(matriarch_config::new_cluster_ttl(true, true));
     let session = until_ok(async || dcs.open_session(ttl).await).await;
     members.crash(1).await;
     members.crash(2).await;
@@ -655,8 +658,8 @@ async fn a_voter_is_removed_from_a_store_with_long_timeouts() {
 async fn a_member_can_listen_on_all_addresses() {
     let mut members = RaftMembers::new(1);
     let port = std::net::TcpListener::bind("0.0.0.0:0").unwrap().local_addr().unwrap().port();
-    members.configs[0].self_addr = Some(config::Address { port, ..members.address(0) });
-    members.configs[0].bind_addr = config::Address::parse(&format!("*:{port}"));
+    members.configs[0].self_addr = Some(matriarch_config::Address { port, ..members.address(0) });
+    members.configs[0].bind_addr = matriarch_config::Address::parse(&format!("*:{port}"));
     members.start(0);
     let client = Dcs::connect(&members.client(), keys(), Duration::from_secs(20)).await.unwrap();
     write(&client, 1).await;

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use crate::store_fixture::members::{RaftMembers, keys};
 use crate::store_fixture::{keep, written};
-use config::{Address, RaftConfig, Secret};
-use dcs::{Dcs, EmbeddedMember, Lsn, Moment, StatusRecord, StoreError};
+use matriarch_config::{Address, RaftConfig, Secret};
+use matriarch_dcs::{Dcs, EmbeddedMember, Lsn, Moment, StatusRecord, StoreError};
 
 const MEMBER: &str = "MATRIARCH_TEST_MEMBER";
 

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use crate::store_fixture::members::{self, RaftMembers, keys};
 use crate::store_fixture::{Follower, written};
-use config::{Address, RaftConfig, Secret, StoreConfig};
-use dcs::{Dcs, EmbeddedMember, Lsn, StatusRecord, StoreError};
+use matriarch_config::{Address, RaftConfig, Secret, StoreConfig};
+use matriarch_dcs::{Dcs, EmbeddedMember, Lsn, StatusRecord, StoreError};
 
 fn status(lsn: u64) -> StatusRecord {
     StatusRecord { optime: Some(Lsn(lsn)), ..StatusRecord::default() }
@@ -140,7 +140,7 @@ async fn certificates_are_checked_both_ways() {
     let plain = load(StoreConfig::Raft(RaftConfig { tls: None, ..own.clone() })).await;
     assert!(matches!(plain, Err(StoreError::Unreachable(_))), "{plain:?}");
     let stranger = members::tls(members.dir(), "stranger", "127.0.0.1", &members::authority());
-    let tls = Some(config::RaftTls { cacert: own.tls.clone().unwrap().cacert, ..stranger });
+    let tls = Some(matriarch_config::RaftTls { cacert: own.tls.clone().unwrap().cacert, ..stranger });
     let foreign = load(StoreConfig::Raft(RaftConfig { tls, ..own })).await;
     let told = foreign.as_ref().is_err_and(|error| error.to_string().contains("the certificates do not fit"));
     assert!(told, "{foreign:?}");

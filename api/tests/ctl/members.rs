@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
-use api::command::{CommandReply, PendingCommand, RestCommand};
-use api::recording::DecisionSummary;
-use api::server::ServerSettings;
-use config::Secret;
+use matriarch_api::command::{CommandReply, PendingCommand, RestCommand};
+use matriarch_api::recording::DecisionSummary;
+use matriarch_api::server::ServerSettings;
+use matriarch_config::Secret;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
@@ -29,7 +29,7 @@ impl RestCluster {
         let mut status = primary(later());
         status.why.because = "I hold the lease".to_owned();
         status.why.steps = vec!["publish".to_owned()];
-        status.why.obstacles.insert(config::NodeName::new("node2").unwrap(), None);
+        status.why.obstacles.insert(matriarch_config::NodeName::new("node2").unwrap(), None);
         let served = RestFixture::new(settings, status);
         let at = served.address.to_string();
         stage.put("members/node1", &NODE1.replace("127.0.0.1:9", &at));
@@ -96,7 +96,7 @@ fn switchover_goes_to_the_leader() {
     assert_eq!(done.code, 0, "{done:?}");
     assert!(done.out.starts_with("Current cluster topology\n+ Cluster: batman"), "{done:?}");
     assert!(done.out.contains(" Successfully switched over to \"node2\"\n+ Cluster: batman"), "{done:?}");
-    let [RestCommand::Handover(wanted)] = heard.as_slice() else { panic!("{heard:?}") };
+    let [RestCommand::Switchover(wanted)] = heard.as_slice() else { panic!("{heard:?}") };
     assert_eq!((wanted.leader.as_deref(), wanted.candidate.as_deref()), (Some("node1"), Some("node2")));
     assert_eq!(cluster.stage.get("failover"), None);
 }
@@ -125,7 +125,7 @@ fn failover_works_without_a_leader() {
         CommandReply::text(200, "Successfully failed over to \"node2\"")
     });
     assert_eq!(done.code, 0, "{done:?}");
-    let [RestCommand::Handover(wanted)] = heard.as_slice() else { panic!("{heard:?}") };
+    let [RestCommand::Switchover(wanted)] = heard.as_slice() else { panic!("{heard:?}") };
     assert_eq!((wanted.leader.as_deref(), wanted.candidate.as_deref()), (None, Some("node2")));
 }
 
@@ -253,7 +253,7 @@ fn restart_chooses_members() {
 #[test]
 fn a_restart_of_all_leaves_a_primary_for_writes() {
     let reply = |command: &RestCommand| match command {
-        RestCommand::Handover(_) => CommandReply::text(200, "Successfully switched over to \"node2\""),
+        RestCommand::Switchover(_) => CommandReply::text(200, "Successfully switched over to \"node2\""),
         _ => CommandReply::text(200, "restarted successfully"),
     };
     let all = ["restart", "batman", "--force"];
@@ -269,7 +269,7 @@ fn a_restart_of_all_leaves_a_primary_for_writes() {
     let end = "\nSuccess: restart on member node2\nSuccessfully switched over to \"node2\", before node1 is restarted\n\
                Success: restart on member node1\n";
     assert!(done.out.ends_with(end), "{done:?}");
-    assert!(matches!(heard.as_slice(), [RestCommand::Restart(_), RestCommand::Handover(_)]), "{heard:?}");
+    assert!(matches!(heard.as_slice(), [RestCommand::Restart(_), RestCommand::Switchover(_)]), "{heard:?}");
 
     // The only replica reads the archive, and never streams.
     let mut cluster = RestCluster::new();
@@ -277,14 +277,14 @@ fn a_restart_of_all_leaves_a_primary_for_writes() {
         NODE2.replace("streaming", "in archive recovery").replace(r#""dc1""#, r#""dc1","nostream":true"#);
     cluster.stage.put("members/node2", &replica.replace("127.0.0.1:9", &cluster.served.address.to_string()));
     let (done, _) = cluster.run(&all, |command| match command {
-        RestCommand::Handover(_) => CommandReply::text(412, "no good candidates have been found"),
+        RestCommand::Switchover(_) => CommandReply::text(412, "no good candidates have been found"),
         _ => reply(command),
     });
     assert!(done.code == 0 && done.out.ends_with("restart on member node1\n"), "{done:?}");
 
     let mut cluster = RestCluster::new();
     let (done, heard) = cluster.run(&all, |command| match command {
-        RestCommand::Handover(_) => CommandReply::text(412, "no good candidates have been found"),
+        RestCommand::Switchover(_) => CommandReply::text(412, "no good candidates have been found"),
         _ => reply(command),
     });
     assert!(
@@ -294,7 +294,7 @@ fn a_restart_of_all_leaves_a_primary_for_writes() {
     assert!(
         matches!(
             heard.as_slice(),
-            [RestCommand::Restart(_), RestCommand::Handover(_), RestCommand::Restart(_)]
+            [RestCommand::Restart(_), RestCommand::Switchover(_), RestCommand::Restart(_)]
         ),
         "{heard:?}"
     );
@@ -497,10 +497,10 @@ fn a_member_answers_when_the_store_is_gone() {
     for member in view.members.values_mut() {
         member.api_url = Some(format!("http://127.0.0.1:{at}/patroni"));
     }
-    let _ = cluster
-        .served
-        .seen
-        .send(dcs::WatchedView { view: Some(Arc::new(view)), ..dcs::WatchedView::default() });
+    let _ = cluster.served.seen.send(matriarch_dcs::WatchedView {
+        view: Some(Arc::new(view)),
+        ..matriarch_dcs::WatchedView::default()
+    });
     cluster.stage.server.kill();
     let done = cluster.stage.run(&["--url", &url, "list"]);
     assert_eq!(done.code, 0, "{done:?}");
@@ -520,7 +520,7 @@ fn a_member_answers_when_the_store_is_gone() {
     assert_eq!((done.code, heard.len()), (0, 1), "{done:?}");
     // After a long outage the data of the member is old. It is still shown, with a note.
     cluster.served.status.send_modify(|status| {
-        Arc::make_mut(status).store.last_answer = Some((dcs::Moment::default(), 1_795_158_110));
+        Arc::make_mut(status).store.last_answer = Some((matriarch_dcs::Moment::default(), 1_795_158_110));
     });
     let told = cluster.stage.run(&["--url", &url, "list"]);
     assert_eq!(told.code, 0, "{told:?}");

@@ -5,7 +5,7 @@ use std::net::TcpListener;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use dcs::Moment;
+use matriarch_dcs::Moment;
 
 use crate::ctl_fixture::{CtlFixture, NODE1, NODE2};
 use crate::store_fixture::packages;

@@ -4,8 +4,8 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use config::Secret;
-use dcs::{Moment, StoreError};
+use matriarch_config::Secret;
+use matriarch_dcs::{Moment, StoreError};
 
 use crate::ctl_fixture::{CONFIG, CtlRun, NODE1, finish};
 use crate::fixture::{RestFixture, later, primary, settings};

@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use api::client::{ClientSettings, RestClient};
-use api::server::ServerSettings;
-use api::tls::{ClientFiles, ServerFiles, VerifyServer};
-use config::{Secret, VerifyClient};
-use dcs::WatchedView;
+use matriarch_api::client::{ClientSettings, RestClient};
+use matriarch_api::server::ServerSettings;
+use matriarch_api::tls::{ClientFiles, ServerFiles, VerifyServer};
+use matriarch_config::{Secret, VerifyClient};
+use matriarch_dcs::WatchedView;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use serde_json::json;
 use tempfile::TempDir;
@@ -343,7 +343,7 @@ async fn passwords_and_addresses_reload_too() {
 fn unusable_files_are_named() {
     let authority = RestCa::new();
     let good = authority.server(VerifyClient::None).tls.unwrap();
-    let fails = |files: ServerFiles| api::tls::server(&files).err().unwrap().to_string();
+    let fails = |files: ServerFiles| matriarch_api::tls::server(&files).err().unwrap().to_string();
     let missing = fails(ServerFiles { certfile: "/nonexistent/cert.pem".into(), ..good.clone() });
     assert!(missing.contains("/nonexistent/cert.pem"), "{missing}");
     let encrypted = authority.path("encrypted.pem");
@@ -407,7 +407,7 @@ fn an_encrypted_key_is_read_with_its_password() {
     assert!(openssl.status.success(), "{openssl:?}");
     let with = |password: &str| {
         let (keyfile, password) = (Some(encrypted.clone()), Some(Secret::new(password.to_owned())));
-        api::tls::server(&ServerFiles { keyfile, password, ..good.clone() })
+        matriarch_api::tls::server(&ServerFiles { keyfile, password, ..good.clone() })
     };
     with("fog").unwrap();
     assert!(with("frog").err().unwrap().to_string().contains("check keyfile_password"));

@@ -4,10 +4,10 @@
 use std::thread;
 use std::time::Duration;
 
-use api::command::{CommandReply, HandoverRequest, PendingCommand, RestCommand, RestartRequest};
-use api::server::ServerSettings;
-use config::NodeName;
-use dcs::{Epoch, WatchedView};
+use matriarch_api::command::{CommandReply, PendingCommand, RestCommand, RestartRequest, SwitchoverRequest};
+use matriarch_api::server::ServerSettings;
+use matriarch_config::NodeName;
+use matriarch_dcs::{Epoch, WatchedView};
 use serde_json::{Value, json};
 
 use crate::fixture::{RestFixture, later, primary, settings, with_config};
@@ -41,7 +41,7 @@ fn passes(served: &mut RestFixture, method: &str, path: &str, body: &str) -> Res
 }
 
 fn handover(leader: Option<&str>, candidate: Option<&str>, at: Option<(i64, &str)>) -> RestCommand {
-    RestCommand::Handover(HandoverRequest {
+    RestCommand::Switchover(SwitchoverRequest {
         leader: leader.map(str::to_owned),
         candidate: candidate.map(str::to_owned),
         scheduled_at: at.map(|(time, text)| (time, text.to_owned())),
@@ -141,7 +141,7 @@ fn documents_reach_the_node_and_replies_come_back() {
     assert!(page.contains("Request conflict"), "{page}");
     let view = with_config(json!({"failsafe_mode": true}));
     served.seen.send_replace(WatchedView { view: Some(view.into()), ..WatchedView::default() });
-    let reply = CommandReply { lsn: Some(dcs::Lsn(17)), ..CommandReply::text(200, "Accepted") };
+    let reply = CommandReply { lsn: Some(matriarch_dcs::Lsn(17)), ..CommandReply::text(200, "Accepted") };
     let (command, _, text) = exchange(&mut served, "POST", "/failsafe", r#"{"name": "a"}"#, reply);
     assert_eq!((command, text.as_str()), (RestCommand::Failsafe(json!({"name": "a"})), "Accepted"));
 }
@@ -158,7 +158,11 @@ fn failsafe_answers_carry_the_position_and_the_promise() {
         let promise = Some("7 5 10000".to_owned());
         asked
             .answer
-            .send(CommandReply { lsn: Some(dcs::Lsn(17)), promise, ..CommandReply::text(200, "Accepted") })
+            .send(CommandReply {
+                lsn: Some(matriarch_dcs::Lsn(17)),
+                promise,
+                ..CommandReply::text(200, "Accepted")
+            })
             .unwrap();
     });
     let (code, head, _) = served.call("POST", "/failsafe", "", r#"{"name": "a"}"#);
@@ -288,7 +292,7 @@ fn wrong_arguments_of_a_restart_are_refused_in_patronis_words() {
 #[test]
 fn versions_are_numbered_as_postgres_numbers_them() {
     for (text, number) in [("9.5.3", 90_503), ("9.3.13", 90_313), ("10.1", 100_001), ("17.0", 170_000)] {
-        assert_eq!(api::parse_request::version_number(text), Ok(number));
+        assert_eq!(matriarch_api::parse_request::version_number(text), Ok(number));
     }
 }
 

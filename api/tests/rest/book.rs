@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use api::routes::{self, Endpoint};
 use http::Method;
+use matriarch_api::routes::{self, Endpoint};
 use serde_json::Value;
 
 use crate::fixture::RestFixture;

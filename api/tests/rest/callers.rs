@@ -5,13 +5,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::client::{ClientSettings, RestClient};
-use api::command::{CommandReply, PendingCommand};
-use api::routes::{ROUTES, Route};
-use api::server::ServerSettings;
-use api::tls::VerifyServer;
-use config::{RestUser, Secret, UserRight, VerifyClient};
-use dcs::{ClusterView, Member, ProtectionRecords, WatchedView};
+use matriarch_api::client::{ClientSettings, RestClient};
+use matriarch_api::command::{CommandReply, PendingCommand};
+use matriarch_api::routes::{ROUTES, Route};
+use matriarch_api::server::ServerSettings;
+use matriarch_api::tls::VerifyServer;
+use matriarch_config::{RestUser, Secret, UserRight, VerifyClient};
+use matriarch_dcs::{ClusterView, Member, ProtectionRecords, WatchedView};
 use serde_json::{Value, json};
 
 use crate::access::{RestCa, guarded};
@@ -27,7 +27,7 @@ struct TestCaller {
 }
 
 fn user(name: &str, right: UserRight) -> RestUser {
-    let password = Some(api::identity::hash("pw").unwrap());
+    let password = Some(matriarch_api::identity::hash("pw").unwrap());
     RestUser { name: name.to_owned(), password, certificate: None, right, automation: false, owner: None }
 }
 
@@ -238,12 +238,12 @@ fn names_cannot_be_guessed_by_time() {
     let served =
         served(ServerSettings { users: vec![user("alice", UserRight::Operate)], ..guarded() }, |_| {});
     let time = |login: &str| {
-        let begun = dcs::Moment::now();
+        let begun = matriarch_dcs::Moment::now();
         assert_eq!(
             served.call("POST", "/sigterm", &format!("Authorization: Basic {login}\r\n"), "{}").0,
             401
         );
-        dcs::Moment::now().since(begun)
+        matriarch_dcs::Moment::now().since(begun)
     };
     // mallory:x. Only a lower limit holds on a busy machine: a hash goes through megabytes of memory.
     let unknown = (0..5).map(|_| time("bWFsbG9yeTp4")).min().unwrap();

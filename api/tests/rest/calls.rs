@@ -7,11 +7,11 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use api::client::{CallError, ClientSettings, RestClient};
-use api::peer::PeerAnswer;
-use api::server::{RestServer, ServerInputs};
-use config::Secret;
-use dcs::{Lsn, Moment, WatchedView};
+use matriarch_api::client::{CallError, ClientSettings, RestClient};
+use matriarch_api::peer::PeerAnswer;
+use matriarch_api::server::{RestServer, ServerInputs};
+use matriarch_config::Secret;
+use matriarch_dcs::{Lsn, Moment, WatchedView};
 use serde_json::json;
 use tokio::sync::{Notify, mpsc, watch};
 
@@ -106,7 +106,7 @@ async fn failures_name_the_url_and_the_cause() {
 async fn the_password_travels_but_is_never_printed() {
     let login = Some(("admin".to_owned(), Secret::new("hunter2".to_owned())));
     let served = RestFixture::new(
-        api::server::ServerSettings { authentication: login.clone(), ..settings() },
+        matriarch_api::server::ServerSettings { authentication: login.clone(), ..settings() },
         primary(later()),
     );
     let settings = ClientSettings { authentication: login, ..ClientSettings::default() };
@@ -139,7 +139,7 @@ async fn patroni_is_answered_after_a_new_status_query() {
     let (answer, ()) = tokio::join!(client.ask("GET", &url, None, DEADLINE), async {
         refresh.notified().await;
         let mut fresh = replica(Moment::now());
-        fresh.postgres.role = api::status::PostgresRole::Demoted;
+        fresh.postgres.role = matriarch_api::status::PostgresRole::Demoted;
         status.send_replace(Arc::new(fresh));
     });
     assert_eq!(answer.unwrap().json().unwrap()["role"], "demoted");
@@ -272,7 +272,7 @@ fn a_monitoring_client_written_for_patroni_works() {
 #[tokio::test]
 async fn a_changed_password_is_sent_by_every_clone() {
     let login = |password: &str| Some(("admin".to_owned(), Secret::new(password.to_owned())));
-    let server = api::server::ServerSettings { authentication: login("new"), ..settings() };
+    let server = matriarch_api::server::ServerSettings { authentication: login("new"), ..settings() };
     let served = RestFixture::new(server, primary(later()));
     let with = |password| ClientSettings { authentication: login(password), ..ClientSettings::default() };
     let client = RestClient::new(&with("old")).unwrap();

@@ -4,11 +4,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::backups::BackupCatalog;
-use api::statistics::Statistics;
-use api::status::{FencerKill, FencerStatus, LeaseStatus, NodeStatus, PostgresRole, PostgresState, Retrying};
-use api::{documents, metrics};
-use dcs::{ClusterView, Failover, HistoryRow, Lsn, Moment, Revision, SyncState, Timeline, Versioned};
+use matriarch_api::backups::BackupCatalog;
+use matriarch_api::statistics::Statistics;
+use matriarch_api::status::{
+    FencerKill, FencerStatus, LeaseStatus, NodeStatus, PostgresRole, PostgresState, Retrying,
+};
+use matriarch_api::{documents, metrics};
+use matriarch_dcs::{
+    ClusterView, Failover, HistoryRow, Lsn, Moment, Revision, SyncState, Timeline, Versioned,
+};
 use serde_json::{Value, json};
 
 use crate::fixture::{changed, primary, replica, view, with_config};
@@ -19,7 +23,7 @@ const NOW: Moment = Moment(1_000_000_000_000);
 fn as_patroni(text: &str) -> String {
     let own = format!(
         ", \"matriarch\": \"{}\", \"known_timeline\": 0, \"replicates_from_epoch\": 0, \"silent_leader_epoch\": 0",
-        api::MATRIARCH_VERSION
+        matriarch_api::MATRIARCH_VERSION
     );
     assert!(text.contains(&own), "{text}");
     text.replace(&own, "")
@@ -235,7 +239,7 @@ fn named(file: &str) -> Vec<String> {
 #[test]
 fn dashboard_and_alerts_name_metrics_that_exist() {
     let read = Arc::new(Statistics { connections_max: 1, ..Statistics::default() });
-    let (drill, next_drill_at) = (Some(api::backups::DrillResult::default()), Some(1));
+    let (drill, next_drill_at) = (Some(matriarch_api::backups::DrillResult::default()), Some(1));
     let backups =
         Arc::new(BackupCatalog { read_at: Some(1), drill, next_drill_at, ..BackupCatalog::default() });
     let leader = metrics::page(
@@ -267,7 +271,7 @@ fn value(page: &str, name: &str) -> String {
 fn a_replica_that_does_not_stream_has_a_lag() {
     let mut status = changed(replica(NOW), |s| s.store.optime = Some(Lsn(50_331_744 + 700)));
     assert_eq!(value(&metrics::page(&status, None, 0, NOW), "matriarch_replication_lag_bytes"), "0");
-    if let Some(api::status::WalPosition::Standby { upstream, .. }) =
+    if let Some(matriarch_api::status::WalPosition::Standby { upstream, .. }) =
         status.postgres.server.as_mut().map(|server| &mut server.position)
     {
         *upstream = None;
@@ -278,7 +282,7 @@ fn a_replica_that_does_not_stream_has_a_lag() {
 #[test]
 fn a_report_warns_only_above_the_limits() {
     let warnings = |read: Statistics| {
-        api::overview::MemberReport::of(
+        matriarch_api::overview::MemberReport::of(
             &changed(primary(NOW), |s| s.postgres.statistics = Arc::new(read)),
             NOW,
         )

@@ -6,14 +6,14 @@ use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::command::PendingCommand;
-use api::recording::RecentDecisions;
-use api::server::{RestServer, ServerInputs, ServerReload, ServerSettings};
-use api::status::{
+use matriarch_api::command::PendingCommand;
+use matriarch_api::recording::RecentDecisions;
+use matriarch_api::server::{RestServer, ServerInputs, ServerReload, ServerSettings};
+use matriarch_api::status::{
     LeaseStatus, NodeStatus, PostgresRole, PostgresState, ReplicationRow, ServerInfo, WalPosition,
 };
-use config::NodeName;
-use dcs::{
+use matriarch_config::NodeName;
+use matriarch_dcs::{
     ClusterView, Epoch, Leader, Lsn, Member, MemberRestart, MemberWal, Moment, Revision, SystemId, Timeline,
     Versioned, WatchedView,
 };
@@ -142,7 +142,7 @@ pub fn view() -> ClusterView {
     ClusterView {
         members: BTreeMap::from([(name("node1"), node1), (name("node2"), node2)]),
         leader: Some(Leader { name: name("node1"), epoch: Epoch(7), revision: Revision(7), lease: 1 }),
-        status: dcs::StatusRecord { optime: lsn, ..dcs::StatusRecord::default() },
+        status: matriarch_dcs::StatusRecord { optime: lsn, ..matriarch_dcs::StatusRecord::default() },
         config: Some(Versioned { value: json!({"ttl": 30, "loop_wait": 10}), revision: Revision(3) }),
         history: Some(Vec::new()),
         ..ClusterView::default()

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use api::health::{check, liveness, readiness};
-use api::status::{NodeStatus, PostgresRole, PostgresState};
-use dcs::Moment;
+use matriarch_api::health::{check, liveness, readiness};
+use matriarch_api::status::{NodeStatus, PostgresRole, PostgresState};
+use matriarch_dcs::Moment;
 use serde_json::json;
 
 use crate::fixture::{behind, changed, primary, replica, standby_leader};
@@ -279,7 +279,7 @@ fn readiness_needs_streaming_and_little_lag() {
     });
     all(&blind, &[("/readiness", 200)]);
     if let Some(server) = &mut blind.postgres.server
-        && let api::status::WalPosition::Standby { upstream, .. } = &mut server.position
+        && let matriarch_api::status::WalPosition::Standby { upstream, .. } = &mut server.position
     {
         *upstream = None;
     }

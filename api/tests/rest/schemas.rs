@@ -3,13 +3,13 @@
 
 use std::collections::BTreeSet;
 
-use api::backups::{
+use matriarch_api::backups::{
     BackupCatalog, BackupEntry, BackupSource, BackupVerification, DrillResult, RestoredCopy,
     RunningBackupWork,
 };
-use api::status::{FencerKill, FencerStatus, NodeStatus, Retrying, WalPosition};
-use api::{documents, overview, recording, routes};
-use dcs::{Failover, Moment, Revision, Versioned};
+use matriarch_api::status::{FencerKill, FencerStatus, NodeStatus, Retrying, WalPosition};
+use matriarch_api::{documents, overview, recording, routes};
+use matriarch_dcs::{Failover, Moment, Revision, Versioned};
 use serde_json::{Value, json};
 
 use crate::fixture::{changed, name, primary, replica, view};

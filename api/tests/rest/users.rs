@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use api::client::RestClient;
-use api::command::{ApprovalCommand, CommandReply, RestCommand};
-use api::identity::CallerIdentity;
-use api::server::ServerSettings;
-use api::tls::VerifyServer;
-use config::{RestUser, UserRight, VerifyClient};
+use matriarch_api::client::RestClient;
+use matriarch_api::command::{ApprovalCommand, CommandReply, RestCommand};
+use matriarch_api::identity::CallerIdentity;
+use matriarch_api::server::ServerSettings;
+use matriarch_api::tls::VerifyServer;
+use matriarch_config::{RestUser, UserRight, VerifyClient};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use serde_json::json;
@@ -17,7 +17,7 @@ use crate::fixture::{RestFixture, later, primary, settings};
 
 /// A user with this password.
 fn user(name: &str, password: &str, right: UserRight) -> RestUser {
-    let password = Some(api::identity::hash(password).unwrap());
+    let password = Some(matriarch_api::identity::hash(password).unwrap());
     RestUser { name: name.to_owned(), password, certificate: None, right, automation: false, owner: None }
 }
 
@@ -63,7 +63,7 @@ async fn a_user_is_known_by_a_certificate() {
     let ours = RestCa::new();
     let (alices, others) = (ours.sign("alice.pem", "alice"), ours.sign("other.pem", "alice"));
     let certificate = CertificateDer::from_pem_file(&alices).unwrap();
-    let certificate = Some(api::identity::fingerprint(&certificate));
+    let certificate = Some(matriarch_api::identity::fingerprint(&certificate));
     let alice = RestUser {
         name: "alice".to_owned(),
         password: None,

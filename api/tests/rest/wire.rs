@@ -4,9 +4,9 @@
 use std::io::{BufRead, BufReader, Read, Write};
 
 use crate::fixture::{RestFixture, later, replica, settings, split};
-use api::recording::DecisionSummary;
-use api::server::ServerSettings;
-use config::ServerTokens;
+use matriarch_api::recording::DecisionSummary;
+use matriarch_api::server::ServerSettings;
+use matriarch_config::ServerTokens;
 
 /// P068: HTTP/1.1 with keep-alive and lengths.
 #[test]
@@ -255,14 +255,21 @@ fn a_taken_port_is_named() {
     let served = RestFixture::plain();
     let listen = served.address.to_string();
     let (_status, status) = tokio::sync::watch::channel(std::sync::Arc::new(replica(later())));
-    let (_seen, seen) = tokio::sync::watch::channel(dcs::WatchedView::default());
+    let (_seen, seen) = tokio::sync::watch::channel(matriarch_dcs::WatchedView::default());
     let (node, _asked) = tokio::sync::mpsc::channel(1);
-    let inputs =
-        api::server::ServerInputs { status, seen, node, refresh: None, recent_decisions: Default::default() };
-    let error =
-        api::server::RestServer::bind(&ServerSettings { listen: listen.clone(), ..settings() }, inputs)
-            .err()
-            .unwrap();
+    let inputs = matriarch_api::server::ServerInputs {
+        status,
+        seen,
+        node,
+        refresh: None,
+        recent_decisions: Default::default(),
+    };
+    let error = matriarch_api::server::RestServer::bind(
+        &ServerSettings { listen: listen.clone(), ..settings() },
+        inputs,
+    )
+    .err()
+    .unwrap();
     let text = error.to_string();
     assert!(text.contains(&listen) && text.contains("restapi.listen"), "{text}");
 }

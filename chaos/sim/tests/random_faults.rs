@@ -2,8 +2,8 @@
 
 #![allow(clippy::panic, reason = "a panic is a failed test")]
 
-use sim::injected::{FOUND_AT_RANDOM, InjectedBug};
-use sim::{random_script, run};
+use matriarch_sim::injected::{FOUND_AT_RANDOM, InjectedBug};
+use matriarch_sim::{random_script, run};
 
 /// Maximum number of seeds for one fault.
 const SEEDS: u64 = 150;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::Context;
-use dcs::Moment;
+use matriarch_dcs::Moment;
 use rustix::process::Signal;
 use serde_json::json;
 

@@ -1,4 +1,4 @@
-//! Which safety the daemons of a test build lack (`coordinator/fencing/test_faults.rs`).
+//! Which safety the daemons of a test build lack (`coordinator/fencing/src/test_faults.rs`).
 
 use serde::{Deserialize, Serialize};
 

@@ -7,8 +7,8 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use anyhow::Context;
-use config::StoreConfig;
-use dcs::{RawKey, RawStore};
+use matriarch_config::StoreConfig;
+use matriarch_dcs::{RawKey, RawStore};
 use rustix::process::Signal;
 use serde_json::Value;
 
@@ -94,7 +94,7 @@ impl EmbeddedTestStore {
         if let Some(store) = self.store.get() {
             return Ok(store);
         }
-        let config = config::load_ctl(Some(&self.file), std::iter::empty())
+        let config = matriarch_config::load_ctl(Some(&self.file), std::iter::empty())
             .map_err(|problems| anyhow::anyhow!("{problems}"))?;
         let StoreConfig::Raft(raft) = &config.store else { anyhow::bail!("the nodes have another store") };
         let store = RawStore::new(raft)?;

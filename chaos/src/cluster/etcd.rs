@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use dcs::Moment;
+use matriarch_dcs::Moment;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 

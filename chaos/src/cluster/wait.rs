@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dcs::Moment;
+use matriarch_dcs::Moment;
 
 /// The shortest interval between two checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);

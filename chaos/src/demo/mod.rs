@@ -10,7 +10,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use dcs::Moment;
+use matriarch_dcs::Moment;
 use serde_json::json;
 
 use crate::cluster::Cluster;

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use dcs::Moment;
+use matriarch_dcs::Moment;
 
 use crate::demo::DemoCluster;
 use crate::demo::live::{LiveView, SIZE};

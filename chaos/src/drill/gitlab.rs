@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use dcs::Lsn;
+use matriarch_dcs::Lsn;
 use rustix::process::Signal;
 use serde_json::json;
 

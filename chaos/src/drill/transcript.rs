@@ -15,7 +15,7 @@ pub struct Transcript(String);
 impl Transcript {
     /// Adds an event.
     pub fn note(&mut self, who: &str, what: &str) {
-        let time = api::wall_clock::now().strftime("%H:%M:%S").to_string();
+        let time = matriarch_api::wall_clock::now().strftime("%H:%M:%S").to_string();
         self.line(&format!("{time}  {who:<8}  {what}"));
     }
 

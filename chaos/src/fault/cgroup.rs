@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context;
-use dcs::Moment;
+use matriarch_dcs::Moment;
 
 use crate::cluster::process;
 use crate::fault::FaultedCluster;

@@ -74,12 +74,12 @@ async fn can_write(at: &Path) -> anyhow::Result<bool> {
     command.args(["if=/dev/zero", &target, "bs=8192", "count=1", "conv=fsync", "status=none"]);
     // A blocked write keeps its process until the volume is thawed. Do not wait for it.
     let mut child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
-    let deadline = dcs::Moment::now() + STALL_TIME;
+    let deadline = matriarch_dcs::Moment::now() + STALL_TIME;
     loop {
         if let Some(status) = child.try_wait()? {
             return Ok(status.success());
         }
-        if dcs::Moment::now() > deadline {
+        if matriarch_dcs::Moment::now() > deadline {
             return Ok(false);
         }
         tokio::time::sleep(Duration::from_millis(10)).await;

@@ -228,9 +228,9 @@ async fn restart_storm(
     node: &ClusterNode,
     lasts: Duration,
 ) -> anyhow::Result<InjectedFault> {
-    let end = dcs::Moment::now() + lasts;
+    let end = matriarch_dcs::Moment::now() + lasts;
     let mut restarts = 0;
-    while dcs::Moment::now() < end {
+    while matriarch_dcs::Moment::now() < end {
         // Alternate between a clean stop and SIGKILL.
         if restarts % 2 == 0 {
             node.stop(EFFECT_TIMEOUT).await?;

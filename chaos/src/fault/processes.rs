@@ -150,13 +150,13 @@ pub async fn kill(
 }
 
 async fn appears(node: &ClusterNode, part: NodeProcess, limit: Duration) -> Option<Vec<i32>> {
-    let deadline = dcs::Moment::now() + limit;
+    let deadline = matriarch_dcs::Moment::now() + limit;
     loop {
         let found = part.find(node);
         if !found.is_empty() {
             return Some(found);
         }
-        if dcs::Moment::now() > deadline {
+        if matriarch_dcs::Moment::now() > deadline {
             return None;
         }
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -1,6 +1,6 @@
 //! Tests the harness with daemons that lack one safety on purpose. The matching invariant must then be
 //! broken. Otherwise a run that kept every invariant proves nothing.
-//! These daemons are a separate build (`coordinator/fencing/test_faults.rs`) in its own directory.
+//! These daemons are a separate build (`coordinator/fencing/src/test_faults.rs`) in its own directory.
 
 use std::path::Path;
 use std::process::ExitCode;

@@ -6,8 +6,8 @@ use futures::StreamExt;
 use std::time::Duration;
 
 use anyhow::Context;
-use dcs::Moment;
 use futures::stream::FuturesUnordered;
+use matriarch_dcs::Moment;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -79,7 +79,7 @@ pub async fn play(
     if schedule.commits.are_kept() {
         commits_wait(&faulted.cluster).await?;
     }
-    let began = api::wall_clock::now().strftime("%Y-%m-%d %H:%M:%S UTC").to_string();
+    let began = matriarch_api::wall_clock::now().strftime("%Y-%m-%d %H:%M:%S UTC").to_string();
     let history_writer = HistoryWriter::new(Moment::now());
     let played = under_clients(schedule, &faulted, &history_writer, printer).await?;
     Ok(RunHistory {

@@ -170,7 +170,7 @@ impl Schedule {
     #[must_use]
     pub fn slow(seed: u64, store: StoreKind, commits: CommitMode, duration_ms: u64) -> Self {
         let mut random = Rng::with_seed(seed);
-        let ttl = config::new_cluster_ttl(store == StoreKind::Raft, commits == CommitMode::Async);
+        let ttl = matriarch_config::new_cluster_ttl(store == StoreKind::Raft, commits == CommitMode::Async);
         // With a CPU limit, the daemon of a busy primary can wait a second for the CPU. A short lease then ends.
         let is_too_much =
             |fault, on| ttl < 5 && matches!((fault, on), (Fault::Starved(_), FaultTarget::Leader));

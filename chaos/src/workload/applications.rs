@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use dcs::Moment;
+use matriarch_dcs::Moment;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_postgres::Statement;

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use dcs::Moment;
+use matriarch_dcs::Moment;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::sql::SqlSession;

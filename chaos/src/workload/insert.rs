@@ -37,12 +37,12 @@ impl Inserter {
     pub async fn run(self, stop: watch::Receiver<bool>) {
         let mut line = ClientConnection::new(self.servers.clone());
         while !*stop.borrow() {
-            let began = dcs::Moment::now();
+            let began = matriarch_dcs::Moment::now();
             let acked = self.once(&mut line).await;
             if !acked {
                 line.next();
             }
-            let rest = self.pace.saturating_sub(dcs::Moment::now().since(began));
+            let rest = self.pace.saturating_sub(matriarch_dcs::Moment::now().since(began));
             // Pause also after an immediate refusal, to leave CPU time for other processes.
             tokio::time::sleep(rest.max(Duration::from_millis(1))).await;
         }

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::Context;
-use dcs::Moment;
+use matriarch_dcs::Moment;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_postgres::Statement;

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use dcs::Moment;
+use matriarch_dcs::Moment;
 use serde_json::{Value, json};
 
 use crate::cluster::Cluster;

@@ -24,7 +24,7 @@ fn fails_with(message: &str, variables: &[(&str, &str)]) {
     let dir = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("no-network");
     let _ = std::fs::remove_dir_all(&dir);
     std::fs::create_dir_all(&dir).unwrap();
-    let done = Command::new(env!("CARGO_BIN_EXE_start"))
+    let done = Command::new(env!("CARGO_BIN_EXE_matriarch-start"))
         .arg("--once")
         .envs(variables.iter().copied())
         .env("CARGO_HOME", dir.join("home"))

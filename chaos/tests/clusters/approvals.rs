@@ -3,9 +3,9 @@
 //! The tests share one cluster.
 use std::time::Duration;
 
-use api::client::{ClientSettings, RestClient};
-use chaos::{Cluster, ClusterNode, SharedCluster, Spec, until};
-use config::Secret;
+use matriarch_api::client::{ClientSettings, RestClient};
+use matriarch_chaos::{Cluster, ClusterNode, SharedCluster, Spec, until};
+use matriarch_config::Secret;
 use serde_json::{Value, json};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -20,7 +20,7 @@ const EVE: ApproverLogin = ("eve", "eve's password");
 /// The users' section of a node's configuration.
 pub fn users() -> Value {
     let user = |login: ApproverLogin, role: &str, automation: bool| {
-        let hash = api::identity::hash(login.1).unwrap().to_string();
+        let hash = matriarch_api::identity::hash(login.1).unwrap().to_string();
         json!({"password": hash, "role": role, "automation": automation})
     };
     json!({"matriarch": {"users": {

@@ -3,8 +3,8 @@
 use std::process::Command;
 use std::time::Duration;
 
-use chaos::cluster::user::RunAs;
-use chaos::{Cluster, ClusterNode, Spec, Workload, until};
+use matriarch_chaos::cluster::user::RunAs;
+use matriarch_chaos::{Cluster, ClusterNode, Spec, Workload, until};
 use serde_json::{Value, json};
 
 use crate::backups::{
@@ -151,7 +151,7 @@ async fn a_backup_that_lacks_a_part_and_a_damaged_segment_are_found() {
     // The older backup is damaged here. For the newest one, the leader would begin a new backup.
     let older = has_backup(&cluster, leader).await["backups"][0].clone();
     let label = older["label"].as_str().unwrap();
-    let start = dcs::Lsn(older["start_lsn"].as_u64().unwrap());
+    let start = matriarch_dcs::Lsn(older["start_lsn"].as_u64().unwrap());
     let first = leader.cell(&format!("select pg_walfile_name('{start}')")).await.unwrap();
     shell(&repository, "mkdir saved");
     for (folder, files, words) in [

@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use chaos::cluster::disk::{self, FileSystem};
-use chaos::cluster::process;
-use chaos::cluster::user::RunAs;
-use chaos::{Cluster, ClusterNode, Spec, until};
+use matriarch_chaos::cluster::disk::{self, FileSystem};
+use matriarch_chaos::cluster::process;
+use matriarch_chaos::cluster::user::RunAs;
+use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 

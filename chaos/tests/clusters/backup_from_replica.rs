@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-use chaos::cluster::packages;
-use chaos::cluster::user::RunAs;
-use chaos::{Cluster, until};
+use matriarch_chaos::cluster::packages;
+use matriarch_chaos::cluster::user::RunAs;
+use matriarch_chaos::{Cluster, until};
 use serde_json::json;
 
 use crate::backup_drills::doctor;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use chaos::cluster::user::RunAs;
-use chaos::{Cluster, ClusterNode, Spec, Workload, until};
-use dcs::Moment;
+use matriarch_chaos::cluster::user::RunAs;
+use matriarch_chaos::{Cluster, ClusterNode, Spec, Workload, until};
+use matriarch_dcs::Moment;
 use serde_json::json;
 
 use crate::backup_drills::change_settings;
@@ -247,7 +247,9 @@ async fn neither_a_failover_nor_an_undo_brings_back_other_data() {
 /// Runs pgBackRest with the settings of this node, as the user of Postgres.
 pub fn pgbackrest(node: &ClusterNode, arguments: &[&str]) {
     let mut command = std::process::Command::new("pgbackrest");
-    command.arg(format!("--config={}", config::pgbackrest_file(&node.data()).display())).arg("--stanza=demo");
+    command
+        .arg(format!("--config={}", matriarch_config::pgbackrest_file(&node.data()).display()))
+        .arg("--stanza=demo");
     RunAs::choose().unwrap().apply(command.args(arguments).current_dir("/"));
     let ended = command.output().unwrap();
     assert!(ended.status.success(), "{ended:?}");

@@ -5,10 +5,10 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::process::Child;
 
-use chaos::cluster::packages::{self, RequiredProgram};
-use chaos::cluster::process::{self, Launch};
-use chaos::cluster::user::RunAs;
-use chaos::{Cluster, Spec, until};
+use matriarch_chaos::cluster::packages::{self, RequiredProgram};
+use matriarch_chaos::cluster::process::{self, Launch};
+use matriarch_chaos::cluster::user::RunAs;
+use matriarch_chaos::{Cluster, Spec, until};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -126,7 +126,7 @@ async fn backups_in_s3_outlive_the_faults_of_the_storage() {
     start_with(&cluster, &settings).await;
     let leader = &cluster.nodes[0];
     has_backup(&cluster, leader).await;
-    let conf = config::pgbackrest_file(&leader.data());
+    let conf = matriarch_config::pgbackrest_file(&leader.data());
     assert_eq!(std::fs::metadata(conf).unwrap().permissions().mode() & 0o777, 0o600);
     leader.sql("create table orders as select 1 as id").await.unwrap();
     done(&cluster, &["backup", "drill"]).await;

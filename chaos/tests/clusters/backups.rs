@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use chaos::cluster::packages::{self, RequiredProgram};
-use chaos::cluster::user::RunAs;
-use chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
+use matriarch_chaos::cluster::packages::{self, RequiredProgram};
+use matriarch_chaos::cluster::user::RunAs;
+use matriarch_chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
 use serde_json::{Value, json};
 
 use crate::backup_drills::{change_settings, doctor, why_says};
@@ -164,7 +164,8 @@ async fn an_empty_mount_point_is_no_new_repository() {
     std::fs::create_dir(&repository).unwrap();
     RunAs::choose().unwrap().own(&repository).unwrap();
 
-    let long_ago = json!({"drill": api::backups::DrillResult { ended: 1_000_000_000, ..Default::default() }});
+    let long_ago =
+        json!({"drill": matriarch_api::backups::DrillResult { ended: 1_000_000_000, ..Default::default() }});
     cluster.store.put(&cluster.key("matriarch/backup_results"), &long_ago.to_string()).await.unwrap();
 
     let second = cluster.wait_leader(&[&leader.name], TIMEOUT).await.unwrap();

@@ -7,8 +7,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 use std::time::Duration;
 
-use chaos::cluster::spec::{REPLICATION_PASSWORD, SUPERUSER_PASSWORD, merge};
-use chaos::{Cluster, ClusterNode, HaProgram, SharedCluster, Spec, until};
+use matriarch_chaos::cluster::spec::{REPLICATION_PASSWORD, SUPERUSER_PASSWORD, merge};
+use matriarch_chaos::{Cluster, ClusterNode, HaProgram, SharedCluster, Spec, until};
 use serde_json::{Value, json};
 
 use crate::fake_programs::wrap;
@@ -27,7 +27,7 @@ static CLUSTER: SharedCluster = SharedCluster::new(|| {
 });
 
 fn generated() -> Value {
-    let node = config::NewNode {
+    let node = matriarch_config::NewNode {
         scope: "demo".to_owned(),
         name: "n1".to_owned(),
         host: "127.0.0.1".to_owned(),
@@ -61,7 +61,7 @@ async fn a_wrong_password_opens_nothing() {
                 "select 1",
             ]);
             psql.env("PGPASSWORD", password);
-            let ended = chaos::cluster::process::end_of(psql, TIMEOUT).await.unwrap();
+            let ended = matriarch_chaos::cluster::process::end_of(psql, TIMEOUT).await.unwrap();
             assert_eq!(ended.code == Some(0), let_in, "{host}: {ended:?}");
         }
     }
@@ -191,14 +191,14 @@ async fn members_tell_what_others_need_and_write_nothing_when_idle() {
 }
 
 /// Waits until the store was not written to for five seconds.
-async fn quiet(cluster: &chaos::Cluster) -> anyhow::Result<u64> {
-    let mut last = (cluster.store.revision().await?, dcs::Moment::now());
+async fn quiet(cluster: &matriarch_chaos::Cluster) -> anyhow::Result<u64> {
+    let mut last = (cluster.store.revision().await?, matriarch_dcs::Moment::now());
     until(TIMEOUT, "five seconds without a write to the store", async || {
         let revision = cluster.store.revision().await?;
         if revision != last.0 {
-            last = (revision, dcs::Moment::now());
+            last = (revision, matriarch_dcs::Moment::now());
         }
-        Ok((dcs::Moment::now().since(last.1) > Duration::from_secs(5)).then_some(revision))
+        Ok((matriarch_dcs::Moment::now().since(last.1) > Duration::from_secs(5)).then_some(revision))
     })
     .await
 }

@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::time::Duration;
 
-use chaos::workload::verified::one_writer;
-use chaos::{Workload, until};
-use dcs::Moment;
+use matriarch_chaos::workload::verified::one_writer;
+use matriarch_chaos::{Workload, until};
+use matriarch_dcs::Moment;
 use rustix::process::Signal;
 use serde_json::json;
 
@@ -101,7 +101,7 @@ async fn the_fencer_kills_the_control_group_of_an_instance() {
         Ok(None)
     });
     let next = cluster.explain(next.await).unwrap();
-    let left = chaos::cluster::process::working_within(&old.data());
+    let left = matriarch_chaos::cluster::process::working_within(&old.data());
     assert!(left.is_empty(), "{next} leads and of {} are left {left:?}", old.name);
     let ended = stranger.try_wait().unwrap().is_some();
     assert_eq!(ended, group.is_some(), "only the processes in the group end");

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use chaos::{SharedCluster, Spec, until};
+use matriarch_chaos::{SharedCluster, Spec, until};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 

@@ -4,8 +4,8 @@
 
 use std::time::Duration;
 
-use chaos::cluster::store::ClusterStore;
-use chaos::{Cluster, ClusterNode, HaProgram, Spec, StoreSpec, until};
+use matriarch_chaos::cluster::store::ClusterStore;
+use matriarch_chaos::{Cluster, ClusterNode, HaProgram, Spec, StoreSpec, until};
 use serde_json::{Value, json};
 
 use crate::THREE;
@@ -192,7 +192,7 @@ async fn a_wrong_password_is_named_and_put_right_by_a_reload() {
     let cluster = THREE.lend().await.unwrap();
     let (leader, _) = cluster.roles().await.unwrap();
     let node = stopped_replica(&cluster).await.unwrap();
-    let (before, password) = (node.log(), chaos::cluster::spec::REPLICATION_PASSWORD);
+    let (before, password) = (node.log(), matriarch_chaos::cluster::spec::REPLICATION_PASSWORD);
     #[allow(clippy::disallowed_methods, reason = "a disk that was replaced: the test plays the operator")]
     std::fs::rename(node.data(), node.dir.join("away")).unwrap();
     node.edit(&json!({"postgresql": {"authentication": {"replication": {"password": "guess"}}}})).unwrap();
@@ -217,7 +217,7 @@ async fn a_wrong_password_is_named_and_put_right_by_a_reload() {
 async fn a_replica_that_receives_nothing_says_why() {
     let cluster = THREE.lend().await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
-    let (node, password) = (replicas[0], chaos::cluster::spec::REPLICATION_PASSWORD);
+    let (node, password) = (replicas[0], matriarch_chaos::cluster::spec::REPLICATION_PASSWORD);
     let before = node.log();
     node.edit(&json!({"postgresql": {"authentication": {"replication": {"password": "guess"}}}})).unwrap();
     assert_eq!(node.send("POST", "/reload", &json!({})).await.unwrap().status, 202);

@@ -5,12 +5,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use chaos::cluster::hosts::{HostKind, netns};
-use chaos::cluster::packages;
-use chaos::fault::cpu_limit::{CpuContention, DutyCycle, Throttle};
-use chaos::workload::verified::one_writer;
-use chaos::{BorrowedCluster, Cluster, ClusterNode, HaProgram, Spec, Workload, until};
-use dcs::Moment;
+use matriarch_chaos::cluster::hosts::{HostKind, netns};
+use matriarch_chaos::cluster::packages;
+use matriarch_chaos::fault::cpu_limit::{CpuContention, DutyCycle, Throttle};
+use matriarch_chaos::workload::verified::one_writer;
+use matriarch_chaos::{BorrowedCluster, Cluster, ClusterNode, HaProgram, Spec, Workload, until};
+use matriarch_dcs::Moment;
 
 use crate::THREE;
 use crate::ttl_change::change_ttl;
@@ -71,7 +71,7 @@ async fn a_fencer_that_starves() {
 /// The postmaster and its child processes.
 #[tokio::test]
 async fn a_server_that_starves() {
-    starve(|node| chaos::cluster::process::within(&node.data())).await;
+    starve(|node| matriarch_chaos::cluster::process::within(&node.data())).await;
 }
 
 #[tokio::test]

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use chaos::{Cluster, Spec, until};
+use matriarch_chaos::{Cluster, Spec, until};
 use serde_json::Value;
 
 const TIMEOUT: Duration = Duration::from_secs(60);

@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
+use matriarch_chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
 use serde_json::json;
 
 const TIMEOUT: Duration = Duration::from_secs(90);
@@ -30,7 +30,7 @@ pub fn script(node: &ClusterNode, name: &str, body: &str) -> String {
 
 /// The command for a base backup, as an operator would write it.
 pub fn backup_of(cluster: &Cluster, leader: &ClusterNode, into: &Path) -> String {
-    let (address, password) = (leader.postgres, chaos::cluster::spec::REPLICATION_PASSWORD);
+    let (address, password) = (leader.postgres, matriarch_chaos::cluster::spec::REPLICATION_PASSWORD);
     format!(
         "PGPASSWORD={password} {} -h {} -p {} -U replicator -D {} -c fast",
         cluster.tools.postgres.join("pg_basebackup").display(),
@@ -44,8 +44,8 @@ pub fn backup_of(cluster: &Cluster, leader: &ClusterNode, into: &Path) -> String
 pub async fn as_operator(line: &str) {
     let mut shell = std::process::Command::new("sh");
     shell.args(["-c", line]).current_dir("/");
-    chaos::cluster::user::RunAs::choose().unwrap().apply(&mut shell);
-    chaos::cluster::process::run(shell, TIMEOUT).await.unwrap();
+    matriarch_chaos::cluster::user::RunAs::choose().unwrap().apply(&mut shell);
+    matriarch_chaos::cluster::process::run(shell, TIMEOUT).await.unwrap();
 }
 
 /// A backup and a WAL archive of an old cluster. Row 1 is in the backup, row 2 was written before
@@ -71,7 +71,7 @@ async fn remains() -> OldClusterBackup {
     let make = format!("{} -X none && chmod -R a+rX {}", backup_of(&old, source, &backup), backup.display());
     let mut shell = std::process::Command::new("sh");
     shell.args(["-c", &make]);
-    chaos::cluster::process::run(shell, TIMEOUT).await.unwrap();
+    matriarch_chaos::cluster::process::run(shell, TIMEOUT).await.unwrap();
     source.sql("insert into kept values (2)").await.unwrap();
     source.sql("select pg_create_restore_point('here')").await.unwrap();
     source.sql("insert into kept values (3)").await.unwrap();
@@ -254,7 +254,8 @@ async fn a_replica_is_made_by_the_first_method_that_succeeds() {
     let (first, second) = lines.trim().split_once('\n').unwrap();
     assert!(first.starts_with("fails --speed=high --scope=demo --role=replica --datadir="), "{lines}");
     assert!(
-        first.contains(" --connstring=") && !first.contains(chaos::cluster::spec::REPLICATION_PASSWORD),
+        first.contains(" --connstring=")
+            && !first.contains(matriarch_chaos::cluster::spec::REPLICATION_PASSWORD),
         "{lines}"
     );
     assert_eq!(second, "copies --only=this");
@@ -327,7 +328,7 @@ async fn a_replica_is_restored_without_a_leader() {
 /// it with Patroni. After a switchover the new leader archives too.
 #[tokio::test]
 async fn pgbackrest_archives_and_makes_replicas() {
-    let program = chaos::cluster::setup::pgbackrest().unwrap();
+    let program = matriarch_chaos::cluster::setup::pgbackrest().unwrap();
     let cluster = Cluster::in_slot(Spec::new(HaProgram::tested(), 2)).await.unwrap();
     let [n1, n2] = &cluster.nodes[..] else { panic!("two nodes") };
     let root = shared(&cluster, "pgbackrest");

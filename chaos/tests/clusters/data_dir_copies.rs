@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use chaos::{Cluster, HaProgram, Spec, until};
+use matriarch_chaos::{Cluster, HaProgram, Spec, until};
 use rustix::process::Signal;
 use serde_json::json;
 

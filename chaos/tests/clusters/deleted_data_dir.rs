@@ -4,8 +4,8 @@
 use std::process::Command;
 use std::time::Duration;
 
-use chaos::cluster::process;
-use chaos::{Cluster, ClusterNode, Spec, Workload, until};
+use matriarch_chaos::cluster::process;
+use matriarch_chaos::{Cluster, ClusterNode, Spec, Workload, until};
 use serde_json::{Value, json};
 
 const TIMEOUT: Duration = Duration::from_secs(60);

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use chaos::cluster::disk;
-use chaos::{Cluster, Spec, Workload, until};
-use dcs::Moment;
+use matriarch_chaos::cluster::disk;
+use matriarch_chaos::{Cluster, Spec, Workload, until};
+use matriarch_dcs::Moment;
 
 use crate::quarantine;
 

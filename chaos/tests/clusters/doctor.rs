@@ -7,10 +7,10 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use chaos::cluster::process::{ProgramOutput, end_of};
-use chaos::cluster::spec::StoreSpec;
-use chaos::cluster::user::RunAs;
-use chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
+use matriarch_chaos::cluster::process::{ProgramOutput, end_of};
+use matriarch_chaos::cluster::spec::StoreSpec;
+use matriarch_chaos::cluster::user::RunAs;
+use matriarch_chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
 use serde_json::{Value, json};
 
 const TIMEOUT: Duration = Duration::from_secs(60);

@@ -3,12 +3,12 @@
 use std::process::Command;
 use std::time::Duration;
 
-use chaos::cluster::process::{self, ProgramOutput};
-use chaos::cluster::setup;
-use chaos::cluster::test_slot::TestSlot;
-use chaos::drill::operator::Operator;
-use chaos::{Cluster, Spec, until};
-use dcs::Moment;
+use matriarch_chaos::cluster::process::{self, ProgramOutput};
+use matriarch_chaos::cluster::setup;
+use matriarch_chaos::cluster::test_slot::TestSlot;
+use matriarch_chaos::drill::operator::Operator;
+use matriarch_chaos::{Cluster, Spec, until};
+use matriarch_dcs::Moment;
 use serde_json::json;
 
 const TIMEOUT: Duration = Duration::from_secs(180);

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use chaos::cluster::embedded::{leading_member, store_members};
-use chaos::cluster::spec::{STORE_PASSWORD, store_address};
-use chaos::cluster::user::RunAs;
-use chaos::workload::verified::{CommitSafety, nothing_is_lost, under_writes};
-use chaos::{Cluster, ClusterNode, HaProgram, SharedCluster, Spec, until};
-use dcs::Moment;
+use matriarch_chaos::cluster::embedded::{leading_member, store_members};
+use matriarch_chaos::cluster::spec::{STORE_PASSWORD, store_address};
+use matriarch_chaos::cluster::user::RunAs;
+use matriarch_chaos::workload::verified::{CommitSafety, nothing_is_lost, under_writes};
+use matriarch_chaos::{Cluster, ClusterNode, HaProgram, SharedCluster, Spec, until};
+use matriarch_dcs::Moment;
 use serde_json::{Value, json};
 
 /// Time limit of a recovery. The benchmarks measure how fast it is.

@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
-use chaos::cluster::embedded::{leading_member, store_members};
-use chaos::cluster::spec::store_address;
-use chaos::cluster::user::RunAs;
-use chaos::workload::verified::{CommitSafety, nothing_is_lost, under_writes};
-use chaos::{Cluster, ClusterNode, HaProgram, SharedCluster, Spec, until};
+use matriarch_chaos::cluster::embedded::{leading_member, store_members};
+use matriarch_chaos::cluster::spec::store_address;
+use matriarch_chaos::cluster::user::RunAs;
+use matriarch_chaos::workload::verified::{CommitSafety, nothing_is_lost, under_writes};
+use matriarch_chaos::{Cluster, ClusterNode, HaProgram, SharedCluster, Spec, until};
 use serde_json::Value;
 
 const TIMEOUT: Duration = Duration::from_secs(60);

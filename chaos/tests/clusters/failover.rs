@@ -4,9 +4,9 @@
 
 use std::time::Duration;
 
-use chaos::workload::verified::{CommitSafety, nothing_is_lost, under_writes};
-use chaos::{Cluster, ClusterNode, Spec, until};
-use dcs::Moment;
+use matriarch_chaos::workload::verified::{CommitSafety, nothing_is_lost, under_writes};
+use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
+use matriarch_dcs::Moment;
 use rustix::process::Signal;
 use serde_json::json;
 

@@ -4,8 +4,8 @@
 use std::io::Write as _;
 use std::time::Duration;
 
-use chaos::cluster::packages;
-use chaos::{Cluster, ClusterNode, Spec};
+use matriarch_chaos::cluster::packages;
+use matriarch_chaos::{Cluster, ClusterNode, Spec};
 use serde_json::json;
 
 const TIMEOUT: Duration = Duration::from_secs(60);

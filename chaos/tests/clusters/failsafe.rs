@@ -4,10 +4,10 @@
 
 use std::time::Duration;
 
-use chaos::cluster::store::ClusterStore;
-use chaos::workload::verified::one_writer;
-use chaos::{Cluster, ClusterNode, HaProgram, Spec, Workload, until};
-use dcs::Moment;
+use matriarch_chaos::cluster::store::ClusterStore;
+use matriarch_chaos::workload::verified::one_writer;
+use matriarch_chaos::{Cluster, ClusterNode, HaProgram, Spec, Workload, until};
+use matriarch_dcs::Moment;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -272,7 +272,7 @@ async fn a_frozen_leader_is_fenced_before_the_promises_end() {
     leader.signal(Signal::STOP);
     let frozen = Moment::now();
     let gone = until(LONG, "the end of the instance", async || {
-        Ok((!chaos::cluster::process::within(&leader.data()).contains(&postmaster)).then_some(()))
+        Ok((!matriarch_chaos::cluster::process::within(&leader.data()).contains(&postmaster)).then_some(()))
     });
     cluster.explain(gone.await).unwrap();
     let gone = Moment::now().since(frozen);

@@ -3,7 +3,7 @@
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 
-use chaos::{Cluster, ClusterNode};
+use matriarch_chaos::{Cluster, ClusterNode};
 use serde_json::json;
 
 /// From its next start on, the daemon of `node` runs a script instead of `program`. The script runs

@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use chaos::workload::InsertRecord;
-use chaos::workload::verified::one_writer;
-use chaos::{BorrowedCluster, Cluster, ClusterNode, Spec, Workload, until};
-use dcs::Moment;
+use matriarch_chaos::workload::InsertRecord;
+use matriarch_chaos::workload::verified::one_writer;
+use matriarch_chaos::{BorrowedCluster, Cluster, ClusterNode, Spec, Workload, until};
+use matriarch_dcs::Moment;
 use nix::sys::ptrace;
 use nix::unistd::Pid;
 use rustix::process::Signal;
@@ -35,7 +35,7 @@ pub(crate) fn last_on(records: &[InsertRecord], node: &ClusterNode) -> Moment {
 }
 
 fn acked(records: &[InsertRecord]) -> impl Iterator<Item = &InsertRecord> {
-    records.iter().filter(|record| record.outcome == chaos::workload::InsertOutcome::Ok)
+    records.iter().filter(|record| record.outcome == matriarch_chaos::workload::InsertOutcome::Ok)
 }
 
 /// Checks that the old server's last acknowledged write came before the first one of another
@@ -62,7 +62,7 @@ pub(crate) async fn successor<'a>(cluster: &'a Cluster, old: &ClusterNode) -> &'
 /// Waits until another node leads and takes writes. No process of the old server may be left.
 async fn wait_succeeded<'a>(cluster: &'a Cluster, old: &ClusterNode, workload: &Workload) -> &'a ClusterNode {
     let next = successor(cluster, old).await;
-    let left = chaos::cluster::process::working_within(&old.data());
+    let left = matriarch_chaos::cluster::process::working_within(&old.data());
     assert!(left.is_empty(), "{} leads and of {} are left {left:?}", next.name, old.name);
     workload.wait_acks_after(Moment::now(), LONG).await.unwrap();
     next
@@ -182,12 +182,12 @@ async fn a_new_fencer_keeps_the_deadline_without_the_daemon() {
     let (cluster, workload) = start().await;
     let leader = cluster.roles().await.unwrap().0;
     let first = leader.fencer().unwrap();
-    chaos::cluster::process::signal(first, Signal::KILL);
+    matriarch_chaos::cluster::process::signal(first, Signal::KILL);
     let second = until(LONG, "another fencer", async || Ok(leader.fencer().filter(|pid| *pid != first)));
     let second = second.await.unwrap();
-    chaos::cluster::process::signal(second, Signal::STOP);
+    matriarch_chaos::cluster::process::signal(second, Signal::STOP);
     leader.signal(Signal::STOP);
-    chaos::cluster::process::signal(second, Signal::CONT);
+    matriarch_chaos::cluster::process::signal(second, Signal::CONT);
     wait_succeeded(&cluster, leader, &workload).await;
     leader.signal(Signal::CONT);
     cluster.wait_healthy(LONG).await.unwrap();
@@ -201,12 +201,12 @@ async fn a_fencer_that_fails_is_replaced() {
     let (cluster, workload) = start().await;
     let leader = cluster.roles().await.unwrap().0;
     let first = leader.fencer().unwrap();
-    chaos::cluster::process::signal(first, Signal::KILL);
+    matriarch_chaos::cluster::process::signal(first, Signal::KILL);
     let took = wait_replaced(&cluster, leader, first).await;
     println!("a killed fencer was replaced after {took:?}");
     assert!(took < cluster.ttl(), "{took:?}");
     let second = leader.fencer().unwrap();
-    chaos::cluster::process::signal(second, Signal::STOP);
+    matriarch_chaos::cluster::process::signal(second, Signal::STOP);
     let took = wait_replaced(&cluster, leader, second).await;
     println!("a stopped fencer was replaced after {took:?}");
     assert!(took < cluster.ttl(), "{took:?}");
@@ -226,7 +226,7 @@ async fn without_a_fencer_no_node_leads() {
     let (program, aside) = (cluster.binary("matriarch-fencer"), cluster.binary("away"));
     let fencer = old.fencer().unwrap();
     put(&program, &aside);
-    chaos::cluster::process::signal(fencer, Signal::KILL);
+    matriarch_chaos::cluster::process::signal(fencer, Signal::KILL);
     cluster.wait_leader(&[&old.name], LONG).await.unwrap();
     workload.wait_acks_after(Moment::now(), LONG).await.unwrap();
     let said = "install matriarch-fencer in the same folder as matriarch";

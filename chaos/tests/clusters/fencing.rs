@@ -4,10 +4,10 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use chaos::workload::InsertRecord;
-use chaos::workload::verified::one_writer;
-use chaos::{BorrowedCluster, Cluster, ClusterNode, HaProgram, Spec, StoreSpec, Workload, until};
-use dcs::Moment;
+use matriarch_chaos::workload::InsertRecord;
+use matriarch_chaos::workload::verified::one_writer;
+use matriarch_chaos::{BorrowedCluster, Cluster, ClusterNode, HaProgram, Spec, StoreSpec, Workload, until};
+use matriarch_dcs::Moment;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -172,7 +172,7 @@ async fn a_frozen_postmaster_is_no_primary() {
     change_ttl(&cluster, ttl).await.unwrap();
     let leader = cluster.roles().await.unwrap().0;
     let postmaster = leader.postmaster().unwrap();
-    chaos::cluster::process::signal(postmaster, Signal::STOP);
+    matriarch_chaos::cluster::process::signal(postmaster, Signal::STOP);
     let frozen = Moment::now();
     let (last, next) = tokio::join!(last_yes(&cluster, leader), async {
         let next = cluster.wait_leader(&[&leader.name], LONG).await.unwrap();
@@ -189,7 +189,7 @@ async fn a_frozen_postmaster_is_no_primary() {
     );
     cluster.wait_healthy(LONG).await.unwrap();
     assert!(
-        !chaos::cluster::process::within(&leader.data()).contains(&postmaster),
+        !matriarch_chaos::cluster::process::within(&leader.data()).contains(&postmaster),
         "the frozen one must be gone"
     );
     assert_one_writer(&workload.stop().await);
@@ -201,8 +201,8 @@ async fn a_frozen_postmaster_is_no_primary() {
 async fn a_frozen_server_is_no_primary() {
     let (cluster, workload) = start().await;
     let leader = cluster.roles().await.unwrap().0;
-    for pid in chaos::cluster::process::within(&leader.data()) {
-        chaos::cluster::process::signal(pid, Signal::STOP);
+    for pid in matriarch_chaos::cluster::process::within(&leader.data()) {
+        matriarch_chaos::cluster::process::signal(pid, Signal::STOP);
     }
     let frozen = Moment::now();
     let last = last_yes(&cluster, leader).await;
@@ -315,7 +315,7 @@ async fn health_checks_succeed_between_two_daemons_while_the_primary_runs() {
     assert_eq!(leader.postmaster(), Some(postmaster));
 
     hand_over().await;
-    chaos::cluster::process::signal(postmaster, Signal::KILL);
+    matriarch_chaos::cluster::process::signal(postmaster, Signal::KILL);
     let failed = async || Ok((leader.code("/primary").await != 200).then_some(()));
     until(cluster.ttl() / 3, "a failed check before the lease ends", failed).await.unwrap();
 }
@@ -331,14 +331,16 @@ async fn the_next_daemon_may_listen_at_another_address_with_the_same_port() {
     let address = std::net::SocketAddr::new(leader.rest.ip(), port);
     let mut rest = leader.rest;
     for listen in [address.to_string(), format!("0.0.0.0:{port}")] {
-        let answer = chaos::cluster::http::request(rest, "POST", "/matriarch/handover", Some("{}"), LONG);
+        let answer =
+            matriarch_chaos::cluster::http::request(rest, "POST", "/matriarch/handover", Some("{}"), LONG);
         assert_eq!(answer.await.unwrap().status, 202);
         leader.wait_end(LONG).await.unwrap();
         leader.edit(&json!({"restapi": {"listen": listen, "connect_address": address.to_string()}})).unwrap();
         leader.start().unwrap();
         rest = address;
         let runs = until(Duration::from_secs(30), "the next daemon", async || {
-            let code = async |path| chaos::cluster::http::request(rest, "GET", path, None, LONG).await;
+            let code =
+                async |path| matriarch_chaos::cluster::http::request(rest, "GET", path, None, LONG).await;
             Ok((code("/patroni").await?.status == 200 && code("/primary").await?.status == 200).then_some(()))
         });
         cluster.explain(runs.await).unwrap();
@@ -358,7 +360,7 @@ async fn an_emptied_data_directory_fails_over_and_makes_no_new_cluster() {
     empty(&listing);
     let next = cluster.wait_leader(&[&leader.name], LONG).await.unwrap();
     assert!(
-        !chaos::cluster::process::within(&leader.dir).contains(&postmaster),
+        !matriarch_chaos::cluster::process::within(&leader.dir).contains(&postmaster),
         "the old postmaster must be gone"
     );
     assert_eq!(cluster.store.get(&cluster.key("initialize")).await.unwrap().unwrap(), initialize);
@@ -399,8 +401,8 @@ fn put_aside(node: &ClusterNode) {
 async fn other(cluster: &Cluster, of: &ClusterNode, name: &str, patch: &Value) -> (Option<i32>, String) {
     let text = std::fs::read_to_string(of.file()).unwrap();
     let mut tree: Value = serde_saphyr::from_str(&text).unwrap();
-    chaos::cluster::spec::merge(&mut tree, patch);
-    let user = chaos::cluster::user::RunAs::choose().unwrap();
+    matriarch_chaos::cluster::spec::merge(&mut tree, patch);
+    let user = matriarch_chaos::cluster::user::RunAs::choose().unwrap();
     let exe = cluster.exe(HaProgram::Matriarch).await.unwrap();
     let second =
         ClusterNode::prepare(&tree, HaProgram::Matriarch, exe, cluster.dir().join(name), &user).unwrap();
@@ -439,13 +441,13 @@ async fn a_second_daemon_is_refused() {
     // it.
     let client = |mut tree: Value| {
         if StoreSpec::tested() == StoreSpec::Embedded {
-            let partners = [chaos::cluster::spec::store_address(0, cluster.net())];
+            let partners = [matriarch_chaos::cluster::spec::store_address(0, cluster.net())];
             tree["raft"] = json!({"self_addr": null, "bind_addr": null, "partner_addrs": partners});
         }
         tree
     };
     let mut same_name = client(elsewhere(91));
-    chaos::cluster::spec::merge(
+    matriarch_chaos::cluster::spec::merge(
         &mut same_name,
         &json!({"postgresql": {"data_dir": cluster.dir().join("x1/data")}}),
     );
@@ -453,7 +455,7 @@ async fn a_second_daemon_is_refused() {
     assert_eq!(end, Some(1), "{log}");
     assert!(log.contains("there is already a node named 'n1' running"), "{log}");
     let mut same_data = client(elsewhere(92));
-    chaos::cluster::spec::merge(&mut same_data, &json!({"name": "n2"}));
+    matriarch_chaos::cluster::spec::merge(&mut same_data, &json!({"name": "n2"}));
     let (end, log) = other(&cluster, node, "x2", &same_data).await;
     assert_eq!(end, Some(1), "{log}");
     assert!(log.contains("another matriarch (process") && log.contains("data directory"), "{log}");

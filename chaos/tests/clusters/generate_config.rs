@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use chaos::cluster::net::ETCD;
-use chaos::cluster::process::{ProgramOutput, end_of};
-use chaos::cluster::spec::SUPERUSER_PASSWORD;
-use chaos::cluster::user::RunAs;
-use chaos::{Cluster, ClusterNode, HaProgram, Spec};
+use matriarch_chaos::cluster::net::ETCD;
+use matriarch_chaos::cluster::process::{ProgramOutput, end_of};
+use matriarch_chaos::cluster::spec::SUPERUSER_PASSWORD;
+use matriarch_chaos::cluster::user::RunAs;
+use matriarch_chaos::{Cluster, ClusterNode, HaProgram, Spec};
 use serde_json::{Value, json};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -26,7 +26,9 @@ async fn run(program: &Path, arguments: &[&str], variables: &[(&str, &str)]) -> 
 async fn judged(cluster: &Cluster, file: &Path) -> [(Option<i32>, String); 2] {
     let file = file.to_str().unwrap();
     let mut said = Vec::new();
-    for program in [cluster.binary("matriarch"), chaos::cluster::setup::patroni().await.unwrap().to_owned()] {
+    for program in
+        [cluster.binary("matriarch"), matriarch_chaos::cluster::setup::patroni().await.unwrap().to_owned()]
+    {
         let ended = run(&program, &["--validate-config", "-i", file], &[]).await;
         said.push((ended.code, ended.err));
     }
@@ -152,7 +154,7 @@ async fn a_running_server_becomes_a_configuration() {
     let variables = [
         ("PGPASSWORD", SUPERUSER_PASSWORD),
         ("PATRONI_ETCD3_HOSTS", &etcd),
-        ("PATRONI_REPLICATION_PASSWORD", chaos::cluster::spec::REPLICATION_PASSWORD),
+        ("PATRONI_REPLICATION_PASSWORD", matriarch_chaos::cluster::spec::REPLICATION_PASSWORD),
     ];
     let written = run(&matriarch, &arguments, &variables).await;
     assert_eq!(written.code, Some(0), "{}", written.err);
@@ -178,7 +180,8 @@ async fn a_running_server_becomes_a_configuration() {
     assert_eq!(printed.code, Some(0), "{}", printed.err);
     assert!(!printed.out.contains(SUPERUSER_PASSWORD), "{}", printed.out);
     assert_eq!(yaml(&printed.out)["postgresql"]["data_dir"], json!(node.data()));
-    let replicator = [("PGUSER", "replicator"), ("PGPASSWORD", chaos::cluster::spec::REPLICATION_PASSWORD)];
+    let replicator =
+        [("PGUSER", "replicator"), ("PGPASSWORD", matriarch_chaos::cluster::spec::REPLICATION_PASSWORD)];
     let refused = run(&matriarch, &["--generate-config"], &[&by_variables[..2], &replicator].concat()).await;
     assert_eq!(refused.code, Some(1));
     assert!(refused.err.contains("superuser"), "{}", refused.err);
@@ -199,7 +202,7 @@ async fn patroni_and_matriarch_refuse_the_same_files() {
     ] {
         let patch = key.rsplit('.').fold(wrong, |below, part| json!({ part: below }));
         let mut tree = whole.clone();
-        chaos::cluster::spec::merge(&mut tree, &patch);
+        matriarch_chaos::cluster::spec::merge(&mut tree, &patch);
         let file = cluster.dir().join("wrong.yml");
         std::fs::write(&file, serde_saphyr::to_string(&tree).unwrap()).unwrap();
         for (status, said) in judged(&cluster, &file).await {
@@ -218,7 +221,7 @@ async fn the_loaded_configuration_is_printed() {
     let arguments = ["--validate-config", "-i", "-p", file.to_str().unwrap()];
     let variables = [("PATRONI_SCOPE", "other"), ("PATRONI_LOG_LEVEL", "DEBUG")];
     let ours = run(&matriarch, &arguments, &variables).await;
-    let theirs = run(chaos::cluster::setup::patroni().await.unwrap(), &arguments, &variables).await;
+    let theirs = run(matriarch_chaos::cluster::setup::patroni().await.unwrap(), &arguments, &variables).await;
     assert!(!ours.out.contains(SUPERUSER_PASSWORD), "{}", ours.out);
     let [mut ours, mut theirs] = [yaml(&ours.out), yaml(&theirs.out)];
     assert_eq!((&ours["scope"], &ours["log"]["level"]), (&json!("other"), &json!("DEBUG")));

@@ -3,11 +3,11 @@
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use chaos::fault::{
+use matriarch_chaos::fault::{
     Fault, FaultTarget, FaultedCluster, InjectedFault, NodeProcess, ScheduledFault, inject, undo,
 };
-use chaos::{Cluster, HaProgram, Spec, Workload, until};
-use dcs::Moment;
+use matriarch_chaos::{Cluster, HaProgram, Spec, Workload, until};
+use matriarch_dcs::Moment;
 
 const LONG: Duration = Duration::from_secs(120);
 
@@ -36,11 +36,11 @@ async fn a_cluster_of_patroni_fails_over_and_leaves_nothing_behind() {
     let verdict = workload.verdict(next.postgres).await.unwrap();
     assert!(verdict.acked > 100 && verdict.phantom.is_empty(), "{verdict:?}");
 
-    let (segments, others) = (segments(&dir), chaos::cluster::shared_memory::of(&dir));
+    let (segments, others) = (segments(&dir), matriarch_chaos::cluster::shared_memory::of(&dir));
     assert!(segments.len() >= 3, "each server has one: {segments:?}");
     assert!(others.len() >= 3, "each server has one: {others:?}");
     drop(cluster);
-    assert!(!dir.exists() && chaos::cluster::process::within(&dir).is_empty());
+    assert!(!dir.exists() && matriarch_chaos::cluster::process::within(&dir).is_empty());
     let table = std::fs::read_to_string("/proc/sysvipc/shm").unwrap();
     let left: Vec<_> = segments
         .iter()
@@ -61,10 +61,11 @@ async fn a_living_server_keeps_its_shared_memory() {
     let node = replicas[0];
     node.kill_coordinator();
     let ago = |seconds| SystemTime::now() - Duration::from_secs(seconds);
-    for segment in chaos::cluster::shared_memory::of(&node.dir) {
+    for segment in matriarch_chaos::cluster::shared_memory::of(&node.dir) {
         std::fs::File::open(segment).unwrap().set_modified(ago(90)).unwrap();
     }
-    chaos::cluster::shared_memory::SegmentFilter::in_cluster(cluster.dir(), ago(100)).remove_unused();
+    matriarch_chaos::cluster::shared_memory::SegmentFilter::in_cluster(cluster.dir(), ago(100))
+        .remove_unused();
     node.sql("select 1").await.unwrap();
 }
 

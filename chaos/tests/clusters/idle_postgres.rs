@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use chaos::cluster::process;
-use chaos::cluster::sql::SqlSession;
-use chaos::{Cluster, HaProgram, Spec, until};
+use matriarch_chaos::cluster::process;
+use matriarch_chaos::cluster::sql::SqlSession;
+use matriarch_chaos::{Cluster, HaProgram, Spec, until};
 use rustix::process::Signal;
 use serde_json::json;
 

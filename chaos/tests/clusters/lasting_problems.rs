@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use chaos::cluster::spec::REPLICATION_PASSWORD;
-use chaos::{Cluster, HaProgram, Spec, until};
+use matriarch_chaos::cluster::spec::REPLICATION_PASSWORD;
+use matriarch_chaos::{Cluster, HaProgram, Spec, until};
 use rustix::process::Signal;
 use serde_json::json;
 

@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
-use chaos::cluster::hosts::{HostKind, netns};
-use chaos::cluster::process::signal;
-use chaos::workload::verified::one_writer;
-use chaos::{Cluster, ClusterNode, HaProgram, Spec, Workload, until};
-use dcs::Moment;
+use matriarch_chaos::cluster::hosts::{HostKind, netns};
+use matriarch_chaos::cluster::process::signal;
+use matriarch_chaos::workload::verified::one_writer;
+use matriarch_chaos::{Cluster, ClusterNode, HaProgram, Spec, Workload, until};
+use matriarch_dcs::Moment;
 use rustix::process::Signal;
 use serde_json::json;
 

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use chaos::cluster::spec::SUPERUSER_PASSWORD;
-use chaos::workload::verified::{CommitSafety, nothing_is_lost, under_writes};
-use chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
+use matriarch_chaos::cluster::spec::SUPERUSER_PASSWORD;
+use matriarch_chaos::workload::verified::{CommitSafety, nothing_is_lost, under_writes};
+use matriarch_chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
 use serde_json::json;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -103,7 +103,7 @@ async fn a_replica_without_its_shared_memory_is_started_again() {
     let replica = replicas[0];
     let postmaster = replica.postmaster().unwrap();
     replica.kill_coordinator();
-    for segment in chaos::cluster::shared_memory::of(&replica.dir) {
+    for segment in matriarch_chaos::cluster::shared_memory::of(&replica.dir) {
         std::fs::remove_file(segment).unwrap();
     }
     replica.start().unwrap();

@@ -5,11 +5,11 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use chaos::cluster::net::ETCD;
-use chaos::workload::InsertOutcome;
-use chaos::workload::verified::one_writer;
-use chaos::{Cluster, ClusterNode, HaProgram, Spec, Workload, until};
-use dcs::Moment;
+use matriarch_chaos::cluster::net::ETCD;
+use matriarch_chaos::workload::InsertOutcome;
+use matriarch_chaos::workload::verified::one_writer;
+use matriarch_chaos::{Cluster, ClusterNode, HaProgram, Spec, Workload, until};
+use matriarch_dcs::Moment;
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};

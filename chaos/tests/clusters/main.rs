@@ -1,5 +1,5 @@
 //! Tests of clusters with real Postgres, etcd, HAProxy and Patroni, one file per subject.
-//! They are one program, so that tests can share clusters (`chaos::SharedCluster`) and run side by side.
+//! They are one program, so that tests can share clusters (`matriarch_chaos::SharedCluster`) and run side by side.
 
 #![allow(
     clippy::unwrap_used,
@@ -9,7 +9,7 @@
     reason = "a panic is a failed test, in its helpers too"
 )]
 
-use chaos::{SharedCluster, Spec};
+use matriarch_chaos::{SharedCluster, Spec};
 
 mod approvals;
 mod archive;

@@ -6,8 +6,8 @@
 use std::io::Write as _;
 use std::time::Duration;
 
-use chaos::cluster::packages;
-use chaos::{Cluster, ClusterNode, Spec, until};
+use matriarch_chaos::cluster::packages;
+use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
 use serde_json::json;
 
 use crate::rejoin::diverge;

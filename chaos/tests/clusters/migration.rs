@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use chaos::workload::verified::{CommitSafety, nothing_is_lost, under_writes};
-use chaos::{Cluster, HaProgram, Spec, Workload, until};
-use dcs::Moment;
+use matriarch_chaos::workload::verified::{CommitSafety, nothing_is_lost, under_writes};
+use matriarch_chaos::{Cluster, HaProgram, Spec, Workload, until};
+use matriarch_dcs::Moment;
 use serde_json::{Value, json};
 
 const TIMEOUT: Duration = Duration::from_secs(90);

@@ -4,9 +4,9 @@
 use std::path::Path;
 use std::time::Duration;
 
-use chaos::cluster::process::end_of;
-use chaos::cluster::setup::python_with;
-use chaos::{Cluster, Spec, until};
+use matriarch_chaos::cluster::process::end_of;
+use matriarch_chaos::cluster::setup::python_with;
+use matriarch_chaos::{Cluster, Spec, until};
 use serde_json::{Value, json};
 
 use crate::approvals::{ALICE, call, users};

@@ -7,9 +7,9 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::Context;
-use chaos::cluster::process::ProgramOutput;
-use chaos::cluster::setup;
-use chaos::{Cluster, ClusterNode, HaProgram, SharedCluster, Spec, until};
+use matriarch_chaos::cluster::process::ProgramOutput;
+use matriarch_chaos::cluster::setup;
+use matriarch_chaos::{Cluster, ClusterNode, HaProgram, SharedCluster, Spec, until};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use chaos::{Cluster, until};
-use dcs::Moment;
+use matriarch_chaos::{Cluster, until};
+use matriarch_dcs::Moment;
 use serde_json::{Value, json};
 
 use crate::THREE;

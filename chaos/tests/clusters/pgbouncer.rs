@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use chaos::cluster::pgbouncer::{PgBouncer, section};
-use chaos::cluster::sql::SqlSession;
-use chaos::workload::applications::{ApplicationKind, Applications};
-use chaos::{Cluster, ClusterNode, SharedCluster, Spec, until};
-use dcs::Moment;
+use matriarch_chaos::cluster::pgbouncer::{PgBouncer, section};
+use matriarch_chaos::cluster::sql::SqlSession;
+use matriarch_chaos::workload::applications::{ApplicationKind, Applications};
+use matriarch_chaos::{Cluster, ClusterNode, SharedCluster, Spec, until};
+use matriarch_dcs::Moment;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
@@ -168,8 +168,14 @@ async fn another_member_ends_the_pause_of_a_dead_daemon() {
     let (rest, began) = (leader.rest, Moment::now());
     asked.spawn(async move {
         // The daemon dies before it can answer.
-        let _ = chaos::cluster::http::request(rest, "POST", "/switchover", Some(&body.to_string()), TIMEOUT)
-            .await;
+        let _ = matriarch_chaos::cluster::http::request(
+            rest,
+            "POST",
+            "/switchover",
+            Some(&body.to_string()),
+            TIMEOUT,
+        )
+        .await;
     });
     let paused = until(TIMEOUT, "the pause", async || Ok(bouncer.is_paused().await?.then_some(())));
     cluster.explain(paused.await).unwrap();
@@ -472,7 +478,7 @@ async fn the_program_on_its_host_ends_a_pause_that_no_member_ends() {
         let mut command = std::process::Command::new("bash");
         command.arg(&program).arg(&socket).arg("5432").arg(socket.join(file)).args(members);
         command.env("PGBOUNCER_PAUSE_LIMIT", "1").current_dir("/");
-        chaos::cluster::user::RunAs::choose().unwrap().apply(&mut command);
+        matriarch_chaos::cluster::user::RunAs::choose().unwrap().apply(&mut command);
         let mut running = command.spawn().unwrap();
         let ended =
             until(TIMEOUT, "the end of the pause", async || Ok((!bouncer.is_paused().await?).then_some(())));

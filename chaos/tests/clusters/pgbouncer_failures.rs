@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use chaos::cluster::pgbouncer::{PgBouncer, section};
-use chaos::cluster::sql::SqlSession;
-use chaos::fault::processes::StoppedThread;
-use chaos::workload::applications::Applications;
-use chaos::{Cluster, SharedCluster, Spec, until};
+use matriarch_chaos::cluster::pgbouncer::{PgBouncer, section};
+use matriarch_chaos::cluster::sql::SqlSession;
+use matriarch_chaos::fault::processes::StoppedThread;
+use matriarch_chaos::workload::applications::Applications;
+use matriarch_chaos::{Cluster, SharedCluster, Spec, until};
 use rustix::process::Signal;
 use serde_json::json;
 use tokio::task::JoinSet;
@@ -257,9 +257,14 @@ async fn kill_during_switchovers(victim: Victim) {
         let (body, rest) = (json!({"leader": leader.name, "candidate": candidate.name}), leader.rest);
         asked.spawn(async move {
             // The answer may not come.
-            let _ =
-                chaos::cluster::http::request(rest, "POST", "/switchover", Some(&body.to_string()), TIMEOUT)
-                    .await;
+            let _ = matriarch_chaos::cluster::http::request(
+                rest,
+                "POST",
+                "/switchover",
+                Some(&body.to_string()),
+                TIMEOUT,
+            )
+            .await;
         });
         let moment = Duration::from_millis(fastrand::u64(0..SWITCHOVER));
         tokio::time::sleep(moment).await;

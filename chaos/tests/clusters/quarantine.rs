@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use chaos::cluster::process::ProgramOutput;
-use chaos::cluster::user::RunAs;
-use chaos::{Cluster, ClusterNode, HaProgram, SharedCluster, Spec, until};
+use matriarch_chaos::cluster::process::ProgramOutput;
+use matriarch_chaos::cluster::user::RunAs;
+use matriarch_chaos::{Cluster, ClusterNode, HaProgram, SharedCluster, Spec, until};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -24,7 +24,7 @@ const BOB: OperatorLogin = ("bob", "bob's password");
 /// Settings for two users: alice may ask, and bob may approve.
 pub fn users() -> Value {
     let user = |login: OperatorLogin, role: &str| {
-        let hash = api::identity::hash(login.1).unwrap().to_string();
+        let hash = matriarch_api::identity::hash(login.1).unwrap().to_string();
         json!({"password": hash, "role": role})
     };
     json!({"matriarch": {"users": {"alice": user(ALICE, "operate"), "bob": user(BOB, "approve")}}})
@@ -184,14 +184,14 @@ pub async fn part(cluster: &Cluster) -> anyhow::Result<(&ClusterNode, &ClusterNo
         receivers.push(replica.cell("select pid from pg_stat_wal_receiver").await?.parse::<i32>()?);
     }
     for pid in &receivers {
-        chaos::cluster::process::signal(*pid, Signal::STOP);
+        matriarch_chaos::cluster::process::signal(*pid, Signal::STOP);
     }
     leader.sql("insert into diverged values (2), (3)").await?;
     leader.kill();
     for pid in receivers {
         // The walreceiver must not read the data that still waits in its socket.
-        chaos::cluster::process::signal(pid, Signal::TERM);
-        chaos::cluster::process::signal(pid, Signal::CONT);
+        matriarch_chaos::cluster::process::signal(pid, Signal::TERM);
+        matriarch_chaos::cluster::process::signal(pid, Signal::CONT);
     }
     let next = cluster.wait_leader(&[&leader.name], TIMEOUT).await?;
     leader.start()?;
@@ -227,7 +227,7 @@ pub async fn look_into(cluster: &Cluster, node: &ClusterNode, entry: &str) -> an
         let mut shell = Command::new("sh");
         shell.args(["-ec", script]).current_dir(&node.dir);
         RunAs::choose()?.apply(&mut shell);
-        chaos::cluster::process::end_of(shell, TIMEOUT).await
+        matriarch_chaos::cluster::process::end_of(shell, TIMEOUT).await
     };
     let started = run(&there(commands.unwrap_or_default())).await?;
     anyhow::ensure!(started.code == Some(0), "{started:?}");

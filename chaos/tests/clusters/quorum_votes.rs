@@ -4,10 +4,10 @@
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use chaos::cluster::net::ETCD;
-use chaos::workload::verified::nothing_is_lost;
-use chaos::{Cluster, HaProgram, Spec, Workload, until};
-use dcs::Moment;
+use matriarch_chaos::cluster::net::ETCD;
+use matriarch_chaos::workload::verified::nothing_is_lost;
+use matriarch_chaos::{Cluster, HaProgram, Spec, Workload, until};
+use matriarch_dcs::Moment;
 use rustix::process::Signal;
 use serde_json::json;
 
@@ -42,7 +42,7 @@ async fn a_voter_without_the_store_is_detached_by_the_new_leader() {
     leader.kill();
     let killed = Moment::now();
     let frozen = i32::try_from(relay.id()).unwrap();
-    chaos::cluster::process::signal(frozen, Signal::STOP);
+    matriarch_chaos::cluster::process::signal(frozen, Signal::STOP);
     // End the leader's lease first. If the standby's member key expired before it, the standby
     // would have no vote.
     cluster.store.revoke(lease).await.unwrap();
@@ -50,7 +50,7 @@ async fn a_voter_without_the_store_is_detached_by_the_new_leader() {
     println!("{} led {:?} after the leader was killed", next.name, Moment::now().since(killed));
     assert_eq!(next.name, candidate.name);
     cluster.wait_log(voter, "reports that it is the new leader", TIMEOUT).await.unwrap();
-    chaos::cluster::process::signal(frozen, Signal::CONT);
+    matriarch_chaos::cluster::process::signal(frozen, Signal::CONT);
     cluster.explain(cluster.wait_streaming(voter, next, TIMEOUT).await).unwrap();
     leader.start().unwrap();
     cluster.explain(nothing_is_lost(&cluster, workload).await).unwrap();
@@ -84,7 +84,10 @@ async fn a_restarted_daemon_knows_the_timeline_of_its_standby() {
     until(TIMEOUT, "the new timeline", is_known).await.unwrap();
 
     let sender = format!("select pid from pg_stat_replication where application_name = '{}'", behind.name);
-    chaos::cluster::process::signal(leader.cell(&sender).await.unwrap().parse().unwrap(), Signal::STOP);
+    matriarch_chaos::cluster::process::signal(
+        leader.cell(&sender).await.unwrap().parse().unwrap(),
+        Signal::STOP,
+    );
     leader.sql("insert into kept values (1)").await.unwrap();
     ahead.kill_coordinator();
     leader.kill();

@@ -4,8 +4,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use chaos::cluster::process::{self, ProgramOutput};
-use chaos::{Cluster, ClusterNode, Spec, until};
+use matriarch_chaos::cluster::process::{self, ProgramOutput};
+use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
 use serde_json::Value;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -72,7 +72,9 @@ async fn a_failover_is_recorded_told_and_decided_the_same_again() {
     assert!(replayed.out.contains("decisions replayed, 0 differences"), "{replayed:?}");
     for node in &cluster.nodes {
         let text = std::fs::read_to_string(newest(node)).unwrap();
-        assert!(text.lines().count() > 5 && !text.contains(chaos::cluster::spec::SUPERUSER_PASSWORD));
+        assert!(
+            text.lines().count() > 5 && !text.contains(matriarch_chaos::cluster::spec::SUPERUSER_PASSWORD)
+        );
     }
 
     // A recorded decision that differs from the current one is shown.
@@ -139,13 +141,13 @@ async fn nothing_that_the_disk_does_disturbs_a_node() {
 
     // An idle node records nothing for several periodic checks.
     let lines = || std::fs::read_to_string(newest(idle)).unwrap().lines().count();
-    let (mut before, mut since) = (lines(), dcs::Moment::now());
+    let (mut before, mut since) = (lines(), matriarch_dcs::Moment::now());
     let rest = Duration::from_secs(12);
     let rested = until(TIMEOUT * 5, "twelve seconds without a line", async || {
         if lines() != before {
-            (before, since) = (lines(), dcs::Moment::now());
+            (before, since) = (lines(), matriarch_dcs::Moment::now());
         }
-        Ok((dcs::Moment::now().since(since) > rest).then_some(()))
+        Ok((matriarch_dcs::Moment::now().since(since) > rest).then_some(()))
     });
     cluster.explain(rested.await).unwrap();
     assert_eq!(full.log().matches("decisions cannot be recorded").count(), 1, "{}", full.log());

@@ -6,11 +6,11 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use chaos::cluster::embedded::store_members;
-use chaos::cluster::spec::{STORE_PASSWORD, store_address};
-use chaos::cluster::user::RunAs;
-use chaos::workload::verified::{CommitSafety, nothing_is_lost, under_writes};
-use chaos::{Cluster, ClusterNode, SharedCluster, Spec, until};
+use matriarch_chaos::cluster::embedded::store_members;
+use matriarch_chaos::cluster::spec::{STORE_PASSWORD, store_address};
+use matriarch_chaos::cluster::user::RunAs;
+use matriarch_chaos::workload::verified::{CommitSafety, nothing_is_lost, under_writes};
+use matriarch_chaos::{Cluster, ClusterNode, SharedCluster, Spec, until};
 use serde_json::{Value, json};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -210,7 +210,7 @@ async fn a_second_daemon_of_a_member_is_refused() {
             "data_dir": cluster.dir().join("second/data"),
         },
     });
-    chaos::cluster::spec::merge(&mut tree, &elsewhere);
+    matriarch_chaos::cluster::spec::merge(&mut tree, &elsewhere);
     let exe = cluster.binary("matriarch");
     let dir = cluster.dir().join("second");
     let second = ClusterNode::prepare(&tree, leader.program, exe, dir, &RunAs::choose().unwrap()).unwrap();
@@ -256,7 +256,7 @@ impl MemberCa {
         let mut params = rcgen::CertificateParams::new(vec![host.to_owned()]).unwrap();
         params.extended_key_usages = vec![ServerAuth, ClientAuth];
         let cert = params.signed_by(&key, &rcgen::Issuer::new(Self::params(), &self.key)).unwrap();
-        let name = dcs::Moment::now().0;
+        let name = matriarch_dcs::Moment::now().0;
         [("crt", cert.pem()), ("key", key.serialize_pem())]
             .map(|(kind, text)| place(node, &format!("{name}.{kind}"), &text))
     }

@@ -4,7 +4,7 @@
 use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
 
-use chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
+use matriarch_chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
 use rustix::process::Signal;
 use serde_json::json;
 
@@ -24,7 +24,7 @@ async fn freeze_streaming(replicas: &[&ClusterNode]) -> anyhow::Result<Vec<i32>>
     let mut frozen = Vec::new();
     for replica in replicas {
         let pid = replica.cell("select pid from pg_stat_wal_receiver").await?.parse()?;
-        chaos::cluster::process::signal(pid, Signal::STOP);
+        matriarch_chaos::cluster::process::signal(pid, Signal::STOP);
         frozen.push(pid);
     }
     Ok(frozen)
@@ -54,8 +54,8 @@ pub async fn diverge(cluster: &Cluster) -> anyhow::Result<()> {
     // The walreceivers must not read the data that still waits in their sockets. They end as soon
     // as they continue.
     for pid in frozen {
-        chaos::cluster::process::signal(pid, Signal::TERM);
-        chaos::cluster::process::signal(pid, Signal::CONT);
+        matriarch_chaos::cluster::process::signal(pid, Signal::TERM);
+        matriarch_chaos::cluster::process::signal(pid, Signal::CONT);
     }
     let next = cluster.wait_leader(&[&leader.name], TIMEOUT).await?;
     let written = until(TIMEOUT, "a write on the new leader", async || {
@@ -69,10 +69,10 @@ pub async fn diverge(cluster: &Cluster) -> anyhow::Result<()> {
     // Otherwise this process writes WAL every 15 s.
     let writer = "select pid from pg_stat_activity where backend_type = 'background writer'";
     let writer = next.cell(writer).await?.parse()?;
-    chaos::cluster::process::signal(writer, Signal::STOP);
+    matriarch_chaos::cluster::process::signal(writer, Signal::STOP);
     leader.start()?;
     let streams = cluster.wait_streaming(leader, next, TIMEOUT).await;
-    chaos::cluster::process::signal(writer, Signal::CONT);
+    matriarch_chaos::cluster::process::signal(writer, Signal::CONT);
     streams?;
     cluster.wait_healthy(TIMEOUT).await?;
     let ids = ids(cluster, "diverged").await?;
@@ -160,8 +160,8 @@ async fn a_long_recovery_is_waited_for_if_no_replica_has_all_wal() {
     leader.sql("create table alone as select 7 as it").await.unwrap();
     leader.kill_postmaster();
     for pid in frozen {
-        chaos::cluster::process::signal(pid, Signal::TERM);
-        chaos::cluster::process::signal(pid, Signal::CONT);
+        matriarch_chaos::cluster::process::signal(pid, Signal::TERM);
+        matriarch_chaos::cluster::process::signal(pid, Signal::CONT);
     }
     let back = cluster.explain(cluster.wait_healthy(TIMEOUT).await).unwrap();
     assert_eq!(back.name, leader.name, "{}", cluster.report());

@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
-use chaos::fault::cpu_limit::{DutyCycle, Throttle};
-use chaos::workload::verified::one_writer;
-use chaos::{Cluster, ClusterNode, HaProgram, Spec, Workload, until};
-use dcs::{Epoch, Moment, Revision};
-use fencing::remote::{FencerKey, FencerRequest, FencerVerdict, PACKET};
+use matriarch_chaos::fault::cpu_limit::{DutyCycle, Throttle};
+use matriarch_chaos::workload::verified::one_writer;
+use matriarch_chaos::{Cluster, ClusterNode, HaProgram, Spec, Workload, until};
+use matriarch_dcs::{Epoch, Moment, Revision};
+use matriarch_fencing::remote::{FencerKey, FencerRequest, FencerVerdict, PACKET};
 use rustix::process::Signal;
 use serde_json::json;
 use tokio::io::AsyncWriteExt;
@@ -87,7 +87,7 @@ async fn refuses_wrong_requests(cluster: &Cluster, leader: &ClusterNode) {
 /// Makes 1000 health checks while 3000 requests are begun and not finished, and garbage arrives on
 /// the ports of the REST API, the fencer, Postgres and the store.
 async fn stays_healthy_under_garbage(leader: &ClusterNode) {
-    let store = std::net::SocketAddr::new(leader.rest.ip(), chaos::cluster::net::RAFT);
+    let store = std::net::SocketAddr::new(leader.rest.ip(), matriarch_chaos::cluster::net::RAFT);
     let (socket, mut open) =
         (UdpSocket::bind("127.0.0.1:0").await.unwrap(), std::collections::VecDeque::new());
     let mut failed = Vec::new();
@@ -193,7 +193,7 @@ async fn a_frozen_or_killed_daemon_is_replaced_long_before_its_lease_ends() {
         }
         let next = successor(&cluster, old).await;
         let took = Moment::now().since(injected);
-        assert_eq!(chaos::cluster::process::working_within(&old.data()), Vec::<i32>::new());
+        assert_eq!(matriarch_chaos::cluster::process::working_within(&old.data()), Vec::<i32>::new());
         workload.wait_acks_after(Moment::now(), LONG).await.unwrap();
         println!(
             "{signal:?}: {} led after {took:?}; longest gap {:?}",

@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Duration;
 
-use chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
+use matriarch_chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -177,12 +177,12 @@ async fn broken_promise(cluster: &Cluster) -> anyhow::Result<()> {
     has_it.await?;
     // From now on, acknowledged rows are only on the leader and its synchronous standby.
     let receiver: i32 = other.cell("select pid from pg_stat_wal_receiver").await?.parse()?;
-    chaos::cluster::process::signal(receiver, Signal::STOP);
+    matriarch_chaos::cluster::process::signal(receiver, Signal::STOP);
     leader.sql("insert into promised values (2)").await?;
     leader.kill();
     standby.kill();
-    chaos::cluster::process::signal(receiver, Signal::TERM);
-    chaos::cluster::process::signal(receiver, Signal::CONT);
+    matriarch_chaos::cluster::process::signal(receiver, Signal::TERM);
+    matriarch_chaos::cluster::process::signal(receiver, Signal::CONT);
     // An operator accepts the loss and names the asynchronous replica as candidate.
     let taken = until(TIMEOUT, "a failover to the asynchronous replica", async || {
         let answer = other.send("POST", "/failover", &json!({"candidate": other.name})).await?;

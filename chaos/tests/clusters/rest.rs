@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use chaos::cluster::http;
-use chaos::{Cluster, ClusterNode, HaProgram, SharedCluster, Spec, until};
+use matriarch_chaos::cluster::http;
+use matriarch_chaos::{Cluster, ClusterNode, HaProgram, SharedCluster, Spec, until};
 use serde_json::{Value, json};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -315,7 +315,7 @@ async fn sessions_through_haproxy_outlive_the_daemon() {
     let mut haproxy = std::process::Command::new(&cluster.tools.haproxy);
     let mut haproxy = haproxy.arg("-db").arg("-f").arg(&file).spawn().unwrap();
     let session = until(TIMEOUT, "HAProxy to find the primary", async || {
-        Ok(chaos::cluster::sql::SqlSession::open(front, TIMEOUT).await.ok())
+        Ok(matriarch_chaos::cluster::sql::SqlSession::open(front, TIMEOUT).await.ok())
     });
     let session = session.await.unwrap();
     let backend = session.rows("select pg_backend_pid()", TIMEOUT).await.unwrap();
@@ -346,7 +346,7 @@ async fn routed(cluster: &Cluster) {
 async fn finds(cluster: &Cluster, write: SocketAddr, read: SocketAddr) {
     let (leader, _) = cluster.roles().await.unwrap();
     let ask = async |at| {
-        let session = chaos::cluster::sql::SqlSession::open(at, Duration::from_secs(10)).await?;
+        let session = matriarch_chaos::cluster::sql::SqlSession::open(at, Duration::from_secs(10)).await?;
         let rows =
             session.rows("select pg_is_in_recovery(), current_setting('data_directory')", TIMEOUT).await?;
         anyhow::Ok(rows.concat())

@@ -4,9 +4,9 @@
 use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
-use api::client::{ClientSettings, RestClient};
-use chaos::{Cluster, Spec, until};
-use config::Secret;
+use matriarch_api::client::{ClientSettings, RestClient};
+use matriarch_chaos::{Cluster, Spec, until};
+use matriarch_config::Secret;
 use serde_json::{Value, json};
 
 const TIMEOUT: Duration = Duration::from_secs(60);

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use chaos::{Cluster, ClusterNode, SharedCluster, Spec, until};
-use dcs::Moment;
+use matriarch_chaos::{Cluster, ClusterNode, SharedCluster, Spec, until};
+use matriarch_dcs::Moment;
 use serde_json::{Value, json};
 
 use crate::failover::{admit, bar};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use chaos::{ClusterNode, until};
+use matriarch_chaos::{ClusterNode, until};
 use serde_json::json;
 
 use crate::THREE;

@@ -3,16 +3,16 @@
 
 use std::time::Duration;
 
-use chaos::cluster::hosts::{HostKind, netns};
-use chaos::cluster::pgbouncer::{self, PgBouncer};
-use chaos::cluster::sql::SqlSession;
-use chaos::fault::{
+use matriarch_chaos::cluster::hosts::{HostKind, netns};
+use matriarch_chaos::cluster::pgbouncer::{self, PgBouncer};
+use matriarch_chaos::cluster::sql::SqlSession;
+use matriarch_chaos::fault::{
     self, Fault, FaultRepair, FaultTarget, FaultedCluster, InjectedFault, Partition, ScheduledFault,
     partition,
 };
-use chaos::workload::verified::{CommitSafety, nothing_is_lost, under_writes};
-use chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
-use dcs::Moment;
+use matriarch_chaos::workload::verified::{CommitSafety, nothing_is_lost, under_writes};
+use matriarch_chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
+use matriarch_dcs::Moment;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -78,9 +78,9 @@ async fn a_frozen_daemon_with_open_ports_is_not_replaced() {
     let before = cluster.store.get(&cluster.key("leader")).await.unwrap().unwrap();
     leader.signal(Signal::STOP);
     let postmaster = leader.postmaster().unwrap();
-    chaos::cluster::process::signal(postmaster, Signal::STOP);
+    matriarch_chaos::cluster::process::signal(postmaster, Signal::STOP);
     tokio::time::sleep(Duration::from_secs(3)).await;
-    chaos::cluster::process::signal(postmaster, Signal::CONT);
+    matriarch_chaos::cluster::process::signal(postmaster, Signal::CONT);
     leader.signal(Signal::CONT);
     cluster.explain(workload.wait_acks_after(Moment::now(), TIMEOUT).await).unwrap();
     let after = cluster.store.get(&cluster.key("leader")).await.unwrap().unwrap();

@@ -3,7 +3,7 @@
 use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
-use chaos::{Cluster, Spec, until};
+use matriarch_chaos::{Cluster, Spec, until};
 use serde_json::json;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -39,10 +39,13 @@ async fn the_operators_command_runs_once_and_the_socket_is_used() {
     assert!(arguments.starts_with("2 one "), "{told}");
     assert!(arguments.contains("user=postgres") && arguments.contains("dbname=postgres"), "{told}");
     assert!(
-        !arguments.contains(chaos::cluster::spec::SUPERUSER_PASSWORD),
+        !arguments.contains(matriarch_chaos::cluster::spec::SUPERUSER_PASSWORD),
         "the password is an argument: {told}"
     );
-    assert!(passwords.contains(&format!(":postgres:{}", chaos::cluster::spec::SUPERUSER_PASSWORD)), "{told}");
+    assert!(
+        passwords.contains(&format!(":postgres:{}", matriarch_chaos::cluster::spec::SUPERUSER_PASSWORD)),
+        "{told}"
+    );
 
     let by_socket = until(TIMEOUT, "a session through the socket", async || {
         let sql = "select count(*) from pg_stat_activity where client_addr is null and backend_type = 'client backend' \

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
+use matriarch_chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
 use serde_json::{Value, json};
 
 use crate::THREE;

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use chaos::{Cluster, ClusterNode, Spec, until};
+use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
 use serde_json::json;
 use tokio::task::JoinSet;
 
@@ -39,7 +39,7 @@ async fn a_new_primary_that_fails_its_test_gets_no_client() {
     let (address, log) = (new.rest, new.name.clone());
     health.spawn(async move {
         loop {
-            if let Ok(answer) = chaos::cluster::http::get(address, "/primary").await {
+            if let Ok(answer) = matriarch_chaos::cluster::http::get(address, "/primary").await {
                 assert_ne!(answer.status, 200, "{log} lets clients in");
             }
             tokio::task::yield_now().await;

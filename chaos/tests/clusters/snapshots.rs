@@ -4,8 +4,8 @@
 use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
-use chaos::cluster::disk::FileSystem;
-use chaos::{Cluster, HaProgram, Spec, until};
+use matriarch_chaos::cluster::disk::FileSystem;
+use matriarch_chaos::{Cluster, HaProgram, Spec, until};
 use serde_json::json;
 
 use crate::quarantine::{

@@ -3,11 +3,11 @@
 use std::process::Stdio;
 use std::time::Duration;
 
-use chaos::cluster::packages::{self, RequiredProgram};
-use chaos::cluster::process::{self, Launch};
-use chaos::cluster::setup::python_with;
-use chaos::cluster::user::RunAs;
-use chaos::{Cluster, ClusterNode, Spec, until};
+use matriarch_chaos::cluster::packages::{self, RequiredProgram};
+use matriarch_chaos::cluster::process::{self, Launch};
+use matriarch_chaos::cluster::setup::python_with;
+use matriarch_chaos::cluster::user::RunAs;
+use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
 use rustix::process::Signal;
 use serde_json::json;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
@@ -45,8 +45,9 @@ async fn proxy(cluster: &Cluster, node: &ClusterNode) -> String {
     let (program, log, user) = (&cluster.tools.haproxy, dir.join("proxy.log"), RunAs::choose().unwrap());
     // The reaper of the cluster ends it.
     drop(process::spawn(&Launch { program, args: &args, env: &[], dir, log: &log, user: &user }).unwrap());
-    let answers =
-        until(TIMEOUT, "the proxy", async || chaos::cluster::http::get(at, "/liveness").await.map(Some));
+    let answers = until(TIMEOUT, "the proxy", async || {
+        matriarch_chaos::cluster::http::get(at, "/liveness").await.map(Some)
+    });
     answers.await.unwrap();
     format!("http://{at}/")
 }
@@ -70,7 +71,7 @@ async fn obey(cluster: &Cluster, first: &ClusterNode, here: &ClusterNode, wanted
             }
         }
         "change the password" => {
-            let password = api::identity::hash("another password").unwrap().to_string();
+            let password = matriarch_api::identity::hash("another password").unwrap().to_string();
             here.edit(&json!({"matriarch": {"users": {"bob": {"password": password}}}})).unwrap();
             here.signal(Signal::HUP);
             let refused = until(TIMEOUT, "the new password", async || {

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use chaos::{Cluster, ClusterNode, HaProgram, SharedCluster, Spec, until};
+use matriarch_chaos::{Cluster, ClusterNode, HaProgram, SharedCluster, Spec, until};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -179,13 +179,13 @@ async fn a_server_that_ceases_to_answer_is_unknown() {
     let (_, replicas) = cluster.roles().await.unwrap();
     let replica = replicas[0];
     let (name, postmaster) = (format!("members/{}", replica.name), replica.postmaster().unwrap());
-    chaos::cluster::process::signal(postmaster, Signal::STOP);
+    matriarch_chaos::cluster::process::signal(postmaster, Signal::STOP);
     wait_value(&cluster, &name, "a silent server", |it| it["state"] == "unknown").await.unwrap();
     assert_eq!(replica.get("/patroni").await.unwrap().json()["state"], "unknown");
     let metrics = replica.get("/metrics").await.unwrap().body;
     let state = metrics.lines().find(|line| line.starts_with("patroni_postgres_state")).unwrap();
     assert!(state.ends_with(" -1"), "{state}");
-    chaos::cluster::process::signal(postmaster, Signal::CONT);
+    matriarch_chaos::cluster::process::signal(postmaster, Signal::CONT);
     wait_value(&cluster, &name, "the running server", |it| it["state"] == "running").await.unwrap();
     cluster.wait_healthy(TIMEOUT).await.unwrap();
 }

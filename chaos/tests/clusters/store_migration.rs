@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
-use chaos::cluster::etcd::EtcdCluster;
-use chaos::cluster::setup;
-use chaos::cluster::user::RunAs;
-use chaos::workload::verified::{CommitSafety, nothing_is_lost, under_writes};
-use chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
+use matriarch_chaos::cluster::etcd::EtcdCluster;
+use matriarch_chaos::cluster::setup;
+use matriarch_chaos::cluster::user::RunAs;
+use matriarch_chaos::workload::verified::{CommitSafety, nothing_is_lost, under_writes};
+use matriarch_chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
 use serde_json::{Value, json};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -21,7 +21,7 @@ async fn etcd_beside(cluster: &Cluster) -> EtcdCluster {
 }
 
 fn etcd_section(cluster: &Cluster) -> Value {
-    json!({"etcd3": {"hosts": [format!("{}:{}", cluster.net().address(1), chaos::cluster::net::ETCD)]}})
+    json!({"etcd3": {"hosts": [format!("{}:{}", cluster.net().address(1), matriarch_chaos::cluster::net::ETCD)]}})
 }
 
 fn postmasters(cluster: &Cluster) -> Vec<Option<i32>> {

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use chaos::cluster::store::ClusterStore;
-use chaos::{Cluster, ClusterNode, HaProgram, Spec, Workload, until};
-use dcs::Moment;
+use matriarch_chaos::cluster::store::ClusterStore;
+use matriarch_chaos::{Cluster, ClusterNode, HaProgram, Spec, Workload, until};
+use matriarch_dcs::Moment;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use chaos::cluster::process;
-use chaos::{Cluster, HaProgram, Spec, Workload, until};
-use dcs::Moment;
+use matriarch_chaos::cluster::process;
+use matriarch_chaos::{Cluster, HaProgram, Spec, Workload, until};
+use matriarch_dcs::Moment;
 use rustix::process::Signal;
 use serde_json::json;
 

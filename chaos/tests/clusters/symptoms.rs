@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
 use std::time::Duration;
 
-use chaos::cluster::disk::{self, FileSystem};
-use chaos::cluster::process::{self, end_after};
-use chaos::cluster::store::ClusterStore;
-use chaos::cluster::user::RunAs;
-use chaos::cluster::{setup, sql::SqlSession};
-use chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
+use matriarch_chaos::cluster::disk::{self, FileSystem};
+use matriarch_chaos::cluster::process::{self, end_after};
+use matriarch_chaos::cluster::store::ClusterStore;
+use matriarch_chaos::cluster::user::RunAs;
+use matriarch_chaos::cluster::{setup, sql::SqlSession};
+use matriarch_chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
 use rustix::process::Signal;
 use serde_json::json;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};

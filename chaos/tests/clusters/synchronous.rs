@@ -6,10 +6,12 @@
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use chaos::cluster::spec::REPLICATION_PASSWORD;
-use chaos::workload::verified::nothing_is_lost;
-use chaos::{BorrowedCluster, Cluster, ClusterNode, HaProgram, SharedCluster, Spec, Workload, until};
-use dcs::Moment;
+use matriarch_chaos::cluster::spec::REPLICATION_PASSWORD;
+use matriarch_chaos::workload::verified::nothing_is_lost;
+use matriarch_chaos::{
+    BorrowedCluster, Cluster, ClusterNode, HaProgram, SharedCluster, Spec, Workload, until,
+};
+use matriarch_dcs::Moment;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -172,7 +174,7 @@ async fn rows_for_a_client(cluster: &Cluster, of: &ClusterNode) -> anyhow::Resul
         .args(["-U", "reader", "-d", "postgres", "-XAtc", "select count(*) from unseen"])
         .env("PGPASSWORD", "reader")
         .env("PGCONNECT_TIMEOUT", "5");
-    let ended = chaos::cluster::process::end_of(psql, TIMEOUT).await?;
+    let ended = matriarch_chaos::cluster::process::end_of(psql, TIMEOUT).await?;
     Ok(if ended.code == Some(0) { Ok(ended.out.trim().to_owned()) } else { Err(ended.err) })
 }
 
@@ -201,7 +203,7 @@ async fn crashed_while_a_commit_waits(cluster: &Cluster) -> (&ClusterNode, u32) 
             format!("select count(*) from pg_stat_replication where application_name = '{}'", replica.name);
         cluster.wait_answer(leader, &streams, "0", TIMEOUT).await.unwrap();
     }
-    let session = chaos::cluster::sql::SqlSession::open(leader.postgres, TIMEOUT).await.unwrap();
+    let session = matriarch_chaos::cluster::sql::SqlSession::open(leader.postgres, TIMEOUT).await.unwrap();
     let waits = until(TIMEOUT, "a commit that waits", async || {
         let sql = "select count(*) from pg_stat_activity where wait_event = 'SyncRep'";
         Ok((leader.cell(sql).await? == "1").then_some(()))

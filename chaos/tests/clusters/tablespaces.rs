@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context as _;
-use chaos::cluster::disk::{self, FileSystem};
-use chaos::cluster::user::RunAs;
-use chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
+use matriarch_chaos::cluster::disk::{self, FileSystem};
+use matriarch_chaos::cluster::user::RunAs;
+use matriarch_chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
 use serde_json::json;
 
 use crate::quarantine::{free, last, put_back, reinitialize, users};

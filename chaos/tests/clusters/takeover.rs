@@ -4,8 +4,8 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use chaos::cluster::spec::{REPLICATION_PASSWORD, SUPERUSER_PASSWORD};
-use chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
+use matriarch_chaos::cluster::spec::{REPLICATION_PASSWORD, SUPERUSER_PASSWORD};
+use matriarch_chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
 use serde_json::json;
 
 use crate::custom_methods::{as_operator, shared};

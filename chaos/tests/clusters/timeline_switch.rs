@@ -4,8 +4,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
-use dcs::Lsn;
+use matriarch_chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
+use matriarch_dcs::Lsn;
 use serde_json::json;
 
 use crate::backups::shell;

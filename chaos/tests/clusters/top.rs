@@ -3,8 +3,8 @@
 use std::process::Stdio;
 use std::time::Duration;
 
-use chaos::cluster::setup::python_with;
-use chaos::{Cluster, HaProgram, Spec};
+use matriarch_chaos::cluster::setup::python_with;
+use matriarch_chaos::{Cluster, HaProgram, Spec};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::process::Command;
 

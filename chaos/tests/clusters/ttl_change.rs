@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use chaos::{Cluster, until};
+use matriarch_chaos::{Cluster, until};
 use serde_json::json;
 
 const TIMEOUT: Duration = Duration::from_secs(60);

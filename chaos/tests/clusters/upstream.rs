@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use chaos::{Cluster, ClusterNode, Spec, until};
+use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
 use serde_json::{Value, json};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -89,7 +89,7 @@ async fn a_synchronous_standby_is_released_before_it_restarts() {
     assert_eq!((answer.status, answer.body.as_str()), (200, "restarted successfully"));
     let told = async |name: &str| -> Vec<(u64, Value)> {
         let values = cluster.store.values_since(&cluster.key(name), from).await.unwrap();
-        let read = |key: chaos::cluster::store::StoredKey| {
+        let read = |key: matriarch_chaos::cluster::store::StoredKey| {
             Some((key.modified, serde_json::from_str(&key.value).ok()?))
         };
         values.into_iter().flatten().filter_map(read).collect()

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use chaos::{Cluster, HaProgram, Spec, until};
+use matriarch_chaos::{Cluster, HaProgram, Spec, until};
 
 use crate::custom_methods::as_operator;
 

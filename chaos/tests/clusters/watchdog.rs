@@ -8,8 +8,8 @@ use std::process::Command;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use chaos::{Cluster, ClusterNode, Spec, until};
-use dcs::Moment;
+use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
+use matriarch_dcs::Moment;
 use rustix::process::Signal;
 use serde_json::json;
 
@@ -116,7 +116,7 @@ async fn only_a_leader_that_holds_its_lease_pings() {
     device.wait(&cluster, "pings of the next leader", |text| text.ends_with("111")).await;
     next.signal(Signal::STOP);
     let fencer = next.fencer().unwrap();
-    chaos::cluster::process::signal(fencer, Signal::STOP);
+    matriarch_chaos::cluster::process::signal(fencer, Signal::STOP);
     let successor = until(TIMEOUT, "a successor", async || {
         for node in cluster.others(next) {
             if node.code("/primary").await == 200 {
@@ -131,7 +131,7 @@ async fn only_a_leader_that_holds_its_lease_pings() {
     assert_eq!(last, b'1', "not switched off: {}", device.text());
     println!("it would have fired {:?} before the next leader", led.since(at + timeout));
     assert!(at + timeout < led, "the host would have been reset {:?} too late", (at + timeout).since(led));
-    chaos::cluster::process::signal(fencer, Signal::CONT);
+    matriarch_chaos::cluster::process::signal(fencer, Signal::CONT);
     next.signal(Signal::CONT);
     device.wait(&cluster, "the end of the watch", |text| text.ends_with('V')).await;
     cluster.wait_healthy(TIMEOUT).await.unwrap();

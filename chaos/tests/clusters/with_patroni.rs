@@ -4,9 +4,11 @@
 use std::time::Duration;
 
 use anyhow::Context;
-use chaos::workload::verified::{self, CommitSafety, under_writes};
-use chaos::{BorrowedCluster, Cluster, ClusterNode, HaProgram, SharedCluster, Spec, Workload, until};
-use dcs::Moment;
+use matriarch_chaos::workload::verified::{self, CommitSafety, under_writes};
+use matriarch_chaos::{
+    BorrowedCluster, Cluster, ClusterNode, HaProgram, SharedCluster, Spec, Workload, until,
+};
+use matriarch_dcs::Moment;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -155,7 +157,7 @@ fn rewinds(node: &ClusterNode) -> usize {
 /// Freezes the walsender for a replica, so that it receives no more WAL from this leader.
 async fn cut_off(leader: &ClusterNode, replica: &ClusterNode) -> anyhow::Result<()> {
     let sql = format!("select pid from pg_stat_replication where application_name = '{}'", replica.name);
-    chaos::cluster::process::signal(leader.cell(&sql).await?.parse()?, Signal::STOP);
+    matriarch_chaos::cluster::process::signal(leader.cell(&sql).await?.parse()?, Signal::STOP);
     Ok(())
 }
 

@@ -6,8 +6,8 @@
 use std::path::Path;
 use std::process::Command;
 
-use chaos::cluster::packages::{self, RequiredProgram};
-use chaos::cluster::setup;
+use matriarch_chaos::cluster::packages::{self, RequiredProgram};
+use matriarch_chaos::cluster::setup;
 
 /// Programs that the tests do not install by themselves, because they change how a machine is used.
 const NEEDED: [&str; 6] = ["systemd-nspawn", "sudo", "sshd", "socat", "etcdctl", "pg_createcluster"];

@@ -1,7 +1,7 @@
 //! Acquires the free leader key and claims a timeline number for the new leader. Both are one
 //! transaction, so that two leaders cannot create the same timeline.
 
-use config::NodeName;
+use matriarch_config::NodeName;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::Dcs;

@@ -202,8 +202,10 @@ impl Dcs {
     /// the result is unknown; you can try again.
     pub async fn dump_and_close(&self, store: &str) -> Result<Dump, DumpError> {
         let (view, snapshot) = self.read_all().await?;
-        let settings =
-            view.config.as_ref().map(|config| config::ClusterConfig::from_document(&config.value).0);
+        let settings = view
+            .config
+            .as_ref()
+            .map(|config| matriarch_config::ClusterConfig::from_document(&config.value).0);
         if !settings.is_some_and(|settings| settings.pause) {
             return Err(DumpError::NotPaused);
         }

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use config::{Address, StoreConfig};
+use matriarch_config::{Address, StoreConfig};
 
 use crate::cluster::Dcs;
 use crate::keys::ClusterKeys;

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use config::NodeName;
+use matriarch_config::NodeName;
 use serde_json::Value;
 use tokio::sync::watch;
 

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use config::{NodeName, Secret};
+use matriarch_config::{NodeName, Secret};
 
 use crate::cluster::Dcs;
 use crate::keys::RecordKey;

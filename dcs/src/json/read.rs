@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use config::{NodeName, Secret};
+use matriarch_config::{NodeName, Secret};
 use serde_json::Value;
 
 use crate::json::member::member;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use config::NodeName;
+use matriarch_config::NodeName;
 use serde::Serialize;
 use serde_json::{Value, json};
 

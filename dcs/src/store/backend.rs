@@ -1,5 +1,5 @@
 //! Selects the store backend. To add a backend: write its file, add a variant here and in
-//! `config::StoreConfig`, and add it to the conformance tests.
+//! `matriarch_config::StoreConfig`, and add it to the conformance tests.
 
 use std::time::Duration;
 

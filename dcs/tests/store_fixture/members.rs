@@ -4,8 +4,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use config::{Address, RaftConfig, RaftTls, Secret, StoreConfig};
-use dcs::{ClusterKeys, Dcs, EmbeddedMember};
+use matriarch_config::{Address, RaftConfig, RaftTls, Secret, StoreConfig};
+use matriarch_dcs::{ClusterKeys, Dcs, EmbeddedMember};
 
 use super::TIMEOUT;
 
@@ -119,7 +119,7 @@ impl RaftMembers {
 
     /// Waits until the store has a leader, and returns it.
     pub async fn leader(&self, through: usize) -> usize {
-        let end = dcs::Moment::now() + Duration::from_secs(20);
+        let end = matriarch_dcs::Moment::now() + Duration::from_secs(20);
         loop {
             let rows = self.dcs(through).store_members().await.unwrap_or_default();
             let leader = rows.iter().find(|row| row.leads).map(|row| row.address.clone());
@@ -127,7 +127,7 @@ impl RaftMembers {
             if let Some(found) = self.configs.iter().position(is_it) {
                 return found;
             }
-            assert!(dcs::Moment::now() < end, "waited 20 s in vain for a leader of the store");
+            assert!(matriarch_dcs::Moment::now() < end, "waited 20 s in vain for a leader of the store");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
@@ -155,7 +155,7 @@ fn wait_until_closed(address: &Address) {
 }
 
 fn fastrand() -> u64 {
-    dcs::Moment::now().0
+    matriarch_dcs::Moment::now().0
 }
 
 /// Writes a certificate for a member at `host`, signed by `authority`.

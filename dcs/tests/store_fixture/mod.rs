@@ -11,8 +11,8 @@ pub mod servers;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use config::{Endpoints, EtcdConfig, NodeName, StoreConfig};
-use dcs::{
+use matriarch_config::{Endpoints, EtcdConfig, NodeName, StoreConfig};
+use matriarch_dcs::{
     AcquireResult, ClusterKeys, Dcs, EmbeddedMember, FaultQueue, Leadership, MemoryStore, Moment, RecordKey,
     RenewError, StoreError, StoreSession, TimelineClaim, WatchedView,
 };
@@ -248,6 +248,6 @@ impl Follower {
 }
 
 /// True if there is a view and `holds` accepts it.
-pub fn view(seen: &WatchedView, holds: impl Fn(&dcs::ClusterView) -> bool) -> bool {
+pub fn view(seen: &WatchedView, holds: impl Fn(&matriarch_dcs::ClusterView) -> bool) -> bool {
     seen.view.as_ref().is_some_and(|view| holds(view))
 }

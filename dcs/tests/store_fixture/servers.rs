@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use config::StoreConfig;
-use dcs::Moment;
+use matriarch_config::StoreConfig;
+use matriarch_dcs::Moment;
 
 use super::TIMEOUT;
 use super::packages::{self, RequiredProgram};

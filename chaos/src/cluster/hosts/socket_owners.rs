@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dcs::Moment;
+use matriarch_dcs::Moment;
 use tokio::sync::Mutex;
 
 use crate::cluster::hosts::Host;

@@ -14,10 +14,10 @@ mod watch;
 use std::sync::Arc;
 use std::time::Duration;
 
-use config::EtcdConfig;
 use etcd_client::{
     Client, Compare, CompareOp, DeleteOptions, GetOptions, KeyValue, PutOptions, TxnOp, TxnOpResponse,
 };
+use matriarch_config::EtcdConfig;
 
 use self::keepalive::KeepAlive;
 use self::pool::{EndpointPool, EtcdResponse};

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
-use config::{Endpoints, EtcdConfig};
 use etcd_client::{Client, ResponseHeader, Txn};
+use matriarch_config::{Endpoints, EtcdConfig};
 use tokio::sync::{OnceCell, watch};
 
 use crate::store::etcd::connect::{EtcdConnectError, EtcdCredentials};

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use config::EtcdConfig;
+use matriarch_config::EtcdConfig;
 
 use crate::Moment;
 

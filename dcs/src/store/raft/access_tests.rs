@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use config::{Address, RaftConfig, Secret};
+use matriarch_config::{Address, RaftConfig, Secret};
 
 use crate::Moment;
 use crate::store::raft::EmbeddedMember;

@@ -4,7 +4,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use config::RaftConfig;
+use matriarch_config::RaftConfig;
 
 use crate::store::raft::connection::{Hello, LinkError, RaftConnection};
 use crate::store::raft::frame::{ControlMessage, Frame};
@@ -253,7 +253,7 @@ impl RemoteWatch {
 
 #[cfg(test)]
 mod tests {
-    use config::Address;
+    use matriarch_config::Address;
     use tokio::net::TcpListener;
     use tokio::task::JoinSet;
 

@@ -5,7 +5,7 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
-use config::{Address, RaftConfig};
+use matriarch_config::{Address, RaftConfig};
 use raft::eraftpb::{ConfState, Snapshot};
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpListener;

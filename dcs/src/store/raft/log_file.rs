@@ -7,7 +7,7 @@ use std::io::{Read as _, Write as _};
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
-use config::Secret;
+use matriarch_config::Secret;
 use redb::{Database, TableDefinition, WriteTransaction};
 use ring::rand::{SecureRandom, SystemRandom};
 

@@ -46,7 +46,7 @@ mod one_member_tests;
 use std::time::Duration;
 
 use ::ring::rand::{SecureRandom, SystemRandom};
-use config::RaftConfig;
+use matriarch_config::RaftConfig;
 
 pub use self::embedded::{EmbeddedMember, StoreMember};
 pub use self::member_change::{MemberAction, MemberChange};

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use config::Address;
+use matriarch_config::Address;
 use raft::eraftpb::{ConfState, Entry, Message, MessageType, Snapshot};
 use tokio::sync::mpsc;
 

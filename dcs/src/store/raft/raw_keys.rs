@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use config::RaftConfig;
+use matriarch_config::RaftConfig;
 
 use crate::store::raft::client::RaftClient;
 use crate::store::raft::command::RaftAction;

@@ -3,7 +3,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use config::{RaftConfig, RaftTls, Secret};
+use matriarch_config::{RaftConfig, RaftTls, Secret};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;

@@ -322,7 +322,7 @@ impl Transport {
 
 #[cfg(test)]
 mod tests {
-    use config::Address;
+    use matriarch_config::Address;
 
     use super::*;
     use crate::store::raft::access_tests::settings;

@@ -1,0 +1,329 @@
+//! The cluster's members and their state, as in `GET /cluster`. Read from the store or from a
+//! member's REST answer.
+
+use std::collections::BTreeMap;
+
+use matriarch_api::status::Retrying;
+use matriarch_dcs::{ClusterView, Initialize, Lsn, Member, SystemId};
+use serde_json::Value;
+
+use crate::cluster::ClusterSnapshot;
+
+/// The members and state of a cluster.
+#[derive(Debug, Clone, PartialEq, Default)]
+pub struct MemberList {
+    /// The system identifier or another text for the title.
+    pub identity: String,
+    /// The members, sorted by name.
+    pub members: Vec<ListedMember>,
+    /// True if automatic failover is disabled.
+    pub pause: bool,
+    /// A scheduled switchover.
+    pub switchover: Option<ScheduledSwitchover>,
+}
+
+/// A scheduled switchover.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct ScheduledSwitchover {
+    /// The time, as ISO 8601.
+    pub at: String,
+    /// The current leader.
+    pub from: Option<String>,
+    /// The new leader.
+    pub to: Option<String>,
+}
+
+/// A member.
+#[derive(Debug, Clone, PartialEq, Default)]
+pub struct ListedMember {
+    /// The name.
+    pub name: String,
+    /// `leader`, `standby_leader`, `sync_standby`, `quorum_standby` or `replica`.
+    pub role: String,
+    /// The replication state, or the member's state if there is none.
+    pub state: String,
+    /// The REST URL, ending in `/patroni`.
+    pub api_url: Option<String>,
+    /// The host of its PostgreSQL.
+    pub host: Option<String>,
+    /// The port of its PostgreSQL.
+    pub port: Option<u16>,
+    /// The timeline.
+    pub timeline: Option<u32>,
+    /// Restarts that are needed or scheduled.
+    pub restart: ListedRestart,
+    /// The tags.
+    pub tags: BTreeMap<String, Value>,
+    /// The WAL positions and their lags.
+    pub wal: ListedWal,
+    /// The progress while it copies another member. Only the member itself knows this.
+    pub copying: Option<String>,
+    /// Actions that fail repeatedly. Only the member itself knows this.
+    pub retrying: Vec<Retrying>,
+    /// True if it says itself that it is a primary, although it is not the leader.
+    pub is_second_primary: bool,
+    /// The disk space of old data directories, in bytes.
+    pub old_data: u64,
+}
+
+/// Restarts that are needed or scheduled.
+#[derive(Debug, Clone, PartialEq, Default)]
+pub struct ListedRestart {
+    /// True if a restart is pending.
+    pub pending: bool,
+    /// The reasons: parameter, old value, new value.
+    pub reasons: Vec<(String, String, String)>,
+    /// A scheduled restart: its time, and the version below which it happens.
+    pub scheduled: Option<(String, Option<String>)>,
+}
+
+/// The WAL positions and their lags.
+#[derive(Debug, Clone, PartialEq, Default)]
+pub struct ListedWal {
+    /// The received position and its lag; `None` for the leader.
+    pub receive: Option<LsnAndLag>,
+    /// The replayed position and its lag.
+    pub replay: Option<LsnAndLag>,
+    /// The higher of both positions.
+    pub position: Option<LsnAndLag>,
+}
+
+/// A WAL position and its lag behind the leader. `None` inside means "unknown".
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LsnAndLag(pub Option<(String, u64)>);
+
+impl ListedMember {
+    /// True if this member is the leader.
+    #[must_use]
+    pub fn is_leader(&self) -> bool {
+        self.role.ends_with("leader")
+    }
+}
+
+impl MemberList {
+    /// Reads the members from the store's records.
+    #[must_use]
+    pub fn from_view(view: &ClusterView) -> Self {
+        let settings = view.config.as_ref().map(|config| &config.value);
+        let modes = ClusterModes::read(settings);
+        let leader = view.leader.as_ref().map(|leader| leader.name.as_str());
+        let optime = view.status.optime.unwrap_or_default();
+        let members = view.members.iter().map(|(name, member)| {
+            let role = if leader == Some(name.as_str()) {
+                if modes.standby_cluster { "standby_leader" } else { "leader" }
+            } else if modes.synchronous && matriarch_api::documents::is_sync_standby(view, name.as_str()) {
+                if modes.quorum { "quorum_standby" } else { "sync_standby" }
+            } else {
+                "replica"
+            };
+            entry(name.as_str(), member, role, leader == Some(name.as_str()), optime)
+        });
+        Self {
+            identity: match view.initialize {
+                Initialize::Absent => "uninitialized".to_owned(),
+                Initialize::Running => "initializing".to_owned(),
+                Initialize::Done(SystemId(id)) => id.to_string(),
+                Initialize::Invalid => "invalid".to_owned(),
+            },
+            members: members.collect(),
+            pause: modes.pause,
+            switchover: view.failover.as_ref().and_then(|failover| {
+                let request = &failover.value;
+                request.scheduled_at.as_ref().map(|at| ScheduledSwitchover {
+                    at: matriarch_api::wall_clock::schedule(at).map_or_else(|_| at.clone(), |(_, text)| text),
+                    from: request.leader.clone(),
+                    to: request.candidate.clone(),
+                })
+            }),
+        }
+    }
+
+    /// Reads a member's answer to `GET /cluster`, which does not contain `identity`.
+    #[must_use]
+    pub fn from_json(body: &Value) -> Self {
+        let text = |value: &Value, key: &str| value.get(key).and_then(Value::as_str).map(str::to_owned);
+        let members = body.get("members").and_then(Value::as_array);
+        Self {
+            identity: "store unreachable".to_owned(),
+            members: members.into_iter().flatten().map(entry_from_json).collect(),
+            pause: body.get("pause").and_then(Value::as_bool).unwrap_or(false),
+            switchover: body.get("scheduled_switchover").and_then(|request| {
+                Some(ScheduledSwitchover {
+                    at: text(request, "at")?,
+                    from: text(request, "from"),
+                    to: text(request, "to"),
+                })
+            }),
+        }
+    }
+
+    /// Returns the leader.
+    #[must_use]
+    pub fn leader(&self) -> Option<&ListedMember> {
+        self.members.iter().find(|member| member.is_leader())
+    }
+
+    /// Returns the member with this name.
+    #[must_use]
+    pub fn member(&self, name: &str) -> Option<&ListedMember> {
+        self.members.iter().find(|member| member.name == name)
+    }
+}
+
+/// The cluster's modes, which change the behaviour of commands.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct ClusterModes {
+    /// True if `pause` is on.
+    pub pause: bool,
+    /// True if `synchronous_mode` is on or quorum.
+    pub synchronous: bool,
+    /// True if `synchronous_mode` is quorum.
+    pub quorum: bool,
+    /// True if `standby_cluster` has a source.
+    pub standby_cluster: bool,
+}
+
+impl ClusterModes {
+    /// Reads the modes from the dynamic configuration. As in Patroni, `on`, `yes` and `1` mean
+    /// true.
+    #[must_use]
+    pub fn read(settings: Option<&Value>) -> Self {
+        let is_on = |key: &str| match settings.and_then(|settings| settings.get(key)) {
+            Some(Value::Bool(on)) => *on,
+            Some(Value::Number(number)) => number.as_i64() == Some(1),
+            Some(Value::String(text)) => matches!(text.to_lowercase().as_str(), "on" | "true" | "yes" | "1"),
+            _ => false,
+        };
+        let source = settings.and_then(|settings| settings.get("standby_cluster"));
+        let names_source = |key| match source.and_then(|source| source.get(key)) {
+            None | Some(Value::Null) => false,
+            Some(Value::String(text)) => !text.is_empty(),
+            Some(value) => value.as_i64() != Some(0),
+        };
+        let standby_cluster = ["host", "port", "restore_command"].into_iter().any(names_source);
+        let quorum = settings
+            .and_then(|settings| settings.get("synchronous_mode"))
+            .and_then(Value::as_str)
+            .is_some_and(|mode| mode.eq_ignore_ascii_case("quorum"));
+        Self {
+            pause: is_on("pause"),
+            quorum,
+            synchronous: (quorum || is_on("synchronous_mode")) && !standby_cluster,
+            standby_cluster,
+        }
+    }
+}
+
+fn entry(name: &str, member: &Member, role: &str, is_leader: bool, optime: Lsn) -> ListedMember {
+    let (host, port) = member.conn_url.as_deref().and_then(address).unzip();
+    let lsn_and_lag = |lsn: Option<Lsn>| {
+        let known = lsn.filter(|lsn| *lsn != Lsn(0));
+        (!is_leader).then(|| LsnAndLag(known.map(|lsn| (lsn.to_string(), optime.ahead_of(lsn)))))
+    };
+    let replication = member.wal.replication_state.as_deref().filter(|_| role != "leader");
+    ListedMember {
+        name: name.to_owned(),
+        role: role.to_owned(),
+        state: replication.filter(|state| !state.is_empty()).unwrap_or(&member.state).to_owned(),
+        api_url: member.api_url.clone(),
+        host,
+        port: port.map(|port| port.unwrap_or(5432)),
+        timeline: member.wal.timeline.map(|timeline| timeline.0),
+        restart: ListedRestart {
+            pending: member.restart.pending || !member.restart.parameters.is_empty(),
+            reasons: member
+                .restart
+                .parameters
+                .iter()
+                .map(|(parameter, (old, new))| (parameter.clone(), old.clone(), new.clone()))
+                .collect(),
+            scheduled: member.restart.scheduled.as_ref().and_then(scheduled_restart),
+        },
+        tags: member.tags.clone(),
+        wal: ListedWal {
+            receive: lsn_and_lag(member.wal.receive_lsn),
+            replay: lsn_and_lag(member.wal.replay_lsn),
+            position: lsn_and_lag(member.wal.xlog_location),
+        },
+        copying: None,
+        is_second_primary: false,
+        old_data: member.data_dir.old_data,
+        retrying: Vec::new(),
+    }
+}
+
+fn scheduled_restart(value: &Value) -> Option<(String, Option<String>)> {
+    let schedule = value.get("schedule")?.as_str()?.to_owned();
+    Some((schedule, value.get("postgres_version").and_then(Value::as_str).map(str::to_owned)))
+}
+
+fn entry_from_json(member: &Value) -> ListedMember {
+    let text = |key: &str| member.get(key).and_then(Value::as_str).map(str::to_owned);
+    let lsn_and_lag = |prefix: &str| {
+        let lsn = member.get(format!("{prefix}lsn"))?.as_str()?.to_owned();
+        let lag = member.get(format!("{prefix}lag")).and_then(Value::as_u64);
+        Some(LsnAndLag((lsn != "unknown").then_some((lsn, lag.unwrap_or_default()))))
+    };
+    let reasons = member.get("pending_restart_reason").and_then(Value::as_object);
+    ListedMember {
+        name: text("name").unwrap_or_default(),
+        role: text("role").unwrap_or_default(),
+        state: text("state").unwrap_or_default(),
+        api_url: text("api_url"),
+        host: text("host"),
+        port: member.get("port").and_then(Value::as_u64).and_then(|port| u16::try_from(port).ok()),
+        timeline: member.get("timeline").and_then(Value::as_u64).and_then(|tl| u32::try_from(tl).ok()),
+        restart: ListedRestart {
+            pending: member.get("pending_restart").and_then(Value::as_bool).unwrap_or(false),
+            reasons: reasons
+                .into_iter()
+                .flatten()
+                .map(|(parameter, change)| {
+                    let side = |key| change.get(key).and_then(Value::as_str).unwrap_or_default().to_owned();
+                    (parameter.clone(), side("old_value"), side("new_value"))
+                })
+                .collect(),
+            scheduled: member.get("scheduled_restart").and_then(scheduled_restart),
+        },
+        tags: member
+            .get("tags")
+            .and_then(Value::as_object)
+            .map(|tags| tags.iter().map(|(key, value)| (key.clone(), value.clone())).collect())
+            .unwrap_or_default(),
+        wal: ListedWal {
+            receive: lsn_and_lag("receive_"),
+            replay: lsn_and_lag("replay_"),
+            position: lsn_and_lag(""),
+        },
+        copying: None,
+        is_second_primary: false,
+        old_data: 0,
+        retrying: Vec::new(),
+    }
+}
+
+/// Returns host and port of a `postgres://host:port/database` URL. The port is `None` if it is
+/// missing.
+#[must_use]
+pub fn address(url: &str) -> Option<(String, Option<u16>)> {
+    let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
+    let authority = rest.split(['/', '?']).next()?;
+    let host_port = authority.rsplit_once('@').map_or(authority, |(_, host)| host);
+    let (host, port) = match host_port.strip_prefix('[') {
+        Some(bracketed) => {
+            let (host, rest) = bracketed.split_once(']')?;
+            (host, rest.strip_prefix(':'))
+        }
+        None => host_port.split_once(':').map_or((host_port, None), |(host, port)| (host, Some(port))),
+    };
+    (!host.is_empty()).then(|| (host.to_lowercase(), port.and_then(|port| port.parse().ok())))
+}
+
+/// Returns the members with a REST URL, the leader first.
+pub fn leader_first(seen: &ClusterSnapshot) -> impl Iterator<Item = &ListedMember> {
+    let members = &seen.member_list.members;
+    let leads = |leads: bool| {
+        members.iter().filter(move |member| member.is_leader() == leads && member.api_url.is_some())
+    };
+    leads(true).chain(leads(false))
+}

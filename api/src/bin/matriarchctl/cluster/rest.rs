@@ -1,0 +1,113 @@
+//! Sends requests to the REST API of a member.
+
+use std::time::Duration;
+
+use http::Method;
+use matriarch_api::client::{CallError, ClientSettings, RestClient};
+use matriarch_api::tls::TlsError;
+use matriarch_config::Secret;
+use serde_json::Value;
+
+/// The answer of a member.
+#[derive(Debug, Clone)]
+pub struct MemberResponse {
+    /// HTTP status code.
+    pub code: u16,
+    /// The body as text.
+    pub body: String,
+}
+
+impl MemberResponse {
+    /// Returns what the user can do if the member denied access; otherwise an empty text. It is
+    /// added to the error message.
+    #[must_use]
+    pub fn advice(&self) -> &'static str {
+        match (self.code, self.body.trim()) {
+            (401, _) | (403, "this user may only look: its role is read") => {
+                "; give ctl.authentication of the members in the configuration file, or --user NAME"
+            }
+            (403, "client certificate required") => {
+                "; give ctl.certfile and ctl.keyfile in the configuration file"
+            }
+            (403, "Access is denied") => "; do it on a host that restapi.allowlist of the members names",
+            _ => "",
+        }
+    }
+}
+
+/// Formats a refusal with its solution: `401: not authenticated; …`.
+impl std::fmt::Display for MemberResponse {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}: {}{}", self.code, self.body.trim(), self.advice())
+    }
+}
+
+/// Why there was no answer.
+#[derive(Debug, thiserror::Error)]
+pub enum RestError {
+    /// The URL that the member published is invalid.
+    #[error("{0:?} is no URL such as http://10.0.0.1:8008/patroni")]
+    Url(String),
+    /// The request failed.
+    #[error(transparent)]
+    Ask(#[from] CallError),
+}
+
+/// A client for the members, with the login and certificates from the configuration.
+pub struct MemberClient(RestClient);
+
+impl MemberClient {
+    /// Creates the client.
+    ///
+    /// # Errors
+    /// [`TlsError`] with the file that cannot be used.
+    pub fn new(settings: &ClientSettings) -> Result<Self, TlsError> {
+        RestClient::new(settings).map(Self)
+    }
+
+    /// Sends the members' secret with each protected call. Users who can read it in the store or on
+    /// a member's host may control the cluster.
+    pub fn set_secret(&self, secret: &Secret) {
+        self.0.set_secret(secret);
+    }
+
+    /// Sends a request to `endpoint` of the member with this `api_url`.
+    ///
+    /// # Errors
+    /// [`RestError`] if there is no answer. A refusal is not an error.
+    pub async fn ask(
+        &self,
+        api_url: &str,
+        method: Method,
+        endpoint: &str,
+        body: Option<&Value>,
+        timeout: Duration,
+    ) -> Result<MemberResponse, RestError> {
+        let url = endpoint_url(api_url, endpoint).ok_or_else(|| RestError::Url(api_url.to_owned()))?;
+        let answer = self.0.ask(method.as_str(), &url, body, timeout).await?;
+        Ok(MemberResponse { code: answer.code, body: answer.text() })
+    }
+}
+
+/// Returns the URL of another endpoint of the same member.
+fn endpoint_url(api_url: &str, endpoint: &str) -> Option<String> {
+    let (scheme, rest) = api_url.split_once("://")?;
+    let authority = rest.split(['/', '?']).next().filter(|authority| !authority.is_empty())?;
+    Some(format!("{scheme}://{authority}/{endpoint}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn endpoints_replace_the_path() {
+        assert_eq!(
+            endpoint_url("http://a:8008/patroni", "switchover").as_deref(),
+            Some("http://a:8008/switchover")
+        );
+        assert_eq!(endpoint_url("https://[::1]:1", "why").as_deref(), Some("https://[::1]:1/why"));
+        assert_eq!(endpoint_url("a:8008", "why"), None);
+        assert_eq!(endpoint_url("http:///x", "why"), None);
+    }
+}

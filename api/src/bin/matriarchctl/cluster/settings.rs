@@ -1,0 +1,86 @@
+//! Reads matriarchctl's settings from the configuration file, the environment and the command line.
+
+use std::path::PathBuf;
+
+use anyhow::anyhow;
+use matriarch_api::client::ClientSettings;
+use matriarch_api::tls::{ClientFiles, VerifyServer};
+use matriarch_config::{CtlConfig, Secret, StoreConfig};
+
+use crate::cli::CtlArgs;
+
+/// The settings of matriarchctl.
+#[derive(Debug)]
+pub struct CtlSettings {
+    /// The cluster's name, if it is configured.
+    pub scope: Option<String>,
+    /// The path above the cluster's keys.
+    pub namespace: String,
+    /// The store.
+    pub store: StoreConfig,
+    /// Login and certificates for the members' REST API.
+    pub client: ClientSettings,
+    /// The members' secret, if this user may read the file of the node on this host.
+    pub secret: Option<Secret>,
+    /// REST URLs of members that are known without the store.
+    pub urls: Vec<String>,
+    /// Warnings about the configuration, which are shown after an error.
+    pub warnings: Vec<String>,
+}
+
+impl CtlSettings {
+    /// Reads the configuration and applies the command line options.
+    ///
+    /// # Errors
+    /// All problems of the configuration, with their place and solution.
+    pub fn read(arguments: &CtlArgs) -> anyhow::Result<Self> {
+        // Our own variable comes first, because a host can have both matriarchctl and patronictl.
+        let from_env = std::env::var_os("MATRIARCHCTL_CONFIG_FILE").filter(|value| !value.is_empty());
+        let file = arguments.config_file.clone().or_else(|| from_env.map(PathBuf::from));
+        let environment = std::env::vars_os().filter_map(|(name, value)| {
+            let name = name.into_string().ok().filter(|name| name != "DCS_URL")?;
+            Some((name, value.into_string().ok()?))
+        });
+        let url = arguments.dcs_url.iter().map(|url| ("DCS_URL".to_owned(), url.clone()));
+        let config = matriarch_config::load_ctl(file.as_deref(), environment.chain(url))
+            .map_err(|problems| anyhow!("the configuration cannot be used:\n{problems}"))?;
+        let mut client = client(&config, arguments.insecure);
+        if let Some(user) = &arguments.user {
+            let password = match std::env::var("MATRIARCHCTL_PASSWORD") {
+                Ok(password) => password,
+                Err(_) => crate::output::prompt::password("set MATRIARCHCTL_PASSWORD")?,
+            };
+            client.authentication = Some((user.clone(), Secret::new(password)));
+        }
+        Ok(Self {
+            urls: arguments.url.iter().chain(&config.own_api).cloned().collect(),
+            warnings: config.warnings.iter().map(ToString::to_string).collect(),
+            secret: config
+                .secret_file
+                .as_deref()
+                .and_then(|file| std::fs::read_to_string(file).ok())
+                .map(Secret::new),
+            scope: config.scope,
+            namespace: config.namespace,
+            store: config.store,
+            client,
+        })
+    }
+}
+
+fn client(config: &CtlConfig, insecure: bool) -> ClientSettings {
+    let ctl = &config.ctl;
+    let verify = if insecure || ctl.insecure { VerifyServer::Nothing } else { VerifyServer::Name };
+    ClientSettings {
+        authentication: ctl
+            .authentication
+            .as_ref()
+            .map(|login| (login.username.clone(), login.password.clone())),
+        tls: ClientFiles {
+            cacert: ctl.cacert.clone(),
+            certfile: ctl.certfile.clone().map(|cert| (cert, ctl.keyfile.clone())),
+            password: ctl.keyfile_password.clone(),
+            verify,
+        },
+    }
+}

@@ -1,0 +1,225 @@
+//! `haproxy`: prints a complete HAProxy configuration for a cluster.
+
+use std::fmt::Write as _;
+use std::path::Path;
+use std::str::FromStr;
+
+use anyhow::{bail, ensure};
+use matriarch_api::routes::{Endpoint, ROUTES};
+
+use crate::cli::HaproxyArgs;
+use crate::cluster::ClusterAccess;
+use crate::cluster::members::{self, ListedMember};
+use crate::cluster::settings::CtlSettings;
+use crate::commands::list;
+use crate::output::prompt::note;
+use crate::output::report;
+
+/// These times were measured as best for a switchover and a failover (docs/src/operate/haproxy.md).
+const DEFAULTS: &str = "\
+defaults
+    mode tcp
+    retries 0
+    timeout connect 2s
+    timeout client 1h
+    timeout server 1h
+    timeout check 2s
+    default-server check inter 100ms fall 1 rise 1 on-marked-down shutdown-sessions";
+
+/// A port of HAProxy, and the health check that selects its servers.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HaproxyListener {
+    port: u16,
+    check: String,
+}
+
+impl FromStr for HaproxyListener {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let format_error = || format!("{text:?} is not PORT=CHECK, such as 5002=/replica?lag=10MB");
+        let (port, check) = text.split_once('=').ok_or_else(format_error)?;
+        let port = port.parse().ok().filter(|port| *port != 0).ok_or_else(format_error)?;
+        let path = check.split('?').next().unwrap_or_default();
+        let mut checks = ROUTES
+            .iter()
+            .filter(|route| matches!(route.endpoint, Endpoint::Health | Endpoint::Readiness))
+            .map(|route| route.path);
+        if !checks.clone().any(|known| known == path) {
+            let checks: Vec<&str> = checks.by_ref().collect();
+            return Err(format!("{path:?} is no health check: take one of {}", checks.join(", ")));
+        }
+        if check.contains(|c: char| c.is_whitespace() || "\"'\\#".contains(c)) {
+            return Err(format!("{check:?} must have no spaces and no quotes: write them as %20 and so on"));
+        }
+        check.split_once('?').iter().flat_map(|(_, query)| query.split('&')).try_for_each(check_parameter)?;
+        Ok(Self { port, check: check.to_owned() })
+    }
+}
+
+/// Refuses a parameter that a health check would ignore, because the group would then have all replicas.
+fn check_parameter(parameter: &str) -> Result<(), String> {
+    match parameter.split_once('=').unwrap_or((parameter, "")) {
+        ("lag", size) if matriarch_config::quantity::in_unit(&size.replace("%20", " "), "B").is_none() => {
+            Err(format!("{size:?} is no size: write it as in lag=10MB"))
+        }
+        ("lag" | "mode" | "replication_state", _) => Ok(()),
+        (name, _) if name.starts_with("tag_") => Ok(()),
+        (name, _) => {
+            Err(format!("a health check ignores {name:?}: take lag, tag_NAME, replication_state or mode"))
+        }
+    }
+}
+
+/// A member, as HAProxy needs it.
+struct HaproxyServer {
+    name: String,
+    postgres: String,
+    /// Host of the REST API, if it differs from that of Postgres.
+    rest_host: Option<String>,
+    rest_port: u16,
+    tls: bool,
+}
+
+impl HaproxyServer {
+    fn new(member: &ListedMember) -> anyhow::Result<Self> {
+        let rest = member.api_url.as_deref().and_then(|url| Some((url, members::address(url)?)));
+        let (Some(host), Some((url, (rest_host, rest_port)))) = (&member.host, rest) else {
+            bail!(
+                "{} has not published its addresses yet: start it, or remove it from the cluster, and try again",
+                member.name
+            );
+        };
+        let tls = url.starts_with("https:");
+        // HAProxy allows only these characters in names.
+        let sanitize = |c: char| if c.is_ascii_alphanumeric() || "-_.:".contains(c) { c } else { '_' };
+        Ok(Self {
+            name: member.name.chars().map(sanitize).collect(),
+            postgres: format!("{}:{}", bracketed(host), member.port.unwrap_or(5432)),
+            rest_host: (rest_host != *host).then_some(rest_host),
+            rest_port: rest_port.unwrap_or(if tls { 443 } else { 80 }),
+            tls,
+        })
+    }
+
+    fn line(&self) -> String {
+        let Self { name, postgres, rest_port, .. } = self;
+        let check_addr =
+            self.rest_host.as_ref().map(|host| format!(" addr {}", bracketed(host))).unwrap_or_default();
+        format!("    server {name} {postgres}{check_addr} port {rest_port}")
+    }
+}
+
+fn bracketed(host: &str) -> String {
+    if host.contains(':') { format!("[{host}]") } else { host.to_owned() }
+}
+
+/// The options with which HAProxy reads health checks over TLS.
+fn tls(ca_file: Option<&Path>, certificate: Option<&Path>) -> String {
+    let verify = match ca_file {
+        Some(file) => format!("verify required ca-file {}", file.display()),
+        None => "verify none".to_owned(),
+    };
+    let crt = certificate.map(|file| format!(" crt {}", file.display())).unwrap_or_default();
+    format!(" check-ssl {verify}{crt}")
+}
+
+/// `haproxy`.
+///
+/// # Errors
+/// If the members cannot be read, one has no address yet, or a port is given twice.
+pub async fn haproxy(
+    access: &ClusterAccess,
+    settings: &CtlSettings,
+    args: &HaproxyArgs,
+) -> anyhow::Result<()> {
+    let seen = access.read_state().await?;
+    ensure!(!seen.member_list.members.is_empty(), "cluster {} has no members", access.cluster());
+    let has_port = args.listen.contains(':') && args.listen.parse::<std::net::Ipv6Addr>().is_err();
+    ensure!(!has_port, "--listen takes an address without a port: give the ports with --write and --read");
+    list::warn_about_missing_members(access, &seen.member_list).await;
+    let servers: Vec<HaproxyServer> =
+        seen.member_list.members.iter().map(HaproxyServer::new).collect::<Result<_, _>>()?;
+    let ca_file = args.ca_file.as_deref().or(settings.client.tls.cacert.as_deref());
+    let mut text =
+        format!("# The cluster {}, by matriarchctl haproxy. Print it again when", access.cluster());
+    text += " a member is added or moved.\n";
+    text += DEFAULTS;
+    if servers.iter().any(|server| server.postgres.parse::<std::net::SocketAddr>().is_err()) {
+        // Without this, HAProxy does not start while the name of one member cannot be resolved.
+        text += " init-addr last,libc,none";
+    }
+    if servers.iter().any(|server| server.tls) {
+        text += &tls(ca_file, args.cert.as_deref());
+        if ca_file.is_none() {
+            note("HAProxy will not check the members' certificates: name their authority with --ca-file");
+        }
+        if args.cert.is_none() && settings.client.tls.certfile.is_some() {
+            note(
+                "if restapi.verify_client is required, HAProxy needs a certificate too: name it with --cert",
+            );
+        }
+    }
+    let writes = HaproxyListener { port: args.write, check: "/primary".to_owned() };
+    let mut ports = Vec::new();
+    for group in [&writes].into_iter().chain(&args.read) {
+        let HaproxyListener { port, check } = group;
+        ensure!(!ports.contains(port), "port {port} is given twice: choose another for {check}");
+        let name = match ports.len() {
+            0 => "write".to_owned(),
+            1 => "read".to_owned(),
+            _ => format!("read-{port}"),
+        };
+        ports.push(*port);
+        let balance = if name == "write" { "" } else { "    balance roundrobin\n" };
+        let address = bracketed(&args.listen);
+        // Writing to a text cannot fail.
+        let _ = write!(
+            text,
+            "\n\nlisten {name}\n    bind {address}:{port}\n{balance}    option httpchk GET {check}"
+        );
+        servers.iter().for_each(|server| text.extend(["\n", &server.line()]));
+    }
+    report::result(|| text.clone().into(), &text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_group_is_a_port_and_a_known_check() {
+        let group = HaproxyListener::from_str("5002=/replica?lag=10MB&tag_site=east").unwrap();
+        assert_eq!((group.port, group.check.as_str()), (5002, "/replica?lag=10MB&tag_site=east"));
+        for (wrong, said) in [
+            ("/replica", "is not PORT=CHECK"),
+            ("0=/replica", "is not PORT=CHECK"),
+            ("5002=/replika", "is no health check: take one of /, /primary"),
+            ("5002=/replica?tag_site=new york", "no spaces"),
+            ("5002=/replica?lag=banana", "is no size"),
+            ("5002=/replica?tag_a=b&lagg=1MB", "ignores \"lagg\""),
+        ] {
+            let error = HaproxyListener::from_str(wrong).unwrap_err();
+            assert!(error.contains(said), "{wrong}: {error}");
+        }
+    }
+
+    #[test]
+    fn a_server_line_names_the_rest_api_where_it_is() {
+        let member = |host: &str, url: &str| ListedMember {
+            name: "node 1".to_owned(),
+            host: Some(host.to_owned()),
+            port: Some(5433),
+            api_url: Some(url.to_owned()),
+            ..ListedMember::default()
+        };
+        let line = |host, url| HaproxyServer::new(&member(host, url)).unwrap().line().trim().to_owned();
+        assert_eq!(line("10.0.0.1", "http://10.0.0.1:8008/patroni"), "server node_1 10.0.0.1:5433 port 8008");
+        assert_eq!(
+            line("fd00::1", "https://db1:8008/patroni"),
+            "server node_1 [fd00::1]:5433 addr db1 port 8008"
+        );
+        assert_eq!(line("db1", "http://[fd00::1]:8008/"), "server node_1 db1:5433 addr [fd00::1] port 8008");
+        assert!(HaproxyServer::new(&ListedMember { host: None, ..member("", "http://a:1/") }).is_err());
+    }
+}

@@ -1,0 +1,174 @@
+//! `quarantine`: shows the old data directories in the members' quarantines, and restores or
+//! deletes them.
+
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use clap::Subcommand;
+use http::Method;
+use serde_json::{Value, json};
+
+use crate::cli::{ForceArg, MembersArgs, RoleArg};
+use crate::cluster::ClusterAccess;
+use crate::cluster::members::ListedMember;
+use crate::cluster::select;
+use crate::cluster::settings::CtlSettings;
+use crate::commands::approvals;
+use crate::commands::maintenance::FailureCount;
+use crate::output::prompt::{confirm, note, say};
+use crate::output::{Cell, OutputFormat, OutputTable, report};
+
+/// Timeout of a member. It is long, because calculating the size of an entry takes time.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// What to do with the quarantine.
+#[derive(Debug, Subcommand)]
+pub enum QuarantineCommand {
+    /// Show the entries of every member's quarantine
+    List {
+        #[command(flatten)]
+        members: MembersArgs,
+        /// Output format
+        #[arg(short, long, value_enum, default_value = "pretty")]
+        format: OutputFormat,
+    },
+    /// Show one entry: its ticket, what was known when it was made, its size
+    Show {
+        /// The cluster
+        cluster: String,
+        /// The member that has the entry
+        member: String,
+        /// The name of the entry, as shown by quarantine list
+        entry: String,
+    },
+    /// Replace the member's data directory by an entry; the current directory is moved into the
+    /// quarantine
+    Restore {
+        /// The cluster
+        cluster: String,
+        /// The member that has the entry
+        member: String,
+        /// The name of the entry, as shown by quarantine list
+        entry: String,
+        #[command(flatten)]
+        force: ForceArg,
+    },
+    /// Delete an entry permanently. If other members have all its data, one person types the three
+    /// words that the member's log shows; otherwise two people must agree
+    Purge {
+        /// The cluster
+        cluster: String,
+        /// The member that has the entry
+        member: String,
+        /// The name of the entry, as shown by quarantine list
+        entry: String,
+        /// The reason, for the person who approves and for the audit log
+        #[arg(short, long, default_value = "")]
+        reason: String,
+    },
+}
+
+/// Runs `quarantine`.
+///
+/// # Errors
+/// If a member does not answer, or the entry does not exist.
+pub async fn quarantine(settings: &CtlSettings, verb: &QuarantineCommand) -> anyhow::Result<()> {
+    match verb {
+        QuarantineCommand::List { members, format } => {
+            list(&ClusterAccess::open(settings, members.cluster.as_deref()).await?, &members.members, *format)
+                .await
+        }
+        QuarantineCommand::Show { cluster, member, entry } => {
+            let access = ClusterAccess::open(settings, Some(cluster)).await?;
+            let seen = access.read_state().await?;
+            let member = select::one(&seen.member_list, access.cluster(), None, Some(member))?;
+            show(&access, member, entry).await
+        }
+        QuarantineCommand::Restore { cluster, member, entry, force } => {
+            let access = ClusterAccess::open(settings, Some(cluster)).await?;
+            let seen = access.read_state().await?;
+            let member = select::one(&seen.member_list, access.cluster(), None, Some(member))?;
+            let question = format!("Shall {entry} take the place of the data directory of {}?", member.name);
+            if !force.force && !confirm(&question)? {
+                bail!("not confirmed, so nothing was changed");
+            }
+            restore(&access, member, entry).await
+        }
+        QuarantineCommand::Purge { cluster, member, entry, reason } => {
+            let access = ClusterAccess::open(settings, Some(cluster)).await?;
+            let seen = access.read_state().await?;
+            let member = select::one(&seen.member_list, access.cluster(), None, Some(member))?;
+            approvals::ask(&access, member, &json!({"act": "purge", "object": entry, "reason": reason})).await
+        }
+    }
+}
+
+async fn list(access: &ClusterAccess, names: &[String], format: OutputFormat) -> anyhow::Result<()> {
+    let seen = access.read_state().await?;
+    let mut tally = FailureCount::new("asking for the quarantine");
+    let mut rows = Vec::new();
+    for member in select::named(&seen.member_list, access.cluster(), names, RoleArg::Any)? {
+        let document = ask(access, member, "quarantine").await.and_then(|document| {
+            let document = document.context("it has no quarantine")?;
+            document
+                .get("entries")
+                .and_then(Value::as_array)
+                .cloned()
+                .context("its answer has another format")
+        });
+        tally.count(document.is_ok());
+        match document {
+            Ok(entries) => rows.extend(entries.iter().map(|entry| row(&member.name, entry))),
+            Err(error) => note(format!("{}: {error:#}", member.name)),
+        }
+    }
+    let title = format!(" Cluster: {} ({}) ", access.cluster(), seen.member_list.identity);
+    let columns = ["Member", "Entry", "Kind", "At", "Why", "Problem"].map(str::to_owned).to_vec();
+    say(OutputTable { title, columns, rows, sparse: false }.write(format, "\t"))?;
+    tally.end()
+}
+
+fn row(member: &str, entry: &Value) -> Vec<Cell> {
+    let text = |key: &str| Cell::text(entry.get(key).and_then(Value::as_str).unwrap_or_default());
+    vec![Cell::text(member), text("entry"), text("kind"), text("at"), text("why"), text("problem")]
+}
+
+async fn show(access: &ClusterAccess, member: &ListedMember, entry: &str) -> anyhow::Result<()> {
+    let document =
+        ask(access, member, &format!("quarantine/{entry}")).await.with_context(|| member.name.clone())?;
+    let Some(document) = document else {
+        bail!("the quarantine of {} has no entry {entry:?}: see matriarchctl quarantine list", member.name);
+    };
+    let text = format!("member: {}\n{}", member.name, matriarch_config::yaml(&document).trim_end());
+    report::result(|| document.clone(), text)
+}
+
+async fn restore(access: &ClusterAccess, member: &ListedMember, entry: &str) -> anyhow::Result<()> {
+    let (url, body) = (select::api_url(member)?, json!({"entry": entry}));
+    let answer = access.rest().ask(url, Method::POST, "reinitialize", Some(&body), TIMEOUT).await?;
+    if answer.code != 200 {
+        bail!("{} answered {answer}", member.name);
+    }
+    say(format!(
+        "{}: {entry} takes the place of the data directory; it is compared with the leader then. See matriarchctl list",
+        member.name
+    ))
+}
+
+/// Reads an endpoint of a member. Returns `None` if the object does not exist.
+///
+/// # Errors
+/// If the member does not answer or refuses.
+pub async fn ask(
+    access: &ClusterAccess,
+    member: &ListedMember,
+    endpoint: &str,
+) -> anyhow::Result<Option<Value>> {
+    let url = select::api_url(member)?;
+    let answer = access.rest().ask(url, Method::GET, endpoint, None, TIMEOUT).await?;
+    match answer.code {
+        200 => serde_json::from_str(&answer.body).map(Some).context("it answered no JSON"),
+        404 => Ok(None),
+        _ => bail!("it answered {answer}"),
+    }
+}

@@ -1,0 +1,268 @@
+//! `restore`: restores the whole cluster to an earlier time. The leader does the work, and the other
+//! members follow it.
+
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use http::Method;
+use jiff::civil::DateTime;
+use jiff::tz::TimeZone;
+use jiff::{SignedDuration, Timestamp};
+use matriarch_api::backups::RestoredCopy;
+use serde_json::json;
+
+use crate::cli::RestoreArgs;
+use crate::cluster::{ClusterAccess, members, progress, select};
+use crate::commands::backup::{self, POLL_INTERVAL, PercentReport, WORK_TIMEOUT};
+use crate::commands::maintenance::ask_member;
+use crate::output::prompt::{confirm, note, say};
+use crate::output::{report, time};
+
+/// Time limit for the exchange of the data. The leader answers after its Postgres has started.
+const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(3600);
+/// Time limit for the promotion after that.
+const PROMOTION_TIMEOUT: Duration = Duration::from_secs(600);
+/// Time to wait for the first replica after that. The rewind of a large one takes longer.
+const REPLICA_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time limit for one answer.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// `restore`.
+///
+/// # Errors
+/// If there is no leader, or a check refuses. Then the cluster goes on with its present data.
+pub async fn restore(access: &ClusterAccess, args: &RestoreArgs) -> anyhow::Result<()> {
+    let seen = access.read_state().await?;
+    let leader = select::one(&seen.member_list, access.cluster(), None, None)?;
+    if !args.accept && !args.undo {
+        return make_copy(access, leader, args).await;
+    }
+    let since = if args.accept {
+        let copy = readable_copy(access, leader).await?;
+        copy.reached.unwrap_or(copy.target)
+    } else {
+        let last = access.view().await?.last_restore;
+        // The leader checks if it has the data of that restore.
+        let known = last.map(|last| format!(" ({}, on {})", backup::at(last.at), last.member));
+        format!("the last restore{}", known.unwrap_or_default())
+    };
+    let question = format!(
+        "All changes since {since} leave the cluster on all members, and clients are disconnected. {} keeps them in \
+         its quarantine. Continue?",
+        leader.name
+    );
+    if !args.force.force && !confirm(&question)? {
+        bail!("nothing was changed");
+    }
+    let work = if args.accept { "accept" } else { "undo" };
+    let body = json!({"work": work});
+    let request = ask_member(access, leader, Method::POST, "backups", Some(&body), EXCHANGE_TIMEOUT);
+    let answer = progress::with_progress(access, request).await?;
+    if answer.code != 200 {
+        bail!("{} answered {answer}", leader.name);
+    }
+    tokio::time::timeout(PROMOTION_TIMEOUT, wait_for_promotion(access, leader))
+        .await
+        .with_context(|| format!("{} does not take writes yet: see matriarchctl why", leader.name))?;
+    say(format!("{} is the primary again.", leader.name))?;
+    if seen.member_list.members.len() > 1 {
+        note("waiting for a replica: until one has the restored data, there is no automatic failover");
+        match tokio::time::timeout(REPLICA_TIMEOUT, wait_for_replica(access)).await {
+            Ok(name) => say(format!("{name} follows it. For the other members, see matriarchctl list"))?,
+            Err(_) => say(
+                "No replica has the restored data yet. Until then there is no automatic failover, and synchronous \
+                 commits may wait: see matriarchctl list",
+            )?,
+        }
+    }
+    crate::commands::list_rows::note_result(access).await;
+    say(format!(
+        "The data that were in use until now are in the quarantine of {}. To bring them back: matriarchctl restore --undo",
+        leader.name
+    ))
+}
+
+/// Waits until the member takes writes.
+async fn wait_for_promotion(access: &ClusterAccess, leader: &members::ListedMember) {
+    while !ask_member(access, leader, Method::GET, "primary", None, ANSWER_TIMEOUT)
+        .await
+        .is_ok_and(|answer| answer.code == 200)
+    {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Waits until a replica streams the restored data. Returns its name.
+async fn wait_for_replica(access: &ClusterAccess) -> String {
+    loop {
+        if let Ok(view) = access.view().await
+            && let Some(restore) = &view.last_restore
+            && let Some((name, _)) = view.members.iter().find(|(_, member)| {
+                member.wal.replication_state.as_deref() == Some("streaming")
+                    && member.wal.timeline > Some(restore.replaced)
+            })
+        {
+            return name.to_string();
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Returns the copy of the leader.
+async fn readable_copy(
+    access: &ClusterAccess,
+    leader: &members::ListedMember,
+) -> anyhow::Result<RestoredCopy> {
+    let copy = backup::read(access, leader).await?.copy.filter(|copy| copy.socket.is_some());
+    if let Some(copy) = copy {
+        return Ok(copy);
+    }
+    let seen = access.read_state().await?;
+    let copies = backup::copies(access, &seen.member_list).await;
+    match copies.iter().find(|(_, copy)| copy.socket.is_some()) {
+        Some((member, _)) => bail!(
+            "the copy is on {0}, which does not lead any more: run matriarchctl backup discard, and restore again",
+            member.name
+        ),
+        None => {
+            bail!("{} has no copy that can be read: run matriarchctl restore --to TIME first", leader.name)
+        }
+    }
+}
+
+/// Restores a copy or moves it, waits until it can be read, and prints how to use it.
+async fn make_copy(
+    access: &ClusterAccess,
+    leader: &members::ListedMember,
+    args: &RestoreArgs,
+) -> anyhow::Result<()> {
+    let step = args.back.as_ref().or(args.forward.as_ref());
+    let to = match (step, &args.to) {
+        (Some(step), _) => Some(moved(&readable_copy(access, leader).await?, step, args.back.is_some())?),
+        (None, Some(to)) => Some(target(to, &TimeZone::system())?),
+        (None, None) => None,
+    };
+    let mut body = json!({"work": "restore", "reuse": step.is_some()});
+    let texts = [("to", &to), ("backup", &args.backup), ("into", &args.into)];
+    if let Some(fields) = body.as_object_mut() {
+        fields
+            .extend(texts.iter().filter_map(|(key, text)| Some(((*key).to_owned(), json!(text.as_ref()?)))));
+    }
+    backup::begin(access, leader, &body).await?;
+    let ready = async {
+        let (mut report, mut is_announced) = (PercentReport::default(), false);
+        loop {
+            let copy = backup::read(access, leader).await?.copy.context("the copy was removed")?;
+            if !copy.problem.is_empty() {
+                bail!("{}", copy.problem);
+            }
+            if !std::mem::replace(&mut is_announced, true) {
+                let RestoredCopy { target, backup, .. } = &copy;
+                note(format!(
+                    "restoring {target} from the backup {backup} on {}; the cluster is not changed",
+                    leader.name
+                ));
+            }
+            if copy.socket.is_some() {
+                return Ok(copy);
+            }
+            report.print_progress(copy.since, copy.percent);
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    };
+    let copy =
+        tokio::time::timeout(WORK_TIMEOUT, ready).await.context("the restore takes more than a day")??;
+    report::note_result(|| json!(copy));
+    let socket = copy.socket.unwrap_or_default();
+    say(format!("The copy can be read on {}, as the system user of Postgres:", leader.name))?;
+    say(format!("  psql -h {socket} -p 5432 -U {}", copy.user))?;
+    say("To fetch one table:")?;
+    say(format!("  pg_dump -h {socket} -p 5432 -U {} -t TABLE DATABASE | psql DATABASE", copy.user))?;
+    if let Some(reached) = copy.reached {
+        say(format!(
+            "Its last commit is from {reached}. To change that: matriarchctl restore --back 1min, or --forward"
+        ))?;
+    }
+    say("It is removed after 12 hours, or by: matriarchctl backup discard")?;
+    if copy.into.is_none() {
+        say("To put it in the place of the cluster's data: matriarchctl restore --accept")?;
+    }
+    Ok(())
+}
+
+/// Writes a time in UTC, so that it means the same on the leader's host.
+fn utc(time: Timestamp) -> String {
+    time.strftime("%Y-%m-%d %H:%M:%S%.f+00").to_string()
+}
+
+/// Reads the target. A time without a zone is in `zone`. The leader checks if it can be reached.
+///
+/// # Errors
+/// If it is no target, or a local time that does not exist exactly once.
+fn target(to: &str, zone: &TimeZone) -> anyhow::Result<String> {
+    if to == "latest" || to.starts_with("point:") || to.parse::<matriarch_dcs::Lsn>().is_ok() {
+        return Ok(to.to_owned());
+    }
+    let normalized = to.trim().replace('/', "-");
+    if normalized.parse::<Timestamp>().is_err()
+        && let Ok(local) = normalized.parse::<DateTime>()
+    {
+        let found = zone.to_ambiguous_timestamp(local);
+        let (earlier, later) = (found.earlier()?, found.later()?);
+        if earlier != later {
+            bail!(
+                "the clocks were changed at {to}, so it is not one time: write {} or {}",
+                utc(earlier),
+                utc(later)
+            );
+        }
+        return Ok(utc(earlier));
+    }
+    let time = time::since(to).context("for another time zone add its offset, as in 2026-12-24 17:45+01")?;
+    Ok(utc(time))
+}
+
+/// Returns the time that is `step` before or after the target of the copy.
+fn moved(copy: &RestoredCopy, step: &str, is_back: bool) -> anyhow::Result<String> {
+    let step = step.parse::<SignedDuration>().ok().filter(SignedDuration::is_positive);
+    let step = step.context("write the step as a duration, such as 30s, 5min or 2h")?;
+    let time = copy.target.parse::<Timestamp>().ok().or_else(|| copy.reached.as_ref()?.parse().ok());
+    let time = time
+        .context("the time of the copy is not known: run matriarchctl backup discard, and restore again")?;
+    Ok(utc(time.checked_add(if is_back { -step } else { step })?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_means_the_same_on_the_leader() {
+        let berlin = TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap();
+        let read = |to: &str| target(to, &berlin).map_err(|error| format!("{error:#}"));
+        for same in ["0/3000060", "latest", "point:before upgrade"] {
+            assert_eq!(read(same).unwrap(), same);
+        }
+        for time in ["2024/12/24 17:45Z", "2024-12-24 18:45", "2024-12-24 12:45-05", "2024-12-24T23:15+05:30"]
+        {
+            assert_eq!(read(time).unwrap(), "2024-12-24 17:45:00+00", "{time}");
+        }
+        assert!(read("24/12/2024 17:45").unwrap_err().contains("write for example"));
+        assert!(read("2024-12-24 17:45 EST").unwrap_err().contains("add its offset"));
+        let twice = read("2024-10-27 02:30").unwrap_err();
+        assert!(twice.contains("2024-10-27 00:30:00+00 or 2024-10-27 01:30:00+00"), "{twice}");
+    }
+
+    #[test]
+    fn a_copy_moves_from_its_target_or_its_last_commit() {
+        let reached = Some("2024-12-24 17:00:00.5+00".to_owned());
+        let copy = |target: &str| RestoredCopy {
+            target: target.to_owned(),
+            reached: reached.clone(),
+            ..RestoredCopy::default()
+        };
+        assert_eq!(moved(&copy("2024-12-24 17:45:00+00"), "5min", true).unwrap(), "2024-12-24 17:40:00+00");
+        assert_eq!(moved(&copy("latest"), "30s", false).unwrap(), "2024-12-24 17:00:30.5+00");
+        moved(&copy("latest"), "soon", false).unwrap_err();
+    }
+}

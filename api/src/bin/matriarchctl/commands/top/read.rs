@@ -1,0 +1,118 @@
+//! Reads all that `top` shows: the members from the store, and what each of them says itself.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures::future::join_all;
+use http::Method;
+use matriarch_api::overview::MemberReport;
+use matriarch_dcs::HistoryRow;
+use serde_json::Value;
+
+use crate::cluster::ClusterAccess;
+use crate::cluster::members::{ListedMember, MemberList};
+use crate::output::prompt;
+
+/// Timeout of a member. A dead member must not hold up the view.
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
+/// Requests for an approval are read each time after this number of updates.
+const APPROVALS_EVERY: u32 = 15;
+/// The number of decisions that each member is asked for.
+const DECISIONS: usize = 50;
+
+/// The state of the cluster at one time.
+#[derive(Debug, Clone, Default)]
+pub struct TopSnapshot {
+    /// The members.
+    pub member_list: MemberList,
+    /// The answer of each member to `GET /why`. Members that did not answer are missing.
+    pub answers: BTreeMap<String, Value>,
+    /// The answers to `GET /report`.
+    pub reports: Vec<MemberReport>,
+    /// The past promotions, oldest first. `None` if the store could not be read.
+    pub history: Option<Vec<HistoryRow>>,
+    /// Requests that wait for an approval, one sentence each.
+    pub approvals: Vec<String>,
+    /// What went wrong, such as a store that does not answer.
+    pub notes: Vec<String>,
+}
+
+/// Reads the cluster again and again.
+pub struct TopReader<'a> {
+    access: &'a ClusterAccess,
+    round: u32,
+    approvals: Vec<String>,
+    notes: Vec<String>,
+}
+
+impl<'a> TopReader<'a> {
+    /// Creates it for one cluster.
+    pub fn new(access: &'a ClusterAccess) -> Self {
+        Self { access, round: 0, approvals: Vec::new(), notes: Vec::new() }
+    }
+
+    /// Reads the cluster once.
+    ///
+    /// # Errors
+    /// If neither the store nor a member answers.
+    pub async fn read(&mut self) -> anyhow::Result<TopSnapshot> {
+        let seen = self.access.read_state().await?;
+        let notes = prompt::keep_notes(true);
+        // A note is shown once, and is valid until the store answers again.
+        if seen.history().is_some() {
+            self.notes.clear();
+        }
+        self.notes.extend(notes);
+        let members = &seen.member_list.members;
+        let endpoint = format!("why?last={DECISIONS}");
+        let replies = join_all(members.iter().map(|member| self.ask(member, &endpoint)));
+        let reports =
+            join_all(members.iter().map(|member| async {
+                MemberReport::read(&self.ask(member, "report").await?, &member.name)
+            }));
+        let (replies, reports) = futures::join!(replies, reports);
+        let answers =
+            members.iter().zip(replies).filter_map(|(member, reply)| Some((member.name.clone(), reply?)));
+        let answers = answers.collect();
+        if self.round.is_multiple_of(APPROVALS_EVERY) {
+            let bodies = join_all(members.iter().map(|member| self.ask(member, "approvals"))).await;
+            let bodies =
+                members.iter().zip(&bodies).filter_map(|(member, body)| Some((member, body.as_ref()?)));
+            self.approvals = bodies.flat_map(waiting).collect();
+        }
+        self.round = self.round.wrapping_add(1);
+        Ok(TopSnapshot {
+            answers,
+            reports: reports.into_iter().flatten().collect(),
+            history: seen.history().map(<[_]>::to_vec),
+            approvals: self.approvals.clone(),
+            notes: self.notes.clone(),
+            member_list: seen.member_list,
+        })
+    }
+
+    async fn ask(&self, member: &ListedMember, endpoint: &str) -> Option<Value> {
+        let url = member.api_url.as_deref()?;
+        let answer = self.access.rest().ask(url, Method::GET, endpoint, None, MEMBER_TIMEOUT).await.ok()?;
+        serde_json::from_str(&answer.body).ok()
+    }
+}
+
+/// The requests of a member that wait for an approval.
+fn waiting((member, body): (&ListedMember, &Value)) -> Vec<String> {
+    let requests = body.get("requests").and_then(Value::as_array);
+    let requests = requests.into_iter().flatten().filter(|request| text(request, "state") == "waits");
+    let line = |request: &Value| {
+        let [by, act, object, reason, until] =
+            ["by", "act", "object", "reason", "until"].map(|key| text(request, key));
+        let name = &member.name;
+        format!("{name}: {by} asks to {act} {object}. Reason: {reason}. It needs an approval until {until}")
+    };
+    requests.map(line).collect()
+}
+
+/// A text in a JSON object; empty if it is missing.
+#[must_use]
+pub fn text<'a>(object: &'a Value, key: &str) -> &'a str {
+    object.get(key).and_then(Value::as_str).unwrap_or_default()
+}

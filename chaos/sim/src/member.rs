@@ -1,0 +1,155 @@
+//! The member record and the answers of a simulated node.
+
+use std::collections::BTreeMap;
+
+use matriarch_api::peer::{PeerAnswer, PeerEpochs, PeerLimits};
+use matriarch_core::LeaderSilence;
+use matriarch_dcs::{Epoch, Lsn, Member, MemberWal, Moment};
+
+use super::node::{SimDaemon, SimNode, conn_url};
+
+impl SimNode {
+    fn role(&self) -> &'static str {
+        let standby =
+            |daemon: &SimDaemon| daemon.lease.held.is_some() && daemon.settings.standby_cluster.is_some();
+        match self.server.writable() {
+            true => "primary",
+            false if self.daemon.as_ref().is_some_and(standby) => "standby_leader",
+            false => "replica",
+        }
+    }
+
+    fn published_tags(&self) -> BTreeMap<String, serde_json::Value> {
+        let mut tags = BTreeMap::new();
+        let minimum_lsn = self.server.dir.as_ref().is_some_and(|dir| dir.minimum_lsn.is_some());
+        if self.config.tags.nofailover || !self.config.withheld.is_empty() || minimum_lsn {
+            tags.insert("nofailover".to_owned(), true.into());
+        }
+        let leaving = self.daemon.as_ref().is_some_and(|daemon| daemon.memory.sync.leaving.is_some());
+        if leaving || self.config.tags.nosync || !self.config.withheld.is_empty() || minimum_lsn {
+            tags.insert("nosync".to_owned(), true.into());
+        }
+        if let Some(priority) = self.config.tags.sync_priority {
+            tags.insert("sync_priority".to_owned(), priority.into());
+        }
+        if let Some(priority) = self.config.tags.failover_priority {
+            tags.insert("failover_priority".to_owned(), priority.into());
+        }
+        if self.config.tags.clonefrom {
+            tags.insert("clonefrom".to_owned(), true.into());
+        }
+        if let Some(from) = &self.config.tags.replicatefrom {
+            tags.insert("replicatefrom".to_owned(), from.as_str().into());
+        }
+        tags
+    }
+
+    fn checkpoint_pending(&self) -> bool {
+        self.server.writable() && self.server.dir.as_ref().is_some_and(|dir| !dir.settled)
+    }
+
+    /// True if the record differs at most in its position, which is published with the next
+    /// renewal.
+    pub fn is_as_published(&self, record: &Member) -> bool {
+        (record.state.as_str(), record.role.as_str()) == (self.state(), self.role())
+            && record.checkpoint_pending == self.checkpoint_pending()
+            && record.wal.timeline == self.timeline().filter(|_| self.server.answers())
+            && record.tags == self.published_tags()
+    }
+
+    /// Returns the end of the WAL, if the server answers.
+    pub fn running_position(&self) -> Option<Lsn> {
+        self.server.dir.as_ref().filter(|_| self.server.answers()).map(|dir| Lsn(dir.wal.end))
+    }
+
+    /// Returns the member record for the store.
+    pub fn member(&self) -> Member {
+        let dir = self.server.dir.as_ref().filter(|_| self.server.answers());
+        Member {
+            conn_url: Some(conn_url(&self.name)),
+            api_url: Some(format!("http://{}:8008/patroni", self.name)),
+            state: self.state().to_owned(),
+            role: self.role().to_owned(),
+            checkpoint_pending: self.checkpoint_pending(),
+            tags: self.published_tags(),
+            wal: MemberWal {
+                xlog_location: dir.map(|dir| Lsn(dir.wal.end)),
+                timeline: dir.map(|dir| dir.wal.timeline()),
+                ..MemberWal::default()
+            },
+            ..Member::default()
+        }
+    }
+
+    /// Returns the answer to another member, with times of this host's clock.
+    pub fn answer(&self, now: Moment) -> PeerAnswer {
+        let dir = self.server.dir.as_ref().filter(|_| self.server.answers());
+        PeerAnswer {
+            role: if self.server.writable() { "primary" } else { "replica" }.to_owned(),
+            state: self.state().to_owned(),
+            primary: self.server.writable(),
+            position: dir.map(|dir| Lsn(dir.wal.end)),
+            replayed: dir.map(|dir| Lsn(dir.wal.end.saturating_sub(self.server.standby.unreplayed))),
+            timeline: dir.map(|dir| dir.wal.timeline()),
+            streaming: self.server.standby.streaming,
+            tags: self.published_tags(),
+            system_id: self.identity().filter(|_| !self.is_unfinished()),
+            limits: PeerLimits {
+                watchdog_failed: false,
+                disk_full: self.server.disk.full,
+                low_settings: self.server.standby.insufficient,
+                restored_backup: self.server.dir.as_ref().is_some_and(|dir| dir.recovers && !dir.signal),
+                withheld: self.config.withheld.first().cloned(),
+            },
+            matriarch: true,
+            known: Some(self.known().timeline),
+            epochs: PeerEpochs {
+                replicates_from: Some(self.replicates_from_epoch(now)),
+                silent_leader: Some(self.silent_leader_epoch(now)),
+            },
+            logical_slots: Some(self.logical_slots()),
+        }
+    }
+
+    /// Returns the epoch of the leader whose host does not answer to this node.
+    fn silent_leader_epoch(&self, now: Moment) -> Epoch {
+        let Some(daemon) = &self.daemon else { return Epoch(0) };
+        let Some(view) = &daemon.store.view else { return Epoch(0) };
+        LeaderSilence::epoch(
+            daemon.members.silence.as_ref(),
+            view,
+            now,
+            daemon.settings.failover.failure_timeout,
+        )
+    }
+
+    /// Extends the new leader's request while the store is unreachable.
+    pub fn keep_detach_request(&mut self, now: Moment) {
+        let Some(daemon) = self.daemon.as_mut().filter(|daemon| !daemon.store.reachable) else { return };
+        let known = daemon.store.view.as_ref().map(|view| view.epoch()).unwrap_or_default();
+        if let Some(called) = &mut daemon.members.detach_request {
+            called.extend_during_outage(known, now, daemon.settings.ttl);
+        }
+    }
+
+    /// Returns the epoch of the only leader that this node replicates from. 0 if it may still
+    /// replicate from an older leader.
+    fn replicates_from_epoch(&self, now: Moment) -> Epoch {
+        let Some(daemon) = &self.daemon else { return Epoch(0) };
+        let view = daemon.store.view.as_ref();
+        let (known, ttl) = (view.map(|view| view.epoch()).unwrap_or_default(), daemon.settings.ttl);
+        if let Some(detach_request) = daemon
+            .members
+            .detach_request
+            .as_ref()
+            .filter(|detach_request| detach_request.is_pending(known, now, ttl))
+        {
+            let turned = !self.server.writable() && detach_request.detached_at.is_some();
+            return if turned { detach_request.epoch } else { Epoch(0) };
+        }
+        let Some(key) = view.and_then(|view| view.leader.as_ref()) else { return Epoch(0) };
+        let from = self.server.standby.upstream.as_ref().map(|upstream| upstream.member.as_ref());
+        let turned = !self.server.writable() && from.is_none_or(|from| from == Some(&key.name));
+        if turned { key.epoch } else { Epoch(0) }
+    }
+}

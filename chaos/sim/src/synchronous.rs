@@ -1,0 +1,315 @@
+//! Simulated synchronous replication: the sync record, `synchronous_standby_names`, and commits
+//! that wait for standbys.
+
+use std::time::Duration;
+
+use matriarch_config::{NodeName, SynchronousMode};
+use matriarch_core::sync::resolver::RequiredAcks;
+use matriarch_core::sync::standby_names;
+use matriarch_core::tags::slot_name;
+use matriarch_core::{Step, SyncWrites, WalSender};
+use matriarch_dcs::{Lsn, Revision, SyncState, Versioned};
+
+use super::World;
+use super::injected::InjectedBug;
+use super::node::SimNode;
+use super::random::RandomPurpose;
+use super::script_commands::CommandResult;
+use super::server::{SimServer, Wal};
+use super::standby_names::SimStandbyNames;
+
+/// How long some Postgres processes still use the old list, on the clock of their host. Postgres does not
+/// report this, so the leader must assume a limit (S1).
+const RELOAD_DELAY: Duration = Duration::from_millis(1500);
+
+/// Maximum delay in milliseconds of a write that has had no answer.
+const DELAYED: u64 = 10_000;
+
+/// Process ID of the WAL sender for a foreign server.
+pub const STRANGER: i32 = 999;
+
+impl World {
+    /// Returns the standbys that stream from a node, each with a number and its reported flush
+    /// position.
+    fn standbys<'a>(&'a self, of: &'a NodeName) -> impl Iterator<Item = (usize, &'a NodeName, Option<Lsn>)> {
+        let from = |server: &SimServer| {
+            server.standby.upstream.as_ref().is_some_and(|upstream| upstream.member.as_ref() == Some(of))
+        };
+        let streams = move |node: &SimNode| {
+            node.server.standby.streaming && node.stopped.host.is_none() && from(&node.server)
+        };
+        let standbys = self.nodes.values().enumerate().filter(move |(_, node)| streams(node));
+        standbys.map(|(pid, node)| {
+            let server = &node.server;
+            let end =
+                server.dir.as_ref().map(|dir| Lsn(dir.wal.end.saturating_sub(server.standby.flush_lag)));
+            (pid, &node.name, end)
+        })
+    }
+
+    /// Returns the WAL senders of a node.
+    pub(super) fn senders(&self, name: &NodeName) -> Vec<WalSender> {
+        let of = |(pid, standby, flushed): (usize, &NodeName, Option<Lsn>)| WalSender {
+            pid: i32::try_from(pid).unwrap_or_default(),
+            name: standby.to_string(),
+            streaming: true,
+            flushed,
+            awaited: flushed,
+            slot: Some(slot_name(standby.as_str()).into_owned()),
+        };
+        let mut senders: Vec<WalSender> = self.standbys(name).map(of).collect();
+        if let Some(stranger) = &self.nodes[name].server.faults.foreign_sender {
+            let flushed = self.nodes[name].server.dir.as_ref().map(|dir| Lsn(dir.wal.end));
+            let name = stranger.clone();
+            senders.push(WalSender {
+                pid: STRANGER,
+                name,
+                streaming: true,
+                flushed,
+                awaited: flushed,
+                slot: None,
+            });
+        }
+        senders
+    }
+
+    /// Applies an injected fault that hides the sync record from a standby.
+    pub(super) fn forget(&self, seen: &mut matriarch_core::Observation) {
+        let fault = self.planted.filter(|_| !self.transcript.quiet && !seen.is_primary());
+        let forgets = matches!(fault, Some(InjectedBug::RecordForgotten | InjectedBug::QuorumForgotten));
+        if let Some(view) = seen.store.view.as_mut().filter(|_| forgets)
+            && let Some(sync) = &mut std::sync::Arc::make_mut(view).sync
+        {
+            match fault {
+                Some(InjectedBug::QuorumForgotten) => sync.value.quorum = 0,
+                _ => sync.value.leader = None,
+            }
+        }
+    }
+
+    /// Executes a step that changes the sync record or the list.
+    pub(super) fn synchronous(&mut self, name: &NodeName, step: &Step) -> Result<(), String> {
+        if let Step::SetStandbyNames(text) = step {
+            let now = self.clock(name);
+            let server = &mut self.node(name).server;
+            let old = std::mem::replace(&mut server.commits.names, SimStandbyNames::new(text.clone()));
+            server.commits.names_by_hand = None;
+            server.commits.older_names.push((now + RELOAD_DELAY, old));
+            self.soon(name);
+            return Ok(());
+        }
+        let mut asked = self.asks(name, true);
+        if asked.is_ok() && std::mem::take(&mut self.store.faults.mutes_write) {
+            asked = if self.chances.roll(RandomPurpose::Net, 2) == 0 {
+                Ok(false)
+            } else {
+                Err("no answer".to_owned())
+            };
+        }
+        let replaces = match step {
+            Step::WriteSync { guard, .. } => guard.unwrap_or_default(),
+            Step::DeleteSync { guard } => *guard,
+            _ => Revision::default(),
+        };
+        if let Step::WriteSync { sync, guard } = step
+            && let Some(delay) = self.store.faults.delays_write.take()
+        {
+            self.mark_unknown(name, replaces);
+            self.store.faults.delayed = Some((self.now + delay, sync.clone(), *guard));
+            return Err("no answer".to_owned());
+        }
+        if asked.is_err() && self.chances.are_there() {
+            self.mark_unknown(name, replaces);
+            if let Step::WriteSync { sync, guard } = step {
+                self.arrives_later(sync.clone(), *guard);
+            }
+        }
+        let (known, before) = (asked?, self.daemon(name).store.sync);
+        let found = self.store.records.sync.as_ref().map(|sync| sync.revision);
+        match step {
+            Step::WriteSync { sync, guard } if found == *guard => {
+                let revision = self.store.commit();
+                self.store.records.sync = Some(Versioned { value: sync.clone(), revision });
+                self.store.sync_is_old = false;
+                self.daemon(name).store.sync =
+                    SyncWrites { written: Some(revision), ..SyncWrites::default() };
+            }
+            Step::DeleteSync { guard } if found == Some(*guard) => {
+                self.store.records.sync = None;
+                let revision = self.store.commit();
+                self.daemon(name).store.sync =
+                    SyncWrites { written: Some(revision), ..SyncWrites::default() };
+            }
+            Step::WriteSync { .. } | Step::DeleteSync { .. } if known => return self.refuse(name),
+            Step::WriteSync { .. } | Step::DeleteSync { .. } => {}
+            _ => return Err("no step about the record".to_owned()),
+        }
+        if !known {
+            // The write succeeded, but the answer was lost.
+            self.daemon(name).store.sync = before;
+            self.mark_unknown(name, replaces);
+            return Err("the store did not answer in time".to_owned());
+        }
+        Ok(())
+    }
+
+    /// A request without an answer can still be on its way.
+    fn arrives_later(&mut self, sync: SyncState, guard: Option<Revision>) {
+        let due = self.now + Duration::from_millis(self.chances.roll(RandomPurpose::Net, DELAYED));
+        self.store.faults.delayed = Some((due, sync, guard));
+    }
+
+    /// Executes a delayed write of the sync record, if nothing has replaced the record since.
+    pub(super) fn delayed_write(&mut self) {
+        let now = self.now;
+        let Some((_, sync, guard)) = self.store.faults.delayed.take_if(|(due, ..)| *due <= now) else {
+            return;
+        };
+        let found = self.store.records.sync.as_ref().map(|sync| sync.revision);
+        if self.store.up && (found == guard || self.planted == Some(InjectedBug::GuardIgnored)) {
+            let revision = self.store.commit();
+            self.store.records.sync = Some(Versioned { value: sync, revision });
+            self.store.sync_is_old = false;
+        }
+    }
+
+    /// Sets the list that a standby starts with. It also applies right after its promotion.
+    pub(super) fn standby_list(&mut self, name: &NodeName) {
+        let settings = self.store.settings.clone();
+        let server = &mut self.node(name).server;
+        server.commits.names = SimStandbyNames::new(standby_names::of_standby(&settings).unwrap_or_default());
+        server.commits.older_names.clear();
+        server.commits.waiting.clear();
+    }
+
+    /// Rejects a write because the sync record has changed.
+    fn refuse(&mut self, name: &NodeName) -> Result<(), String> {
+        let at = Revision(self.store.revision);
+        let sync = &mut self.daemon(name).store.sync;
+        (sync.uncertain, sync.refused) = (false, Some(at));
+        Err("another node changed the record".to_owned())
+    }
+
+    /// Marks the result of the last write as unknown.
+    fn mark_unknown(&mut self, name: &NodeName, replaces: Revision) {
+        let sync = &mut self.daemon(name).store.sync;
+        (sync.uncertain, sync.replaces) = (true, replaces);
+    }
+
+    /// Ends the WAL sender of a foreign server.
+    pub(super) fn terminate_walsender(&mut self, name: &NodeName, pids: &[i32]) {
+        if pids.contains(&STRANGER) {
+            self.node(name).server.faults.foreign_sender = None;
+            self.hit("F133");
+        }
+    }
+
+    /// Writes a commit. The client gets an answer when enough standbys have it.
+    pub(super) fn commit(&mut self, name: &NodeName, wal: Wal) {
+        self.node(name).server.commits.waiting.push(wal);
+        self.deliver_wal();
+        self.acknowledge();
+    }
+
+    /// Acknowledges commits that no longer have to wait, according to any list that a process may
+    /// still use.
+    pub(super) fn acknowledge(&mut self) {
+        if self.nodes.values().all(|node| node.server.commits.waiting.is_empty()) {
+            return;
+        }
+        for name in self.names().iter() {
+            let now = self.clock(name);
+            if self.nodes[name].server.commits.older_names.iter().any(|(until, _)| *until <= now) {
+                self.node(name).server.commits.older_names.retain(|(until, _)| *until > now);
+            }
+            let server = &self.nodes[name].server;
+            if server.commits.waiting.is_empty()
+                || !server.writable()
+                || self.nodes[name].stopped.host.is_some()
+            {
+                continue;
+            }
+            let ignored = self.commits_skip_standbys();
+            let older = server.commits.older_names.iter().map(|(_, list)| list);
+            let lists: Vec<&RequiredAcks<String>> =
+                older.chain([&server.commits.names]).map(|list| &list.wait).collect();
+            let known: Vec<(&str, Option<Lsn>)> =
+                self.standbys(name).map(|(_, standby, flushed)| (standby.as_str(), flushed)).collect();
+            // The foreign server reports that it has all WAL.
+            let stranger = server.faults.foreign_sender.as_deref();
+            let all = server.dir.as_ref().map(|dir| Lsn(dir.wal.end));
+            let has = |standby: &String, wal: &Wal, strangers: bool| {
+                let mut able =
+                    known.iter().copied().chain(stranger.filter(|_| strangers).map(|name| (name, all)));
+                able.any(|(name, end)| name.eq_ignore_ascii_case(standby) && end >= Some(Lsn(wal.end)))
+            };
+            let enough = |wal: &Wal, strangers: bool| {
+                ignored
+                    || lists.iter().any(|list| match list {
+                        RequiredAcks::NoStandby | RequiredAcks::Foreign => true,
+                        RequiredAcks::Forever => false,
+                        RequiredAcks::For { names, count } => {
+                            names.iter().filter(|standby| has(standby, wal, strangers)).count() >= *count
+                        }
+                    })
+            };
+            if !server.commits.waiting.iter().any(|wal| enough(wal, true)) {
+                continue;
+            }
+            let (done, waiting) =
+                server.commits.waiting.clone().into_iter().partition(|wal| enough(wal, true));
+            let done: Vec<Wal> = done;
+            // Do not protect commits that only a foreign server acknowledged (F133), or that passed
+            // because of a list that the operator set (F132).
+            let kept: Vec<bool> = done
+                .iter()
+                .map(|wal| {
+                    enough(wal, false) && server.commits.names_by_hand.is_none() && !server.writes.beyond
+                })
+                .collect();
+            self.node(name).server.commits.waiting = waiting;
+            let waits = !matches!(
+                self.nodes[name].server.commits.names.wait,
+                RequiredAcks::NoStandby | RequiredAcks::Foreign
+            );
+            let promises = self.store.settings.synchronous.mode != SynchronousMode::Off
+                && self.store.records.sync.as_ref().is_some_and(|sync| {
+                    let leader = sync.value.leader.as_deref();
+                    // A node that was disconnected before synchronous mode was switched on does not
+                    // know the mode.
+                    leader == Some(name.as_str()) || (waits && leader.is_some())
+                });
+            for (log, kept) in done.iter().zip(kept) {
+                self.note_acknowledged(name, log, promises && kept);
+            }
+        }
+    }
+
+    /// Handles `set synchronous_mode=on|off|quorum` and related settings.
+    pub(super) fn synchronous_setting(&mut self, key: &str, value: &str) -> CommandResult {
+        let settings = std::sync::Arc::make_mut(&mut self.store.settings);
+        match (key, value) {
+            ("synchronous_mode", "on") => settings.synchronous.mode = SynchronousMode::On,
+            ("synchronous_mode", "quorum") => settings.synchronous.mode = SynchronousMode::Quorum,
+            ("synchronous_mode", "off") => settings.synchronous.mode = SynchronousMode::Off,
+            ("synchronous_mode_strict", _) => settings.synchronous.strict = value == "true",
+            ("maximum_lag_on_syncnode", _) => {
+                settings.synchronous.maximum_lag = Some(super::script::position(value)?);
+            }
+            ("synchronous_node_count", _) => {
+                settings.synchronous.node_count = value.parse().map_err(|_| "no number".to_owned())?;
+            }
+            _ => return Err("unknown setting".into()),
+        }
+        Ok(())
+    }
+
+    /// Handles `expect sync n2 n3`: compares the standbys in the sync record.
+    pub(super) fn synchronous_are(&self, wanted: &[&str]) -> bool {
+        let found: Vec<String> = match &self.store.records.sync {
+            Some(Versioned { value: SyncState { standbys, .. }, .. }) => standbys.iter().cloned().collect(),
+            None => return wanted == ["none"],
+        };
+        if found.is_empty() { wanted == ["none"] } else { found == wanted }
+    }
+}

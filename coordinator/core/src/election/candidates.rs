@@ -1,0 +1,362 @@
+//! Checks which members may become leader, and returns the obstacle for each of the others (as in
+//! Patroni).
+
+use alloc::collections::BTreeMap;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use matriarch_api::peer::PeerAnswer;
+use matriarch_config::NodeName;
+use matriarch_dcs::{ClusterView, Lsn, Timeline};
+
+use crate::observation::{Observation, PeerReply};
+use crate::obstacle::Obstacle;
+use crate::peers::answered_recently;
+use crate::postgres::DataDirState;
+use crate::sync::candidate;
+use crate::tags::{forbids_leading, priority};
+use crate::{failsafe, slots};
+
+/// An answer to an older question is too old to use.
+const MAX_ANSWER_AGE: core::time::Duration = core::time::Duration::from_secs(5);
+
+/// Returns the obstacle for this node, without a comparison with others. The lag is measured
+/// against the leader's last published position. `ignore_lag` is set if an operator named this node.
+pub fn own_obstacle(seen: &Observation, view: &ClusterView, ignore_lag: bool) -> Option<Obstacle> {
+    if !seen.me.tags.may_lead() {
+        return Some(Obstacle::Nofailover);
+    }
+    if let Some(why) = seen.me.leader_obstacles.first() {
+        return Some(Obstacle::UnsafeToLead(why.clone()));
+    }
+    let excluded = || sync_obstacle(seen, view, &seen.me.name, ignore_lag);
+    if let Some(obstacle) = failsafe::obstacle(seen, view, &seen.me.name).or_else(excluded) {
+        return Some(obstacle);
+    }
+    if !matches!(seen.storage.data, DataDirState::Present(_)) {
+        return Some(Obstacle::NoData);
+    }
+    let Some(running) = &seen.postgres.running else {
+        return Some(Obstacle::NotRunning(String::from("not running")));
+    };
+    if running.settings_too_low {
+        return Some(Obstacle::LowSettings);
+    }
+    if let Some(minimum_lsn) = seen.postgres.catch_up_to
+        && running.position < minimum_lsn
+    {
+        return Some(Obstacle::CatchingUp(minimum_lsn));
+    }
+    position_obstacle(seen, view, Some(running.position), Some(running.timeline), ignore_lag)
+}
+
+/// Returns an obstacle if the local standby lags too much to become leader.
+#[must_use]
+pub fn lag_obstacle(seen: &Observation, view: &ClusterView) -> Option<Obstacle> {
+    let (running, _) = seen.standby()?;
+    position_obstacle(seen, view, Some(running.position), Some(running.timeline), false)
+}
+
+/// Returns an obstacle if a promotion from this timeline would undo a restore, and lose all commits since.
+fn restore_obstacle(view: &ClusterView, timeline: Option<Timeline>) -> Option<Obstacle> {
+    view.restore_after(timeline?).map(|restore| Obstacle::BeforeRestore(restore.member.clone()))
+}
+
+/// Returns an obstacle if the member may lack synchronous commits. A restore is named first, because the
+/// operator must know it before a failover by name.
+fn sync_obstacle(
+    seen: &Observation,
+    view: &ClusterView,
+    name: &NodeName,
+    ignore_lag: bool,
+) -> Option<Obstacle> {
+    let obstacle = candidate::membership_obstacle(seen, view, name)?;
+    let timeline = view.members.get(name).and_then(|member| member.wal.timeline);
+    restore_obstacle(view, timeline).filter(|_| !ignore_lag).or(Some(obstacle))
+}
+
+fn position_obstacle(
+    seen: &Observation,
+    view: &ClusterView,
+    position: Option<Lsn>,
+    timeline: Option<Timeline>,
+    ignore_lag: bool,
+) -> Option<Obstacle> {
+    if let Some(obstacle) = restore_obstacle(view, timeline).filter(|_| !ignore_lag) {
+        return Some(obstacle);
+    }
+    let limit = seen.settings.failover.maximum_lag;
+    let bytes = view.status.optime.unwrap_or_default().ahead_of(position.unwrap_or_default());
+    if !ignore_lag && bytes > limit {
+        return Some(Obstacle::Lag { bytes, limit });
+    }
+    let cluster = view.timeline();
+    let own = timeline.unwrap_or_default();
+    if seen.settings.failover.check_timeline && seen.settings.standby_cluster.is_none() && own < cluster {
+        return Some(Obstacle::OldTimeline { own, cluster });
+    }
+    None
+}
+
+/// Returns the obstacle for another member, from its record in the store and its own answer.
+#[must_use]
+pub fn obstacle_of_peer(
+    seen: &Observation,
+    view: &ClusterView,
+    name: &NodeName,
+    ignore_lag: bool,
+) -> Option<Obstacle> {
+    let Some(member) = view.members.get(name) else { return Some(Obstacle::Unreachable) };
+    if forbids_leading(&member.tags) {
+        return Some(Obstacle::Nofailover);
+    }
+    let excluded = || sync_obstacle(seen, view, name, ignore_lag);
+    if let Some(obstacle) = failsafe::obstacle(seen, view, name).or_else(excluded) {
+        return Some(obstacle);
+    }
+    match seen.peers.get(name).map(|peer| &peer.answer) {
+        None | Some(PeerReply::Waiting) => Some(Obstacle::NotAsked),
+        Some(PeerReply::Nothing) => Some(Obstacle::Unreachable),
+        Some(PeerReply::Answered(_, answer)) => obstacle_in_answer(seen, view, answer, ignore_lag),
+    }
+}
+
+fn obstacle_in_answer(
+    seen: &Observation,
+    view: &ClusterView,
+    answer: &PeerAnswer,
+    ignore_lag: bool,
+) -> Option<Obstacle> {
+    if forbids_leading(&answer.tags) {
+        return Some(Obstacle::Nofailover);
+    }
+    if answer.limits.watchdog_failed {
+        return Some(Obstacle::Watchdog);
+    }
+    if let Some(why) = &answer.limits.withheld {
+        return Some(Obstacle::UnsafeToLead(why.clone()));
+    }
+    if answer.state != "running" {
+        return Some(Obstacle::NotRunning(answer.state.clone()));
+    }
+    if answer.limits.low_settings {
+        return Some(Obstacle::LowSettings);
+    }
+    position_obstacle(seen, view, answer.position, answer.timeline, ignore_lag)
+}
+
+/// Returns the obstacle for another member, only from its record in the store.
+fn obstacle_in_record(seen: &Observation, view: &ClusterView, name: &NodeName) -> Option<Obstacle> {
+    let member = view.members.get(name)?;
+    if forbids_leading(&member.tags) {
+        return Some(Obstacle::Nofailover);
+    }
+    if let Some(obstacle) = sync_obstacle(seen, view, name, false) {
+        return Some(obstacle);
+    }
+    if member.state != "running" {
+        return Some(Obstacle::NotRunning(member.state.clone()));
+    }
+    position_obstacle(seen, view, member.wal.xlog_location, member.wal.timeline, false)
+}
+
+/// Bytes of WAL that a standby replays in about one second. Smaller differences between members do
+/// not count.
+const REPLAY_BYTES_PER_SECOND: u64 = 64 << 20;
+
+/// Returns roughly how many seconds a standby needs to replay the received WAL before it can take
+/// writes.
+#[must_use]
+pub fn replay_time(position: Lsn, replayed: Option<Lsn>) -> u64 {
+    replayed.map_or(0, |replayed| position.ahead_of(replayed) / REPLAY_BYTES_PER_SECOND)
+}
+
+/// Returns the current obstacle of every member. The leader has none.
+#[must_use]
+pub fn obstacles(seen: &Observation) -> BTreeMap<NodeName, Option<Obstacle>> {
+    let view = seen.view();
+    let mut all: BTreeMap<_, _> = view
+        .members
+        .keys()
+        .filter(|name| **name != seen.me.name)
+        .map(|name| {
+            // Members are not asked while the cluster is healthy. Then use the record in the store
+            // instead of an old answer.
+            let asked = seen.peers.get(name).is_some_and(|peer| seen.now.since(peer.asked) < MAX_ANSWER_AGE);
+            match obstacle_of_peer(seen, &view, name, false) {
+                Some(Obstacle::NotAsked) => (name.clone(), obstacle_in_record(seen, &view, name)),
+                _ if !asked => (name.clone(), obstacle_in_record(seen, &view, name)),
+                obstacle => (name.clone(), obstacle),
+            }
+        })
+        .collect();
+    let own = if seen.holds_lease() { None } else { own_obstacle(seen, &view, false) };
+    all.insert(seen.me.name.clone(), own);
+    if let Some(leader) = &view.leader {
+        all.insert(leader.name.clone(), None);
+    }
+    all
+}
+
+/// Returns why an eligible member should not take over from a healthy leader: wrong timeline or
+/// full disk.
+pub fn switchover_obstacle(seen: &Observation, name: &NodeName) -> Option<Obstacle> {
+    timeline_obstacle(seen, name).or_else(|| has_full_disk(seen, name).then_some(Obstacle::DiskFull))
+}
+
+/// Returns an obstacle if the member is on another timeline than this leader.
+pub fn timeline_obstacle(seen: &Observation, name: &NodeName) -> Option<Obstacle> {
+    let cluster = seen.postgres.running.as_ref()?.timeline;
+    let PeerReply::Answered(_, answer) = &seen.peers.get(name)?.answer else { return None };
+    let own = answer.timeline?;
+    (own != cluster).then_some(Obstacle::OldTimeline { own, cluster })
+}
+
+/// Returns eligible members that have all WAL of this timeline up to `end`. Members that can take
+/// writes soonest come first, then those with the highest priority.
+pub fn members_with_wal(seen: &Observation, timeline: Timeline, end: Lsn) -> Vec<NodeName> {
+    let view = seen.view();
+    // A member that lacks logical slots comes last, because their consumers could not continue
+    // there.
+    let mut found: Vec<(bool, u64, i64, NodeName)> = Vec::new();
+    for name in view.members.keys().filter(|name| **name != seen.me.name) {
+        let Some(PeerReply::Answered(_, answer)) = seen.peers.get(name).map(|peer| &peer.answer) else {
+            continue;
+        };
+        let complete = answer.position.is_some_and(|position| position >= end);
+        let same = answer.timeline.is_none_or(|theirs| theirs == timeline);
+        if complete && same && obstacle_of_peer(seen, &view, name, true).is_none() {
+            let lacks = !slots::left_behind(seen, &view, name).is_empty();
+            let time = replay_time(answer.position.unwrap_or_default(), answer.replayed);
+            found.push((lacks, time, -priority(&answer.tags), name.clone()));
+        }
+    }
+    found.sort();
+    found.into_iter().map(|(.., name)| name).collect()
+}
+
+/// Returns an eligible member that answered recently and has flushed all WAL of this stopped
+/// server.
+pub fn candidate_with_all_wal(seen: &Observation) -> Option<NodeName> {
+    let DataDirState::Present(control) = &seen.storage.data else { return None };
+    members_with_wal(seen, control.timeline, control.end?)
+        .into_iter()
+        .find(|name| answered_recently(seen, name))
+}
+
+/// True if another member answered recently and can lead.
+pub fn has_candidate(seen: &Observation) -> bool {
+    let view = seen.view();
+    view.members
+        .keys()
+        .filter(|name| **name != seen.me.name && answered_recently(seen, name))
+        .any(|name| obstacle_of_peer(seen, &view, name, false).is_none())
+}
+
+/// True if another member answered recently, can take over at once and has free disk space.
+pub fn candidate_has_space(seen: &Observation) -> bool {
+    let view = seen.view();
+    view.members.keys().filter(|name| **name != seen.me.name && answered_recently(seen, name)).any(|name| {
+        obstacle_of_peer(seen, &view, name, false).or_else(|| switchover_obstacle(seen, name)).is_none()
+    })
+}
+
+/// Lists why each other member cannot lead, for messages.
+pub fn obstacles_text(seen: &Observation) -> String {
+    let view = seen.view();
+    let others = view.members.keys().filter(|name| **name != seen.me.name);
+    let texts: Vec<String> = others
+        .map(|name| match obstacle_of_peer(seen, &view, name, false) {
+            Some(obstacle) => alloc::format!("{name}: {obstacle}"),
+            None => match switchover_obstacle(seen, name) {
+                Some(obstacle) => alloc::format!("{name}: {obstacle}"),
+                None => alloc::format!("{name}: its last answer is older than the end of this server"),
+            },
+        })
+        .collect();
+    if texts.is_empty() { String::from("there is no other member") } else { texts.join("; ") }
+}
+
+/// True if another member answered recently and could lead if its Postgres ran.
+pub fn has_stopped_candidate(seen: &Observation) -> bool {
+    let view = seen.view();
+    view.members
+        .keys()
+        .filter(|name| **name != seen.me.name && answered_recently(seen, name))
+        .any(|name| matches!(obstacle_of_peer(seen, &view, name, false), Some(Obstacle::NotRunning(_))))
+}
+
+/// True if this member reported that it has no free disk space either.
+fn has_full_disk(seen: &Observation, name: &NodeName) -> bool {
+    matches!(seen.peers.get(name).map(|peer| &peer.answer), Some(PeerReply::Answered(_, answer)) if answer.limits.disk_full)
+}
+
+#[cfg(test)]
+mod tests {
+    use alloc::string::ToString;
+    use alloc::sync::Arc;
+    use alloc::vec;
+    use matriarch_api::peer::PeerLimits;
+
+    use matriarch_config::ClusterConfig;
+    use matriarch_dcs::{Member, StatusRecord};
+
+    use super::*;
+    use crate::observation::Peer;
+    use crate::sample::{self, name};
+
+    #[test]
+    fn the_obstacle_of_each_member_is_listed() {
+        let mut view = sample::view(StatusRecord::default());
+        let running = Member { state: "running".to_string(), ..Member::default() };
+        let tags = [("failover_priority".to_string(), serde_json::json!("0"))].into();
+        view.members.insert(name("n3"), Member { tags, ..running.clone() });
+        view.members.insert(name("n4"), Member { state: "stopped".to_string(), ..running.clone() });
+        let missing = "matriarch-fencer is missing".to_string();
+        let answers = [
+            (
+                "n5",
+                PeerAnswer {
+                    limits: PeerLimits { withheld: Some(missing.clone()), ..PeerLimits::default() },
+                    ..PeerAnswer::default()
+                },
+            ),
+            (
+                "n6",
+                PeerAnswer {
+                    limits: PeerLimits { low_settings: true, ..PeerLimits::default() },
+                    ..PeerAnswer::default()
+                },
+            ),
+            (
+                "n7",
+                PeerAnswer {
+                    limits: PeerLimits { watchdog_failed: true, ..PeerLimits::default() },
+                    ..PeerAnswer::default()
+                },
+            ),
+        ];
+        let mut peers = BTreeMap::new();
+        for (member, answer) in answers {
+            view.members.insert(name(member), running.clone());
+            let answer = PeerAnswer { state: "running".to_string(), ..answer };
+            let answer = PeerReply::Answered(sample::NOW, answer);
+            peers.insert(name(member), Peer { asked: sample::NOW, answer });
+        }
+        let mut seen = sample::standby(ClusterConfig::default(), view, Vec::new());
+        seen.peers = Arc::new(peers);
+
+        let of = |seen: &Observation, member: &str| obstacles(seen).remove(&name(member)).unwrap();
+        assert_eq!(of(&seen, "n1"), None, "it leads");
+        assert_eq!(of(&seen, "n2"), Some(Obstacle::NoData));
+        assert_eq!(of(&seen, "n3"), Some(Obstacle::Nofailover));
+        assert_eq!(of(&seen, "n4"), Some(Obstacle::NotRunning("stopped".to_string())));
+        assert_eq!(of(&seen, "n5"), Some(Obstacle::UnsafeToLead(missing.clone())));
+        assert_eq!(of(&seen, "n6"), Some(Obstacle::LowSettings));
+        assert_eq!(of(&seen, "n7"), Some(Obstacle::Watchdog));
+        seen.me.leader_obstacles = vec![missing.clone()];
+        assert_eq!(of(&seen, "n2"), Some(Obstacle::UnsafeToLead(missing)));
+        seen.me.tags.nofailover = true;
+        assert_eq!(of(&seen, "n2"), Some(Obstacle::Nofailover));
+    }
+}

@@ -1,0 +1,161 @@
+//! Hands leadership to another member: for a switchover (see `switchover.rs`) or a clean shutdown.
+//!
+//! The order matters: stop Postgres cleanly, check that a member has the last checkpoint, then
+//! release the lease.
+
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use matriarch_config::NodeName;
+use matriarch_dcs::{Lsn, Moment, Revision};
+
+use crate::decision::Decision;
+use crate::election::candidates::members_with_wal;
+use crate::memory::{Memory, StopIntent};
+use crate::observation::Observation;
+use crate::peers::{ask, no_member_to_ask, without_recent_answer};
+use crate::postgres::{ControlData, ControlState, DataDirState, ProcessState};
+use crate::reason::Reason;
+use crate::step::Step;
+use crate::step_down;
+use crate::sync::client_gate;
+use crate::task::{StopMode, Task};
+
+/// How long a stopped leader waits for a candidate to confirm the last checkpoint.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(3);
+/// Pause before members are asked again if they have the last checkpoint.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Returns the reason for a handover that no request in the store asked for.
+fn reason_without_request(seen: &Observation) -> Reason {
+    match seen.me.leader_obstacles.first() {
+        _ if seen.requests.shutdown.is_some() => Reason::Stopping,
+        Some(why) => Reason::UnsafeToLead(why.clone()),
+        None if seen.storage.disk.full => Reason::DiskFullHandOver,
+        None => Reason::UnsafeToLead(String::from("the reason has ended, but the handover had begun")),
+    }
+}
+
+/// Continues a handover in each cycle, until the lease is released or the attempt is abandoned.
+pub fn next_step(
+    seen: &Observation,
+    mut memory: Memory,
+    revision: Option<Revision>,
+    candidate: Option<&str>,
+    since: Moment,
+) -> Decision {
+    let because = match revision {
+        Some(_) => Reason::HandOver { to: candidate.map(ToString::to_string) },
+        None => reason_without_request(seen),
+    };
+    if seen.postgres.process != ProcessState::Gone {
+        let stop_refused = seen.jobs.ended.as_ref().and_then(|ended| ended.stop_refused.clone());
+        if let (Some(revision), Some(why)) = (revision, stop_refused) {
+            // The clients go on with their transactions, so the switchover does not take place.
+            memory.intent = None;
+            memory.leader.failed_switchover = Some(revision);
+            let steps = [Step::ClearFailover { revision }];
+            return Decision::act(seen, memory, Reason::HandOverImpossible(why), steps);
+        }
+        if let Some(failure) = memory.failure_in_backoff(seen.now, |task| matches!(task, Task::Stop(_))) {
+            let again = failure.again;
+            return Decision::wait(seen, memory, because).wake_by(again);
+        }
+        let failed = memory.last_failure(|task| matches!(task, Task::Stop(_))).is_some();
+        // A node that must not lead stops at once, without the checkpoint before it: clients could
+        // write meanwhile.
+        let must_not_lead = revision.is_none() && !seen.me.leader_obstacles.is_empty();
+        let mode = if failed || must_not_lead { StopMode::Fast } else { StopMode::Handover };
+        return Decision::act(seen, memory, because, [Step::Begin(Task::Stop(mode))]);
+    }
+    let control = match &seen.storage.data {
+        DataDirState::Present(control) => control,
+        DataDirState::NotRead => return Decision::wait(seen, memory, because),
+        _ => return step_down::release(seen, memory, because, None),
+    };
+    if control.state != ControlState::ShutDown {
+        return after_unclean_stop(seen, memory, revision, because);
+    }
+    if let Some(to) = successor(seen, control, candidate) {
+        return step_down::release(seen, memory, Reason::HandOverLease { to }, Some(control.checkpoint));
+    }
+    let stopped = seen.jobs.ended.as_ref().map_or(since, |ended| ended.at).max(since);
+    if seen.now.since(stopped) >= CONFIRM_TIMEOUT || no_member_to_ask(seen) {
+        return without_confirmation(seen, memory, revision, control.checkpoint);
+    }
+    if let Some(StopIntent::HandOver { since, .. }) = &mut memory.intent
+        && seen.jobs.ended.is_some()
+    {
+        // Count the time to confirm from the stop, not from the request.
+        *since = stopped;
+    }
+    let view = seen.view();
+    let to_ask = without_recent_answer(seen, &view, seen.now - POLL_INTERVAL);
+    Decision::act(seen, memory, Reason::WaitForCandidate, ask(seen, to_ask)).wake_by(seen.now + POLL_INTERVAL)
+}
+
+/// Returns a member that can lead and has this server's last checkpoint: the named candidate, or
+/// the preferred member.
+fn successor(seen: &Observation, control: &ControlData, candidate: Option<&str>) -> Option<NodeName> {
+    let end = control.end.unwrap_or(Lsn(control.checkpoint.0.saturating_add(1)));
+    let mut holders = members_with_wal(seen, control.timeline, end).into_iter();
+    holders.find(|holder| candidate.is_none_or(|name| holder.as_str() == name))
+}
+
+/// Returns the next leader while this server has written its shutdown checkpoint but still runs.
+pub fn next_leader(seen: &Observation, memory: &Memory) -> Option<NodeName> {
+    let DataDirState::Present(control) = &seen.storage.data else { return None };
+    let candidate = match &memory.intent {
+        Some(StopIntent::HandOver { candidate, .. }) => candidate.as_deref(),
+        _ => None,
+    };
+    successor(seen, control, candidate).filter(|_| control.state == ControlState::ShutDown)
+}
+
+/// Postgres did not stop cleanly. Abandons a switchover; a shutdown continues.
+fn after_unclean_stop(
+    seen: &Observation,
+    memory: Memory,
+    revision: Option<Revision>,
+    because: Reason,
+) -> Decision {
+    match revision {
+        None => step_down::release_unpromoted(seen, memory, because),
+        Some(revision) => abandon(seen, memory, revision, "Postgres did not shut down cleanly"),
+    }
+}
+
+/// No member confirmed the last checkpoint. Abandons a switchover. A shutdown writes its position
+/// to the store and releases the lease, so that the election measures each member's lag from there.
+fn without_confirmation(
+    seen: &Observation,
+    memory: Memory,
+    revision: Option<Revision>,
+    checkpoint: Lsn,
+) -> Decision {
+    match revision {
+        None => step_down::release(seen, memory, reason_without_request(seen), Some(checkpoint)),
+        Some(revision) => abandon(seen, memory, revision, "no candidate has the last checkpoint"),
+    }
+}
+
+/// Abandons a switchover and starts Postgres here again.
+fn abandon(seen: &Observation, mut memory: Memory, revision: Revision, why: &str) -> Decision {
+    memory.intent = None;
+    memory.leader.failed_switchover = Some(revision);
+    let because = Reason::HandOverImpossible(String::from(why));
+    let steps: Vec<Step> = match seen.lease {
+        Some(held) => {
+            alloc::vec![
+                Step::Begin(Task::RestartInPlace {
+                    epoch: held.epoch,
+                    closed: client_gate::must_close(seen)
+                }),
+                Step::ClearFailover { revision }
+            ]
+        }
+        None => Vec::new(),
+    };
+    Decision::act(seen, memory, because, steps)
+}

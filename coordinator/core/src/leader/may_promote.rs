@@ -1,0 +1,152 @@
+//! Decides if a standby whose node holds the lease may be promoted. It must have all acknowledged
+//! commits.
+
+use alloc::collections::BTreeSet;
+use core::time::Duration;
+
+use matriarch_config::{NodeName, SynchronousMode};
+use matriarch_dcs::{ClusterView, SyncState, Timeline};
+
+use crate::memory::Memory;
+use crate::observation::{Observation, PeerReply};
+use crate::obstacle::Obstacle;
+use crate::step::Step;
+use crate::store_rollback;
+use crate::sync::candidate::{
+    answer, is_in_record, is_leader_in_record, is_only_candidate, loss_accepted, membership_obstacle,
+    quorum_obstacle, sync_record, voters, votes_needed,
+};
+use crate::sync::primary;
+
+/// Maximum age of an answer when a node that holds the lease checks its right to be promoted.
+const MAX_ANSWER_AGE: Duration = Duration::from_secs(2);
+
+/// Returns the needed voters that may still acknowledge commits of the old leader. If its key was
+/// deleted or its clock is wrong, it may still take writes. Empty if enough other voters have switched
+/// to this node.
+fn voters_on_old_leader(seen: &Observation, view: &ClusterView) -> BTreeSet<NodeName> {
+    let Some(held) = seen.lease else { return BTreeSet::new() };
+    // Patroni members do not report which leader they replicate from. Count them as already
+    // switched.
+    let replicates_from_epoch = |name: &&NodeName| {
+        answer(seen, name)
+            .and_then(|answer| answer.epochs.replicates_from)
+            .is_none_or(|epoch| epoch == held.epoch)
+    };
+    let (switched, on_old_leader): (BTreeSet<&NodeName>, BTreeSet<&NodeName>) =
+        voters(seen, view).partition(replicates_from_epoch);
+    let enough = u32::try_from(switched.len()).unwrap_or(u32::MAX) >= votes_needed(seen, view);
+    if enough { BTreeSet::new() } else { on_old_leader.into_iter().cloned().collect() }
+}
+
+/// What a standby whose node holds the lease must do before its promotion.
+#[derive(Debug)]
+pub enum PromotionCheck {
+    /// It can be promoted now.
+    Allowed,
+    /// First change the sync record with this step, so that it names no other member. This node will have
+    /// commits that no other member has.
+    AllowedAfter(Step),
+    /// First ask the other members again.
+    AskMembers,
+    /// Wait until these standbys no longer replicate from the old leader.
+    WaitForVoters(BTreeSet<NodeName>),
+    /// Wait: the watched view does not show our last write yet.
+    Wait,
+    /// It must not be promoted, because it may lack commits.
+    Refused(Obstacle),
+}
+
+/// Decides if a standby whose node holds the lease may be promoted.
+#[must_use]
+pub fn check(seen: &Observation, memory: &Memory, view: &ClusterView) -> PromotionCheck {
+    let guard = view.sync.as_ref().map(|sync| sync.revision);
+    if let Some(obstacle) = store_rollback::obstacle(seen, view, seen.lease.map(|held| held.epoch)) {
+        return PromotionCheck::Refused(obstacle);
+    }
+    let Some(record) = sync_record(seen, view) else {
+        return match primary::mode(seen) {
+            // The replaced leader may still wait for standbys, because it does not know the new mode.
+            SynchronousMode::Off if has_replaced_live_leader(seen, memory) => PromotionCheck::Wait,
+            // Delete an old record first. It would count again if the mode is switched on.
+            SynchronousMode::Off => match view.sync.as_ref().filter(|sync| !sync.value.standbys.is_empty()) {
+                Some(sync) => PromotionCheck::AllowedAfter(Step::DeleteSync { guard: sync.revision }),
+                None => PromotionCheck::Allowed,
+            },
+            _ if primary::is_view_stale(seen, view) || is_view_older_than_lease(view, seen) => {
+                PromotionCheck::Wait
+            }
+            _ => PromotionCheck::AllowedAfter(primary::record_without_standbys(seen, guard, None)),
+        };
+    };
+    // The write that removed the replaced leader's key has changed the record's revision.
+    if primary::is_view_stale(seen, view)
+        || has_replaced_live_leader(seen, memory) && is_view_older_than_lease(view, seen)
+    {
+        return PromotionCheck::Wait;
+    }
+    if let Some(obstacle) = membership_obstacle(seen, view, &seen.me.name) {
+        return PromotionCheck::Refused(obstacle);
+    }
+    if is_only_candidate(record, seen.me.name.as_str()) && !primary::is_write_pending(seen, view) {
+        return primary::cancel_unknown_write(seen, view)
+            .map_or(PromotionCheck::Allowed, PromotionCheck::AllowedAfter);
+    }
+    match quorum_obstacle(seen, view) {
+        Some(_) if lacks_answers(seen, view, record) => return PromotionCheck::AskMembers,
+        Some(obstacle) => return PromotionCheck::Refused(obstacle),
+        None if votes_needed(seen, view) > 0 && lacks_answers(seen, view, record) => {
+            return PromotionCheck::AskMembers;
+        }
+        None => {}
+    }
+    let on_old_leader = voters_on_old_leader(seen, view);
+    if !on_old_leader.is_empty() {
+        if memory.lease.held_since.is_none_or(|since| seen.now.since(since) < seen.settings.ttl) {
+            return PromotionCheck::WaitForVoters(on_old_leader);
+        }
+        // Time does not prove that the old leader has stopped. In pause the operator decides.
+        if !seen.settings.pause {
+            let switched = voters(seen, view).filter(|name| !on_old_leader.contains(*name)).count();
+            let (votes, quorum) = (u32::try_from(switched).unwrap_or(u32::MAX), votes_needed(seen, view));
+            return PromotionCheck::Refused(Obstacle::TooFewVotes { votes, quorum });
+        }
+    }
+    PromotionCheck::AllowedAfter(primary::record_without_standbys(
+        seen,
+        guard,
+        first_lossless_timeline(seen, view, record),
+    ))
+}
+
+/// True if this node replaced a leader whose lease may still be valid.
+fn has_replaced_live_leader(seen: &Observation, memory: &Memory) -> bool {
+    memory.lease.replaced_leader_at.is_some_and(|at| seen.now.since(at) < seen.settings.ttl)
+}
+
+/// True if the view is older than the lease. It does not show writes made with the lease.
+fn is_view_older_than_lease(view: &ClusterView, seen: &Observation) -> bool {
+    seen.lease.is_some_and(|held| view.revision.0 < held.epoch.0)
+}
+
+/// Returns the first timeline since which no failover has lost an acknowledged commit. `None` if
+/// this promotion may lose some.
+fn first_lossless_timeline(seen: &Observation, view: &ClusterView, record: &SyncState) -> Option<Timeline> {
+    let me = seen.me.name.as_str();
+    // Votes are not counted if the operator accepts data loss.
+    let voted = record.quorum == 0 || is_leader_in_record(record, me) || !loss_accepted(view, me);
+    let own = seen.postgres.running.as_ref().map(|running| running.timeline);
+    record.whole.or(own).filter(|_| is_in_record(record, me) && voted)
+}
+
+/// True if a member of the sync record was not asked recently, or has not answered yet.
+fn lacks_answers(seen: &Observation, view: &ClusterView, record: &SyncState) -> bool {
+    let others = view.members.iter().filter(|(name, member)| {
+        **name != seen.me.name && member.api_url.is_some() && is_in_record(record, name.as_str())
+    });
+    others.into_iter().any(|(name, _)| {
+        seen.peers.get(name).is_none_or(|peer| {
+            seen.now.since(peer.asked) > MAX_ANSWER_AGE || peer.answer == PeerReply::Waiting
+        })
+    })
+}

@@ -1,0 +1,21 @@
+//! What a node remembers of the creation of the cluster.
+
+use matriarch_config::NodeName;
+use matriarch_dcs::{Moment, Revision};
+use serde::{Deserialize, Serialize};
+
+/// What this node remembers of the creation of the cluster.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+pub struct BootstrapMemory {
+    /// True while this node creates the cluster.
+    pub running: bool,
+    /// True if the store has shown that the cluster exists.
+    pub cluster_exists: bool,
+    /// The store revision when this node claimed `initialize`.
+    pub claim_revision: Revision,
+    /// When this node last tried to delete an `initialize` key that it may have created before a
+    /// restart.
+    pub claim_deleted_at: Option<Moment>,
+    /// A member that already had data when this node was about to create the cluster.
+    pub member_with_data: Option<NodeName>,
+}

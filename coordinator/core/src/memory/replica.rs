@@ -1,0 +1,26 @@
+//! What a standby remembers.
+
+use matriarch_config::NodeName;
+use matriarch_dcs::{Epoch, Lsn, Moment, Revision};
+use serde::{Deserialize, Serialize};
+
+/// What this node remembers as a standby.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+pub struct ReplicaMemory {
+    /// The leader and epoch whose timeline history matches this running standby.
+    pub same_history: Option<(NodeName, Epoch)>,
+    /// The leader and epoch from whose history this standby diverged, and the WAL position.
+    pub diverged: Option<(NodeName, Epoch, Lsn)>,
+    /// The leader and epoch under which this standby was stopped because it did not become
+    /// consistent. The histories are compared once before the next start. After that it may replay
+    /// as long as it needs.
+    pub inconsistent: Option<(NodeName, Epoch)>,
+    /// Since when this standby has not streamed although it should.
+    pub not_streaming_since: Option<Moment>,
+    /// Since when this standby seems to have diverged on an older timeline than that of the leader of this
+    /// epoch.
+    pub uncertain_since: Option<(Epoch, Moment)>,
+    /// When the leader's timeline history was last read, and the newest store revision at that
+    /// time.
+    pub history_read: Option<(Moment, Revision)>,
+}

@@ -1,0 +1,171 @@
+//! The reasons why a member must not become leader.
+
+use alloc::string::String;
+use core::fmt;
+
+use matriarch_config::NodeName;
+use matriarch_dcs::{Lsn, Timeline};
+use serde::{Deserialize, Serialize};
+
+/// A reason why a member must not become leader.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Obstacle {
+    /// Its tags forbid it (`nofailover`, or `failover_priority: 0`).
+    Nofailover,
+    /// A safety setting of the cluster does not work on this node yet.
+    UnsafeToLead(String),
+    /// It does not answer.
+    Unreachable,
+    /// The record `failsafe` does not name it.
+    OutsideFailsafe,
+    /// It was not asked yet.
+    NotAsked,
+    /// Its server does not run.
+    NotRunning(String),
+    /// It lacks more than `maximum_lag_on_failover`.
+    Lag {
+        /// Missing bytes.
+        bytes: u64,
+        /// The limit.
+        limit: u64,
+    },
+    /// Its timeline is older than the cluster's, and `check_timeline` is on.
+    OldTimeline {
+        /// Its own.
+        own: Timeline,
+        /// The cluster's.
+        cluster: Timeline,
+    },
+    /// It still has the data that a restore of the cluster has replaced on this member.
+    BeforeRestore(String),
+    /// Another member is on a later timeline, so its history is longer.
+    LaterTimeline {
+        /// Who.
+        member: NodeName,
+        /// Its timeline.
+        timeline: Timeline,
+    },
+    /// Another member has more WAL.
+    Behind {
+        /// Who.
+        member: NodeName,
+        /// How many bytes more.
+        bytes: u64,
+    },
+    /// Another member has the same WAL position and a higher `failover_priority`.
+    LowerPriority {
+        /// Who.
+        member: NodeName,
+        /// Its priority.
+        theirs: i64,
+        /// This node's.
+        own: i64,
+    },
+    /// Another member has the same WAL position and less WAL left to replay, so it can take writes
+    /// sooner.
+    SlowerReplay {
+        /// Who.
+        member: NodeName,
+        /// How many bytes are left to replay here.
+        bytes: u64,
+    },
+    /// Its settings, such as `max_connections`, are lower than the primary's. Postgres would end at
+    /// a promotion.
+    LowSettings,
+    /// Another member answers as a primary.
+    PrimaryAlive(NodeName),
+    /// Another member answered as a primary, is silent now, and still sends WAL.
+    PrimarySilent(NodeName),
+    /// Replication is synchronous, and this member is not a synchronous standby.
+    NotSynchronous {
+        /// The leader of the synchronous standbys.
+        leader: String,
+    },
+    /// The store was restored from an old backup, and this node was not the last leader.
+    OldRecords,
+    /// The store lost its data, and this member may have been leader after this node.
+    PossibleLeader(NodeName),
+    /// Too few synchronous standbys have confirmed that they have no more WAL than this node.
+    TooFewVotes {
+        /// Number of confirmations.
+        votes: u32,
+        /// Number of required confirmations.
+        quorum: u32,
+    },
+    /// After a rewind the server has not reached its old WAL position yet.
+    CatchingUp(Lsn),
+    /// It has no usable data.
+    NoData,
+    /// Its disk is full.
+    DiskFull,
+    /// Its watchdog or its lease firewall is required and does not work.
+    Watchdog,
+    /// Its last promotion failed lately.
+    PromotionFailed(String),
+}
+
+impl fmt::Display for Obstacle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Nofailover => f.write_str("I am not allowed to promote (nofailover)"),
+            Self::UnsafeToLead(why) => write!(f, "this node only follows: {why}"),
+            Self::Unreachable => f.write_str("it does not answer"),
+            Self::NotAsked => f.write_str("it was not asked yet"),
+            Self::OutsideFailsafe => f.write_str(
+                "the key failsafe does not name it, so a leader without the store may continue without its promise (failsafe_mode); when that leader is certainly stopped, turn the mode off and name this member: matriarchctl failover",
+            ),
+            Self::NotRunning(state) => write!(f, "its Postgres is {state}"),
+            Self::Lag { bytes, limit } => {
+                write!(f, "it lacks {bytes} bytes of WAL, maximum_lag_on_failover is {limit}")
+            }
+            Self::BeforeRestore(member) => write!(
+                f,
+                "it still has the data from before the restore on {member}; if that host is lost for good, name this member with matriarchctl failover, and restore again"
+            ),
+            Self::OldTimeline { own, cluster } => {
+                write!(f, "its timeline {own} is older than the cluster's {cluster} (check_timeline)")
+            }
+            Self::LaterTimeline { member, timeline } => {
+                write!(f, "{member} is on the later timeline {timeline}")
+            }
+            Self::Behind { member, bytes } => {
+                write!(f, "Wal position of {member} is ahead of my wal position ({bytes} bytes)")
+            }
+            Self::LowerPriority { member, theirs, own } => write!(
+                f,
+                "{member} has equally tolerable WAL position and priority {theirs}, while this node has priority {own}"
+            ),
+            Self::SlowerReplay { member, bytes } => write!(
+                f,
+                "{member} has as much WAL and can take writes sooner, while this node must replay {bytes} bytes first"
+            ),
+            Self::LowSettings => f.write_str(
+                "its settings, such as max_connections, are lower than the primary's, so Postgres would end at its promotion: restart it first (matriarchctl restart)",
+            ),
+            Self::PrimaryAlive(member) => write!(f, "{member} answers as a primary"),
+            Self::PrimarySilent(member) => {
+                write!(f, "{member} answered as a primary a moment ago and still sends WAL")
+            }
+            Self::NotSynchronous { leader } => write!(
+                f,
+                "it is no synchronous standby of {leader} and may lack commits; to accept their loss, fail over to it by name (matriarchctl failover)"
+            ),
+            Self::OldRecords => f.write_str(
+                "the store has old records again (a backup of it was put back), so only the last leader is sure to have every commit: start that member, or name another one and accept the loss (matriarchctl failover)",
+            ),
+            Self::PossibleLeader(member) => write!(
+                f,
+                "the store has lost its records, and {member} may have led after this node and have commits that are not here: start {member}, or if it is gone name a member and accept the loss (matriarchctl failover)"
+            ),
+            Self::TooFewVotes { votes, quorum } => write!(
+                f,
+                "only {votes} of the synchronous standbys say that they have nothing more, and {quorum} must (quorum)"
+            ),
+            Self::CatchingUp(to) => write!(f, "it was repaired and has not passed its old position {to} yet"),
+            Self::NoData => f.write_str("it has no usable data directory"),
+            Self::DiskFull => f.write_str("no room is left where its Postgres writes"),
+            Self::Watchdog => f.write_str("its watchdog or lease firewall is required and does not work"),
+            Self::PromotionFailed(why) => write!(f, "its last promotion failed: {why}"),
+        }
+    }
+}

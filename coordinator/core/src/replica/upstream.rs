@@ -1,0 +1,147 @@
+//! Chooses the server from which this standby streams.
+
+use matriarch_config::NodeName;
+use matriarch_dcs::{ClusterView, Timeline};
+
+use crate::memory::Memory;
+use crate::observation::Observation;
+use crate::postgres::Upstream;
+use crate::replica::history;
+use crate::sync::candidate;
+use crate::tags::{is_true, slot_name};
+
+/// Returns the server to stream from. `None` until the histories were compared, unless this standby
+/// already streams from it or the store records this timeline. Two leaders may have used the same
+/// timeline number, and Postgres would mix their WAL (F103).
+pub fn source(
+    seen: &Observation,
+    memory: &Memory,
+    view: &ClusterView,
+    leader: &NodeName,
+    timeline: Timeline,
+) -> Option<Upstream> {
+    let wanted = upstream(seen, view, leader);
+    let epoch = view.leader.as_ref().map(|key| (leader.clone(), key.epoch));
+    let streams = seen.standby().is_some_and(|(_, standby)| standby.streaming);
+    let is_allowed = (streams && seen.postgres.upstream == wanted)
+        || memory.replica.same_history == epoch
+        || history::is_in_cluster_history(view, timeline, &seen.storage.timelines.own);
+    wanted.filter(|_| is_allowed)
+}
+
+/// Returns the server that this node should replicate from while `leader` leads (as in Patroni).
+#[must_use]
+pub fn upstream(seen: &Observation, view: &ClusterView, leader: &NodeName) -> Option<Upstream> {
+    if seen.me.tags.nostream {
+        return None;
+    }
+    // A new leader counts the vote of this standby only if it streams from no other server.
+    let is_voter = candidate::sync_record(seen, view).is_some_and(|record| {
+        record.quorum > 0
+            && candidate::is_in_record(record, seen.me.name.as_str())
+            && !candidate::is_leader_in_record(record, leader.as_str())
+    });
+    let chosen = seen
+        .me
+        .tags
+        .replicatefrom
+        .as_ref()
+        .filter(|from| **from != seen.me.name && !is_voter)
+        .filter(|from| {
+            let member = view.members.get(*from);
+            member.is_some_and(|member| member.state == "running" && !is_true(member.tags.get("nostream")))
+        })
+        .filter(|from| address_of(view, from).is_some())
+        .unwrap_or(leader);
+    let (host, port) = address_of(view, chosen)?;
+    let slot = seen.settings.slots.enabled.then(|| slot_name(seen.me.name.as_str()).into_owned());
+    Some(Upstream { member: Some(chosen.clone()), host, port, slot })
+}
+
+/// Returns host and port of `postgres://host:port/database`, without the brackets of an IPv6
+/// address.
+#[must_use]
+pub fn address(conn_url: &str) -> Option<(alloc::string::String, u16)> {
+    let rest = conn_url.split_once("://")?.1;
+    let authority = rest.split(['/', '?']).next()?;
+    let authority = authority.rsplit_once('@').map_or(authority, |(_, host)| host);
+    let (host, port) = match authority.rsplit_once(':') {
+        Some((host, port)) if !port.ends_with(']') => (host, port.parse().ok()?),
+        _ => (authority, 5432),
+    };
+    Some((host.trim_start_matches('[').trim_end_matches(']').into(), port))
+}
+
+/// Returns host and port of a member. `None` if its record is missing or cannot be read.
+pub fn address_of(view: &ClusterView, name: &NodeName) -> Option<(alloc::string::String, u16)> {
+    address(view.members.get(name)?.conn_url.as_deref()?)
+}
+
+#[cfg(test)]
+mod tests {
+    use alloc::string::ToString;
+    use alloc::vec::Vec;
+
+    use matriarch_config::ClusterConfig;
+    use matriarch_dcs::{Member, StatusRecord};
+
+    use super::*;
+    use crate::sample::{self, name};
+    use crate::step::Step;
+
+    #[test]
+    fn an_address_is_read_from_a_connection_url() {
+        assert_eq!(address("postgres://10.0.0.1:5433/postgres"), Some(("10.0.0.1".into(), 5433)));
+        assert_eq!(address("postgres://[::1]:5433/postgres"), Some(("::1".into(), 5433)));
+        assert_eq!(address("postgres://db1/postgres"), Some(("db1".into(), 5432)));
+        assert_eq!(address("nonsense"), None);
+    }
+
+    /// What `n2` sees. It streams from `n3`, and `n1` leads. `urls` are those of `n1` and `n3`.
+    fn seen([leader, other]: [Option<&str>; 2]) -> Observation {
+        let mut view = sample::view(StatusRecord::default());
+        let member = |url: Option<&str>| Member {
+            state: "running".to_string(),
+            conn_url: url.map(ToString::to_string),
+            ..Member::default()
+        };
+        view.members.insert(name("n1"), member(leader));
+        view.members.insert(name("n3"), member(other));
+        let mut seen = sample::standby(ClusterConfig::default(), view, Vec::new());
+        seen.postgres.upstream = Some(Upstream {
+            member: Some(name("n3")),
+            host: "n3".into(),
+            port: 5432,
+            slot: Some("n2".into()),
+        });
+        seen
+    }
+
+    /// The upstream to which the decision changes.
+    fn turns_to(seen: &Observation) -> Option<Option<NodeName>> {
+        let decision = crate::replica::decide(seen, Memory::default(), &name("n1"));
+        decision.steps.iter().find_map(|step| match step {
+            Step::Follow(upstream) => Some(upstream.as_ref().and_then(|upstream| upstream.member.clone())),
+            _ => None,
+        })
+    }
+
+    #[test]
+    fn a_standby_keeps_its_upstream_while_the_leaders_address_is_not_known() {
+        let known = Some("postgres://n3:5432/postgres");
+        assert_eq!(turns_to(&seen([None, known])), None, "it has not written one yet");
+        assert_eq!(turns_to(&seen([Some("unreadable"), known])), None);
+        assert_eq!(turns_to(&seen([Some("postgres://n1:5432/postgres"), known])), Some(Some(name("n1"))));
+
+        let mut alone = seen([None, known]);
+        alone.me.tags.nostream = true;
+        assert_eq!(turns_to(&alone), Some(None), "it shall not stream at all");
+    }
+
+    #[test]
+    fn a_cascading_standby_follows_the_leader_while_its_server_has_no_readable_address() {
+        let mut cascading = seen([Some("postgres://n1:5432/postgres"), Some("unreadable")]);
+        cascading.me.tags.replicatefrom = Some(name("n3"));
+        assert_eq!(turns_to(&cascading), Some(Some(name("n1"))));
+    }
+}

@@ -1,0 +1,104 @@
+//! Creates the observation of a healthy standby, for tests to change.
+
+use alloc::string::{String, ToString};
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+use matriarch_config::{ClusterConfig, NodeName, Tags};
+use matriarch_dcs::{
+    ClusterView, Epoch, Leader, Lsn, Member, Moment, Revision, StatusRecord, SystemId, Timeline, Versioned,
+};
+
+use crate::observation::{
+    AllowedRepairs, BootstrapPermission, Observation, Storage, StoreState, SyncWrites, ThisNode,
+};
+use crate::postgres::{DataDirState, Postgres, ProcessState, ReplicationSlot, RunningPostgres, Standby};
+
+/// The moment of the observation: two hours after the first one.
+pub const NOW: Moment = Moment(7200 * 1_000_000_000);
+
+/// Returns a node name.
+pub fn name(text: &str) -> NodeName {
+    NodeName::new(text).expect("a good name")
+}
+
+/// Returns the records of a cluster of `n1`, which leads, and `n2`.
+pub fn view(status: StatusRecord) -> ClusterView {
+    let member = Member { state: "running".to_string(), ..Member::default() };
+    ClusterView {
+        revision: Revision(9),
+        config: Some(Versioned { value: serde_json::json!({}), revision: Revision(3) }),
+        leader: Some(Leader { name: name("n1"), epoch: Epoch(5), revision: Revision(5), lease: 7 }),
+        members: ["n1", "n2"].into_iter().map(|text| (name(text), member.clone())).collect(),
+        status,
+        ..ClusterView::default()
+    }
+}
+
+/// Returns what `n2` sees. It streams from `n1` and has replayed the WAL up to position 100.
+/// Postgres synchronizes its slots.
+pub fn standby(settings: ClusterConfig, view: ClusterView, slots: Vec<ReplicationSlot>) -> Observation {
+    let standby = Standby { received: Some(Lsn(100)), replayed: Lsn(100), streaming: true, paused: false };
+    let running = RunningPostgres {
+        at: NOW,
+        system_id: SystemId(1),
+        version: 170_000,
+        timeline: Timeline(1),
+        standby: Some(standby),
+        position: Lsn(100),
+        slots,
+        syncs_slots: true,
+        senders: Vec::new(),
+        standby_names: String::new(),
+        rejects_clients: false,
+        settings_too_low: false,
+        stuck_before: None,
+        is_checkpointer_idle: true,
+    };
+    Observation {
+        now: NOW,
+        me: ThisNode {
+            name: name("n2"),
+            tags: Tags::default(),
+            leader_obstacles: Vec::new(),
+            bootstrap: BootstrapPermission::Never,
+            repair: AllowedRepairs::default(),
+            restores: false,
+        },
+        settings: Arc::new(settings),
+        store: StoreState {
+            view: Some(Arc::new(view)),
+            reachable: true,
+            silent: false,
+            last_answer_at: NOW,
+            released: None,
+            failover_due: None,
+            restored: None,
+        },
+        sync: SyncWrites::default(),
+        failsafe: Default::default(),
+        lease: None,
+        postgres: Postgres {
+            process: ProcessState::Postmaster,
+            running: Some(running),
+            upstream: None,
+            silent_since: None,
+            locked_out: None,
+            frozen: false,
+            waits_for_standbys: false,
+            crashed: None,
+            down: None,
+            catch_up_to: None,
+        },
+        storage: Storage {
+            data: DataDirState::NotRead,
+            disk: Default::default(),
+            timelines: Default::default(),
+        },
+        takeover: None,
+        jobs: Default::default(),
+        peers: Arc::default(),
+        leader_host: crate::LeaderHost::default(),
+        requests: Default::default(),
+    }
+}

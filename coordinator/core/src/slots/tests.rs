@@ -1,0 +1,140 @@
+//! Tests what a standby does with its logical slots, depending on the slots of the leader.
+
+use alloc::string::ToString;
+use alloc::sync::Arc;
+use alloc::vec;
+
+use matriarch_config::{ClusterConfig, SlotSettings};
+use matriarch_dcs::Moment;
+
+use super::*;
+use crate::sample::{self, view};
+
+/// A failover slot that was created on this server, and not copied by Postgres.
+fn slot(name: &str) -> ReplicationSlot {
+    ReplicationSlot {
+        name: name.to_string(),
+        physical: false,
+        active: false,
+        restart: Some(Lsn(50)),
+        database: Some("postgres".to_string()),
+        plugin: Some("pgoutput".to_string()),
+        confirmed: Some(Lsn(60)),
+        holds_xmin: false,
+        lost: false,
+        failover: true,
+        synced: false,
+    }
+}
+
+/// The leader has these logical slots at position 80. Postgres synchronizes those in `failover`.
+fn leader_has(slots: &[&str], failover: &[&str]) -> StatusRecord {
+    StatusRecord {
+        slots: slots.iter().map(|name| ((*name).to_string(), Lsn(80))).collect(),
+        failover_slots: failover.iter().map(|name| (*name).to_string()).collect(),
+        ..StatusRecord::default()
+    }
+}
+
+/// A standby with these slots. The cluster's settings name the logical slot `app`.
+fn standby(status: StatusRecord, slots: Vec<ReplicationSlot>) -> Observation {
+    let app = PermanentSlot::Logical { database: "postgres".to_string(), plugin: "pgoutput".to_string() };
+    let settings = ClusterConfig {
+        slots: SlotSettings {
+            permanent: [("app".to_string(), app)].into(),
+            ..ClusterConfig::default().slots
+        },
+        ..ClusterConfig::default()
+    };
+    sample::standby(settings, view(status), slots)
+}
+
+/// Nothing has used any slot for two hours, and `app` is missing for as long.
+fn memory() -> Memory {
+    let mut memory = Memory::default();
+    for name in ["app", "sub"] {
+        memory.slots.last_used.insert(name.to_string(), Moment(0));
+        memory.slots.missing_since.insert(name.to_string(), Moment(0));
+    }
+    memory
+}
+
+/// Returns the changes of logical slots. The members' slots are physical.
+fn logical(seen: &Observation) -> Vec<SlotChange> {
+    let mut all = changes(seen, &memory());
+    all.retain(|change| !matches!(change, SlotChange::Create(_) | SlotChange::Advance(..)));
+    all
+}
+
+#[test]
+fn the_last_copy_of_a_subscriptions_slot_stays() {
+    let seen = |status| standby(status, vec![slot("sub")]);
+    let dropped = vec![SlotChange::Drop("sub".to_string(), SlotDropReason::Blocks)];
+    let newer = leader_has(&["sub"], &["sub"]);
+    assert_eq!(logical(&seen(newer.clone())), dropped, "the leader has a newer one");
+
+    assert_eq!(logical(&seen(leader_has(&[], &[]))), vec![]);
+    assert_eq!(logical(&seen(leader_has(&["other"], &["other"]))), vec![]);
+    assert_eq!(logical(&seen(leader_has(&["sub"], &[]))), vec![], "Postgres does not bring that one here");
+    let told = problems(&seen(leader_has(&["other"], &["other"])), &memory());
+    assert!(told.len() == 1 && told[0].cause.contains("only this member has it"), "{told:?}");
+
+    let mut unreachable = seen(newer.clone());
+    unreachable.store.reachable = false;
+    assert_eq!(logical(&unreachable), vec![], "the leader may have lost it since");
+    let mut paused = seen(newer.clone());
+    Arc::make_mut(&mut paused.settings).pause = true;
+    assert_eq!(logical(&paused), vec![]);
+    let used = ReplicationSlot { active: true, ..slot("sub") };
+    assert_eq!(logical(&standby(newer, vec![used])), vec![]);
+}
+
+#[test]
+fn a_slot_of_the_settings_is_copied_by_postgres_or_by_us_and_never_by_both() {
+    let newer = || leader_has(&["app"], &["app"]);
+    let ours = ReplicationSlot { failover: false, ..slot("app") };
+    let dropped = vec![SlotChange::Drop("app".to_string(), SlotDropReason::Blocks)];
+    assert_eq!(logical(&standby(newer(), vec![ours.clone()])), dropped, "it is in the way");
+    let theirs = ReplicationSlot { synced: true, ..slot("app") };
+    assert_eq!(logical(&standby(newer(), vec![theirs])), vec![], "Postgres advances it");
+
+    // Before version 17 Postgres copies no slots.
+    let mut old = standby(leader_has(&["app"], &[]), vec![ours]);
+    old.postgres.running.as_mut().unwrap().syncs_slots = false;
+    let (name, database) = ("app".to_string(), "postgres".to_string());
+    assert_eq!(logical(&old), vec![SlotChange::AdvanceLogical { name, database, to: Lsn(80) }]);
+
+    let missing = standby(newer(), vec![]);
+    assert!(to_copy(&missing, &Memory::default()).is_empty(), "Postgres brings it");
+    assert_eq!(to_copy(&missing, &memory()).len(), 1, "it did not in time");
+}
+
+#[test]
+fn a_slot_is_copied_once_the_standby_has_replayed_what_its_reader_has() {
+    let copied = |replayed: u64, streaming: bool| {
+        let mut seen = standby(leader_has(&["app"], &[]), vec![]);
+        let state = seen.postgres.running.as_mut().and_then(|running| running.standby.as_mut()).unwrap();
+        (state.replayed, state.streaming) = (Lsn(replayed), streaming);
+        to_copy(&seen, &memory()).len()
+    };
+    assert_eq!(copied(80, true), 1);
+    assert_eq!(copied(79, true), 0, "its copy would begin behind the end of the WAL here");
+    assert_eq!(copied(80, false), 0, "the leader does not know what this standby needs");
+}
+
+#[test]
+fn two_members_whose_names_give_one_slot_name_are_reported() {
+    let long = "n".repeat(63);
+    let (first, second) = (format!("{long}1"), format!("{long}2"));
+    for (me, other, is_shared) in
+        [("db-1", "db_1", true), ("db", "DB", true), (&first, &second, true), ("db-1", "db-2", false)]
+    {
+        let mut view = view(StatusRecord::default());
+        view.members = [me, other].map(|name| (sample::name(name), matriarch_dcs::Member::default())).into();
+        let mut seen = sample::standby(ClusterConfig::default(), view, Vec::new());
+        seen.me.name = sample::name(me);
+        let told = problems(&seen, &memory());
+        let names_both = |one: &SlotProblem| one.stops && one.cause.contains(me) && one.cause.contains(other);
+        assert_eq!(told.iter().any(names_both), is_shared, "{told:?}");
+    }
+}

@@ -1,0 +1,171 @@
+//! Detects that the store was restored from an old backup, so its leader key and sync record are
+//! outdated (F74). Then only the last leader certainly has every acknowledged commit. This ends
+//! when a new leader has written a new sync record
+//! (docs/src/decisions/0021-store-restored-or-emptied.md).
+
+pub mod possible_leaders;
+
+use alloc::collections::BTreeSet;
+
+use matriarch_config::SynchronousMode;
+use matriarch_dcs::{ClusterView, Epoch, Revision, Timeline};
+
+use crate::memory::{KnownStore, Memory, PossibleLeaders};
+use crate::observation::{Observation, OldRecords, PeerReply, RestoredStore};
+use crate::obstacle::Obstacle;
+use crate::step::Step;
+use crate::sync::{candidate, primary};
+use crate::timeline;
+
+impl KnownStore {
+    /// Updates the memory from the present observation. Ignores views older than `wrote`, this
+    /// node's last write.
+    pub fn update(&mut self, seen: &Observation, wrote: Revision) {
+        self.update_from_store(seen, wrote);
+        if let Some(held) = seen.lease.filter(|_| seen.is_primary() && seen.holds_lease()) {
+            self.led = Some(held.epoch);
+            if self.old.is_none() {
+                (self.epoch, self.timeline) = (Some(held.epoch), self.timeline.max(seen.timeline()));
+                // A recovered key may be from Patroni, which does not claim timelines.
+                if held.revision.0 == held.epoch.0 {
+                    self.claim = self.claim.max(seen.timeline());
+                }
+            }
+        }
+    }
+
+    /// Updates the memory from the store. The store was restored if it knows a lower timeline than
+    /// before, because each timeline is claimed there before a promotion. Revisions do not show a
+    /// restore.
+    fn update_from_store(&mut self, seen: &Observation, wrote: Revision) {
+        let Some(view) = seen.store.view.as_ref().filter(|view| view.revision >= wrote) else { return };
+        let sync = view.sync.as_ref().map(|sync| sync.revision);
+        let highest = timeline::highest_in_view(view, None);
+        // The sync record is deleted only when synchronous mode is switched off.
+        let is_sync = primary::mode(seen) != SynchronousMode::Off;
+        let rewritten = view.epoch == self.epoch
+            && sync.map_or(is_sync && self.sync > Revision(0), |sync| sync < self.sync);
+        // Timeline 1 has no history, and a Patroni leader claims no timeline.
+        let older = highest.max(Timeline(1)) < self.timeline || view.claim.timeline < self.claim || rewritten;
+        let rollback_ended = self.old.is_none_or(|old| {
+            // The view may show that synchronous mode was switched off before the settings do.
+            let ended = sync.is_none() && old.epoch == self.epoch;
+            if is_sync { sync != old.sync } else { view.epoch != old.epoch || sync != old.sync || ended }
+        });
+        if !older && rollback_ended {
+            let sync = sync.unwrap_or_default();
+            let (claim, epoch) = (view.claim.timeline, view.epoch);
+            *self = Self { timeline: highest, claim, epoch, sync, led: self.led, old: None };
+        } else if older
+            && self.old.is_none_or(|old| view.epoch < old.epoch || self.shows_ended_epoch(old, view.epoch))
+        {
+            let asked = view.failover.as_ref().map(|failover| failover.revision).unwrap_or_default();
+            self.old = Some(OldRecords { epoch: view.epoch, sync, asked });
+        }
+    }
+
+    /// True if a store that had lost its records now shows an epoch that is known to be over.
+    fn shows_ended_epoch(&self, old: OldRecords, epoch: Option<Epoch>) -> bool {
+        old.epoch.is_none() && epoch.is_some() && epoch <= self.epoch
+    }
+
+    /// True if this node led in the last epoch that it knows.
+    #[must_use]
+    pub fn led_last(&self) -> bool {
+        self.led.is_some() && self.led == self.epoch
+    }
+
+    /// Returns what the restored store means now. `None` if the store was not restored.
+    #[must_use]
+    pub fn rollback_state(&self, possible: &PossibleLeaders) -> Option<RestoredStore> {
+        let old = self.old?;
+        let led = self.led_last();
+        let possible_leaders = if led { possible.names.clone() } else { BTreeSet::new() };
+        Some(RestoredStore {
+            old,
+            earlier: old.epoch != self.epoch,
+            led_last: led && possible_leaders.is_empty(),
+            possible_leaders,
+        })
+    }
+}
+
+/// True if the leader key is from an epoch before the restore.
+#[must_use]
+pub fn has_old_key(seen: &Observation, view: &ClusterView) -> bool {
+    is_old_key(seen, view, view.leader.as_ref().map(|leader| leader.epoch))
+}
+
+/// True if the key with this epoch came back with the backup. Patroni or a person writes a leader key
+/// without an epoch. A key newer than the view did not come from the backup.
+fn is_old_key(seen: &Observation, view: &ClusterView, key: Option<Epoch>) -> bool {
+    let key = key.filter(|epoch| epoch.0 <= view.revision.0);
+    let unchanged = |restored: &RestoredStore| restored.earlier && view.epoch == restored.old.epoch;
+    key.is_some()
+        && (key == view.epoch || view.epoch.is_none())
+        && seen.store.restored.as_ref().is_some_and(unchanged)
+}
+
+/// True if an old record could cause harm: a leader without all acknowledged commits, or two
+/// leaders.
+#[must_use]
+pub fn needs_protection(seen: &Observation) -> bool {
+    primary::mode(seen) != SynchronousMode::Off || seen.settings.failsafe_mode
+}
+
+/// Returns why this node must not lead while the store has old records, or with a leader key of
+/// this epoch.
+#[must_use]
+pub fn obstacle(seen: &Observation, view: &ClusterView, key: Option<Epoch>) -> Option<Obstacle> {
+    let restored = seen.store.restored.as_ref()?;
+    let is_new = view.failover.as_ref().is_some_and(|failover| failover.revision > restored.old.asked);
+    let named = is_new && candidate::loss_accepted(view, seen.me.name.as_str());
+    let entitled = restored.led_last || named;
+    if is_old_key(seen, view, key) {
+        return Some(Obstacle::OldRecords);
+    }
+    let next_leader = restored.possible_leaders.first().cloned();
+    (needs_protection(seen) && !entitled)
+        .then(|| next_leader.map_or(Obstacle::OldRecords, Obstacle::PossibleLeader))
+}
+
+/// Deletes a failover request that came back with the backup. A member that was down does not know of the
+/// restore. It would take the request for the operator's permission to lose commits.
+#[must_use]
+pub fn clear_old_request(seen: &Observation) -> Option<Step> {
+    let (restored, view) = (seen.store.restored.as_ref()?, seen.store.view.as_ref()?);
+    let revision = view.failover.as_ref()?.revision;
+    let is_old = restored.earlier && revision <= restored.old.asked;
+    (is_old && seen.store.is_available() && needs_protection(seen))
+        .then_some(Step::ClearFailover { revision })
+}
+
+/// Returns a member that knows a later timeline than the store. The store's data is then outdated,
+/// including what it says about this node.
+#[must_use]
+pub fn member_with_later_timeline(
+    seen: &Observation,
+    memory: &Memory,
+    view: &ClusterView,
+) -> Option<Obstacle> {
+    let highest = timeline::highest_in_view(view, None).max(memory.store.known.timeline);
+    seen.peers.iter().find_map(|(name, peer)| match &peer.answer {
+        PeerReply::Answered(_, answer) => {
+            let timeline = answer.known.filter(|known| *known > highest)?;
+            Some(Obstacle::LaterTimeline { member: name.clone(), timeline })
+        }
+        _ => None,
+    })
+}
+
+/// Like `member_with_later_timeline`, but only in a synchronous or failsafe mode. With `in_any_mode` it
+/// also applies in other modes, which gives that member time to start its server.
+#[must_use]
+pub fn outdated_timeline(
+    seen: &Observation,
+    memory: &Memory,
+    view: &ClusterView,
+    in_any_mode: bool,
+) -> Option<Obstacle> {
+    member_with_later_timeline(seen, memory, view).filter(|_| needs_protection(seen) || in_any_mode)
+}

@@ -1,0 +1,155 @@
+//! Decides if this node may lead according to the sync record of the last leader. A candidate that
+//! breaks these rules may lack acknowledged commits (see `resolver.rs`).
+
+use matriarch_api::peer::PeerAnswer;
+use matriarch_config::{NodeName, SynchronousMode};
+use matriarch_dcs::{ClusterView, Failover, SyncState};
+
+use crate::memory::{Memory, ReplacedSyncRecord};
+use crate::observation::{Observation, PeerReply};
+use crate::obstacle::Obstacle;
+use crate::postgres::{ControlData, DataDirState, ProcessState};
+use crate::step::Step;
+use crate::sync::primary;
+use crate::tags::is_true;
+
+/// Returns the sync record if it restricts who may lead: a synchronous mode is on and a leader has
+/// written it. An old record from a store restore does not restrict the node that led last.
+#[must_use]
+pub fn sync_record<'a>(seen: &Observation, view: &'a ClusterView) -> Option<&'a SyncState> {
+    let record = view.sync.as_ref().map(|sync| &sync.value);
+    let led_last = seen.store.restored.as_ref().is_some_and(|restored| restored.led_last);
+    let counts = primary::mode(seen) != SynchronousMode::Off && !led_last;
+    record.filter(|record| record.leader.is_some() && counts)
+}
+
+/// True if the record names this member as leader or standby.
+#[must_use]
+pub fn is_in_record(record: &SyncState, name: &str) -> bool {
+    is_leader_in_record(record, name)
+        || record.standbys.iter().any(|standby| standby.eq_ignore_ascii_case(name))
+}
+
+/// Returns true if the sync record names this member as the leader.
+pub fn is_leader_in_record(record: &SyncState, name: &str) -> bool {
+    record.leader.as_deref().is_some_and(|leader| leader.eq_ignore_ascii_case(name))
+}
+
+/// True if the record allows only this member to lead.
+#[must_use]
+pub fn is_only_candidate(record: &SyncState, name: &str) -> bool {
+    is_leader_in_record(record, name) && record.standbys.is_empty() && record.quorum == 0
+}
+
+/// True if the operator asked for a manual failover to this member and so accepts data loss (P092,
+/// P255). Such a request names no leader. A switchover must not lose data.
+pub fn loss_accepted(view: &ClusterView, name: &str) -> bool {
+    let asked =
+        |failover: &Failover| failover.leader.is_none() && failover.candidate.as_deref() == Some(name);
+    view.failover.as_ref().is_some_and(|failover| asked(&failover.value))
+}
+
+/// Returns an obstacle if the sync record does not allow this member to lead.
+#[must_use]
+pub fn membership_obstacle(seen: &Observation, view: &ClusterView, name: &NodeName) -> Option<Obstacle> {
+    let record = sync_record(seen, view)?;
+    let is_allowed = is_in_record(record, name.as_str()) || loss_accepted(view, name.as_str());
+    (!is_allowed).then(|| Obstacle::NotSynchronous { leader: record.leader.clone().unwrap_or_default() })
+}
+
+/// True if a candidate must compare its position with this member, because the sync record names
+/// it. With `quorum` 0 the old leader is skipped: WAL that only it has was never acknowledged
+/// (F141).
+#[must_use]
+pub fn must_compare_with(seen: &Observation, view: &ClusterView, name: &NodeName) -> bool {
+    match sync_record(seen, view) {
+        Some(record) if record.quorum == 0 => {
+            is_in_record(record, name.as_str()) && !is_leader_in_record(record, name.as_str())
+        }
+        Some(record) => is_in_record(record, name.as_str()),
+        None => true,
+    }
+}
+
+/// Returns an obstacle if too few members of the sync record confirmed that they have no newer WAL
+/// than this node.
+#[must_use]
+pub fn quorum_obstacle(seen: &Observation, view: &ClusterView) -> Option<Obstacle> {
+    let quorum = votes_needed(seen, view);
+    let votes = u32::try_from(voters(seen, view).count()).unwrap_or(u32::MAX);
+    (votes < quorum).then_some(Obstacle::TooFewVotes { votes, quorum })
+}
+
+/// Number of other members that must confirm this before the node may lead.
+pub fn votes_needed(seen: &Observation, view: &ClusterView) -> u32 {
+    let me = seen.me.name.as_str();
+    let exempt = |record: &&SyncState| is_leader_in_record(record, me) || loss_accepted(view, me);
+    let running = seen.postgres.running.is_some();
+    sync_record(seen, view).filter(|record| running && !exempt(record)).map_or(0, |record| record.quorum)
+}
+
+/// Returns the members of the sync record that have no newer WAL than this node.
+pub fn voters<'a>(seen: &'a Observation, view: &'a ClusterView) -> impl Iterator<Item = &'a NodeName> {
+    let (record, running) = (sync_record(seen, view), seen.postgres.running.as_ref());
+    let votes = move |name: &&NodeName| {
+        let (Some(own), Some(answer)) = (running, answer(seen, name)) else { return false };
+        let (Some(position), Some(timeline)) = (answer.position, answer.timeline) else { return false };
+        let nothing_more = timeline < own.timeline || (timeline == own.timeline && position <= own.position);
+        // A member with `nosync` may have been rewound or cloned, and so lost commits that it had
+        // acknowledged.
+        nothing_more && !is_true(answer.tags.get("nosync"))
+    };
+    let others = view.members.keys().filter(|name| **name != seen.me.name);
+    others.filter(move |name| record.is_some_and(|record| is_in_record(record, name.as_str()))).filter(votes)
+}
+
+/// Returns the last answer of this member.
+pub fn answer<'a>(seen: &'a Observation, name: &NodeName) -> Option<&'a PeerAnswer> {
+    match seen.peers.get(name).map(|peer| &peer.answer) {
+        Some(PeerReply::Answered(_, answer)) => Some(answer),
+        _ => None,
+    }
+}
+
+impl ReplacedSyncRecord {
+    /// Returns the record that is replaced now. If an earlier one was not restored yet, keeps that
+    /// one.
+    #[must_use]
+    pub fn note(seen: &Observation, memory: &Memory, view: &ClusterView) -> Option<Self> {
+        let timeline = seen.postgres.running.as_ref()?.timeline;
+        let kept = memory.sync.replaced_record.clone().filter(|before| before.timeline == timeline);
+        // Without a record any member may lead; an empty record allows the same.
+        let record = || view.sync.as_ref().map_or_else(SyncState::default, |sync| sync.value.clone());
+        kept.or_else(|| Some(Self { record: record(), timeline }))
+    }
+
+    /// True if the old record may still have to be restored, because no other record was written
+    /// since.
+    #[must_use]
+    pub fn may_need_restore(&self, seen: &Observation) -> bool {
+        let Some(view) = seen.store.view.as_ref().filter(|view| !primary::is_view_stale(seen, view)) else {
+            return true;
+        };
+        let me = seen.me.name.as_str();
+        view.sync.as_ref().is_some_and(|sync| sync.value == self.record || is_only_candidate(&sync.value, me))
+    }
+}
+
+/// Restores the sync record that this node replaced. Its server was never promoted and acknowledged
+/// no commits, so the members of the old record may still lead.
+#[must_use]
+pub fn restore_record(seen: &Observation, memory: &Memory) -> Option<Step> {
+    let (before, view) = (memory.sync.replaced_record.as_ref()?, seen.view());
+    // Before its first write, a promoted Postgres removes `standby.signal` and records the new
+    // timeline.
+    let reached = |control: &ControlData| {
+        control.minimum_recovery.map_or(control.timeline, |(timeline, _)| timeline.max(control.timeline))
+    };
+    let unpromoted = matches!(&seen.storage.data, DataDirState::Present(control) if control.standby_signal && reached(control) <= before.timeline);
+    if !unpromoted || seen.postgres.process != ProcessState::Gone || primary::is_view_stale(seen, &view) {
+        return None;
+    }
+    let own_record = primary::own_record(seen, &view)?;
+    let differs = own_record.value != before.record;
+    differs.then(|| Step::WriteSync { sync: before.record.clone(), guard: Some(own_record.revision) })
+}

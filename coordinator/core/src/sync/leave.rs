@@ -1,0 +1,40 @@
+//! Before a synchronous standby stops, it publishes `nosync`, so that no commit waits for it (as in
+//! Patroni). It stops when the sync record no longer names it, or after a timeout.
+
+use matriarch_config::NodeName;
+use matriarch_dcs::{Member, Moment};
+
+use crate::decision::Decision;
+use crate::memory::{LeavingStandby, Memory};
+use crate::observation::Observation;
+use crate::reason::Reason;
+use crate::sync::candidate;
+use crate::tags::is_true;
+
+/// Returns a decision to wait before this node stops its Postgres. `None` if it may stop now.
+pub fn before_stopping(seen: &Observation, memory: &Memory) -> Option<Decision> {
+    let view = seen.store.view.as_ref().filter(|_| seen.store.reachable && !seen.holds_lease())?;
+    let me = seen.me.name.as_str();
+    let record = candidate::sync_record(seen, view)?;
+    let named = record.standbys.iter().any(|name| name.eq_ignore_ascii_case(me));
+    if !named || seen.me.tags.nosync || seen.postgres.running.is_none() {
+        return None;
+    }
+    // If all other standbys stop too, the request may only delay the stop: in strict mode a commit needs at least one
+    // standby, and without a leader no member will answer it.
+    let other = |(name, member): (&NodeName, &Member)| {
+        let leads = view.leader.as_ref().is_some_and(|leader| leader.name == *name);
+        !leads && name.as_str() != me && member.state == "running" && !is_true(member.tags.get("nosync"))
+    };
+    if (seen.settings.synchronous.strict || view.leader.is_none()) && !view.members.iter().any(other) {
+        return None;
+    }
+    let since = memory.sync.leaving.map_or(seen.now, |leaving| leaving.since);
+    let until: Moment = since + seen.settings.loop_wait * 2;
+    if seen.now >= until {
+        return None;
+    }
+    let mut memory = memory.clone();
+    memory.sync.leaving = Some(LeavingStandby { since, wanted: seen.now });
+    Some(Decision::wait(seen, memory, Reason::AskRelease).wake_by(until))
+}

@@ -1,0 +1,482 @@
+//! The leader's part of synchronous replication: finds the standbys that can acknowledge commits,
+//! and makes the next change to the sync record or `synchronous_standby_names`. `resolver.rs` has
+//! the rules for these changes.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use matriarch_config::SynchronousMode;
+use matriarch_dcs::{ClusterView, Epoch, Lsn, Moment, Revision, SyncState, Timeline, Versioned};
+use serde_json::Value;
+
+use crate::memory::{ActiveNames, Memory};
+use crate::observation::Observation;
+use crate::postgres::{RunningPostgres, WalSender};
+use crate::step::Step;
+use crate::sync::replaced_leader::ReplacementCheck;
+use crate::sync::resolver::{RequiredAcks, SyncChange, SyncSituation, SyncVoters};
+use crate::sync::{replaced_leader, resolver, standby_names};
+use crate::tags::{forbids_leading, is_true, slot_name};
+
+/// Time until all Postgres processes use a new list (as in Patroni): each reads it between two
+/// tasks. The checkpointer can be busy for longer, so it must also be seen idle.
+pub const RELOAD_TIME: Duration = Duration::from_secs(2);
+/// Pause before a list is set again if Postgres does not use it yet.
+const RETRY_DELAY: Duration = Duration::from_secs(2);
+/// Pause between checks while the leader waits for a standby to be confirmed.
+const CONFIRM_INTERVAL: Duration = Duration::from_millis(200);
+/// Pause between checks that the synchronous standbys are still connected, because commits wait for
+/// a lost one.
+const CONNECTION_CHECK_INTERVAL: Duration = Duration::from_millis(400);
+/// Pause before a leader without standbys asks the members again if it was replaced.
+const ASK_AGAIN_INTERVAL: Duration = Duration::from_secs(2);
+/// How long an unknown server that uses a member's name is watched before it counts as foreign.
+/// Postgres does not report its WAL senders and slots at the same moment.
+const FOREIGN_WALSENDER_DELAY: Duration = Duration::from_millis(300);
+
+/// The steps to do now, and when to check again.
+#[derive(Debug, Default)]
+pub struct SyncSteps {
+    /// Steps, in this order.
+    pub steps: Vec<Step>,
+    /// Latest time of the next check.
+    pub wake: Option<Moment>,
+    /// Strict mode: commits wait, and no standby can acknowledge them.
+    pub blocked: bool,
+}
+
+/// Returns the synchronous mode. It is always off in a standby cluster.
+#[must_use]
+pub fn mode(seen: &Observation) -> SynchronousMode {
+    match seen.settings.standby_cluster {
+        Some(_) => SynchronousMode::Off,
+        None => seen.settings.synchronous.mode,
+    }
+}
+
+/// Returns the next step of a leader whose Postgres takes writes.
+pub fn next_steps(
+    seen: &Observation,
+    memory: &mut Memory,
+    view: &ClusterView,
+    epoch: Epoch,
+    running: &RunningPostgres,
+) -> SyncSteps {
+    let mut sync_steps = advance(seen, memory, view, epoch, running);
+    if mode(seen) != SynchronousMode::Off {
+        let next_check = seen.now + CONNECTION_CHECK_INTERVAL;
+        sync_steps.wake = Some(sync_steps.wake.map_or(next_check, |wake| wake.min(next_check)));
+    }
+    sync_steps
+}
+
+fn advance(
+    seen: &Observation,
+    memory: &mut Memory,
+    view: &ClusterView,
+    epoch: Epoch,
+    running: &RunningPostgres,
+) -> SyncSteps {
+    let mut sync_steps = SyncSteps::default();
+    let asking_since = memory.sync.asking_since.take();
+    if is_view_stale(seen, view) {
+        // Wait until the view shows this node's own last write.
+        return sync_steps;
+    }
+    if mode(seen) == SynchronousMode::Off {
+        memory.sync.active_names = None;
+        sync_steps.steps.extend(view.sync.as_ref().map(|sync| Step::DeleteSync { guard: sync.revision }));
+        return sync_steps;
+    }
+    let in_force = track_active_names(seen, memory, epoch, running);
+    if let Some(terminate) = terminate_foreign_walsenders(seen, memory, view, running) {
+        sync_steps.steps.push(terminate);
+        sync_steps.wake = Some(seen.now + CONFIRM_INTERVAL);
+    }
+    let Some(record) = own_record(seen, view) else {
+        let guard = view.sync.as_ref().map(|sync| sync.revision);
+        sync_steps.steps.push(record_without_standbys(seen, guard, Some(running.timeline)));
+        return sync_steps;
+    };
+    if is_write_pending(seen, view) {
+        // A write with an unknown result could still arrive. A new write changes the revision, so
+        // the old write then fails.
+        sync_steps.steps.push(Step::WriteSync { sync: record.value.clone(), guard: Some(record.revision) });
+        return sync_steps;
+    }
+    let mut situation = situation(seen, view, running, &in_force, record);
+    // The last list may be in the configuration file but not loaded; the next start would load it.
+    // Until the list is certain, no standby counts as confirmed.
+    let not_loaded = match &in_force.asked {
+        Some((text, _)) => *text != in_force.text,
+        None => matches!(situation.wait, RequiredAcks::For { .. }),
+    };
+    if not_loaded {
+        situation.settled = false;
+        situation.confirmed.clear();
+    }
+    sync_steps.blocked = situation.strict && situation.wanted.is_empty();
+    let any = situation.any;
+    let wanted = match resolver::next_change(&situation) {
+        Some(SyncChange::Record(voters)) => {
+            let sync = SyncState {
+                leader: Some(seen.me.name.to_string()),
+                quorum: u32::try_from(voters.quorum).unwrap_or(u32::MAX),
+                standbys: voters.names,
+                // Commits of this epoch are on its own timeline, whatever was lost before.
+                whole: record.value.whole.or(Some(running.timeline)),
+            };
+            memory.sync.unseen_record = Some(sync.clone()).filter(|sync| !sync.standbys.is_empty());
+            sync_steps.steps.push(Step::WriteSync { sync, guard: Some(record.revision) });
+            return sync_steps;
+        }
+        Some(SyncChange::Names(_))
+            if situation.wait != RequiredAcks::NoStandby && may_have_unknown_write(seen, record) =>
+        {
+            // That write relies on the present list. A new revision lets it fail.
+            sync_steps
+                .steps
+                .push(Step::WriteSync { sync: record.value.clone(), guard: Some(record.revision) });
+            return sync_steps;
+        }
+        Some(SyncChange::Names(wait)) => standby_names::text(&wait, any),
+        // The mode changed: write the same list in the syntax of the new mode.
+        None if situation.wait != RequiredAcks::Foreign => standby_names::text(&situation.wait, any),
+        None => in_force.text.clone(),
+    };
+    let changes = wanted != in_force.text || not_loaded;
+    if let Some(standbys) =
+        possible_successors(seen, &situation.wait, &in_force).filter(|_| changes || sync_steps.blocked)
+    {
+        // In strict mode the list does not change when all standbys are lost, so repeat the question.
+        let since = asking_since.filter(|since| changes || seen.now.since(*since) < ASK_AGAIN_INTERVAL);
+        let since = *memory.sync.asking_since.insert(since.unwrap_or(seen.now));
+        if let ReplacementCheck::Wait(ask_step, until) =
+            replaced_leader::check(seen, memory, epoch, &standbys, since)
+        {
+            sync_steps.steps.extend(ask_step);
+            sync_steps.wake = Some(until);
+            return sync_steps;
+        }
+    }
+    if changes {
+        set_standby_names(seen, memory, &mut sync_steps, wanted);
+    } else if !situation.settled {
+        sync_steps.wake = Some((in_force.since + RELOAD_TIME).max(seen.now + CONFIRM_INTERVAL));
+    } else if situation.wanted.iter().any(|name| !situation.confirmed.contains(name)) {
+        sync_steps.wake = Some(seen.now + CONFIRM_INTERVAL);
+    }
+    sync_steps
+}
+
+/// Returns the standbys of the list if this leader may have been replaced. A new leader that still has its
+/// first list cannot have been, so a failover does not wait for the members.
+fn possible_successors(
+    seen: &Observation,
+    wait: &RequiredAcks<String>,
+    in_force: &ActiveNames,
+) -> Option<BTreeSet<String>> {
+    match wait {
+        _ if seen.settings.pause || seen.settings.failover.failure_timeout.is_zero() => None,
+        RequiredAcks::For { names, .. } => Some(names.clone()),
+        RequiredAcks::Forever if in_force.asked.is_some() => Some(BTreeSet::new()),
+        _ => None,
+    }
+}
+
+/// Sets the list, unless the same list was set a moment ago.
+fn set_standby_names(seen: &Observation, memory: &mut Memory, sync_steps: &mut SyncSteps, wanted: String) {
+    let Some(active) = &mut memory.sync.active_names else { return };
+    let recent = active.asked.as_ref().filter(|(text, at)| *text == wanted && seen.now < *at + RETRY_DELAY);
+    if let Some((_, at)) = recent {
+        sync_steps.wake = Some(*at + RETRY_DELAY);
+        return;
+    }
+    active.asked = Some((wanted.clone(), seen.now));
+    sync_steps.steps.push(Step::SetStandbyNames(wanted));
+}
+
+/// True if the view is older than the last sync record that this node wrote, or than a revision
+/// known to exist.
+pub fn is_view_stale(seen: &Observation, view: &ClusterView) -> bool {
+    seen.sync.written.max(seen.sync.refused).is_some_and(|revision| view.revision < revision)
+}
+
+/// True if a write of the sync record with an unknown result may still arrive. If the record has
+/// changed since, the write has arrived or can no longer succeed.
+pub fn is_write_pending(seen: &Observation, view: &ClusterView) -> bool {
+    let stored = view.sync.as_ref().map(|sync| sync.revision).unwrap_or_default();
+    seen.sync.uncertain && stored == seen.sync.replaces
+}
+
+/// True if an earlier daemon of this node may have sent a write of the sync record that can still arrive.
+fn may_have_unknown_write(seen: &Observation, record: &Versioned<SyncState>) -> bool {
+    seen.sync.written.is_none() && seen.lease.is_some_and(|held| record.revision < held.revision)
+}
+
+/// Returns a step that writes this node's sync record again, if an earlier write may still arrive. That write
+/// then fails. It relies on a list that a server loses when it runs as a standby.
+pub fn cancel_unknown_write(seen: &Observation, view: &ClusterView) -> Option<Step> {
+    let record = own_record(seen, view).filter(|_| mode(seen) != SynchronousMode::Off)?;
+    (is_write_pending(seen, view) || may_have_unknown_write(seen, record))
+        .then(|| Step::WriteSync { sync: record.value.clone(), guard: Some(record.revision) })
+}
+
+/// Returns the sync record if it names this node as leader.
+pub fn own_record<'a>(seen: &Observation, view: &'a ClusterView) -> Option<&'a Versioned<SyncState>> {
+    let me = seen.me.name.as_str();
+    view.sync
+        .as_ref()
+        .filter(|sync| sync.value.leader.as_deref().is_some_and(|leader| leader.eq_ignore_ascii_case(me)))
+}
+
+/// Returns a step that allows only this node to lead, because it will have commits that no other
+/// member has. `whole` is the first timeline since which no acknowledged commit was lost.
+pub fn record_without_standbys(seen: &Observation, guard: Option<Revision>, whole: Option<Timeline>) -> Step {
+    let leader = Some(seen.me.name.to_string());
+    Step::WriteSync { sync: SyncState { leader, quorum: 0, standbys: BTreeSet::new(), whole }, guard }
+}
+
+/// Tracks the list that Postgres uses.
+fn track_active_names(
+    seen: &Observation,
+    memory: &mut Memory,
+    epoch: Epoch,
+    running: &RunningPostgres,
+) -> ActiveNames {
+    let known = memory.sync.active_names.take().filter(|known| known.epoch == epoch);
+    let asked = known.as_ref().and_then(|known| known.asked.clone());
+    let mut active = known.filter(|known| known.text == running.standby_names).unwrap_or_else(|| {
+        ActiveNames { epoch, text: running.standby_names.clone(), since: seen.now, barrier: None, asked }
+    });
+    if active.barrier.is_none() && running.is_checkpointer_idle && running.at >= active.since + RELOAD_TIME {
+        active.barrier = Some(running.position);
+    }
+    memory.sync.active_names = Some(active.clone());
+    active
+}
+
+fn situation(
+    seen: &Observation,
+    view: &ClusterView,
+    running: &RunningPostgres,
+    in_force: &ActiveNames,
+    record: &Versioned<SyncState>,
+) -> SyncSituation<String> {
+    let any = mode(seen) == SynchronousMode::Quorum;
+    let wait = awaited_standbys(view, &in_force.text);
+    let present = match &wait {
+        RequiredAcks::For { names, .. } => names.clone(),
+        _ => BTreeSet::new(),
+    };
+    let (able, barred) = usable_standbys(seen, view, running, &present);
+    let confirmed = match in_force.barrier {
+        Some(barrier) => {
+            able.iter().filter(|able| able.flushed >= barrier).map(|able| able.name.clone()).collect()
+        }
+        None => BTreeSet::new(),
+    };
+    let count = seen.settings.synchronous.node_count.max(1);
+    // In quorum mode, a member that can never lead may have WAL that no candidate has. Use it only
+    // if too few others exist.
+    let chosen = |(place, able): &(usize, EligibleStandby)| *place < count || (any && !able.never_leads());
+    let wanted = able.into_iter().enumerate().filter(chosen).map(|(_, able)| able.name).collect();
+    SyncSituation {
+        voters: voters(view, &record.value),
+        wait,
+        settled: in_force.barrier.is_some(),
+        confirmed,
+        wanted,
+        count,
+        barred,
+        any,
+        strict: seen.settings.synchronous.strict,
+    }
+}
+
+/// Returns the standbys that commits wait for under this `synchronous_standby_names`.
+fn awaited_standbys(view: &ClusterView, text: &str) -> RequiredAcks<String> {
+    match standby_names::read(text) {
+        RequiredAcks::For { names, count } => {
+            RequiredAcks::of(names.iter().map(|name| member_spelling(view, name)).collect(), count)
+        }
+        other => other,
+    }
+}
+
+fn voters(view: &ClusterView, record: &SyncState) -> SyncVoters<String> {
+    let names = record.standbys.iter().map(|name| member_spelling(view, name)).collect();
+    SyncVoters { quorum: usize::try_from(record.quorum).unwrap_or(usize::MAX), names }
+}
+
+/// True if this leader confirms commits without the standbys that its sync record names. An operator
+/// has changed `synchronous_standby_names` then (F132). The store may have the record `unseen` instead of
+/// the one in the view.
+pub fn is_uncovered(seen: &Observation, unseen: Option<&SyncState>) -> bool {
+    let Some(running) = seen.postgres.running.as_ref().filter(|_| seen.is_primary()) else { return false };
+    let view = seen.view();
+    let awaited = awaited_standbys(&view, &running.standby_names);
+    let mut records = own_record(seen, &view).map(|record| &record.value).into_iter().chain(unseen);
+    records.any(|record| !voters(&view, record).covers(&awaited))
+}
+
+/// Returns the name as its member spells it. Patroni and Postgres compare names without regard to
+/// case.
+fn member_spelling(view: &ClusterView, name: &str) -> String {
+    let member = view.members.keys().find(|member| member.as_str().eq_ignore_ascii_case(name));
+    member.map_or_else(|| name.to_string(), ToString::to_string)
+}
+
+/// A standby that can acknowledge commits.
+#[derive(Debug)]
+struct EligibleStandby {
+    name: String,
+    flushed: Lsn,
+    /// Position that commits wait for. It can stand still while WAL is still written to disk.
+    awaited: Lsn,
+    rank: (bool, i64, bool),
+}
+
+impl EligibleStandby {
+    fn never_leads(&self) -> bool {
+        self.rank.0
+    }
+}
+
+/// Returns the standbys that can acknowledge commits, the preferred first, and the connected
+/// standbys that must not (as in Patroni). Order: `nofailover`, `sync_priority`, already chosen,
+/// position, name.
+fn usable_standbys(
+    seen: &Observation,
+    view: &ClusterView,
+    running: &RunningPostgres,
+    present: &BTreeSet<String>,
+) -> (Vec<EligibleStandby>, BTreeSet<String>) {
+    let (mut able, mut barred) = (Vec::new(), BTreeSet::new());
+    for (name, member) in view.members.iter().filter(|(name, _)| **name != seen.me.name) {
+        let name = name.to_string();
+        let alike = view.members.keys().filter(|other| other.as_str().eq_ignore_ascii_case(&name)).count();
+        let priority = priority(&member.tags);
+        let senders = || running.senders.iter().filter(|sender| sender.is_for(&name));
+        // A foreign server that uses a member's name will be disconnected. Meanwhile the member
+        // itself keeps its place.
+        let foreign = senders().any(|sender| !is_members_walsender(seen, &name, sender))
+            && !senders().any(|sender| is_members_walsender(seen, &name, sender));
+        if alike > 1 || priority <= 0 || foreign {
+            barred.insert(name);
+            continue;
+        }
+        let behind_another = member.tags.get("replicatefrom").and_then(Value::as_str).is_some_and(|from| {
+            from != seen.me.name.as_str() && running.senders.iter().any(|sender| sender.is_for(from))
+        });
+        let mut streaming =
+            senders().filter(|sender| sender.streaming && is_members_walsender(seen, &name, sender));
+        let (Some(sender), None) = (streaming.next(), streaming.next()) else { continue };
+        let Some(flushed) = sender.flushed.filter(|_| member.state == "running" && !behind_another) else {
+            continue;
+        };
+        let rank = (forbids_leading(&member.tags), -priority, !present.contains(&name));
+        able.push(EligibleStandby { name, flushed, awaited: sender.awaited.unwrap_or(flushed), rank });
+    }
+    if let Some(limit) = seen.settings.synchronous.maximum_lag {
+        // A single standby is compared with the leader.
+        let best = match able.as_slice() {
+            [_] => running.position,
+            _ => able.iter().map(|able| able.awaited).max().unwrap_or_default(),
+        };
+        let behind = |able: &EligibleStandby| best.ahead_of(able.awaited) > limit;
+        // In strict mode a slow standby is better than none.
+        let keep_all = seen.settings.synchronous.strict && able.iter().all(behind);
+        let lags = |able: &EligibleStandby| !keep_all && behind(able);
+        barred.extend(able.iter().filter(|able| lags(able)).map(|able| able.name.clone()));
+        able.retain(|able| !lags(able));
+    }
+    able.sort_by(|one, other| {
+        let by_rank = one.rank.cmp(&other.rank);
+        by_rank.then(other.awaited.cmp(&one.awaited)).then_with(|| one.name.cmp(&other.name))
+    });
+    (able, barred)
+}
+
+/// Returns the published `sync_priority`: 1 by default; 0 or less means that the member must not
+/// acknowledge commits. An explicit `nosync` takes precedence.
+fn priority(tags: &BTreeMap<String, Value>) -> i64 {
+    let written = match tags.get("sync_priority") {
+        Some(Value::String(text)) => text.trim().parse().ok(),
+        Some(other) => other.as_i64(),
+        None => None,
+    };
+    match tags.get("nosync") {
+        None | Some(Value::Null) => written.unwrap_or(1),
+        tag if is_true(tag) => 0,
+        _ => written.unwrap_or(1).max(1),
+    }
+}
+
+/// True if a WAL sender with a member's name really serves that member (F133): it uses the member's
+/// slot. Without slots, only the name can be checked.
+fn is_members_walsender(seen: &Observation, name: &str, sender: &WalSender) -> bool {
+    !seen.settings.slots.enabled || sender.slot.as_deref() == Some(&*slot_name(name))
+}
+
+/// Returns the position up to which a streaming member has flushed WAL. `None` if it may be another
+/// server with that name.
+pub fn flush_position(seen: &Observation, running: &RunningPostgres, name: &str) -> Option<Lsn> {
+    let mut senders = running
+        .senders
+        .iter()
+        .filter(|sender| sender.is_for(name) && is_members_walsender(seen, name, sender));
+    let (Some(sender), None) = (senders.next(), senders.next()) else { return None };
+    sender.flushed.filter(|_| sender.streaming)
+}
+
+/// True if as many standbys stream as a commit waits for, and at least one.
+pub fn has_its_standbys(seen: &Observation, running: &RunningPostgres) -> bool {
+    match awaited_standbys(&seen.view(), &running.standby_names) {
+        RequiredAcks::For { names, count } => {
+            names.iter().filter_map(|name| flush_position(seen, running, name)).count() >= count
+        }
+        _ => running.senders.iter().any(|sender| sender.streaming),
+    }
+}
+
+/// Ends WAL senders for servers outside the cluster that use a member's name, because Postgres
+/// would count their acknowledgements. Works without the store. Waits a moment unless the real
+/// member is connected too.
+pub fn terminate_foreign_walsenders(
+    seen: &Observation,
+    memory: &mut Memory,
+    view: &ClusterView,
+    running: &RunningPostgres,
+) -> Option<Step> {
+    if mode(seen) == SynchronousMode::Off {
+        return None;
+    }
+    let others = view.members.keys().filter(|name| **name != seen.me.name);
+    let found: BTreeMap<i32, bool> = others
+        .flat_map(|name| {
+            let of_name = running.senders.iter().filter(move |sender| sender.is_for(name.as_str()));
+            let (own, foreign): (Vec<&WalSender>, Vec<&WalSender>) =
+                of_name.partition(|sender| is_members_walsender(seen, name.as_str(), sender));
+            let member_streams = own.iter().any(|sender| sender.streaming);
+            foreign.into_iter().map(move |sender| (sender.pid, member_streams))
+        })
+        .collect();
+    memory.sync.foreign_walsenders.retain(|pid, _| found.contains_key(pid));
+    for pid in found.keys() {
+        memory.sync.foreign_walsenders.entry(*pid).or_insert(seen.now);
+    }
+    let certain = |pid: &i32, since: &Moment| {
+        found.get(pid).is_some_and(|at_once| *at_once) || seen.now.since(*since) >= FOREIGN_WALSENDER_DELAY
+    };
+    let pids: Vec<i32> = memory
+        .sync
+        .foreign_walsenders
+        .iter()
+        .filter(|(pid, since)| certain(pid, since))
+        .map(|(pid, _)| *pid)
+        .collect();
+    (!pids.is_empty()).then_some(Step::TerminateWalSenders(pids))
+}

@@ -1,0 +1,84 @@
+//! Lets a leader notice that its standbys have replaced it, although the store shows its key. The key
+//! then came back with a backup of the store (docs/src/decisions/0021-store-restored-or-emptied.md).
+//!
+//! Such a leader confirms no commit while it keeps its `synchronous_standby_names`, because these
+//! standbys have left it. So it asks the members before it changes that list. It asks after it has
+//! changed the sync record: from then on, a standby that the record no longer names cannot replace it.
+
+use alloc::collections::BTreeSet;
+use alloc::string::String;
+use core::time::Duration;
+
+use matriarch_api::peer::PeerAnswer;
+use matriarch_config::NodeName;
+use matriarch_dcs::{Epoch, Moment};
+
+use crate::memory::{KnownStore, Memory, StopIntent};
+use crate::observation::{Observation, OldRecords, PeerReply};
+use crate::obstacle::Obstacle;
+use crate::reason::Reason;
+use crate::step::Step;
+use crate::{peers, timeline};
+
+/// How long a leader waits for the other answers when enough members have answered. It is short,
+/// because commits wait, and the host of a lost standby may be dead.
+const LATE_ANSWER_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// What the members have said so far.
+#[derive(Debug)]
+pub enum ReplacementCheck {
+    /// No member reports a later leader.
+    Passed,
+    /// Keep the list. Execute this step, and decide again at this time.
+    Wait(Option<Step>, Moment),
+}
+
+/// Asks the members if they know a later leader. Only questions after `since` count. If a member knows
+/// one, the next decision stops Postgres and releases the lease.
+pub fn check(
+    seen: &Observation,
+    memory: &mut Memory,
+    epoch: Epoch,
+    standbys: &BTreeSet<String>,
+    since: Moment,
+) -> ReplacementCheck {
+    let view = seen.view();
+    // A backup of the store may not list the standbys.
+    let standbys: BTreeSet<NodeName> = standbys.iter().filter_map(|name| NodeName::new(name).ok()).collect();
+    let mut members = standbys.clone();
+    members.extend(view.members.keys().filter(|name| **name != seen.me.name).cloned());
+    let reply =
+        |name: &NodeName| seen.peers.get(name).filter(|peer| peer.asked >= since).map(|peer| &peer.answer);
+    let answer = |name: &NodeName| match reply(name) {
+        Some(PeerReply::Answered(_, answer)) => Some(answer),
+        _ => None,
+    };
+    let highest = timeline::highest_in_view(&view, None).max(seen.timeline());
+    let later_timeline = |answer: &PeerAnswer| {
+        let follows = answer.streaming && answer.epochs.replicates_from == Some(epoch);
+        answer.known.filter(|known| *known > highest && !follows)
+    };
+    let knows_no_later =
+        |name: &NodeName| answer(name).is_some_and(|answer| later_timeline(answer).is_none());
+    if !standbys.is_empty() && standbys.iter().all(knows_no_later) {
+        return ReplacementCheck::Passed;
+    }
+    let is_open = |name: &&NodeName| matches!(reply(name), None | Some(PeerReply::Waiting));
+    let open: BTreeSet<NodeName> = members.iter().filter(is_open).cloned().collect();
+    // A majority must find a leader silent. So half of the other members include one of them.
+    let enough = members.iter().filter(|name| knows_no_later(name)).count() >= members.len() / 2;
+    let deadline = since + LATE_ANSWER_TIMEOUT;
+    if !open.is_empty() && (seen.now < deadline || !enough) {
+        let again = if seen.now < deadline { deadline } else { seen.now + peers::MAX_ANSWER_AGE };
+        return ReplacementCheck::Wait(peers::ask(seen, open), again);
+    }
+    let later = members.iter().find_map(|name| Some((name.clone(), later_timeline(answer(name)?)?)));
+    let Some((member, timeline)) = later else { return ReplacementCheck::Passed };
+    // Remember that a later epoch exists. The sync record names this node, and the member may not answer again.
+    let sync = view.sync.as_ref().map(|sync| sync.revision);
+    let old = Some(OldRecords { epoch: Some(epoch), sync, asked: view.revision });
+    memory.store.known = KnownStore { timeline, epoch: None, old, ..memory.store.known };
+    let because = Reason::LeaseWithoutRight(Obstacle::LaterTimeline { member, timeline });
+    memory.intent = Some(StopIntent::GiveUp(because));
+    ReplacementCheck::Wait(None, seen.now)
+}

@@ -1,0 +1,412 @@
+//! A restore drill: restores the newest backup with all WAL up to now, checks the copy, and removes
+//! it. The result says how long that took, and how long a write needed to reach the archive.
+//!
+//! The checks are `pg_amcheck`, the operator's queries, and tables that are compared with the running
+//! cluster.
+
+use std::ffi::OsString;
+use std::io;
+use std::os::unix::ffi::OsStringExt as _;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context as _, anyhow, bail, ensure};
+use matriarch_api::backups::DrillResult;
+use matriarch_api::wall_clock::unix_time;
+use matriarch_config::{BackupConfig, DrillSettings};
+use matriarch_dcs::Moment;
+use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
+use matriarch_postgres::{ConnectTarget, files, run_blocking};
+
+use super::archiver::{self, query_value};
+use super::scratch::{self, ScratchServer, SourceCluster};
+use super::target::{RecoveryTarget, RestorePlan};
+use super::tool::{BackupTool, CpuPriority, LONG_TIMEOUT};
+use crate::data_dir::{free_space, list};
+use crate::settings::Settings;
+
+/// Port in the name of the socket.
+const PORT: u16 = 5433;
+/// Time between two checks of the size of the copy.
+const SIZE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The file that names the directory of a drill. It exists as long as that directory.
+fn note_file(settings: &Settings) -> PathBuf {
+    matriarch_config::backup_folder(&settings.paths.data_dir).join("drill")
+}
+
+/// Removes the copy of the last drill, also if that drill was interrupted.
+///
+/// # Errors
+/// If its server does not end, or a file cannot be removed.
+pub(super) async fn clean_up(settings: &Settings) -> anyhow::Result<()> {
+    let file = note_file(settings);
+    let directory = match run_blocking(move || std::fs::read(&file)).await {
+        Ok(directory) => PathBuf::from(OsString::from_vec(directory)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        Err(error) => return Err(error).context("reading where the last drill ran"),
+    };
+    let server = ScratchServer::new(settings, directory, PORT, CpuPriority::NORMAL);
+    ensure!(
+        server.paths.data_dir.ends_with(name(settings)),
+        "{} is damaged: remove it",
+        note_file(settings).display()
+    );
+    server.remove().await?;
+    let file = note_file(settings);
+    run_blocking(move || files::remove(&file).map(drop)).await.context("removing the note about the drill")
+}
+
+fn name(settings: &Settings) -> String {
+    format!("matriarch-drill-{}", settings.node.name)
+}
+
+/// One drill.
+pub(super) struct RestoreDrill<'a> {
+    pub settings: &'a Settings,
+    pub backup: &'a BackupConfig,
+    pub tool: &'a BackupTool,
+    pub source: SourceCluster,
+}
+
+impl RestoreDrill<'_> {
+    /// Runs the drill. Each failure is a problem in the result. `progress` receives the finished part
+    /// of the restore, in percent.
+    pub(super) async fn run(&self, plan: RestorePlan, progress: impl FnMut(f64)) -> DrillResult {
+        let mut result = DrillResult {
+            member: self.settings.node.name.to_string(),
+            backup: plan.backup.label.clone(),
+            began: unix_time(),
+            ..DrillResult::default()
+        };
+        let done = self.restore_and_check(plan, progress, &mut result).await;
+        let errors = [done, clean_up(self.settings).await].into_iter().filter_map(Result::err);
+        result.problems.extend(errors.map(|error| format!("{error:#}")));
+        DrillResult { ended: unix_time(), ..result }
+    }
+
+    async fn restore_and_check(
+        &self,
+        plan: RestorePlan,
+        progress: impl FnMut(f64),
+        result: &mut DrillResult,
+    ) -> anyhow::Result<()> {
+        let (settings, drill) = (self.settings, &self.backup.drill);
+        let server = self.create(&plan).await?;
+        let point = format!("matriarch drill {}", jiff::Timestamp::now().as_millisecond());
+        let samples = self.write_restore_point(&point, result).await?;
+        let plan = RestorePlan { target: RecoveryTarget::Point(point), ..plan };
+        let checked = async {
+            let started_at = Moment::now();
+            let command = scratch::restore_command(settings, self.backup);
+            server.restore((self.tool, command), &plan, self.source, progress).await?;
+            let running = server.run(LONG_TIMEOUT);
+            tokio::pin!(running);
+            tokio::select! {
+                ended = &mut running => bail!(
+                    "the backup {} cannot be recovered up to now: {}",
+                    plan.backup.label,
+                    scratch::why_ended(&ended?.errors())
+                ),
+                _ = server.wait_for_target() => {}
+            }
+            let took = Moment::now().since(started_at);
+            result.restore_seconds = Some(took.as_secs_f64());
+            if took > drill.max_duration {
+                let (took, limit) = (took.as_secs_f64(), drill.max_duration.as_secs());
+                result
+                    .problems
+                    .push(format!("the restore took {took:.1} s, and drill.max_duration is {limit} s"));
+            }
+            let (live, copy) = (self.in_database(settings.local()), self.in_database(server.address.clone()));
+            tokio::select! {
+                ended = &mut running => bail!("the server of the copy has ended: {}", ended?.tail()),
+                checked = run_checks(&server, drill, (&live, &copy), samples, result) => checked?,
+            }
+            server.stop().await
+        };
+        tokio::select! {
+            checked = checked => checked,
+            too_large = self.wait_until_too_large(&server) => Err(too_large),
+        }
+    }
+
+    /// Creates the directory of the copy, if there is room for it.
+    async fn create(&self, plan: &RestorePlan) -> anyhow::Result<ScratchServer> {
+        let (settings, drill) = (self.settings, &self.backup.drill);
+        let parent = drill
+            .directory
+            .clone()
+            .unwrap_or_else(|| matriarch_config::backup_folder(&settings.paths.data_dir));
+        let server =
+            ScratchServer::new(settings, parent.join(name(settings)), PORT, CpuPriority(self.backup.nice));
+        let size = scratch::expected_size(settings, plan).await;
+        self.check_allowed(size)?;
+        server.check_space(settings, size).await?;
+        server.create(settings).await?;
+        let (file, directory) =
+            (note_file(settings), server.paths.data_dir.clone().into_os_string().into_vec());
+        run_blocking(move || files::write(&file, &directory, 0o600))
+            .await
+            .context("noting where the drill runs")?;
+        Ok(server)
+    }
+
+    fn in_database(&self, server: ConnectTarget) -> ConnectTarget {
+        ConnectTarget {
+            database: self.backup.drill.database.clone().unwrap_or(server.database.clone()),
+            ..server
+        }
+    }
+
+    /// Writes a restore point, and waits until it is archived. Returns the state of the compared
+    /// tables at that point. The segment is not ended early, so the wait shows what a lost host would
+    /// lose.
+    async fn write_restore_point(
+        &self,
+        point: &str,
+        result: &mut DrillResult,
+    ) -> anyhow::Result<Vec<TableSample>> {
+        let drill = &self.backup.drill;
+        let reader = open_session(&self.in_database(self.settings.local())).await?;
+        let watcher = PostgresSession::open(&self.settings.local(), CHECK_TIMEOUTS).await?;
+        reader.simple("BEGIN ISOLATION LEVEL REPEATABLE READ").await?;
+        let segment =
+            query_value(&reader, &format!("SELECT pg_walfile_name(pg_create_restore_point('{point}'))"))
+                .await?;
+        let written_at = Moment::now();
+        let sampled = async {
+            let samples = sample_tables(&reader, drill).await;
+            // An open transaction would hold back VACUUM.
+            drop(reader);
+            samples
+        };
+        let archived = async {
+            let waited = archiver::wait_for(&watcher, &segment, drill.max_loss).await;
+            waited.context("more than drill.max_loss would be lost with this host")?;
+            anyhow::Ok(Moment::now().since(written_at))
+        };
+        let (samples, waited) = tokio::try_join!(sampled, archived)?;
+        result.missing_seconds = Some(waited.as_secs_f64());
+        Ok(samples)
+    }
+
+    fn check_allowed(&self, size: u64) -> anyhow::Result<()> {
+        match self.backup.drill.max_size {
+            Some(limit) if size > limit => bail!(
+                "the copy needs at least {} MB, and drill.max_size is {} MB: raise it",
+                size >> 20,
+                limit >> 20
+            ),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns when the copy is too large, or takes the space that the cluster needs.
+    async fn wait_until_too_large(&self, server: &ScratchServer) -> anyhow::Error {
+        let reserve = self.settings.postgres.matriarch.min_free_space;
+        let is_limited = self.backup.drill.max_size.is_some();
+        loop {
+            tokio::time::sleep(SIZE_CHECK_INTERVAL).await;
+            let paths = server.paths.clone();
+            let measured = run_blocking(move || {
+                // Ignore errors, because the server removes files while they are counted.
+                let size = |path: &PathBuf| list::size(path).map_or(0, |(bytes, _)| bytes);
+                let parts = [paths.data_dir.clone(), paths.beside(".tablespaces")];
+                Ok((if is_limited { parts.iter().map(size).sum() } else { 0 }, free_space(&paths.data_dir)?))
+            });
+            match measured.await {
+                Ok((_, free)) if free < reserve => {
+                    return anyhow!("the drill was ended, because its disk has only {} MB free", free >> 20);
+                }
+                Ok((size, _)) => {
+                    if let Err(error) = self.check_allowed(size) {
+                        return error;
+                    }
+                }
+                Err(error) => return anyhow!("the free space for the drill cannot be read: {error}"),
+            }
+        }
+    }
+}
+
+/// Time limits for one check.
+const CHECK_TIMEOUTS: SessionTimeouts =
+    SessionTimeouts { deadline: Duration::from_secs(3600), statement_timeout: Duration::from_secs(3600) };
+/// A row has the same text on both servers only with the same settings.
+const ROW_FORMAT: &str = "SET TimeZone = 'UTC'; SET DateStyle = 'ISO, MDY'; SET IntervalStyle = 'postgres'; \
+     SET extra_float_digits = 3; SET bytea_output = 'hex'; SET lc_monetary = 'C'";
+/// How many rows may differ in a table that clients change during the drill, at least.
+const ROWS_IN_FLIGHT: u64 = 100;
+/// How many characters of the report of `pg_amcheck` are kept.
+const MAX_REPORT_CHARS: usize = 600;
+
+/// The content of a table, as far as a drill compares it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct TableContent {
+    rows: u64,
+    checksum: Option<String>,
+}
+
+/// A table of the running cluster at the restore point.
+#[derive(Debug)]
+struct TableSample {
+    table: String,
+    with_checksum: bool,
+    content: TableContent,
+}
+
+/// Connects for the comparison of tables.
+async fn open_session(server: &ConnectTarget) -> anyhow::Result<PostgresSession> {
+    let session = PostgresSession::open(server, CHECK_TIMEOUTS).await?;
+    session.simple(ROW_FORMAT).await?;
+    Ok(session)
+}
+
+/// Reads the tables that the drill compares.
+///
+/// # Errors
+/// If a table does not exist.
+async fn sample_tables(live: &PostgresSession, drill: &DrillSettings) -> anyhow::Result<Vec<TableSample>> {
+    let counted = drill.row_counts.iter().map(|table| (table, false));
+    let mut samples = Vec::new();
+    for (table, with_checksum) in counted.chain(drill.checksums.iter().map(|table| (table, true))) {
+        let content = read_table(live, table, with_checksum).await;
+        let content = content.context("correct drill.row_counts, drill.checksums or drill.database")?;
+        samples.push(TableSample { table: table.clone(), with_checksum, content });
+    }
+    Ok(samples)
+}
+
+async fn read_table(
+    session: &PostgresSession,
+    table: &str,
+    with_checksum: bool,
+) -> anyhow::Result<TableContent> {
+    let (schema, name) = table.split_once('.').unwrap_or(("public", table));
+    let [schema, name] = [schema, name].map(|part| part.replace('"', "\"\""));
+    // A sum does not depend on the order of the rows.
+    let sum = "sum(('x' || substr(md5(ROW(t.*)::text), 1, 15))::bit(60)::int8)";
+    let sql = format!(
+        "SELECT count(*), {} FROM \"{schema}\".\"{name}\" AS t",
+        if with_checksum { sum } else { "NULL" }
+    );
+    let rows = session.simple(&sql).await.with_context(|| format!("the table {table} cannot be read"))?;
+    let column = |at: usize| rows.first()?.get(at)?.clone();
+    let rows = column(0).and_then(|count| count.parse().ok()).context("Postgres gave no answer")?;
+    Ok(TableContent { rows, checksum: column(1) })
+}
+
+/// Runs all checks, and adds the outcome of each to `result`.
+///
+/// # Errors
+/// If one of the servers refuses the connection.
+async fn run_checks(
+    server: &ScratchServer,
+    drill: &DrillSettings,
+    (live, copy): (&ConnectTarget, &ConnectTarget),
+    samples: Vec<TableSample>,
+    result: &mut DrillResult,
+) -> anyhow::Result<()> {
+    let mut add = |outcome: anyhow::Result<String>| match outcome {
+        Ok(text) => result.passed.push(text),
+        Err(error) => result.problems.push(format!("{error:#}")),
+    };
+    let session = open_session(copy).await?;
+    for sample in samples {
+        add(compare_tables(&sample, &session, live).await);
+    }
+    session.simple("SET search_path = \"$user\", public").await?;
+    for (sql, expected) in &drill.queries {
+        add(run_query(&session, sql, expected).await);
+    }
+    if drill.amcheck {
+        // It is part of PostgreSQL since version 14.
+        add(if session.version() < 140_000 {
+            Ok("no pg_amcheck in this version".to_owned())
+        } else {
+            amcheck(server).await
+        });
+    }
+    Ok(())
+}
+
+async fn compare_tables(
+    sample: &TableSample,
+    copy: &PostgresSession,
+    live: &ConnectTarget,
+) -> anyhow::Result<String> {
+    let restored = read_table(copy, &sample.table, sample.with_checksum).await.context("in the copy")?;
+    let is_changing = restored != sample.content
+        && read_table(&open_session(live).await?, &sample.table, sample.with_checksum).await?
+            != sample.content;
+    compare_table(sample, &restored, is_changing)
+}
+
+/// Compares a table of the copy with the sample. A commit at the moment of the restore point can be
+/// in the copy and not in the sample. Then the table of the cluster has changed since the sample.
+fn compare_table(sample: &TableSample, restored: &TableContent, is_changing: bool) -> anyhow::Result<String> {
+    let (table, rows, live_rows) = (&sample.table, restored.rows, sample.content.rows);
+    if *restored == sample.content {
+        let checksum = if sample.with_checksum { ", the same checksum" } else { "" };
+        return Ok(format!("{table}: {rows} rows as in the cluster{checksum}"));
+    }
+    if is_changing && rows.abs_diff(live_rows) <= ROWS_IN_FLIGHT.max(live_rows / 100) {
+        return Ok(format!(
+            "{table}: {rows} rows, and {live_rows} in the cluster; clients changed it at that moment"
+        ));
+    }
+    ensure!(rows == live_rows, "{table} has {rows} rows in the copy, and had {live_rows} in the cluster");
+    bail!("{table} has another checksum in the copy than in the cluster")
+}
+
+async fn run_query(copy: &PostgresSession, sql: &str, expected: &str) -> anyhow::Result<String> {
+    let rows = copy.simple(sql).await.with_context(|| format!("the query {sql:?} failed"))?;
+    // As `psql -At` prints it.
+    let line = |row: Vec<Option<String>>| {
+        row.into_iter().map(Option::unwrap_or_default).collect::<Vec<_>>().join("|")
+    };
+    let answer = rows.into_iter().map(line).collect::<Vec<_>>().join("\n");
+    let is_same = answer == expected.trim_end()
+        || matches!((answer.as_str(), expected), ("t", "true") | ("f", "false"));
+    // Every client of the REST API can read the result, so it does not contain the answer.
+    ensure!(is_same, "the query {sql:?} did not answer {expected:?}");
+    Ok(format!("the query {sql:?} answered {expected:?}"))
+}
+
+async fn amcheck(server: &ScratchServer) -> anyhow::Result<String> {
+    let address = &server.address;
+    let program = server.priority.program(server.paths.program("pg_amcheck"));
+    let output = program
+        .args(["--all", "--install-missing", "--heapallindexed", "--no-password"])
+        .args(["-h", &address.host, "-p", &address.port.to_string(), "-U", &address.login.user])
+        .env("PGOPTIONS", "-c default_transaction_read_only=off -c statement_timeout=0")
+        .in_c_locale()
+        .run(LONG_TIMEOUT)
+        .await?;
+    let report = format!("{} {}", output.text(), output.errors());
+    let report: String =
+        report.split_whitespace().collect::<Vec<_>>().join(" ").chars().take(MAX_REPORT_CHARS).collect();
+    ensure!(output.code == Some(0), "pg_amcheck failed: {report}");
+    Ok("pg_amcheck found no damage".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_table_that_clients_change_may_differ() {
+        let content = |rows, checksum: &str| TableContent { rows, checksum: Some(checksum.to_owned()) };
+        let sample =
+            TableSample { table: "t".to_owned(), with_checksum: true, content: content(50_000, "1") };
+        let judged = |rows, checksum, is_changing| {
+            compare_table(&sample, &content(rows, checksum), is_changing).map_err(|error| error.to_string())
+        };
+        judged(50_000, "1", false).unwrap();
+        judged(50_400, "2", true).unwrap();
+        assert!(judged(50_000, "2", false).unwrap_err().contains("another checksum"));
+        assert!(judged(49_999, "2", false).unwrap_err().contains("49999 rows in the copy"));
+        judged(40_000, "2", true).unwrap_err();
+    }
+}

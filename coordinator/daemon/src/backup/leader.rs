@@ -1,0 +1,332 @@
+//! The work of the leader on the backups: reads the catalogue, closes gaps in the archive, and does
+//! what was requested or is due.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use jiff::ZonedDateTime;
+use matriarch_api::backups::{AFTER_DAMAGE, BackupEntry, BackupVerification, RunningBackupWork};
+use matriarch_api::wall_clock::unix_time;
+use matriarch_config::BackupConfig;
+use matriarch_dcs::{Lsn, Timeline};
+use matriarch_postgres::query::PostgresSession;
+use tokio::sync::watch;
+
+use super::archive_gaps::ArchivedSegments;
+use super::drill::RestoreDrill;
+use super::pgbackrest::VerifyReport;
+use super::repository::{self, Repositories};
+use super::scratch::SourceCluster;
+use super::target::{self, ClusterTimelines};
+use super::tool::BackupTool;
+use super::{
+    BackupWork, SCHEDULE_INTERVAL, SharedBackups, archive_gaps, archiver, from_replica, schedule,
+    update_state,
+};
+use crate::jobs::JobContext;
+use crate::jobs::point_in_time::{self, Ancestry};
+use crate::log::retries::Retries;
+
+/// Time until the next run, if Postgres cannot be backed up yet.
+const NOT_READY_DELAY: Duration = Duration::from_secs(2);
+/// Names in the list of retries.
+const ARCHIVE: &str = "archive the WAL";
+const GAPS: &str = "close the gaps in the archive after a promotion";
+const DRILL: &str = "pass the restore drill";
+const VERIFY: &str = "pass the verification of the backups";
+/// All of them.
+pub(super) const RETRIED: [&str; 4] = [ARCHIVE, GAPS, DRILL, VERIFY];
+
+/// Time between two comparisons of the server's WAL with the archive.
+const COMPARE_SECONDS: u64 = 600;
+
+/// The only obstacle that needs no action of an operator.
+const READ_ONLY: &str = "Postgres does not take writes yet: try again in a minute";
+
+/// A verification has found damage. It is reported until a later verification finds none.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(super) struct DamagedRepository(String);
+
+/// What the leader knows about the WAL archive, in addition to the catalogue.
+#[derive(Debug, Clone, Default)]
+pub(super) struct ArchiveKnowledge {
+    /// The timelines, from the time at which the catalogue was read.
+    pub timelines: Option<ClusterTimelines>,
+    /// The timeline up to which the gaps in the archive were closed.
+    filled_timeline: Option<u32>,
+    /// When a gap was found that cannot be closed, in seconds since 1970.
+    gap_at: Option<u64>,
+    /// The process ID and the timeline of the server whose WAL was compared with the archive, and when.
+    compared: Option<((Option<u32>, u32), u64)>,
+    /// The repository and the stanza for which all this holds.
+    place: Option<String>,
+}
+
+/// One run of the leader's work on the backups.
+pub(super) struct LeaderWork<'a> {
+    pub context: &'a JobContext,
+    pub backup: &'a BackupConfig,
+    pub state: &'a SharedBackups,
+    pub archive_state: &'a watch::Sender<ArchiveKnowledge>,
+    pub retries: &'a Retries,
+}
+
+impl LeaderWork<'_> {
+    /// Reads the catalogue, and does the requested work, or else what the schedule asks for. Returns
+    /// the time until the next run.
+    pub(super) async fn run(&self, requested: Option<BackupWork>) -> anyhow::Result<Duration> {
+        let tool = BackupTool::prepare(&self.context.settings, self.backup).await?;
+        let obstacle = obstacle(self.context).await?;
+        update_state(self.state, |state| {
+            state.why_unread = obstacle.filter(|why| *why != READ_ONLY).map(str::to_owned);
+        });
+        if let Some(why) = obstacle {
+            ensure!(requested.is_none(), why);
+            // A pending restart is shown by `matriarchctl list`.
+            return Ok(NOT_READY_DELAY);
+        }
+        let timelines = self.read(&tool).await?;
+        let known = self.state.borrow().clone();
+        let scheduled = || schedule::due(self.backup, &known, &ZonedDateTime::now());
+        let work = requested.or_else(|| self.needs_backup(&timelines.present).then_some(BackupWork::Full));
+        let Some(work) = work.or_else(scheduled) else { return Ok(SCHEDULE_INTERVAL) };
+        let running = RunningBackupWork { what: work.name().to_owned(), since: unix_time(), percent: None };
+        update_state(self.state, |state| state.running = Some(running));
+        self.perform(&tool, work, &timelines).await?;
+        self.read(&tool).await?;
+        let damage = self.state.borrow().damage().filter(|_| work == BackupWork::Verify);
+        damage.map_or(Ok(SCHEDULE_INTERVAL), |damage| Err(DamagedRepository(damage).into()))
+    }
+
+    /// Does the work.
+    async fn perform(
+        &self,
+        tool: &BackupTool,
+        work: BackupWork,
+        timelines: &ClusterTimelines,
+    ) -> anyhow::Result<()> {
+        let progress = |percent| {
+            update_state(self.state, |state| {
+                state.running.iter_mut().for_each(|running| running.percent = Some(percent));
+            });
+        };
+        match work {
+            BackupWork::Full | BackupWork::Incremental => {
+                let source = match tool {
+                    BackupTool::PgBackRest(tool) if self.backup.from_replica => {
+                        Some(from_replica::backup(self.context, tool, work.name(), progress).await?)
+                    }
+                    _ => tool.backup(work.name(), progress).await.map(|()| None)?,
+                };
+                update_state(self.state, |state| state.source = source);
+                tracing::info!("a backup ({}) is complete", work.name());
+            }
+            BackupWork::Check => tool.check().await?,
+            BackupWork::Verify => self.verify(tool, &timelines.present).await?,
+            BackupWork::Drill => {
+                let backups = self.state.borrow().backups.clone();
+                let plan = target::plan((Some("latest"), None), &backups, timelines, unix_time());
+                let source = restore_source(self.context, &timelines.present)?;
+                let drill =
+                    RestoreDrill { settings: &self.context.settings, backup: self.backup, tool, source };
+                let result = drill.run(plan.map_err(anyhow::Error::msg)?, progress).await;
+                match result.problems.as_slice() {
+                    [] => tracing::info!("the restore drill has passed with the backup {}", result.backup),
+                    problems => tracing::error!("the restore drill failed: {}", problems.join("; ")),
+                }
+                update_state(self.state, |state| {
+                    let good = result.problems.is_empty().then_some(result.ended);
+                    (state.good_drill_at, state.drill) = (good.or(state.good_drill_at), Some(result));
+                });
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads all files of the repository, and looks for gaps in the archive.
+    async fn verify(&self, tool: &BackupTool, present: &Ancestry) -> anyhow::Result<()> {
+        let (paths, backups) = (&self.context.settings.paths, self.state.borrow().backups.clone());
+        let VerifyReport { mut problems, damaged_segments } = tool.verify(&backups).await?;
+        let mut gaps = Vec::new();
+        if let Some(archived) = ArchivedSegments::list(paths, tool, Lsn(0), damaged_segments).await? {
+            let inside = backups.iter().filter_map(|backup| archived.gap_in(backup));
+            problems.extend(inside.map(|gap| format!("the backup {} cannot be restored: {gap}", gap.after)));
+            gaps = archived.gaps(present, &backups);
+        }
+        // An older gap cannot be closed any more, and the newest backup does not need its WAL.
+        let newest = backups.last().map(|newest| &newest.label);
+        problems.extend(gaps.iter().filter(|gap| Some(&gap.after) == newest).map(ToString::to_string));
+        update_state(self.state, |state| {
+            state.verified = Some(BackupVerification { at: unix_time(), problems, gaps });
+        });
+        Ok(())
+    }
+
+    /// Looks for WAL after the newest backup that was never archived. It does so for each new server,
+    /// timeline and repository, and then regularly.
+    async fn find_skipped_wal(
+        &self,
+        tool: &BackupTool,
+        session: &PostgresSession,
+        present: &Ancestry,
+        backups: &[BackupEntry],
+    ) -> anyhow::Result<()> {
+        let known = self.archive_state.borrow().clone();
+        let server = (self.context.postmaster.as_ref().map(|postmaster| postmaster.pid()), present.timeline);
+        let is_recent = known
+            .compared
+            .is_some_and(|(checked, at)| checked == server && unix_time() < at + COMPARE_SECONDS);
+        let newest = backups.last().filter(|newest| present.contains(newest));
+        let Some(newest) = newest.filter(|_| !is_recent && known.filled_timeline == Some(present.timeline))
+        else {
+            return Ok(());
+        };
+        let written = (present, session.status().await?.flush);
+        let gap = archive_gaps::find_skipped(&self.context.settings.paths, tool, written, newest).await?;
+        self.archive_state.send_modify(|known| {
+            known.compared = Some((server, unix_time()));
+            known.gap_at = gap.as_ref().map(|_| unix_time().max(newest.stop + 1)).or(known.gap_at);
+        });
+        if let Some(gap) = gap {
+            tracing::warn!("{gap}, so a new backup is made");
+            update_state(self.state, |state| {
+                let verified = state.verified.as_mut().filter(|verified| !verified.gaps.contains(&gap));
+                verified.into_iter().for_each(|verified| verified.gaps.push(gap.clone()));
+            });
+        }
+        Ok(())
+    }
+
+    /// Reads the last results, the catalogue, the timelines and the state of the archiver. Closes the
+    /// gaps in the archive before a restore can begin.
+    async fn read(&self, tool: &BackupTool) -> anyhow::Result<ClusterTimelines> {
+        let (context, state) = (self.context, self.state);
+        // Errors of the store are only logged, so that backups go on. The next run tries again.
+        let warn = |error: anyhow::Error| tracing::warn!("backups: {error:#}");
+        let place = repository::place(&context.settings, self.backup);
+        if self.archive_state.borrow().place.as_ref().is_some_and(|before| *before != place) {
+            self.archive_state.send_replace(ArchiveKnowledge::default());
+            update_state(state, |state| state.verified = None);
+        }
+        self.archive_state.send_modify(|known| known.place = Some(place.clone()));
+        schedule::synchronize_results(context, state, &place).await.unwrap_or_else(warn);
+        self.show_next_drill();
+        let failed = state.borrow().drill.as_ref().map(|drill| drill.problems.join("; "));
+        let overdue = state.borrow().late_drill(unix_time());
+        let way_out =
+            "remove the cause, make a new backup if this one is damaged, and run matriarchctl backup drill";
+        self.retries.state(VERIFY, state.borrow().damage(), AFTER_DAMAGE);
+        self.retries.state(DRILL, failed.filter(|problems| !problems.is_empty()).or(overdue), way_out);
+
+        let session = PostgresSession::open(&context.settings.local(), archiver::LONG_TIMEOUTS).await?;
+        let known = Repositories::read(&context.dcs).await;
+        let backups = tool.catalog(&known, session.system_id()).await?;
+        let newest = repository::newest(&backups);
+        async { known?.record_newest(context, &place, newest).await }.await.unwrap_or_else(warn);
+
+        let restores = point_in_time::past_restores(&context.dcs).await.map_err(warn).ok();
+        let restores = restores.or_else(|| self.archive_state.borrow().timelines.as_ref()?.restores.clone());
+        let present = Ancestry::of_primary(&context.settings.paths, &session).await?;
+        self.close_gaps(&present, &backups).await;
+        self.find_skipped_wal(tool, &session, &present, &backups).await.unwrap_or_else(warn);
+        let timelines = ClusterTimelines { present, restores };
+        let (archived_at, failing) = archiver::status(&session).await?;
+        match &failing {
+            Some(file) => self.retries.failed(
+                ARCHIVE,
+                &format!("archive_command fails for {file}"),
+                "read its error in the Postgres log, and repair the storage before the disk is full",
+            ),
+            None => self.retries.succeeded(ARCHIVE),
+        }
+        self.archive_state.send_modify(|knowledge| knowledge.timelines = Some(timelines.clone()));
+        update_state(state, |state| {
+            (state.backups, state.archived_at, state.read_at) = (backups, archived_at, Some(unix_time()));
+        });
+        self.show_next_drill();
+        Ok(timelines)
+    }
+
+    fn show_next_drill(&self) {
+        update_state(self.state, |state| {
+            state.next_drill_at = schedule::next_drill(self.backup, state, &ZonedDateTime::now());
+        });
+    }
+
+    /// Closes the gaps in the archive, once for each timeline.
+    async fn close_gaps(&self, present: &Ancestry, backups: &[BackupEntry]) {
+        if self.archive_state.borrow().filled_timeline == Some(present.timeline) {
+            return;
+        }
+        match archive_gaps::fill(&self.context.settings.paths, self.backup, present, backups).await {
+            Ok(lost) => {
+                self.retries.succeeded(GAPS);
+                if let Some(segment) = &lost {
+                    tracing::warn!(
+                        "neither the archive nor this server has {segment}, so a new backup is made"
+                    );
+                }
+                self.archive_state.send_modify(|knowledge| {
+                    knowledge.filled_timeline = Some(present.timeline);
+                    knowledge.gap_at = lost.map(|_| unix_time()).or(knowledge.gap_at);
+                });
+            }
+            Err(error) => {
+                if self.retries.failed_with_new_cause(
+                    GAPS,
+                    &format!("{error:#}"),
+                    "repair the storage; it is tried again automatically",
+                ) {
+                    tracing::warn!("the archive may have gaps: {error:#}");
+                }
+            }
+        }
+    }
+
+    /// Returns true if the newest backup cannot be recovered up to now: it is on a timeline that the
+    /// cluster has left, it is damaged, or the archive has a gap after it.
+    fn needs_backup(&self, present: &Ancestry) -> bool {
+        let gap_at = self.archive_state.borrow().gap_at;
+        let state = self.state.borrow();
+        let Some(newest) = state.backups.last() else { return false };
+        let mut gaps = state.verified.iter().flat_map(|verified| &verified.gaps);
+        let has_gap = gap_at > Some(newest.stop) || gaps.any(|gap| gap.after == newest.label);
+        !present.contains(newest) || has_gap || state.is_damaged(newest)
+    }
+}
+
+/// Returns what a restore must know about this cluster.
+pub(super) fn restore_source(context: &JobContext, present: &Ancestry) -> anyhow::Result<SourceCluster> {
+    let session = context.session.as_ref().context("Postgres does not answer")?;
+    let used = context.view.timeline().max(context.view.claim.timeline).max(Timeline(present.timeline));
+    Ok(SourceCluster { system_id: session.system_id(), used })
+}
+
+/// Returns why this server cannot be backed up now: it is in a standby cluster, does not take writes
+/// yet, or needs a restart for `archive_mode`.
+///
+/// # Errors
+/// If the settings exclude backups.
+async fn obstacle(context: &JobContext) -> anyhow::Result<Option<&'static str>> {
+    if context.settings.cluster.standby_cluster.is_some() {
+        return Ok(Some("this is a standby cluster: make the backups in the cluster that it follows"));
+    }
+    let archive_mode = context.settings.postgres.parameters.get("archive_mode");
+    ensure!(
+        archive_mode.is_none_or(|mode| matriarch_config::quantity::boolean(mode) != Some(false)),
+        "there are no backups, because the settings have archive_mode: off; remove it from \
+         postgresql.parameters, and restart Postgres"
+    );
+    let sql = "SELECT pg_catalog.pg_is_in_recovery(), pg_catalog.current_setting('archive_mode')";
+    let rows = match &context.session {
+        Some(session) => session.simple(sql).await.unwrap_or_default(),
+        None => Vec::new(),
+    };
+    Ok(match rows.first().map(Vec::as_slice) {
+        Some([Some(in_recovery), Some(mode)]) if in_recovery == "f" => {
+            (mode == "off").then_some("archive_mode is off: restart Postgres first (matriarchctl restart)")
+        }
+        _ => Some(READ_ONLY),
+    })
+}

@@ -1,0 +1,123 @@
+//! The backup tool of the cluster: pgBackRest, or the operator's commands for another tool.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::Context as _;
+use matriarch_api::backups::BackupEntry;
+use matriarch_config::BackupConfig;
+use matriarch_dcs::SystemId;
+use matriarch_os::program::Program;
+use matriarch_postgres::{Paths, run_blocking};
+
+use super::commands::CommandTool;
+use super::pgbackrest::{PgBackRest, VerifyReport};
+use super::repository::Repositories;
+use crate::settings::Settings;
+
+/// Time limit for reading the catalogue, and for one WAL segment.
+pub(super) const SHORT_TIMEOUT: Duration = Duration::from_secs(120);
+/// Time limit for a backup, a verification or a restore.
+pub(super) const LONG_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+
+/// How much CPU time a program gets on a busy host: the value for `nice -n`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct CpuPriority(pub u8);
+
+impl CpuPriority {
+    /// As much as the sessions of clients, because an operator waits for the program.
+    pub(super) const NORMAL: Self = Self(0);
+
+    /// Returns a program that runs with this priority.
+    pub(super) fn program(self, path: impl Into<PathBuf>) -> Program {
+        Program::with_niceness(path, &self.0.to_string())
+    }
+}
+
+/// The tool that reads and writes the repository.
+#[allow(clippy::large_enum_variant, reason = "only one or two exist at a time")]
+pub(super) enum BackupTool {
+    PgBackRest(Box<PgBackRest>),
+    Commands(Box<CommandTool>),
+}
+
+impl BackupTool {
+    /// Creates the private folder beside the data directory, and writes the settings of the tool.
+    ///
+    /// # Errors
+    /// If a file cannot be read or written, or a setting is wrong.
+    pub(super) async fn prepare(settings: &Settings, backup: &BackupConfig) -> anyhow::Result<Self> {
+        let folder = matriarch_config::backup_folder(&settings.paths.data_dir);
+        let made = run_blocking(move || super::scratch::private_directory(&folder)).await;
+        made.context("creating the folder for the settings of the backups")?;
+        Ok(match &backup.commands {
+            Some(commands) => Self::Commands(Box::new(CommandTool::new(settings, backup, commands))),
+            None => Self::PgBackRest(Box::new(PgBackRest::prepare(settings, backup).await?)),
+        })
+    }
+
+    /// Returns the complete backups, oldest first. `known` is what the store says about the
+    /// repository.
+    ///
+    /// # Errors
+    /// If the repository cannot be read, is not the usual one, or belongs to another cluster.
+    pub(super) async fn catalog(
+        &self,
+        known: &anyhow::Result<Repositories>,
+        cluster: SystemId,
+    ) -> anyhow::Result<Vec<BackupEntry>> {
+        match self {
+            Self::PgBackRest(tool) => tool.catalog(known, cluster).await,
+            Self::Commands(tool) => tool.catalog(known, cluster).await,
+        }
+    }
+
+    /// Makes a backup, and removes those that are too old. `progress` receives the finished part, in
+    /// percent.
+    pub(super) async fn backup(&self, kind: &str, progress: impl FnMut(f64)) -> anyhow::Result<()> {
+        match self {
+            Self::PgBackRest(tool) => tool.backup(kind, None, progress).await,
+            Self::Commands(tool) => tool.backup(kind).await,
+        }
+    }
+
+    /// Archives a WAL segment, and waits until it is in the repository.
+    pub(super) async fn check(&self) -> anyhow::Result<()> {
+        match self {
+            Self::PgBackRest(tool) => tool.check().await,
+            Self::Commands(tool) => tool.check().await,
+        }
+    }
+
+    /// Reads all files of the repository, which must have these backups.
+    pub(super) async fn verify(&self, backups: &[BackupEntry]) -> anyhow::Result<VerifyReport> {
+        match self {
+            Self::PgBackRest(tool) => tool.verify(backups).await,
+            Self::Commands(tool) => {
+                Ok(VerifyReport { problems: tool.verify().await?, ..VerifyReport::default() })
+            }
+        }
+    }
+
+    /// Returns true if a restore can use the files of an earlier copy.
+    pub(super) fn reuses_files(&self) -> bool {
+        matches!(self, Self::PgBackRest(_))
+    }
+
+    /// Restores the files of a backup. `progress` receives the finished part, in percent.
+    pub(super) async fn restore(
+        &self,
+        label: &str,
+        to: &Paths,
+        priority: CpuPriority,
+        progress: impl FnMut(f64),
+    ) -> anyhow::Result<()> {
+        let tablespaces: &Path = &to.beside(".tablespaces");
+        match self {
+            Self::PgBackRest(tool) => {
+                tool.restore(label, (&to.data_dir, tablespaces), priority, progress).await
+            }
+            Self::Commands(tool) => tool.restore(label, &to.data_dir, priority).await,
+        }
+    }
+}

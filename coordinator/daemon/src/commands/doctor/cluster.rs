@@ -1,0 +1,198 @@
+//! The checks of `matriarch doctor` beyond this host: the store, the other members and the archive.
+
+use std::io::ErrorKind;
+use std::time::Duration;
+
+use matriarch_api::client::{ClientSettings, RestClient};
+use matriarch_config::{NodeConfig, StoreConfig};
+use matriarch_dcs::{ClusterKeys, ClusterView, Dcs, StoreError};
+use matriarch_os::url::rest_address;
+use matriarch_postgres::process::{self, FoundProcesses};
+use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
+use serde_json::Value;
+use tokio::net::TcpStream;
+use tokio::task::JoinSet;
+
+use super::{DoctorFinding, fine, problem, warning};
+use crate::lease::error_chain;
+use crate::node::decisions::SavedMemory;
+use crate::node::peers::is_answer_of;
+use crate::settings::Settings;
+use crate::store::StoreConnection;
+
+/// Timeout for the store.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Connects to the store as a client, even if this node is one of its members. Returns its
+/// records.
+pub(super) async fn check_store(node: &NodeConfig) -> (Option<ClusterView>, DoctorFinding) {
+    let Some(store) = &node.store else {
+        let message = "the configuration names no store: write raft: or etcd3:, or matriarch: {single: true} for a node alone";
+        return (None, problem(message));
+    };
+    let connection = StoreConnection::Network(Box::new(store.clone()));
+    let (name, place) = (connection.names().0, connection.address());
+    let loading = async {
+        let dcs = Dcs::connect(store, ClusterKeys::new(&node.namespace, &node.scope), TIMEOUT).await?;
+        dcs.load().await
+    };
+    match tokio::time::timeout(TIMEOUT * 2, loading).await {
+        Ok(Ok(view)) => {
+            let leader = view.leader.as_ref().map_or_else(
+                || format!("the cluster {} has no leader now", node.scope),
+                |leader| format!("{} leads the cluster {}", leader.name, node.scope),
+            );
+            (Some(view), fine(format!("{name}{place} answers; {leader}")))
+        }
+        Ok(Err(error @ StoreError::Auth(_))) if matches!(store, StoreConfig::Raft(_)) => {
+            let advice = "all members need the same raft.password, and the same scope";
+            (None, problem(format!("{name} refuses this node ({}): {advice}", error_chain(&error))))
+        }
+        // The embedded store runs in the daemons, so before the first start it does not answer.
+        Ok(Err(error)) if matches!(store, StoreConfig::Raft(_)) => {
+            let text = format!(
+                "{name} does not answer ({}): start matriarch on most of the hosts that raft: names",
+                error_chain(&error)
+            );
+            (None, warning(text))
+        }
+        Ok(Err(error)) => {
+            let text =
+                format!("{name}{place} cannot be used: {}{}", error_chain(&error), connection.advice());
+            (None, problem(text))
+        }
+        Err(_) => (
+            None,
+            problem(format!("{name}{place} has not answered for {:?}{}", TIMEOUT * 2, connection.advice())),
+        ),
+    }
+}
+
+/// Asks every member that has a record. Also tries the other members of the embedded store, because the record
+/// of a dead member ends with its lease.
+pub(super) async fn check_members(node: &NodeConfig, view: Option<&ClusterView>) -> Vec<DoctorFinding> {
+    let mut requests = JoinSet::new();
+    if let Some(view) = view {
+        let client = match RestClient::new(&ClientSettings::for_peers(&node.ctl)) {
+            Ok(client) => client,
+            Err(error) => return vec![problem(format!("the other members cannot be asked: {error}"))],
+        };
+        for (name, member) in view.members.iter().filter(|(name, _)| **name != node.name) {
+            let (name, url) = (name.clone(), member.api_url.clone());
+            let (client, scope) = (client.clone(), node.scope.clone());
+            requests.spawn(async move {
+                let Some(url) = url else { return Err(format!("{name} has no REST address in the store")) };
+                let advice = "start matriarch there, or open its REST port in the firewalls";
+                let answer = client.ask("GET", &url, None, TIMEOUT).await;
+                let answer = answer.map_err(|error| format!("{name} does not answer ({}): {advice}", error_chain(&error)))?;
+                let document: Option<Value> = answer.json();
+                if document.is_some_and(|document| is_answer_of(&document, &scope, &name)) {
+                    return Ok(Some(name.to_string()));
+                }
+                Err(format!("another program answers at {url}, the address of {name}: correct restapi.connect_address there"))
+            });
+        }
+    }
+    if let Some(StoreConfig::Raft(raft)) = &node.store {
+        let has_names = view.is_some();
+        let urls =
+            view.iter().flat_map(|view| view.members.values()).filter_map(|member| member.api_url.as_deref());
+        let asked: Vec<String> = urls.filter_map(rest_address).map(|(host, _)| host).collect();
+        for address in raft.partner_addrs.iter().filter(|address| !asked.contains(&address.host)).cloned() {
+            requests.spawn(async move {
+                let opened = TcpStream::connect((address.host.as_str(), address.port));
+                match tokio::time::timeout(TIMEOUT, opened).await {
+                    Ok(Ok(_)) => Ok((!has_names).then(|| address.to_string())),
+                    Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => Err(format!(
+                        "the host of {address} answers, but matriarch does not run there: start it"
+                    )),
+                    Ok(Err(error)) => {
+                        Err(format!("{address} cannot be reached ({error}): check raft.partner_addrs"))
+                    }
+                    Err(_) => Err(format!(
+                        "{address} does not answer: start this host, or open the port in its firewall"
+                    )),
+                }
+            });
+        }
+    }
+    let (mut reachable, mut failures) = (Vec::new(), Vec::new());
+    for result in requests.join_all().await {
+        match result {
+            Ok(name) => reachable.extend(name),
+            Err(why) => failures.push(why),
+        }
+    }
+    reachable.sort();
+    failures.sort();
+    let others =
+        (!reachable.is_empty()).then(|| fine(format!("other members that answer: {}", reachable.join(", "))));
+    others.into_iter().chain(failures.into_iter().map(warning)).collect()
+}
+
+/// Names the members that this node has known and that have no record now. The embedded store has a list of its own,
+/// which [`check_members`] uses.
+pub(super) fn check_earlier_members(settings: &Settings, view: &ClusterView) -> Option<DoctorFinding> {
+    if matches!(settings.node.store, Some(StoreConfig::Raft(_))) {
+        return None;
+    }
+    let known = SavedMemory::load(&settings.paths, &settings.node.scope).members();
+    let missing =
+        known.keys().filter(|name| **name != settings.node.name && !view.members.contains_key(*name));
+    let names = missing.map(ToString::to_string).collect::<Vec<_>>().join(", ");
+    let advice = "start matriarch there, unless you have removed them on purpose";
+    (!names.is_empty()).then(|| warning(format!("earlier members that are missing now: {names}; {advice}")))
+}
+
+/// Reads whether the last WAL file was archived, and when. The last column is the time since which a file waits, if
+/// nothing was archived for a minute. Postgres counts no failure if `archive_command` is empty, hangs or is not found.
+const ARCHIVER: &str = "SELECT pg_catalog.current_setting('archive_mode'), pg_catalog.pg_is_in_recovery(), \
+     last_archived_wal, last_archived_time::pg_catalog.timestamptz(0), \
+     last_failed_wal, last_failed_time::pg_catalog.timestamptz(0), \
+     last_failed_time > COALESCE(last_archived_time, '-infinity'), \
+     (SELECT pg_catalog.min(modification) FROM pg_catalog.pg_ls_archive_statusdir() WHERE name LIKE '%.ready' \
+       AND GREATEST(modification, last_archived_time) < pg_catalog.now() - interval '1 min') \
+     FROM pg_catalog.pg_stat_archiver";
+
+/// Checks if the running server archives its WAL.
+pub(super) async fn check_archiving(settings: &Settings) -> Option<DoctorFinding> {
+    if !matches!(process::find(&settings.paths), Ok(FoundProcesses::Running(_))) {
+        return None;
+    }
+    // The check of the logins reports a server that refuses this session.
+    let session = PostgresSession::open(&settings.local(), SessionTimeouts::default()).await.ok()?;
+    let rows = match session.simple(ARCHIVER).await {
+        Ok(rows) => rows,
+        Err(error) => {
+            return Some(warning(format!(
+                "the state of WAL archiving is not known: {}",
+                error_chain(&error)
+            )));
+        }
+    };
+    let row = rows.into_iter().next()?;
+    let [mode, recovery, last, at, failed, failed_at, fails, waits_since] =
+        <[Option<String>; 8]>::try_from(row).ok()?;
+    let is = |value: &Option<String>, text: &str| value.as_deref() == Some(text);
+    let text = |value: Option<String>| value.unwrap_or_default();
+    Some(if is(&mode, "off") {
+        fine("WAL is not archived (archive_mode is off): backups cannot be restored to a point in time")
+    } else if is(&recovery, "t") && !is(&mode, "always") {
+        fine("the primary archives the WAL")
+    } else if is(&fails, "t") {
+        problem(format!(
+            "WAL archiving fails, the last time at {} for {}: read the Postgres log and correct archive_command, because the WAL stays on this \
+             disk until then",
+            text(failed_at),
+            text(failed)
+        ))
+    } else if let Some(since) = waits_since {
+        problem(format!(
+            "a WAL file waits for the archive since {since}: archive_command is empty, hangs or is not found; read the Postgres log"
+        ))
+    } else if last.is_some() {
+        fine(format!("WAL archiving works: {} was archived at {}", text(last), text(at)))
+    } else {
+        fine("WAL archiving is on, and no file was archived yet")
+    })
+}

@@ -1,0 +1,401 @@
+//! `matriarch doctor`: checks if a daemon with this configuration can work on this host. It prints
+//! one line for each check, with advice. It changes nothing.
+
+mod backups;
+mod cluster;
+
+use std::fmt;
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use matriarch_config::{
+    ClusterConfig, LeaseFirewall, LoadedConfig, Problem, RewindPolicy, Severity, WatchdogMode,
+};
+use matriarch_core::data_dir::RemovalRefusal;
+use matriarch_os::program::Program;
+use matriarch_postgres::parameters::version_mismatch;
+use matriarch_postgres::process::FoundProcesses;
+use matriarch_postgres::start_stop::RunError;
+use matriarch_postgres::{Paths, parameters, process, run_blocking};
+use rustix::fs::{Access, access};
+use rustix::process::{Pid, Resource, getrlimit};
+use rustix::thread::{CapabilitySet, capabilities};
+
+use crate::data_dir::snapshot::SnapshotSource;
+use crate::data_dir::{list, snapshot};
+use crate::lease::fencer::{FencerLaunch, firewall, watchdog};
+use crate::node::takeover;
+use crate::settings::source::ConfigSource;
+use crate::settings::{Settings, source};
+use crate::startup::data_dir_lock;
+use crate::{data_dir, settings};
+
+/// The result of one check.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct DoctorFinding {
+    severity: FindingSeverity,
+    text: String,
+}
+
+/// Severity of a result.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum FindingSeverity {
+    /// No problem.
+    Fine,
+    /// The node works, but not as well as it could.
+    Warning,
+    /// The node does not work.
+    Problem,
+}
+
+fn fine(text: impl Into<String>) -> DoctorFinding {
+    DoctorFinding { severity: FindingSeverity::Fine, text: text.into() }
+}
+
+fn warning(text: impl Into<String>) -> DoctorFinding {
+    DoctorFinding { severity: FindingSeverity::Warning, text: text.into() }
+}
+
+fn problem(text: impl Into<String>) -> DoctorFinding {
+    DoctorFinding { severity: FindingSeverity::Problem, text: text.into() }
+}
+
+impl fmt::Display for DoctorFinding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let word = match self.severity {
+            FindingSeverity::Fine => "ok",
+            FindingSeverity::Warning => "warning",
+            FindingSeverity::Problem => "problem",
+        };
+        write!(f, "{word:<8} {}", self.text)
+    }
+}
+
+/// Checks this host and prints the results. The exit status is 1 if there is a problem.
+///
+/// # Errors
+/// Only if the checks cannot run. Problems of the host are printed.
+pub async fn run(path: Option<&Path>) -> anyhow::Result<i32> {
+    let findings = match ConfigSource::new(path).load() {
+        Ok(loaded) => examine(path, loaded).await,
+        Err(problems) => vec![problem(format!("the configuration cannot be used:\n{problems}"))],
+    };
+    for finding in &findings {
+        println!("{finding}");
+    }
+    Ok(i32::from(findings.iter().any(|finding| finding.severity == FindingSeverity::Problem)))
+}
+
+async fn examine(path: Option<&Path>, loaded: LoadedConfig) -> Vec<DoctorFinding> {
+    let mut findings = check_configuration(path);
+    let node = std::sync::Arc::new(loaded.node);
+    let paths = settings::paths(&node);
+    let daemon = data_dir_lock::holder(&paths);
+    let (view, store) = cluster::check_store(&node).await;
+    let document = view.as_ref().and_then(|view| view.config.as_ref().map(|config| config.value.clone()));
+    let document = document.or_else(|| source::cached_document(&paths));
+    let document = document.unwrap_or_else(|| node.first_document());
+    let (cluster, _) = ClusterConfig::from_document(&document);
+    let (version, postgres) = match parameters::installed_version(&paths).await {
+        Ok(version) => (version, check_postgres(&paths, version).await),
+        Err(error) => (0, vec![problem(format!("{error:#}"))]),
+    };
+    let settings = Settings::new(node, std::sync::Arc::new(cluster), version);
+    findings.extend(postgres);
+    findings.extend(super::check::check_files(&settings).into_iter().map(problem));
+    findings.push(check_fencer(&paths));
+    findings.extend(check_watchdog(&settings.node.watchdog));
+    findings.extend(check_lease_firewall(settings.node.matriarch.lease_firewall, &paths, daemon).await);
+    findings.extend(check_space(&settings).await);
+    findings.push(store);
+    findings.extend(cluster::check_members(&settings.node, view.as_ref()).await);
+    findings.extend(view.as_ref().and_then(|view| cluster::check_earlier_members(&settings, view)));
+    findings.extend(check_logins(&settings).await);
+    findings.extend(cluster::check_archiving(&settings).await);
+    findings.extend(backups::examine(&settings, view.as_ref()).await);
+    findings.extend(check_ports(&settings, daemon));
+    findings.push(check_clock());
+    findings
+}
+
+fn check_configuration(path: Option<&Path>) -> Vec<DoctorFinding> {
+    let found = matriarch_config::examine(path, matriarch_config::process_environment()).0.0;
+    let exposed = matriarch_config::unprotected_settings(path, matriarch_config::process_environment()).0;
+    let finding = |found: &Problem| match found.severity {
+        Severity::Error => problem(found.to_string()),
+        Severity::Warning => warning(found.to_string()),
+    };
+    let mut findings: Vec<DoctorFinding> = found.iter().map(finding).collect();
+    if findings.is_empty() {
+        findings.push(fine("the configuration has no mistakes"));
+    }
+    findings.extend(exposed.iter().map(finding));
+    if rustix::process::geteuid().is_root() {
+        findings.push(warning(
+            "this is root, and the daemon is not: what follows holds for its user when that user runs this \
+             (sudo -u postgres matriarch doctor FILE)",
+        ));
+    }
+    findings
+}
+
+/// Checks that each address is one of this host, and that its port is free or used by this node.
+fn check_ports(settings: &Settings, daemon: Option<u32>) -> Vec<DoctorFinding> {
+    let taken = crate::settings::ports_in_use(&settings.node);
+    let server_runs = matches!(process::find(&settings.paths), Ok(FoundProcesses::Running(_)));
+    let is_ours = |key: &str| if key == "postgresql.listen" { server_runs } else { daemon.is_some() };
+    let foreign = taken.iter().filter(|(key, _)| !is_ours(key));
+    let mut findings: Vec<DoctorFinding> = foreign
+        .map(|(key, address)| {
+            problem(format!(
+                "{key}: {address} is used by another program: stop what listens there, or write another port"
+            ))
+        })
+        .collect();
+    for (key, address) in
+        crate::settings::ports_that_fail(&settings.node, std::io::ErrorKind::AddrNotAvailable)
+    {
+        findings.push(problem(format!(
+            "{key}: {address} is no address of this host: write one that \"ip address\" shows"
+        )));
+    }
+    if findings.is_empty() {
+        findings.push(match daemon {
+            Some(pid) => fine(format!("this node runs (process {pid}), and its ports are its own")),
+            None if server_runs => warning(
+                "the server runs without a daemon: start matriarch, which goes on with it, or stop the server",
+            ),
+            None => fine("the ports are free"),
+        });
+    }
+    findings
+}
+
+/// Checks the configured logins on the running server.
+async fn check_logins(settings: &Settings) -> Vec<DoctorFinding> {
+    if !matches!(process::find(&settings.paths), Ok(FoundProcesses::Running(_))) {
+        return Vec::new();
+    }
+    let found = takeover::check_logins(settings).await;
+    let mut findings: Vec<DoctorFinding> = found.obstacles.into_iter().map(problem).collect();
+    findings.extend(found.advice.into_iter().map(warning));
+    if findings.is_empty() {
+        findings.push(fine("the server that runs here accepts the logins of the configuration"));
+    }
+    findings
+}
+
+/// Deadlines do not depend on the wall clock. Logs, schedules and certificates do.
+fn check_clock() -> DoctorFinding {
+    match matriarch_os::adjtimex::is_synchronised() {
+        Some(true) => fine("the clock is synchronised"),
+        Some(false) => warning(
+            "nothing synchronises the clock: logs, history and schedules of the members will not fit together, and certificates may \
+             count as expired; start chrony or systemd-timesyncd",
+        ),
+        None => warning("the kernel does not say whether the clock is synchronised"),
+    }
+}
+
+/// The PostgreSQL programs that the daemon runs, besides the server.
+const PROGRAMS: [&str; 6] =
+    ["initdb", "pg_controldata", "pg_basebackup", "pg_verifybackup", "pg_rewind", "pg_waldump"];
+/// The memory that the fencer must lock, in bytes.
+const LOCKED_MEMORY: u64 = 64 << 20;
+
+/// Checks the PostgreSQL programs, and if they match the data directory.
+async fn check_postgres(paths: &Paths, version: u32) -> Vec<DoctorFinding> {
+    let mut findings = Vec::new();
+    for name in PROGRAMS {
+        let program = Program::new(paths.program(name)).arg("--version");
+        if let Err(error) = program.succeed(Duration::from_secs(5)).await {
+            findings.push(problem(format!("{error}; install all of PostgreSQL's server programs")));
+        }
+    }
+    match version_mismatch(paths, version) {
+        Some(why) => findings.push(problem(why)),
+        None if findings.is_empty() => findings.push(fine(format!(
+            "PostgreSQL {}.{} has all its programs",
+            version / 10_000,
+            version % 10_000
+        ))),
+        None => {}
+    }
+    findings
+}
+
+/// Checks the fencer program and its permissions.
+fn check_fencer(paths: &Paths) -> DoctorFinding {
+    let program = match FencerLaunch::new(paths) {
+        Ok(launch) => launch.program,
+        Err(error) => return problem(format!("the folder of this program is not known: {error}")),
+    };
+    if !program.is_file() {
+        return problem(format!(
+            "there is no {}: install matriarch-fencer in the same folder as matriarch",
+            program.display()
+        ));
+    }
+    let effective = capabilities(None).map_or(CapabilitySet::empty(), |sets| sets.effective);
+    let within = |resource, wanted| getrlimit(resource).current.is_none_or(|limit| limit >= wanted);
+    let mut missing = Vec::new();
+    if !effective.contains(CapabilitySet::IPC_LOCK) && !within(Resource::Memlock, LOCKED_MEMORY) {
+        missing.push("keep its memory (LimitMEMLOCK=64M)");
+    }
+    if !effective.contains(CapabilitySet::SYS_NICE) && !within(Resource::Rtprio, 1) {
+        missing.push("take real-time priority (LimitRTPRIO=40)");
+    }
+    if missing.is_empty() {
+        return fine("matriarch-fencer is there, and may keep its memory and take real-time priority");
+    }
+    warning(format!(
+        "matriarch-fencer started from here may not {}, so that a busy host can delay it: the service's unit should say so",
+        missing.join(" nor ")
+    ))
+}
+
+/// Checks the watchdog device without opening it, because opening it would start the timer.
+fn check_watchdog(section: &matriarch_config::WatchdogConfig) -> Option<DoctorFinding> {
+    let device = section.device.display();
+    match (section.mode, watchdog::why_unusable(section)) {
+        (WatchdogMode::Off, _) => None,
+        (_, None) => Some(fine(format!("the watchdog {device} can be used"))),
+        (WatchdogMode::Required, Some(why)) => Some(problem(why)),
+        (WatchdogMode::Automatic, Some(_)) => Some(warning(format!(
+            "there is no watchdog that this user may write to at {device}: a host that freezes whole is not reset (modprobe \
+             softdog, or watchdog: {{mode: off}} if that is meant)"
+        ))),
+    }
+}
+
+/// Checks if the kernel takes the rules of the lease firewall. A running daemon may have permissions
+/// that this command lacks.
+async fn check_lease_firewall(
+    mode: LeaseFirewall,
+    paths: &Paths,
+    daemon: Option<u32>,
+) -> Option<DoctorFinding> {
+    let launch = FencerLaunch::new(paths)
+        .ok()
+        .filter(|launch| mode != LeaseFirewall::Off && launch.program.is_file())?;
+    // `keeping_environment` also keeps `CAP_NET_ADMIN`, which the test needs.
+    let test = Program::new(launch.program).arg("test-firewall").keeping_environment();
+    let error = match test.run(Duration::from_secs(5)).await {
+        Ok(tested) => tested.code.unwrap_or(libc::EIO),
+        Err(error) => return Some(problem(error.to_string())),
+    };
+    let pid = daemon.and_then(|pid| Pid::from_raw(pid.cast_signed()));
+    let daemon_is_allowed = || {
+        let sets = pid.and_then(|pid| capabilities(Some(pid)).ok());
+        sets.is_some_and(|sets| sets.permitted.contains(CapabilitySet::NET_ADMIN))
+    };
+    let why = firewall::reason(error);
+    Some(match mode {
+        _ if error == 0 || error == libc::EPERM && daemon_is_allowed() => fine(
+            "the kernel can close the port of Postgres at the end of the lease; sessions over the Unix socket are not \
+             closed",
+        ),
+        LeaseFirewall::Required => problem(format!("{}: {why}", firewall::REFUSED)),
+        _ => warning(format!("{}: {why}", firewall::UNPROTECTED)),
+    })
+}
+
+async fn check_space(settings: &Settings) -> Vec<DoctorFinding> {
+    let owned = settings.clone();
+    let mut findings = match run_blocking(move || Ok(check_directories(&owned))).await {
+        Ok(findings) => findings,
+        Err(error) => vec![problem(format!("the data directory could not be looked at: {error}"))],
+    };
+    findings.push(check_snapshots(settings).await);
+    findings
+}
+
+fn check_directories(settings: &Settings) -> Vec<DoctorFinding> {
+    let (data, own) = (&settings.paths.data_dir, &settings.postgres.matriarch);
+    let Some(parent) = data.parent().filter(|parent| parent.is_dir()) else {
+        return vec![warning(format!("{} does not exist yet, nor does the folder above it", data.display()))];
+    };
+    if let Err(error) = access(parent, Access::WRITE_OK | Access::EXEC_OK) {
+        return vec![problem(format!(
+            "{} cannot be written to ({error}): the daemon keeps its notes, copies and the quarantine beside the data directory",
+            parent.display()
+        ))];
+    }
+    let mut findings = Vec::new();
+    let log = &settings.paths.log;
+    if let Some(error) =
+        access(log, Access::WRITE_OK).err().filter(|error| *error != rustix::io::Errno::NOENT)
+    {
+        findings.push(problem(RunError::Log { file: log.clone(), cause: error.into() }.to_string()));
+    }
+    if !data_dir::same_file_system(&own.quarantine_dir.join("entry"), data) {
+        findings.push(warning(format!(
+            "the quarantine {} is on another file system than the data directory, so that nothing can be moved into it: {}",
+            own.quarantine_dir.display(),
+            RemovalRefusal::QuarantineElsewhere.advice()
+        )));
+    }
+    findings.push(match data_dir::can_exchange(&settings.paths) {
+        Ok(true) => fine("a new copy can take the data directory's place in one step"),
+        Ok(false) => warning(
+            "this file system cannot exchange two directories (renameat2): a new copy takes the place in two steps",
+        ),
+        Err(error) => problem(format!("files cannot be renamed in {}: {error}", parent.display())),
+    });
+    findings.push(check_free_space(settings).unwrap_or_else(|error| {
+        problem(format!("the space for a copy beside {} is not known: {error}", data.display()))
+    }));
+    findings
+}
+
+fn check_free_space(settings: &Settings) -> io::Result<DoctorFinding> {
+    let (data, own) = (&settings.paths.data_dir, &settings.postgres.matriarch);
+    let size = if data.exists() { list::size(data)?.0 } else { 0 };
+    let (needed, free) =
+        (size.saturating_add(own.min_free_space), data_dir::free_space(&own.quarantine_dir)?);
+    let megabytes = |bytes: u64| bytes >> 20;
+    if free >= needed {
+        return Ok(fine(format!(
+            "{} MB are free, and a copy beside the data directory needs {}",
+            megabytes(free),
+            megabytes(needed)
+        )));
+    }
+    Ok(warning(format!(
+        "a copy beside the data directory needs {} MB (with matriarch.min_free_space), and {} are free: this node could not be \
+         cloned again; make space",
+        megabytes(needed),
+        megabytes(free)
+    )))
+}
+
+async fn check_snapshots(settings: &Settings) -> DoctorFinding {
+    let own = &settings.postgres.matriarch;
+    let source = SnapshotSource {
+        paths: settings.paths.clone(),
+        quarantine: own.quarantine_dir.clone(),
+        command: own.snapshot_command.clone(),
+    };
+    let mut errors = Vec::new();
+    for (driver, result) in snapshot::probe(&source).await {
+        match result {
+            Ok(()) => {
+                return fine(format!("before a rewind a snapshot of the data directory is taken ({driver})"));
+            }
+            Err(error) => errors.push(format!("{driver}: {error:#}")),
+        }
+    }
+    let errors = errors.join("; ");
+    match own.rewind {
+        RewindPolicy::Snapshot => problem(format!(
+            "matriarch.rewind asks for snapshots, and no driver serves here ({errors}): a former leader would stay out of service; \
+             write matriarch.snapshot_command, or matriarch.rewind: saved_wal"
+        )),
+        RewindPolicy::WalBackup if own.snapshot_command.is_some() => {
+            warning(format!("no snapshot is taken before a rewind ({errors}): only the log is copied"))
+        }
+        RewindPolicy::WalBackup => fine("before a rewind the log is copied; snapshots cannot be taken here"),
+        RewindPolicy::Never => fine("no server is ever rewound (matriarch.rewind: never)"),
+    }
+}

@@ -1,0 +1,478 @@
+//! `--generate-sample-config` and `--generate-config`, as in Patroni (P154): print a first
+//! configuration, or write it to a new file.
+//!
+//! The second command reads the settings of a running server. If there is none, it writes a configuration
+//! for a new cluster that can be used at once, and its password files.
+
+use std::collections::BTreeMap;
+use std::fs::{DirBuilder, OpenOptions};
+use std::io::{ErrorKind, Write as _};
+use std::net::{IpAddr, TcpListener, TcpStream, ToSocketAddrs as _, UdpSocket};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, chown};
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context as _, bail, ensure};
+use matriarch_config::{NewNode, PASSWORD_FILES, Passwords, RunningServer, SampleInput, Secret};
+use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
+use matriarch_postgres::{ConnectTarget, Conninfo, PostgresLogin, files};
+
+/// libpq keywords that are copied to the configuration, with their environment variables.
+const COPIED_OPTIONS: [(&str, &str); 10] = [
+    ("sslmode", "PGSSLMODE"),
+    ("sslcert", "PGSSLCERT"),
+    ("sslkey", "PGSSLKEY"),
+    ("sslpassword", ""),
+    ("sslrootcert", "PGSSLROOTCERT"),
+    ("sslcrl", "PGSSLCRL"),
+    ("sslcrldir", "PGSSLCRLDIR"),
+    ("gssencmode", "PGGSSENCMODE"),
+    ("channel_binding", "PGCHANNELBINDING"),
+    ("sslnegotiation", "PGSSLNEGOTIATION"),
+];
+
+/// Default directories of the Unix socket.
+const SOCKETS: [&str; 2] = ["/var/run/postgresql", "/tmp"];
+
+/// If one of these programs is not in `PATH`, `bin_dir` is written.
+const PROGRAMS: [&str; 6] = ["postgres", "pg_ctl", "initdb", "pg_controldata", "pg_basebackup", "pg_isready"];
+
+/// Reads the settings that are always needed, and those from the configuration of the server.
+const SETTINGS: &str = "SELECT name, pg_catalog.current_setting(name) FROM pg_catalog.pg_settings \
+     WHERE context <> 'internal' AND setting <> '(disabled)' \
+     AND category <> 'Write-Ahead Log / Recovery Target' \
+     AND source IN ('configuration file', 'command line', 'environment variable') \
+     OR name IN ('data_directory', 'config_file', 'hba_file', 'ident_file', 'listen_addresses', 'port', \
+     'max_connections', 'max_wal_senders', 'max_replication_slots', 'max_worker_processes', \
+     'max_prepared_transactions', 'max_locks_per_transaction', 'wal_level', 'track_commit_timestamp')";
+
+/// Writes a configuration for a new node.
+pub fn sample(file: Option<&Path>) -> anyhow::Result<i32> {
+    write(file, &SampleInput { bin_dir: bin_dir(), ..sample_input()? })
+}
+
+/// Writes a configuration for a running server, found by a connection string or libpq variables.
+pub async fn of_server(file: Option<&Path>, dsn: Option<&str>) -> anyhow::Result<i32> {
+    let target = target(dsn, |name| std::env::var(name).ok().filter(|value| !value.is_empty()))?;
+    let session = PostgresSession::open(&target, SessionTimeouts::default()).await.context(
+        "no superuser's session (for another port or login: --dsn port=5433, or PGPORT and PGUSER)",
+    )?;
+    let is_superuser = session.simple("SELECT pg_catalog.current_setting('is_superuser')").await?;
+    ensure!(
+        is_superuser.first().and_then(|row| row.first()) == Some(&Some("on".to_owned())),
+        "this role is no superuser: give the login of one, by --dsn or PGUSER and PGPASSWORD"
+    );
+    let rows = session.simple(SETTINGS).await?;
+    let settings: BTreeMap<String, String> = rows
+        .into_iter()
+        .filter_map(|row| match <[_; 2]>::try_from(row) {
+            Ok([Some(name), Some(value)]) => Some((name, value)),
+            _ => None,
+        })
+        .collect();
+    let place = |name: &str| settings.get(name).map(PathBuf::from).with_context(|| format!("no {name}"));
+    let (data_dir, hba, ident) = (place("data_directory")?, place("hba_file")?, place("ident_file")?);
+    let programs = postmaster_bin_dir(&data_dir)?;
+    let mut login = target.login.options.clone();
+    login.insert("username".to_owned(), target.login.user.clone());
+    let server = RunningServer {
+        hba: significant_lines(&hba)?,
+        ident: significant_lines(&ident)?,
+        login,
+        password: target.login.password.clone(),
+        settings,
+    };
+    write(file, &SampleInput { bin_dir: Some(programs), server: Some(server), ..sample_input()? })
+}
+
+fn sample_input() -> anyhow::Result<SampleInput> {
+    let (name, host) = own_host();
+    Ok(SampleInput { name, host, bin_dir: None, server: None, passwords: None })
+}
+
+/// The name of this host, and an address that other hosts can use.
+fn own_host() -> (String, String) {
+    let name = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    let found = (name.as_str(), 0).to_socket_addrs().map(Vec::from_iter).unwrap_or_default();
+    // Other members cannot use a loopback address.
+    let useful = |ip: &IpAddr| !ip.is_loopback() && !ip.is_unspecified();
+    let named = found.iter().map(std::net::SocketAddr::ip).filter(useful).min_by_key(IpAddr::is_ipv6);
+    let host = match named.or_else(|| outgoing_address().filter(useful)) {
+        Some(IpAddr::V6(ip)) => format!("[{ip}]"),
+        Some(ip) => ip.to_string(),
+        None => name.clone(),
+    };
+    (name, host)
+}
+
+/// The address that this host uses for connections to other networks. Nothing is sent.
+fn outgoing_address() -> Option<IpAddr> {
+    let socket = UdpSocket::bind("0.0.0.0:0").ok()?;
+    // 192.0.2.0/24 is reserved for documentation.
+    socket.connect("192.0.2.1:9").ok()?;
+    Some(socket.local_addr().ok()?.ip())
+}
+
+/// Returns true if a server may be running that the options or the variables of libpq describe.
+/// Without both, the usual sockets and port are tried.
+pub fn server_runs(dsn: Option<&str>) -> bool {
+    let named =
+        ["PGHOST", "PGPORT", "PGUSER", "PGDATABASE"].iter().any(|name| std::env::var_os(name).is_some());
+    let refuses =
+        |error: &std::io::Error| matches!(error.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused);
+    let socket = |dir: &str| UnixStream::connect(Path::new(dir).join(".s.PGSQL.5432")).err();
+    let port = TcpStream::connect_timeout(&([127, 0, 0, 1], 5432).into(), Duration::from_secs(5)).err();
+    let tried = SOCKETS.iter().map(|dir| socket(dir)).chain([port]);
+    // Any other answer, such as a missing permission, does not prove that no server runs.
+    dsn.is_some() || named || !tried.into_iter().all(|error| error.as_ref().is_some_and(refuses))
+}
+
+/// The name of the user who runs this program.
+fn own_user() -> Option<String> {
+    nix::unistd::User::from_uid(nix::unistd::geteuid()).ok().flatten().map(|user| user.name)
+}
+
+/// Writes the configuration. A new file contains passwords and only its owner can read it. Printed
+/// output contains none.
+fn write(file: Option<&Path>, draft: &SampleInput) -> anyhow::Result<i32> {
+    let passwords = file.map(|_| passwords()).transpose()?;
+    let draft = &SampleInput { passwords, ..draft.clone() };
+    let drafted = draft.write(matriarch_config::process_environment(), file.is_some());
+    for left_out in &drafted.left_out {
+        eprintln!("left out: {left_out}");
+    }
+    let Some(file) = file else {
+        std::io::stdout().write_all(drafted.text.as_bytes())?;
+        return Ok(0);
+    };
+    let new = OpenOptions::new().write(true).create_new(true).mode(0o600).open(file);
+    let mut new = new.with_context(|| format!("{} is not written, name a new file", file.display()))?;
+    new.write_all(drafted.text.as_bytes())?;
+    new.sync_all()?;
+    eprintln!(
+        "{} is written: look for {} in it, then: matriarch check",
+        file.display(),
+        matriarch_config::PLACEHOLDER
+    );
+    Ok(0)
+}
+
+/// Creates random passwords.
+fn passwords() -> anyhow::Result<Passwords> {
+    let generate = || {
+        let random =
+            matriarch_api::identity::random().context("the system gives no random numbers for passwords")?;
+        Ok::<_, anyhow::Error>(Secret::new(format!("{random:032x}")))
+    };
+    Ok(Passwords { rest: generate()?, superuser: generate()?, replication: generate()? })
+}
+
+/// The server of a connection string. Missing parts come from libpq variables and defaults.
+fn target(dsn: Option<&str>, variable: impl Fn(&str) -> Option<String>) -> anyhow::Result<ConnectTarget> {
+    let given = match dsn {
+        Some(uri) if uri.contains("://") => parse_uri(uri)?,
+        Some(words) => Conninfo::parse(words).context("the connection string cannot be read")?,
+        None => Conninfo::default(),
+    };
+    let find = |word: &str, name: &str| given.get(word).map(str::to_owned).or_else(|| variable(name));
+    let socket = || SOCKETS.into_iter().find(|dir| Path::new(dir).is_dir()).map(str::to_owned);
+    let host = find("host", "PGHOST").or_else(socket).unwrap_or_else(|| "localhost".to_owned());
+    let port = find("port", "PGPORT").unwrap_or_else(|| "5432".to_owned());
+    let user = find("user", "PGUSER").or_else(own_user).context("who logs in? give --dsn or PGUSER")?;
+    let options =
+        COPIED_OPTIONS.iter().filter_map(|(word, name)| Some(((*word).to_owned(), find(word, name)?)));
+    Ok(ConnectTarget {
+        host,
+        port: port.parse().with_context(|| format!("{port:?} is no port"))?,
+        database: find("dbname", "PGDATABASE").unwrap_or_else(|| "postgres".to_owned()),
+        login: PostgresLogin {
+            user,
+            password: find("password", "PGPASSWORD").map(Secret::new),
+            options: options.collect(),
+            is_ordinary: false,
+        },
+    })
+}
+
+/// Converts `postgres://user:password@host:port/database?word=value` to keywords.
+fn parse_uri(uri: &str) -> anyhow::Result<Conninfo> {
+    let (base, options) = uri.split_once('?').unwrap_or((uri, ""));
+    // The error must not contain the text, because it includes a password.
+    let Ok(parsed) = base.parse::<tokio_postgres::Config>() else {
+        bail!("the connection string is no URL such as postgres://user:password@host:5432/postgres");
+    };
+    let mut conninfo = Conninfo::default();
+    for option in options.split('&').filter(|option| !option.is_empty()) {
+        let (keyword, value) = option.split_once('=').context("an option of the URL has no value")?;
+        let value = percent_decode(value).context("an option of the URL has a % that begins no character")?;
+        conninfo = conninfo.with(keyword, &value);
+    }
+    let host = parsed.get_hosts().first().map(|host| match host {
+        tokio_postgres::config::Host::Tcp(name) => name.clone(),
+        tokio_postgres::config::Host::Unix(dir) => dir.display().to_string(),
+    });
+    let password = parsed.get_password().map(|password| String::from_utf8_lossy(password).into_owned());
+    let found = [
+        ("host", host),
+        ("port", parsed.get_ports().first().map(u16::to_string)),
+        ("user", parsed.get_user().map(str::to_owned)),
+        ("password", password),
+        ("dbname", parsed.get_dbname().map(str::to_owned)),
+    ];
+    let found = found.into_iter().filter_map(|(keyword, value)| Some((keyword, value?)));
+    Ok(found.fold(conninfo, |conninfo, (keyword, value)| conninfo.with(keyword, &value)))
+}
+
+/// Decodes `%XX`. As in libpq, `+` stays.
+fn percent_decode(text: &str) -> Option<String> {
+    let mut parts = text.split('%');
+    let mut bytes = parts.next()?.as_bytes().to_vec();
+    for part in parts {
+        bytes.push(u8::from_str_radix(part.get(..2)?, 16).ok()?);
+        bytes.extend_from_slice(part.get(2..)?.as_bytes());
+    }
+    String::from_utf8(bytes).ok()
+}
+
+/// The directory of the running postmaster's program.
+fn postmaster_bin_dir(data_dir: &Path) -> anyhow::Result<PathBuf> {
+    let lock = data_dir.join("postmaster.pid");
+    let advice = "run this on the server's host, as its user";
+    let text = std::fs::read_to_string(&lock).with_context(|| format!("{}: {advice}", lock.display()))?;
+    let pid = text.lines().next().unwrap_or_default().trim();
+    let exe = std::fs::read_link(format!("/proc/{pid}/exe")).context(advice)?;
+    Ok(exe.parent().context("the server has no program")?.to_owned())
+}
+
+/// The directory of the newest Postgres on Debian or Red Hat. `None` if the programs are in `PATH`.
+fn bin_dir() -> Option<PathBuf> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let on_path = |name: &&str| std::env::split_paths(&path).any(|dir| dir.join(name).is_file());
+    if PROGRAMS.iter().all(on_path) {
+        return None;
+    }
+    let versions = |root: &str, prefix: &str| {
+        let entries = std::fs::read_dir(root).into_iter().flatten().flatten();
+        let found = entries.filter_map(|entry| {
+            let version: u32 = entry.file_name().to_str()?.strip_prefix(prefix)?.parse().ok()?;
+            Some((version, entry.path().join("bin")))
+        });
+        found.filter(|(_, dir)| dir.join("postgres").is_file()).collect::<Vec<_>>()
+    };
+    let all = [versions("/usr/lib/postgresql", ""), versions("/usr", "pgsql-")].concat();
+    all.into_iter().max().map(|(_, dir)| dir)
+}
+
+/// The lines of a file without comments and empty lines.
+fn significant_lines(file: &Path) -> anyhow::Result<Vec<String>> {
+    let text = std::fs::read_to_string(file).with_context(|| file.display().to_string())?;
+    let text = matriarch_config::hba::join_continued(&text);
+    let lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
+    Ok(lines.map(str::to_owned).collect())
+}
+
+/// The name of the cluster if `--scope` is not given.
+const DEFAULT_SCOPE: &str = "main";
+/// The directory of the password files, next to the configuration.
+const PASSWORDS: &str = "passwords";
+/// The home directories of the user `postgres` on Debian and Red Hat.
+const HOMES: [&str; 2] = ["/var/lib/postgresql", "/var/lib/pgsql"];
+
+/// The command line options for a new cluster.
+#[derive(Debug, Clone, Default, clap::Args)]
+pub struct NewClusterArgs {
+    /// With --generate-config: all members of a new cluster, also this one, such as
+    /// n1=10.0.0.1,n2=10.0.0.2,n3=10.0.0.3
+    #[arg(long, requires = "generate_config", conflicts_with = "dsn", value_delimiter = ',', value_name = "NAME=ADDRESS", value_parser = member)]
+    members: Vec<NewMember>,
+    /// With --members: the name of this node [default: the member that has an address of this host]
+    #[arg(long, requires = "members")]
+    name: Option<String>,
+    /// With --members: the name of the cluster [default: main]
+    #[arg(long, requires = "members")]
+    scope: Option<String>,
+}
+
+impl NewClusterArgs {
+    /// Returns true if the options ask for a new cluster.
+    pub fn is_new(&self) -> bool {
+        !self.members.is_empty()
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct NewMember {
+    name: String,
+    host: String,
+}
+
+fn member(text: &str) -> Result<NewMember, String> {
+    let found = matriarch_config::named_address(text).map(|(name, host)| NewMember { name, host });
+    found.ok_or_else(|| "write the name and the address without a port, such as n1=10.0.0.1".to_owned())
+}
+
+/// Writes the configuration of this node. Without a file it is printed, without passwords.
+pub fn of_new_cluster(file: Option<&Path>, options: &NewClusterArgs) -> anyhow::Result<i32> {
+    for (index, member) in options.members.iter().enumerate() {
+        let is_duplicate = |other: &NewMember| other.name == member.name || other.host == member.host;
+        anyhow::ensure!(
+            !options.members.iter().take(index).any(is_duplicate),
+            "--members has the name or the address of {}={} twice: each member needs its own",
+            member.name,
+            member.host
+        );
+    }
+    let own = own_member(options)?;
+    let others: Vec<&NewMember> = options.members.iter().filter(|member| **member != own).collect();
+    let file = file.map(std::path::absolute).transpose()?;
+    let dir = file.as_deref().and_then(Path::parent);
+    // A file outside /etc is for a test cluster. Then everything is in one directory.
+    let own_dir = dir.filter(|dir| !dir.starts_with("/etc")).map(|dir| dir.join(&own.name));
+    // Each cluster of a host has its own file, such as /etc/matriarch/orders.yml.
+    let cluster = file.as_deref().and_then(Path::file_stem).unwrap_or("matriarch".as_ref());
+    let home = HOMES.into_iter().find(|home| Path::new(home).is_dir()).unwrap_or(HOMES[0]);
+    let node = NewNode {
+        scope: options.scope.clone().unwrap_or_else(|| DEFAULT_SCOPE.to_owned()),
+        name: own.name.clone(),
+        host: own.host,
+        others: others.iter().map(|member| member.host.clone()).collect(),
+        bin_dir: bin_dir(),
+        data_dir: own_dir.as_ref().map_or_else(|| Path::new(home).join(cluster), |dir| dir.join("data")),
+        own_dir: own_dir.clone(),
+        passwords: dir.map(|dir| dir.join(PASSWORDS)),
+        peer: own_dir.is_none() || own_user().as_deref() == Some("postgres"),
+    };
+    let text = node
+        .write(matriarch_config::process_environment())
+        .map_err(|problem| anyhow::anyhow!("{problem}"))?;
+    let (Some(file), Some(dir)) = (&file, dir) else {
+        std::io::stdout().write_all(text.as_bytes())?;
+        return Ok(0);
+    };
+    let owner = FileOwner::of(dir)?;
+    if let Some(own_dir) = &own_dir {
+        owner.make_dir(own_dir)?;
+    }
+    owner.make_passwords(&dir.join(PASSWORDS))?;
+    owner.make(file, &text).with_context(|| format!("{} is not written, name a new file", file.display()))?;
+    eprintln!("{} is written, for {} of the cluster {}", file.display(), node.name, node.scope);
+    if others.iter().any(|member| !is_local(&member.host)) {
+        let names: Vec<&str> = others.iter().map(|member| member.name.as_str()).collect();
+        eprintln!(
+            "on {}: copy {} there first, then run the same command",
+            names.join(" and "),
+            dir.join(PASSWORDS).display()
+        );
+    }
+    if others.len() == 1 {
+        eprintln!(
+            "with two members there is no failover if a host dies: add a witness (the page Which store)"
+        );
+    }
+    eprintln!("next: matriarch doctor {}", file.display());
+    Ok(0)
+}
+
+/// The member that is this host.
+fn own_member(options: &NewClusterArgs) -> anyhow::Result<NewMember> {
+    let members = &options.members;
+    let names = || members.iter().map(|member| member.name.as_str()).collect::<Vec<_>>().join(", ");
+    if let Some(name) = &options.name {
+        let named = members.iter().find(|member| member.name == *name);
+        return named.cloned().with_context(|| format!("--name {name} is none of --members: {}", names()));
+    }
+    if members.is_empty() {
+        let (name, host) = own_host();
+        return Ok(NewMember { name, host });
+    }
+    let here: Vec<&NewMember> = members.iter().filter(|member| is_local(&member.host)).collect();
+    match here.as_slice() {
+        [one] => Ok((*one).clone()),
+        [] => bail!(
+            "this host has none of the addresses of --members: check them, or add --name with one of {}",
+            names()
+        ),
+        _ => bail!("this host has several of the addresses of --members: add --name with one of {}", names()),
+    }
+}
+
+/// Returns true if a program on this host can listen on the address.
+fn is_local(host: &str) -> bool {
+    let addresses = format!("{host}:0").to_socket_addrs();
+    addresses.is_ok_and(|mut addresses| addresses.any(|address| TcpListener::bind(address).is_ok()))
+}
+
+/// Creates private files. As root they get the owner of the directory, because the daemon does not
+/// run as root.
+struct FileOwner {
+    ids: Option<(u32, u32)>,
+}
+
+impl FileOwner {
+    fn of(dir: &Path) -> anyhow::Result<Self> {
+        let found = dir.metadata().with_context(|| format!("{} cannot be used", dir.display()))?;
+        let is_root = rustix::process::geteuid().is_root();
+        Ok(Self { ids: is_root.then(|| (found.uid(), found.gid())) })
+    }
+
+    fn change_owner(&self, path: &Path) -> std::io::Result<()> {
+        self.ids.map_or(Ok(()), |(user, group)| chown(path, Some(user), Some(group)))
+    }
+
+    fn make_dir(&self, dir: &Path) -> anyhow::Result<()> {
+        let made = match DirBuilder::new().mode(0o700).create(dir) {
+            Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => return Ok(()),
+            made => made.and_then(|()| self.change_owner(dir)),
+        };
+        made.with_context(|| format!("{} cannot be created", dir.display()))
+    }
+
+    fn make(&self, file: &Path, text: &str) -> std::io::Result<()> {
+        let mut new = OpenOptions::new().write(true).create_new(true).mode(0o600).open(file)?;
+        new.write_all(text.as_bytes())?;
+        new.sync_all()?;
+        self.change_owner(file)
+    }
+
+    /// Creates the missing password files. Existing ones stay, because all members need the same
+    /// passwords.
+    fn make_passwords(&self, dir: &Path) -> anyhow::Result<()> {
+        self.make_dir(dir)?;
+        for (_, name) in PASSWORD_FILES {
+            let file: PathBuf = dir.join(name);
+            if file.try_exists()? {
+                continue;
+            }
+            let random = matriarch_api::identity::random()
+                .context("the system gives no random numbers for passwords")?;
+            let written = files::write(&file, format!("{random:032x}\n").as_bytes(), 0o600);
+            written
+                .and_then(|()| self.change_owner(&file))
+                .with_context(|| format!("{} is not written", file.display()))?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_is_found_by_string_url_and_variables() {
+        let variable = |name: &str| (name == "PGPASSWORD" || name == "PGPORT").then(|| "5433".to_owned());
+        let found = target(Some("host=db1 user=root sslmode=require"), variable).unwrap();
+        assert_eq!((found.host.as_str(), found.port, found.login.user.as_str()), ("db1", 5433, "root"));
+        assert_eq!(found.login.options.get("sslmode").map(String::as_str), Some("require"));
+        assert_eq!(found.login.password, Some(Secret::new("5433".to_owned())));
+        let found = target(Some("postgres://a:p%40w@[::1]:77/x?sslmode=disable"), variable).unwrap();
+        assert_eq!((found.host.as_str(), found.port, found.database.as_str()), ("::1", 77, "x"));
+        assert_eq!(found.login.password, Some(Secret::new("p@w".to_owned())));
+        let found = target(Some("postgres:///x?host=%2Frun%2Fpostgresql&user=a+b"), variable).unwrap();
+        assert_eq!((found.host.as_str(), found.login.user.as_str()), ("/run/postgresql", "a+b"));
+        assert!(target(Some("postgres:///x?host=%2"), variable).is_err());
+        let wrong = target(Some("postgres://a:hidden@b:port/"), variable).unwrap_err();
+        assert!(!format!("{wrong:#}").contains("hidden"), "{wrong:#}");
+    }
+}

@@ -1,0 +1,264 @@
+//! Tells people what happens in the cluster: each event goes to `matriarch.event_command` and
+//! `matriarch.event_webhook`.
+//!
+//! A task beside the main loop compares the state of the cluster with what it has noted in the file
+//! `<data_dir>.events`. A difference is an event. So a restart loses none: the difference is still
+//! there, or the event is in the file.
+
+mod last_leader;
+mod queue;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use matriarch_api::client::{ClientSettings, RestClient};
+use matriarch_api::status::{NodeStatus, PostgresRole, PostgresState};
+use matriarch_config::{Hooks, NodeName};
+use matriarch_core::data_dir::approval::ApprovalRequest;
+use matriarch_dcs::{Moment, Timeline, WatchedView};
+use matriarch_os::operator_command;
+use matriarch_postgres::{Paths, files, run_blocking};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+use crate::data_dir::approvals;
+use crate::events::last_leader::{LastLeader, Outage};
+use crate::events::queue::{ClusterEvent, EventQueue, EventReceiver};
+use crate::log::retries::Retries;
+use crate::settings::Settings;
+
+/// Longest time between two checks. Requests for an approval are in a file, so they must be polled.
+const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+/// What the main loop knows about this node.
+#[derive(Debug, Clone, PartialEq, Default)]
+struct LocalState {
+    hooks: Hooks,
+    scope: String,
+    name: Option<NodeName>,
+    /// This node holds the lease, and its server does the work of a leader.
+    leads: bool,
+    timeline: Timeline,
+    ttl: Duration,
+    /// Why the last backup or verification failed. Empty if it succeeded.
+    backup_error: String,
+    /// The end of the last drill in seconds since 1970, and its problems, if it failed on this node.
+    failed_drill: Option<(u64, String)>,
+    /// Work that fails repeatedly, with its cause and what a person can do.
+    problems: BTreeMap<String, (String, String)>,
+}
+
+impl LocalState {
+    fn of(settings: &Settings, status: &NodeStatus) -> Self {
+        let hooks = &settings.postgres.hooks;
+        if !hooks.has_receiver() {
+            return Self::default();
+        }
+        let is_serving = match status.postgres.role {
+            PostgresRole::StandbyLeader => status.postgres.state == PostgresState::Running,
+            _ => status.postgres.writable,
+        };
+        let server = status.postgres.server.as_ref();
+        let problem = |one: &matriarch_api::status::Retrying| {
+            (one.what.clone(), (one.cause.clone(), one.way_out.clone()))
+        };
+        Self {
+            hooks: hooks.clone(),
+            scope: status.scope.clone(),
+            name: Some(status.name.clone()),
+            leads: is_serving && status.lease.is_some() && status.postgres.state == PostgresState::Running,
+            timeline: server.and_then(|server| server.timeline).unwrap_or_default(),
+            ttl: status.settings.ttl,
+            backup_error: status.backups.error.clone(),
+            failed_drill: (status.backups.drill.as_ref())
+                .filter(|drill| drill.member == status.name.as_str() && !drill.problems.is_empty())
+                .map(|drill| (drill.ended, drill.problems.join("; "))),
+            problems: status.retrying.iter().map(problem).collect(),
+        }
+    }
+}
+
+/// The events of this node. Clones share one state.
+#[derive(Debug, Clone, Default)]
+pub struct Events {
+    local: watch::Sender<LocalState>,
+    cause: watch::Sender<Option<String>>,
+}
+
+impl Events {
+    /// Notes the settings and the state of this node. Called after each cycle; it never waits.
+    pub fn note(&self, settings: &Settings, status: &NodeStatus) {
+        let current = LocalState::of(settings, status);
+        self.local.send_if_modified(|local| {
+            let changed = *local != current;
+            *local = current;
+            changed
+        });
+    }
+
+    /// Returns why the last leader does not lead any more, for the history of the cluster. `None`
+    /// if this daemon has not seen it.
+    pub fn cause_of_promotion(&self) -> Option<String> {
+        self.cause.borrow().clone()
+    }
+
+    /// Runs as long as the daemon.
+    pub async fn run(self, mut seen: watch::Receiver<WatchedView>, paths: Paths, retries: Retries) {
+        let mut changes = self.local.subscribe();
+        let mut dispatcher: Option<EventDispatcher> = None;
+        let mut last_leader = LastLeader::default();
+        loop {
+            let local = changes.borrow_and_update().clone();
+            let is_on = local.hooks.has_receiver();
+            let view = seen.borrow_and_update().view.clone();
+            if let Some(view) = &view {
+                last_leader.update(view, local.ttl, Moment::now());
+                self.cause.send_replace(last_leader.cause());
+            }
+            let wake = if is_on {
+                let dispatcher = dispatcher
+                    .get_or_insert_with(|| EventDispatcher::open(&paths, &local.scope, retries.clone()));
+                let waiting = waiting_approvals(&paths).await;
+                dispatcher.check_for_events(&local, view.as_deref(), &waiting, last_leader.outage());
+                dispatcher.queue.next_try().min(Moment::now() + MAX_CHECK_INTERVAL)
+            } else {
+                dispatcher = None;
+                Moment::default()
+            };
+            tokio::select! {
+                // The sender is in `self`.
+                _ = changes.changed() => {}
+                Ok(()) = seen.changed() => {}
+                () = wait_for_task(dispatcher.as_mut()) => {}
+                () = tokio::time::sleep(Moment::now().until(wake)), if is_on => {}
+            }
+        }
+    }
+}
+
+async fn wait_for_task(dispatcher: Option<&mut EventDispatcher>) {
+    match dispatcher {
+        Some(dispatcher) => dispatcher.wait_for_task().await,
+        None => std::future::pending().await,
+    }
+}
+
+/// Returns the requests that wait for a second person. A file that cannot be read has none; the
+/// daemon reports it elsewhere.
+async fn waiting_approvals(paths: &Paths) -> Vec<ApprovalRequest> {
+    let paths = paths.clone();
+    let read = run_blocking(move || Ok(approvals::waiting(&paths)));
+    tokio::time::timeout(MAX_CHECK_INTERVAL, read).await.ok().and_then(Result::ok).unwrap_or_default()
+}
+
+/// The event queue, with the tasks that save it to its file and send its events.
+struct EventDispatcher {
+    file: PathBuf,
+    queue: EventQueue,
+    /// The content that the file has, or gets now.
+    saved: Vec<u8>,
+    /// Before this time it is not written again.
+    save_at: Moment,
+    saving: JoinSet<io::Result<()>>,
+    sending: JoinSet<(EventReceiver, String, Result<(), String>)>,
+    retries: Retries,
+}
+
+impl EventDispatcher {
+    fn open(paths: &Paths, scope: &str, retries: Retries) -> Self {
+        let file = paths.beside(".events");
+        let events = EventQueue::load(&file, scope);
+        let (saving, sending) = (JoinSet::new(), JoinSet::new());
+        let (saved, save_at) = (Vec::new(), Moment::default());
+        Self { file, queue: events, saved, save_at, saving, sending, retries }
+    }
+
+    /// Finds new events, saves them, and begins to send what is due.
+    fn check_for_events(
+        &mut self,
+        local: &LocalState,
+        view: Option<&matriarch_dcs::ClusterView>,
+        waiting: &[ApprovalRequest],
+        outage: Option<&Outage>,
+    ) {
+        let now = Moment::now();
+        self.queue.add_changes(local, view, waiting, outage, now);
+        let text = serde_json::to_vec(&self.queue).unwrap_or_default();
+        if self.saving.is_empty() && self.saved != text && self.save_at <= now {
+            self.saved.clone_from(&text);
+            let file = self.file.clone();
+            self.saving.spawn_blocking(move || files::write(&file, &text, 0o600));
+        }
+        for (destination, event) in self.queue.due(now) {
+            let hooks = local.hooks.clone();
+            self.sending.spawn(async move {
+                let id = event.id.clone();
+                (destination, id, send(&hooks, destination, &event).await)
+            });
+        }
+    }
+
+    /// Waits until an event was sent, or the file was written.
+    async fn wait_for_task(&mut self) {
+        tokio::select! {
+            Some(written) = self.saving.join_next() => {
+                let what = "save the events that were not sent yet";
+                match written.map_err(io::Error::other).flatten() {
+                    Ok(()) => self.retries.succeeded(what),
+                    Err(error) => {
+                        self.saved.clear();
+                        self.save_at = Moment::now() + MAX_CHECK_INTERVAL;
+                        self.retries.failed(what, &error, "make room beside the data directory");
+                    }
+                }
+            }
+            Some(Ok((destination, id, done))) = self.sending.join_next() => {
+                let what = destination.retry_name();
+                match &done {
+                    Ok(()) => self.retries.succeeded(what),
+                    Err(error) => self.retries.failed(what, error, "correct it, then run matriarchctl reload"),
+                }
+                self.queue.note_attempt(destination, &id, done, Moment::now());
+            }
+            else => std::future::pending().await,
+        }
+    }
+}
+
+/// How long the command may run.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long the webhook may take to answer.
+const WEBHOOK_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Sends an event. It has arrived if the command returns 0, or the webhook answers with a code from
+/// 200 to 299.
+///
+/// # Errors
+/// Returns the cause as text. The receiver may have the event all the same.
+async fn send(hooks: &Hooks, destination: EventReceiver, event: &ClusterEvent) -> Result<(), String> {
+    let body = serde_json::to_value(event).map_err(|error| error.to_string())?;
+    match (destination, &hooks.event_command, &hooks.event_webhook) {
+        (EventReceiver::Command, Some(line), _) => {
+            let program = operator_command::program("matriarch.event_command", line);
+            let program = program.map_err(|error| format!("{error:#}"))?.input(format!("{body}\n"));
+            let program = program.env("EVENT", &event.event).env("EVENT_CLUSTER", &event.cluster);
+            let program = program.env("EVENT_TEXT", &event.text);
+            program.succeed(COMMAND_TIMEOUT).await.map(drop).map_err(|error| error.to_string())
+        }
+        (EventReceiver::Webhook, _, Some(url)) => {
+            // This client has no login: the address does not belong to a member.
+            let client = RestClient::new(&ClientSettings::default()).map_err(|error| error.to_string())?;
+            // An error has the URL, which may contain a secret.
+            let hide_url = |text: String| text.replace(url.as_str(), "matriarch.event_webhook");
+            let answer = client.ask("POST", url, Some(&body), WEBHOOK_TIMEOUT).await;
+            let answer = answer.map_err(|error| hide_url(error.to_string()))?;
+            match answer.code {
+                200..=299 => Ok(()),
+                code => Err(format!("matriarch.event_webhook answered {code}")),
+            }
+        }
+        _ => Ok(()),
+    }
+}

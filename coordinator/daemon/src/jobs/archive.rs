@@ -1,0 +1,662 @@
+//! Runs `archive_command` for WAL that a stopped or demoted server has not archived. Also
+//! prevents a damaged file in the archive from stopping a promotion.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use matriarch_config::{VersionFeature, quantity};
+use matriarch_core::Upstream;
+use matriarch_dcs::{Lsn, Timeline};
+use matriarch_os::program::Program;
+use matriarch_postgres::conf::Conf;
+use matriarch_postgres::controldata::DbState;
+use matriarch_postgres::replication::TimelineSwitch;
+use matriarch_postgres::unfinished::UnfinishedWork;
+use matriarch_postgres::{
+    Paths, Postmaster, conf, controldata, files, replication, run_blocking, start_stop, waldump,
+};
+
+use crate::data_dir::{free_space, list};
+use crate::jobs::JobContext;
+use crate::jobs::dropped_wal::DroppedWal;
+use crate::jobs::rewind::{RewindError, failed};
+use crate::settings::Settings;
+
+/// The parameter with which a standby reads the archive.
+const RESTORE: &str = "restore_command";
+
+/// Returns `archive_command` if archiving is on.
+pub async fn command(context: &JobContext) -> Option<String> {
+    let mode = setting(context, "archive_mode").await?;
+    if mode == "off" { None } else { setting(context, "archive_command").await }
+}
+
+/// Returns a parameter from the files of the stopped server, or else from the configuration.
+pub async fn setting(context: &JobContext, name: &str) -> Option<String> {
+    let own = &context.settings.postgres;
+    let configured = own.parameters.get(name).or_else(|| own.recovery.standby.get(name));
+    read_parameter(&context.settings.paths, name).await.or_else(|| configured.cloned())
+}
+
+/// Name of this work in the list of failed tasks.
+const CATCH_UP: &str = "archive what this server wrote as the leader";
+/// Name of the problem that the archive has a gap.
+const NO_GAP: &str = "keep the archive without a hole";
+
+/// The parameter that limits how much WAL Postgres keeps.
+const WAL_KEEP_SIZE: &str = "wal_keep_size";
+
+/// Returns the configuration of a standby. If this server has WAL that the archive lacks, Postgres
+/// keeps its WAL as long as the disk has room: a standby would remove it at the next restart point.
+pub async fn standby_conf(
+    settings: &Settings,
+    upstream: Option<&Upstream>,
+    limits: &BTreeMap<&'static str, i64>,
+) -> Conf {
+    let (mut conf, _) = settings.standby_conf(upstream, limits);
+    let mut mode = conf.parameters.get("archive_mode").cloned();
+    let paths = settings.paths.clone();
+    // The mode may be in the operator's own files. Reading them takes time, so only if it matters.
+    if mode.is_none() && run_blocking(move || unarchived(&paths)).await.map_or(true, |left| !left.is_empty())
+    {
+        mode = read_parameter(&settings.paths, "archive_mode").await;
+    }
+    if mode.as_deref() == Some("on") {
+        let configured = conf.parameters.get(WAL_KEEP_SIZE).and_then(|size| quantity::mebibytes(size));
+        let (paths, reserve) = (settings.paths.clone(), settings.postgres.matriarch.min_free_space);
+        let room = match run_blocking(move || wal_space_mb(&paths, reserve)).await {
+            Ok(room) => room,
+            Err(error) => {
+                // The archive may still lack WAL, so the present value stays.
+                tracing::warn!("it is not known if this server has WAL that the archive lacks: {error}");
+                let paths = settings.paths.clone();
+                let written = run_blocking(move || replication::settings(&paths)).await.unwrap_or_default();
+                written.get(WAL_KEEP_SIZE).and_then(|size| quantity::mebibytes(size))
+            }
+        };
+        if let Some(room) = room.filter(|room| configured.is_none_or(|configured| *room > configured)) {
+            conf.parameters.insert(WAL_KEEP_SIZE.to_owned(), format!("{room}MB"));
+        }
+    }
+    conf
+}
+
+/// Returns how much WAL fits on the disk, in MB. `None` if everything is archived. Rounded down to
+/// GB, so that it does not change all the time.
+fn wal_space_mb(paths: &Paths, reserve: u64) -> std::io::Result<Option<u64>> {
+    if unarchived(paths)?.is_empty() {
+        return Ok(None);
+    }
+    let wal = paths.wal();
+    let room = (free_space(&wal)? + list::size(&wal)?.0).saturating_sub(reserve) >> 20;
+    Ok(Some(if room > 2048 { room & !1023 } else { room }))
+}
+
+/// WAL files that a demoted server still had to archive at the last check.
+pub type ArchiveBacklog = Vec<String>;
+
+/// Archives WAL that this server wrote as primary, now that it is a standby. Postgres does not do
+/// that, and the archive would have a gap that no restore can pass. Returns the remaining files, and
+/// true if the archive has just taken the last one.
+pub async fn archive_backlog(context: &JobContext, mut before: ArchiveBacklog) -> (ArchiveBacklog, bool) {
+    let retries = &context.retries;
+    let paths = context.settings.paths.clone();
+    let (list_paths, signal_paths) = (paths.clone(), paths.clone());
+    let is_standby = move || signal_paths.standby_signal().exists();
+    let mut waiting = match run_blocking(move || unarchived(&list_paths)).await {
+        Ok(waiting) => waiting,
+        Err(error) => {
+            retries.failed(CATCH_UP, &error, "correct this error of pg_wal; it is tried again automatically");
+            return (before, false);
+        }
+    };
+    // With `always`, Postgres archives on a standby itself.
+    let idle = !is_standby() || (waiting.is_empty() && before.is_empty());
+    if idle || setting(context, "archive_mode").await.as_deref() != Some("on") {
+        retries.succeeded(CATCH_UP);
+        return (ArchiveBacklog::new(), false);
+    }
+    let dropped = DroppedWal::read(context).await;
+    for names in [&mut waiting, &mut before] {
+        names.retain(|name| !dropped.contains(name));
+    }
+    let Some(command) = command(context).await else {
+        let cause = waiting.first().map(|first| {
+            format!(
+                "the archive lacks {} files, from {first} on, and only Postgres can use archive_library",
+                waiting.len()
+            )
+        });
+        let way_out = "switch over to this member, which then archives them; or copy them from pg_wal into the archive, \
+                       and rename their files in pg_wal/archive_status from .ready to .done";
+        retries.state(CATCH_UP, cause, way_out);
+        let is_done = waiting.is_empty();
+        return (waiting, is_done);
+    };
+    let lost = removed_unarchived(&paths, &before).await;
+    if !lost.is_empty() {
+        let what = format!("{} was never archived, and Postgres has removed it", lost.join(", "));
+        tracing::error!(
+            "the archive has a hole that no restore gets past: {what}. Take a new base backup now"
+        );
+        retries.state(
+            NO_GAP,
+            Some(what),
+            "take a new base backup; the next start of the daemon forgets this",
+        );
+    }
+    let restore = setting(context, RESTORE).await;
+    match archive_files(&paths, waiting.clone(), &command, restore.as_deref(), is_standby).await {
+        Ok(left) if left.is_empty() => {
+            if !waiting.is_empty() {
+                tracing::info!("archived what this server wrote as the leader: {}", waiting.join(", "));
+            }
+            retries.succeeded(CATCH_UP);
+            (left, true)
+        }
+        Ok(left) => {
+            let first = left.first().map_or("", String::as_str);
+            let what = format!("archive_command fails for {} files, from {first} on", left.len());
+            if before.is_empty() {
+                tracing::warn!(
+                    "{what}, which this server wrote as the leader: until it succeeds the archive has a hole"
+                );
+            }
+            retries.failed(
+                CATCH_UP,
+                &what,
+                "correct archive_command or its target; it is tried again automatically",
+            );
+            (left, false)
+        }
+        Err(error) => {
+            retries.failed(CATCH_UP, &error, "correct this error of pg_wal; it is tried again automatically");
+            (waiting, false)
+        }
+    }
+}
+
+/// Returns the files that Postgres removed before they were archived.
+async fn removed_unarchived(paths: &Paths, names: &[String]) -> Vec<String> {
+    let (wal, names) = (paths.wal(), names.to_vec());
+    let is_gone = move |name: &String| {
+        !wal.join(name).exists() && !wal.join("archive_status").join(format!("{name}.done")).exists()
+    };
+    run_blocking(move || Ok(names.into_iter().filter(is_gone).collect())).await.unwrap_or_default()
+}
+
+/// Archives the remaining WAL of a stopped server before its data directory is repaired or replaced. Stops
+/// if the archive does not answer.
+///
+/// # Errors
+/// If `pg_wal` cannot be read or written.
+pub async fn archive_before_repair(context: &JobContext) -> Result<(), RewindError> {
+    let paths = context.settings.paths.clone();
+    let mut names =
+        run_blocking(move || unarchived(&paths)).await.map_err(failed("listing the segments to archive"))?;
+    if !names.is_empty() {
+        let dropped = DroppedWal::read(context).await;
+        if let Some(first) = names.iter().find(|name| dropped.contains(name)) {
+            tracing::info!(
+                "WAL that the failover has dropped is not archived, from {first} on; the quarantine keeps it"
+            );
+        }
+        names.retain(|name| !dropped.contains(name));
+    }
+    if names.is_empty() {
+        return Ok(());
+    }
+    let Some(command) = command(context).await else { return Ok(()) };
+    let restore = setting(context, RESTORE).await;
+    let left = archive_files(&context.settings.paths, names, &command, restore.as_deref(), || true).await?;
+    if let Some(first) = left.first() {
+        tracing::warn!(
+            "the archive does not take {} files that only this server has, from {first} on: it has a hole. The quarantine keeps them: archive them \
+             from there, or take a new base backup",
+            left.len()
+        );
+    }
+    Ok(())
+}
+
+/// Like [`archive_before_repair`], but only logs an error. A damaged data directory must be replaceable.
+pub async fn archive_before_replacement(context: &JobContext) {
+    if let Err(error) = archive_before_repair(context).await {
+        tracing::warn!("what only this server has cannot be archived: {error}");
+    }
+}
+
+/// Archives the last checkpoint of a primary that becomes part of a standby cluster. Postgres does
+/// not archive it. Without it, a site that reads only the archive would diverge from this cluster.
+pub async fn archive_last_checkpoint(context: &JobContext) {
+    let paths = &context.settings.paths;
+    let Ok(control) = controldata::read(paths).await else { return };
+    if control.state != DbState::ShutDown {
+        return;
+    }
+    let Some(command) = command(context).await else { return };
+    let size = control.wal_segment_size.max(1);
+    let segment = waldump::segment_name(control.timeline, control.redo.0 / size, size);
+    match archive(paths, &command, &segment).await {
+        Ok(true) => {
+            tracing::info!(
+                "archived the last checkpoint ({segment}), for standbys that read only the archive"
+            );
+        }
+        Ok(false) => {
+            tracing::warn!("the last checkpoint ({segment}) was not archived: archive_command failed");
+        }
+        Err(error) => tracing::warn!("the last checkpoint ({segment}) was not archived: {error}"),
+    }
+}
+
+/// Marks the WAL segments of a new base backup as archived, as Postgres does with the segments that a
+/// standby streams. The source archives them. `pg_basebackup` leaves the last one unmarked, so a promoted
+/// copy would send it again. An `archive_command` that replaces no file would then fail for ever
+/// (findings/pg_basebackup-segment-archived-twice.sh).
+///
+/// # Errors
+/// Fails if `pg_wal` cannot be read or written.
+pub async fn skip_segments_of_copy(context: &JobContext) -> io::Result<()> {
+    let paths = context.settings.paths.clone();
+    let (wal, mode) = (paths.wal(), files::mode_for(&paths.data_dir));
+    // After a rewind, `pg_wal` also has segments that this server wrote itself.
+    let is_copy = run_blocking(move || {
+        Ok(paths.data_dir.join("backup_label").try_exists()?
+            && UnfinishedWork::Rewind.read(&paths)?.is_none_or(|mark| mark.log.is_none()))
+    });
+    if !is_copy.await? || setting(context, "archive_mode").await.as_deref() == Some("always") {
+        return Ok(());
+    }
+    run_blocking(move || {
+        let status = wal.join("archive_status");
+        if !status.is_dir() {
+            return Ok(());
+        }
+        for entry in fs::read_dir(&wal)? {
+            let name = entry?.file_name().to_string_lossy().into_owned();
+            let is_segment = name.len() == 24 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
+            if is_segment && !status.join(format!("{name}.ready")).try_exists()? {
+                files::write_if_changed(&status.join(format!("{name}.done")), b"", mode)?;
+            }
+        }
+        Ok(())
+    })
+    .await
+}
+
+/// The file that makes `restore_command` fail once, relative to the data directory.
+const SKIP_HISTORY: &str = "pg_wal/matriarch.skip-history";
+
+/// How many later timelines are looked for in the archive, at most.
+const MAX_TIMELINES: u32 = 1000;
+
+/// Hides timelines of the archive from a standby that starts now. It would choose the latest one, and
+/// then fail at each start or follow the wrong primary. There are two kinds: timelines after that of the
+/// leader which it `follows`, which a second primary has archived, and timelines that have left its own
+/// before the position that it has `reached`.
+///
+/// `restore_command` fails only once for this file, so a later promotion sees that the number is used.
+///
+/// # Errors
+/// Fails if the file of an earlier start cannot be removed.
+pub async fn hide_foreign_timeline(
+    context: &JobContext,
+    conf: &mut Conf,
+    follows: bool,
+    (own, reached): (Timeline, Lsn),
+) -> io::Result<()> {
+    let command = conf.recovery.as_mut().and_then(|recovery| recovery.get_mut(RESTORE));
+    let Some(command) = command.filter(|command| !command.is_empty()) else { return Ok(()) };
+    let leader = context.view.leader.as_ref().and_then(|leader| context.view.members.get(&leader.name));
+    let leader_tli = leader.and_then(|leader| leader.wal.timeline).filter(|_| follows);
+    let paths = &context.settings.paths;
+    let mut hidden = None;
+    // A standby cluster may have only the archive to learn that it must be rewound.
+    if context.settings.cluster.standby_cluster.is_none() {
+        let mut usable = own.0;
+        for number in (own.0..leader_tli.map_or(u32::MAX, |leader_tli| leader_tli.0))
+            .take(MAX_TIMELINES as usize)
+            .map(|n| n + 1)
+        {
+            let Some(history) = fetch_history(paths, command, number).await? else { break };
+            if history.iter().any(|switch| switch.timeline == own && switch.at >= reached) {
+                usable = number;
+            }
+            hidden = (usable < number).then_some(usable + 1);
+        }
+    }
+    if let (None, Some(leader_tli)) = (hidden, leader_tli) {
+        let next = leader_tli.0.saturating_add(1);
+        hidden = fetch_history(paths, command, next).await?.map(|_| next);
+    }
+    let mark = paths.data_dir.join(SKIP_HISTORY);
+    let Some(number) = hidden else { return run_blocking(move || files::remove(&mark).map(drop)).await };
+    let mode = files::mode_for(&paths.data_dir);
+    run_blocking(move || files::write(&mark, b"", mode)).await?;
+    let name = format!("{number:08X}.history");
+    tracing::warn!(
+        "the archive has {name}, but this standby cannot follow that timeline, or the leader is not on it"
+    );
+    *command = format!("if test %f = {name} && rm {SKIP_HISTORY} 2>/dev/null; then exit 1; fi; {command}");
+    Ok(())
+}
+
+/// Reads the history of a timeline from the archive. `None` if it is missing or the command fails.
+async fn fetch_history(paths: &Paths, command: &str, number: u32) -> io::Result<Option<Vec<TimelineSwitch>>> {
+    let (file, removed) = (paths.data_dir.join(SKIP_HISTORY), paths.data_dir.join(SKIP_HISTORY));
+    run_blocking(move || files::remove(&removed)).await?;
+    let fetched =
+        shell(paths, command, &format!("{number:08X}.history"), SKIP_HISTORY).run(TIMEOUT_PER_FILE).await;
+    if !fetched.is_ok_and(|output| output.code == Some(0)) {
+        return Ok(None);
+    }
+    let text = run_blocking(move || fs::read(&file)).await.ok();
+    Ok(text.map(|text| replication::parse_history(&String::from_utf8_lossy(&text))))
+}
+
+/// Makes `restore_command` fail for damaged WAL files. At the end of recovery Postgres reads the
+/// last file again from the archive. If that copy is incomplete, each promotion fails.
+pub async fn reject_damaged_wal(context: &JobContext, postmaster: &Postmaster) -> anyhow::Result<()> {
+    let Some(command) = setting(context, RESTORE).await.filter(|command| !command.is_empty()) else {
+        return Ok(());
+    };
+    let settings = &context.settings;
+    if !VersionFeature::RestoreByReload.of(settings.version) {
+        return Ok(());
+    }
+    let control = controldata::read(&settings.paths).await?;
+    let (mut conf, _) = settings.standby_conf(None, &control.limits);
+    conf.parameters.remove(RESTORE);
+    let checked = with_size_check(&command, control.wal_segment_size);
+    conf.recovery.get_or_insert_default().insert(RESTORE.to_owned(), checked);
+    if conf::write_async(&settings.paths, &conf).await?.needs_reload() {
+        tracing::info!(
+            "the last promotion failed: during this one a file that is torn in the archive counts as missing"
+        );
+        start_stop::reload(postmaster)?;
+    }
+    Ok(())
+}
+
+/// Returns a `restore_command` that fails if a WAL segment does not have this size, in bytes.
+/// History files have a dot in their name and are not checked. The line break ends a comment in the
+/// command.
+fn with_size_check(command: &str, size: u64) -> String {
+    format!("({command}\n) && case %f in *.*) ;; *) test $(wc -c < \"%p\") -eq {size} ;; esac")
+}
+
+/// Time limit for one archive or restore command.
+pub(super) const COMMAND_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// Time limit for `postgres -C`.
+const READ_PARAMETER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Returns a parameter from the files of a stopped server, including `postgresql.base.conf` and
+/// `ALTER SYSTEM`. Returns `None` if it is empty or cannot be read.
+pub async fn read_parameter(paths: &Paths, name: &str) -> Option<String> {
+    let program = Program::new(paths.program("postgres"))
+        .args(["-C", name])
+        .args(paths.server_arguments(&paths.conf()))
+        .in_c_locale();
+    let output = program.succeed(READ_PARAMETER_TIMEOUT).await.ok()?.text();
+    Some(output.trim_end().to_owned()).filter(|value| !value.is_empty())
+}
+
+/// Time limit for one of several files. It is short, because a hanging archive must not delay a repair.
+const TIMEOUT_PER_FILE: Duration = Duration::from_secs(60);
+/// Number of failures in a row after which the archive counts as unavailable.
+const MAX_FAILURES: u32 = 3;
+
+/// Returns WAL files of this server that are not archived yet (`*.ready`). Timeline history files
+/// come first, because backup tools need them.
+pub fn unarchived(paths: &Paths) -> io::Result<Vec<String>> {
+    let wal = paths.wal();
+    let mut names = Vec::new();
+    let entries = match fs::read_dir(wal.join("archive_status")) {
+        // Postgres creates the directory at its next start.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(names),
+        entries => entries?,
+    };
+    for entry in entries {
+        let name = entry?.file_name();
+        let name = name.to_str().and_then(|name| name.strip_suffix(".ready"));
+        names.extend(name.filter(|name| wal.join(name).is_file()).map(str::to_owned));
+    }
+    // An unfinished `pg_rewind` leaves files of its source, and perhaps only a part of a file.
+    if let Some(mark) = UnfinishedWork::Rewind.read(paths)?.filter(|mark| !mark.done && mark.log.is_some()) {
+        let size = |name: &String| fs::metadata(wal.join(name)).ok().map(|file| file.len());
+        names.retain(|name| mark.unarchived.get(name).is_some_and(|before| size(name) == Some(*before)));
+    }
+    names.sort_by_key(|name| (!name.ends_with(".history"), name.clone()));
+    Ok(names)
+}
+
+/// Archives these files of [`unarchived`]. A standby would not archive them, and a rewind would
+/// delete them (P237, B49). Stops if `may_continue` returns false or the archive fails. Returns the
+/// remaining files.
+pub async fn archive_files(
+    paths: &Paths,
+    names: Vec<String>,
+    archive_command: &str,
+    restore_command: Option<&str>,
+    may_continue: impl Fn() -> bool,
+) -> Result<Vec<String>, RewindError> {
+    let status = paths.wal().join("archive_status");
+    let (mut left, mut failures) = (Vec::new(), 0);
+    for name in names {
+        if failures >= MAX_FAILURES || !may_continue() {
+            left.push(name);
+            continue;
+        }
+        let done =
+            shell(paths, archive_command, &name, &format!("pg_wal/{name}")).run(TIMEOUT_PER_FILE).await;
+        let done = done.is_ok_and(|output| output.code == Some(0));
+        if !done && !is_archived(paths, restore_command, &name).await {
+            failures += 1;
+            left.push(name);
+            continue;
+        }
+        failures = 0;
+        let (from, to) = (status.join(format!("{name}.ready")), status.join(format!("{name}.done")));
+        let marked = run_blocking(move || match files::rename(&from, &to) {
+            // Postgres was promoted meanwhile and has archived the file itself.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            marked => marked,
+        });
+        marked.await.map_err(failed("marking an archived segment"))?;
+    }
+    Ok(left)
+}
+
+/// Returns true if the archive already contains the same file. Many archive commands refuse to
+/// overwrite a file.
+async fn is_archived(paths: &Paths, restore_command: Option<&str>, name: &str) -> bool {
+    const COPY: &str = "matriarch.archived";
+    let Some(command) = restore_command.filter(|command| !command.is_empty()) else { return false };
+    let restored = shell(paths, command, name, &format!("pg_wal/{COPY}")).run(TIMEOUT_PER_FILE).await;
+    let (ours, theirs) = (paths.wal().join(name), paths.wal().join(COPY));
+    let same = run_blocking(move || {
+        let same = fs::read(&ours).and_then(|ours| Ok(ours == fs::read(&theirs)?));
+        files::remove(&theirs)?;
+        same
+    });
+    restored.is_ok_and(|output| output.code == Some(0)) && same.await.unwrap_or(false)
+}
+
+/// Time limit for checking whether the archive has a file.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Returns true if the archive has this file. It is fetched to `to`, and removed again.
+///
+/// # Errors
+/// Fails if the command neither delivers the file nor reports it as missing. For a missing file,
+/// pgBackRest and Barman exit with status 1, and WAL-G with 74.
+pub async fn has(paths: &Paths, fetch: &str, name: &str, to: PathBuf) -> anyhow::Result<bool> {
+    let output = shell(paths, fetch, name, &to.display().to_string()).run(LOOKUP_TIMEOUT).await?;
+    run_blocking(move || files::remove(&to)).await?;
+    ensure!(matches!(output.code, Some(0 | 1 | 74)), "the archive cannot be read: {}", output.tail());
+    Ok(output.code == Some(0))
+}
+
+/// Looks for the segments that the archive lacks. `newest_first` ends at one that the archive has, or at
+/// one that this server does not have either. Returns the missing ones, and that lost one.
+///
+/// The oldest comes first. If the newest were archived first, a search after an interruption would end there.
+///
+/// # Errors
+/// If the archive or `pg_wal` cannot be read.
+pub async fn missing_segments(
+    paths: &Paths,
+    fetch: &str,
+    newest_first: impl Iterator<Item = String>,
+    folder: &Path,
+) -> anyhow::Result<(Vec<String>, Option<String>)> {
+    let mut missing = Vec::new();
+    for name in newest_first {
+        if has(paths, fetch, &name, folder.join(&name)).await? {
+            break;
+        }
+        let segment = paths.wal().join(&name);
+        if !run_blocking(move || segment.try_exists()).await? {
+            return Ok((missing, Some(name)));
+        }
+        missing.insert(0, name);
+    }
+    Ok((missing, None))
+}
+
+/// Copies a segment of `pg_wal`, so that no checkpoint recycles it while it is archived. Returns false if
+/// this server does not have it any more.
+///
+/// # Errors
+/// If the copy fails. No part of it stays then.
+pub async fn copy_segment(paths: &Paths, name: &str, to: PathBuf) -> anyhow::Result<bool> {
+    let segment = paths.wal().join(name);
+    let copied = run_blocking(move || {
+        // A checkpoint renames a segment before it recycles it.
+        let is_whole = match fs::copy(&segment, &to) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound && !segment.try_exists()? => Ok(false),
+            copied => copied.and_then(|_| segment.try_exists()),
+        };
+        if !matches!(is_whole, Ok(true)) {
+            files::remove(&to)?;
+        }
+        is_whole
+    });
+    copied.await.with_context(|| format!("copying {name}"))
+}
+
+/// Archives one WAL segment. Returns false if the command fails.
+pub async fn archive(paths: &Paths, archive_command: &str, segment: &str) -> Result<bool, RewindError> {
+    Ok(command_for_wal_file(paths, archive_command, segment).run(COMMAND_TIMEOUT).await?.code == Some(0))
+}
+
+/// Creates an archive or restore command for a file in `pg_wal`.
+pub(super) fn command_for_wal_file(paths: &Paths, command: &str, segment: &str) -> Program {
+    shell(paths, command, segment, &format!("pg_wal/{segment}"))
+}
+
+/// Creates an archive or restore command as Postgres runs it: with a shell, in the data directory.
+/// This is the operator's own text. No other commands use a shell.
+pub fn shell(paths: &Paths, command: &str, segment: &str, path: &str) -> Program {
+    let mut text = String::new();
+    let mut chars = command.chars();
+    while let Some(char) = chars.next() {
+        match (char, char == '%') {
+            (_, true) => match chars.next() {
+                Some('p') => text.push_str(path),
+                Some('f') => text.push_str(segment),
+                Some('r') => text.push_str("000000010000000000000001"),
+                Some('%') | None => text.push('%'),
+                Some(other) => text.extend(['%', other]),
+            },
+            (other_char, false) => text.push(other_char),
+        }
+    }
+    Program::new("/bin/sh").args(["-c".to_owned(), text]).in_dir(&paths.data_dir)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use matriarch_postgres::unfinished::UnfinishedMark;
+
+    #[test]
+    fn a_torn_segment_is_not_restored_and_everything_else_is() {
+        let dir = tempfile::tempdir().unwrap();
+        let restores = |name: &str, length: usize| {
+            std::fs::write(dir.path().join(name), vec![0; length]).unwrap();
+            let command = format!("cp {}/%f %p # as ever", dir.path().display());
+            let to = dir.path().join("to").display().to_string();
+            let command = with_size_check(&command, 100).replace("%f", name).replace("%p", &to);
+            std::process::Command::new("sh").args(["-c", &command]).status().unwrap().success()
+        };
+        assert!(restores("000000010000000000000003", 100));
+        assert!(!restores("000000010000000000000004", 99));
+        assert!(restores("00000002.history", 41));
+    }
+
+    #[tokio::test]
+    async fn the_oldest_missing_segment_comes_first() {
+        let dir = tempfile::tempdir().unwrap();
+        let paths = Paths::new(dir.path());
+        fs::create_dir(paths.wal()).unwrap();
+        ["2", "3", "4"].iter().for_each(|name| fs::write(paths.wal().join(name), "").unwrap());
+        let search = async |fetch| {
+            let names = ["4", "3", "2", "1", "0"].map(str::to_owned).into_iter();
+            let (missing, lost) = missing_segments(&paths, fetch, names, dir.path()).await.unwrap();
+            (missing.concat(), lost)
+        };
+        assert_eq!(search("test %f = 2").await, ("34".to_owned(), None));
+        assert_eq!(search("false").await, ("234".to_owned(), Some("1".to_owned())));
+    }
+
+    #[test]
+    fn only_own_whole_files_are_archived_during_a_rewind() {
+        let dir = tempfile::tempdir().unwrap();
+        let paths = Paths::new(dir.path().join("data"));
+        fs::create_dir_all(paths.wal().join("archive_status")).unwrap();
+        ["1", "archive_status/1.ready"]
+            .iter()
+            .for_each(|name| fs::write(paths.wal().join(name), "").unwrap());
+        for (done, (name, size), files) in
+            [(false, ("2", 0), 0), (false, ("1", 9), 0), (false, ("1", 0), 1), (true, ("2", 0), 1)]
+        {
+            let own = [(name.to_owned(), size)].into();
+            let mark = UnfinishedMark {
+                done,
+                unarchived: own,
+                log: Some("saved".into()),
+                ..UnfinishedMark::default()
+            };
+            UnfinishedWork::Rewind.mark(&paths, &mark).unwrap();
+            assert_eq!(unarchived(&paths).unwrap().len(), files);
+        }
+    }
+
+    #[test]
+    fn a_list_that_cannot_be_read_is_not_empty() {
+        let dir = tempfile::tempdir().unwrap();
+        let paths = Paths::new(dir.path());
+        assert_eq!(unarchived(&paths).unwrap(), Vec::<String>::new());
+        fs::create_dir(paths.wal()).unwrap();
+        fs::write(paths.wal().join("archive_status"), "").unwrap();
+        assert!(unarchived(&paths).is_err());
+    }
+
+    #[test]
+    fn archive_commands_get_their_placeholders() {
+        let program =
+            command_for_wal_file(&Paths::new("/d"), "cp %p /a/%f # 100%% %x", "000000010000000000000003");
+        let text = format!("{program:?}");
+        assert!(
+            text.contains("cp pg_wal/000000010000000000000003 /a/000000010000000000000003 # 100% %x"),
+            "{text}"
+        );
+    }
+}

@@ -1,0 +1,293 @@
+//! Runs jobs: work that takes longer than one cycle of the main loop. Only one job runs at a
+//! time. Each [`Task`] has its own function, which gets its input in a [`JobContext`].
+
+pub mod archive;
+mod before_handover;
+mod bootstrap;
+mod dropped_wal;
+mod evidence;
+mod initdb_clone;
+pub mod point_in_time;
+pub mod purge;
+pub(crate) mod quarantine_worker;
+mod reclone;
+pub(crate) mod rewind;
+mod skip_restore_command;
+mod slots;
+mod start_stop;
+mod watch_archive_command;
+
+pub use evidence::record_in_store;
+pub use skip_restore_command::SkippedArchive;
+
+use std::sync::Arc;
+
+use matriarch_core::{Job, JobOutcome, Task, Upstream};
+use matriarch_dcs::{ClusterView, Dcs, Moment, RecordKey};
+use matriarch_postgres::progress::CloneProgress;
+use matriarch_postgres::timeline_switch::MissingSegment;
+use matriarch_postgres::{PostgresSession, Postmaster};
+use tokio::sync::{Notify, watch};
+use tokio::task::JoinSet;
+
+use crate::jobs::point_in_time::Replacement;
+use crate::lease::LeaseHandle;
+use crate::log::retries::Retries;
+use crate::pgbouncer::{OpenTransactions, PgBouncers};
+use crate::settings::Settings;
+
+/// The input of a job.
+pub struct JobContext {
+    /// The configuration at the start of the job.
+    pub settings: Arc<Settings>,
+    /// The thread that holds the leader lease.
+    pub lease: LeaseHandle,
+    /// The store. Jobs read evidence from it.
+    pub dcs: Dcs,
+    /// The newest view of the cluster at the start of the job.
+    pub view: Arc<ClusterView>,
+    /// The running postmaster.
+    pub postmaster: Option<Arc<Postmaster>>,
+    /// The monitoring session.
+    pub session: Option<Arc<PostgresSession>>,
+    /// Device and inode of the data directory at the time of the decision.
+    pub directory: Option<(u64, u64)>,
+    /// Channel for the progress of a clone.
+    pub progress: watch::Sender<CloneProgress>,
+    /// True if the last promotion of this server failed.
+    pub has_promotion_failed: bool,
+    /// The PgBouncers in front of the cluster.
+    pub pgbouncers: PgBouncers,
+    /// True if an operator asked for this stop or restart, so it may be refused.
+    pub refusable: bool,
+    /// What a restart changes while the server is stopped.
+    pub restart: RestartChanges,
+    /// True if clients must wait for the test of this new primary.
+    pub untested: bool,
+    /// The list of failing work, which `matriarchctl why` shows.
+    pub retries: Retries,
+    /// Starts a cycle of the main loop, before the job has ended.
+    pub refresh: Arc<Notify>,
+}
+
+/// What a restart changes while the server is stopped.
+#[derive(Debug, Default)]
+pub struct RestartChanges {
+    /// What takes the place of the data directory.
+    pub replacement: Option<Replacement>,
+    /// The WAL segment that this standby needs to go on to the next timeline.
+    pub missing_segment: Option<MissingSegment>,
+}
+
+impl JobContext {
+    /// Writes a record about the backups, while this node is the leader.
+    ///
+    /// # Errors
+    /// If the store does not answer, or this node does not lead any more.
+    pub async fn write_backup_record(&self, key: &RecordKey, text: String) -> anyhow::Result<()> {
+        let held = self.lease.state.borrow().leading();
+        let epoch = held.ok_or_else(|| anyhow::anyhow!("this node does not lead any more"))?.epoch;
+        anyhow::ensure!(self.dcs.write_backup_record(key, text, epoch).await?, "another node leads");
+        Ok(())
+    }
+}
+
+/// The state of the server after a job.
+#[derive(Debug)]
+pub enum JobEffect {
+    /// The same server runs as before.
+    Unchanged,
+    /// The same server runs as before: the stop or restart was refused. Contains the reason.
+    NotStopped(String),
+    /// A server was started. Contains its upstream.
+    Started(Arc<Postmaster>, Option<Upstream>),
+    /// A server was started but does not accept connections yet. The main loop watches it.
+    Starting(Arc<Postmaster>, Option<Upstream>),
+    /// The same server runs and is now a primary.
+    Promoted,
+    /// No process runs.
+    Stopped,
+    /// The data directory was replaced or changed.
+    DataReplaced,
+}
+
+/// Checks whether the operator's request for a new copy can be granted, while Postgres still runs.
+///
+/// # Errors
+/// Fails with the reason if the request is refused.
+pub async fn check_reinitialize(
+    context: &JobContext,
+    leader: &matriarch_config::NodeName,
+    entry: Option<&str>,
+) -> anyhow::Result<()> {
+    let result = match entry {
+        Some(entry) => reclone::check_restore(context, leader, entry).await,
+        None => initdb_clone::check_reinitialize(context, leader).await,
+    };
+    if let Err(error) = &result {
+        evidence::audit_refusal(context, error).await;
+    }
+    result
+}
+
+/// Runs a job to its end.
+///
+/// # Errors
+/// Fails with the cause. The next cycle can see and continue what was begun.
+pub async fn run(task: &Task, context: &JobContext) -> anyhow::Result<JobEffect> {
+    match perform(task, context).await {
+        Err(error) if error.is::<OpenTransactions>() => Ok(JobEffect::NotStopped(error.to_string())),
+        done => done,
+    }
+}
+
+async fn perform(task: &Task, context: &JobContext) -> anyhow::Result<JobEffect> {
+    match task {
+        Task::Initdb => initdb_clone::initdb(context).await,
+        Task::FirstStart { epoch } => bootstrap::first_start(context, *epoch).await,
+        Task::StartStandby { upstream } => start_stop::start_standby(context, upstream.as_ref()).await,
+        Task::RestartInPlace { epoch, closed } => bootstrap::start_in_place(context, *epoch, *closed).await,
+        Task::Promote { epoch, above } => start_stop::promote(context, *epoch, *above).await,
+        Task::Stop(mode) => start_stop::stop(context, *mode).await,
+        Task::KillRemnants => start_stop::kill(context).await,
+        Task::Checkpoint => start_stop::checkpoint(context).await,
+        Task::CloneRemote => initdb_clone::clone_remote(context).await,
+        Task::CloneFromBackup => initdb_clone::restore(context).await,
+        Task::Clone { from, plain } => initdb_clone::clone(context, from, *plain).await,
+        Task::CopySlots { from, slots, upstream } => {
+            slots::copy(context, from, slots, upstream.as_ref()).await
+        }
+        Task::RecoverCrash => rewind::recover_crash(context).await,
+        Task::Rewind { from } => rewind::rewind(context, from).await,
+        Task::Reclone { leader, entry: Some(entry), .. } => reclone::restore(context, leader, entry).await,
+        Task::Reclone { removal_reason, leader, from, plain, entry: None } => {
+            reclone::reclone(context, *removal_reason, leader, from, *plain).await
+        }
+        Task::Retire { removal_reason, leader } => {
+            initdb_clone::retire(context, *removal_reason, leader.as_ref()).await
+        }
+        Task::Restart { request, standby, timeout, closed } => {
+            match start_stop::obstacle_to_restart(context, standby.as_ref()).await? {
+                // An operator asked for the restart and waits for the answer. This is not an error.
+                Some(why) if request.is_some() => {
+                    Ok(JobEffect::NotStopped(format!("it would not come back: {why}")))
+                }
+                Some(why) => {
+                    anyhow::bail!("Postgres was not restarted, because it would not come back: {why}")
+                }
+                None => start_stop::restart(context, standby.as_ref(), *timeout, *closed).await,
+            }
+        }
+    }
+}
+
+/// The running job, if any.
+#[derive(Debug)]
+pub struct JobRunner {
+    set: JoinSet<FinishedJob>,
+    running: Option<Job>,
+    /// The result of the last job, until a decision has seen it.
+    pub outcome: Option<JobOutcome>,
+    progress: watch::Receiver<CloneProgress>,
+    progress_sender: watch::Sender<CloneProgress>,
+    /// The error of the last new copy. It is cleared when the next copy starts.
+    pub copy_failed: Option<String>,
+}
+
+/// A finished job.
+#[derive(Debug)]
+pub struct FinishedJob {
+    /// The task.
+    pub task: Task,
+    /// Its result.
+    pub result: anyhow::Result<JobEffect>,
+}
+
+impl Default for JobRunner {
+    fn default() -> Self {
+        let (sender, progress) = watch::channel(CloneProgress::default());
+        Self {
+            set: JoinSet::new(),
+            running: None,
+            outcome: None,
+            progress,
+            progress_sender: sender,
+            copy_failed: None,
+        }
+    }
+}
+
+impl JobRunner {
+    /// Cancels the running job and starts this one.
+    pub fn begin(&mut self, task: Task, context: JobContext) {
+        self.cancel();
+        self.running = Some(Job { task: task.clone(), since: Moment::now() });
+        self.progress_sender.send_replace(CloneProgress::default());
+        if matches!(task, Task::Reclone { .. }) {
+            self.copy_failed = None;
+        }
+        self.set.spawn(async move {
+            let result = run(&task, &context).await;
+            FinishedJob { task, result }
+        });
+    }
+
+    /// Returns the channel on which a job reports its progress.
+    pub fn progress_sender(&self) -> watch::Sender<CloneProgress> {
+        self.progress_sender.clone()
+    }
+
+    /// Cancels the running job at once. Programs that it started are killed.
+    pub fn cancel(&mut self) {
+        // The runtime drops an aborted job before it runs one that was spawned later.
+        self.set.abort_all();
+        self.running = None;
+    }
+
+    /// Returns the running job.
+    pub fn running(&self) -> Option<Job> {
+        self.running.clone()
+    }
+
+    /// Returns the progress of the running job, or an empty progress.
+    pub fn progress(&self) -> CloneProgress {
+        if self.running.is_some() { *self.progress.borrow() } else { CloneProgress::default() }
+    }
+
+    /// Returns true if the running job is expected to stop the postmaster.
+    pub fn expects_end(&self) -> bool {
+        matches!(
+            self.running.as_ref().map(|job| &job.task),
+            Some(
+                Task::Stop(_)
+                    | Task::Restart { .. }
+                    | Task::CopySlots { .. }
+                    | Task::KillRemnants
+                    | Task::RestartInPlace { .. }
+            )
+        )
+    }
+
+    /// Waits for the next job to end.
+    pub async fn next(&mut self) -> FinishedJob {
+        loop {
+            match self.set.join_next().await {
+                Some(Ok(done)) => {
+                    self.running = None;
+                    if let (Task::Reclone { .. }, Err(error)) = (&done.task, &done.result) {
+                        self.copy_failed = Some(format!("{error:#}"));
+                    }
+                    return done;
+                }
+                Some(Err(error)) if error.is_panic() => {
+                    let Some(job) = self.running.take() else { continue };
+                    let result = Err(anyhow::anyhow!("it panicked; this is a bug of matriarch"));
+                    return FinishedJob { task: job.task, result };
+                }
+                // The job was cancelled.
+                Some(Err(_)) => {}
+                None => std::future::pending().await,
+            }
+        }
+    }
+}

@@ -1,0 +1,320 @@
+//! Restores the cluster to another time. On the leader, a copy that was restored from a backup takes
+//! the place of the data directory, or the data from before the last restore come back. The server
+//! then starts as a standby, and the main loop promotes it to a new timeline. The other members follow
+//! it. What was in use stays in the quarantine.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use matriarch_api::audit::AuditEvent;
+use matriarch_api::backups::BackupEntry;
+use matriarch_api::wall_clock::unix_time;
+use matriarch_core::{RemovalReason, StopMode};
+use matriarch_dcs::{Dcs, Lsn, RecordKey, TimelineClaim};
+use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
+use matriarch_postgres::{Paths, controldata, files, paths, process, replication, run_blocking};
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+
+use crate::data_dir;
+use crate::data_dir::{LockAttempt, restore};
+use crate::jobs::initdb_clone::{
+    KILL_TIMEOUT, LOCK_TIMEOUT, permit_request, verify_leader, wait_for_cluster_lock, with_cluster_lock,
+};
+use crate::jobs::purge::folder;
+use crate::jobs::{JobContext, JobEffect, evidence, start_stop};
+use crate::settings::Settings;
+
+/// Time to wait for the server of the copy to stop.
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The content of `standby.signal` in data that a restore has put in place. So a new daemon knows them
+/// too. Postgres removes the file when it is promoted.
+const RESTORED: &[u8] = b"restored by matriarch\n";
+
+/// What takes the place of the data directory.
+#[derive(Debug)]
+pub enum Replacement {
+    /// The copy that was restored from a backup. The channel says when its server has stopped.
+    Copy(watch::Receiver<bool>),
+    /// The data from before the last restore.
+    Former,
+}
+
+/// How many restores the store remembers.
+const MAX_RESTORES: usize = 20;
+
+/// A timeline and the timelines before it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Ancestry {
+    /// The number of the timeline.
+    pub timeline: u32,
+    /// Each earlier timeline with the LSN at which it was left, oldest first.
+    pub switches: Vec<(u32, u64)>,
+}
+
+impl Ancestry {
+    /// Reads the timeline of the local primary, and its history file.
+    ///
+    /// # Errors
+    /// If Postgres is no primary, or the file cannot be read.
+    pub async fn of_primary(paths: &Paths, session: &PostgresSession) -> anyhow::Result<Self> {
+        let server_status = session.status().await?;
+        ensure!(!server_status.in_recovery, "Postgres does not take writes");
+        let (wal, timeline) = (paths.wal(), server_status.timeline);
+        let history = run_blocking(move || replication::local_history(&wal, timeline)).await;
+        let history = history.context("reading the timeline history")?.unwrap_or_default();
+        let switches = history.iter().map(|switch| (switch.timeline.0, switch.at.0)).collect();
+        Ok(Self { timeline: timeline.0, switches })
+    }
+
+    /// Returns true if a recovery from this backup can reach the timeline.
+    pub fn contains(&self, backup: &BackupEntry) -> bool {
+        let passes = |(timeline, end): &(u32, u64)| *timeline == backup.timeline && *end >= backup.lsn;
+        self.timeline == backup.timeline || self.switches.iter().any(passes)
+    }
+}
+
+/// A restore of the cluster. The archive alone does not say which timeline was in use at a time.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PastRestore {
+    /// The leader at that time.
+    #[serde(default)]
+    pub member: String,
+    /// The timeline until then.
+    pub before: Ancestry,
+    /// The last time that can be restored on it, in seconds since 1970.
+    pub stopped: u64,
+    /// From when the other data were in use, in seconds since 1970. 0 if that is not known.
+    pub resumed: u64,
+}
+
+/// Reads the restores of the cluster, oldest first.
+///
+/// # Errors
+/// If the store does not answer, or the record is damaged.
+pub async fn past_restores(dcs: &Dcs) -> anyhow::Result<Vec<PastRestore>> {
+    let text = dcs.read_backup_record(&RecordKey::Restores).await.context("reading the past restores")?;
+    let read = text.map_or_else(|| Ok(Vec::new()), |text| serde_json::from_str(&text));
+    read.context("the record matriarch/restores in the store is damaged: delete it")
+}
+
+async fn write_restores(context: &JobContext, restores: &[PastRestore]) -> anyhow::Result<()> {
+    let last = restores.get(restores.len().saturating_sub(MAX_RESTORES)..).unwrap_or_default();
+    let written = context.write_backup_record(&RecordKey::Restores, serde_json::to_string(last)?).await;
+    written.context("noting the restore in the store")
+}
+
+/// The directory of the copy that was restored from a backup.
+pub fn copy_directory(settings: &Settings) -> Paths {
+    let folder = matriarch_config::backup_folder(&settings.paths.data_dir).join("copy");
+    Paths { data_dir: folder, config_dir: None, ..settings.paths.clone() }
+}
+
+/// The file that says what the copy is. It exists as long as the copy.
+pub fn note_file(settings: &Settings) -> PathBuf {
+    matriarch_config::backup_folder(&settings.paths.data_dir).join("copy.json")
+}
+
+/// The file with the name of the quarantine entry that has the data from before the last restore.
+fn former_entry_file(settings: &Settings) -> PathBuf {
+    matriarch_config::backup_folder(&settings.paths.data_dir).join("former")
+}
+
+/// Returns the name of the quarantine entry with the data from before the last restore. A daemon that
+/// died during the exchange has not noted it, so a newer entry wins. The names begin with their time.
+///
+/// # Errors
+/// If the last restore was on another member. An entry here is then from an earlier one.
+async fn former_entry(context: &JobContext) -> anyhow::Result<String> {
+    let settings = &context.settings;
+    let (file, quarantine) = (former_entry_file(settings), settings.node.matriarch.quarantine_dir.clone());
+    let newest = run_blocking(move || {
+        let entries = data_dir::list::list(&quarantine).map_err(std::io::Error::other)?;
+        let names = entries.into_iter().map(|entry| entry.name);
+        let names = names.filter(|name| name.ends_with(restore::BEFORE_RESTORE));
+        Ok(names.chain(std::fs::read_to_string(&file).ok()).max())
+    });
+    let newest = newest.await?;
+    let restores = past_restores(&context.dcs).await?;
+    let last = restores.iter().rfind(|restore| restore.resumed > 0);
+    if let Some(last) = last.filter(|last| last.member != settings.node.name.as_str()) {
+        let time = jiff::Timestamp::from_second(last.stopped.cast_signed())?;
+        // A newer entry is from a restore during which the daemon died.
+        ensure!(
+            newest > Some(time.strftime("%Y%m%dt%H%M%S").to_string()),
+            "the last restore was on {0}, so the data from before it are there: switch over to {0}, or run \
+             matriarchctl restore --to '{1}'",
+            last.member,
+            time.strftime("%Y-%m-%d %H:%M:%S+00")
+        );
+    }
+    newest.context("there is no restore to undo: this member has no data from before one")
+}
+
+/// Returns true if a restore has put these data in place, and they have not led or followed since.
+/// `follows` is true if they are about to follow.
+pub(super) async fn awaits_promotion(paths: &Paths, follows: bool) -> std::io::Result<bool> {
+    let (signal, mode) = (paths.standby_signal(), files::mode_for(&paths.data_dir));
+    run_blocking(move || match std::fs::read(&signal).is_ok_and(|text| text == RESTORED) {
+        true if follows => files::write(&signal, b"", mode).map(|()| false),
+        is_restored => Ok(is_restored),
+    })
+    .await
+}
+
+/// Replaces the data directory, and starts the server as a standby.
+///
+/// # Errors
+/// Fails if a check refuses. If Postgres was stopped for that, the main loop starts it again with the
+/// old data.
+pub async fn replace(
+    context: &JobContext,
+    with: &Replacement,
+    timeout: Option<Duration>,
+) -> anyhow::Result<JobEffect> {
+    let cluster_lock =
+        wait_for_cluster_lock(context, "restoring the cluster to another time", LOCK_TIMEOUT).await?;
+    let aside =
+        with_cluster_lock(context, Some(&cluster_lock), exchange(context, with, &cluster_lock)).await?;
+    tracing::warn!(
+        "the cluster now uses the restored data; the previous data directory is in {}",
+        aside.display()
+    );
+    let stopped = process::kill_all(&context.settings.paths, KILL_TIMEOUT).await?;
+    start_stop::start_standby_from(context, stopped, None, timeout, false).await
+}
+
+async fn exchange(
+    context: &JobContext,
+    with: &Replacement,
+    cluster_lock: &LockAttempt,
+) -> anyhow::Result<PathBuf> {
+    let settings = &context.settings;
+    let me = &settings.node.name;
+    let new_request = async || {
+        let mut request =
+            permit_request(context, RemovalReason::PointInTime, Some(verify_leader(context, me).await?))?;
+        (request.cluster_lock, request.space) =
+            (Some(cluster_lock.clone()), Some(evidence::space_without_copy(context)));
+        anyhow::Ok(request)
+    };
+    let (paths, first) = (settings.paths.clone(), new_request().await?);
+    let cluster = first.leadership.as_ref().and_then(|found| found.cluster);
+    run_blocking(move || data_dir::check_without_stopping(&paths, &first).map_err(std::io::Error::other))
+        .await?;
+    let entry = match with {
+        Replacement::Copy(stopped) => quarantine_copy(context, stopped.clone()).await?,
+        Replacement::Former => folder(context, &former_entry(context).await?)?,
+    };
+    let (paths, there) = (settings.paths.clone(), entry.clone());
+    run_blocking(move || {
+        restore::check(&paths, &there, cluster).map_err(std::io::Error::other)?;
+        // Whatever happens now, this directory never starts as a second primary.
+        let signal = data_dir::purge::data_directory(&there).join("standby.signal");
+        files::write(&signal, RESTORED, files::mode_for(&paths.data_dir))
+    })
+    .await?;
+    data_dir::reached("restore-checked");
+    let mut restores = past_restores(&context.dcs).await?;
+    restores.push(archive_last(context).await?);
+    write_restores(context, &restores).await?;
+    let stop = async {
+        start_stop::checkpoint(context).await?;
+        // The evidence must be fresh when the server has stopped.
+        let request = new_request().await?;
+        anyhow::Ok((request, start_stop::shut_down(context, StopMode::Handover).await?))
+    };
+    let (request, stopped) = match stop.await {
+        Ok(stopped) => stopped,
+        Err(error) => {
+            forget_last_restore(context, restores).await;
+            return Err(error);
+        }
+    };
+    data_dir::reached("restore-stopped");
+    let event = evidence::audit_event(context, data_dir::audit::RESTORE, RemovalReason::PointInTime);
+    let event = AuditEvent { why: format!("{} takes its place", entry.display()), ..event };
+    let paths = settings.paths.clone();
+    let restored = run_blocking(move || {
+        Ok(data_dir::audit::restore(&paths, stopped, request, (&entry, Lsn(0)), &event))
+    });
+    let restored = restored.await;
+    evidence::save_audit_position(context).await;
+    let aside = match restored? {
+        Err(refusal @ data_dir::DataDirError::Refused(_)) => {
+            forget_last_restore(context, restores).await;
+            return Err(refusal.into());
+        }
+        // After another error, the data directories may have changed places.
+        restored => restored?,
+    };
+    let (file, name) = (former_entry_file(settings), aside.file_name().unwrap_or_default().to_owned());
+    run_blocking(move || files::write(&file, name.as_encoded_bytes(), 0o600)).await?;
+    restores.iter_mut().rev().take(1).for_each(|restore| restore.resumed = unix_time() + 1);
+    if let Err(error) = write_restores(context, &restores).await {
+        tracing::warn!("{error:#}");
+    }
+    Ok(aside)
+}
+
+/// Removes the record of a restore that has not happened. With it, WAL that a later failover drops would be
+/// archived.
+async fn forget_last_restore(context: &JobContext, mut restores: Vec<PastRestore>) {
+    restores.pop();
+    if let Err(error) = write_restores(context, &restores).await {
+        tracing::warn!("{error:#}");
+    }
+}
+
+/// Archives the end of the present timeline, so that one can restore to each time before this.
+async fn archive_last(context: &JobContext) -> anyhow::Result<PastRestore> {
+    let timeouts = SessionTimeouts { deadline: STOP_TIMEOUT, statement_timeout: STOP_TIMEOUT };
+    let session = PostgresSession::open(&context.settings.local(), timeouts).await?;
+    let before = Ancestry::of_primary(&context.settings.paths, &session).await?;
+    let stopped = unix_time();
+    // A recovery must see a commit after its target to stop there.
+    for sql in ["SET synchronous_commit = local", "SELECT txid_current()", "SELECT pg_switch_wal()"] {
+        if let Err(error) = session.simple(sql).await {
+            tracing::warn!("the last WAL before the restore may be missing in the archive: {error}");
+        }
+    }
+    Ok(PastRestore { member: context.settings.node.name.to_string(), before, stopped, resumed: 0 })
+}
+
+/// Waits for the end of the copy's server, and moves the copy into the quarantine.
+async fn quarantine_copy(
+    context: &JobContext,
+    mut stopped: watch::Receiver<bool>,
+) -> anyhow::Result<PathBuf> {
+    let settings = &context.settings;
+    let copy_paths = copy_directory(settings);
+    let waited = tokio::time::timeout(STOP_TIMEOUT, stopped.wait_for(|stopped| *stopped)).await;
+    waited.context("the server of the copy did not stop")?.context("the copy is gone")?;
+    let control = controldata::read(&copy_paths).await?;
+    let outdated = "the cluster has had a new leader since this copy was made: discard it, and restore again";
+    ensure!(control.timeline > context.view.timeline().max(context.view.claim.timeline), outdated);
+    let data = copy_paths.data_dir.clone();
+    let links = run_blocking(move || paths::outside_links(&data)).await?;
+    ensure!(links.is_empty(), "a cluster with tablespaces cannot be restored this way: see the runbook");
+    // The copy has begun this timeline. If this daemon dies, the next leader must not use the number.
+    let claim = TimelineClaim { after: context.view.claim.revision, timeline: control.timeline };
+    ensure!(context.lease.claim(claim).await?, outdated);
+    let (data, quarantine) = (copy_paths.data_dir, settings.node.matriarch.quarantine_dir.clone());
+    let (live, note) = (settings.paths.data_dir.clone(), note_file(settings));
+    run_blocking(move || {
+        // The settings from ALTER SYSTEM stay as they are now, like all other settings.
+        let auto_conf = match std::fs::read(live.join("postgresql.auto.conf")) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),
+            read => read?,
+        };
+        files::write(&data.join("postgresql.auto.conf"), &auto_conf, files::mode_for(&live))?;
+        let entry = data_dir::add_unused_copy(&quarantine, &data, "it replaces the data of the cluster");
+        let entry = entry.map_err(std::io::Error::other)?;
+        files::remove(&note)?;
+        Ok(entry)
+    })
+    .await
+    .context("moving the copy into the quarantine")
+}

@@ -1,0 +1,394 @@
+//! Maintains the quarantine in background tasks. It deletes entries that are old or that the
+//! operator selected, and archives remaining WAL. It never changes the current data directory.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use matriarch_core::data_dir::PurgeAuthorization;
+use matriarch_core::data_dir::approval::ApprovalLevel;
+use matriarch_dcs::{Moment, Timeline};
+use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
+use matriarch_postgres::{controldata, files, replication, run_blocking};
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinSet;
+
+use crate::data_dir;
+use crate::data_dir::purge;
+use crate::jobs::archive::ArchiveBacklog;
+use crate::jobs::purge::PurgeOrder;
+use crate::jobs::{JobContext, archive, purge as purge_job};
+use crate::log::retries::Retries;
+
+/// Maximum size of the Postgres log beside the data directory, in bytes. Then it is rotated, and
+/// one old file is kept.
+const MAX_LOG_SIZE: u64 = 64 << 20;
+
+/// Time between two rounds of maintenance.
+const ROUND_INTERVAL: Duration = Duration::from_secs(60);
+/// Time between two checks for unarchived WAL of a demoted leader. It is short, because Postgres
+/// removes that WAL in the end.
+const ARCHIVE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// Longest time until the next attempt if an old entry could not be deleted.
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(30 * 60);
+
+/// A task for the worker.
+#[derive(Debug)]
+pub enum QuarantineTask {
+    /// Return which approval the deletion of an entry needs, or why it cannot be deleted.
+    RequiredApproval {
+        /// The entry.
+        entry: String,
+        /// Channel for the answer.
+        answer: oneshot::Sender<Result<ApprovalLevel, String>>,
+    },
+    /// Delete an entry.
+    Purge {
+        /// The entry, and who allows the deletion.
+        order: PurgeOrder,
+        /// Channel for the freed bytes or the error.
+        answer: oneshot::Sender<Result<u64, String>>,
+    },
+    /// Do a round of maintenance.
+    Round,
+    /// Archive WAL that Postgres does not archive: this server's as an old leader, or that of a lost leader.
+    Archive,
+}
+
+/// State that one round keeps for the next.
+#[derive(Debug, Default, Clone)]
+struct WorkerMemory {
+    /// Old entries that could not be deleted, with the times of the first attempt and of the next one.
+    failed_purges: BTreeMap<String, (Moment, Moment)>,
+    /// True if the lack of disk space was already logged.
+    space_warned: bool,
+    /// Disk space of each entry, in bytes.
+    sizes: BTreeMap<String, u64>,
+}
+
+/// The worker: receives tasks and runs them in the background.
+#[derive(Debug)]
+pub struct QuarantineWorker {
+    inbox: mpsc::Receiver<QuarantineTask>,
+    open: JoinSet<()>,
+    /// The running round of maintenance, if any.
+    round: JoinSet<WorkerMemory>,
+    memory: WorkerMemory,
+    archiving: JoinSet<((ArchiveBacklog, bool), Timeline)>,
+    /// The timeline before which the archive has no gap.
+    filled: Timeline,
+    backlog: ArchiveBacklog,
+    /// The archive has taken the last WAL that it lacked.
+    caught_up: bool,
+    archive_due: Moment,
+    due: Moment,
+}
+
+impl QuarantineWorker {
+    /// Creates the worker. It receives tasks from `inbox`.
+    pub fn new(inbox: mpsc::Receiver<QuarantineTask>) -> Self {
+        Self {
+            inbox,
+            open: JoinSet::new(),
+            round: JoinSet::new(),
+            memory: WorkerMemory::default(),
+            archiving: JoinSet::new(),
+            backlog: ArchiveBacklog::default(),
+            filled: Timeline::default(),
+            caught_up: false,
+            archive_due: Moment::now(),
+            due: Moment::now(),
+        }
+    }
+
+    /// Returns the disk space of all entries of the quarantine, in bytes.
+    pub fn old_data(&self) -> u64 {
+        self.memory.sizes.values().sum()
+    }
+
+    /// Returns true once after the archive has taken the last WAL that it lacked. Postgres may then
+    /// remove that WAL.
+    pub fn has_caught_up(&mut self) -> bool {
+        std::mem::take(&mut self.caught_up)
+    }
+
+    /// Starts the next round at once, because there may be a new entry.
+    pub fn start_round_now(&mut self) {
+        self.due = Moment::now();
+    }
+
+    /// Waits for the next task.
+    pub async fn next(&mut self) -> QuarantineTask {
+        loop {
+            let ended = tokio::select! {
+                Some(quarantine_task) = self.inbox.recv() => return quarantine_task,
+                () = tokio::time::sleep(Moment::now().until(self.due)) => {
+                    self.due = Moment::now() + ROUND_INTERVAL;
+                    return QuarantineTask::Round;
+                }
+                () = tokio::time::sleep(Moment::now().until(self.archive_due)) => {
+                    self.archive_due = Moment::now() + ARCHIVE_CHECK_INTERVAL;
+                    return QuarantineTask::Archive;
+                }
+                Some(ended) = self.archiving.join_next() => ended.map(|((backlog, caught_up), filled)| {
+                    self.caught_up |= caught_up;
+                    (self.backlog, self.filled) = (backlog, filled);
+                }),
+                Some(ended) = self.open.join_next() => ended,
+                Some(ended) = self.round.join_next() => ended.map(|memory| self.memory = memory),
+            };
+            if let Err(error) = ended {
+                tracing::error!(%error, "a quarantine job failed; its unfinished work is continued later");
+            }
+        }
+    }
+
+    /// Starts a task.
+    pub fn begin(&mut self, quarantine_task: QuarantineTask, context: JobContext, retries: &Retries) {
+        match quarantine_task {
+            QuarantineTask::RequiredApproval { entry, answer } => {
+                self.open.spawn(async move {
+                    let level = purge_job::required_approval(&context, &entry)
+                        .await
+                        .map_err(|error| format!("{error:#}"));
+                    // The client may have disconnected.
+                    let _ = answer.send(level);
+                });
+            }
+            QuarantineTask::Purge { order, answer } => {
+                self.open.spawn(async move {
+                    let done = purge_job::purge(&context, order).await.map_err(|error| format!("{error:#}"));
+                    // The client may have disconnected. The audit log contains the result.
+                    let _ = answer.send(done);
+                });
+            }
+            QuarantineTask::Round if self.round.is_empty() => {
+                let (memory, retries) = (self.memory.clone(), retries.clone());
+                self.round.spawn(async move { run_round(&context, memory, &retries).await });
+            }
+            QuarantineTask::Archive if self.archiving.is_empty() => {
+                let (before, filled) = (self.backlog.clone(), self.filled);
+                self.archiving.spawn(async move {
+                    (
+                        archive::archive_backlog(&context, before).await,
+                        super::watch_archive_command::check(&context, filled).await,
+                    )
+                });
+            }
+            QuarantineTask::Round | QuarantineTask::Archive => {}
+        }
+    }
+}
+
+/// Names of this work in the list of retries, with what the operator can do.
+const ROTATE_LOG: (&str, &str) =
+    ("keep the log of Postgres's starts small", "make room there, or give the file to the user of matriarch");
+const READ: (&str, &str) =
+    ("read the quarantine", "give matriarch.quarantine_dir and what is in it to the user of matriarch");
+const RESUME: (&str, &str) =
+    ("finish freeing old data directories", "correct this error of the quarantine, or remove that folder");
+const SPACE: (&str, &str) = (
+    "keep matriarch.min_free_space free beside the old data directories",
+    "make space, for example with matriarchctl quarantine list and purge",
+);
+
+/// Notes the result of one part of the maintenance. Logs an error when it is new.
+fn note(retries: &Retries, (what, way_out): (&str, &str), failure: Option<String>) {
+    match failure {
+        None => retries.succeeded(what),
+        Some(why) => {
+            if retries.failed_with_new_cause(what, &why, way_out) {
+                tracing::warn!("could not {what}: {why}; {way_out}");
+            }
+        }
+    }
+}
+
+async fn run_round(context: &JobContext, mut memory: WorkerMemory, retries: &Retries) -> WorkerMemory {
+    resume_deletions(context, retries).await;
+    if test_backup(context).await {
+        // Try failed deletions again at once, because the tested backup counts as one more copy.
+        memory.failed_purges.clear();
+    }
+    memory.space_warned = watch_space(context, memory.space_warned, retries).await;
+    let log = context.settings.paths.log.clone();
+    let rotated = run_blocking(move || files::rotate_log(&log, MAX_LOG_SIZE)).await;
+    note(
+        retries,
+        ROTATE_LOG,
+        rotated.err().map(|error| format!("{}: {error}", context.settings.paths.log.display())),
+    );
+    let retention = context.settings.postgres.matriarch.quarantine_retention;
+    let (quarantine, known) = (context.settings.node.matriarch.quarantine_dir.clone(), memory.sizes.clone());
+    let paths = context.settings.paths.clone();
+    let read = run_blocking(move || {
+        let sizes = data_dir::list::sizes(&quarantine, &known).map_err(std::io::Error::other)?;
+        if let Err(error) = data_dir::reserved_space::update(&paths, !sizes.is_empty()) {
+            tracing::debug!("no space is reserved for a purge from a full disk: {error}");
+        }
+        let old = purge::older_than(&quarantine, retention).map_err(std::io::Error::other)?;
+        Ok((sizes, old, purge::replaced(&quarantine).map_err(std::io::Error::other)?))
+    });
+    let (old, replaced) = match read.await {
+        Ok((sizes, old, replaced)) => {
+            memory.sizes = sizes;
+            note(retries, READ, None);
+            (old, replaced)
+        }
+        Err(error) => {
+            note(retries, READ, Some(error.to_string()));
+            return memory;
+        }
+    };
+    memory.failed_purges.retain(|entry, _| {
+        let stays = old.contains(entry) || replaced.contains(entry);
+        if !stays {
+            retries.succeeded(&retry_name(entry));
+        }
+        stays
+    });
+    if context.settings.cluster.pause {
+        return memory;
+    }
+    let early =
+        replaced.into_iter().filter(|entry| !old.contains(entry)).map(|entry| (entry, Duration::ZERO));
+    let early: Vec<_> = early.collect();
+    for (entry, retention) in old.into_iter().map(|entry| (entry, retention)).chain(early) {
+        if memory.failed_purges.get(&entry).is_some_and(|(_, next_attempt)| Moment::now() < *next_attempt) {
+            continue;
+        }
+        match purge_expired(context, &entry, retention).await {
+            Ok(()) => retries.succeeded(&retry_name(&entry)),
+            Err(error) => {
+                let error = format!("{error:#}");
+                // The pause begins short and doubles, because a server that was just copied or restored
+                // counts as a copy only when it streams.
+                let now = Moment::now();
+                let first = memory.failed_purges.get(&entry).map_or(now, |(first, _)| *first);
+                let pause = now.since(first).min(MAX_RETRY_DELAY);
+                if pause.is_zero() {
+                    tracing::info!("{entry} could go and stays: {error}");
+                }
+                // An entry that was replaced early may stay until its time is over.
+                let is_due = retention > Duration::ZERO;
+                let way_out =
+                    "see matriarchctl quarantine show, and free it with matriarchctl quarantine purge";
+                retries.state(&retry_name(&entry), is_due.then_some(error), way_out);
+                memory.failed_purges.insert(entry, (first, now + pause));
+            }
+        }
+    }
+    memory
+}
+
+/// Names the deletion of an entry in the list of retries.
+fn retry_name(entry: &str) -> String {
+    format!("free the old data directory {entry}")
+}
+
+/// Deletes an entry that is old enough or was replaced by a newer one, if other members have all
+/// its data. A refusal is not written to the audit log, because no operator asked for the deletion.
+async fn purge_expired(context: &JobContext, entry: &str, retention: Duration) -> anyhow::Result<()> {
+    if purge_job::required_approval(context, entry).await? != ApprovalLevel::Confirm {
+        anyhow::bail!("it has unreplicated data, so two people must agree to delete it");
+    }
+    let data = purge::content(&context.settings.node.matriarch.quarantine_dir.join(entry));
+    let why = match retention {
+        Duration::ZERO => "a newer old data directory is kept, and other members have all of this one",
+        _ => "it was kept for matriarch.quarantine_retention, and other members have all of it",
+    };
+    let order = PurgeOrder {
+        entry: entry.to_owned(),
+        identity: data_dir::identity(&data).ok(),
+        authorization: PurgeAuthorization::Age { kept: None, retention },
+        who: "matriarch".to_owned(),
+        why: why.to_owned(),
+    };
+    let bytes = purge_job::purge(context, order).await?;
+    tracing::info!("{entry} was freed ({bytes} bytes): {why}");
+    Ok(())
+}
+
+/// Logs once when disk space is short, and once when it is sufficient again. Entries are not
+/// deleted earlier because of it.
+async fn watch_space(context: &JobContext, space_warned: bool, retries: &Retries) -> bool {
+    let quarantine = context.settings.node.matriarch.quarantine_dir.clone();
+    let wanted = context.settings.postgres.matriarch.min_free_space;
+    let Ok((free, has_entries)) = run_blocking(move || {
+        Ok((
+            data_dir::free_space(&quarantine)?,
+            quarantine.read_dir().is_ok_and(|mut all| all.next().is_some()),
+        ))
+    })
+    .await
+    else {
+        return space_warned;
+    };
+    let is_short = free < wanted && has_entries;
+    retries.state(SPACE.0, is_short.then(|| format!("only {free} bytes are free")), SPACE.1);
+    if is_short && !space_warned {
+        tracing::error!(
+            "only {free} bytes are free where the quarantine is, and matriarch.min_free_space is {wanted}: make space, for example free \
+             old data directories (matriarchctl quarantine list and purge)"
+        );
+    } else if space_warned && !is_short {
+        tracing::info!("there is space again where the quarantine is");
+    }
+    is_short
+}
+
+/// Completes deletions that were interrupted.
+async fn resume_deletions(context: &JobContext, retries: &Retries) {
+    let quarantine = context.settings.node.matriarch.quarantine_dir.clone();
+    let (gone, failed) = match run_blocking(move || Ok(purge::resume(&quarantine))).await {
+        Ok(done) => done,
+        Err(error) => return note(retries, RESUME, Some(error.to_string())),
+    };
+    for entry in gone {
+        purge_job::audit_resumed(context, &entry).await;
+    }
+    note(retries, RESUME, failed.first().map(ToString::to_string));
+}
+
+/// Notes that the data directory was restored from a backup, and that no server has run on it yet.
+pub(super) async fn note_restored_backup(context: &JobContext) {
+    let paths = context.settings.paths.clone();
+    let noted = async {
+        let control = controldata::read(&paths).await?;
+        run_blocking(move || data_dir::note_restored_backup(&paths, &control)).await?;
+        anyhow::Ok(())
+    };
+    if let Err(error) = noted.await {
+        tracing::warn!("this backup will not count as a copy: {error:#}");
+    }
+}
+
+/// Checks if the restored server streams now. If it does, the backup counts as a copy. Returns true
+/// if that is new.
+async fn test_backup(context: &JobContext) -> bool {
+    let paths = context.settings.paths.clone();
+    let note_paths = paths.clone();
+    let Ok(Some(system_id)) = run_blocking(move || Ok(data_dir::untested_backup(&note_paths))).await else {
+        return false;
+    };
+    let streams = async {
+        let session = PostgresSession::open(&context.settings.local(), SessionTimeouts::default()).await?;
+        let position = replication::read_position(&session).await?;
+        anyhow::Ok(position.is_current && session.system_id() == system_id)
+    };
+    // If the server does not answer or stream yet, the next round checks again.
+    if !matches!(streams.await, Ok(true)) {
+        return false;
+    }
+    match run_blocking(move || data_dir::note_tested_backup(&paths)).await {
+        Ok(()) => {
+            tracing::info!(
+                "the server that was restored from a backup streams: that backup counts as a copy"
+            );
+            true
+        }
+        Err(error) => {
+            tracing::warn!("the backup does not count as a copy: {error}");
+            false
+        }
+    }
+}

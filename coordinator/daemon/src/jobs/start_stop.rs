@@ -1,0 +1,496 @@
+//! Starts, stops, restarts and promotes the local server.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, bail, ensure};
+use matriarch_core::sync::standby_names;
+use matriarch_core::{StopMode, Upstream};
+use matriarch_dcs::{Epoch, Lsn, Timeline};
+use matriarch_os::operator_command;
+use matriarch_postgres::progress::{RecoveryProgress, ShutdownTimeout};
+use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
+use matriarch_postgres::start_stop::{RunError, ShutdownMode, StartRole};
+use matriarch_postgres::{
+    Paths, Postmaster, Stopped, conf, conninfo, controldata, files, hba_lockout, process, promote,
+    run_blocking, start_check, start_stop, timeline_switch, waldump,
+};
+
+use crate::jobs::{JobContext, JobEffect, archive, before_handover, point_in_time, skip_restore_command};
+
+/// Time limit for killing all processes of the instance.
+const KILL_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time limit for the checkpoint before a stop. Clients continue to work, but the main loop waits.
+/// The shutdown then writes its own checkpoint.
+const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time limit for an immediate shutdown. After that, all processes are killed.
+const IMMEDIATE_STOP_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time to wait for a standby to become consistent. It may need to stream WAL for that, and its
+/// upstream can only be changed after this job has ended.
+const CONSISTENCY_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time limit for a promotion. All received WAL must be replayed first.
+const PROMOTION_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// Starts a standby that follows `upstream`, or one without an upstream.
+pub async fn start_standby(context: &JobContext, upstream: Option<&Upstream>) -> anyhow::Result<JobEffect> {
+    let stopped = process::kill_all(&context.settings.paths, KILL_TIMEOUT).await?;
+    start_standby_from(context, stopped, upstream, None, false).await
+}
+
+/// Starts a standby that ran until now. If `upstream` is `None`, it keeps that of its files: the
+/// store may not list that server now, and the standby would receive no WAL.
+pub async fn start_standby_again(
+    context: &JobContext,
+    stopped: Stopped,
+    upstream: Option<&Upstream>,
+    timeout: Option<Duration>,
+) -> anyhow::Result<JobEffect> {
+    start_standby_from(context, stopped, upstream, timeout, upstream.is_none()).await
+}
+
+pub(super) async fn start_standby_from(
+    context: &JobContext,
+    stopped: Stopped,
+    upstream: Option<&Upstream>,
+    timeout: Option<Duration>,
+    keeps_upstream: bool,
+) -> anyhow::Result<JobEffect> {
+    let settings = &context.settings;
+    // A standby accepts no writes, so no deadline is needed until the promotion.
+    context.lease.flags.disarm();
+    let control = controldata::read(&settings.paths).await?;
+    let ((own, reached), paths) = (local_wal_end(context, &control).await, settings.paths.clone());
+    let foreign = run_blocking(move || {
+        let foreign = promote::remove_foreign_histories(&paths, own, reached)?;
+        complete_first_segments(&paths, own)?;
+        Ok(foreign)
+    });
+    let foreign = foreign.await?;
+    if !foreign.is_empty() {
+        tracing::info!(
+            "timelines {foreign:?} left {own} before {reached}, where this server is: their histories are fetched again if needed"
+        );
+    }
+    let conf = write_standby_conf(context, upstream, &control, (own, reached), keeps_upstream).await?;
+    let wait = timeout.unwrap_or(settings.postgres.pg_ctl_timeout).min(CONSISTENCY_TIMEOUT);
+    start(context, stopped, (StartRole::Standby, upstream), &conf, None, wait, false).await
+}
+
+/// Lets Postgres find all WAL that this standby has confirmed, also after it has learned of a later timeline.
+/// `replayed` is the timeline in the control file.
+fn complete_first_segments(paths: &Paths, replayed: Timeline) -> std::io::Result<()> {
+    for name in timeline_switch::complete_first_segments(&paths.wal(), replayed)? {
+        tracing::info!(
+            "completed the WAL segment {name} up to the timeline switch, from the timeline before it"
+        );
+    }
+    Ok(())
+}
+
+/// Returns the timeline of a stopped server, and how far it replays that timeline. If Postgres knows a newer
+/// timeline at its start, it replays its own WAL past the switch without an error. So the WAL itself is read
+/// if the cluster has left this timeline.
+async fn local_wal_end(context: &JobContext, control: &controldata::ControlFile) -> (Timeline, Lsn) {
+    let (paths, (own, minimum)) = (&context.settings.paths, control.minimum_replay_end());
+    let is_left = context.view.history.iter().flatten().any(|row| row.timeline == own)
+        || waldump::newer_history(&paths.wal(), own);
+    // The WAL of a primary that was stopped cleanly ends with its checkpoint.
+    let must_read_wal = is_left && control.state != controldata::DbState::ShutDown;
+    (own, if must_read_wal { waldump::replay_end(paths, control).await } else { minimum })
+}
+
+/// Writes the configuration of a standby that follows `upstream`, and its password file. Returns the
+/// configuration.
+async fn write_standby_conf(
+    context: &JobContext,
+    upstream: Option<&Upstream>,
+    control: &controldata::ControlFile,
+    wal_end: (Timeline, Lsn),
+    keeps_upstream: bool,
+) -> anyhow::Result<conf::Conf> {
+    let settings = &context.settings;
+    if let Some(upstream) = upstream {
+        let logins = settings.logins(upstream);
+        let file = settings.paths.pgpass.clone();
+        run_blocking(move || conninfo::write_pgpass(&file, &logins.iter().collect::<Vec<_>>())).await?;
+    }
+    let mut conf = archive::standby_conf(settings, upstream, &control.limits).await;
+    if point_in_time::awaits_promotion(&settings.paths, upstream.is_some()).await? {
+        // The newest timeline in the archive belongs to the data that were replaced.
+        let recovery = conf.recovery.get_or_insert_default();
+        recovery.insert("restore_command".to_owned(), String::new());
+    }
+    let follows = upstream.is_some_and(|upstream| upstream.member.is_some());
+    archive::hide_foreign_timeline(context, &mut conf, follows, wal_end).await?;
+    archive::skip_segments_of_copy(context).await?;
+    conf.keeps_upstream = keeps_upstream;
+    conf::write_async(&settings.paths, &conf).await?;
+    Ok(conf)
+}
+
+/// Starts the server. If it ends because of new settings, starts it with the settings of its last
+/// successful start.
+async fn start(
+    context: &JobContext,
+    stopped: Stopped,
+    role: (StartRole, Option<&Upstream>),
+    conf: &conf::Conf,
+    epoch: Option<Epoch>,
+    wait: Duration,
+    closed: bool,
+) -> anyhow::Result<JobEffect> {
+    const NEW_SETTINGS: &str =
+        "start Postgres with the present settings, so it runs with those of its last start";
+    context.retries.succeeded(NEW_SETTINGS);
+    let error = match start_with(context, stopped, role, conf, epoch, wait, closed).await {
+        Err(error) if matches!(error.downcast_ref(), Some(RunError::Ended { .. })) => error,
+        started => return started,
+    };
+    let (paths, present) = (context.settings.paths.clone(), conf.clone());
+    let Some(former) = run_blocking(move || Ok(conf::last_working(&paths, &present))).await? else {
+        return Err(error);
+    };
+    let stopped = process::kill_all(&context.settings.paths, KILL_TIMEOUT).await?;
+    conf::write_async(&context.settings.paths, &former).await?;
+    match start_with(context, stopped, role, &former, epoch, wait, closed).await {
+        Ok(effect) => {
+            tracing::error!(
+                "Postgres does not start with its present settings and runs with those of its last start: correct them with \
+                 matriarchctl edit-config. {error:#}"
+            );
+            let way_out = "correct them in this node's file or with matriarchctl edit-config; this message ends with the next restart of this member";
+            context.retries.state(NEW_SETTINGS, Some(format!("{error:#}")), way_out);
+            Ok(effect)
+        }
+        // The new settings were not the cause.
+        Err(_) => Err(error),
+    }
+}
+
+/// Starts the server and waits until it accepts connections. If recovery takes longer, the main
+/// loop watches the server. It is not started if the lease of `epoch` has expired. If `closed`,
+/// clients cannot connect.
+async fn start_with(
+    context: &JobContext,
+    stopped: Stopped,
+    (role, upstream): (StartRole, Option<&Upstream>),
+    conf: &conf::Conf,
+    epoch: Option<Epoch>,
+    wait: Duration,
+    closed: bool,
+) -> anyhow::Result<JobEffect> {
+    let settings = &context.settings;
+    let mut command_line = conf::command_line(&conf.parameters);
+    if closed {
+        let file = hba_lockout::write(&settings.paths, conf, &settings.always_allowed_roles()).await?;
+        command_line.insert("hba_file".to_owned(), file.display().to_string());
+    }
+    let still_leader = || epoch.is_none_or(|epoch| context.lease.leads_in(epoch));
+    let data_dir = settings.paths.data_dir.clone();
+    let recovery = run_blocking(move || Ok(RecoveryProgress::begin(&data_dir))).await?;
+    let postmaster =
+        Arc::new(start_stop::start(&settings.paths, stopped, role, &command_line, still_leader).await?);
+    context.lease.flags.set_postmaster(&postmaster);
+    if !still_leader() {
+        // The lease expired during the start, and the server may have started after the kill.
+        process::kill_all(&settings.paths, KILL_TIMEOUT).await?;
+        return Err(RunError::TooLate.into());
+    }
+    match start_stop::wait_ready(&settings.paths, &postmaster, wait).await {
+        Ok(()) => {
+            if role == StartRole::Primary && !closed && !context.untested {
+                context.pgbouncers.note_writable(&postmaster);
+            }
+            let paths = settings.paths.clone();
+            let rate = run_blocking(move || {
+                conf::save_copies(&paths).map_err(std::io::Error::other)?;
+                Ok(recovery.end(&paths.data_dir).filter(|_| role == StartRole::Primary))
+            });
+            if let Some(rate) = rate.await? {
+                postmaster.note_recovery(rate);
+            }
+            Ok(JobEffect::Started(postmaster, upstream.cloned()))
+        }
+        Err(RunError::NotReady { .. }) => Ok(JobEffect::Starting(postmaster, upstream.cloned())),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Starts a stopped primary while this node holds the leader lease.
+pub async fn start_primary(context: &JobContext, epoch: Epoch, closed: bool) -> anyhow::Result<JobEffect> {
+    let stopped = process::kill_all(&context.settings.paths, KILL_TIMEOUT).await?;
+    context.pgbouncers.wait_for_crash_pause().await;
+    start_primary_from(context, stopped, epoch, None, closed).await
+}
+
+async fn start_primary_from(
+    context: &JobContext,
+    stopped: Stopped,
+    epoch: Epoch,
+    timeout: Option<Duration>,
+    closed: bool,
+) -> anyhow::Result<JobEffect> {
+    let settings = &context.settings;
+    prove_lease_and_arm_fencer(context, epoch).await?;
+    let mut conf = settings.primary_conf();
+    // If the file has lost its value, the first commits must still wait for the synchronous standbys.
+    let record = context.view.sync.as_ref().map(|sync| &sync.value);
+    let names = record.and_then(|record| standby_names::of_record(&settings.cluster, record));
+    if let (Some(names), Some(default)) = (names, conf.kept.get_mut(conf::STANDBY_NAMES)) {
+        *default = names;
+    }
+    conf::write_async(&settings.paths, &conf).await?;
+    // After a crash, recovery runs first. Meanwhile the main loop decides if that takes too long.
+    let wait = settings.postgres.pg_ctl_timeout.max(settings.cluster.failover.primary_start_timeout);
+    let wait = timeout.unwrap_or(wait);
+    start(context, stopped, (StartRole::Primary, None), &conf, Some(epoch), wait, closed).await
+}
+
+/// Proves that this node holds the leader lease, and arms the fencer with its deadline. A server
+/// may accept writes only after both.
+async fn prove_lease_and_arm_fencer(context: &JobContext, epoch: Epoch) -> anyhow::Result<()> {
+    let proven = context.lease.prove().await?;
+    ensure!(proven == epoch, "the lease is from another epoch than the one this was decided in");
+    if let Some(postmaster) = &context.postmaster {
+        context.lease.flags.set_postmaster(postmaster);
+    }
+    context.lease.flags.arm_confirmed(&context.settings.paths).await?;
+    // The fencer may have told a standby that Postgres has ended. That is not true any more.
+    context.lease.revoke_fencer_answers().await?;
+    ensure!(context.lease.leads_in(epoch), "the lease was lost before the fencer was armed");
+    Ok(())
+}
+
+/// Starts a restored backup while this node holds the leader lease. `overrides` replace other settings.
+/// Returns as soon as the process exists.
+pub(super) async fn start_restored(
+    context: &JobContext,
+    conf: &conf::Conf,
+    overrides: impl IntoIterator<Item = (String, String)>,
+    epoch: Epoch,
+) -> anyhow::Result<Arc<Postmaster>> {
+    let settings = &context.settings;
+    let stopped = process::kill_all(&settings.paths, KILL_TIMEOUT).await?;
+    prove_lease_and_arm_fencer(context, epoch).await?;
+    conf::write_async(&settings.paths, conf).await?;
+    let mut command_line = conf::command_line(&conf.parameters);
+    command_line.extend(overrides);
+    let still_leader = || context.lease.leads_in(epoch);
+    let postmaster = Arc::new(
+        start_stop::start(&settings.paths, stopped, StartRole::Restored, &command_line, still_leader).await?,
+    );
+    context.lease.flags.set_postmaster(&postmaster);
+    Ok(postmaster)
+}
+
+/// Stops the restored server after its recovery.
+pub(super) async fn stop_restored(context: &JobContext, postmaster: &Postmaster) -> anyhow::Result<()> {
+    let shutdown =
+        start_stop::stop(&context.settings.paths, postmaster, ShutdownMode::Fast, stop_timeout(context))
+            .await?;
+    anyhow::ensure!(shutdown.killed.is_none(), "the restored server had to be killed: {:?}", shutdown.killed);
+    Ok(())
+}
+
+/// Promotes the standby while this node holds the leader lease, and writes the configuration of a
+/// primary.
+pub async fn promote(context: &JobContext, epoch: Epoch, above: Timeline) -> anyhow::Result<JobEffect> {
+    let settings = &context.settings;
+    let (Some(postmaster), Some(session)) = (&context.postmaster, &context.session) else {
+        bail!("Postgres does not answer");
+    };
+    operator_command::pre_promote(
+        settings.postgres.commands.pre_promote.as_deref(),
+        settings.postgres.pg_ctl_timeout,
+    )
+    .await?;
+    if context.has_promotion_failed {
+        archive::reject_damaged_wal(context, postmaster).await?;
+    }
+    let skipped = skip_restore_command::skip_if_unneeded(context, above).await;
+    prove_lease_and_arm_fencer(context, epoch).await?;
+    let status = match session.status().await {
+        Ok(status) => status,
+        // The monitoring session has a short timeout. Ask again, so that one late answer does not
+        // cancel the promotion.
+        Err(_) => {
+            PostgresSession::open(&settings.local(), SessionTimeouts::default()).await?.status().await?
+        }
+    };
+    let paths = settings.paths.clone();
+    run_blocking(move || {
+        complete_first_segments(&paths, status.standby.control_timeline)?;
+        promote::reserve_timelines(&paths, status.timeline, above)
+    })
+    .await
+    .context("preparing pg_wal for the promotion")?;
+    let still_leader = || context.lease.leads_in(epoch);
+    let promotion = promote::promote(&settings.paths, postmaster, session, PROMOTION_TIMEOUT, still_leader);
+    let promoted = skip_restore_command::run_promotion(skipped, &settings.paths, promotion).await;
+    // Clients and health checks must not wait for the disk.
+    if promoted.is_ok() && !context.untested {
+        context.pgbouncers.note_writable(postmaster);
+    }
+    context.refresh.notify_one();
+    let paths = settings.paths.clone();
+    run_blocking(move || promote::release_timelines(&paths))
+        .await
+        .context("removing the marks of used timelines")?;
+    promoted?;
+    if conf::write_async(&settings.paths, &settings.primary_conf()).await?.needs_reload() {
+        start_stop::reload(postmaster)?;
+    }
+    Ok(JobEffect::Promoted)
+}
+
+/// Stops the server. At the deadline, kills all processes of the instance.
+pub async fn stop(context: &JobContext, mode: StopMode) -> anyhow::Result<JobEffect> {
+    if mode == StopMode::Handover {
+        before_handover::prepare(context).await;
+    }
+    shut_down(context, mode).await?;
+    if context.settings.cluster.standby_cluster.is_some() {
+        archive::archive_last_checkpoint(context).await;
+    }
+    Ok(JobEffect::Stopped)
+}
+
+pub async fn shut_down(context: &JobContext, mode: StopMode) -> anyhow::Result<Stopped> {
+    let how = match mode {
+        StopMode::Handover | StopMode::Fast => ShutdownMode::Fast,
+        StopMode::Immediate => ShutdownMode::Immediate,
+    };
+    shut_down_with(context, mode, how).await
+}
+
+async fn shut_down_with(context: &JobContext, mode: StopMode, how: ShutdownMode) -> anyhow::Result<Stopped> {
+    let settings = &context.settings;
+    let stopped = match &context.postmaster {
+        None => process::kill_all(&settings.paths, KILL_TIMEOUT).await?,
+        Some(postmaster) => {
+            // This only makes the shutdown shorter. If it fails, the shutdown writes its own
+            // checkpoint.
+            if mode == StopMode::Handover
+                && let Err(error) = checkpoint_within(context, CHECKPOINT_TIMEOUT).await
+            {
+                tracing::info!("no checkpoint before the stop: {error:#}");
+            }
+            let limit = settings.cluster.failover.primary_stop_timeout;
+            let time_limit = match how {
+                ShutdownMode::Immediate => ShutdownTimeout::Limit(IMMEDIATE_STOP_TIMEOUT),
+                _ if limit.is_zero() => ShutdownTimeout::Checkpoint(settings.postgres.pg_ctl_timeout),
+                _ => ShutdownTimeout::Limit(limit),
+            };
+            if mode != StopMode::Immediate {
+                operator_command::before_stop(
+                    settings.postgres.commands.before_stop.as_deref(),
+                    stop_timeout(context),
+                )
+                .await;
+            }
+            if mode == StopMode::Handover {
+                context.pgbouncers.pause(context.refusable, context.session.as_deref()).await?;
+            }
+            let shutdown = start_stop::stop(&settings.paths, postmaster, how, time_limit).await?;
+            if let Some(why) = shutdown.killed {
+                tracing::warn!("Postgres was killed, and will need crash recovery: {why}");
+            }
+            shutdown.proof
+        }
+    };
+    context.lease.flags.disarm();
+    Ok(stopped)
+}
+
+fn stop_timeout(context: &JobContext) -> Duration {
+    let limit = context.settings.cluster.failover.primary_stop_timeout;
+    if limit.is_zero() { context.settings.postgres.pg_ctl_timeout } else { limit }
+}
+
+/// Kills all remaining processes of the instance.
+pub async fn kill(context: &JobContext) -> anyhow::Result<JobEffect> {
+    process::kill_all(&context.settings.paths, KILL_TIMEOUT).await?;
+    context.lease.flags.disarm();
+    Ok(JobEffect::Stopped)
+}
+
+/// Runs a checkpoint while the server is in use.
+pub async fn checkpoint(context: &JobContext) -> anyhow::Result<JobEffect> {
+    checkpoint_within(context, Duration::from_secs(3600)).await?;
+    Ok(JobEffect::Unchanged)
+}
+
+/// Uses its own session, because the monitoring session must continue to check the server.
+async fn checkpoint_within(context: &JobContext, limit: Duration) -> anyhow::Result<()> {
+    let session = match PostgresSession::open(&context.settings.local(), SessionTimeouts::default()).await {
+        Ok(session) => Arc::new(session),
+        // A new session reads the system identifier, which fails if the control file is damaged.
+        // The checkpoint repairs that file.
+        Err(error) => context.session.clone().ok_or(error)?,
+    };
+    Ok(session.checkpoint(limit).await?)
+}
+
+/// Returns why the server would not start again after a restart with its current configuration, or
+/// `None`.
+pub async fn obstacle_to_restart(
+    context: &JobContext,
+    standby: Option<&Option<Upstream>>,
+) -> anyhow::Result<Option<String>> {
+    if context.postmaster.is_none() {
+        return Ok(None);
+    }
+    let settings = &context.settings;
+    let conf = match standby {
+        Some(upstream) => {
+            let limits = controldata::read(&settings.paths).await?.limits;
+            let conf = archive::standby_conf(settings, upstream.as_ref(), &limits).await;
+            conf::Conf { keeps_upstream: upstream.is_none(), ..conf }
+        }
+        None => settings.primary_conf(),
+    };
+    conf::write_async(&settings.paths, &conf).await?;
+    let (line, session) = (conf::command_line(&conf.parameters), context.session.as_deref());
+    Ok(start_check::obstacle(&settings.paths, &line, session, &settings.local()).await)
+}
+
+/// Restarts the server in the same role. A leader keeps its lease. `timeout` limits only the start,
+/// as with Patroni, so the whole restart may take longer.
+pub async fn restart(
+    context: &JobContext,
+    standby: Option<&Option<Upstream>>,
+    timeout: Option<Duration>,
+    closed: bool,
+) -> anyhow::Result<JobEffect> {
+    if let Some(replacement) = &context.restart.replacement {
+        return point_in_time::replace(context, replacement, timeout).await;
+    }
+    let stopped = shut_down_with(context, StopMode::Handover, ShutdownMode::ForRestart).await?;
+    match standby {
+        Some(upstream) => {
+            // The standby starts in any case, because it can serve reads.
+            let created = create_missing_segment(context).await;
+            let effect = start_standby_again(context, stopped, upstream.as_ref(), timeout).await?;
+            created.context("the first WAL segment of the new timeline was not created").map(|()| effect)
+        }
+        None if context.settings.cluster.pause => {
+            let conf = context.settings.primary_conf();
+            conf::write_async(&context.settings.paths, &conf).await?;
+            let wait = timeout.unwrap_or(context.settings.postgres.pg_ctl_timeout);
+            start(context, stopped, (StartRole::Primary, None), &conf, None, wait, closed).await
+        }
+        None => {
+            let held = context.lease.state.borrow().leading();
+            let epoch = held.context("the lease was lost during the restart")?.epoch;
+            start_primary_from(context, stopped, epoch, timeout, closed).await
+        }
+    }
+}
+
+/// Creates the WAL segment without which this stopped standby cannot go on to the next timeline, if any.
+async fn create_missing_segment(context: &JobContext) -> anyhow::Result<()> {
+    let Some(missing) = context.restart.missing_segment else { return Ok(()) };
+    let paths = context.settings.paths.clone();
+    let (_, reached) = controldata::read(&paths).await?.minimum_replay_end();
+    Ok(run_blocking(move || missing.create(&paths.wal(), files::mode_for(&paths.data_dir), reached)).await?)
+}

@@ -1,0 +1,527 @@
+//! Executes the steps of a decision in order, one arm per [`Step`]. If a step fails, the cycle ends.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, bail};
+use matriarch_api::command::CommandReply;
+use matriarch_core::{
+    ReinitCheck, RequestReply, RequestedAction, SlotChange, Step, StopIntent, StopMode, Task, Upstream,
+};
+use matriarch_dcs::{Lsn, Moment, StatusRecord, StoreError};
+use matriarch_postgres::replication::UpstreamChange;
+use matriarch_postgres::{conninfo, replication, run_blocking, slots};
+use serde_json::json;
+
+use crate::jobs::archive::standby_conf;
+use crate::jobs::{FinishedJob, JobContext, JobEffect, RestartChanges};
+use crate::node::{Node, timeline_history};
+use crate::settings::source;
+
+/// Name of this work in the list of retries.
+const STEPS: &str = "do what it decided";
+/// Delay before a failed step is tried again.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// How long a leader waits for one step. A write to the store may still succeed after that.
+const STEP_TIMEOUT: Duration = Duration::from_millis(700);
+/// Time limit for the read that shows that the store works.
+const STORE_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl Node {
+    /// Runs the steps of one decision.
+    pub(crate) async fn execute(&mut self, steps: &[Step]) {
+        for step in steps {
+            let interrupted = self.interruption(step);
+            let done = tokio::select! {
+                biased;
+                done = self.step(step) => done,
+                why = interrupted => Err(anyhow::anyhow!("{why}; whether it was done is not known yet")),
+            };
+            if let Err(error) = done {
+                // The next cycle observes the new state and decides again.
+                let now = Moment::now();
+                self.wakeup.at = self.wakeup.at.min(now + RETRY_DELAY);
+                let text = format!("{step} failed: {error:#}");
+                if self.decisions.log_limit.allows("step", &text, now) {
+                    tracing::warn!("{text}");
+                }
+                self.retries.failed(STEPS, &text, "correct the cause; it is tried again automatically");
+                return;
+            }
+        }
+        self.retries.succeeded(STEPS);
+    }
+
+    /// Returns when the current step must be interrupted: the lease expired, Postgres ended, or the
+    /// step takes too long. Health checks read the last cycle, so a slow step would make the leader
+    /// look dead.
+    fn interruption(&self, step: &Step) -> impl Future<Output = &'static str> + use<> {
+        let mut lease = self.lease.state.clone();
+        // Releasing the lease is not a loss of the lease.
+        let leads = lease.borrow().leading().is_some() && !matches!(step, Step::Release { .. });
+        let postmaster = self.postgres.instance.postmaster().filter(|_| !self.jobs.expects_end());
+        async move {
+            let expired = async {
+                while let Some(held) = { lease.borrow_and_update().leading() } {
+                    tokio::select! {
+                        () = tokio::time::sleep(Moment::now().until(held.soft)) => {}
+                        // If the lease thread ends, another place notices it. Here only the
+                        // deadline counts.
+                        Ok(()) = lease.changed() => {}
+                    }
+                }
+            };
+            let ended = async {
+                match postmaster {
+                    Some(postmaster) => postmaster.exited().await,
+                    None => std::future::pending().await,
+                }
+            };
+            tokio::select! {
+                () = expired, if leads => "the leader lease has run out",
+                () = tokio::time::sleep(STEP_TIMEOUT), if leads => "it takes too long",
+                () = ended => "Postgres has ended",
+            }
+        }
+    }
+
+    /// Reads the store before this node acts against a leader that still has its key. The watch notices a silent store
+    /// late, and without the store no other member could lead afterwards.
+    fn check_store_before_replacement(&self) -> impl Future<Output = anyhow::Result<()>> + use<> {
+        let has_leader = self.store.watched.borrow().view.as_ref().is_some_and(|view| view.leader.is_some());
+        let dcs = self.store.dcs.clone();
+        async move {
+            if has_leader {
+                // Limit the wait, because the leader may be back after a late answer.
+                tokio::time::timeout(STORE_CHECK_TIMEOUT, dcs.load())
+                    .await
+                    .context("the store does not answer")??;
+            }
+            Ok(())
+        }
+    }
+
+    async fn step(&mut self, step: &Step) -> anyhow::Result<()> {
+        if !matches!(step, Step::Ask(_) | Step::AskToDetach(_)) {
+            tracing::debug!("step: {step}");
+        }
+        match step {
+            Step::ClaimInitialize => {
+                let claimed = self.store.dcs.claim_initialize(&self.config.settings.node.name).await?;
+                if !claimed {
+                    self.decisions.memory.bootstrap.running = false;
+                    bail!("another node is creating the cluster");
+                }
+            }
+            Step::WriteInitialize(id) => {
+                if !self.store.dcs.write_initialize(*id).await? {
+                    bail!("the cluster was initialised with another system identifier");
+                }
+            }
+            Step::GiveUpInitialize => {
+                self.store.dcs.delete_initialize(&self.config.settings.node.name).await?;
+            }
+            Step::RestoreConfig => self.restore_config().await?,
+            Step::Acquire(claim) => {
+                let takes_over = self.postgres.takeover.is_pending();
+                if takes_over {
+                    self.mark_taken_over()?;
+                }
+                let acquired = self.lease.acquire(*claim).await;
+                if takes_over && does_not_lead(&acquired) {
+                    source::unmark_managed(&self.config.settings.paths)?;
+                }
+                if !acquired? {
+                    bail!("another node was faster, or has claimed a timeline since: looking again");
+                }
+                tracing::info!("acquired the leader lease");
+                self.expect_smoke_test();
+                if takes_over {
+                    self.finish_takeover();
+                }
+                if let Some(held) = self.lease.state.borrow().held {
+                    self.store.sync_writes.leader_key_written(held.revision);
+                }
+                self.wakeup.at = Moment::now();
+            }
+            Step::RemoveLeader { leader, sync } => {
+                // Compare the settings too: with newer ones, the leader's commits may not wait for standbys.
+                let config = self.store.watched.borrow().view.as_ref().and_then(|view| view.config.clone());
+                let in_force = &self.config.settings.cluster.document;
+                let is_newer = config.as_ref().is_some_and(|config| config.value != *in_force);
+                let config = config.map(|config| config.revision);
+                if is_newer || !self.store.dcs.remove_leader(leader, sync.as_ref(), config).await? {
+                    bail!("the leader key, the sync record or the settings have changed: looking again");
+                }
+                let why = match sync {
+                    Some(_) => "its host does not answer, and enough standbys are here to go on",
+                    None => "its daemon does not act, and its fencer has killed Postgres",
+                };
+                tracing::warn!("deleted the leader key of {}: {why}", leader.name);
+            }
+            Step::Fence(_) => {
+                self.check_store_before_replacement().await?;
+                self.members.leader_contact.fencer.fence();
+            }
+            Step::ClaimTimeline(claim) => {
+                if !self.lease.claim(*claim).await? {
+                    bail!("another node leads, or has claimed a timeline since: looking again");
+                }
+            }
+            Step::Adopt { .. } => {
+                if !self.lease.adopt().await? {
+                    bail!("the leader key does not name this node any more");
+                }
+                if let Some(held) = self.lease.state.borrow().held {
+                    self.store.sync_writes.leader_key_written(held.revision);
+                }
+                self.wakeup.at = Moment::now();
+            }
+            Step::Release { position } => self.release(*position).await?,
+            Step::ClearFailover { revision } => {
+                // If the request changed meanwhile, the next cycle reads the new one.
+                self.store.dcs.clear_failover(Some(*revision)).await?;
+            }
+            Step::Ask(names) => self.members.peers.ask(names, None),
+            Step::AskToDetach(names) => {
+                let held = self.lease.state.borrow().leading();
+                let me = &self.config.settings.node.name;
+                let detach_request = held.map(|held| json!({"name": me.as_str(), "epoch": held.epoch.0}));
+                self.members.peers.ask(names, detach_request.as_ref());
+            }
+            Step::RequestPromises(names) => self.request_promises(names),
+            Step::RequestVotes { names, epoch } => {
+                self.check_store_before_replacement().await?;
+                self.request_votes(names, *epoch);
+            }
+            Step::ExtendLease { epoch, sent, span, until } => self.extend_lease(*epoch, *sent, *span, *until),
+            Step::ReadLeaderHistory(member) => self.read_leader_history(member)?,
+            Step::Follow(upstream) => self.follow(upstream.as_ref()).await?,
+            Step::Slots(changes) => self.change_slots(changes).await?,
+            Step::WriteHistory => self.write_history().await?,
+            Step::WriteSync { sync, guard } => self.write_sync(Some(sync), *guard).await?,
+            Step::DeleteSync { guard } => self.write_sync(None, Some(*guard)).await?,
+            Step::SetStandbyNames(names) => self.set_standby_names(names).await?,
+            Step::TerminateWalSenders(pids) => self.terminate_walsenders(pids).await?,
+            Step::Begin(task) => self.begin(task.clone()),
+            Step::Cancel => self.cancel(),
+            Step::CheckReinit(id) => self.begin_reinit_check(*id),
+            Step::Answer(id, reply) => self.answer(*id, reply),
+            Step::Exit { code } => self.requests.exit_code = Some(*code),
+        }
+        Ok(())
+    }
+
+    /// Stops the running job and its child processes. If the job would make the server writable,
+    /// Postgres is killed too, because a requested promotion continues without the job.
+    fn cancel(&mut self) {
+        let task = self.jobs.running().map(|job| job.task);
+        self.jobs.cancel();
+        self.postgres.instance.forget();
+        self.wakeup.at = Moment::now();
+        if task.is_some_and(|task| task.makes_writable()) {
+            self.begin(Task::KillRemnants);
+        }
+    }
+
+    /// Collects the state that a job needs.
+    pub(crate) fn context(&self) -> JobContext {
+        JobContext {
+            settings: Arc::clone(&self.config.settings),
+            lease: self.lease.clone(),
+            dcs: self.store.dcs.clone(),
+            view: self.store.watched.borrow().view.clone().unwrap_or_default(),
+            postmaster: self.postgres.instance.postmaster(),
+            session: self.postgres.instance.session(),
+            directory: self.postgres.instance.disk().last_result().and_then(|found| found.identity),
+            progress: self.jobs.progress_sender(),
+            has_promotion_failed: self
+                .decisions
+                .memory
+                .last_failure(|task| matches!(task, Task::Promote { .. }))
+                .is_some(),
+            pgbouncers: self.publisher.pgbouncers.clone(),
+            refusable: false,
+            restart: RestartChanges::default(),
+            untested: self.hooks.smoke_test.holds_clients(),
+            retries: self.retries.clone(),
+            refresh: Arc::clone(&self.wakeup.refresh),
+        }
+    }
+
+    /// Starts a job with the current state.
+    fn begin(&mut self, task: Task) {
+        let refusable = match task {
+            Task::Stop(_) => {
+                matches!(self.decisions.memory.intent, Some(StopIntent::HandOver { revision: Some(_), .. }))
+            }
+            Task::Restart { request, .. } => request.is_some(),
+            _ => false,
+        };
+        let replacement = match &task {
+            Task::Restart { request: Some(id), .. } => self.requests.replacement_for(*id),
+            _ => None,
+        };
+        let restart =
+            RestartChanges { replacement, missing_segment: self.postgres.instance.missing_segment() };
+        let context = JobContext { refusable, restart, ..self.context() };
+        self.jobs.begin(task, context);
+    }
+
+    /// Checks in the background if the local copy may be replaced. This asks the leader's server.
+    fn begin_reinit_check(&mut self, id: u64) {
+        let Some(leader) = self
+            .store
+            .watched
+            .borrow()
+            .view
+            .as_ref()
+            .and_then(|view| Some(view.leader.as_ref()?.name.clone()))
+        else {
+            return;
+        };
+        let entry = self.requests.reinit_entry(id);
+        let context = self.context();
+        self.requests.reinit_checks.begin(id, leader, entry, context);
+        self.requests.set_reinit_check(id, ReinitCheck::Asked);
+    }
+
+    /// Releases the leader lease and publishes the last position of this server.
+    async fn release(&mut self, position: Option<Lsn>) -> anyhow::Result<()> {
+        let status = match position {
+            // Keep the known slot positions (as in Patroni).
+            Some(position) => {
+                let known = self
+                    .store
+                    .watched
+                    .borrow()
+                    .view
+                    .as_ref()
+                    .map(|view| view.status.clone())
+                    .unwrap_or_default();
+                Some(StatusRecord { optime: Some(position), ..known })
+            }
+            None => None,
+        };
+        self.call_back_release().await;
+        // Wait for pending writes: an older status would overwrite the last one.
+        self.publisher.writes.wait_for_writes(Duration::from_millis(200)).await;
+        let epoch = self.lease.state.borrow().held.map(|held| held.epoch);
+        let released = self.lease.release(status).await;
+        // Even if the request failed, this node is not the leader in that epoch any more.
+        if let Some(epoch) = epoch {
+            self.give_promises_back(epoch);
+        }
+        let ours = released?;
+        tracing::info!(
+            "{}",
+            if ours { "released the leader lease" } else { "the leader lease was not ours any more" }
+        );
+        self.wakeup.at = Moment::now();
+        Ok(())
+    }
+
+    fn read_leader_history(&mut self, member: &matriarch_config::NodeName) -> anyhow::Result<()> {
+        let view = self.store.watched.borrow().view.clone().unwrap_or_default();
+        let epoch = view.leader.as_ref().context("there is no leader")?.epoch;
+        let record = view.members.get(member).context("the leader has no member record")?;
+        let (host, port) = record
+            .conn_url
+            .as_deref()
+            .and_then(matriarch_core::address)
+            .context("the leader's conn_url cannot be read")?;
+        let (target, recorded) =
+            (self.config.settings.remote(&host, port), timeline_history::recorded(&view, member));
+        let request = timeline_history::HistoryRequest { member: member.clone(), epoch, target, recorded };
+        self.postgres.history_reader.begin(request);
+        Ok(())
+    }
+
+    /// Changes the upstream server, without a restart if possible.
+    async fn follow(&mut self, upstream: Option<&Upstream>) -> anyhow::Result<()> {
+        let settings = Arc::clone(&self.config.settings);
+        let postmaster = self.postgres.instance.postmaster().context("no postmaster runs")?;
+        if let Some(upstream) = upstream {
+            let logins = settings.logins(upstream);
+            let file = settings.paths.pgpass.clone();
+            run_blocking(move || conninfo::write_pgpass(&file, &logins.iter().collect::<Vec<_>>())).await?;
+        }
+        let limits = self.limits().await;
+        let conf = standby_conf(&settings, upstream, &limits).await;
+        let followed = replication::follow(&settings.paths, &conf, &postmaster, settings.version).await?;
+        self.postgres.instance.set_upstream(upstream.cloned());
+        if let Some(detach_request) = &mut self.members.peers.detach_request {
+            detach_request.detached_at = upstream.is_none().then(Moment::now);
+        }
+        if followed == UpstreamChange::NeedsRestart {
+            self.begin(Task::Restart {
+                request: None,
+                standby: Some(upstream.cloned()),
+                timeout: None,
+                closed: false,
+            });
+        }
+        Ok(())
+    }
+
+    async fn change_slots(&mut self, changes: &[SlotChange]) -> anyhow::Result<()> {
+        let session = self.postgres.instance.session().context("Postgres does not answer")?;
+        let mut logical_changes = Vec::new();
+        let (tries, now) = (self.postgres.logical_slots.tries.clone(), Moment::now());
+        for change in changes.iter().filter(|change| tries.may_try(change, now)) {
+            let done = match change {
+                SlotChange::Create(name) => slots::create(&session, name).await,
+                SlotChange::Advance(name, to) => slots::advance(&session, name, *to).await.map(|()| false),
+                SlotChange::Drop(name, why) => {
+                    tracing::info!("dropping the slot {name}: {why}");
+                    slots::drop_slot(&session, name).await
+                }
+                SlotChange::CreateLogical { .. } | SlotChange::AdvanceLogical { .. } => {
+                    logical_changes.push(change.clone());
+                    continue;
+                }
+            };
+            // If one slot cannot be changed, continue with the others.
+            tries.note(change, &done, &self.retries, now);
+            if matches!(done, Ok(true)) {
+                // Publish the new slot at once, because other members wait for it.
+                self.wakeup.at = Moment::now();
+            }
+        }
+        self.postgres.logical_slots.begin(&self.config.settings, &self.retries, logical_changes);
+        Ok(())
+    }
+
+    async fn write_history(&mut self) -> anyhow::Result<()> {
+        let timeline = self
+            .postgres
+            .instance
+            .last_status()
+            .map(|(_, server_status)| server_status.timeline)
+            .context("Postgres does not answer")?;
+        let known = self
+            .store
+            .watched
+            .borrow()
+            .view
+            .as_ref()
+            .and_then(|view| view.history.clone())
+            .unwrap_or_default();
+        let rows = timeline_history::history_rows(
+            &self.config.settings.paths,
+            timeline,
+            &known,
+            self.config.settings.node.name.as_str(),
+            self.publisher.events.cause_of_promotion().as_deref(),
+            self.config.settings.cluster.max_timelines_history,
+        )?;
+        if rows != known
+            || self.store.watched.borrow().view.as_ref().is_some_and(|view| view.history.is_none())
+        {
+            let held = self.lease.state.borrow().held.context("this node does not lead")?;
+            if !self.store.dcs.write_history(&rows, held.epoch).await? {
+                bail!("the leader key is not of this epoch any more: the history is its leader's to write");
+            }
+        }
+        Ok(())
+    }
+
+    async fn restore_config(&mut self) -> anyhow::Result<()> {
+        let revision =
+            self.store.watched.borrow().view.as_ref().and_then(|view| Some(view.config.as_ref()?.revision));
+        // The last document may have been deleted before a cycle read it.
+        let last = self.store.watched.borrow().config.clone().or_else(|| self.config.document.clone());
+        let document = last.unwrap_or_else(|| self.config.settings.node.first_document());
+        // If another node has written a configuration first, that one stays.
+        self.store.dcs.write_config(&document, revision).await?;
+        Ok(())
+    }
+
+    fn answer(&mut self, id: u64, reply: &RequestReply) {
+        let Some((request, answer)) = self.requests.remove(id) else { return };
+        if self.requests.is_replacement(id) {
+            self.postgres.backups.check_for_copy();
+        }
+        let unfiltered = matches!(
+            request.action,
+            RequestedAction::Restart { role: None, below_version: None, if_pending: false, .. }
+        );
+        let reply = match reply {
+            RequestReply::ConditionsNotMet if unfiltered => CommandReply::text(
+                503,
+                "there is no running Postgres to restart: it is started by itself as soon as it may be, and matriarchctl why \
+                 says what it waits for",
+            ),
+            RequestReply::ConditionsNotMet => CommandReply::text(503, "restart conditions are not satisfied"),
+            RequestReply::Busy => {
+                let task = self.jobs.running().map_or_else(String::new, |job| job.task.to_string());
+                CommandReply::text(503, format!("{task} already in progress"))
+            }
+            RequestReply::NoLeader => CommandReply::text(503, "Cluster has no leader, can not reinitialize"),
+            RequestReply::IamLeader => CommandReply::text(503, "I am the leader, can not reinitialize"),
+            RequestReply::Refused(why) => CommandReply::text(503, format!("can not reinitialize: {why}")),
+            RequestReply::Started => CommandReply::text(200, "reinitialize started"),
+            RequestReply::Restarted => CommandReply::text(200, "restarted successfully"),
+            RequestReply::RestartFailed => CommandReply::text(503, "restart failed"),
+            RequestReply::StillStarting => CommandReply::text(503, "postgres is still starting"),
+        };
+        // The client may have closed the connection.
+        let _ = answer.send(reply);
+    }
+}
+
+/// Returns true if this node certainly did not get the lease. If the answer of the store was lost, it
+/// may be the leader.
+fn does_not_lead(acquired: &anyhow::Result<bool>) -> bool {
+    match acquired {
+        Ok(won) => !won,
+        Err(error) => !matches!(error.downcast_ref(), Some(StoreError::Unknown(_))),
+    }
+}
+
+/// Updates the node with the result of a job.
+pub fn apply_job_result(node: &mut Node, done: &FinishedJob) {
+    match &done.result {
+        // The checkpoint changed `pg_control`.
+        Ok(JobEffect::Unchanged) if done.task == Task::Checkpoint => node.postgres.instance.invalidate(),
+        Ok(JobEffect::Unchanged | JobEffect::NotStopped(_)) => {}
+        Ok(JobEffect::Started(postmaster, upstream) | JobEffect::Starting(postmaster, upstream)) => {
+            // A standby that restarted may have kept an upstream that was not known. Then read it.
+            node.postgres.instance.note_start(Arc::clone(postmaster), upstream.clone().map(Some));
+            Arc::make_mut(&mut node.config.settings).read_address();
+            // The server may have been started with older settings.
+            node.config.must_apply = true;
+            // A start applies all parameters, so check again which ones wait for a restart.
+            node.config.pending_check_at = Moment::default();
+        }
+        Ok(JobEffect::Promoted) => node.postgres.instance.set_upstream(None),
+        Ok(JobEffect::Stopped) if done.task == Task::Stop(StopMode::Handover) => {
+            node.postgres.instance.note_stop();
+        }
+        Ok(JobEffect::Stopped) => node.postgres.instance.note_end(true),
+        Ok(JobEffect::DataReplaced) => {
+            node.postgres.instance.note_end(true);
+            node.background.quarantine_worker.start_round_now();
+        }
+        // A failed checkpoint does not affect the server.
+        Err(_) if done.task == Task::Checkpoint => {}
+        // The state is unknown: observe it again.
+        Err(_) => {
+            node.postgres.instance.note_failed_job();
+            node.postgres.wal_end.forget();
+        }
+    }
+}
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_takeover_is_only_certain_if_the_store_has_answered() {
+        let failed = |error: StoreError| Err::<bool, _>(error).context("acquiring the leader lease");
+        assert!(!does_not_lead(&Ok(true)));
+        assert!(does_not_lead(&Ok(false)));
+        assert!(does_not_lead(&failed(StoreError::Unreachable("refused".into()))));
+        assert!(!does_not_lead(&failed(StoreError::Unknown("no answer".into()))));
+    }
+}

@@ -1,0 +1,449 @@
+//! Publishes the member record, the leader's status, and the node's status for REST. Records are
+//! written when they change. Positions are written at most once per `loop_wait`.
+
+pub(crate) mod documents;
+mod last_writes;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use matriarch_api::status::{
+    FailoverStatus, LastDecision, LeaseStatus, NodeStatus, PostgresRole, PostgresState, PostgresStatus,
+    PublishedSettings, ReplicationStatus, RestartStatus, StoreStatus, WalPosition,
+};
+use matriarch_api::{MATRIARCH_VERSION, PATRONI_VERSION, wall_clock};
+use matriarch_config::{NodeName, SynchronousMode};
+use matriarch_core::tags::slot_name;
+use matriarch_core::{DataDirState, Obstacle, ProcessState, StopIntent, Task};
+use matriarch_dcs::{ClusterView, Member, MemberDataDir, MemberRestart, Moment, StoreSession};
+use tokio::sync::watch;
+
+use crate::events::Events;
+use crate::lease::LeaseState;
+use crate::log::retries::{Retries, epoch_of};
+use crate::node::Node;
+use crate::node::publish::documents::{
+    PositionFilter, leader_status, logical_slots, postgres_status, sync_state,
+};
+use crate::node::publish::last_writes::{LastWrites, SPACE_CHECK_INTERVAL, WriteKind};
+use crate::node::restarts::ScheduledRestart;
+use crate::pgbouncer::PgBouncers;
+
+/// How long the daemon waits for its last writes before it exits.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// What this node has published.
+pub struct Publisher {
+    /// The status for REST.
+    pub status: watch::Sender<Arc<NodeStatus>>,
+    /// The records in the store.
+    pub writes: LastWrites,
+    /// PgBouncer learns here if the local server takes writes.
+    pub pgbouncers: PgBouncers,
+    /// What happens goes to the operator's command and webhook.
+    pub events: Events,
+}
+
+impl Publisher {
+    /// Starts with nothing published.
+    pub fn new(status: watch::Sender<Arc<NodeStatus>>, retries: Retries) -> Self {
+        let (pgbouncers, events) = (PgBouncers::default(), Events::default());
+        Self { status, writes: LastWrites::new(retries), pgbouncers, events }
+    }
+}
+
+impl Node {
+    /// Publishes the result of this cycle.
+    pub(crate) async fn publish(&mut self, obstacles: &BTreeMap<NodeName, Option<Obstacle>>) {
+        let lease = self.lease.state.borrow().clone();
+        let status = self.build_status(&lease, obstacles);
+        self.continue_smoke_test(status.postgres.writable);
+        let paused = self.config.settings.cluster.pause && self.pause_is_published();
+        self.lease.flags.pause(paused);
+        let status = Arc::new(status);
+        self.publisher.status.send_replace(Arc::clone(&status));
+        self.publisher.pgbouncers.note(&self.config.settings, &status, self.postgres.instance.postmaster());
+        self.publisher.events.note(&self.config.settings, &status);
+        self.call_back(&status);
+        if self.requests.exit_code.is_some() {
+            // Let an older write end first. Otherwise the last record is left out, and the store still says "running".
+            self.publisher.writes.wait_for_writes(EXIT_TIMEOUT).await;
+        }
+        self.write_member(&status, &lease);
+        self.end_failsafe(self.store.watched.borrow().reachable && !lease.silent);
+        self.write_record(&lease);
+        if lease.leading().is_some() {
+            self.write_status();
+        }
+        if self.requests.exit_code.is_some() {
+            self.publisher.writes.wait_for_writes(EXIT_TIMEOUT).await;
+        }
+    }
+
+    /// Updates the health checks at once when the server has ended.
+    pub(crate) fn publish_server_end(&self) {
+        self.publisher.status.send_modify(|status| {
+            let status = Arc::make_mut(status);
+            (status.postgres.server, status.postgres.writable, status.postgres.checked_at) =
+                (None, false, Moment::now());
+        });
+    }
+
+    fn build_status(
+        &mut self,
+        lease: &LeaseState,
+        obstacles: &BTreeMap<NodeName, Option<Obstacle>>,
+    ) -> NodeStatus {
+        let now = Moment::now();
+        let view = self.store.watched.borrow().view.clone().unwrap_or_default();
+        let server_status = self.postgres.instance.last_status().cloned();
+        let data = self.postgres.instance.data(&self.config.settings, None);
+        let unobserved = self.unseen_primary(&data);
+        let state = self.state(server_status.is_some() || unobserved.is_some());
+        let role = match unobserved {
+            Some(_) => PostgresRole::Primary,
+            None => self.role(server_status.as_ref().map(|(_, server_status)| server_status), &data),
+        };
+        self.publisher.writes.role = Some(role);
+        let cluster = &self.config.settings.cluster;
+        // Roles may be missing, and `post_bootstrap` has not finished.
+        let is_new = matches!(state, PostgresState::Initializing | PostgresState::BootstrapStarting);
+        let sync_mode = sync_state(&view, &self.config.settings.node.name);
+        NodeStatus {
+            scope: self.config.settings.node.scope.clone(),
+            name: self.config.settings.node.name.clone(),
+            postgres: PostgresStatus {
+                // "No answer" is also a fresh observation.
+                checked_at: server_status
+                    .as_ref()
+                    .map(|(at, _)| *at)
+                    .or(unobserved.as_ref().map(|(at, _)| *at))
+                    .unwrap_or(now),
+                state,
+                role,
+                writable: !is_new
+                    && server_status.as_ref().map_or(unobserved.is_some(), |(_, server_status)| {
+                        !server_status.in_recovery && !server_status.closed
+                    }),
+                server: server_status
+                    .as_ref()
+                    .map(|(_, server_status)| postgres_status(server_status))
+                    .or(unobserved.map(|(_, server)| server)),
+                system_id: match (&server_status, &data) {
+                    (Some((_, server_status)), _) => Some(server_status.system_id),
+                    (None, DataDirState::Present(control)) => Some(control.system_id),
+                    _ => None,
+                },
+                disk_full: self.postgres.instance.disk().is_full(),
+                untested: self.hooks.smoke_test.untested(),
+                foreign_senders: self.postgres.foreign_senders,
+                statistics: self.postgres.statistics.last(),
+            },
+            lease: lease.leading().map(|held| LeaseStatus { epoch: held.epoch, until: held.soft }),
+            settings: PublishedSettings {
+                tags: self.tags(),
+                pause: cluster.pause,
+                standby_cluster: matriarch_api::standby_cluster(&view),
+                ttl: cluster.ttl,
+                loop_wait: cluster.loop_wait,
+                maximum_lag: cluster.failover.maximum_lag,
+            },
+            restart: RestartStatus {
+                pending: !self.config.pending_restart.is_empty(),
+                parameters: self
+                    .config
+                    .pending_restart
+                    .iter()
+                    .map(|(name, waiting)| (name.clone(), (waiting.old.clone(), waiting.new.clone())))
+                    .collect(),
+                scheduled: self.requests.scheduled_restart.as_ref().map(ScheduledRestart::document),
+            },
+            store: self.store_status(lease, &view, now),
+            replication: ReplicationStatus {
+                sync_standby: sync_mode == SynchronousMode::On,
+                quorum_standby: sync_mode == SynchronousMode::Quorum,
+                copying: self.jobs.progress().to_string(),
+                copy_failed: self.jobs.copy_failed.clone().unwrap_or_default(),
+                logical_slots: server_status
+                    .as_ref()
+                    .and_then(|(_, server_status)| logical_slots(server_status)),
+                replicates_from_epoch: self.replicates_from_epoch(&view, server_status.as_ref()),
+            },
+            last_cycle: now,
+            why: self.last_decision(obstacles, &view),
+            failover: FailoverStatus {
+                fencer: self.lease.flags.fencer.status(),
+                restored_backup: matches!(&data, DataDirState::Present(control) if control.recovery_signal),
+                low_settings: matches!(
+                    obstacles.get(&self.config.settings.node.name),
+                    Some(Some(Obstacle::LowSettings))
+                ),
+                withheld: leader_obstacles(obstacles, &self.config.settings.node.name),
+                failsafe_until: self.failsafe.until(lease.leading().map(|held| held.epoch)),
+                watchdog_failed: self.lease.flags.fencer.without_watchdog().is_some()
+                    || self.lease.flags.fencer.without_firewall().is_some(),
+                // `CutOffWatch` sets it.
+                cut_off: self.publisher.status.borrow().failover.cut_off,
+                silent_leader_epoch: self.silent_leader_epoch(&view),
+            },
+            retrying: self.retrying(now),
+            backups: self.postgres.backups.state(),
+        }
+    }
+
+    /// Builds the part of the status that describes the store.
+    fn store_status(&self, lease: &LeaseState, view: &ClusterView, now: Moment) -> StoreStatus {
+        let watched = self.store.watched.borrow();
+        // An idle store sends no changes, but it renews the lease.
+        let renewed = lease.session.as_ref().filter(|_| watched.reachable).map(StoreSession::renewed);
+        let reached = watched.reached.max(renewed.unwrap_or_default());
+        let known = watched.view.is_some();
+        drop(watched);
+        StoreStatus {
+            last_answer: known.then(|| (reached, epoch_of(reached, now))),
+            leader_known: view.leader.is_some(),
+            optime: view.status.optime,
+            full: self.publisher.writes.full,
+            silent_voters: self.store.connection.silent_voters(),
+            known_timeline: self.decisions.memory.store.known.timeline,
+            never_answered: false,
+        }
+    }
+
+    fn last_decision(
+        &mut self,
+        obstacles: &BTreeMap<NodeName, Option<Obstacle>>,
+        view: &ClusterView,
+    ) -> LastDecision {
+        let because = self.decisions.last.as_ref().map(|last| last.because.to_string()).unwrap_or_default();
+        if because != self.publisher.writes.why.text {
+            self.publisher.writes.why.text.clone_from(&because);
+            self.publisher.writes.why.since = wall_clock::unix_time();
+        }
+        let unlisted = self.members.peers.addresses().keys().filter(|name| !view.members.contains_key(*name));
+        let has_slot = |name: &NodeName| view.status.retain_slots.contains(&*slot_name(name.as_str()));
+        let (missing, former) = unlisted.cloned().partition(has_slot);
+        LastDecision {
+            missing,
+            former,
+            since: self.publisher.writes.why.since,
+            because,
+            steps: self
+                .decisions
+                .last
+                .as_ref()
+                .map(|last| last.steps.iter().map(ToString::to_string).collect())
+                .unwrap_or_default(),
+            obstacles: obstacles
+                .iter()
+                .map(|(name, obstacle)| (name.clone(), obstacle.as_ref().map(ToString::to_string)))
+                .collect(),
+        }
+    }
+
+    fn state(&self, answers: bool) -> PostgresState {
+        // The state lasts from the request until the copy is complete. `reinit --wait` waits for
+        // its end.
+        if matches!(self.decisions.memory.intent, Some(StopIntent::Reinitialize { .. })) {
+            return PostgresState::CreatingReplica;
+        }
+        let custom = matches!(
+            self.config.settings.node.bootstrap.method,
+            matriarch_config::BootstrapMethod::Custom(_)
+        );
+        if let Some(job) = self.jobs.running() {
+            match job.task {
+                Task::Initdb if custom => return PostgresState::CustomBootstrap,
+                Task::FirstStart { .. } if custom => return PostgresState::BootstrapStarting,
+                Task::Initdb | Task::FirstStart { .. } => return PostgresState::Initializing,
+                Task::CloneFromBackup | Task::Clone { .. } | Task::Reclone { .. } | Task::CloneRemote => {
+                    return PostgresState::CreatingReplica;
+                }
+                Task::Restart { .. } | Task::CopySlots { .. } => return PostgresState::Restarting,
+                Task::Stop(_) => return PostgresState::Stopping,
+                Task::StartStandby { .. } | Task::RestartInPlace { .. } if !answers => {
+                    return PostgresState::Starting;
+                }
+                _ => {}
+            }
+        }
+        let failed = |is: fn(&Task) -> bool| self.decisions.memory.last_failure(is).is_some();
+        match self.postgres.instance.process() {
+            _ if answers => PostgresState::Running,
+            // Patroni writes `running` here. We do not, because no member should copy or follow
+            // this server.
+            ProcessState::Postmaster if self.postgres.instance.has_answered() => PostgresState::Unknown,
+            ProcessState::Postmaster => PostgresState::Starting,
+            // In pause the server is not restarted, so it counts as stopped.
+            _ if self.postgres.instance.crashed_at().is_some() && !self.config.settings.cluster.pause => {
+                PostgresState::Crashed
+            }
+            _ if failed(|task| matches!(task, Task::Initdb)) && custom => {
+                PostgresState::CustomBootstrapFailed
+            }
+            _ if failed(|task| matches!(task, Task::Initdb)) => PostgresState::InitdbFailed,
+            _ if failed(|task| matches!(task, Task::StartStandby { .. } | Task::RestartInPlace { .. })) => {
+                PostgresState::StartFailed
+            }
+            _ => PostgresState::Stopped,
+        }
+    }
+
+    /// The session of the lease thread.
+    fn session(&self) -> Option<StoreSession> {
+        self.lease.state.borrow().session.clone()
+    }
+
+    fn write_member(&mut self, status: &NodeStatus, lease: &LeaseState) {
+        let Some(session) = self.session() else { return };
+        let now = Moment::now();
+        let must_wait = self.publisher.writes.member_open || now < self.publisher.writes.again;
+        if !self.publisher.writes.admitted || !self.store.watched.borrow().reachable || must_wait {
+            return;
+        }
+        let record = self.member_record(status, lease);
+        if let Some((before, lease, at)) = &self.publisher.writes.member {
+            let must_write = self.changes_to_write(now.since(*at)).must_write_member(before, &record);
+            let is_visible = self.is_record_visible(before, now.since(*at));
+            if !must_write
+                && *lease == session.lease()
+                && is_visible
+                && self.publisher.writes.has_sent_pause(&record)
+            {
+                return;
+            }
+        }
+        self.publisher.writes.note_sending(&record);
+        let (dcs, me) = (self.store.dcs.clone(), self.config.settings.node.name.clone());
+        self.publisher.writes.writing.spawn(async move {
+            let done = dcs.write_member(&me, &record, &session).await;
+            (WriteKind::Member(Box::new(record), session.lease(), now), done)
+        });
+    }
+
+    /// Returns which changes to write, if the last write was `age` ago.
+    fn changes_to_write(&self, age: Duration) -> PositionFilter {
+        let cluster = &self.config.settings.cluster;
+        let leader = self.store.watched.borrow().view.as_ref().and_then(|view| view.status.optime);
+        PositionFilter::new(age < cluster.loop_wait, cluster.failover.maximum_lag, leader)
+    }
+
+    /// Returns true if the view contains the record written `age` ago. It may have been deleted, or
+    /// replaced by a restored backup. A late view looks the same, so this is checked once per
+    /// `loop_wait`.
+    fn is_record_visible(&self, written: &Member, age: Duration) -> bool {
+        let seen = self.store.watched.borrow();
+        let Some(view) = &seen.view else { return true };
+        let listed = view.members.get(&self.config.settings.node.name);
+        let late = self.publisher.writes.member.as_ref().is_some_and(|(_, _, at)| seen.reached <= *at);
+        late || listed.is_some_and(|listed| {
+            age < self.config.settings.cluster.loop_wait || listed.equal_for_other_members(written)
+        })
+    }
+
+    fn member_record(&self, status: &NodeStatus, lease: &LeaseState) -> Member {
+        let node = &self.config.settings.node;
+        let postgresql = &node.postgresql;
+        let database = &postgresql.database;
+        let mut record = Member {
+            conn_url: Some(format!("postgres://{}/{database}", self.config.settings.server.address)),
+            api_url: Some(node.restapi.api_url()),
+            proxy_url: postgresql.proxy_url(),
+            state: status.postgres.state.text().to_owned(),
+            role: status.postgres.role.text().to_owned(),
+            version: Some(PATRONI_VERSION.to_owned()),
+            matriarch: Some(MATRIARCH_VERSION.to_owned()),
+            tags: status.settings.tags.published.clone(),
+            restart: MemberRestart {
+                parameters: status.restart.parameters.clone(),
+                pending: status.restart.pending,
+                scheduled: status.restart.scheduled.clone(),
+            },
+            pause: status.settings.pause,
+            data_dir: MemberDataDir {
+                old_data: self.background.quarantine_worker.old_data(),
+                special_file: self
+                    .postgres
+                    .instance
+                    .disk()
+                    .last_result()
+                    .and_then(|found| found.special_file.clone()),
+            },
+            ..Member::default()
+        };
+        let epoch = lease.leading().map(|held| held.epoch);
+        record.checkpoint_pending = epoch.is_some()
+            && matches!(status.postgres.role, PostgresRole::Primary | PostgresRole::Promoted)
+            && self.decisions.memory.leader.checkpoint_epoch != epoch;
+        if let Some(server) = &status.postgres.server {
+            record.wal.timeline = server.timeline;
+            record.wal.replication_state.clone_from(&server.replication_state);
+            match &server.position {
+                WalPosition::Primary(at) => record.wal.xlog_location = Some(*at),
+                WalPosition::Standby { received, replayed, .. } => {
+                    record.wal.xlog_location = (*received).max(*replayed);
+                    record.wal.receive_lsn = *received;
+                    record.wal.replay_lsn = *replayed;
+                }
+            }
+        }
+        record
+    }
+
+    /// Writes the leader's position and slots. Replicas calculate their lag from it.
+    fn write_status(&mut self) {
+        let now = Moment::now();
+        let Some((_, server_status)) = self.postgres.instance.last_status() else { return };
+        if (server_status.in_recovery && !self.leads_standby())
+            || !self.store.watched.borrow().reachable
+            || self.publisher.writes.status_open
+            || now < self.publisher.writes.again
+        {
+            return;
+        }
+        let view = self.store.watched.borrow().view.clone().unwrap_or_default();
+        let status = leader_status(
+            server_status,
+            &view,
+            &self.config.settings.node.name,
+            &self.decisions.memory,
+            now,
+            &self.config.settings.cluster,
+        );
+        if let Some((before, at)) = &self.publisher.writes.status
+            && !self.changes_to_write(now.since(*at)).must_write_status(before, &status)
+        {
+            return self.check_store_space(now);
+        }
+        if view.status == status {
+            self.publisher.writes.status = Some((status, now));
+            return;
+        }
+        self.publisher.writes.status_open = true;
+        let dcs = self.store.dcs.clone();
+        self.publisher.writes.writing.spawn(async move {
+            let done = dcs.write_status(&status).await;
+            (WriteKind::Status(Box::new(status), now), done)
+        });
+    }
+
+    /// Asks the store if it accepts writes. Otherwise a full store is noticed only when a new
+    /// leader must write.
+    fn check_store_space(&mut self, now: Moment) {
+        if now.since(self.publisher.writes.wrote) < SPACE_CHECK_INTERVAL {
+            return;
+        }
+        (self.publisher.writes.wrote, self.publisher.writes.status_open) = (now, true);
+        let dcs = self.store.dcs.clone();
+        self.publisher.writes.writing.spawn(async move { (WriteKind::Nothing, dcs.has_space().await) });
+    }
+}
+
+/// Why this node must not become leader. Other members read this before a switchover.
+fn leader_obstacles(obstacles: &BTreeMap<NodeName, Option<Obstacle>>, me: &NodeName) -> String {
+    match obstacles.get(me) {
+        Some(Some(Obstacle::UnsafeToLead(why))) => why.clone(),
+        _ => String::new(),
+    }
+}

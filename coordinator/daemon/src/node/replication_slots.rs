@@ -1,0 +1,234 @@
+//! Maintains replication slots after each decision: reports slots that need the operator, updates
+//! `synchronized_standby_slots`, and triggers the slot synchronisation of Postgres.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use matriarch_core::slots::{STANDBY_SLOTS, SlotProblem};
+use matriarch_core::{Observation, SlotChange, slots};
+use matriarch_dcs::Moment;
+use matriarch_postgres::query::{PostgresSession, QueryError, SessionTimeouts};
+use matriarch_postgres::slots::{advance, create_logical};
+use tokio::task::JoinSet;
+
+use crate::log::retries::Retries;
+use crate::node::Node;
+use crate::settings::Settings;
+
+/// Delay before Postgres is told again to synchronise slots.
+const REMINDER_INTERVAL: Duration = Duration::from_secs(3);
+/// How often Postgres is told for the same missing slot. After that, the slot waits for its
+/// consumer on the leader.
+const REMINDERS: u8 = 4;
+
+/// How often, and when, Postgres was told to synchronise slots.
+#[derive(Debug, Default)]
+pub struct SlotSyncAttempts {
+    last: Moment,
+    times: u8,
+}
+
+impl Node {
+    /// Checks the slots of the running server after each decision.
+    pub(crate) async fn check_slots(&mut self, seen: &Observation) {
+        self.report_slot_problems(slots::problems(seen, &self.decisions.memory));
+        let listed = self.config.settings.postgres.parameters.get(STANDBY_SLOTS);
+        // While the store lists no members, the last list stays. Postgres waits forever for a slot that
+        // only another member has.
+        let before = || self.config.settings.standby_slots.clone();
+        let names = listed.and_then(|listed| slots::standby_slots(seen, listed).or_else(before));
+        if names != self.config.settings.standby_slots {
+            if let Some(names) = &names {
+                tracing::info!("{STANDBY_SLOTS} is now '{names}'");
+            }
+            Arc::make_mut(&mut self.config.settings).standby_slots = names;
+            self.config.must_apply = true;
+            self.wakeup.at = Moment::now();
+        }
+        self.wake_synchronisation(seen).await;
+    }
+
+    /// Logs a slot problem once. `list`, `why` and the metrics show it until it is solved.
+    fn report_slot_problems(&mut self, problems: Vec<SlotProblem>) {
+        let work_name =
+            |problem: &SlotProblem| format!("serve the reader of the replication slot {}", problem.slot);
+        for solved in self.postgres.slot_problems.iter().filter(|problem| !problems.contains(problem)) {
+            self.retries.succeeded(&work_name(solved));
+        }
+        for problem in &problems {
+            if !self.postgres.slot_problems.contains(problem) {
+                tracing::warn!("replication slot {}: {}; {}", problem.slot, problem.cause, problem.way_out);
+            }
+            if problem.stops {
+                self.retries.state(&work_name(problem), Some(problem.cause.clone()), &problem.way_out);
+            }
+        }
+        self.postgres.slot_problems = problems;
+    }
+
+    /// Makes Postgres look for new failover slots on the primary. It does this at each reload,
+    /// otherwise only every 30 s.
+    async fn wake_synchronisation(&mut self, seen: &Observation) {
+        if !slots::lacks_failover_slots(seen) {
+            self.postgres.slot_reminders = SlotSyncAttempts::default();
+            return;
+        }
+        let now = Moment::now();
+        if self.postgres.slot_reminders.times >= REMINDERS
+            || now.since(self.postgres.slot_reminders.last) < REMINDER_INTERVAL
+        {
+            return;
+        }
+        self.postgres.slot_reminders =
+            SlotSyncAttempts { last: now, times: self.postgres.slot_reminders.times + 1 };
+        if let Some(session) = self.postgres.instance.session()
+            && let Err(error) = session.simple("SELECT pg_reload_conf()").await
+        {
+            tracing::warn!("Postgres could not be reloaded to look for the leader's slots: {error}");
+        }
+    }
+}
+
+/// Timeout for the connection.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// Timeout for one change. An interrupted change has no effect, because Postgres decodes all WAL in
+/// one call.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+
+/// The changes in progress, executed one after the other.
+#[derive(Debug, Default)]
+pub struct LogicalSlots {
+    running: JoinSet<()>,
+    /// The failed changes of all slots.
+    pub tries: SlotRetries,
+}
+
+impl LogicalSlots {
+    /// Starts these changes, unless earlier ones are in progress.
+    pub fn begin(&mut self, settings: &Arc<Settings>, retries: &Retries, changes: Vec<SlotChange>) {
+        // Remove finished tasks here, so that the loop does not wake up for them.
+        while self.running.try_join_next().is_some() {}
+        if changes.is_empty() || !self.running.is_empty() {
+            return;
+        }
+        let (settings, retries, tries) = (Arc::clone(settings), retries.clone(), self.tries.clone());
+        self.running.spawn(async move {
+            for change in &changes {
+                let done = apply_change(&settings, change).await;
+                tries.note(change, &done, &retries, Moment::now());
+            }
+        });
+    }
+}
+
+async fn apply_change(settings: &Settings, change: &SlotChange) -> Result<(), QueryError> {
+    let (SlotChange::CreateLogical { database, .. } | SlotChange::AdvanceLogical { database, .. }) = change
+    else {
+        return Ok(());
+    };
+    let target = matriarch_postgres::ConnectTarget { database: database.clone(), ..settings.local() };
+    let timeouts = SessionTimeouts { deadline: CHANGE_TIMEOUT, statement_timeout: Duration::ZERO };
+    let session = tokio::time::timeout(TIMEOUT, PostgresSession::open(&target, timeouts));
+    let session = session.await.map_err(|_| QueryError::TimedOut(TIMEOUT))??;
+    match change {
+        SlotChange::CreateLogical { name, plugin, .. } => {
+            create_logical(&session, name, plugin).await?;
+            tracing::info!("created the logical slot {name}");
+            Ok(())
+        }
+        SlotChange::AdvanceLogical { name, to, .. } => advance(&session, name, *to).await,
+        SlotChange::Create(_) | SlotChange::Advance(..) | SlotChange::Drop(..) => Ok(()),
+    }
+}
+
+/// The longest pause between two tries.
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
+/// What the operator can do.
+const WAY_OUT: &str = "correct the cause on this server (the plugin, the database or max_replication_slots), or the settings (slots); it is tried again automatically";
+
+/// The changes that failed last time. Clones are the same list.
+#[derive(Debug, Clone, Default)]
+pub struct SlotRetries(Arc<Mutex<BTreeMap<String, FailingSlotChange>>>);
+
+#[derive(Debug)]
+struct FailingSlotChange {
+    tries: u32,
+    retry_at: Moment,
+    cause: String,
+}
+
+impl SlotRetries {
+    /// Returns true if this change may be tried now.
+    pub fn may_try(&self, change: &SlotChange, now: Moment) -> bool {
+        let list = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        list.get(&retry_name(change)).is_none_or(|failing| now >= failing.retry_at)
+    }
+
+    /// Notes the result of a try. Logs a failure if it is the first one or has a new cause.
+    pub fn note<T, E: Display>(
+        &self,
+        change: &SlotChange,
+        done: &Result<T, E>,
+        retries: &Retries,
+        now: Moment,
+    ) {
+        let (what, mut list) = (retry_name(change), self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        let Err(error) = done else {
+            if list.remove(&what).is_some() {
+                retries.succeeded(&what);
+            }
+            return;
+        };
+        retries.failed(&*what, error, WAY_OUT);
+        let cause = error.to_string();
+        let before = list.get(&what);
+        if before.is_none_or(|before| before.cause != cause) {
+            tracing::warn!("this node has not managed to {what}, and tries again: {cause}");
+        }
+        let tries = before.map_or(0, |before| before.tries).saturating_add(1);
+        let pause = Duration::from_secs(1 << tries.min(6)).min(MAX_RETRY_DELAY);
+        list.insert(what, FailingSlotChange { tries, retry_at: now + pause, cause });
+    }
+}
+
+/// Name of this change in the list of retries, such as "create the replication slot a".
+fn retry_name(change: &SlotChange) -> String {
+    match change {
+        SlotChange::Create(name) | SlotChange::CreateLogical { name, .. } => {
+            format!("create the replication slot {name}")
+        }
+        SlotChange::Advance(name, _) | SlotChange::AdvanceLogical { name, .. } => {
+            format!("advance the replication slot {name}")
+        }
+        SlotChange::Drop(name, _) => format!("drop the replication slot {name}"),
+    }
+}
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slot_that_cannot_be_created_is_tried_ever_more_rarely_and_told() {
+        let (tries, retries) = (SlotRetries::default(), Retries::default());
+        let create = SlotChange::Create("cdc".to_owned());
+        let start = Moment::now();
+        let (mut now, mut tried) = (start, 0);
+        while now.since(start) < Duration::from_secs(600) {
+            if tries.may_try(&create, now) {
+                tries.note(&create, &Err::<(), _>("all replication slots are in use"), &retries, now);
+                tried += 1;
+            }
+            now = now + Duration::from_secs(1);
+        }
+        assert_eq!(tried, 14, "after 0, 2, 6, 14, 30 and 62 s, then each minute");
+        assert!(tries.may_try(&SlotChange::Create("other".to_owned()), now), "other slots do not wait");
+        let told = retries.reported(Moment::now() + Duration::from_secs(61));
+        assert_eq!(told.len(), 1);
+        assert_eq!(told[0].what, "create the replication slot cdc");
+        tries.note(&create, &Ok::<_, &str>(()), &retries, now);
+        assert!(tries.may_try(&create, now));
+        assert!(retries.reported(Moment::now() + Duration::from_secs(61)).is_empty());
+    }
+}

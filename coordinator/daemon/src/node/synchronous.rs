@@ -1,0 +1,167 @@
+//! Executes decisions about synchronous replication: the record in the store, the parameter of the
+//! server, and foreign connections.
+//!
+//! It remembers writes with an unknown result, because they may still succeed.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, bail};
+use matriarch_core::SyncWrites;
+use matriarch_dcs::{ClusterView, Epoch, GuardedWrite, Moment, Revision, StoreError, SyncState};
+use matriarch_postgres::conf::{self, STANDBY_NAMES};
+use matriarch_postgres::start_stop;
+use matriarch_postgres::status_query::{ServerStatus, WalReceiverRow};
+
+use crate::node::Node;
+
+/// How long the server may need to apply a new list.
+const APPLY_TIMEOUT: Duration = Duration::from_millis(500);
+/// How often the new value is checked.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// Writes a small WAL record, so that the standbys reply. Postgres releases waiting commits only after a reply, and
+/// an idle standby sends one every 10 s (findings/postgres-new-standby-commit-waits.sh). This commit does not wait.
+const REQUEST_REPLIES: &str = "SELECT pg_catalog.txid_current() WHERE NOT pg_catalog.pg_is_in_recovery()";
+
+impl Node {
+    /// Epoch of the only leader that this standby replicates from. 0 if it may still replicate from
+    /// an older leader.
+    pub(crate) fn replicates_from_epoch(
+        &mut self,
+        view: &ClusterView,
+        server_status: Option<&(Moment, ServerStatus)>,
+    ) -> Epoch {
+        let Some((at, server_status)) = server_status.map(|(at, server_status)| (*at, server_status)) else {
+            return Epoch(0);
+        };
+        // A running primary writes its own WAL, so it counts as not switched.
+        let standby = Some(server_status).filter(|server_status| server_status.in_recovery);
+        let (known, now, ttl) = (view.epoch(), Moment::now(), self.config.settings.cluster.ttl);
+        let request = self
+            .members
+            .peers
+            .detach_request
+            .as_ref()
+            .filter(|detach_request| detach_request.is_pending(known, now, ttl));
+        if let (Some(request), Some(server_status)) = (request, standby) {
+            // An earlier observation may have been made between two WAL receivers.
+            let switched = request.detached_at.is_some_and(|since| at > since)
+                && server_status.standby.receiver.is_none();
+            return if switched { request.epoch } else { Epoch(0) };
+        }
+        let (Some(key), Some(server_status)) = (&view.leader, standby) else { return Epoch(0) };
+        let followed = self.upstream().filter(|upstream| upstream.member.as_ref() == Some(&key.name));
+        // The settings may have changed before the WAL receiver restarted.
+        let is_leaders = |receiver: &WalReceiverRow| {
+            let sender = receiver.sender_host.as_deref().zip(receiver.sender_port);
+            followed.as_ref().is_some_and(|to| sender == Some((&*to.host, i32::from(to.port))))
+        };
+        let switched = match &server_status.standby.receiver {
+            Some(receiver) => is_leaders(receiver),
+            // The next WAL receiver connects to the configured server.
+            None => followed.is_some() || self.known_upstream() == Some(None),
+        };
+        if switched { key.epoch } else { Epoch(0) }
+    }
+
+    /// Writes or deletes the record of synchronous standbys that may become leader.
+    pub(crate) async fn write_sync(
+        &mut self,
+        sync: Option<&SyncState>,
+        guard: Option<Revision>,
+    ) -> anyhow::Result<()> {
+        let before = self.store.sync_writes;
+        // If this call is cancelled, the result is unknown.
+        (self.store.sync_writes.uncertain, self.store.sync_writes.replaces) =
+            (true, guard.unwrap_or_default());
+        let done = match (sync, guard) {
+            (Some(sync), guard) => self.store.dcs.write_sync(sync, guard).await,
+            (None, guard) => self.store.dcs.delete_sync(guard.unwrap_or_default()).await,
+        };
+        match done {
+            Ok(GuardedWrite::Written(revision)) => {
+                self.store.sync_writes = SyncWrites { written: Some(revision), ..SyncWrites::default() };
+                if let Some(sync) = sync {
+                    let names: Vec<&str> = sync.standbys.iter().map(String::as_str).collect();
+                    let names = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
+                    tracing::info!("synchronous standbys that may lead: {names} (quorum {})", sync.quorum);
+                }
+                Ok(())
+            }
+            // The store refused this write, so any earlier write is also decided: it failed, or it
+            // changed the record.
+            Ok(GuardedWrite::Refused(at)) => {
+                (self.store.sync_writes.uncertain, self.store.sync_writes.refused) = (false, Some(at));
+                bail!("another node has changed the record meanwhile")
+            }
+            Err(error @ StoreError::Unknown(_)) => Err(error.into()),
+            Err(error) => {
+                self.store.sync_writes = before;
+                Err(error.into())
+            }
+        }
+    }
+
+    /// Sets `synchronous_standby_names` and waits until the server uses it.
+    pub(crate) async fn set_standby_names(&mut self, names: &str) -> anyhow::Result<()> {
+        let postmaster = self.postgres.instance.postmaster().context("no postmaster runs")?;
+        let session = self.postgres.instance.session().context("Postgres does not answer")?;
+        let mut conf = self.config.settings.primary_conf();
+        conf.kept.remove(STANDBY_NAMES);
+        conf.parameters.insert(STANDBY_NAMES.to_owned(), names.to_owned());
+        conf::write_async(&self.config.settings.paths, &conf).await?;
+        start_stop::reload(&postmaster)?;
+        tracing::info!("synchronous_standby_names is now '{names}'");
+        self.wakeup.at = Moment::now();
+        let applied = async {
+            let mut ticks = tokio::time::interval(POLL_INTERVAL);
+            loop {
+                ticks.tick().await;
+                let rows = session.simple("SHOW synchronous_standby_names").await?;
+                if rows
+                    .first()
+                    .and_then(|row| row.first())
+                    .is_some_and(|shown| shown.as_deref() == Some(names))
+                {
+                    return anyhow::Ok(());
+                }
+            }
+        };
+        match tokio::time::timeout(APPLY_TIMEOUT, applied).await {
+            Ok(done) => done?,
+            Err(_) => bail!(
+                "the server does not take it over; ALTER SYSTEM RESET synchronous_standby_names if that was used to set it"
+            ),
+        }
+        if let Err(error) = session.simple(REQUEST_REPLIES).await {
+            tracing::info!("waiting commits return only after the next reply of a standby: {error:#}");
+        }
+        Ok(())
+    }
+
+    /// Terminates WAL senders of connections that use a member's name but not its slot.
+    pub(crate) async fn terminate_walsenders(&mut self, pids: &[i32]) -> anyhow::Result<()> {
+        let session = self.postgres.instance.session().context("Postgres does not answer")?;
+        for pid in pids {
+            let foreign = self.postgres.instance.last_status().and_then(|(_, server_status)| {
+                server_status.senders.iter().find(|sender| sender.pid == *pid).cloned()
+            });
+            if let Some(sender) = foreign {
+                let now = matriarch_api::wall_clock::now().as_millisecond();
+                let lived = sender.since.map_or(0, |since| now.saturating_sub(since));
+                let lived = Duration::from_millis(u64::try_from(lived).unwrap_or_default());
+                self.postgres.foreign_senders.last = lived;
+                self.postgres.foreign_senders.longest = self.postgres.foreign_senders.longest.max(lived);
+                self.postgres.foreign_senders.ended += 1;
+                tracing::warn!(
+                    "ending the replication connection of process {pid}: it calls itself {} but does not use that member's slot \
+                     (from {}, as {}, for {lived:?}); commits that it acknowledged meanwhile may be missing on the member",
+                    sender.application_name,
+                    sender.client_addr.as_deref().unwrap_or("a local socket"),
+                    sender.usename.as_deref().unwrap_or("an unknown role"),
+                );
+            }
+            session.simple(&format!("SELECT pg_terminate_backend({pid})")).await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,79 @@
+//! Watches the WAL receiver of the local standby: wakes Postgres if there is none, and warns if no WAL arrives.
+
+use std::time::Duration;
+
+use matriarch_core::Reason;
+use matriarch_dcs::{Lsn, Moment};
+use matriarch_postgres::status_query::ServerStatus;
+use matriarch_postgres::{run_blocking, start_stop};
+
+use crate::log::retries::summary;
+use crate::node::Node;
+
+/// Name of this work in the list of retries.
+const RECEIVE: &str = "receive WAL from the server that it follows";
+/// Time without WAL before the warning.
+const NO_WAL_WARNING_DELAY: Duration = Duration::from_secs(15);
+/// Timeout for reading the end of the Postgres log.
+const LOG_READ_TIMEOUT: Duration = Duration::from_millis(300);
+
+impl Node {
+    /// Wakes the postmaster of a standby that has no WAL receiver. Synchronous commits may wait for it.
+    pub(crate) fn wake_standby_without_receiver(&self) {
+        let instance = &self.postgres.instance;
+        let has_none = instance
+            .last_status()
+            .is_some_and(|(_, status)| status.in_recovery && status.standby.receiver.is_none());
+        if let Some(postmaster) = instance.postmaster().filter(|_| has_none) {
+            // It fails only if the postmaster has ended, and the main loop notices that.
+            let _ = start_stop::wake(&postmaster);
+        }
+    }
+
+    /// Warns if this standby receives no WAL from its upstream server.
+    pub(crate) async fn watch_stream(&mut self, because: &Reason) {
+        let now = Moment::now();
+        let follows = matches!(because, Reason::Following(_)) && !self.config.settings.node.tags.nostream;
+        let position = self
+            .postgres
+            .instance
+            .last_status()
+            .filter(|_| follows)
+            .and_then(|(_, server_status)| position_without_stream(server_status));
+        self.postgres.no_wal_since = position
+            .map(|at| self.postgres.no_wal_since.filter(|(_, before)| *before == at).unwrap_or((now, at)));
+        let Some((since, _)) =
+            self.postgres.no_wal_since.filter(|(since, _)| now.since(*since) >= NO_WAL_WARNING_DELAY)
+        else {
+            self.retries.succeeded(RECEIVE);
+            return;
+        };
+        let Some(postmaster) = self.postgres.instance.postmaster() else { return };
+        let (paths, from) = (self.config.settings.paths.clone(), postmaster.log_from());
+        let log_tail = tokio::time::timeout(
+            LOG_READ_TIMEOUT,
+            run_blocking(move || Ok(start_stop::log_tail(&paths, from))),
+        )
+        .await;
+        let output = log_tail.ok().and_then(Result::ok).unwrap_or_default();
+        let why = summary(&format!("Postgres's log says:\n{output}"));
+        // Another cause is logged at once. Positions and process IDs do not make it another one.
+        let cause: String = why.chars().filter(char::is_ascii_lowercase).collect();
+        if self.decisions.log_limit.allows_rarely(&format!("this standby receives nothing: {cause}"), now) {
+            tracing::warn!("this standby has received nothing for {} s. {why}", now.since(since).as_secs());
+        }
+        let is_paused =
+            self.postgres.instance.last_status().is_some_and(|(_, status)| status.standby.replay_paused);
+        let (why, way_out) = match why.as_str() {
+            _ if is_paused => ("its replay is paused", "run select pg_wal_replay_resume() on this member"),
+            why if why.contains("has already been removed") => (why, "matriarchctl reinit makes a new copy"),
+            why => (why, "correct what that line says; pg_hba.conf and max_wal_senders are the leader's"),
+        };
+        self.retries.state_since(RECEIVE, why, way_out, since);
+    }
+}
+
+/// The position of a standby that does not stream.
+fn position_without_stream(server_status: &ServerStatus) -> Option<Lsn> {
+    (server_status.in_recovery && !server_status.standby.is_streaming()).then(|| server_status.position())
+}

@@ -1,0 +1,234 @@
+//! A connection to the admin console of a PgBouncer.
+
+use std::time::Duration;
+
+use matriarch_config::{Address, PgBouncerConfig};
+use matriarch_postgres::query::{QueryError, open_console};
+use matriarch_postgres::{ConnectTarget, PostgresLogin};
+use tokio::task::JoinSet;
+use tokio_postgres::{Client, SimpleQueryMessage, SimpleQueryRow};
+
+/// Time limit for a connection, and for each command that does not wait for clients.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Why a command on the console failed.
+#[derive(Debug, thiserror::Error)]
+pub enum ConsoleError {
+    /// There is no connection, or no login.
+    #[error("no connection to its console: {0}")]
+    Connect(String),
+    /// PgBouncer refused a command.
+    #[error("{0} was refused: {1}")]
+    Refused(String, String),
+    /// The connection broke.
+    #[error("{0} was not answered: {1}")]
+    Broken(String, tokio_postgres::Error),
+    /// There was no answer in time. PgBouncer may still run the command.
+    #[error("{0} was not answered in time")]
+    TimedOut(String),
+}
+
+/// An open connection.
+pub struct Console {
+    client: Client,
+    connection: JoinSet<()>,
+}
+
+impl Console {
+    /// Connects to one console.
+    pub async fn open(config: &PgBouncerConfig, address: &Address) -> Result<Self, ConsoleError> {
+        let target = ConnectTarget {
+            host: address.host.clone(),
+            port: address.port,
+            database: "pgbouncer".to_owned(),
+            login: PostgresLogin {
+                user: config.username.clone(),
+                password: config.password.clone(),
+                options: config.tls.clone(),
+                is_ordinary: true,
+            },
+        };
+        let mut connection = JoinSet::new();
+        match open_console(&target, ANSWER_TIMEOUT, &mut connection).await {
+            Ok(client) => Ok(Self { client, connection }),
+            Err(QueryError::Connect { reason, .. }) => Err(ConsoleError::Connect(reason)),
+            Err(error) => Err(ConsoleError::Connect(error.to_string())),
+        }
+    }
+
+    /// Runs a command and returns its rows. After `limit` it goes on in PgBouncer, and this
+    /// connection cannot be used any more.
+    pub async fn run_within(
+        &self,
+        command: &str,
+        limit: Duration,
+    ) -> Result<Vec<SimpleQueryRow>, ConsoleError> {
+        let Ok(answered) = tokio::time::timeout(limit, self.client.simple_query(command)).await else {
+            return Err(ConsoleError::TimedOut(command.to_owned()));
+        };
+        let messages = answered.map_err(|error| match error.as_db_error() {
+            Some(refusal) => ConsoleError::Refused(command.to_owned(), refusal.message().to_owned()),
+            None => ConsoleError::Broken(command.to_owned(), error),
+        })?;
+        let rows = messages.into_iter().filter_map(|message| match message {
+            SimpleQueryMessage::Row(row) => Some(row),
+            _ => None,
+        });
+        Ok(rows.collect())
+    }
+
+    /// Runs a command that does not wait for clients, and returns its rows.
+    pub async fn run(&self, command: &str) -> Result<Vec<SimpleQueryRow>, ConsoleError> {
+        self.run_within(command, ANSWER_TIMEOUT).await
+    }
+
+    /// Runs these commands. Returns the refusals, except those that say that nothing had to change.
+    pub async fn run_each(&self, commands: Vec<String>) -> Result<Vec<String>, ConsoleError> {
+        let mut refused = Vec::new();
+        for command in commands {
+            match self.run(&command).await {
+                Err(ConsoleError::Refused(_, reason))
+                    if reason.contains("not paused") || reason.contains("already") => {}
+                Err(error @ ConsoleError::Refused(..)) => refused.push(error.to_string()),
+                done => _ = done?,
+            }
+        }
+        Ok(refused)
+    }
+
+    /// Returns a setting of PgBouncer.
+    pub async fn setting(&self, name: &str) -> Result<String, ConsoleError> {
+        let rows = self.run("SHOW CONFIG").await?;
+        let found = rows.iter().find(|row| row.get("key") == Some(name)).and_then(|row| row.get("value"));
+        Ok(found.unwrap_or_default().to_owned())
+    }
+
+    /// Sets the file that the next `RELOAD` reads.
+    pub async fn set_conffile(&self, file: &str) -> Result<(), ConsoleError> {
+        self.run(&format!("SET conffile = '{}'", file.replace('\'', "''"))).await.map(drop)
+    }
+
+    /// Returns the sum of these columns over the databases of this cluster.
+    pub async fn sum(
+        &self,
+        command: &str,
+        columns: &[&str],
+        config: &PgBouncerConfig,
+    ) -> Result<u64, ConsoleError> {
+        let rows = self.run(command).await?;
+        let ours = rows.iter().filter(|row| row.get("database").is_some_and(|name| is_ours(name, config)));
+        let value = |row: &SimpleQueryRow, column: &str| row.try_get(column).ok()??.parse::<u64>().ok();
+        Ok(ours.flat_map(|row| columns.iter().filter_map(move |column| value(row, column))).sum())
+    }
+
+    /// Returns the commands that pause the databases of this cluster, except those in `except`. A PgBouncer
+    /// before 1.19 does not show a pause of all databases, so no other member could end it. There, each
+    /// database is paused by its name.
+    pub async fn pause_commands(
+        &self,
+        config: &PgBouncerConfig,
+        except: &[String],
+    ) -> Result<Vec<String>, ConsoleError> {
+        let mut names: Vec<String> = config.databases.keys().cloned().collect();
+        if names.is_empty() {
+            if except.is_empty() && self.is_all_paused().await?.is_some() {
+                return Ok(vec!["PAUSE".to_owned()]);
+            }
+            names = self.databases(config, |_| true).await?;
+        }
+        Ok(names.iter().filter(|name| !except.contains(name)).map(|name| with_name("PAUSE", name)).collect())
+    }
+
+    /// Ends each pause of this cluster's databases. Returns what PgBouncer refused.
+    pub async fn resume(&self, config: &PgBouncerConfig) -> Result<Vec<String>, ConsoleError> {
+        let mut commands = for_each_database("RESUME", config);
+        if config.databases.is_empty() {
+            commands.extend(
+                self.databases(config, is_paused).await?.iter().map(|name| with_name("RESUME", name)),
+            );
+        }
+        self.run_each(commands).await
+    }
+
+    /// True if a database of this cluster is paused, or all databases are.
+    pub async fn is_paused(&self, config: &PgBouncerConfig) -> Result<bool, ConsoleError> {
+        Ok(!self.databases(config, is_paused).await?.is_empty()
+            || config.databases.is_empty() && self.is_all_paused().await? == Some(true))
+    }
+
+    /// Returns the names of this cluster's databases whose row in `SHOW DATABASES` passes the test.
+    async fn databases(
+        &self,
+        config: &PgBouncerConfig,
+        test: fn(&SimpleQueryRow) -> bool,
+    ) -> Result<Vec<String>, ConsoleError> {
+        let rows = self.run("SHOW DATABASES").await?;
+        let names = rows.iter().filter(|row| test(row)).filter_map(|row| row.get("name"));
+        Ok(names.filter(|name| is_ours(name, config)).map(str::to_owned).collect())
+    }
+
+    /// True if all databases were paused together. `None` if this version does not tell that.
+    async fn is_all_paused(&self) -> Result<Option<bool>, ConsoleError> {
+        let is_paused_row =
+            |row: &SimpleQueryRow| row.get("key") == Some("paused") && row.get("value") == Some("yes");
+        match self.run("SHOW STATE").await {
+            Ok(rows) => Ok(Some(rows.iter().any(is_paused_row))),
+            Err(ConsoleError::Refused(..)) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Returns the databases of this cluster with `pool_mode = session`.
+    pub async fn pooled_by_session(&self, config: &PgBouncerConfig) -> Result<Vec<String>, ConsoleError> {
+        let default_mode = self.setting("pool_mode").await?;
+        let rows = self.run("SHOW DATABASES").await?;
+        let mode = |name: &str| {
+            let row = rows.iter().find(|row| row.get("name") == Some(name));
+            row.and_then(|row| row.get("pool_mode")).filter(|mode| !mode.is_empty()).unwrap_or(&default_mode)
+        };
+        let names = rows.iter().filter_map(|row| row.get("name")).filter(|name| is_ours(name, config));
+        Ok(names.filter(|name| mode(name) == "session").map(str::to_owned).collect())
+    }
+
+    /// Returns the databases of this cluster to which PgBouncer connects during their pause, because of
+    /// `min_pool_size`. It counts that as a failed login, and disconnects clients after the pause
+    /// (findings/pgbouncer-login-in-a-pause.sh).
+    pub async fn connecting_in_pause(&self, config: &PgBouncerConfig) -> Result<Vec<String>, ConsoleError> {
+        if config.databases.is_empty() && self.is_all_paused().await?.is_some() {
+            return Ok(Vec::new());
+        }
+        self.databases(config, |row| matches!(row.try_get("min_pool_size"), Ok(Some(size)) if size != "0"))
+            .await
+    }
+
+    /// Returns when PgBouncer has closed the connection, for example because it ended.
+    pub async fn closed(&mut self) {
+        let _ = self.connection.join_next().await;
+    }
+}
+
+/// True if this row of `SHOW DATABASES` is paused by its name.
+fn is_paused(row: &SimpleQueryRow) -> bool {
+    row.get("paused") == Some("1")
+}
+
+/// True if this database belongs to this cluster. The database `pgbouncer` is the console itself.
+fn is_ours(database: &str, config: &PgBouncerConfig) -> bool {
+    match config.databases.is_empty() {
+        true => database != "pgbouncer",
+        false => config.databases.contains_key(database),
+    }
+}
+
+/// Returns the command for each database of the cluster, or for all databases together.
+pub fn for_each_database(command: &str, config: &PgBouncerConfig) -> Vec<String> {
+    match config.databases.is_empty() {
+        true => vec![command.to_owned()],
+        false => config.databases.keys().map(|name| with_name(command, name)).collect(),
+    }
+}
+
+/// Returns the command for one database.
+fn with_name(command: &str, database: &str) -> String {
+    format!("{command} \"{}\"", database.replace('"', "\"\""))
+}

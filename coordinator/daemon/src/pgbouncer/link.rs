@@ -1,0 +1,563 @@
+//! The link to one PgBouncer. Clients wait while the leader is lost, or does not take writes yet. When
+//! the local server takes writes, PgBouncer gets its address and ends the pause.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use matriarch_config::{Address, NewAddress, NodeName, PgBouncerConfig};
+use matriarch_dcs::{Moment, WatchedView};
+use matriarch_os::operator_command;
+use tokio::sync::watch;
+
+use super::address_file::MemberFiles;
+use super::console::{Console, ConsoleError, for_each_database};
+use super::leader_watch::LeaderLoss;
+use super::member_addresses::MemberAddresses;
+use super::pause::session_pooling_warning;
+use super::{ConsoleStates, LocalServerRole, PgBouncerState};
+use crate::log::RateLimit;
+use crate::log::retries::Retries;
+
+/// Pause after a failure while clients may wait.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Pause after a failure while another member leads.
+const REPLICA_RETRY_DELAY: Duration = Duration::from_secs(5);
+/// Pause after a failure on the primary, for [`RESTART_TIME`] after PgBouncer has closed the connection. A restarted
+/// PgBouncer may lead its clients to a replica.
+const RECONNECT_DELAY: Duration = Duration::from_millis(50);
+const RESTART_TIME: Duration = Duration::from_secs(10);
+/// How often each member checks if PgBouncer is paused.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// While the local primary takes writes, a pause is not needed, and is ended after this time.
+const NEEDLESS_PAUSE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time limit for the answer to a pause after a failure. The pause begins at once, but its answer waits
+/// for the end of all transactions, also of those on a silent server.
+const PAUSE_ANSWER_TIMEOUT: Duration = Duration::from_millis(100);
+/// If no transaction of waiting clients ends within this time, PgBouncer does not reach the leader.
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time limit for the operator's command.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long it may take until PgBouncer knows the new address.
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(2);
+/// Pause before PgBouncer is asked for the address again.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// After a refused login PgBouncer waits this long, instead of `server_login_retry` (15 s). It is shorter
+/// than the fastest start of Postgres: if it has not passed at the `RESUME`, PgBouncer tries 0.3 s later
+/// (findings/pgbouncer-short-login-retry.sh).
+const LOGIN_RETRY_SECONDS: &str = "0.01";
+
+/// The start of the names of this work in the list of [`Retries`].
+const SET_ADDRESS: &str = "lead the clients of PgBouncer";
+const PAUSE: &str = "pause each database of PgBouncer";
+
+/// Returns one line for each PgBouncer that this node cannot control now.
+pub fn warnings(retries: &Retries) -> Vec<String> {
+    let failing = [SET_ADDRESS, PAUSE].into_iter().flat_map(|prefix| retries.failing(prefix));
+    failing
+        .map(|(what, cause)| format!("Warning: clients may get errors. This node cannot {what}: {cause}"))
+        .collect()
+}
+
+/// One PgBouncer, and the commands that it has received.
+pub struct PgBouncerLink {
+    config: PgBouncerConfig,
+    address: Address,
+    /// The addresses of the other members are in the store.
+    seen: watch::Receiver<WatchedView>,
+    members: MemberAddresses,
+    /// Only with `address_file`.
+    member_files: Option<MemberFiles>,
+    retries: Retries,
+    console: Option<Console>,
+    pause: KnownPause,
+    /// The value of `PgBouncerState::primary_starts` when PgBouncer was last pointed to the local primary.
+    known_starts: u64,
+    /// PgBouncer points to the local server, and that has been the primary ever since.
+    points_here: bool,
+    /// The connection is newer than the last address from this member. A restarted PgBouncer has read its first
+    /// file again, with any address or none.
+    may_be_restarted: bool,
+    /// The local server has taken writes since this link began: only the daemon or its settings are new.
+    was_always_primary: bool,
+    /// When PgBouncer got the address of the local primary.
+    address_set_at: Moment,
+    /// When to restore `server_login_retry`, and its earlier value.
+    saved_login_retry: Option<(Moment, String)>,
+    log_limit: RateLimit,
+}
+
+/// What this member knows of the pause of one PgBouncer.
+#[derive(Debug, Default)]
+struct KnownPause {
+    /// Clients were paused because there is no primary. It stays true after `pause_timeout`, so that
+    /// they are not paused again for the same reason.
+    was_requested: bool,
+    /// This member began the present pause, because its primary had crashed or was killed.
+    is_for_crash: bool,
+    /// Since when clients have been seen to wait.
+    since: Option<Moment>,
+}
+
+impl Drop for PgBouncerLink {
+    /// The settings have changed, so the problems with the old ones are over.
+    fn drop(&mut self) {
+        self.retries.succeeded(&self.address_name());
+        self.retries.succeeded(&self.pause_name());
+    }
+}
+
+impl PgBouncerLink {
+    pub fn new(
+        config: PgBouncerConfig,
+        address: Address,
+        seen: watch::Receiver<WatchedView>,
+        retries: Retries,
+    ) -> Self {
+        let member_files = match &config.address {
+            NewAddress::File(file) => Some(MemberFiles::new(file, address.clone())),
+            _ => None,
+        };
+        Self {
+            member_files,
+            config,
+            address,
+            seen,
+            members: MemberAddresses::default(),
+            retries,
+            console: None,
+            pause: KnownPause::default(),
+            known_starts: 0,
+            points_here: false,
+            may_be_restarted: false,
+            was_always_primary: true,
+            address_set_at: Moment::default(),
+            saved_login_retry: None,
+            log_limit: RateLimit::default(),
+        }
+    }
+
+    /// The name of this work in the list of retries.
+    fn address_name(&self) -> String {
+        format!("{SET_ADDRESS} at {} to the primary", self.address)
+    }
+
+    /// The name in the same list for a database that cannot be paused or resumed.
+    fn pause_name(&self) -> String {
+        format!("{PAUSE} at {}", self.address)
+    }
+
+    /// Follows the state of the local server until the settings change.
+    pub async fn follow(
+        mut self,
+        mut state: watch::Receiver<PgBouncerState>,
+        consoles: watch::Sender<ConsoleStates>,
+    ) {
+        let (what, mut restart_ends) = (self.address_name(), Moment::default());
+        loop {
+            let current = state.borrow_and_update().clone();
+            if let Some(view) = &self.seen.borrow().view {
+                self.members.update(view, Moment::now());
+            }
+            let done = self.step(&current, &state).await;
+            consoles.send_modify(|consoles| {
+                let name = self.address.to_string();
+                if current.server == LocalServerRole::Starting || done.is_err() {
+                    consoles.unpaused.remove(&name);
+                }
+                if done.is_ok() {
+                    consoles.working.insert(name)
+                } else {
+                    consoles.working.remove(&name)
+                };
+            });
+            match &done {
+                Ok(()) => self.retries.succeeded(&what),
+                Err(error) => {
+                    self.warn(&format!("PgBouncer at {} cannot be used: {error:#}", self.address));
+                    let way_out = "correct pgbouncer in the node's file, or start that PgBouncer";
+                    self.retries.failed(&what, &format!("{error:#}"), way_out);
+                }
+            }
+            let delay = match done {
+                Err(_) if current.server == LocalServerRole::Other && current.loss.is_none() => {
+                    REPLICA_RETRY_DELAY
+                }
+                Err(error)
+                    if Moment::now() < restart_ends
+                        && matches!(error.downcast_ref(), Some(ConsoleError::Connect(_))) =>
+                {
+                    RECONNECT_DELAY
+                }
+                Err(_) => RETRY_DELAY,
+                Ok(()) => self.next_check(&current),
+            };
+            let closed = async {
+                match &mut self.console {
+                    Some(console) => console.closed().await,
+                    None => std::future::pending().await,
+                }
+            };
+            tokio::select! {
+                changed = state.changed() => if changed.is_err() { return },
+                () = closed => (self.console, restart_ends) = (None, Moment::now() + RESTART_TIME),
+                () = tokio::time::sleep(delay) => {}
+            }
+        }
+    }
+
+    /// Does what the state of the servers needs. After an error the connection is closed.
+    async fn step(
+        &mut self,
+        current: &PgBouncerState,
+        state: &watch::Receiver<PgBouncerState>,
+    ) -> anyhow::Result<()> {
+        let Some((name, own)) = &current.me else { return Ok(()) };
+        self.was_always_primary &= !current.is_read_only && current.server != LocalServerRole::Starting;
+        if current.is_cut_off {
+            // If this node stays the leader, it ends the pause of the other members at once, as a new primary does.
+            self.address_set_at = Moment::now();
+            return Ok(());
+        }
+        self.points_here &= matches!(current.server, LocalServerRole::Primary | LocalServerRole::Stopping);
+        let (console, is_new) = match self.console.take() {
+            Some(console) => (console, false),
+            None => (Console::open(&self.config, &self.address).await?, true),
+        };
+        self.may_be_restarted |= is_new;
+        if current.must_wait() {
+            let is_sure =
+                current.server == LocalServerRole::Starting || current.loss == Some(LeaderLoss::Refused);
+            if !self.pause.was_requested && (is_sure || !self.is_served(&console, state.clone()).await?) {
+                self.pause.is_for_crash = current.has_crashed && current.server == LocalServerRole::Starting;
+                self.console = Some(self.pause_clients(console).await?);
+                return Ok(());
+            }
+        } else if current.server == LocalServerRole::Other {
+            self.pause.was_requested = false;
+        }
+        self.write_member_files(&console, is_new).await?;
+        if current.server == LocalServerRole::Primary
+            && (self.known_starts != current.primary_starts || self.may_be_restarted)
+        {
+            // RECONNECT and RELOAD cancel PgBouncer's logins to the server. Without a pause, clients then
+            // get "server login has been failing" (seen with 1.26). So neither is sent without need.
+            let is_served = self.points_here && !console.is_paused(&self.config).await?;
+            let may_point_elsewhere = self.may_be_restarted && self.config.address != NewAddress::Same;
+            if (!self.points_here || may_point_elsewhere)
+                && let Err(error) = self.set_address(&console, name, own).await
+            {
+                // The pause must end after `pause_timeout`, also if no other member is there.
+                self.points_here = false;
+                self.check_pause(&console, state).await?;
+                return Err(error);
+            }
+            // If the server is about to stop, its clients must go on waiting.
+            let is_still_primary = |state: &PgBouncerState| {
+                state.primary_starts == current.primary_starts && state.server == LocalServerRole::Primary
+            };
+            if is_still_primary(&state.borrow()) {
+                if !is_served {
+                    self.resume(&console).await?;
+                } else if self.may_be_restarted {
+                    self.end_login_delay(&console).await?;
+                }
+                (self.points_here, self.may_be_restarted) = (true, false);
+                (self.known_starts, self.pause.was_requested, self.address_set_at) =
+                    (current.primary_starts, false, Moment::now());
+                tracing::info!("PgBouncer at {} leads its clients to {own}", self.address);
+            }
+        } else {
+            self.check_pause(&console, state).await?;
+        }
+        self.console = Some(console);
+        Ok(())
+    }
+
+    /// Keeps the files up to date with which another member can give PgBouncer its address.
+    async fn write_member_files(&mut self, console: &Console, is_new: bool) -> Result<(), ConsoleError> {
+        let Some(files) = &mut self.member_files else { return Ok(()) };
+        files.read_conffile(console, is_new).await?;
+        let view = self.seen.borrow().view.clone().unwrap_or_default();
+        if let Err(error) = files.write(&view, &self.config.databases).await {
+            self.warn(&format!("the files beside pgbouncer.address_file cannot be written ({error}): let the daemon's user write there"));
+        }
+        Ok(())
+    }
+
+    /// Lets the clients wait. Otherwise PgBouncer fails to log in, and disconnects them. Returns an open
+    /// connection.
+    async fn pause_clients(&mut self, console: Console) -> Result<Console, ConsoleError> {
+        let commands = console.pause_commands(&self.config, &[]).await?;
+        let mut usable = Some(console);
+        for command in commands {
+            let console = match usable.take() {
+                Some(console) => console,
+                None => Console::open(&self.config, &self.address).await?,
+            };
+            match console.run_within(&command, PAUSE_ANSWER_TIMEOUT).await {
+                Ok(_) | Err(ConsoleError::Refused(..)) => usable = Some(console),
+                // PgBouncer goes on with the pause, but this connection cannot be used again.
+                Err(ConsoleError::TimedOut(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        (self.pause.was_requested, self.pause.since) = (true, self.pause.since.or(Some(Moment::now())));
+        tracing::info!("clients of PgBouncer at {} wait, because there is no primary", self.address);
+        match usable {
+            Some(console) => Ok(console),
+            None => Console::open(&self.config, &self.address).await,
+        }
+    }
+
+    /// True if PgBouncer's clients get answers, or ask nothing. Then only this member cannot reach the
+    /// leader.
+    async fn is_served(
+        &self,
+        console: &Console,
+        mut state: watch::Receiver<PgBouncerState>,
+    ) -> Result<bool, ConsoleError> {
+        let before = console.sum("SHOW STATS_TOTALS", &["xact_count"], &self.config).await?;
+        tokio::select! {
+            () = tokio::time::sleep(PROGRESS_TIMEOUT) => {}
+            _ = state.changed() => return Ok(true),
+        }
+        let waiting = console.sum("SHOW POOLS", &["cl_waiting", "sv_active"], &self.config).await?;
+        let after = console.sum("SHOW STATS_TOTALS", &["xact_count"], &self.config).await?;
+        Ok(waiting == 0 || after != before)
+    }
+
+    /// Gives PgBouncer the address of the server of the member `name`.
+    async fn set_address(&self, console: &Console, name: &NodeName, server: &Address) -> anyhow::Result<()> {
+        let mut files = "its files".to_owned();
+        match &self.config.address {
+            // The daemon on PgBouncer's host writes the file, perhaps a moment later.
+            NewAddress::Same | NewAddress::File(_) => {}
+            NewAddress::ConfigFile(file) => {
+                files = file.replace("{name}", name.as_str());
+                console.set_conffile(&files).await?;
+            }
+            NewAddress::Command(line) => {
+                let program = operator_command::program("pgbouncer.command", line)?;
+                let arguments = [self.address.to_string(), server.host.clone(), server.port.to_string()];
+                let done = program.args(arguments).succeed(COMMAND_TIMEOUT).await;
+                done.context("pgbouncer.command did not succeed")?;
+            }
+        }
+        let deadline = Moment::now() + RELOAD_TIMEOUT;
+        loop {
+            console.run("RELOAD").await.with_context(|| format!("look at its log and at {files}"))?;
+            // PgBouncer 1.18 reports no error if it cannot read its file.
+            let mut wrong = self.database_with_other_address(console, name, server).await?;
+            if let Some(member_files) = self.member_files.as_ref().filter(|_| wrong.is_some()) {
+                member_files.reload(console, name).await?;
+                wrong = self.database_with_other_address(console, name, server).await?;
+            }
+            let Some(wrong) = wrong else { return Ok(()) };
+            ensure!(
+                Moment::now() < deadline,
+                "{wrong} and not to {server}, after a RELOAD: look at its log and at {files}"
+            );
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Returns a database of this cluster that points to another member than `me`. Always `None` with
+    /// `NewAddress::Same`, because then the address in PgBouncer never changes.
+    async fn database_with_other_address(
+        &self,
+        console: &Console,
+        me: &NodeName,
+        own: &Address,
+    ) -> Result<Option<String>, ConsoleError> {
+        if self.config.address == NewAddress::Same {
+            return Ok(None);
+        }
+        let rows = console.run("SHOW DATABASES").await?;
+        let others = self.members.others(me);
+        let databases = &self.config.databases;
+        let targets = rows.iter().filter_map(|row| {
+            Some((row.get("name")?, (row.get("host")?.to_owned(), row.get("port")?.parse().ok()?)))
+        });
+        let mut ours = targets.filter(|(name, _)| databases.is_empty() || databases.contains_key(*name));
+        // Without a list, the other databases may lead to replicas on purpose.
+        if databases.is_empty() && ours.clone().any(|(_, place)| place == (own.host.clone(), own.port)) {
+            return Ok(None);
+        }
+        // The daemons write each line of `address_file`. So any other address is old, also that of a member
+        // that has left.
+        let written = self.member_files.as_ref().and_then(|_| self.members.get(me));
+        let wrong =
+            ours.find(|(_, place)| written.map_or_else(|| others.contains(place), |own| own != place));
+        Ok(wrong.map(|(name, (host, _))| format!("its database {name} leads to {host}")))
+    }
+
+    /// Makes PgBouncer log in at once, also if its last login has failed. `check_pause` restores its own delay.
+    async fn end_login_delay(&mut self, console: &Console) -> Result<(), ConsoleError> {
+        let mut login_retry = console.setting("server_login_retry").await?;
+        // After a second pause in a short time, PgBouncer still has our own value.
+        if let Some((_, saved)) =
+            self.saved_login_retry.as_ref().filter(|_| login_retry == LOGIN_RETRY_SECONDS)
+        {
+            login_retry.clone_from(saved);
+        }
+        console.run(&format!("SET server_login_retry = '{LOGIN_RETRY_SECONDS}'")).await?;
+        let delay = login_retry.parse().ok().and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
+        self.saved_login_retry = delay.map(|delay| (Moment::now() + delay, login_retry));
+        Ok(())
+    }
+
+    /// Ends the pause. `RECONNECT` makes PgBouncer forget the parameters of the old server: otherwise it
+    /// reports to new clients that the server is a standby.
+    async fn resume(&mut self, console: &Console) -> Result<(), ConsoleError> {
+        self.end_login_delay(console).await?;
+        let mut refused = Vec::new();
+        // Without a pause, RECONNECT can disconnect clients (findings/pgbouncer-reconnect-during-login.sh).
+        if !self.was_always_primary || console.is_paused(&self.config).await? {
+            refused = console.run_each(for_each_database("RECONNECT", &self.config)).await?;
+        }
+        refused.extend(console.resume(&self.config).await?);
+        (self.pause.since, self.pause.is_for_crash) = (None, false);
+        self.check_settings(console, refused.into_iter().next()).await
+    }
+
+    /// Reports settings with which clients get errors in a switchover. `refused` is a command that PgBouncer
+    /// has refused.
+    async fn check_settings(
+        &mut self,
+        console: &Console,
+        refused: Option<String>,
+    ) -> Result<(), ConsoleError> {
+        let mut problem = refused.map(|refused| (refused, "correct pgbouncer.databases in the node's file"));
+        let connecting = console.connecting_in_pause(&self.config).await?;
+        if problem.is_none() && !connecting.is_empty() {
+            let names = connecting.join(", ");
+            let cause =
+                format!("{names} has a min_pool_size, so PgBouncer can disconnect clients after a pause");
+            problem = Some((cause, "set min_pool_size = 0"));
+        }
+        if let Some((cause, advice)) = &problem {
+            self.warn(&format!("PgBouncer at {}: {cause}: {advice}", self.address));
+        }
+        let sessions = console.pooled_by_session(&self.config).await?;
+        if !sessions.is_empty() {
+            let names = sessions.join(", ");
+            let cause =
+                format!("{names} has pool_mode = session, and a session cannot move to another server");
+            problem = Some((
+                cause,
+                "set pool_mode = transaction, or leave this database out of pgbouncer.databases",
+            ));
+            self.warn(&session_pooling_warning(&self.address, &sessions));
+        }
+        let (cause, advice) = problem.unzip();
+        self.retries.state(&self.pause_name(), cause, advice.unwrap_or_default());
+        if console.setting("tcp_user_timeout").await? == "0" {
+            self.warn(&format!(
+                "PgBouncer at {} has tcp_user_timeout = 0: if the host of the primary loses its power, statements that \
+                 run there end only after minutes; set it to 5000",
+                self.address
+            ));
+        }
+        Ok(())
+    }
+
+    /// True if the local server has just begun to take writes. Another member may then ask for a pause
+    /// too late, because it has only seen that the old leader is lost.
+    fn is_new_primary(&self, current: &PgBouncerState) -> bool {
+        current.server == LocalServerRole::Primary
+            && Moment::now().since(self.address_set_at) < NEEDLESS_PAUSE_TIMEOUT
+    }
+
+    /// True if this member has paused the clients for its own primary, and another member takes writes.
+    /// A daemon that was frozen sees the end of its server first, and only then the new leader.
+    fn has_paused_too_late(&self, current: &PgBouncerState) -> bool {
+        let seen = self.seen.borrow();
+        let leader =
+            seen.view.as_ref().and_then(|view| view.members.get_key_value(&view.leader.as_ref()?.name));
+        let is_other = |name: &NodeName| current.me.as_ref().is_some_and(|(me, _)| me != name);
+        self.pause.is_for_crash
+            && current.server == LocalServerRole::Other
+            && current.loss.is_none()
+            && leader.is_some_and(|(name, member)| {
+                is_other(name) && member.takes_writes() && member.state == "running"
+            })
+    }
+
+    /// Returns when the present pause must end.
+    fn pause_deadline(&self, current: &PgBouncerState) -> Option<Moment> {
+        let limit = match current.server {
+            LocalServerRole::Primary if !self.points_here => self.config.pause_timeout,
+            LocalServerRole::Primary if self.is_new_primary(current) => Duration::ZERO,
+            LocalServerRole::Primary => NEEDLESS_PAUSE_TIMEOUT.min(self.config.pause_timeout),
+            _ if self.has_paused_too_late(current) => Duration::ZERO,
+            _ => self.config.pause_timeout,
+        };
+        self.pause.since.map(|since| since + limit)
+    }
+
+    /// Returns the time until the next check of PgBouncer.
+    fn next_check(&self, current: &PgBouncerState) -> Duration {
+        let left = self.pause_deadline(current).map(|at| Moment::now().until(at));
+        left.filter(|left| !left.is_zero()).map_or(CHECK_INTERVAL, |left| left.min(CHECK_INTERVAL))
+    }
+
+    /// Ends a pause that lasts too long. A former leader that was frozen may have asked for it too late,
+    /// or the new leader cannot reach this PgBouncer. Also sets PgBouncer's own delay after refused
+    /// logins again.
+    async fn check_pause(
+        &mut self,
+        console: &Console,
+        state: &watch::Receiver<PgBouncerState>,
+    ) -> anyhow::Result<()> {
+        if let Some((_, login_retry)) = self.saved_login_retry.take_if(|(at, _)| *at <= Moment::now()) {
+            console.run(&format!("SET server_login_retry = '{login_retry}'")).await?;
+        }
+        let is_paused = console.is_paused(&self.config).await?;
+        self.pause.since = is_paused.then(|| self.pause.since.unwrap_or(Moment::now()));
+        self.pause.is_for_crash &= is_paused;
+        let current = state.borrow().clone();
+        if self.pause_deadline(&current).is_none_or(|at| Moment::now() < at) {
+            return Ok(());
+        }
+        if current.server == LocalServerRole::Primary && self.points_here {
+            tracing::warn!("PgBouncer at {} was paused without a reason: its clients go on", self.address);
+        } else {
+            if self.has_paused_too_late(&current) {
+                tracing::info!(
+                    "another member is the primary now: clients of PgBouncer at {} go on",
+                    self.address
+                );
+            } else {
+                let limit = self.config.pause_timeout;
+                tracing::warn!(
+                    "clients of PgBouncer at {} have waited for {limit:?} (pause_timeout): the pause ends. Until a server takes \
+                 writes, they get errors, or wait up to its query_wait_timeout",
+                    self.address
+                );
+            }
+            let leader = leader(&self.seen.borrow());
+            if let Some((name, address)) = leader
+                && let Err(error) = self.set_address(console, &name, &address).await
+            {
+                self.warn(&format!("PgBouncer at {} may lead to an old primary: {error:#}", self.address));
+            }
+            self.pause.was_requested = true;
+        }
+        Ok(self.resume(console).await?)
+    }
+
+    /// Logs a warning, but the same one only every ten minutes.
+    fn warn(&mut self, text: &str) {
+        if self.log_limit.allows_rarely(text, Moment::now()) {
+            tracing::warn!("{text}");
+        }
+    }
+}
+
+/// The leader and the address of its server.
+fn leader(seen: &WatchedView) -> Option<(NodeName, Address)> {
+    let view = seen.view.as_ref()?;
+    let name = view.leader.as_ref()?.name.clone();
+    let (host, port) = matriarch_core::address(view.members.get(&name)?.conn_url.as_deref()?)?;
+    Some((name, Address { host, port }))
+}

@@ -1,0 +1,161 @@
+//! Merges changes into the shared configuration for `PATCH /config` (as in Patroni), and tests
+//! them with the installed server, because a bad value could stop all members.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use matriarch_config::ClusterConfig;
+use matriarch_postgres::conf::Conf;
+use matriarch_postgres::parameters::ParameterCatalog;
+use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
+use matriarch_postgres::{parameters, start_check};
+use serde_json::Value;
+
+use crate::settings::source::ConfigSource;
+use crate::settings::{Settings, hba_refusal};
+
+/// Merges `change` into `document`: null deletes, objects are merged, other values replace. Returns
+/// true if something changed. Values with the same text are equal.
+pub fn patch(document: &mut Value, change: &Value) -> bool {
+    let (Value::Object(document), Value::Object(change)) = (document, change) else { return false };
+    let mut changed = false;
+    for (key, value) in change {
+        changed |= match document.get_mut(key) {
+            _ if value.is_null() => document.remove(key).is_some_and(|old| !old.is_null()),
+            Some(old) if old.is_object() && value.is_object() => patch(old, value),
+            Some(old) if !value.is_object() && text(old) == text(value) => false,
+            _ => {
+                document.insert(key.clone(), value.clone());
+                true
+            }
+        };
+    }
+    changed
+}
+
+/// Returns true if both documents have the same keys and the same texts as values.
+pub fn same(one: &Value, other: &Value) -> bool {
+    match (one, other) {
+        (Value::Object(one), Value::Object(other)) => {
+            one.len() == other.len()
+                && one.iter().all(|(key, value)| other.get(key).is_some_and(|other| same(value, other)))
+        }
+        (Value::Object(_), _) | (_, Value::Object(_)) => false,
+        _ => text(one) == text(other),
+    }
+}
+
+/// Parses a switch as Patroni does.
+pub fn is_on(value: &Value) -> bool {
+    ["on", "true", "yes", "1"].contains(&text(value).to_lowercase().as_str())
+}
+
+/// The text that Patroni compares: `"30"` equals 30, but `"true"` does not equal true.
+fn text(value: &Value) -> Cow<'_, str> {
+    match value {
+        Value::String(text) => Cow::Borrowed(text),
+        Value::Bool(true) => Cow::Borrowed("True"),
+        Value::Bool(false) => Cow::Borrowed("False"),
+        other => Cow::Owned(other.to_string()),
+    }
+}
+
+/// The parts for a test.
+#[derive(Clone)]
+pub struct ConfigTrial {
+    /// Source of this node's own settings.
+    pub source: Arc<ConfigSource>,
+}
+
+impl ConfigTrial {
+    /// Returns why a server could not start with the settings of `after`, or why the daemon could
+    /// not log in, if `before` works. With `alone`, the cluster has one member and needs no access
+    /// for standbys. Without a data directory, nothing is tested.
+    pub async fn refusal(&self, before: &Value, after: &Value, alone: bool) -> Option<String> {
+        let node = Arc::new(self.source.load().ok()?.node);
+        let paths = crate::settings::paths(&node);
+        let installed = parameters::installed_version(&paths).await.ok()?;
+        let settings = |document: &Value| {
+            let cluster = Arc::new(ClusterConfig::from_document(document).0);
+            Settings::new(Arc::clone(&node), cluster, installed)
+        };
+        let (before, after) = (settings(before), settings(after));
+        let catalog = ParameterCatalog::read(&paths).await.ok()?;
+        let primary = [&before, &after].map(Settings::primary_conf);
+        let standby = [&before, &after].map(|settings| settings.standby_conf(None, &BTreeMap::new()).0);
+        let same = |one: &Conf, other: &Conf| {
+            (&one.parameters, &one.hba, &one.ident) == (&other.parameters, &other.hba, &other.ident)
+        };
+        let ([_, one], [_, other]) = (&primary, &standby);
+        let roles_are_same = same(one, other);
+        for [old, new] in [primary, standby].into_iter().take(if roles_are_same { 1 } else { 2 }) {
+            if same(&old, &new) {
+                continue;
+            }
+            if let Some(why) =
+                hba_refusal(&after, &new, alone).filter(|_| hba_refusal(&before, &old, alone).is_none())
+            {
+                return Some(format!("{why}; nothing was changed"));
+            }
+            let validated = async |mut conf: Conf| {
+                let validated = catalog.make_valid(&paths, &mut conf.parameters).await;
+                validated.ok().map(|_| conf)
+            };
+            let (old, new) = (validated(old).await?, validated(new).await?);
+            let refusal = match too_low_for_the_data(&after, &old, &new).await {
+                None => start_check::refusal(&paths, &old, &new).await,
+                found => found,
+            };
+            if let Some(why) = refusal {
+                return Some(format!(
+                    "Postgres would not start with these settings: {why}; nothing was changed"
+                ));
+            }
+        }
+        None
+    }
+}
+
+/// Returns a parameter that is enough for the data of the local server in `old`, and too low in `new`.
+async fn too_low_for_the_data(settings: &Settings, old: &Conf, new: &Conf) -> Option<String> {
+    let session = PostgresSession::open(&settings.local(), SessionTimeouts::default()).await.ok()?;
+    let why = start_check::too_low_for_the_data(&session, &new.parameters).await?;
+    start_check::too_low_for_the_data(&session, &old.parameters).await.is_none().then_some(why)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn patched(mut document: Value, change: &Value) -> (Value, bool) {
+        let changed = patch(&mut document, change);
+        (document, changed)
+    }
+
+    /// P079.
+    #[test]
+    fn patches_merge_and_null_deletes() {
+        let before = json!({"ttl": 30, "postgresql": {"use_slots": true, "parameters": {"a": 1, "b": 2}}});
+        let change = json!({"ttl": null, "pause": true, "postgresql": {"parameters": {"a": 5, "b": null}}});
+        let after = json!({"pause": true, "postgresql": {"use_slots": true, "parameters": {"a": 5}}});
+        assert_eq!(patched(before, &change), (after, true));
+        assert_eq!(patched(json!({"a": 1}), &json!({"a": {"b": 2}})), (json!({"a": {"b": 2}}), true));
+        assert_eq!(patched(json!({"a": {"b": 2}}), &json!({"a": 1})), (json!({"a": 1}), true));
+        assert_eq!(patched(json!({}), &json!({"a": {"b": 2}})), (json!({"a": {"b": 2}}), true));
+    }
+
+    /// P079.
+    #[test]
+    fn what_reads_the_same_is_no_change() {
+        for change in [json!({"ttl": "30"}), json!({"ttl": 30}), json!({"nothing": null}), json!({"o": {}})] {
+            assert!(!patched(json!({"ttl": 30, "o": {"x": 1}}), &change).1, "{change}");
+        }
+        assert!(patched(json!({"pause": true}), &json!({"pause": "true"})).1);
+        assert!(same(&json!({"a": {"b": 1}}), &json!({"a": {"b": "1"}})));
+        assert!(!same(&json!({"a": 1}), &json!({"a": 1, "b": 2})));
+        assert!(!same(&json!({"a": {}}), &json!({"a": 1})));
+    }
+}

@@ -1,0 +1,514 @@
+//! Starts the node. All checks that can stop the start run before anything is changed.
+
+pub(crate) mod data_dir_lock;
+pub(crate) mod health_checks;
+pub(crate) mod pid1;
+pub(crate) mod wait_for_store;
+
+use std::io;
+use std::net::TcpListener;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, bail};
+use matriarch_api::client::{CallError, RestClient};
+use matriarch_api::command::PendingCommand;
+use matriarch_api::recording::{FORMAT, RecentDecisions, RecordingHeader};
+use matriarch_api::server::{RestServer, ServerInputs};
+use matriarch_api::status::NodeStatus;
+use matriarch_config::{ClusterConfig, LoadedConfig, NodeConfig};
+use matriarch_dcs::{ClusterKeys, ClusterView, Dcs, Timeline, WatchedView};
+use matriarch_fencing::test_faults;
+use matriarch_os::systemd::Signal;
+use matriarch_os::{malloc, systemd};
+use matriarch_postgres::parameters::ParameterCatalog;
+use matriarch_postgres::{Paths, parameters, run_blocking};
+use tokio::sync::{Notify, mpsc, watch};
+use tokio::task::JoinSet;
+
+use crate::jobs::quarantine_worker::QuarantineWorker;
+use crate::lease::fencer::{FencerLaunch, firewall, inherited_rest_port};
+use crate::lease::{LeaseFlags, LeaseHandle, LeaseSettings};
+use crate::log::retries::Retries;
+use crate::node::configuration::Configuration;
+use crate::node::decisions::{Decisions, SavedMemory};
+use crate::node::failsafe::Promises;
+use crate::node::requests::Requests;
+use crate::node::{Node, NodeParts, peers};
+use crate::recorder::Recorder;
+use crate::rest::member_secret;
+use crate::settings::source::ConfigSource;
+use crate::settings::{Settings, source};
+use crate::startup::health_checks::HealthCheckProcess;
+use crate::store::{StoreAccess, StoreConnection};
+use crate::{log, rest, settings, store};
+
+/// How long a running primary may continue while the store does not answer.
+const FIRST_ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long to wait for an answer of another node with the same name. A busy host answers late.
+const DUPLICATE_PROBE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the first cycle waits for the fencer.
+const FENCER_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long open REST requests may continue after the node has ended.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Runs the daemon and returns its exit status.
+///
+/// # Errors
+/// Why the daemon cannot start, in one sentence with advice.
+pub async fn run(path: Option<&Path>) -> anyhow::Result<i32> {
+    let source = ConfigSource::new(path);
+    let mut loaded = source.load().map_err(|problems| anyhow::anyhow!("{problems}"))?;
+    // Root would leave files that the next start as the right user cannot write.
+    anyhow::ensure!(
+        !rustix::process::geteuid().is_root(),
+        "Postgres does not run as root, so matriarch does not either: start it with systemctl, or with sudo -u postgres"
+    );
+    loaded.warnings.extend(matriarch_config::readable_files(path));
+    let logs_to_file = loaded.node.log.dir.is_some();
+    let log = log::start(&loaded.node.log)?;
+    let ended = run_daemon(loaded, source).await.or_else(|error| {
+        tracing::error!(target: log::CRITICAL, "{error:#}");
+        // Also print the error to stderr, where the operator sees it first.
+        if logs_to_file { Err(error) } else { Ok(1) }
+    });
+    log.flush();
+    ended
+}
+
+async fn run_daemon(loaded: LoadedConfig, source: ConfigSource) -> anyhow::Result<i32> {
+    for warning in &loaded.warnings {
+        tracing::warn!("{warning:#}");
+    }
+    let node = Arc::new(loaded.node);
+    if let Some(warning) = test_faults::warning() {
+        tracing::error!(target: log::CRITICAL, "{warning}");
+    }
+    tracing::info!(
+        "matriarch {} for {} of cluster {}",
+        matriarch_api::MATRIARCH_VERSION,
+        node.name,
+        node.scope
+    );
+    let paths = settings::paths(&node);
+    let version = parameters::installed_version(&paths).await?;
+    let catalog = ParameterCatalog::read(&paths).await?;
+    let signals = systemd::listen()?;
+
+    let _lock = data_dir_lock::lock(&paths)?;
+    data_dir_lock::clean_up(&paths, &node.matriarch.quarantine_dir, &node.name).await?;
+    let launch = FencerLaunch::new(&paths).context("finding the folder of this program")?;
+    let (health_checks, kept_port) = HealthCheckProcess::connect(
+        &launch,
+        &matriarch_api::server::ServerSettings::from(&node.restapi).listen,
+    )
+    .await
+    .unzip();
+    // Ask the fencer in any case, because it must know that the next daemon is there.
+    let rest_port = run_blocking(move || Ok(inherited_rest_port(&launch))).await?.or(kept_port);
+
+    let (cached, _) = ClusterConfig::from_document(&source::cached_document(&paths).unwrap_or_default());
+    let is_new = crate::node::takeover::is_new(&paths, &node.scope);
+    if is_new {
+        tracing::info!("Postgres runs here already: it goes on as it is until this node can lead with it");
+    }
+    let grace = (!cached.pause && !is_new).then(|| cached.ttl.min(FIRST_ANSWER_TIMEOUT));
+    let retries = Retries::default();
+    let connection = match StoreConnection::open(&node, &paths) {
+        Ok(connection) => connection,
+        Err(error) => {
+            if grace.is_some() {
+                wait_for_store::stop_primary(
+                    &paths,
+                    &node.scope,
+                    "the daemon ends and cannot lead",
+                    &retries,
+                )
+                .await;
+            }
+            return Err(error.into());
+        }
+    };
+    let checks = StartupChecks {
+        node,
+        connection: connection.clone(),
+        paths,
+        version,
+        catalog,
+        grace,
+        is_new,
+        rest_port,
+        health_checks: health_checks.map(Arc::new),
+        signals,
+        source,
+    };
+    let ended = with_store(checks, retries).await;
+    connection.close().await;
+    ended
+}
+
+/// The results of the checks before the store is used.
+struct StartupChecks {
+    node: Arc<NodeConfig>,
+    connection: StoreConnection,
+    paths: Paths,
+    version: u32,
+    catalog: ParameterCatalog,
+    grace: Option<Duration>,
+    is_new: bool,
+    /// The open port of the daemon before, if one ran here a moment ago.
+    rest_port: Option<TcpListener>,
+    /// Answers on that port until this daemon can.
+    health_checks: Option<Arc<HealthCheckProcess>>,
+    signals: mpsc::Receiver<Signal>,
+    source: ConfigSource,
+}
+
+async fn with_store(mut checks: StartupChecks, retries: Retries) -> anyhow::Result<i32> {
+    let Some((dcs, view)) = wait_for_store::wait(&mut checks, &retries).await? else { return Ok(0) };
+    let StartupChecks {
+        node,
+        connection,
+        paths,
+        version,
+        catalog,
+        is_new,
+        rest_port,
+        signals,
+        mut source,
+        ..
+    } = checks;
+    let client = RestClient::new(&matriarch_api::client::ClientSettings::for_peers(&node.ctl))?;
+    if rest_port.is_none() {
+        refuse_duplicate(&node, &view, &client).await?;
+    }
+    // A node with data may be the primary, so it starts. The main loop then reports the problem.
+    if let Some(shared) = matriarch_core::slots::shared_slot(&view, &node.name)
+        && matches!(paths.data_dir.join("PG_VERSION").try_exists(), Ok(false))
+    {
+        bail!("Can't start; {}: {}", shared.cause, shared.way_out);
+    }
+
+    let (cluster, warnings) = cluster_settings(&node, &view, source::cached_document(&paths).as_ref());
+    let settings = Arc::new(Settings::new(node.clone(), Arc::new(cluster), version));
+    log_warnings(&settings);
+    dcs.set_timeout(settings.cluster.retry_timeout);
+    let (mut background, (follow, seen)) = (JoinSet::new(), dcs.follow());
+    background.spawn(follow);
+    background.spawn(malloc::trim_regularly());
+    background.spawn(store::record(connection.clone(), node.name.clone(), settings.paths.clone()));
+    let lease = start_lease_thread(&node, &settings, &connection).await?;
+    let (recorder, recent_decisions) = recorder(&node, &retries)?;
+    let (saved_memory, promises) =
+        (SavedMemory::load(&settings.paths, &node.scope), promises(&settings, &view));
+    let rest_parts = RestParts {
+        node: &node,
+        dcs: &dcs,
+        seen: &seen,
+        client: &client,
+        recent_decisions,
+        promises: &promises,
+        lease: &lease,
+        rest_port,
+        paths: &settings.paths,
+        known_timeline: saved_memory.memory().store.known.timeline,
+    };
+    let RestHandle { status, inbox, quarantine_worker, refresh, end, serving } =
+        rest_parts.start(&mut source, &mut background, &retries)?;
+    drop(checks.health_checks);
+    let secret_task = member_secret::SecretTask {
+        dcs: dcs.clone(),
+        seen: seen.clone(),
+        client: client.clone(),
+        file: settings.paths.beside(matriarch_config::SECRET_FILE),
+        retries: retries.clone(),
+    };
+    background.spawn(secret_task.run());
+    let (flags, last_status) = (Arc::clone(&lease.flags), status.subscribe());
+    let config_path = source.path().map(Path::to_owned);
+    let parts = NodeParts {
+        config: Configuration::new(settings, source, catalog, warnings),
+        store: StoreAccess::new(dcs, seen, connection),
+        lease,
+        decisions: Decisions::new(saved_memory, recorder),
+        requests: Requests::new(inbox, signals),
+        quarantine_worker,
+        client,
+        promises,
+        status,
+        refresh,
+        background,
+        retries,
+        is_new,
+    };
+    let code = run_node(Node::new(parts), &flags, paths).await;
+    if let Some(port) = flags.fencer.kept_rest_port().filter(|_| code == 0) {
+        let last_status = last_status.borrow().clone();
+        health_checks::leave_health_checks(port, &last_status, config_path.as_deref()).await;
+    }
+    end.send_replace(true);
+    // Wait for open answers, at most [`EXIT_TIMEOUT`].
+    let _ = tokio::time::timeout(EXIT_TIMEOUT, tokio::task::spawn_blocking(move || serving.join())).await;
+    Ok(code)
+}
+
+/// Logs warnings about the settings.
+fn log_warnings(settings: &Settings) {
+    for warning in &settings.postgres.warnings {
+        tracing::warn!("{warning:#}");
+    }
+    for why in settings.myself().leader_obstacles {
+        tracing::warn!("this node only follows and never leads: {why}");
+    }
+}
+
+/// The recorder of decisions, and its copy for REST.
+fn recorder(node: &NodeConfig, retries: &Retries) -> anyhow::Result<(Recorder, RecentDecisions)> {
+    let recent_decisions = RecentDecisions::default();
+    let header = RecordingHeader {
+        matriarch_decisions: FORMAT,
+        version: matriarch_api::MATRIARCH_VERSION.to_owned(),
+        scope: node.scope.clone(),
+        name: node.name.to_string(),
+    };
+    let matriarch_config::RecorderConfig { dir, size } = node.matriarch.recorder.clone();
+    let recorder = Recorder::start(dir, size, header, recent_decisions.clone(), retries.clone());
+    Ok((recorder.context("starting the thread that records decisions")?, recent_decisions))
+}
+
+/// Promises and votes of an earlier run of the daemon.
+fn promises(settings: &Settings, view: &ClusterView) -> Arc<Promises> {
+    let me = &settings.node.name;
+    let asked = view.failsafe.members.as_ref().is_some_and(|record| record.contains_key(me));
+    Arc::new(Promises::load(&settings.paths, me, settings.cluster.ttl, asked))
+}
+
+/// Starts the lease thread, and waits a short time for its fencer.
+async fn start_lease_thread(
+    node: &NodeConfig,
+    settings: &Settings,
+    connection: &StoreConnection,
+) -> anyhow::Result<LeaseHandle> {
+    let lease = LeaseHandle::start(LeaseSettings {
+        me: node.name.clone(),
+        connection: connection.clone(),
+        keys: ClusterKeys::new(&node.namespace, &node.scope),
+        ttl: settings.cluster.ttl,
+        time_limit: settings.cluster.retry_timeout,
+        paths: settings.paths.clone(),
+        fencer: FencerLaunch::new(&settings.paths).context("finding the folder of this program")?,
+    })?;
+    lease.wait_for_fencer(FENCER_TIMEOUT).await;
+    // The first decision must know if a required firewall can be used.
+    lease.flags.fencer.set_firewall(firewall::wanted(settings));
+    lease.flags.fencer.test_firewall(FENCER_TIMEOUT).await;
+    Ok(lease)
+}
+
+/// The parts that the REST server needs.
+struct RestParts<'a> {
+    node: &'a NodeConfig,
+    dcs: &'a Dcs,
+    seen: &'a watch::Receiver<WatchedView>,
+    client: &'a RestClient,
+    recent_decisions: RecentDecisions,
+    promises: &'a Arc<Promises>,
+    lease: &'a LeaseHandle,
+    /// The open port of the daemon before.
+    rest_port: Option<TcpListener>,
+    paths: &'a Paths,
+    /// The timeline saved by an earlier run. Other members may ask for it before the first cycle.
+    known_timeline: Timeline,
+}
+
+/// The node's side of the REST server: status, commands, and the signal to stop.
+struct RestHandle {
+    status: watch::Sender<Arc<NodeStatus>>,
+    inbox: mpsc::Receiver<PendingCommand>,
+    quarantine_worker: QuarantineWorker,
+    refresh: Arc<Notify>,
+    end: watch::Sender<bool>,
+    serving: std::thread::JoinHandle<()>,
+}
+
+impl RestParts<'_> {
+    fn start(
+        self,
+        source: &mut ConfigSource,
+        background: &mut JoinSet<()>,
+        retries: &Retries,
+    ) -> anyhow::Result<RestHandle> {
+        let Self {
+            node,
+            dcs,
+            seen,
+            client,
+            recent_decisions,
+            promises,
+            lease,
+            rest_port,
+            paths,
+            known_timeline,
+        } = self;
+        let mut unknown = NodeStatus::unknown(node.scope.clone(), node.name.clone());
+        (unknown.store.known_timeline, unknown.failover.fencer) =
+            (known_timeline, lease.flags.fencer.status());
+        let (status, status_seen) = watch::channel(Arc::new(unknown));
+        let (to_commands, commands_inbox) = mpsc::channel(64);
+        let (to_node, inbox) = mpsc::channel(64);
+        let (to_quarantine_worker, quarantine_tasks) = mpsc::channel(8);
+        let refresh = Arc::new(Notify::new());
+        let inputs = ServerInputs {
+            status: status_seen.clone(),
+            seen: seen.clone(),
+            node: to_commands,
+            refresh: Some(Arc::clone(&refresh)),
+            recent_decisions,
+        };
+        let settings = matriarch_api::server::ServerSettings::from(&node.restapi);
+        let server = match rest_port {
+            Some(former) => RestServer::resume(&settings, inputs, former)?,
+            None => RestServer::bind(&settings, inputs)?,
+        };
+        lease.flags.fencer.keep_rest_port(server.socket().ok());
+        server.ask_members_with(client.clone());
+        source.serve_with(server.reloader(), client.clone());
+        let (end, ended) = watch::channel(false);
+        let serving = server.start(ended)?;
+        let commands = rest::CommandQueue {
+            dcs: dcs.clone(),
+            seen: seen.clone(),
+            status: status_seen,
+            client: client.clone(),
+            inbox: commands_inbox,
+            to_node,
+            quarantine_tasks: to_quarantine_worker,
+            promises: Arc::clone(promises),
+            lease: lease.state.clone(),
+            records: rest::RecordLocations {
+                paths: paths.clone(),
+                quarantine: node.matriarch.quarantine_dir.clone(),
+            },
+            trial: Some(rest::ConfigTrial { source: Arc::new(source.without_server()) }),
+            retries: retries.clone(),
+        };
+        background.spawn(commands.run());
+        let quarantine_worker = QuarantineWorker::new(quarantine_tasks);
+        Ok(RestHandle { status, inbox, quarantine_worker, refresh, end, serving })
+    }
+}
+
+/// Runs the node. If it panics, stops a writable Postgres, because the node cannot step down in
+/// time (F28).
+async fn run_node(node: Node, flags: &LeaseFlags, paths: Paths) -> i32 {
+    let mut running = JoinSet::new();
+    running.spawn(node.run());
+    match running.join_next().await {
+        Some(Ok(code)) => code,
+        _ => {
+            tracing::error!("the node's loop panicked, which is a bug of matriarch: the daemon ends");
+            flags.disarm_by_force(&paths).await;
+            1
+        }
+    }
+}
+
+/// Fails if another running node uses the same name (as in Patroni). Warns if this is not known.
+async fn refuse_duplicate(node: &NodeConfig, view: &ClusterView, client: &RestClient) -> anyhow::Result<()> {
+    let Some(url) = view.members.get(&node.name).and_then(|member| member.api_url.as_deref()) else {
+        return Ok(());
+    };
+    let answer = match client.ask("GET", url, None, DUPLICATE_PROBE_TIMEOUT).await {
+        Ok(answer) => answer,
+        Err(error) => {
+            if !is_refused(&error) {
+                tracing::warn!(
+                    "the store lists a node named '{}', and it is not known if that node still runs: {error}. If it runs on \
+                     another host, stop it, or give this node another name",
+                    node.name
+                );
+            }
+            return Ok(());
+        }
+    };
+    // Another program may use that port now.
+    let is_member = |document: &serde_json::Value| {
+        document.get("state").is_some() && peers::is_answer_of(document, &node.scope, &node.name)
+    };
+    if answer.json().as_ref().is_some_and(is_member) {
+        bail!(
+            "Can't start; there is already a node named '{}' running: it answers at {url}. \
+             Give this node another name, or stop the other one",
+            node.name
+        );
+    }
+    Ok(())
+}
+
+/// Returns true if no program listens at the address. After any other error, the node may still run.
+fn is_refused(error: &CallError) -> bool {
+    matches!(error, CallError::Connect { cause, .. } if cause.kind() == io::ErrorKind::ConnectionRefused)
+}
+
+/// The settings of the cluster: from the store, or the cached copy, or the defaults of a new
+/// cluster.
+fn cluster_settings(
+    node: &NodeConfig,
+    view: &ClusterView,
+    cached: Option<&serde_json::Value>,
+) -> (ClusterConfig, Vec<matriarch_config::Problem>) {
+    let stored = view.config.as_ref().map(|config| config.value.clone()).filter(serde_json::Value::is_object);
+    let document = stored.or_else(|| cached.cloned()).unwrap_or_else(|| node.first_document());
+    let (cluster, mut problems) = match cached {
+        Some(previous) => ClusterConfig::from_document_since(&document, previous),
+        None => ClusterConfig::from_document(&document),
+    };
+    problems.extend(node.store.as_ref().and_then(|store| cluster.short_ttl(store)));
+    for problem in &problems {
+        tracing::warn!("{problem:#}");
+    }
+    (cluster, problems)
+}
+
+/// The text for `--version`.
+pub fn version_text() -> String {
+    let version = format!(
+        "matriarch {} (speaks as patroni {})",
+        matriarch_api::MATRIARCH_VERSION,
+        matriarch_api::PATRONI_VERSION
+    );
+    test_faults::warning().map_or(version.clone(), |warning| format!("{version}\n{warning}"))
+}
+
+/// Installs the TLS provider.
+///
+/// # Errors
+/// If another provider is already installed.
+pub fn install_tls_provider() -> anyhow::Result<()> {
+    rustls::crypto::ring::default_provider()
+        .install_default()
+        .map_err(|_| anyhow::anyhow!("two cryptographic providers were installed"))
+        .context("starting TLS")
+}
+
+#[cfg(test)]
+mod tests {
+    use matriarch_api::client::ClientSettings;
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn only_a_refused_connection_shows_that_a_node_is_gone() {
+        let client = RestClient::new(&ClientSettings::default()).unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}/patroni", listener.local_addr().unwrap());
+        // The kernel accepts the connection, but no program answers.
+        let silent = client.ask("GET", &url, None, Duration::from_millis(200)).await.unwrap_err();
+        assert!(!is_refused(&silent), "{silent}");
+        drop(listener);
+        let gone = client.ask("GET", &url, None, DUPLICATE_PROBE_TIMEOUT).await.unwrap_err();
+        assert!(is_refused(&gone), "{gone}");
+    }
+}

@@ -1,0 +1,364 @@
+//! Waits for the store when the daemon starts. If the store stays away, stops a primary that
+//! already runs, because its lease may have expired.
+//!
+//! REST is served during the wait. Health checks fail. `/patroni`, `/why` and the metrics say what the
+//! node waits for.
+
+use std::convert::Infallible;
+use std::net::TcpListener;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::bail;
+use matriarch_api::command::{CommandReply, PendingCommand, RestCommand};
+use matriarch_api::recording::RecentDecisions;
+use matriarch_api::server::{RestServer, ServerInputs, ServerSettings};
+use matriarch_api::status::{NodeStatus, PostgresRole, PostgresState, StoreStatus};
+use matriarch_api::wall_clock;
+use matriarch_config::StoreConfig;
+use matriarch_core::Reason;
+use matriarch_dcs::{ClusterKeys, ClusterView, Dcs, Moment, StoreError, WatchedView};
+use matriarch_os::systemd::Signal;
+use matriarch_postgres::controldata::{self, DbState};
+use matriarch_postgres::process::{self, FoundProcesses};
+use matriarch_postgres::start_stop::{self, ShutdownMode};
+use matriarch_postgres::{Paths, run_blocking};
+use tokio::sync::{mpsc, watch};
+
+use super::StartupChecks;
+use super::health_checks::HealthCheckProcess;
+use crate::lease::error_chain;
+use crate::log::RateLimit;
+use crate::log::retries::{Retries, STORE};
+use crate::store::StoreConnection;
+
+/// Pause between two tries.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Timeout for one try.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// Time between two checks for a primary, while the store does not answer.
+const PRIMARY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Name of this work in the list of retries.
+const STOP: &str = "stop Postgres, which takes writes without a lease";
+
+/// Waits for the store. `None` if the daemon is stopped meanwhile. A running primary is stopped
+/// after `checks.grace`, because the end of its lease is unknown.
+///
+/// # Errors
+/// If the store refuses this node permanently.
+pub(super) async fn wait(
+    checks: &mut super::StartupChecks,
+    retries: &Retries,
+) -> anyhow::Result<Option<(Dcs, ClusterView)>> {
+    let (paths, scope, grace) = (checks.paths.clone(), checks.node.scope.clone(), checks.grace);
+    let (rest, mut inbox) = EarlyRest::new(checks, retries);
+    let keys = ClusterKeys::new(&checks.node.namespace, &checks.node.scope);
+    let mut trying = std::pin::pin!(keep_trying(&keys, checks.connection.clone(), &rest));
+    let mut serving = std::pin::pin!(rest.serve());
+    let mut demoting = std::pin::pin!(stop_primaries(&paths, &scope, grace, retries));
+    loop {
+        let reply = tokio::select! {
+            reached = &mut trying => {
+                if reached.is_err() && grace.is_some() {
+                    stop_primary(&paths, &scope, "the daemon ends and cannot lead", retries).await;
+                }
+                return reached.map(Some);
+            }
+            never = &mut demoting => match never {},
+            never = &mut serving => match never {},
+            Some(pending) = inbox.recv() => {
+                if pending.command != RestCommand::Reload {
+                    let why = "this node waits for the store: matriarchctl why says what to do";
+                    // The client may have closed the connection.
+                    let _ = pending.answer.send(CommandReply::text(503, why));
+                    continue;
+                }
+                Some(pending.answer)
+            }
+            signal = checks.signals.recv() => {
+                if signal != Some(Signal::Reload) {
+                    if grace.is_some() {
+                        stop_primary(&paths, &scope, "the daemon ends and cannot hand over", retries).await;
+                    }
+                    return Ok(None);
+                }
+                None
+            }
+        };
+        let done = reload(checks);
+        trying.set(keep_trying(&keys, checks.connection.clone(), &rest));
+        if let Some(reply) = reply {
+            let _ = reply.send(match done {
+                Ok(()) => CommandReply::text(202, "reload scheduled"),
+                Err(why) => CommandReply::text(500, why),
+            });
+        }
+    }
+}
+
+/// Stops a primary after `grace`, and then each one that another program starts. Does nothing without `grace`.
+async fn stop_primaries(
+    paths: &Paths,
+    scope: &str,
+    grace: Option<Duration>,
+    retries: &Retries,
+) -> std::convert::Infallible {
+    let Some(grace) = grace else { return std::future::pending().await };
+    tokio::time::sleep(grace).await;
+    loop {
+        stop_primary(paths, scope, "the store cannot be reached, and the leader is not known", retries).await;
+        tokio::time::sleep(PRIMARY_CHECK_INTERVAL).await;
+    }
+}
+
+/// Reads the configuration again, for corrected addresses and passwords of the store.
+fn reload(checks: &mut super::StartupChecks) -> Result<(), String> {
+    let node = checks.source.reload(&checks.node)?;
+    match (&checks.connection, &node.store) {
+        (StoreConnection::Network(_), Some(store @ StoreConfig::Etcd(_))) => {
+            checks.connection = StoreConnection::Network(Box::new(store.clone()));
+        }
+        (connection, _) => {
+            if let Err(error) = connection.reload(&node) {
+                tracing::error!("the embedded store keeps its old password and certificates: {error}");
+            }
+        }
+    }
+    checks.node = Arc::new(node);
+    tracing::info!("configuration reloaded");
+    Ok(())
+}
+
+async fn keep_trying(
+    keys: &ClusterKeys,
+    connection: StoreConnection,
+    rest: &EarlyRest,
+) -> anyhow::Result<(Dcs, ClusterView)> {
+    if let StoreConnection::Nowhere(lines) = &connection {
+        tracing::error!("{lines}");
+        rest.note_wait(
+            "a store, and the configuration names none",
+            "write the section raft or etcd3, as the log of this node shows, and start matriarch again",
+        );
+        return std::future::pending().await;
+    }
+    let mut log_limit = RateLimit::default();
+    loop {
+        let reached = tokio::select! {
+            reached = try_once(&connection, keys) => reached,
+            why = connection.ended() => bail!("{} has ended: {why}", connection.names().0),
+        };
+        match reached {
+            Ok(reached) => return Ok(reached),
+            Err(StoreObstacle::Permanent(why)) => bail!(why),
+            Err(StoreObstacle::Temporary(why)) => {
+                rest.note_wait(&why, connection.way_out());
+                // Ignore digits, because the waiting time is different in each message.
+                let cause: String = why.chars().filter(|letter| !letter.is_ascii_digit()).collect();
+                if log_limit.allows_rarely(&cause, Moment::now()) {
+                    tracing::warn!("waiting on {why}{}", connection.advice());
+                }
+            }
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+}
+
+/// Why the store cannot be used.
+enum StoreObstacle {
+    /// Try again later.
+    Temporary(String),
+    /// This configuration cannot work.
+    Permanent(String),
+}
+
+async fn try_once(
+    connection: &StoreConnection,
+    keys: &ClusterKeys,
+) -> Result<(Dcs, ClusterView), StoreObstacle> {
+    let (store, section) = connection.names();
+    let asked = async {
+        let dcs = connection.connect(keys.clone(), TIMEOUT).await?;
+        let view = dcs.load().await?;
+        Ok::<_, StoreError>((dcs, view))
+    };
+    let (dcs, view) = asked.await.map_err(|error| match error {
+        StoreError::Auth(why) if why.contains("permission denied") => StoreObstacle::Permanent(format!(
+            "{store} lets this node in, and does not let it read its cluster's keys ({why}): give the user of the section {section} \
+             the rights (etcdctl role grant-permission ROLE --prefix=true readwrite {})",
+            keys.prefix()
+        )),
+        StoreError::Auth(why) => StoreObstacle::Permanent(format!(
+            "{store} refused user and password ({why}): correct them in the section {section}"
+        )),
+        error => StoreObstacle::Temporary(format!("{store}{}: {}", connection.address(), error_chain(&error))),
+    })?;
+    if view.is_closed() {
+        return Err(StoreObstacle::Permanent(format!(
+            "this cluster has moved to another store, and this node's configuration still names {store}: correct the \
+             section {section}, as on the other nodes"
+        )));
+    }
+    Ok((dcs, view))
+}
+
+/// Stops a server that may take writes. Tries until it has stopped. A server that has never been in a cluster
+/// goes on, because no other member can have replaced it.
+pub async fn stop_primary(paths: &Paths, scope: &str, why: &str, retries: &Retries) {
+    let mut is_logged = false;
+    loop {
+        let (owned, scope) = (paths.clone(), scope.to_owned());
+        let found = run_blocking(move || {
+            let head = controldata::head(&owned.data_dir);
+            // A server in crash recovery takes writes as soon as it has finished.
+            let primary = head.is_none_or(|head| head.state == DbState::InProduction)
+                || !owned.recovery_signal().exists();
+            let found = process::find(&owned).map_err(std::io::Error::other)?;
+            Ok(match found {
+                FoundProcesses::Running(postmaster) if primary && !owned.standby_signal().exists() => {
+                    (!crate::node::takeover::is_new(&owned, &scope)).then_some(postmaster)
+                }
+                _ => None,
+            })
+        });
+        let done = match found.await {
+            Ok(None) => return retries.succeeded(STOP),
+            Ok(Some(postmaster)) => {
+                if !is_logged {
+                    tracing::error!("Postgres is stopped: {why}");
+                }
+                start_stop::stop(paths, &postmaster, ShutdownMode::Fast, TIMEOUT)
+                    .await
+                    .map(drop)
+                    .map_err(|error| error_chain(&error))
+            }
+            Err(error) => Err(error_chain(&error)),
+        };
+        match done {
+            Ok(()) => return retries.succeeded(STOP),
+            Err(error) => {
+                if retries.failed_with_new_cause(
+                    STOP,
+                    &error,
+                    "stop Postgres on this host by hand, or restart the host",
+                ) {
+                    tracing::error!("a primary without a lease could not be stopped: {error}");
+                }
+            }
+        }
+        is_logged = true;
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+}
+
+/// The server starts after this time, because the store usually answers at once.
+const START_DELAY: Duration = Duration::from_millis(500);
+/// Interval at which the status is updated.
+const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The server and the status of the waiting node.
+pub struct EarlyRest {
+    status: watch::Sender<Arc<NodeStatus>>,
+    settings: ServerSettings,
+    node: mpsc::Sender<PendingCommand>,
+    paths: Paths,
+    retries: Retries,
+    /// True if a server runs here that matriarch does not manage yet.
+    is_new: bool,
+    /// The open port of the previous daemon.
+    port: Option<TcpListener>,
+    /// While this process runs, it answers on the port.
+    health_checks: Option<Arc<HealthCheckProcess>>,
+}
+
+impl EarlyRest {
+    /// Returns the server, and the commands that it will receive.
+    fn new(checks: &StartupChecks, retries: &Retries) -> (Self, mpsc::Receiver<PendingCommand>) {
+        let StartupChecks { node, paths, is_new, rest_port, .. } = checks;
+        let unknown = NodeStatus::unknown(node.scope.clone(), node.name.clone());
+        let (to_node, inbox) = mpsc::channel(8);
+        let rest = Self {
+            status: watch::Sender::new(Arc::new(NodeStatus {
+                store: StoreStatus { never_answered: true, ..unknown.store },
+                ..unknown
+            })),
+            settings: ServerSettings::from(&node.restapi),
+            node: to_node,
+            paths: paths.clone(),
+            retries: retries.clone(),
+            is_new: *is_new,
+            health_checks: checks.health_checks.clone(),
+            port: rest_port.as_ref().and_then(|port| port.try_clone().ok()),
+        };
+        (rest, inbox)
+    }
+
+    /// Notes what the node waits for, and what the operator can do.
+    fn note_wait(&self, cause: &str, way_out: &str) {
+        self.retries.state(STORE, Some(cause.to_owned()), way_out);
+        let because = match self.is_new {
+            true => Reason::NotTakenOver(format!("it waits for {cause}")).to_string(),
+            false => format!("waiting for {cause}"),
+        };
+        self.status.send_modify(|status| {
+            let why = &mut Arc::make_mut(status).why;
+            if why.because.is_empty() {
+                why.since = wall_clock::unix_time();
+            }
+            why.because = because;
+        });
+    }
+
+    /// Serves REST until this future is dropped, which frees the port.
+    async fn serve(&self) -> Infallible {
+        tokio::time::sleep(START_DELAY).await;
+        if let Some(process) = &self.health_checks {
+            process.ended().await;
+        }
+        let inputs = ServerInputs {
+            status: self.status.subscribe(),
+            seen: watch::Sender::new(WatchedView::default()).subscribe(),
+            node: self.node.clone(),
+            refresh: None,
+            recent_decisions: RecentDecisions::default(),
+        };
+        let opened = match self.port.as_ref().and_then(|port| port.try_clone().ok()) {
+            Some(former) => RestServer::resume(&self.settings, inputs, former),
+            None => RestServer::bind(&self.settings, inputs),
+        };
+        match opened {
+            Ok(server) => {
+                let end = watch::Sender::new(false);
+                tokio::join!(server.run(end.subscribe()), self.update_status());
+            }
+            // The start fails with this error as soon as the store answers.
+            Err(error) => tracing::warn!("REST does not answer while this node waits: {error}"),
+        }
+        std::future::pending().await
+    }
+
+    async fn update_status(&self) {
+        loop {
+            let paths = self.paths.clone();
+            let found = run_blocking(move || {
+                let runs = matches!(process::find(&paths), Ok(process::FoundProcesses::Running(_)));
+                Ok((runs, paths.data_dir.join("PG_VERSION").exists()))
+            });
+            let found = found.await;
+            let now = Moment::now();
+            self.status.send_modify(|status| {
+                let status = Arc::make_mut(status);
+                (status.postgres.checked_at, status.last_cycle) = (now, now);
+                status.retrying = self.retries.reported(now);
+                if let Ok((runs, has_data)) = found {
+                    // Without a session, the role of a running server is not known.
+                    status.postgres.state =
+                        if runs { PostgresState::Unknown } else { PostgresState::Stopped };
+                    status.postgres.role =
+                        if has_data { PostgresRole::Replica } else { PostgresRole::Uninitialized };
+                }
+            });
+            tokio::time::sleep(UPDATE_INTERVAL).await;
+        }
+    }
+}

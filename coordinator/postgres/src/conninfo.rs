@@ -1,0 +1,315 @@
+//! Builds connection strings for libpq, and the lines of its password file.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use matriarch_config::Secret;
+
+use crate::files;
+
+/// The role that logs in, with its TLS settings (`postgresql.authentication.*`).
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct PostgresLogin {
+    /// The role. Empty: the user of the operating system.
+    pub user: String,
+    /// Its password.
+    pub password: Option<Secret>,
+    /// Other keywords of libpq: `sslmode`, `sslcert`, `sslrootcert`, `channel_binding` … (P134).
+    pub options: BTreeMap<String, String>,
+    /// True for the roles for replication and `pg_rewind`, which need not be superusers.
+    pub is_ordinary: bool,
+}
+
+/// A server, a database, and the login.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ConnectTarget {
+    /// A host name, an IP address, or the absolute path of a socket directory.
+    pub host: String,
+    /// The port.
+    pub port: u16,
+    /// The database.
+    pub database: String,
+    /// The login.
+    pub login: PostgresLogin,
+}
+
+/// A libpq connection string, as keywords and values.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Conninfo(BTreeMap<String, String>);
+
+/// The keywords in the order in which they are written (as in Patroni), with the first Postgres
+/// version that supports each.
+const KEYWORDS: [(&str, u32); 24] = [
+    ("dbname", 0),
+    ("user", 0),
+    ("passfile", 0),
+    ("password", 0),
+    ("host", 0),
+    ("port", 0),
+    ("sslmode", 0),
+    ("sslcompression", 0),
+    ("sslcert", 0),
+    ("sslkey", 0),
+    ("sslpassword", 130_000),
+    ("sslrootcert", 0),
+    ("sslcrl", 0),
+    ("sslcrldir", 140_000),
+    ("application_name", 0),
+    ("krbsrvname", 0),
+    ("gssencmode", 120_000),
+    ("channel_binding", 130_000),
+    ("target_session_attrs", 100_000),
+    ("sslnegotiation", 170_000),
+    ("keepalives_idle", 0),
+    ("keepalives_interval", 0),
+    ("keepalives_count", 0),
+    ("tcp_user_timeout", 120_000),
+];
+
+/// Timeouts for a replica if its upstream does not answer: seconds, and the last in milliseconds.
+/// Without them, Linux may wait a minute before it retransmits, and two hours before it checks an
+/// idle connection.
+const SHORT_TIMEOUTS: [(&str, &str); 4] = [
+    ("keepalives_idle", "5"),
+    ("keepalives_interval", "1"),
+    ("keepalives_count", "5"),
+    ("tcp_user_timeout", "5000"),
+];
+
+/// Timeouts for clones and rewinds. They are longer, because these start again from the beginning
+/// after a failure.
+const LONG_TIMEOUTS: [(&str, &str); 4] = [
+    ("keepalives_idle", "30"),
+    ("keepalives_interval", "10"),
+    ("keepalives_count", "3"),
+    ("tcp_user_timeout", "60000"),
+];
+
+impl Conninfo {
+    /// Builds the string for `target`. The password is not included, because it is in `passfile`.
+    pub fn to(target: &ConnectTarget, passfile: Option<&Path>) -> Self {
+        let mut words = target.login.options.clone();
+        words.insert("dbname".into(), target.database.clone());
+        words.insert("host".into(), target.host.clone());
+        words.insert("port".into(), target.port.to_string());
+        if !target.login.user.is_empty() {
+            words.insert("user".into(), target.login.user.clone());
+        }
+        if let (Some(file), Some(_)) = (passfile, &target.login.password) {
+            words.insert("passfile".into(), file.display().to_string());
+        }
+        Self(words)
+    }
+
+    /// Uses the longer timeouts of clones and rewinds: a network outage may last up to a minute.
+    pub fn with_long_timeouts(self) -> Self {
+        self.with_timeouts(LONG_TIMEOUTS)
+    }
+
+    /// Adds timeouts, unless the login sets them.
+    fn with_timeouts(mut self, limits: [(&str, &str); 4]) -> Self {
+        for (keyword, value) in limits {
+            self.0.entry(keyword.to_owned()).or_insert_with(|| value.to_owned());
+        }
+        self
+    }
+
+    /// Builds `primary_conninfo` for the member `name`, like Patroni: with default TLS and Kerberos
+    /// settings if the login has none. Our timeouts are shorter.
+    pub fn primary(
+        target: &ConnectTarget,
+        name: &str,
+        passfile: Option<&Path>,
+        krbsrvname: Option<&str>,
+    ) -> Self {
+        let mut info =
+            Self::to(target, passfile).with("application_name", name).with_timeouts(SHORT_TIMEOUTS);
+        for (keyword, value) in [
+            ("sslmode", "prefer"),
+            ("gssencmode", "prefer"),
+            ("channel_binding", "prefer"),
+            ("sslnegotiation", "postgres"),
+        ] {
+            info.0.entry(keyword.to_owned()).or_insert_with(|| value.to_owned());
+        }
+        match krbsrvname {
+            Some(service) => info.with("krbsrvname", service),
+            None => info,
+        }
+    }
+
+    /// Sets a keyword.
+    pub fn with(mut self, keyword: &str, value: &str) -> Self {
+        self.0.insert(keyword.to_owned(), value.to_owned());
+        self
+    }
+
+    /// Returns the value of a keyword.
+    pub fn get(&self, keyword: &str) -> Option<&str> {
+        self.0.get(keyword).map(String::as_str)
+    }
+
+    /// Returns the string with the keywords that this Postgres version supports
+    /// (`server_version_num`).
+    pub fn text(&self, version: u32) -> String {
+        let known = KEYWORDS.iter().filter(|(_, since)| version >= *since);
+        let words = known.filter_map(|(keyword, _)| {
+            let value = self.0.get(*keyword).filter(|value| !value.is_empty())?;
+            Some(format!("{keyword}={}", escape(value)))
+        });
+        words.collect::<Vec<_>>().join(" ")
+    }
+
+    /// Parses a connection string, such as `primary_conninfo` of a running standby. Returns `None`
+    /// if it does not consist of keywords and values.
+    pub fn parse(text: &str) -> Option<Self> {
+        let mut words = BTreeMap::new();
+        let mut rest = text.trim_start();
+        while !rest.is_empty() {
+            let (keyword, after) = rest.split_once('=')?;
+            let (value, after) = take_value(after.trim_start())?;
+            words.insert(keyword.trim().to_owned(), value);
+            rest = after.trim_start();
+        }
+        Some(Self(words))
+    }
+}
+
+/// Returns the first value, quoted or not, and the text after it.
+fn take_value(text: &str) -> Option<(String, &str)> {
+    let (quoted, body) = match text.strip_prefix('\'') {
+        Some(body) => (true, body),
+        None => (false, text),
+    };
+    let mut value = String::new();
+    let mut chars = body.char_indices();
+    while let Some((at, char)) = chars.next() {
+        match char {
+            '\\' => value.push(chars.next()?.1),
+            '\'' if quoted => return Some((value, body.get(at + 1..)?)),
+            ' ' if !quoted => return Some((value, body.get(at..)?)),
+            _ => value.push(char),
+        }
+    }
+    (!quoted).then_some((value, ""))
+}
+
+fn escape(value: &str) -> String {
+    let mut escaped = String::with_capacity(value.len());
+    for char in value.chars() {
+        if matches!(char, '\'' | '\\' | ' ') {
+            escaped.push('\\');
+        }
+        escaped.push(char);
+    }
+    escaped
+}
+
+/// Returns the lines of the password file for `target`: one for each host, and one for `localhost`
+/// if the host is a socket directory (P133). Empty if there is no password.
+pub fn pgpass_lines(target: &ConnectTarget) -> String {
+    let Some(password) = &target.login.password else { return String::new() };
+    let escape = |text: &str| text.replace('\\', "\\\\").replace(':', "\\:");
+    let mut hosts: Vec<&str> =
+        target.host.split(',').map(str::trim).filter(|host| !host.is_empty()).collect();
+    if hosts.is_empty() {
+        hosts.push("*");
+    }
+    if hosts.iter().any(|host| host.starts_with('/')) && !hosts.contains(&"localhost") {
+        hosts.push("localhost");
+    }
+    let user = if target.login.user.is_empty() { "*".to_owned() } else { escape(&target.login.user) };
+    let line =
+        |host: &&str| format!("{}:{}:*:{user}:{}\n", escape(host), target.port, escape(password.reveal()));
+    hosts.iter().map(line).collect()
+}
+
+/// Writes the password file for these targets. Only its owner can read it. Returns false if there
+/// is no password.
+///
+/// # Errors
+/// Fails if the file cannot be written. The message contains the setting.
+pub fn write_pgpass(path: &Path, targets: &[&ConnectTarget]) -> std::io::Result<bool> {
+    let lines: String = targets.iter().map(|target| pgpass_lines(target)).collect();
+    if lines.is_empty() {
+        return Ok(false);
+    }
+    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
+    let made = folder.map_or(Ok(()), std::fs::create_dir_all);
+    match made.and_then(|()| files::replace_if_changed(path, lines.as_bytes(), 0o600)) {
+        Ok(_) => Ok(true),
+        Err(error) => Err(std::io::Error::new(
+            error.kind(),
+            format!(
+                "the password file {} cannot be written ({error}): set postgresql.pgpass to a file that this user may write",
+                path.display()
+            ),
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn target(host: &str) -> ConnectTarget {
+        let login = PostgresLogin {
+            user: "replicator".into(),
+            password: Some(Secret::new("p:a\\s".into())),
+            ..PostgresLogin::default()
+        };
+        ConnectTarget { host: host.into(), port: 30542, database: "postgres".into(), login }
+    }
+
+    /// The expected text was taken from Patroni (P134, P135).
+    #[test]
+    fn primary_conninfo_is_patronis_except_for_timeouts() {
+        let info = Conninfo::primary(&target("127.0.0.1"), "node3", Some(Path::new("/x/pgpass")), None);
+        assert_eq!(
+            info.text(150_000),
+            "dbname=postgres user=replicator passfile=/x/pgpass host=127.0.0.1 port=30542 sslmode=prefer \
+             application_name=node3 gssencmode=prefer channel_binding=prefer \
+             keepalives_idle=5 keepalives_interval=1 keepalives_count=5 tcp_user_timeout=5000"
+        );
+        assert!(info.text(170_000).contains(" sslnegotiation=postgres "));
+        let mut with_tls = target("h");
+        with_tls.login.options = BTreeMap::from([
+            ("sslmode".into(), "verify-ca".into()),
+            ("sslrootcert".into(), "/a b/ca".into()),
+        ]);
+        let text = Conninfo::primary(&with_tls, "n", None, Some("pg")).text(150_000);
+        assert!(
+            text.contains("sslmode=verify-ca sslrootcert=/a\\ b/ca application_name=n krbsrvname=pg"),
+            "{text}"
+        );
+        assert!(!text.contains("password"), "{text}");
+    }
+
+    #[test]
+    fn what_is_written_is_read_back() {
+        let info = Conninfo::to(&target("/run/it's here"), None).with("application_name", "a\\b");
+        assert_eq!(Conninfo::parse(&info.text(150_000)), Some(info));
+        let quoted = Conninfo::parse("host='a b'  port = 5432 user='it\\'s' dbname=''").unwrap();
+        assert_eq!((quoted.get("host"), quoted.get("user")), (Some("a b"), Some("it's")));
+        assert_eq!((quoted.get("port"), quoted.get("dbname")), (Some("5432"), Some("")));
+        assert_eq!(Conninfo::parse("host='open"), None);
+    }
+
+    /// P133.
+    #[test]
+    fn the_password_file_has_one_line_per_host_and_is_private() {
+        assert_eq!(
+            pgpass_lines(&target("a, b")),
+            "a:30542:*:replicator:p\\:a\\\\s\nb:30542:*:replicator:p\\:a\\\\s\n"
+        );
+        assert!(pgpass_lines(&target("/run/pg")).contains("\nlocalhost:30542:*:"));
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("pgpass");
+        assert!(write_pgpass(&path, &[&target("a")]).unwrap());
+        use std::os::unix::fs::PermissionsExt;
+        assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+        // A directory is at the path of the file.
+        let refused = write_pgpass(dir.path(), &[&target("a")]).unwrap_err().to_string();
+        assert!(refused.contains("set postgresql.pgpass to a file"), "{refused}");
+    }
+}

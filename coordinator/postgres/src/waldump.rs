@@ -1,0 +1,274 @@
+//! Reads the local WAL with `pg_waldump`: where it ends, and where its last checkpoints are.
+
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use matriarch_dcs::{Lsn, Timeline};
+use matriarch_os::program::{CommandError, Program};
+
+use crate::Paths;
+use crate::controldata::ControlFile;
+
+/// Time limit for reading a few records with `pg_waldump`.
+pub const READ_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Why a position in the WAL is not known.
+#[derive(Debug, thiserror::Error)]
+pub enum WaldumpError {
+    /// `pg_waldump` could not be run.
+    #[error(transparent)]
+    Run(#[from] CommandError),
+    /// The end of the shutdown checkpoint could not be determined.
+    #[error("pg_waldump does not show a last, shutdown checkpoint at {at}; it said:\n{said}")]
+    End {
+        /// Start of the checkpoint.
+        at: Lsn,
+        /// Output of `pg_waldump`.
+        said: String,
+    },
+}
+
+/// Returns the end of the shutdown checkpoint of a cleanly stopped primary. The record's size
+/// depends on the version, so ask `pg_waldump` for two records: its error shows where the second
+/// would begin.
+pub async fn end_of_checkpoint(paths: &Paths, control: &ControlFile) -> Result<Lsn, WaldumpError> {
+    let output = waldump(paths, control.timeline)
+        .args(["-n".to_owned(), "2".to_owned(), "-s".to_owned(), control.checkpoint.to_string()])
+        .run(READ_TIMEOUT)
+        .await?;
+    let (records, errors) = (output.text(), output.errors());
+    read_end(&records, &errors, control.checkpoint)
+        .ok_or_else(|| WaldumpError::End { at: control.checkpoint, said: format!("{records}{errors}") })
+}
+
+/// Returns the end of the valid WAL of a crashed primary. `None` if it is unknown, for example
+/// after a change of the timeline. WAL long before `written` is not read again.
+pub async fn end_of_wal(
+    paths: &Paths,
+    control: &ControlFile,
+    written: Lsn,
+) -> Result<Option<Lsn>, WaldumpError> {
+    if newer_history(&paths.wal(), control.timeline) {
+        return Ok(None);
+    }
+    end_on_timeline(paths, control, written).await
+}
+
+/// Returns up to where a standby that starts now replays its own timeline from `pg_wal`. That can be far
+/// past the position in its control file. Returns that position if no more is known.
+pub async fn replay_end(paths: &Paths, control: &ControlFile) -> Lsn {
+    let (timeline, minimum) = control.minimum_replay_end();
+    let is_later =
+        |name: &str| name.len() == 24 && name.get(..8) > Some(format!("{:08X}", timeline.0).as_str());
+    // Postgres prefers the segments of a later timeline.
+    let has_later = fs::read_dir(paths.wal()).map_or(true, |entries| {
+        entries.flatten().any(|entry| is_later(&entry.file_name().to_string_lossy()))
+    });
+    if has_later {
+        return minimum;
+    }
+    let end = end_on_timeline(paths, &ControlFile { timeline, ..control.clone() }, minimum).await;
+    end.ok().flatten().map_or(minimum, |end| end.max(minimum))
+}
+
+async fn end_on_timeline(
+    paths: &Paths,
+    control: &ControlFile,
+    written: Lsn,
+) -> Result<Option<Lsn>, WaldumpError> {
+    // Set an end, because otherwise `pg_waldump` waits 5 s for the next segment.
+    let Some(last) = end_of_segments(paths, control) else { return Ok(None) };
+    // Start at the beginning of a segment, where `pg_waldump` finds the first record itself. Start
+    // one segment earlier, because the last one may be empty.
+    let size = control.wal_segment_size.max(1);
+    let from = control.redo.max(Lsn((written.0 / size).saturating_sub(1) * size));
+    let output = waldump(paths, control.timeline)
+        .args(["--quiet".to_owned(), format!("--start={from}"), format!("--end={last}")])
+        .run(READ_TIMEOUT)
+        .await?;
+    if output.code == Some(0) {
+        // All segments are valid, so the WAL ends there or just before.
+        return Ok(Some(last));
+    }
+    Ok(read_unwritten(&output.errors()).filter(|end| *end >= written))
+}
+
+/// Returns the end of the last segment that follows the redo point without a gap.
+pub fn end_of_segments(paths: &Paths, control: &ControlFile) -> Option<Lsn> {
+    let size = control.wal_segment_size.max(1);
+    let exists = |number: &u64| paths.wal().join(segment_name(control.timeline, *number, size)).exists();
+    let last = (control.redo.0 / size..).take_while(exists).last()?;
+    Some(Lsn((last + 1) * size))
+}
+
+/// Returns true if `pg_wal` has the history file of a later timeline, or cannot be read.
+pub fn newer_history(wal: &Path, timeline: Timeline) -> bool {
+    let number = |name: &str| u32::from_str_radix(name.strip_suffix(".history")?, 16).ok();
+    let Ok(entries) = fs::read_dir(wal) else { return true };
+    entries.flatten().filter_map(|entry| number(entry.file_name().to_str()?)).any(|found| found > timeline.0)
+}
+
+/// Parses `error in WAL record at 0/4000060: invalid record length at 0/40000D8: wanted 24, got 0`
+/// (since 16 `expected at least 24`). A recycled segment ends in old records with a wrong back
+/// link.
+pub fn read_unwritten(errors: &str) -> Option<Lsn> {
+    let line = errors.lines().find(|line| line.contains("error in WAL record at "))?;
+    let (_, text) = line.split_once("error in WAL record at ")?;
+    let (_, text) = text.split_once(": ")?;
+    let unwritten = text.starts_with("invalid record length at ")
+        || (text.starts_with("record with incorrect prev-link ") && text.contains(" at "));
+    let (_, position) = text.split_once(" at ").filter(|_| unwritten)?;
+    position.split([':', '\n']).next()?.trim().parse().ok()
+}
+
+/// Prepares `pg_waldump` for one timeline of the local WAL.
+pub fn waldump(paths: &Paths, timeline: Timeline) -> Program {
+    Program::new(paths.program("pg_waldump"))
+        .arg("-p")
+        .arg(paths.wal())
+        .args(["-t".to_owned(), timeline.to_string()])
+        .in_c_locale()
+}
+
+/// Returns the end of the printed record, from the error of `pg_waldump` about the next position.
+/// There is no record there, or the page is empty or contains old data.
+pub fn read_end(records: &str, errors: &str, checkpoint: Lsn) -> Option<Lsn> {
+    let (at, text) = errors.split_once("error in WAL record at ")?.1.split_once(": ")?;
+    // Compare numbers, because Postgres 19 prints an LSN with leading zeros.
+    if at.parse().ok() != Some(checkpoint)
+        || records.lines().count() != 1
+        || !records.contains("CHECKPOINT_SHUTDOWN")
+    {
+        return None;
+    }
+    if !text.starts_with("invalid magic number ") && !text.starts_with("unexpected pageaddr ") {
+        return read_unwritten(errors);
+    }
+    // `len (rec/tot):    114/   114,`: records are aligned to 8 bytes, and this one ends with its
+    // page.
+    let (_, length) = records.split_once("len (rec/tot):")?.1.split_once('/')?;
+    let length: u64 = length.split(',').next()?.trim().parse().ok()?;
+    let end = (checkpoint.0 + length).next_multiple_of(8);
+    let (_, offset) = text.split_once("offset ")?;
+    let offset: u64 = offset.split(|letter: char| !letter.is_ascii_digit()).next()?.parse().ok()?;
+    (end.is_multiple_of(PAGE) && offset.is_multiple_of(PAGE)).then_some(Lsn(end))
+}
+
+/// Minimum size of a WAL page.
+pub const PAGE: u64 = 1024;
+
+/// Returns the redo point of the last checkpoint before `fork`, from the existing WAL segments.
+/// `None` if that WAL was removed. The WAL from there on contains all later changes of this server.
+pub async fn checkpoint_before(
+    paths: &Paths,
+    control: &ControlFile,
+    fork: Lsn,
+) -> Result<Option<Lsn>, WaldumpError> {
+    if control.redo <= fork {
+        return Ok(Some(control.redo));
+    }
+    let size = control.wal_segment_size.max(1);
+    let mut segment = fork.0 / size;
+    loop {
+        let name = segment_name(control.timeline, segment, size);
+        if !paths.wal().join(name).exists() {
+            return Ok(None);
+        }
+        let (from, to) = (Lsn(segment * size), Lsn(fork.0.min((segment + 1) * size)));
+        let output = waldump(paths, control.timeline)
+            .args(["--rmgr=XLOG".to_owned(), format!("--start={from}"), format!("--end={to}")])
+            .run(READ_TIMEOUT)
+            .await?;
+        let found = output.text().lines().filter_map(redo_of).next_back();
+        if found.is_some() || segment == 0 {
+            return Ok(found);
+        }
+        segment -= 1;
+    }
+}
+
+/// Returns the redo point of a line such as `… desc: CHECKPOINT_ONLINE redo 0/3000028; tli 1; …`.
+pub fn redo_of(line: &str) -> Option<Lsn> {
+    let (_, rest) = line.split_once("CHECKPOINT_")?;
+    let (_, rest) = rest.split_once(" redo ")?;
+    rest.split(';').next()?.trim().parse().ok()
+}
+
+/// Returns the segment number from the file name, or `None` for other files.
+pub fn segment_number(name: &str, size: u64) -> Option<u64> {
+    let hex = |range| u64::from_str_radix(name.get(range)?, 16).ok();
+    if name.len() != 24 {
+        return None;
+    }
+    hex(0..8)?;
+    Some(hex(8..16)? * (0x1_0000_0000 / size).max(1) + hex(16..24)?)
+}
+
+/// Returns the file name of a WAL segment.
+pub fn segment_name(timeline: Timeline, segment: u64, segment_size: u64) -> String {
+    let per_id = (0x1_0000_0000 / segment_size.max(1)).max(1);
+    format!("{:08X}{:08X}{:08X}", timeline.0, segment / per_id, segment % per_id)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_end_of_a_crashed_log_is_read() {
+        let read = |text: &str| {
+            read_unwritten(&format!("pg_waldump: error: error in WAL record at 0/4000060: {text}\n"))
+        };
+        for wanted in ["wanted 24, got 0", "expected at least 24, got 0"] {
+            let text = format!("invalid record length at 0/40000D8: {wanted}");
+            assert_eq!(read(&text), Some(Lsn(0x0400_00D8)), "{text}");
+        }
+        assert_eq!(read("record with incorrect prev-link 0/1000028 at 0/40000D8"), Some(Lsn(0x0400_00D8)));
+        assert_eq!(read("incorrect resource manager data checksum in record at 0/40000D8"), None);
+        assert_eq!(read_unwritten("pg_waldump: error: could not find file"), None);
+    }
+
+    #[test]
+    fn the_end_of_a_shutdown_checkpoint_is_read_from_pg_waldump() {
+        let record = "rmgr: XLOG        len (rec/tot):    114/   114, tx:          0, lsn: 0/0182E220, prev 0/0182E1E8, desc: CHECKPOINT_SHUTDOWN redo 0/182E220; tli 1; prev tli 1\n";
+        let at = Lsn(0x182_E220);
+        for wanted in ["wanted 24, got 0", "expected at least 24, got 0"] {
+            let error = format!(
+                "pg_waldump: fatal: error in WAL record at 0/182E220: invalid record length at 0/182E298: {wanted}\n"
+            );
+            assert_eq!(read_end(record, &error, at), Some(Lsn(0x182_E298)));
+        }
+        assert_eq!(read_end(&format!("{record}{record}"), "", at), None);
+        let older = "pg_waldump: error: error in WAL record at 0/182E220: record with incorrect prev-link 0/1000028 at 0/182E298\n";
+        assert_eq!(read_end(record, older, at), Some(Lsn(0x182_E298)));
+        let since_19 = older.replace("0/1", "0/01");
+        assert_eq!(read_end(record, &since_19, at), Some(Lsn(0x182_E298)));
+        assert_eq!(redo_of(record), Some(at));
+        assert_eq!(redo_of("desc: NEXTOID 24576"), None);
+    }
+
+    /// Seen once in a thousand switchovers: the old leader was rewound although that was not
+    /// needed.
+    #[test]
+    fn a_shutdown_checkpoint_that_fills_its_page_has_an_end() {
+        let (at, end) = (Lsn(0x502_3F88), Some(Lsn(0x502_4000)));
+        let record = "rmgr: XLOG        len (rec/tot):    114/   114, tx:          0, lsn: 0/05023F88, prev 0/05023F60, desc: CHECKPOINT_SHUTDOWN redo 0/5023F88; tli 1\n";
+        for said in [
+            "invalid magic number 0000 in log segment 000000010000000000000005, offset 147456",
+            "unexpected pageaddr 0/2024000 in log segment 000000010000000000000005, offset 147456",
+            "invalid magic number 0000 in WAL segment 000000010000000000000005, LSN 0/5024000, offset 147456",
+        ] {
+            let errors = format!("pg_waldump: error: error in WAL record at 0/5023F88: {said}\n");
+            assert_eq!(read_end(record, &errors, at), end, "{said}");
+            assert_eq!(read_end(record, &errors.replace("5023F88", "5023F80"), Lsn(0x502_3F80)), None);
+        }
+    }
+
+    #[test]
+    fn segments_have_postgress_names() {
+        let size = 16 << 20;
+        assert_eq!(segment_name(Timeline(1), 3, size), "000000010000000000000003");
+        assert_eq!(segment_name(Timeline(10), 0x6AA1 * 256 + 0x68, size), "0000000A00006AA100000068");
+    }
+}
