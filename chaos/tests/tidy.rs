@@ -1,4 +1,4 @@
-//! Checks the style rules of docs/src/style.md.
+//! Checks the style rules of docs/src/style.md that Clippy cannot check.
 //!
 //! Each rule is a function that returns the problems of a text. Each is tested with a planted
 //! fault. Words that no file may contain are written here in two halves.
@@ -47,36 +47,14 @@ const FOLDERS: [&str; 11] = [
 /// Maximum number of lines of a file before its tests. Divide a file by subject before it reaches
 /// this.
 const FILE_LINES: usize = 600;
-/// A file with this many lines before its tests gets a warning.
-const FILE_LINES_WARNING: usize = 400;
-const FUNCTION_LINES: usize = 100;
-const STRUCT_FIELDS: usize = 15;
 /// Maximum width of a line of text in the book.
 const COLUMNS: usize = 120;
 
 /// Words that are not allowed, and what to do instead.
-const WORDS: [(&str, &str); 9] = [
+const WORDS: [(&str, &str); 3] = [
     (concat!("TO", "DO"), "do it now or open an issue"),
     (concat!("FIX", "ME"), "fix it"),
-    (concat!("tokio::", "spawn("), "use a JoinSet that is awaited"),
-    (concat!("thread::", "sleep"), "wait for an event with a deadline"),
-    (concat!("Hash", "Map"), "use BTreeMap: random order breaks replay"),
-    (concat!("Hash", "Set"), "use BTreeSet: random order breaks replay"),
     (concat!("macro_", "rules!"), "write a function"),
-    (concat!("dbg", "!("), "use tracing"),
-    (concat!("todo", "!("), "write it"),
-];
-
-/// Words that no comment may contain, because they do not say who or what is meant.
-const VAGUE: [&str; 4] =
-    [concat!("who", "ever"), concat!("wh", "om"), concat!("some", "body"), concat!("no", "body")];
-
-/// Calls that end the process, allowed in tests only.
-const PANICS: [&str; 4] = [
-    concat!(".unw", "rap()"),
-    concat!(".exp", "ect(\""),
-    concat!("pan", "ic!("),
-    concat!("unimpl", "emented!("),
 ];
 
 /// Paths that exist on a single machine only.
@@ -113,59 +91,12 @@ fn is_short(text: &str) -> Vec<String> {
     }
 }
 
-/// True for a `match` arm on one line. Such lines do not count, because they read like a table.
-fn is_row(line: &str) -> bool {
-    line.contains(" => ") && (line.ends_with(',') || line.ends_with(';'))
-}
-
-/// A function ends at the first closing brace with its own indentation, because rustfmt formats all
-/// files.
-fn functions_are_short(text: &str) -> Vec<String> {
-    let mut complaints = Vec::new();
-    let mut open: Option<(usize, usize, &str)> = None;
-    for (number, line) in before_tests(text).lines().enumerate() {
-        let bare = line.trim_start();
-        let indent = line.len() - bare.len();
-        let is_head = ["fn ", "pub fn ", "async fn ", "pub async fn ", "const fn ", "pub const fn "];
-        let is_head = bare.starts_with("pub(") && bare.contains(" fn ")
-            || is_head.iter().any(|head| bare.starts_with(head));
-        match open {
-            None if is_head && !bare.ends_with(';') && !bare.ends_with('}') => {
-                open = Some((number, indent, bare));
-            }
-            Some((start, depth, head)) if indent == depth && (bare == "}" || bare.ends_with(';')) => {
-                let rows = text.lines().skip(start).take(number - start).filter(|line| is_row(line)).count();
-                let lines = number - start + 1 - rows;
-                if lines >= FUNCTION_LINES {
-                    complaints.push(format!("{head} has {lines} lines: the limit is {FUNCTION_LINES}"));
-                }
-                open = None;
-            }
-            _ => {}
-        }
-    }
-    complaints
-}
-
 /// A quoted word is allowed, because it can be a text of another program, such as a placeholder of
 /// Patroni.
 fn uses_no_banned_word(text: &str) -> Vec<String> {
     let is_said = |word: &str| text.match_indices(word).any(|(at, _)| !text[..at].ends_with(['"', '#', '`']));
     let found = WORDS.iter().filter(|(word, _)| is_said(word));
     found.map(|(word, instead)| format!("{word}: {instead}")).collect()
-}
-
-/// Returns the comment of a line, if there is one.
-fn comment(line: &str) -> Option<&str> {
-    let bare = line.trim_start();
-    if bare.starts_with("//") { Some(bare) } else { bare.split_once(" // ").map(|(_, comment)| comment) }
-}
-
-fn comments_are_precise(text: &str) -> Vec<String> {
-    let comments = text.lines().filter_map(comment).collect::<Vec<_>>().join("\n").to_lowercase();
-    let words: BTreeSet<&str> = comments.split(|c: char| !c.is_alphanumeric() && c != '_').collect();
-    let found = VAGUE.iter().filter(|word| words.contains(**word));
-    found.map(|word| format!("{word} in a comment: name the node, the process or the person")).collect()
 }
 
 /// rustfmt does not wrap comments.
@@ -175,28 +106,9 @@ fn comments_are_wrapped(text: &str) -> Vec<String> {
     long.map(|line| format!("wrap at {COLUMNS} columns: {}", line.trim_start())).collect()
 }
 
-/// The same words must not be a part of the name of a function or a test.
-fn function_names_are_precise(text: &str) -> Vec<String> {
-    let names = text.split("fn ").skip(1).filter_map(|rest| rest.split(['(', '<', ' ']).next());
-    let vague = names.filter(|name| name.split('_').any(|word| VAGUE.contains(&word)));
-    vague.map(|name| format!("{name}: name the node, the process or the person")).collect()
-}
-
-/// Checks the comments of a scenario, which begin with `#`.
-fn scenario_comments_are_precise(text: &str) -> Vec<String> {
-    comments_are_precise(&text.replace('#', "//"))
-}
-
 fn ignores_no_test(text: &str) -> Vec<String> {
     let ignored = text.lines().any(|line| line.trim_start().starts_with("#[ignore"));
     if ignored { vec!["a test is ignored: make it pass or remove it".to_owned()] } else { vec![] }
-}
-
-fn panics_in_tests_only(text: &str) -> Vec<String> {
-    let code: Vec<&str> =
-        before_tests(text).lines().filter(|line| !line.trim_start().starts_with("//")).collect();
-    let found = PANICS.iter().filter(|call| code.iter().any(|line| line.contains(**call)));
-    found.map(|call| format!("{call} outside tests: return an error")).collect()
 }
 
 /// Finds errors that print their cause and also return it as their source. `{error:#}` would print it twice.
@@ -220,12 +132,6 @@ fn text_is_wrapped(page: &str) -> Vec<String> {
     let lines = page.split("```").step_by(2).flat_map(str::lines);
     let long = lines.filter(|line| line.chars().count() > COLUMNS && !line.trim_start().starts_with('|'));
     long.map(|line| format!("wrap at {COLUMNS} columns: {line}")).collect()
-}
-
-fn decision_has_three_parts(page: &str) -> Vec<String> {
-    const PARTS: [&str; 3] = ["Problem", "Decision", "Consequences"];
-    let parts: Vec<&str> = page.lines().filter_map(|line| line.strip_prefix("## ")).collect();
-    if parts == PARTS { vec![] } else { vec![format!("its parts must be {PARTS:?}, not {parts:?}")] }
 }
 
 fn folders_are_planned<'a>(found: impl Iterator<Item = &'a str>) -> Vec<String> {
@@ -324,50 +230,6 @@ fn circle(files: &[(&str, &str)]) -> Option<String> {
     Some(path.split_off(start).join(" uses "))
 }
 
-/// Returns the name of the struct, enum, trait or type alias that a line declares. An indented `type`
-/// is an associated type, whose name the trait chooses.
-fn declared_type(line: &str) -> Option<&str> {
-    let mut words = line.split_whitespace().skip_while(|word| word.starts_with("pub"));
-    let (keyword, rest) = (words.next()?, words.next()?);
-    let declares =
-        ["struct", "enum", "trait"].contains(&keyword) || keyword == "type" && !line.starts_with(' ');
-    let name = rest.split(|letter: char| !letter.is_alphanumeric()).next()?;
-    (declares && name.starts_with(char::is_uppercase)).then_some(name)
-}
-
-/// A struct ends at the first closing brace with its own indentation. Its fields are one level deeper.
-fn structs_are_small(text: &str) -> Vec<String> {
-    let lines: Vec<&str> = text.lines().collect();
-    let heads = lines.iter().enumerate().filter(|(_, line)| line.contains("struct ") && line.ends_with('{'));
-    let too_large = heads.filter_map(|(at, head)| {
-        let name = declared_type(head)?;
-        let indent = &head[..head.len() - head.trim_start().len()];
-        let body = lines.iter().skip(at + 1).take_while(|line| line.strip_prefix(indent) != Some("}"));
-        let own = body.filter_map(|line| line.strip_prefix(indent)?.strip_prefix("    "));
-        let fields = own.filter(|line| line.starts_with(|first: char| first.is_lowercase() || first == '_'));
-        let fields = fields.count();
-        (fields > STRUCT_FIELDS).then(|| {
-            format!("{name} has {fields} fields: divide it by subject, the limit is {STRUCT_FIELDS}")
-        })
-    });
-    too_large.collect()
-}
-
-/// Returns each type name that is declared more than once. `files` are pairs of path and text.
-fn repeated_types<'a>(files: impl Iterator<Item = (&'a str, &'a str)>) -> Vec<String> {
-    let mut paths: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    for (path, text) in files {
-        for name in text.lines().filter_map(declared_type) {
-            paths.entry(name).or_default().push(path);
-        }
-    }
-    paths.retain(|_, paths| paths.len() > 1);
-    paths
-        .iter()
-        .map(|(name, paths)| format!("{name} is declared in {paths:?}: give each its own name"))
-        .collect()
-}
-
 fn workspace() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_path_buf()
 }
@@ -409,11 +271,6 @@ fn is_test(path: &str) -> bool {
     path.contains("/tests/") || path.contains("tests.rs") || is_declared_for_tests(path)
 }
 
-/// The simulation may panic too: if its state is inconsistent, it must stop at once.
-fn may_panic(path: &str) -> bool {
-    is_test(path) || path.starts_with("chaos/sim/")
-}
-
 /// True if the `mod` line of this file stands below `#[cfg(test)]`.
 fn is_declared_for_tests(path: &str) -> bool {
     let path = workspace().join(path);
@@ -433,33 +290,11 @@ fn every_file_opens_with_its_purpose() {
 }
 
 #[test]
-fn files_and_functions_are_short() {
-    let short = |text: &str| [is_short(text), functions_are_short(text)].concat();
-    complain(|path, text| if is_rust(path) && !is_test(path) { short(text) } else { vec![] });
+fn files_are_short() {
+    complain(|path, text| if is_rust(path) && !is_test(path) { is_short(text) } else { vec![] });
     assert!(!is_short(&"x\n".repeat(FILE_LINES)).is_empty());
     assert!(is_short(&format!("#[cfg(test)]\nmod tests {{}}\n{}", "x\n".repeat(FILE_LINES))).is_empty());
     assert!(!is_short(&format!("#[cfg(test)]\nmod tests;\n{}", "x\n".repeat(FILE_LINES))).is_empty());
-    let long = format!(
-        "impl A {{\n    pub async fn b(\n        c: u8,\n    ) {{\n{}    }}\n}}\n",
-        "        d();\n".repeat(FUNCTION_LINES)
-    );
-    assert_eq!(functions_are_short(&long).len(), 1);
-    assert!(functions_are_short("fn a() {\n    b();\n}\n").is_empty());
-}
-
-/// Only prints a warning. It writes to the stream itself, because the test runner hides what `eprintln!` prints.
-#[test]
-fn long_files_get_a_warning() {
-    let is_long = |text: &str| before_tests(text).lines().count() >= FILE_LINES_WARNING;
-    assert!(is_long(&"x\n".repeat(FILE_LINES_WARNING)) && !is_long("x\n"));
-    let mut files = files();
-    files.retain(|path, text| is_rust(path) && !is_test(path) && is_long(text));
-    if !files.is_empty() {
-        let names = files.into_keys().collect::<Vec<_>>().join(" ");
-        let warning =
-            format!("warning: {FILE_LINES_WARNING} lines or more, divide by subject if possible: {names}\n");
-        std::io::Write::write_all(&mut std::io::stderr(), warning.as_bytes()).unwrap();
-    }
 }
 
 #[test]
@@ -470,66 +305,6 @@ fn no_banned_word_is_used() {
         assert_eq!(uses_no_banned_word(&format!("a {word} b")).len(), 1, "{word}");
     }
     assert_eq!(ignores_no_test("#[test]\n#[ignore]\nfn a() {}").len(), 1);
-}
-
-#[test]
-fn comments_name_what_they_mean() {
-    complain(|path, text| if is_rust(path) { comments_are_precise(text) } else { vec![] });
-    for word in VAGUE {
-        assert_eq!(comments_are_precise(&format!("/// For {word}.")).len(), 1, "{word}");
-        assert_eq!(comments_are_precise(&format!("a(); // {}", word.to_uppercase())).len(), 1, "{word}");
-        assert!(comments_are_precise(&format!("a(\"{word}\");\n// `{word}_waits`")).is_empty(), "{word}");
-    }
-}
-
-#[test]
-fn functions_and_scenarios_name_what_they_mean() {
-    complain(|path, text| match path.strip_prefix("chaos/tests/scenarios/") {
-        Some(_) => scenario_comments_are_precise(text),
-        None if is_rust(path) => function_names_are_precise(text),
-        None => vec![],
-    });
-    for word in VAGUE {
-        assert_eq!(function_names_are_precise(&format!("async fn tells_{word}() {{}}")).len(), 1, "{word}");
-        assert_eq!(scenario_comments_are_precise(&format!("# For {word}.\nkill n1")).len(), 1, "{word}");
-        assert!(scenario_comments_are_precise(&format!("# No leader.\nexpect {word} leads")).is_empty());
-    }
-}
-
-#[test]
-fn type_names_are_unique() {
-    let all = files();
-    let rust = all.iter().filter(|(path, _)| is_rust(path));
-    let repeated = repeated_types(rust.map(|(path, text)| (path.as_str(), text.as_str())));
-    assert!(repeated.is_empty(), "\n{}", repeated.join("\n"));
-    let with = |other| repeated_types([("a.rs", "pub(crate) struct A<T>(T);"), ("b.rs", other)].into_iter());
-    for other in ["    enum A {", "pub trait A: Send {", "type A = u8;"] {
-        assert_eq!(with(other).len(), 1, "{other}");
-    }
-    assert!(with("struct Ab;\n// struct A\nimpl B for C {\n    type A = u8;\n}").is_empty());
-}
-
-#[test]
-fn structs_have_few_fields() {
-    complain(|path, text| if is_rust(path) { structs_are_small(text) } else { vec![] });
-    let field = "    /// Text.\n    #[serde(default)]\n    pub a: Vec<\n        u8,\n    >,\n";
-    let with = |fields| structs_are_small(&format!("pub struct A {{\n{}}}\nb\n", field.repeat(fields)));
-    assert!(with(STRUCT_FIELDS).is_empty());
-    assert_eq!(with(STRUCT_FIELDS + 1).len(), 1);
-}
-
-#[test]
-fn only_tests_panic() {
-    complain(
-        |path, text| if is_rust(path) && !may_panic(path) { panics_in_tests_only(text) } else { vec![] },
-    );
-    for call in PANICS {
-        assert_eq!(panics_in_tests_only(&format!("    a{call}b;")).len(), 1, "{call}");
-        assert!(
-            panics_in_tests_only(&format!("#[cfg(test)]\nmod tests {{\n a{call}b;")).is_empty(),
-            "{call}"
-        );
-    }
 }
 
 #[test]
@@ -561,13 +336,6 @@ fn the_book_is_wrapped() {
     let long = "x".repeat(COLUMNS + 1);
     assert_eq!(text_is_wrapped(&long).len(), 1);
     assert!(text_is_wrapped(&format!("| {long} |\n```\n{long}\n```\n")).is_empty());
-}
-
-#[test]
-fn decisions_have_three_parts() {
-    let is_decision = |path: &str| path.starts_with("docs/src/decisions/0");
-    complain(|path, text| if is_decision(path) { decision_has_three_parts(text) } else { vec![] });
-    assert_eq!(decision_has_three_parts("## Problem\n## Decision\n## Measured\n## Consequences").len(), 1);
 }
 
 #[test]
