@@ -8,7 +8,8 @@ use matriarch_chaos::{Cluster, ClusterNode, Spec, Workload, until};
 use serde_json::{Value, json};
 
 use crate::backups::{
-    TIMEOUT, directory, done, has_backup, in_directory, refused, shell, start_with, two_nodes,
+    TIMEOUT, directory, done, has_backup, in_copy, in_directory, moment, refused, shell, start_with,
+    two_nodes,
 };
 
 const DRILL: &[&str] = &["backup", "drill"];
@@ -267,4 +268,38 @@ async fn damaged_backups_are_found_and_named() {
     .await;
     refused(&cluster, &["restore", "--to", "latest"], "has the backups of another cluster").await;
     refused(&cluster, &["backup", "run"], "has the backups of another cluster").await;
+}
+
+/// The WAL of a copy has the paths of the primary's tablespaces. With `link-all`, pgBackRest would also
+/// restore into the primary's directory for WAL.
+#[tokio::test]
+async fn a_copy_never_writes_into_the_files_of_the_primary() {
+    let cluster = Cluster::in_slot(Spec::tested(1)).await.unwrap();
+    let [repository, space, wal] = ["backups", "space", "wal"].map(|name| directory(&cluster, name));
+    let leader = &cluster.nodes[0];
+    leader
+        .edit(&json!({"bootstrap": {"initdb": [{"locale": "C"}, "data-checksums", {"waldir": wal}]}}))
+        .unwrap();
+    let options = json!({"compress-type": "lz4", "link-all": "y", "archive-async": "y"});
+    let drill = json!({"schedule": "0 0 29 2 *", "amcheck": false, "row_counts": ["orders"]});
+    start_with(&cluster, &json!({"backup": {"repository": repository, "options": options}, "drill": drill}))
+        .await;
+    has_backup(&cluster, leader).await;
+    leader.sql(&format!("create tablespace fast location '{}'", space.display())).await.unwrap();
+    leader.sql("create table orders tablespace fast as select generate_series(1, 1000) as id").await.unwrap();
+    let before = moment(leader).await;
+    // After VACUUM, the primary itself has no reason to write these files.
+    for sql in ["update orders set id = -id", "vacuum (freeze, analyze) orders", "checkpoint"] {
+        leader.sql(sql).await.unwrap();
+    }
+    let files = || shell(&space, "find . -type f -printf '%p %s %T@\\n' | sort");
+    let unchanged = files();
+    refused(&cluster, &["restore", "--to", &before], "was created after the backup").await;
+    refused(&cluster, DRILL, "was created after the backup").await;
+    assert_eq!(files(), unchanged);
+
+    done(&cluster, &["backup", "run"]).await;
+    let printed = done(&cluster, &["restore", "--to", "latest"]).await;
+    assert_eq!(in_copy(&printed, "select min(id) from orders"), "-1000");
+    assert_eq!(files(), unchanged);
 }

@@ -2,6 +2,7 @@
 
 pub mod adjtimex;
 pub mod async_fd;
+pub mod confinement;
 pub mod malloc;
 pub mod operator_command;
 pub mod pidfd;

@@ -18,6 +18,7 @@ use rustix::thread::{CapabilitySet, configure_capability_in_ambient_set};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::process::{Child, ChildStderr, ChildStdout};
 
+use crate::confinement::confine;
 use crate::pidfd::Pidfd;
 
 /// Limit for standard output: the first bytes are kept.
@@ -109,6 +110,8 @@ pub struct Program {
     dir: Option<PathBuf>,
     keep_environment: bool,
     input: Option<Vec<u8>>,
+    /// The only directories that it may change. `None` allows all.
+    writable: Option<Vec<PathBuf>>,
 }
 
 impl Program {
@@ -116,7 +119,7 @@ impl Program {
     pub fn new(path: impl Into<PathBuf>) -> Self {
         let (path, args, env) = (path.into(), Vec::new(), BTreeMap::new());
         let name = path.display().to_string();
-        Self { path, name, args, env, dir: None, keep_environment: false, input: None }
+        Self { path, name, args, env, dir: None, keep_environment: false, input: None, writable: None }
     }
 
     /// Like [`Program::new`], but `nice -n niceness` starts the program. Errors name the program, not `nice`.
@@ -167,6 +170,12 @@ impl Program {
         self
     }
 
+    /// Allows changes only below these directories, if the kernel [can enforce it](crate::confinement).
+    pub fn writing_only_in(mut self, directories: impl IntoIterator<Item = PathBuf>) -> Self {
+        self.writable = Some(directories.into_iter().collect());
+        self
+    }
+
     /// Runs the program until it ends. If the future is dropped, the process group is killed.
     pub async fn run(self, deadline: Duration) -> Result<Output, CommandError> {
         self.watch(deadline, |_| ()).await
@@ -187,7 +196,7 @@ impl Program {
     ) -> Result<Output, CommandError> {
         let program = self.name.clone();
         let start_error = |cause| CommandError::Start { program: program.clone(), cause };
-        let mut command = self.restricted();
+        let mut command = self.restricted()?;
         command.process_group(0);
         end_with_parent(&mut command);
         let input =
@@ -231,7 +240,7 @@ impl Program {
     pub fn start_detached(self, log: File) -> Result<u32, CommandError> {
         let copy =
             log.try_clone().map_err(|cause| CommandError::Start { program: self.name.clone(), cause })?;
-        let mut command = self.restricted();
+        let mut command = self.restricted()?;
         command.stdin(Stdio::null()).stdout(copy).stderr(log);
         self.start_in_own_session(command)
     }
@@ -239,7 +248,7 @@ impl Program {
     /// Starts the program in its own session, so that it survives the daemon. It uses the daemon's
     /// output. Returns the process ID, which is also the ID of its process group.
     pub fn start_apart(self) -> Result<u32, CommandError> {
-        let mut command = self.restricted();
+        let mut command = self.restricted()?;
         command.stdin(Stdio::null());
         self.start_in_own_session(command)
     }
@@ -275,12 +284,16 @@ impl Program {
 
     /// Like `command`, without the permission to change the lease firewall. The operator's own
     /// commands keep it, because they may move an IP address.
-    fn restricted(&self) -> std::process::Command {
+    fn restricted(&self) -> Result<std::process::Command, CommandError> {
         let mut command = self.command();
         if !self.keep_environment {
             without_network_administration(&mut command);
         }
-        command
+        if let Some(writable) = &self.writable {
+            confine(&mut command, writable)
+                .map_err(|cause| CommandError::Start { program: self.name.clone(), cause })?;
+        }
+        Ok(command)
     }
 }
 

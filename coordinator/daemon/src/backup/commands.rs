@@ -1,6 +1,6 @@
 //! Runs another backup tool, such as Barman or WAL-G, through the commands in `backup.commands`.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
@@ -13,6 +13,7 @@ use serde::Deserialize;
 
 use super::archiver;
 use super::repository::{Repositories, newest, other_cluster};
+use super::scratch::ScratchServer;
 use super::tool::{CpuPriority, LONG_TIMEOUT, SHORT_TIMEOUT};
 use crate::settings::Settings;
 
@@ -116,7 +117,7 @@ impl CommandTool {
         Ok(require_success("verify", output).err().map(|error| error.to_string()).into_iter().collect())
     }
 
-    pub(super) async fn restore(&self, label: &str, to: &Path, priority: CpuPriority) -> anyhow::Result<()> {
+    pub(super) async fn restore(&self, label: &str, to: &ScratchServer) -> anyhow::Result<()> {
         let data_dir = self.data_dir.clone();
         let links = run_blocking(move || paths::links(&data_dir)).await?;
         // Such tools restore a tablespace to its old place, where the running server uses it.
@@ -124,7 +125,8 @@ impl CommandTool {
             !links.iter().any(|(link, _)| link.iter().any(|part| part == "pg_tblspc")),
             "this cluster has tablespaces, and backup.commands.restore could overwrite them: restore on another host"
         );
-        let program = self.shell(&self.commands.restore, priority).env("BACKUP", label);
+        let program = to.confine(self.shell(&self.commands.restore, to.priority)).env("BACKUP", label);
+        let to = &to.paths.data_dir;
         // A command that forgets $DIRECTORY must not write into the data directory.
         require_success("restore", program.env("DIRECTORY", to).env("PGDATA", to).run(LONG_TIMEOUT).await?)
             .map(drop)

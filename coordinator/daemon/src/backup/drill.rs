@@ -106,7 +106,7 @@ impl RestoreDrill<'_> {
                 ended = &mut running => bail!(
                     "the backup {} cannot be recovered up to now: {}",
                     plan.backup.label,
-                    scratch::why_ended(&ended?.errors())
+                    server.why_ended(&ended?.errors()).await
                 ),
                 _ = server.wait_for_target() => {}
             }
@@ -208,11 +208,10 @@ impl RestoreDrill<'_> {
         let is_limited = self.backup.drill.max_size.is_some();
         loop {
             tokio::time::sleep(SIZE_CHECK_INTERVAL).await;
-            let paths = server.paths.clone();
+            let (paths, parts) = (server.paths.clone(), server.directories());
             let measured = run_blocking(move || {
                 // Ignore errors, because the server removes files while they are counted.
                 let size = |path: &PathBuf| list::size(path).map_or(0, |(bytes, _)| bytes);
-                let parts = [paths.data_dir.clone(), paths.beside(".tablespaces")];
                 Ok((if is_limited { parts.iter().map(size).sum() } else { 0 }, free_space(&paths.data_dir)?))
             });
             match measured.await {

@@ -13,6 +13,7 @@ use matriarch_postgres::{ConnectTarget, conninfo, files, run_blocking};
 use serde::Deserialize;
 
 use super::repository::{Repositories, newest, other_cluster, place};
+use super::scratch::ScratchServer;
 use super::tool::{CpuPriority, LONG_TIMEOUT, SHORT_TIMEOUT};
 use crate::settings::Settings;
 
@@ -309,17 +310,18 @@ impl PgBackRest {
     pub(super) async fn restore(
         &self,
         label: &str,
-        (to, tablespaces): (&Path, &Path),
-        priority: CpuPriority,
+        to: &ScratchServer,
         progress: impl FnMut(f64),
     ) -> anyhow::Result<()> {
         let program = self
-            .command_with("restore", priority)
-            .args([format!("--set={label}"), format!("--pg1-path={}", to.display())])
+            .command_with("restore", to.priority)
+            .args([format!("--set={label}"), format!("--pg1-path={}", to.paths.data_dir.display())])
             // The caller writes the settings of the recovery.
             .args(["--delta", "--target-timeline=current"])
-            .arg(format!("--tablespace-map-all={}", tablespaces.display()));
-        require_success(&run_with_progress(program, progress).await?, "the restore")
+            // With these options of the operator, files would go to their places in the running server.
+            .args(["--reset-link-all", "--reset-link-map", "--reset-tablespace-map"])
+            .arg(format!("--tablespace-map-all={}", to.tablespaces().display()));
+        require_success(&run_with_progress(to.confine(program), progress).await?, "the restore")
     }
 
     /// Returns the names of the WAL segments in the archive. It may leave out those before `from`.

@@ -248,7 +248,7 @@ impl ServedCopy {
         let address = &self.server.address;
         tokio::select! {
             ended = &mut server => {
-                let (target, why) = (&self.copy.target, scratch::why_ended(&ended?.errors()));
+                let (target, why) = (&self.copy.target, self.server.why_ended(&ended?.errors()).await);
                 if target.starts_with("point:") && why.starts_with(scratch::END_OF_ARCHIVE) {
                     bail!("the restore point {target} was not found: check its name. The search has ended, because {why}")
                 }

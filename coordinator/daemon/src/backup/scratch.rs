@@ -1,5 +1,8 @@
 //! Restores a backup into a directory of its own, and runs a server there. Only the system user of
 //! Postgres can connect to it. Drills and copies for people use this.
+//!
+//! The copy runs on the host of the primary, as the same user, and its WAL has the primary's paths. So
+//! the kernel confines all its programs to its own directories.
 
 use std::fs::DirBuilder;
 use std::io;
@@ -7,13 +10,14 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context as _, anyhow, ensure};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use matriarch_config::BackupConfig;
 use matriarch_dcs::{SystemId, Timeline};
-use matriarch_os::program::{CommandError, Output};
+use matriarch_os::confinement;
+use matriarch_os::program::{CommandError, Output, Program};
 use matriarch_postgres::process::{self, FoundProcesses};
 use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
-use matriarch_postgres::{ConnectTarget, Paths, controldata, files, promote, run_blocking};
+use matriarch_postgres::{ConnectTarget, Paths, controldata, files, paths, promote, run_blocking};
 use rustix::process::Signal;
 
 use super::archiver::{LONG_TIMEOUTS, query_value};
@@ -28,6 +32,8 @@ pub(super) const END_OF_ARCHIVE: &str = "the WAL in the archive ends";
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time between two checks of the recovery.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// What helps if a tablespace is newer than the backup.
+const NEWER_BACKUP: &str = "restore on another host, or run matriarchctl backup run for later times";
 const CONF: &str = "matriarch.copy.conf";
 const HBA: &str = "matriarch.copy.hba.conf";
 
@@ -37,6 +43,8 @@ pub(super) struct ScratchServer {
     pub paths: Paths,
     pub address: ConnectTarget,
     pub priority: CpuPriority,
+    /// The data directory of the running server.
+    live: PathBuf,
 }
 
 /// What a restore must know about the running cluster.
@@ -54,7 +62,31 @@ impl ScratchServer {
         let host = matriarch_config::backup_folder(&settings.paths.data_dir).display().to_string();
         let (database, login) = (postgresql.database.clone(), login(&postgresql.roles.superuser));
         let paths = Paths { data_dir, config_dir: None, ..settings.paths.clone() };
-        Self { paths, address: ConnectTarget { host, port, database, login }, priority }
+        let live = settings.paths.data_dir.clone();
+        Self { paths, address: ConnectTarget { host, port, database, login }, priority, live }
+    }
+
+    /// The directory for the tablespaces of the backup.
+    pub(super) fn tablespaces(&self) -> PathBuf {
+        self.paths.beside(".tablespaces")
+    }
+
+    fn temporary_files(&self) -> PathBuf {
+        self.paths.beside(".tmp")
+    }
+
+    /// All directories of the copy.
+    pub(super) fn directories(&self) -> [PathBuf; 3] {
+        [self.tablespaces(), self.temporary_files(), self.paths.data_dir.clone()]
+    }
+
+    /// Lets a program write only into the directories of the copy, and into that of its socket.
+    pub(super) fn confine(&self, program: Program) -> Program {
+        // pgBackRest would otherwise share these directories with the running server.
+        let variables = ["TMPDIR", "PGBACKREST_SPOOL_PATH", "PGBACKREST_LOCK_PATH", "PGBACKREST_LOG_PATH"];
+        let program =
+            variables.iter().fold(program, |program, name| program.env(name, self.temporary_files()));
+        program.writing_only_in(self.directories().into_iter().chain([PathBuf::from(&self.address.host)]))
     }
 
     /// Checks the free space for a copy of about this size, in bytes.
@@ -76,6 +108,7 @@ impl ScratchServer {
     /// Creates the directory. It must be new or empty, because it is removed later.
     pub(super) async fn create(&self, settings: &Settings) -> anyhow::Result<()> {
         let (path, live) = (self.paths.data_dir.clone(), settings.paths.data_dir.clone());
+        let directories = self.directories();
         let created = run_blocking(move || {
             let parent = path.parent().unwrap_or(&path).canonicalize()?;
             if parent.starts_with(live.canonicalize()?) {
@@ -85,7 +118,7 @@ impl ScratchServer {
             if path.is_symlink() || std::fs::read_dir(&path)?.next().is_some() {
                 return Err(io::Error::other("it exists and is not empty"));
             }
-            Ok(())
+            directories.iter().try_for_each(|directory| private_directory(directory))
         });
         created.await.map_err(|error| {
             let place = self.paths.data_dir.display();
@@ -105,7 +138,7 @@ impl ScratchServer {
         progress: impl FnMut(f64),
     ) -> anyhow::Result<()> {
         let label = &plan.backup.label;
-        let restored = tool.restore(label, &self.paths, self.priority, progress).await;
+        let restored = tool.restore(label, self, progress).await;
         restored.with_context(|| format!("the backup {label} cannot be restored"))?;
         let control = controldata::read(&self.paths).await?;
         ensure!(
@@ -114,6 +147,8 @@ impl ScratchServer {
             control.system_id,
             source.system_id
         );
+        let server = self.clone();
+        run_blocking(move || Ok(server.keep_apart(confinement::is_available()))).await??;
         let mut parameters = plan.parameters();
         parameters.push(("restore_command", restore_command));
         parameters.extend(control.limits.iter().map(|(name, value)| (*name, value.to_string())));
@@ -132,6 +167,48 @@ impl ScratchServer {
         })
         .await
         .context("writing the settings of the copy")
+    }
+
+    /// Checks that the restored files do not lead into those of the running server. `is_confined` is
+    /// false if the kernel does not stop a write there.
+    fn keep_apart(&self, is_confined: bool) -> anyhow::Result<()> {
+        // The copy gets its WAL from the archive.
+        if self.paths.wal().is_symlink() {
+            files::remove(&self.paths.wal())?;
+        }
+        if let Some(place) = self.foreign_tablespace()? {
+            bail!("the backup tool has left a tablespace in {}: restore on another host", place.display());
+        }
+        if is_confined {
+            return Ok(());
+        }
+        for (link, place) in paths::links(&self.live)? {
+            let in_copy = self.paths.data_dir.join(link.strip_prefix(&self.live)?);
+            ensure!(
+                in_copy == self.paths.wal() || in_copy.is_symlink(),
+                "{}, and this kernel has no Landlock to keep the copy out of it: {NEWER_BACKUP}",
+                newer_than_backup(&place)
+            );
+        }
+        Ok(())
+    }
+
+    /// Returns the place of a tablespace of the copy that is not in its own directories.
+    fn foreign_tablespace(&self) -> io::Result<Option<PathBuf>> {
+        let mut places = paths::links(&self.paths.data_dir)?.into_iter().map(|(_, place)| place);
+        Ok(places.find(|place| !place.starts_with(self.tablespaces())))
+    }
+
+    /// Says why the recovery has ended. `log` is that of its server.
+    pub(super) async fn why_ended(&self, log: &str) -> String {
+        let server = self.clone();
+        // Replay of CREATE TABLESPACE makes a link to the place of the primary. The next write fails.
+        match run_blocking(move || server.foreign_tablespace()).await {
+            Ok(Some(place)) if log.contains("pg_tblspc") => {
+                format!("{}, and the copy must not write there: {NEWER_BACKUP}", newer_than_backup(&place))
+            }
+            _ => cause_in_log(log),
+        }
     }
 
     /// The settings of the copy. Those of the real server are not used.
@@ -154,6 +231,8 @@ impl ScratchServer {
             "max_logical_replication_workers = 0",
             "autovacuum = off",
             "hot_standby = on",
+            // The default needs files in /dev/shm.
+            "dynamic_shared_memory_type = mmap",
             "shared_buffers = 128MB",
         ];
         let quoted = |(name, value): &(&str, String)| {
@@ -167,8 +246,7 @@ impl ScratchServer {
     /// Runs the server, for at most this time. Dropping the future kills it.
     pub(super) async fn run(&self, limit: Duration) -> Result<Output, CommandError> {
         let paths = &self.paths;
-        let program = self.priority.program(paths.program("postgres"));
-        program
+        self.confine(self.priority.program(paths.program("postgres")))
             .args(paths.server_arguments(&paths.data_dir.join(CONF)))
             .in_dir(&paths.data_dir)
             // For restore_command: pgBackRest compares the working directory with this path.
@@ -213,13 +291,10 @@ impl ScratchServer {
     /// Stops the server, and removes the copy.
     pub(super) async fn remove(&self) -> anyhow::Result<()> {
         self.stop().await?;
-        let paths = self.paths.clone();
-        run_blocking(move || {
-            remove_directory(&paths.beside(".tablespaces"))?;
-            remove_directory(&paths.data_dir)
-        })
-        .await
-        .with_context(|| format!("removing {}", self.paths.data_dir.display()))
+        let directories = self.directories();
+        run_blocking(move || directories.iter().try_for_each(|directory| remove_directory(directory)))
+            .await
+            .with_context(|| format!("removing {}", self.paths.data_dir.display()))
     }
 }
 
@@ -246,8 +321,12 @@ pub(super) async fn expected_size(settings: &Settings, plan: &RestorePlan) -> u6
     plan.backup.size.max(present)
 }
 
+fn newer_than_backup(tablespace: &Path) -> String {
+    format!("the tablespace in {} was created after the backup", tablespace.display())
+}
+
 /// Says why a recovery has ended, from the log of its server.
-pub(super) fn why_ended(log: &str) -> String {
+fn cause_in_log(log: &str) -> String {
     let after = |words: &str| log.lines().rev().find_map(|line| Some(line.split_once(words)?.1.trim()));
     let restored =
         |line: &str| Some(line.split_once("restored log file \"")?.1.split_once('"')?.0.to_owned());
@@ -287,5 +366,36 @@ fn remove_directory(path: &Path) -> io::Result<()> {
     match std::fs::remove_dir_all(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    #[test]
+    fn without_landlock_a_tablespace_that_the_backup_lacks_is_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        let [live, copy, place] = ["live", "copy", "place"].map(|name| dir.path().join(name));
+        for data in [&live, &copy] {
+            std::fs::create_dir_all(data.join("pg_tblspc")).unwrap();
+            symlink(dir.path().join("wal"), data.join("pg_wal")).unwrap();
+        }
+        symlink(&place, live.join("pg_tblspc/16384")).unwrap();
+        let login = matriarch_postgres::PostgresLogin::default();
+        let address = ConnectTarget { host: String::new(), port: 1, database: String::new(), login };
+        let server = ScratchServer { paths: Paths::new(&copy), address, priority: CpuPriority::NORMAL, live };
+        server.keep_apart(true).unwrap();
+        assert!(!copy.join("pg_wal").is_symlink());
+        assert!(server.keep_apart(false).unwrap_err().to_string().contains("created after the backup"));
+
+        let link = copy.join("pg_tblspc/16384");
+        symlink(server.tablespaces().join("16384"), &link).unwrap();
+        server.keep_apart(false).unwrap();
+        std::fs::remove_file(&link).unwrap();
+        symlink(&place, &link).unwrap();
+        assert!(server.keep_apart(true).unwrap_err().to_string().contains("has left a tablespace"));
     }
 }

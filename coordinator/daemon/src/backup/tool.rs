@@ -1,6 +1,6 @@
 //! The backup tool of the cluster: pgBackRest, or the operator's commands for another tool.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -8,11 +8,12 @@ use matriarch_api::backups::BackupEntry;
 use matriarch_config::BackupConfig;
 use matriarch_dcs::SystemId;
 use matriarch_os::program::Program;
-use matriarch_postgres::{Paths, run_blocking};
+use matriarch_postgres::run_blocking;
 
 use super::commands::CommandTool;
 use super::pgbackrest::{PgBackRest, VerifyReport};
 use super::repository::Repositories;
+use super::scratch::ScratchServer;
 use crate::settings::Settings;
 
 /// Time limit for reading the catalogue, and for one WAL segment.
@@ -108,16 +109,12 @@ impl BackupTool {
     pub(super) async fn restore(
         &self,
         label: &str,
-        to: &Paths,
-        priority: CpuPriority,
+        to: &ScratchServer,
         progress: impl FnMut(f64),
     ) -> anyhow::Result<()> {
-        let tablespaces: &Path = &to.beside(".tablespaces");
         match self {
-            Self::PgBackRest(tool) => {
-                tool.restore(label, (&to.data_dir, tablespaces), priority, progress).await
-            }
-            Self::Commands(tool) => tool.restore(label, &to.data_dir, priority).await,
+            Self::PgBackRest(tool) => tool.restore(label, to, progress).await,
+            Self::Commands(tool) => tool.restore(label, to).await,
         }
     }
 }

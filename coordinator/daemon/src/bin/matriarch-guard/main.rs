@@ -5,7 +5,6 @@
 //! files that it did not install.
 
 mod install;
-mod landlock;
 mod node;
 mod path_match;
 mod paths;

@@ -10,14 +10,32 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
 use anyhow::{Context as _, bail};
+use landlock::{
+    ABI, AccessFs, CompatLevel, Compatible as _, PathBeneath, Ruleset, RulesetAttr as _, RulesetCreated,
+    RulesetCreatedAttr as _,
+};
 use rustix::fs::{Mode, OFlags, open};
+use rustix::thread::{CapabilitySet, capabilities};
 
-use crate::landlock::{FILE, FOLDER, Ruleset, kernel_version};
 use crate::node::GuardedNode;
 
 /// In this directory, each file is checked, because writing to a block device would bypass the file
 /// system.
 const DEVICES: &str = "/dev";
+/// The first version of Landlock that can forbid truncation (Linux 6.2).
+const LANDLOCK: ABI = ABI::V3;
+
+/// Returns rules that forbid every change of a file.
+///
+/// # Errors
+/// If the kernel has no Landlock, or it cannot forbid truncation.
+pub fn no_changes() -> anyhow::Result<RulesetCreated> {
+    let required = Ruleset::default().set_compatibility(CompatLevel::HardRequirement);
+    required.handle_access(AccessFs::from_write(LANDLOCK)).and_then(Ruleset::create).ok().context(
+        "this kernel has no Landlock that stops a truncation: it needs Linux 6.2 or newer, with \
+         CONFIG_SECURITY_LANDLOCK and lsm=landlock,… at boot",
+    )
+}
 
 /// Replaces this process with the shell or the given command.
 ///
@@ -27,12 +45,13 @@ pub fn run(arguments: &[OsString]) -> anyhow::Result<ExitCode> {
     let Some((config, command)) = arguments.split_first() else {
         bail!("matriarch shell needs the node's configuration: matriarch shell CONFIG [COMMAND...]");
     };
-    kernel_version().context("matriarch shell does not start")?;
+    let mut rules = no_changes().context("matriarch shell does not start")?;
     let node = GuardedNode::of(Path::new(config))?;
     let protected = protected_paths(&node)?;
-    let rules = Ruleset::new().context("make a Landlock ruleset")?;
-    grant(&rules, Path::new("/"), &protected).context("matriarch shell does not start")?;
-    rules.enforce().context("matriarch shell does not start: Landlock")?;
+    grant(&mut rules, Path::new("/"), &protected).context("matriarch shell does not start")?;
+    // The kernel requires that other users than root give up `sudo` and the like.
+    let is_root = capabilities(None)?.effective.contains(CapabilitySet::SYS_ADMIN);
+    rules.no_new_privs(!is_root).restrict_self().context("matriarch shell does not start: Landlock")?;
     let mut program = match command.split_first() {
         Some((program, given)) => {
             let mut program = Command::new(program);
@@ -82,7 +101,7 @@ fn protected_paths(node: &GuardedNode) -> anyhow::Result<Vec<PathBuf>> {
 
 /// Allows changes everywhere except in the protected paths. In the directories above them, each
 /// other entry is allowed separately.
-fn grant(rules: &Ruleset, path: &Path, protected: &[PathBuf]) -> io::Result<()> {
+fn grant(rules: &mut RulesetCreated, path: &Path, protected: &[PathBuf]) -> io::Result<()> {
     if protected.iter().any(|protected| path.starts_with(protected)) {
         return Ok(());
     }
@@ -101,10 +120,12 @@ fn grant(rules: &Ruleset, path: &Path, protected: &[PathBuf]) -> io::Result<()> 
     let Ok(open) = open(path, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty()) else {
         return Ok(());
     };
-    let done = rules.grant(&open, if kind.is_dir() { FOLDER } else { FILE });
+    let changes = AccessFs::from_write(LANDLOCK) & !AccessFs::MakeBlock;
+    let allowed = if kind.is_dir() { changes } else { changes & AccessFs::from_file(LANDLOCK) };
+    let done = rules.add_rule(PathBeneath::new(open, allowed));
     // Sockets and some kernel files accept no rule.
     match done {
-        Err(error) if kind.is_dir() || kind.is_file() => Err(error),
+        Err(error) if kind.is_dir() || kind.is_file() => Err(io::Error::other(error)),
         _ => Ok(()),
     }
 }

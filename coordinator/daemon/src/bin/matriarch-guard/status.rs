@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use crate::install::is_ours;
 use crate::paths::{InstallRoot, TOOLS};
 use crate::role::{ReportedRole, roles};
-use crate::{landlock, node};
+use crate::{node, shell};
 
 /// Prints the status. The exit status is not 0 if a part is not active.
 pub fn show(place: &InstallRoot) -> ExitCode {
@@ -31,12 +31,11 @@ pub fn show(place: &InstallRoot) -> ExitCode {
     if first.as_deref() != Some(place.bin().as_path()) {
         println!("{:<8} {:<13} this shell's PATH does not begin with {}", "", "", place.bin().display());
     }
-    match landlock::kernel_version() {
-        Ok(version) => {
-            let text = format!(
-                "Landlock {version}, inside `matriarch shell` only; not what others do for it: systemd-run, cron, SQL"
-            );
-            line("shell", true, &text);
+    match shell::no_changes() {
+        Ok(_) => {
+            let text =
+                "Landlock, inside `matriarch shell` only; not what others do for it: systemd-run, cron, SQL";
+            line("shell", true, text);
         }
         Err(error) => line("shell", false, &error.to_string()),
     }
