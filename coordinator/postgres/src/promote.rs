@@ -18,9 +18,8 @@ use crate::{Paths, PostgresSession, Postmaster, controldata, files, run_blocking
 
 /// Pause between two checks if the server accepts writes.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// Sessions that block replay are ended after this number of checks. Most promotions end before, and that query would
-/// delay the next check by several milliseconds.
-const CHECKS_BEFORE_ENDING_READERS: u64 = 60;
+/// Sessions that block replay are ended after this number of checks.
+const CHECKS_BEFORE_ENDING_READERS: u64 = 25;
 /// Ends sessions that block replay, because Postgres could wait forever for them. For a lock, it
 /// ends the sessions that hold it. For a snapshot the holder is unknown, so it ends all sessions
 /// with a snapshot. Postgres 19 has renamed the wait for a pinned buffer to `BufferCleanup`.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use matriarch_core::{ProcessState, Upstream};
 use matriarch_dcs::{Lsn, Moment, Timeline};
 use matriarch_postgres::connection_test::{self, ConnectionTest};
-use matriarch_postgres::controldata::{ControlFile, DbState};
+use matriarch_postgres::controldata::ControlFile;
 use matriarch_postgres::process::{FoundProcesses, PidFile, Postmaster};
 use matriarch_postgres::progress::ReplayRate;
 use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
@@ -45,9 +45,6 @@ const MAX_IDLE_STATUS_AGE: Duration = Duration::from_millis(3900);
 const LOGIN_RETRY_DELAY: Duration = Duration::from_secs(2);
 /// Delay before a silent server is tried again.
 const CONNECT_RETRY_DELAY: Duration = Duration::from_millis(100);
-/// For this time after a search that found no process, there is no new one. A handover has several cycles in this
-/// time, and a search reads all processes of the host. A job that starts or moves the server searches by itself.
-const SEARCH_INTERVAL: Duration = Duration::from_millis(30);
 /// Why the daemon gets no session while the server is busy with other logins.
 const TOO_MANY_LOGINS: &str = "too many clients connect at once (use a connection pool, such as PgBouncer)";
 
@@ -104,8 +101,6 @@ struct ServerEnding {
     crashed: Option<Moment>,
     /// When the last postmaster ended, until a new one answers.
     down: Option<Moment>,
-    /// When the processes must be searched again, after a search that found none.
-    search_again: Moment,
 }
 
 /// How far the server has written or replayed its WAL.
@@ -125,10 +120,9 @@ struct WalProgress {
 }
 
 impl Instance {
-    /// Checks the processes, and queries the server if a postmaster runs. `may_rewind` is true if there is a server
-    /// that this one could be rewound from.
-    pub async fn refresh(&mut self, settings: &Settings, may_rewind: bool) {
-        if self.postmaster.is_none() && Moment::now() >= self.ending.search_again {
+    /// Checks the processes, and queries the server if a postmaster runs.
+    pub async fn refresh(&mut self, settings: &Settings) {
+        if self.postmaster.is_none() {
             self.find_processes(settings);
         }
         self.health.frozen = self.postmaster.as_ref().is_some_and(|postmaster| postmaster.is_frozen());
@@ -144,10 +138,7 @@ impl Instance {
         let waits_for_standbys =
             silent && self.disk.last_result().is_some_and(|found| found.waits_for_standbys);
         self.ending.lingering = waits_for_standbys.then(|| self.ending.lingering.unwrap_or(Moment::now()));
-        // After a clean stop of a primary, only a rewind needs `pg_controldata`. It would delay a handover.
-        let head = self.disk.last_result().and_then(|found| found.head);
-        let is_needed = may_rewind || head.is_some_and(|head| head.state != DbState::ShutDown);
-        if self.postmaster.is_none() && self.control.is_none() && is_needed {
+        if self.postmaster.is_none() && self.control.is_none() {
             self.read_control(settings).await;
         }
     }
@@ -158,7 +149,6 @@ impl Instance {
             Ok(FoundProcesses::Leftovers) => self.process = Some(ProcessState::Leftovers),
             Ok(FoundProcesses::Nothing(_)) => {
                 self.process = Some(ProcessState::Gone);
-                self.ending.search_again = Moment::now() + SEARCH_INTERVAL;
                 // The server ended before the daemon started, at the latest now.
                 self.ending.down.get_or_insert_with(Moment::now);
             }

@@ -216,8 +216,7 @@ impl Node {
         self.lease.flags.note_cycle();
         self.extend_systemd_timeout();
         self.load_cluster_settings();
-        let may_rewind = self.has_other_leader() || self.config.settings.cluster.standby_cluster.is_some();
-        self.postgres.instance.refresh(&self.config.settings, may_rewind).await;
+        self.postgres.instance.refresh(&self.config.settings).await;
         if self.postgres.instance.is_new(&self.config.settings) {
             // An operator may have started the server.
             Arc::make_mut(&mut self.config.settings).read_address();

@@ -97,15 +97,10 @@ impl Node {
         }
     }
 
-    /// Returns whether the leader key names this node. `None` if no key is known.
-    fn leader_key_is_own(&self) -> Option<bool> {
+    fn is_in_leader_key(&self) -> bool {
         let seen = self.store.watched.borrow();
-        Some(seen.view.as_ref()?.leader.as_ref()?.name == self.config.settings.node.name)
-    }
-
-    /// Returns true if the leader key names another member.
-    pub(crate) fn has_other_leader(&self) -> bool {
-        self.leader_key_is_own() == Some(false)
+        let leader = seen.view.as_ref().and_then(|view| view.leader.as_ref());
+        leader.is_some_and(|leader| leader.name == self.config.settings.node.name)
     }
 
     /// The running job. The timeout of a promotion restarts whenever more WAL was replayed.
@@ -137,7 +132,7 @@ impl Node {
             control.end = self.postgres.wal_end.end(stop, process, paths, Lsn(0));
             // If the leader key still names this node, it takes the key back first or lets it
             // expire.
-            if self.postgres.wal_end.is_reading() && self.leader_key_is_own() != Some(true) {
+            if self.postgres.wal_end.is_reading() && !self.is_in_leader_key() {
                 return DataDirState::NotRead;
             }
         }
