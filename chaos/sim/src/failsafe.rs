@@ -1,21 +1,20 @@
-//! Simulated failsafe mode: the member record, the leader's questions and the members' promises,
-//! and their votes for the next leader. Promises and votes are stored on disk, so they survive a
-//! restart of the daemon.
+//! Simulated failsafe mode: the member record, the questions of leaders and candidates, and the file
+//! with the promise and the vote of each member. The real [`Voter`] gives the answers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use matriarch_api::status::{PostgresRole, PostgresState};
 use matriarch_config::NodeName;
-use matriarch_core::HeldLease;
+use matriarch_core::voter::{LastServerState, LocalState, PromiseRequest, PromiseTerms, Voter, vote_span};
 use matriarch_core::{
-    FailsafeAnswer, FailsafeReply, FailsafeVoters, MemberPromise, OwnPromise, forbids_leading,
+    FailsafeAnswer, FailsafeReply, FailsafeVoters, HeldLease, MemberPromise, ProcessState, forbids_leading,
 };
-use matriarch_dcs::{Epoch, Moment};
+use matriarch_dcs::{ETCD_CLOCK, Epoch, Moment, Revision, authority};
 
 use super::injected::InjectedBug;
-use super::lease_thread::authority;
 use super::network::Traffic;
-use super::node::SimDaemon;
+use super::node::{SimDaemon, SimNode};
 use super::{ANSWER_DELAY, TIMEOUT, World};
 
 /// A question from a leader or a candidate to a member, and the time of the answer.
@@ -23,13 +22,50 @@ use super::{ANSWER_DELAY, TIMEOUT, World};
 pub struct SimFailsafeRequest {
     pub due: Moment,
     pub who: NodeName,
+    pub request: PromiseRequest,
+    /// What the sender has if the member agrees.
     pub given: MemberPromise,
-    /// True if a candidate asks for a vote.
-    pub votes: bool,
 }
 
-/// A vote is valid for this many times `ttl`, as in the daemon.
-const VOTE_TTLS: u32 = 4;
+impl SimNode {
+    /// Keeps the state of the server for the questions that arrive before the next cycle.
+    pub fn note_server_state(&mut self) {
+        let state = match self.server.process {
+            ProcessState::Postmaster if self.server.answers() => PostgresState::Running,
+            ProcessState::Postmaster => PostgresState::Unknown,
+            _ => PostgresState::Stopped,
+        };
+        let server = self.server_state(state);
+        if let Some(daemon) = &mut self.daemon {
+            daemon.failsafe.server = Some(server);
+        }
+    }
+
+    fn server_state(&self, state: PostgresState) -> LastServerState {
+        let has_deadline = self.fencer.as_ref().is_some_and(|fencer| fencer.fires.is_some());
+        LastServerState {
+            state,
+            role: if self.server.primary { PostgresRole::Primary } else { PostgresRole::Replica },
+            timeline: self.timeline().filter(|_| state == PostgresState::Running),
+            is_fencer_armed: has_deadline && self.server.writable(),
+        }
+    }
+
+    /// Returns a question of this node to another member.
+    fn question(&self, terms: PromiseTerms) -> PromiseRequest {
+        let server = self.daemon.as_ref().and_then(|daemon| daemon.failsafe.server);
+        let timeline = server.and_then(|server| server.timeline).filter(|_| !terms.is_vote);
+        PromiseRequest { from: self.name.clone(), terms: Some(terms), timeline }
+    }
+
+    /// Sets the voter of the daemon, and writes its file.
+    fn save_voter(&mut self, voter: Voter) {
+        if let Some(daemon) = &mut self.daemon {
+            daemon.failsafe.voter = Some(voter.clone());
+        }
+        self.saved.voter = Some(voter);
+    }
+}
 
 impl SimDaemon {
     /// Returns the record that this leader wrote, if the watched view does not show it yet.
@@ -49,35 +85,36 @@ impl SimDaemon {
 impl World {
     /// The leader asks the members if it may continue.
     pub(super) fn request_promises(&mut self, name: &NodeName, names: &BTreeSet<NodeName>) {
-        let sent = self.now;
+        let sent = self.clock(name);
         let daemon = self.daemon(name);
         let (Some(held), span) = (daemon.lease.held, daemon.settings.ttl) else { return };
-        let asked = MemberPromise { epoch: held.epoch, sent, span, forgetful: false };
-        names.iter().for_each(|who| self.request_promise(name, who, asked, false));
+        let terms = PromiseTerms { epoch: held.epoch, number: (held.revision, sent), span, is_vote: false };
+        names.iter().for_each(|who| self.send_question(name, who, terms));
     }
 
     /// A candidate asks the members, and itself, for their votes.
     pub(super) fn request_votes(&mut self, name: &NodeName, names: &BTreeSet<NodeName>, epoch: Epoch) {
-        let (span, sent) = (self.daemon(name).settings.ttl * VOTE_TTLS, self.now);
-        let asked = MemberPromise { epoch, sent, span, forgetful: false };
-        names.iter().for_each(|who| self.request_promise(name, who, asked, true));
+        let (span, sent) = (vote_span(self.daemon(name).settings.ttl), self.clock(name));
+        let terms = PromiseTerms { epoch, number: (Revision(0), sent), span, is_vote: true };
+        names.iter().for_each(|who| self.send_question(name, who, terms));
     }
 
-    fn request_promise(&mut self, name: &NodeName, who: &NodeName, asked: MemberPromise, votes: bool) {
+    fn send_question(&mut self, name: &NodeName, who: &NodeName, terms: PromiseTerms) {
+        let request = self.nodes[name].question(terms);
         let heard = name == who || self.passes(Traffic::Rest, name, who);
         let after = if heard { ANSWER_DELAY + self.jitter(30) } else { TIMEOUT };
         let (now, local, forgetful) = (self.now, self.clock(name), self.nodes[who].config.forgetful);
         let daemon = self.daemon(name);
         let none =
             FailsafeAnswer { asked: local, open: true, reply: FailsafeReply::Nothing, given: None, at: None };
-        let answer = daemon.answers(votes).entry(who.clone()).or_insert(none);
+        let answer = daemon.answers(terms.is_vote).entry(who.clone()).or_insert(none);
         (answer.asked, answer.open) = (local, true);
-        let given = MemberPromise { sent: local, forgetful, ..asked };
+        let given = MemberPromise { epoch: terms.epoch, sent: local, span: terms.span, forgetful };
         daemon.failsafe.questions.push(SimFailsafeRequest {
             due: now + after,
             who: who.clone(),
+            request,
             given,
-            votes,
         });
     }
 
@@ -86,14 +123,11 @@ impl World {
         let now = self.now;
         let due: Vec<SimFailsafeRequest> =
             self.daemon(name).failsafe.questions.extract_if(.., |question| question.due <= now).collect();
-        for SimFailsafeRequest { who, given, votes, .. } in &due {
-            let said = match votes {
-                true => self.answer_vote(name, who, given),
-                false => self.answer_leader(name, who, given),
-            };
+        for SimFailsafeRequest { who, request, given, .. } in &due {
+            let said = self.ask_voter(who, request);
             let local = self.clock(name);
             let at = self.nodes[who].running_position();
-            let leave = self.daemon(name).answers(*votes).entry(who.clone());
+            let leave = self.daemon(name).answers(request.is_for_vote()).entry(who.clone());
             let none =
                 FailsafeAnswer { asked: local, open: false, reply: said.clone(), given: None, at: None };
             let leave = leave.or_insert(none);
@@ -106,57 +140,64 @@ impl World {
         !due.is_empty()
     }
 
-    fn answer_leader(&mut self, leader: &NodeName, who: &NodeName, asked: &MemberPromise) -> FailsafeReply {
-        let heard = self.passes(Traffic::Rest, leader, who) && self.nodes[who].stopped.daemon.is_none();
-        let (local, asking) = (self.clock(who), self.nodes[leader].timeline());
-        let until = local + asked.span;
-        let node = self.node(who);
-        let Some(daemon) = node.daemon.as_ref().filter(|_| heard) else { return FailsafeReply::Nothing };
-        if daemon.lease.held.is_some_and(|held| local < held.hard) || node.server.writable() {
-            return FailsafeReply::Refused("it leads".into());
+    /// Delivers a question to the voter of a member, and saves its answer like the daemon.
+    fn ask_voter(&mut self, who: &NodeName, request: &PromiseRequest) -> FailsafeReply {
+        let passes = request.from == *who || self.passes(Traffic::Rest, &request.from, who);
+        let (node, now) = (&self.nodes[who], self.clock(who));
+        let daemon = node.daemon.as_ref().filter(|_| passes && node.stopped.daemon.is_none());
+        let Some(daemon) = daemon else { return FailsafeReply::Nothing };
+        let (Some(view), Some(mut voter)) = (&daemon.store.view, daemon.failsafe.voter.clone()) else {
+            return FailsafeReply::Refused("it has not reached the store yet".into());
+        };
+        let local = LocalState {
+            me: who,
+            view,
+            ttl: daemon.settings.ttl,
+            failsafe_mode: daemon.settings.failsafe_mode,
+            lease: daemon.lease.held,
+            server: daemon.failsafe.server.unwrap_or_else(|| node.server_state(PostgresState::Unknown)),
+        };
+        let hides_promise = request.is_for_vote()
+            && matches!(self.planted, Some(InjectedBug::VoteDespitePromise | InjectedBug::PromiseForgotten));
+        let hidden = voter.promise.take_if(|_| hides_promise);
+        if let Err(refusal) = voter.answer(request, &local, now) {
+            return FailsafeReply::Refused(refusal.to_string());
         }
-        if node.saved.vote.is_some_and(|(over, until)| local < until && asked.epoch <= over) {
-            return FailsafeReply::Refused("it has voted for the next leader".into());
-        }
-        if !daemon.settings.failsafe_mode {
-            return FailsafeReply::Refused("its failsafe mode is off".into());
-        }
-        let own = node.server.dir.as_ref().filter(|_| node.server.answers());
-        let later = own.is_some_and(|dir| Some(dir.wal.timeline()) > asking);
-        if later || daemon.store.view.as_ref().is_some_and(|view| view.epoch() > asked.epoch) {
-            return FailsafeReply::Refused("there is a later leader".into());
-        }
-        node.saved.promise = Some(OwnPromise { leader: leader.clone(), until });
+        voter.promise = voter.promise.or(hidden);
+        voter.vote.take_if(|_| self.planted == Some(InjectedBug::VoteForgotten));
+        self.node(who).save_voter(voter);
         FailsafeReply::Promised
     }
 
-    /// A member votes for a candidate, unless it has promised to let the last leader continue. From
-    /// then on, it promises nothing to that leader.
-    fn answer_vote(&mut self, candidate: &NodeName, who: &NodeName, asked: &MemberPromise) -> FailsafeReply {
-        let passes = candidate == who || self.passes(Traffic::Rest, candidate, who);
-        let heard = passes && self.nodes[who].stopped.daemon.is_none();
-        let (local, planted) = (self.clock(who), self.planted);
-        let node = self.node(who);
-        let Some(daemon) = node.daemon.as_ref().filter(|_| heard) else { return FailsafeReply::Nothing };
-        if daemon.lease.held.is_some_and(|held| local < held.hard) || node.server.writable() {
-            return FailsafeReply::Refused("it leads".into());
+    /// A daemon that starts reads the file with its promise and its vote.
+    pub(super) fn load_voter(&mut self, name: &NodeName, is_same_boot: bool) {
+        let (now, planted) = (self.clock(name), self.planted);
+        let node = self.node(name);
+        let Some(mut voter) = node.saved.voter.take() else { return };
+        voter.promise.take_if(|_| node.config.forgetful);
+        if planted == Some(InjectedBug::PromiseLostAtRestart) {
+            voter = Voter::default();
         }
-        if daemon.store.view.as_ref().is_none_or(|view| view.epoch() > asked.epoch) {
-            return FailsafeReply::Refused("there is a later leader".into());
+        voter.silence.take_if(|_| !is_same_boot && planted == Some(InjectedBug::SilenceEndsAtReboot));
+        node.save_voter(voter.after_restart(is_same_boot, now));
+    }
+
+    /// A daemon that found no file writes a new one, when it has read the store.
+    pub(super) fn replace_missing_voter(&mut self, name: &NodeName) {
+        let (now, planted) = (self.clock(name), self.planted);
+        let daemon = self.daemon(name);
+        let (None, Some(view)) = (&daemon.failsafe.voter, &daemon.store.view) else { return };
+        let mut voter = Voter::without_file(name, view, daemon.settings.ttl, now);
+        voter.silence.take_if(|_| planted == Some(InjectedBug::LostFileIgnored));
+        if voter.silence.is_some() {
+            self.outcome.counted.insert("a member that lost the file with its promises");
         }
-        let bound = node.saved.promise.as_ref().filter(|own| local < own.until && own.leader != *candidate);
-        let forgets =
-            matches!(planted, Some(InjectedBug::VoteDespitePromise | InjectedBug::PromiseForgotten));
-        if let Some(own) = bound.filter(|_| !forgets) {
-            return FailsafeReply::Refused(format!("it lets {} go on", own.leader));
-        }
-        let before = node.saved.vote.filter(|(_, until)| local < *until);
-        let vote = (asked.epoch, local + asked.span);
-        node.saved.vote = Some(before.map_or(vote, |(over, until)| (over.max(vote.0), until.max(vote.1))));
-        if planted == Some(InjectedBug::VoteForgotten) {
-            node.saved.vote = None;
-        }
-        FailsafeReply::Promised
+        self.node(name).save_voter(voter);
+    }
+
+    /// Deletes the file with the promise and the vote. A daemon that runs still has both in memory.
+    pub(super) fn lose_promises(&mut self, name: &NodeName) {
+        self.node(name).saved.voter = None;
     }
 
     /// Enough members have promised, so the leader continues.
@@ -173,7 +214,7 @@ impl World {
         else {
             return;
         };
-        let granted = authority(span, sent, epoch, held.revision);
+        let granted = authority(span, sent, ETCD_CLOCK);
         let soft = granted.soft.min(until);
         self.outcome.counted.insert("a leader in failsafe mode");
         let daemon = self.daemon(name);
@@ -185,11 +226,16 @@ impl World {
 
     /// Ends the promises after the leader has released the lease. A member that cannot be reached
     /// keeps its promise until it expires.
-    pub(super) fn give_promises_back(&mut self, name: &NodeName) {
-        for other in self.names().iter() {
-            let hears = self.nodes[other].daemon.is_some() && self.nodes[other].stopped.daemon.is_none();
-            if hears && self.passes(Traffic::Rest, name, other) {
-                self.node(other).saved.promise.take_if(|promise| promise.leader == *name);
+    pub(super) fn give_promises_back(&mut self, name: &NodeName, held: HeldLease) {
+        let number = (held.revision, self.clock(name));
+        let terms = PromiseTerms { epoch: held.epoch, number, span: Duration::ZERO, is_vote: false };
+        let request = self.nodes[name].question(terms);
+        for who in self.names().iter() {
+            let answers = &mut self.daemon(name).failsafe.promises;
+            if answers.get(who).and_then(|answer| answer.given).is_some_and(|given| given.epoch == held.epoch)
+            {
+                answers.remove(who);
+                self.ask_voter(who, &request);
             }
         }
     }

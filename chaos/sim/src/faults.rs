@@ -263,8 +263,8 @@ impl World {
             if let Some(fires) = node.fencer.as_mut().and_then(|fencer| fencer.fires.as_mut()) {
                 *fires = *fires + slept;
             }
-            // No clock of the host shows the suspension (reliability 6.3). It continues for the
-            // rest of its lease.
+            // No clock of the host shows the suspension (docs/src/concepts/lease.md). It continues
+            // for the rest of its lease.
             let left = held.map_or(Duration::ZERO, |held| held.hard.since(self.clock(name)));
             let fires = self.nodes[name].fencer.as_ref().and_then(|fencer| fencer.fires);
             let left = left.max(fires.map_or(Duration::ZERO, |fires| fires.since(now)));

@@ -5,22 +5,13 @@ use std::time::Duration;
 
 use matriarch_config::NodeName;
 use matriarch_core::HeldLease;
-use matriarch_dcs::{Epoch, Lsn, Moment, Revision};
+use matriarch_dcs::{ETCD_CLOCK, Lsn, Moment, authority};
 
 use super::injected::InjectedBug;
 use super::{WATCH_DELAY, World};
 
 /// Timeout of one request to the store.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
-
-/// Returns the deadlines after a renewal that was sent at `sent`, as the daemon computes them
-/// (reliability 6.1).
-pub fn authority(ttl: Duration, sent: Moment, epoch: Epoch, revision: Revision) -> HeldLease {
-    let most = ttl * 10 / 11;
-    let hard = most.saturating_sub((ttl / 17).clamp(Duration::from_millis(200), Duration::from_millis(500)));
-    let stop = (ttl * 3 / 20).clamp(Duration::from_millis(200), Duration::from_millis(1500));
-    HeldLease { epoch, revision, soft: sent + hard.saturating_sub(stop), hard: sent + hard }
-}
 
 /// A renewal in transit.
 #[derive(Debug, Clone)]
@@ -163,8 +154,12 @@ impl World {
         let ttl = daemon.settings.ttl;
         let Some(reply) = flight.reply.as_ref().filter(|_| !flight.lost) else {
             if forever {
-                daemon.lease.held =
-                    daemon.lease.held.map(|held| authority(ttl, local, held.epoch, held.revision));
+                let granted = authority(ttl, local, ETCD_CLOCK);
+                daemon.lease.held = daemon.lease.held.map(|held| HeldLease {
+                    soft: granted.soft,
+                    hard: granted.hard,
+                    ..held
+                });
             }
             daemon.lease.renew_due = daemon.lease.renew_due.max(now);
             return std::mem::replace(&mut daemon.store.reachable, false);
@@ -188,7 +183,7 @@ impl World {
         let Some(held) = held else { return woken };
         let daemon = self.daemon(name);
         if reply.ours || forever {
-            let granted = authority(ttl, flight.sent, held.epoch, held.revision);
+            let granted = authority(ttl, flight.sent, ETCD_CLOCK);
             let hard = held.hard.max(granted.hard);
             daemon.lease.held = Some(HeldLease { soft: held.soft.max(granted.soft), hard, ..held });
             self.send_deadline(name, flight.sent, hard);
@@ -223,7 +218,7 @@ impl World {
         }
         let local = self.clock(name);
         let Some(held) = &mut self.daemon(name).lease.held else { return };
-        let most = authority(ttl, local, held.epoch, held.revision);
+        let most = authority(ttl, local, ETCD_CLOCK);
         if most.hard < held.hard {
             (held.soft, held.hard) = (held.soft.min(most.soft), most.hard);
             self.shorten_deadline(name, local, most.hard);

@@ -373,6 +373,7 @@ impl World {
             daemon.store.view = Some(view);
             daemon.settings = settings;
             daemon.store.seen = local;
+            self.replace_missing_voter(name);
             woken = true;
         }
         let due: Vec<NodeName> = self

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use matriarch_api::peer::{PeerAnswer, PeerEpochs, PeerLimits};
 use matriarch_core::LeaderSilence;
+use matriarch_core::sync::detach::{self, WalReceiverState, WalSource};
 use matriarch_dcs::{Epoch, Lsn, Member, MemberWal, Moment};
 
 use super::node::{SimDaemon, SimNode, conn_url};
@@ -136,20 +137,16 @@ impl SimNode {
     /// replicate from an older leader.
     fn replicates_from_epoch(&self, now: Moment) -> Epoch {
         let Some(daemon) = &self.daemon else { return Epoch(0) };
-        let view = daemon.store.view.as_ref();
-        let (known, ttl) = (view.map(|view| view.epoch()).unwrap_or_default(), daemon.settings.ttl);
-        if let Some(detach_request) = daemon
-            .members
-            .detach_request
-            .as_ref()
-            .filter(|detach_request| detach_request.is_pending(known, now, ttl))
-        {
-            let turned = !self.server.writable() && detach_request.detached_at.is_some();
-            return if turned { detach_request.epoch } else { Epoch(0) };
-        }
-        let Some(key) = view.and_then(|view| view.leader.as_ref()) else { return Epoch(0) };
-        let from = self.server.standby.upstream.as_ref().map(|upstream| upstream.member.as_ref());
-        let turned = !self.server.writable() && from.is_none_or(|from| from == Some(&key.name));
-        if turned { key.epoch } else { Epoch(0) }
+        let Some(view) = &daemon.store.view else { return Epoch(0) };
+        let upstream = self.server.standby.upstream.as_ref();
+        let receiver = match upstream.filter(|_| self.server.standby.streaming) {
+            Some(upstream) => WalReceiverState::Connected(&upstream.host, upstream.port),
+            None => WalReceiverState::Absent,
+        };
+        // A member checks its server before it answers.
+        let is_standby = self.server.answers() && !self.server.primary;
+        let source = is_standby.then_some(WalSource { at: now, receiver, upstream: Some(upstream) });
+        let request = daemon.members.detach_request.as_ref();
+        detach::replicates_from_epoch(source, request, view, daemon.settings.ttl, now)
     }
 }

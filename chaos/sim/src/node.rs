@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use matriarch_config::{ClusterConfig, NodeName, Tags};
+use matriarch_core::voter::{LastServerState, Voter};
 use matriarch_core::{
     AllowedRepairs, BootstrapPermission, DetachRequest, DiskState, FailsafeAnswer, FailsafeState,
     FailsafeVoters, HeldLease, Job, JobOutcome, JobsState, KnownStore, LeaderHistory, LeaderHost,
-    LeaderSilence, Memory, Observation, OpenRequests, OperatorRequest, OwnPromise, Peer, Postgres,
-    ProcessState, Reason, RequestedAction, RunningPostgres, Standby, Storage, SyncWrites, Task, ThisNode,
-    Timelines,
+    LeaderSilence, Memory, Observation, OpenRequests, OperatorRequest, Peer, Postgres, ProcessState, Reason,
+    RequestedAction, RunningPostgres, Standby, Storage, SyncWrites, Task, ThisNode, Timelines,
 };
 use matriarch_dcs::{ClusterView, Epoch, Lsn, Member, Moment, Revision, SystemId, Timeline};
 
@@ -85,10 +85,8 @@ pub struct SimNodeConfig {
 /// What the daemon keeps on disk for its next start.
 #[derive(Debug, Clone)]
 pub struct SavedFiles {
-    /// Its promise to a leader that continues without the store.
-    pub promise: Option<OwnPromise>,
-    /// Its vote: the last epoch whose leader gets no promise any more, and until when.
-    pub vote: Option<(Epoch, Moment)>,
+    /// Its promise and its vote. `None` if there is no file.
+    pub voter: Option<Voter>,
     /// The memory that the last daemon saved for the next one.
     pub memory: Memory,
 }
@@ -174,6 +172,10 @@ pub struct SimPeers {
 /// Its part in failsafe mode.
 #[derive(Debug, Clone, Default)]
 pub struct SimFailsafe {
+    /// Its own promise and vote. `None` until a daemon without the file has read the store.
+    pub voter: Option<Voter>,
+    /// The local server in the last cycle. `None` before the first one.
+    pub server: Option<LastServerState>,
     pub promises: BTreeMap<NodeName, FailsafeAnswer>,
     pub votes: BTreeMap<NodeName, FailsafeAnswer>,
     /// The record `failsafe` that it wrote last, and the revision of that write. Older views do not
@@ -271,7 +273,7 @@ impl SimNode {
             server,
             daemon: None,
             exited: None,
-            saved: SavedFiles { promise: None, vote: None, memory: Memory::default() },
+            saved: SavedFiles { voter: None, memory: Memory::default() },
         }
     }
 
@@ -374,7 +376,7 @@ impl SimNode {
                 unconfirmed: daemon.pending_record(),
                 answers: daemon.failsafe.promises.clone(),
                 votes: daemon.failsafe.votes.clone(),
-                promise: self.saved.promise.clone(),
+                promise: daemon.failsafe.voter.as_ref().and_then(|voter| voter.valid_promise(now)),
                 slots: BTreeMap::new(),
             },
             sync: daemon.store.sync,

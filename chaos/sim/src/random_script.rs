@@ -454,10 +454,42 @@ fn with_absences(script: &str, seed: u64) -> String {
     lines.join("\n")
 }
 
+/// The leader loses the store and one member, so it depends on the promises of the others. One of them
+/// may then restart, reboot or lose the file with its promises.
+fn divided_voters(sequence: &mut RandomSequence) -> String {
+    let (cut, node) = (sequence.pick(&NODES), sequence.pick(&NODES));
+    let (soon, later) = (sequence.roll(45_000), sequence.roll(40));
+    let lost = format!("kill-daemon {node}\nlose-promises {node}\nstart {node}");
+    let fault = match sequence.roll(6) {
+        0 => format!("kill-daemon {node}\nstart {node}"),
+        1 => format!("kill {node}\nstart {node}"),
+        2 | 3 => lost,
+        4 => format!("{lost}\nwait 1s\nkill {node}\nstart {node}"),
+        _ => String::new(),
+    };
+    format!("cut @leader {cut}\ncut @leader store\nwait {soon}ms\n{fault}\nwait {later}s\nheal")
+}
+
+/// Divides the voters now and then, in half of the scripts that use failsafe mode.
+fn with_divided_voters(script: &str, seed: u64) -> String {
+    let mut sequence = RandomSequence::new(seed, 11);
+    if !script.contains("failsafe_mode=true") || is_calm(script) || sequence.roll(2) == 0 {
+        return script.to_owned();
+    }
+    let mut lines: Vec<String> = Vec::new();
+    for line in script.lines() {
+        lines.push(line.to_owned());
+        if line.starts_with("wait") && line.ends_with("ms") && sequence.roll(12) == 0 {
+            lines.push(divided_voters(&mut sequence));
+        }
+    }
+    lines.join("\n")
+}
+
 /// Creates a script for about this many minutes. One in thirty has no faults.
 #[must_use]
 pub fn script(seed: u64, minutes: u64) -> String {
-    with_absences(&with_silences(&faults(seed, minutes), seed), seed)
+    with_divided_voters(&with_absences(&with_silences(&faults(seed, minutes), seed), seed), seed)
 }
 
 fn faults(seed: u64, minutes: u64) -> String {

@@ -101,6 +101,7 @@ impl World {
                 self.loses_by_hand();
             }
             ("recovery-signal", []) => self.dir(name)?.recovers = true,
+            ("lose-promises", []) => self.lose_promises(name),
             ("forgetful", []) => self.node(name).config.forgetful = true,
             ("unrewindable", []) => self.dir(name)?.rewindable = false,
             ("fail", [job]) => self.node(name).faults.failing_jobs.push((*job).to_owned()),
@@ -220,15 +221,14 @@ impl World {
 
     pub(super) fn start_node(&mut self, name: &NodeName) {
         let (now, local, settings) = (self.now, self.clock(name), self.store.settings.clone());
-        let forgets = self.planted == Some(InjectedBug::PromiseLostAtRestart);
         let node = self.node(name);
+        let is_same_boot = node.up;
         (node.up, node.faults.unfenceable) = (true, false);
         if node.daemon.is_none() {
-            node.saved.promise.take_if(|_| node.config.forgetful || forgets);
-            node.saved.vote.take_if(|_| forgets);
             node.daemon = Some(SimDaemon::new(now, local, settings, node.saved.memory.clone()));
             node.exited = None;
             node.fencer.iter_mut().for_each(|fencer| fencer.answering.end());
+            self.load_voter(name, is_same_boot);
             if self.planted == Some(InjectedBug::LeftLeaderForgotten) {
                 self.returns_to_old_leader(name);
             }

@@ -5,11 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use matriarch_config::NodeName;
-use matriarch_core::{Decision, DetachRequest, Job, Peer, PeerReply, Reason, RequestedAction, Step, decide};
-use matriarch_dcs::{Epoch, HistoryRow, Initialize, Lsn, Revision, SystemId, Timeline, TimelineClaim};
+use matriarch_core::{
+    Decision, DetachRequest, HeldLease, Job, Peer, PeerReply, Reason, RequestedAction, Step, decide,
+};
+use matriarch_dcs::{
+    ETCD_CLOCK, Epoch, HistoryRow, Initialize, Lsn, Revision, SystemId, Timeline, TimelineClaim, authority,
+};
 
 use super::injected::InjectedBug;
-use super::lease_thread::authority;
 use super::network::{Traffic, WriteDelivery};
 use super::{ANSWER_DELAY, NEXT_CYCLE_DELAY, TIMEOUT, World};
 
@@ -24,6 +27,7 @@ impl World {
     pub(super) fn cycle(&mut self, name: &NodeName) {
         let local = self.clock(name);
         self.node(name).keep_detach_request(local);
+        self.node(name).note_server_state();
         let Some(mut seen) = self.nodes[name].observe(local) else { return };
         if let Some(running) = &mut seen.postgres.running {
             running.senders = self.senders(name);
@@ -322,7 +326,8 @@ impl World {
         if !known {
             return Err("the store did not answer in time: the result is unknown".to_owned());
         }
-        let held = authority(ttl, local, epoch, revision);
+        let granted = authority(ttl, local, ETCD_CLOCK);
+        let held = HeldLease { epoch, revision, soft: granted.soft, hard: granted.hard };
         self.daemon(name).lease.held = Some(held);
         self.daemon(name).lease.given_up = None;
         self.after_suspension(name);
@@ -368,11 +373,13 @@ impl World {
             if held.revision.0 == held.epoch.0 {
                 self.store.records.voters.clear();
             }
-            self.give_promises_back(name);
             if position.is_some() {
                 self.store.records.status.optime = position;
             }
             self.store.commit();
+        }
+        if let Some(held) = held {
+            self.give_promises_back(name, held);
         }
         self.soon(name);
     }

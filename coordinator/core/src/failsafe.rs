@@ -3,6 +3,8 @@
 //! leader needs the votes of so many members in [`require_votes`] that one of them is in each majority.
 //! No member gives both at a time (docs/src/decisions/0101-majority-without-the-store.md).
 
+pub mod voter;
+
 use alloc::collections::BTreeSet;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -238,7 +240,7 @@ fn votes_for(seen: &Observation, name: &NodeName, epoch: Epoch) -> bool {
     if *name == seen.me.name && seen.is_primary() {
         return true;
     }
-    // A vote is valid for longer: see `VOTE_TTLS` in the daemon.
+    // A vote is valid for longer: see `voter::vote_span`.
     let vote = seen.failsafe.votes.get(name).and_then(|vote| vote.given);
     let vote =
         vote.is_some_and(|vote| vote.epoch >= epoch && seen.now.since(vote.sent) < seen.settings.ttl / 2);

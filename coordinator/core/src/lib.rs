@@ -43,6 +43,7 @@ pub use decision::Decision;
 pub use election::candidates::obstacles;
 pub use election::remote_fencing::fencer_permission;
 pub use election::silent_leader::is_replaceable;
+pub use failsafe::voter;
 pub use failure::{Failure, is_rejoin};
 pub use memory::{
     ActiveNames, BootstrapMemory, ClosedServer, ElectionMemory, KnownStore, LeaderMemory, LeaseMemory,

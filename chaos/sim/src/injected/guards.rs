@@ -6,8 +6,8 @@ use std::sync::Arc;
 use matriarch_api::peer::PeerAnswer;
 use matriarch_config::NodeName;
 use matriarch_core::{
-    ControlData, DataDirState, Decision, FailsafeReply, Observation, PeerReply, ProcessState, Reason, Step,
-    Task, Unfinished,
+    ControlData, DataDirState, Decision, FailsafeReply, Observation, OwnPromise, PeerReply, ProcessState,
+    Reason, Step, Task, Unfinished,
 };
 use matriarch_dcs::{Epoch, Initialize, Moment, Timeline};
 
@@ -25,9 +25,9 @@ impl World {
                 }
             }
             InjectedBug::PromiseForEver => {
-                if let Some(promise) = &mut seen.failsafe.promise {
-                    promise.until = Moment(u64::MAX);
-                }
+                let last = self.nodes[name].saved.voter.as_ref().and_then(|voter| voter.promise.as_ref());
+                seen.failsafe.promise =
+                    last.map(|last| OwnPromise { leader: last.leader.clone(), until: Moment(u64::MAX) });
             }
             InjectedBug::MajorityOfAnswers if !seen.store.reachable => {
                 let answered: Vec<NodeName> = seen

@@ -150,6 +150,10 @@ pub enum InjectedBug {
     VoteForgotten,
     /// A member forgets its promises in a restart.
     PromiseLostAtRestart,
+    /// A member that has lost the file with its promises votes at once.
+    LostFileIgnored,
+    /// A member that has lost that file votes at once after a reboot.
+    SilenceEndsAtReboot,
     /// A leader without the store goes on although an operator has changed its list of standbys.
     ChangedListIgnored,
     /// The fencer answers that Postgres has ended, and has not killed it.
@@ -167,7 +171,9 @@ pub enum InjectedBug {
 }
 
 /// Faults that random scripts must find too. For the others, the exact moment matters too much.
-pub const FOUND_AT_RANDOM: [InjectedBug; 20] = [
+pub const FOUND_AT_RANDOM: [InjectedBug; 22] = [
+    InjectedBug::VoteDespitePromise,
+    InjectedBug::LostFileIgnored,
     InjectedBug::ChangedListIgnored,
     InjectedBug::AnswersWithoutKill,
     InjectedBug::KeyNotWrittenAgain,
@@ -191,7 +197,7 @@ pub const FOUND_AT_RANDOM: [InjectedBug; 20] = [
 ];
 
 /// Each fault, a script or scenario that shows it, and the expected message.
-pub const PLANTED: [(InjectedBug, &str, &str); 67] = [
+pub const PLANTED: [(InjectedBug, &str, &str); 69] = [
     (InjectedBug::ChangedListIgnored, "scenario silent-leader-list-by-hand", "it is not so"),
     (InjectedBug::AnswersWithoutKill, "scenario remote-fencing", "take writes under valid leases"),
     (
@@ -354,6 +360,8 @@ pub const PLANTED: [(InjectedBug, &str, &str); 67] = [
         "set failsafe_mode=true\nwait 10s\ncut n1 store\ncut n1 n2\nwait 60s\nkill-daemon n3\ncut n1 n3\nstart n3\nwait 20s",
         "take writes under valid leases",
     ),
+    (InjectedBug::LostFileIgnored, "scenario failsafe-promises-lost", "take writes under valid leases"),
+    (InjectedBug::SilenceEndsAtReboot, "scenario failsafe-promises-lost", "take writes under valid leases"),
     // The leader is replaced while its lease is valid, and then asks a member that voted for the next one.
     (
         InjectedBug::VoteForgotten,

@@ -2,7 +2,7 @@
 
 pub mod candidate;
 pub mod client_gate;
-pub(crate) mod detach;
+pub mod detach;
 pub mod leave;
 pub mod primary;
 mod replaced_leader;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use matriarch_core::SyncWrites;
+use matriarch_core::sync::detach::{self, WalReceiverState, WalSource};
 use matriarch_dcs::{ClusterView, Epoch, GuardedWrite, Moment, Revision, StoreError, SyncState};
 use matriarch_postgres::conf::{self, STANDBY_NAMES};
 use matriarch_postgres::start_stop;
@@ -22,6 +23,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// an idle standby sends one every 10 s (findings/postgres-new-standby-commit-waits.sh). This commit does not wait.
 const REQUEST_REPLIES: &str = "SELECT pg_catalog.txid_current() WHERE NOT pg_catalog.pg_is_in_recovery()";
 
+fn receiver_state(receiver: &WalReceiverRow) -> WalReceiverState<'_> {
+    let port = receiver.sender_port.and_then(|port| u16::try_from(port).ok());
+    let sender = receiver.sender_host.as_deref().zip(port);
+    sender.map_or(WalReceiverState::Connecting, |(host, port)| WalReceiverState::Connected(host, port))
+}
+
 impl Node {
     /// Epoch of the only leader that this standby replicates from. 0 if it may still replicate from
     /// an older leader.
@@ -30,37 +37,19 @@ impl Node {
         view: &ClusterView,
         server_status: Option<&(Moment, ServerStatus)>,
     ) -> Epoch {
-        let Some((at, server_status)) = server_status.map(|(at, server_status)| (*at, server_status)) else {
-            return Epoch(0);
-        };
-        // A running primary writes its own WAL, so it counts as not switched.
-        let standby = Some(server_status).filter(|server_status| server_status.in_recovery);
-        let (known, now, ttl) = (view.epoch(), Moment::now(), self.config.settings.cluster.ttl);
-        let request = self
-            .members
-            .peers
-            .detach_request
-            .as_ref()
-            .filter(|detach_request| detach_request.is_pending(known, now, ttl));
-        if let (Some(request), Some(server_status)) = (request, standby) {
-            // An earlier observation may have been made between two WAL receivers.
-            let switched = request.detached_at.is_some_and(|since| at > since)
-                && server_status.standby.receiver.is_none();
-            return if switched { request.epoch } else { Epoch(0) };
-        }
-        let (Some(key), Some(server_status)) = (&view.leader, standby) else { return Epoch(0) };
-        let followed = self.upstream().filter(|upstream| upstream.member.as_ref() == Some(&key.name));
-        // The settings may have changed before the WAL receiver restarted.
-        let is_leaders = |receiver: &WalReceiverRow| {
-            let sender = receiver.sender_host.as_deref().zip(receiver.sender_port);
-            followed.as_ref().is_some_and(|to| sender == Some((&*to.host, i32::from(to.port))))
-        };
-        let switched = match &server_status.standby.receiver {
-            Some(receiver) => is_leaders(receiver),
-            // The next WAL receiver connects to the configured server.
-            None => followed.is_some() || self.known_upstream() == Some(None),
-        };
-        if switched { key.epoch } else { Epoch(0) }
+        let standby = server_status.filter(|(_, server_status)| server_status.in_recovery);
+        let upstream = standby.and_then(|_| self.known_upstream());
+        let source = standby.map(|(at, server_status)| WalSource {
+            at: *at,
+            receiver: server_status
+                .standby
+                .receiver
+                .as_ref()
+                .map_or(WalReceiverState::Absent, receiver_state),
+            upstream: upstream.as_ref().map(Option::as_ref),
+        });
+        let (request, ttl) = (self.members.peers.detach_request.as_ref(), self.config.settings.cluster.ttl);
+        detach::replicates_from_epoch(source, request, view, ttl, Moment::now())
     }
 
     /// Writes or deletes the record of synchronous standbys that may become leader.

@@ -11,8 +11,9 @@ use std::time::Duration;
 
 use matriarch_api::client::RestClient;
 use matriarch_api::command::{CommandReply, PendingCommand, RestCommand};
-use matriarch_api::status::{NodeStatus, PostgresRole, PostgresState, WalPosition};
-use matriarch_dcs::{ClusterView, Dcs, Lsn, Moment, StoreError, WatchedView};
+use matriarch_api::status::{NodeStatus, WalPosition};
+use matriarch_core::voter::{LocalState, PromiseRefusal};
+use matriarch_dcs::{ClusterView, Dcs, Lsn, StoreError, WatchedView};
 use serde_json::Value;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -20,7 +21,7 @@ use tokio::task::JoinSet;
 use crate::jobs::quarantine_worker::QuarantineTask;
 use crate::lease::LeaseState;
 use crate::log::retries::Retries;
-use crate::node::failsafe::{PromiseRefusal, PromiseRequest, Promises};
+use crate::node::failsafe::{Promises, last_server_state, read_request};
 
 pub use approvals::RecordLocations;
 pub use patch_config::ConfigTrial;
@@ -254,33 +255,29 @@ impl CommandRunner {
         let view = self.seen.borrow().view.clone().unwrap_or_default();
         let document = view.config.as_ref().map(|config| &config.value);
         let setting = |name: &str| document.and_then(|document| document.get(name));
-        let is_on = setting("failsafe_mode").is_some_and(patch_config::is_on);
-        let request = match PromiseRequest::read(body) {
-            // The last leader may not know yet that the mode was turned off.
-            Ok(request) if is_on || request.is_for_vote() => request,
-            Err(why) if is_on => return CommandReply::text(400, why),
-            _ => return CommandReply::text(502, ""),
+        let failsafe_mode = setting("failsafe_mode").is_some_and(patch_config::is_on);
+        let request = match read_request(body) {
+            Ok(request) => request,
+            Err(why) if failsafe_mode => return CommandReply::text(400, why),
+            Err(_) => return CommandReply::text(502, ""),
         };
         let status = self.status.borrow().clone();
-        if request.is_older_than(status.postgres.server.as_ref().and_then(|server| server.timeline)) {
-            return CommandReply::text(409, PromiseRefusal::Old.to_string());
-        }
-        let leads = || {
-            // At the hard deadline its processes are killed.
-            self.lease.borrow().held.is_some_and(|held| Moment::now() < held.hard)
-                || (status.postgres.state == PostgresState::Running
-                    && status.postgres.role == PostgresRole::Primary)
-                // The primary of the daemon before may still run.
-                || (matches!(status.postgres.state, PostgresState::Unknown | PostgresState::Starting)
-                    && status.failover.fencer.armed)
+        let local = || LocalState {
+            me: &status.name,
+            view: &view,
+            ttl: status.settings.ttl,
+            failsafe_mode,
+            lease: self.lease.borrow().held,
+            server: last_server_state(&status),
         };
-        match self.promises.give(&request, &view, status.settings.ttl, leads).await {
+        match self.promises.give(&request, local).await {
             Ok(promise) => {
                 if !request.is_for_vote() {
                     self.promises.store_slots(body);
                 }
                 CommandReply { lsn: position(&status), promise, ..CommandReply::text(200, "Accepted") }
             }
+            Err(PromiseRefusal::ModeOff) => CommandReply::text(502, ""),
             Err(refusal @ (PromiseRefusal::Leads | PromiseRefusal::Disk)) => {
                 CommandReply::text(500, refusal.to_string())
             }
@@ -389,8 +386,8 @@ mod tests {
             let promises = Arc::new(Promises::load(
                 &paths,
                 &NodeName::new("b").unwrap(),
+                &matriarch_dcs::ClusterView::default(),
                 Duration::from_secs(10),
-                false,
             ));
             let records = RecordLocations { paths: paths.clone(), quarantine: paths.beside(".quarantine") };
             let (quarantine_tasks, _) = mpsc::channel(1);

@@ -279,9 +279,7 @@ fn recorder(node: &NodeConfig, retries: &Retries) -> anyhow::Result<(Recorder, R
 
 /// Promises and votes of an earlier run of the daemon.
 fn promises(settings: &Settings, view: &ClusterView) -> Arc<Promises> {
-    let me = &settings.node.name;
-    let asked = view.failsafe.members.as_ref().is_some_and(|record| record.contains_key(me));
-    Arc::new(Promises::load(&settings.paths, me, settings.cluster.ttl, asked))
+    Arc::new(Promises::load(&settings.paths, &settings.node.name, view, settings.cluster.ttl))
 }
 
 /// Starts the lease thread, and waits a short time for its fencer.

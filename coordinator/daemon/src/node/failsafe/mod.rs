@@ -3,7 +3,7 @@
 
 mod promise;
 
-pub use promise::{PromiseRefusal, PromiseRequest, Promises};
+pub use promise::{Promises, last_server_state, read_request};
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,6 +12,7 @@ use std::time::Duration;
 use matriarch_api::PROMISE;
 use matriarch_api::client::{CallError, RestClient, RestResponse};
 use matriarch_config::NodeName;
+use matriarch_core::voter::{LocalState, PromiseRefusal, PromiseRequest, PromiseTerms, vote_span};
 use matriarch_core::{
     FailsafeAnswer, FailsafeReply, FailsafeState, FailsafeVoters, HeldLease, MemberPromise, forbids_leading,
 };
@@ -22,7 +23,6 @@ use tokio::task::JoinSet;
 use crate::lease::{LeaseState, error_chain};
 use crate::log::RateLimit;
 use crate::node::Node;
-use crate::node::failsafe::promise::{MAX_PROMISE, VOTE_TTLS};
 
 /// Allowed clock error of a member, the same as for etcd. NTP adjusts both.
 const MEMBER_CLOCK: u64 = matriarch_dcs::ETCD_CLOCK;
@@ -98,17 +98,23 @@ impl Node {
         let (me, ttl) = (self.config.settings.node.name.clone(), self.config.settings.cluster.ttl);
         let now = Moment::now();
         let held = HeldLease { epoch, revision: Revision(0), soft: now, hard: now };
-        let question = FailsafeQuestion { held, span: (ttl * VOTE_TTLS).min(MAX_PROMISE), votes: true };
+        let question = FailsafeQuestion { held, span: vote_span(ttl), votes: true };
         let sender = Map::from_iter([("name".to_owned(), Value::from(me.as_str()))]);
         for name in names.iter().filter(|name| **name != me) {
             self.failsafe.votes.ask(name, address(&view, name), &question, &sender);
         }
         if names.contains(&me) {
             let (promises, lease) = (Arc::clone(&self.failsafe.promises), self.lease.state.clone());
-            let request = PromiseRequest::own(&me, epoch, now, question.span);
+            let terms =
+                PromiseTerms { epoch, number: (held.revision, now), span: question.span, is_vote: true };
+            let request = PromiseRequest { from: me.clone(), terms: Some(terms), timeline: None };
+            let server = last_server_state(&self.publisher.status.borrow());
+            let failsafe_mode = self.config.settings.cluster.failsafe_mode;
             let vote = async move {
-                let leads = || lease.borrow().held.is_some_and(|held| Moment::now() < held.hard);
-                promises.give(&request, &view, ttl, leads).await
+                let (me, view) = (&request.from, &*view);
+                let local =
+                    || LocalState { me, view, ttl, failsafe_mode, lease: lease.borrow().held, server };
+                promises.give(&request, local).await
             };
             self.failsafe.votes.ask_myself(&me, &question, vote);
         }

@@ -1,6 +1,6 @@
-//! Promises of this node to a leader that lost the store, and its votes for the next leader. Both
-//! are written to disk before the answer, so that they survive a restart of the daemon.
-//! `matriarch_core::failsafe` has the rules.
+//! Reads the questions of leaders and candidates, and keeps the promise and the vote of this node.
+//! Both are written to disk before the answer, so that they survive a restart of the daemon.
+//! `matriarch_core::voter` has the rules.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -8,67 +8,31 @@ use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use matriarch_api::status::NodeStatus;
 use matriarch_config::NodeName;
 use matriarch_core::OwnPromise;
-use matriarch_dcs::{ClusterView, Epoch, Lsn, Moment, Timeline};
+use matriarch_core::voter::{
+    LastServerState, LocalState, MAX_PROMISE, PromiseRefusal, PromiseRequest, PromiseTerms, StoredPromise,
+    Validity, Vote, Voter,
+};
+use matriarch_dcs::{ClusterView, Epoch, Lsn, Moment, Revision, Timeline};
 use matriarch_postgres::{Paths, files, run_blocking};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::node::failsafe::promise_text;
 
-/// The longest possible promise. It is longer than any useful `ttl`.
-pub const MAX_PROMISE: Duration = Duration::from_secs(600);
-/// A vote is valid for this many times `ttl`. The last leader may still hold a lease when it is
-/// replaced, and must not get a promise before that lease ends.
-pub const VOTE_TTLS: u32 = 4;
-/// If the file cannot be read, assume a promise of at least this time.
-const ASSUMED_PROMISE: Duration = Duration::from_secs(30);
-
 /// The current promise and vote, in memory and on disk.
 #[derive(Debug)]
 pub struct Promises {
     file: PathBuf,
     boot: String,
-    state: Mutex<PromiseState>,
+    voter: Mutex<Voter>,
     /// Slot positions of the leader that got the last promise.
     slots: Mutex<BTreeMap<String, Lsn>>,
     /// Only one task writes at a time, and it writes the newest promise.
     writing: tokio::sync::Mutex<()>,
 }
-
-/// The promise and the vote that this node has given.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-struct PromiseState {
-    promise: Option<StoredPromise>,
-    vote: Option<Vote>,
-    /// Until then this node gives no promise or vote, because it may have lost an earlier one.
-    silent_until: Moment,
-}
-
-/// A vote for the next leader.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Vote {
-    /// The last epoch. Its leader gets no promise any more.
-    over: Epoch,
-    span: Duration,
-    until: Moment,
-}
-
-/// A promise.
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct StoredPromise {
-    leader: NodeName,
-    /// `None` for a leader that runs Patroni.
-    epoch: Option<Epoch>,
-    number: QuestionNumber,
-    span: Duration,
-    until: Moment,
-}
-
-/// Number of a question: the leader key's revision, then the time when it was sent. It grows within
-/// an epoch.
-type QuestionNumber = (i64, u64);
 
 /// The promise and the vote in the format of the file.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -94,144 +58,92 @@ struct PromiseFile {
     /// Until when this member gives no promise and no vote, in the clock of this boot.
     #[serde(default)]
     silent_until_ns: u64,
+    #[serde(default)]
+    silent_span_ms: u64,
 }
 
-/// The request of a leader, or of a candidate.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PromiseRequest {
-    /// Name of the leader.
-    leader: NodeName,
-    /// Sent only by matriarch: epoch, number of the question, and duration. A duration of zero
-    /// releases the promise.
-    terms: Option<(Epoch, QuestionNumber, Duration)>,
-    /// Timeline of the leader's server, if sent.
-    timeline: Option<Timeline>,
-    /// True if a candidate asks for a vote against the last leader.
-    votes: bool,
+/// Parses the body of a question.
+///
+/// # Errors
+///
+/// Describes what is wrong with the body.
+pub fn read_request(body: &Value) -> Result<PromiseRequest, &'static str> {
+    let name = body.get("name").and_then(Value::as_str).ok_or("name is missing")?;
+    let from = NodeName::new(name).map_err(|_| "name is no member's name")?;
+    let timeline = body.get("timeline").and_then(Value::as_u64).and_then(|n| u32::try_from(n).ok());
+    let timeline = timeline.map(Timeline);
+    let Some(ours) = body.get("matriarch") else {
+        return Ok(PromiseRequest { from, terms: None, timeline });
+    };
+    let number = |key: &str| ours.get(key).and_then(Value::as_u64);
+    let epoch = ours.get("epoch").and_then(Value::as_i64);
+    // Earlier versions do not send the revision.
+    let revision = ours.get("revision").and_then(Value::as_i64).unwrap_or_default();
+    let (Some(epoch), Some(nonce), Some(millis)) = (epoch, number("nonce"), number("millis")) else {
+        return Err("matriarch must have the numbers epoch, nonce and millis");
+    };
+    let span = Duration::from_millis(millis);
+    if span > MAX_PROMISE {
+        return Err("millis is longer than anything that is promised");
+    }
+    let is_vote = ours.get("vote").and_then(Value::as_bool).unwrap_or_default();
+    let terms =
+        PromiseTerms { epoch: Epoch(epoch), number: (Revision(revision), Moment(nonce)), span, is_vote };
+    Ok(PromiseRequest { from, terms: Some(terms), timeline })
 }
 
-/// Reasons to refuse a promise or a vote.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum PromiseRefusal {
-    /// This node is the leader.
-    #[error("Running as a leader")]
-    Leads,
-    /// A later epoch is known.
-    #[error("there is a later leader")]
-    Old,
-    /// The question is not newer than the last one.
-    #[error("this was asked before")]
-    Replayed,
-    /// The store does not list this leader.
-    #[error("no such member")]
-    Unknown,
-    /// The duration is more than twice the `ttl` of the cluster.
-    #[error("that is longer than twice the ttl")]
-    Long,
-    /// This node has voted for the next leader.
-    #[error("it has voted for the next leader")]
-    Voted,
-    /// This node has promised to let the last leader continue.
-    #[error("it lets {0} go on without the store")]
-    Bound(NodeName),
-    /// The file with the promises is lost.
-    #[error("it may have lost an earlier promise, and gives none for a moment")]
-    Forgot,
-    /// The promise could not be written to disk.
-    #[error("the promise could not be saved")]
-    Disk,
-}
-
-impl PromiseRequest {
-    /// Parses the body of a question.
-    ///
-    /// # Errors
-    ///
-    /// Describes what is wrong with the body.
-    pub fn read(body: &Value) -> Result<Self, &'static str> {
-        let name = body.get("name").and_then(Value::as_str).ok_or("name is missing")?;
-        let leader = NodeName::new(name).map_err(|_| "name is no member's name")?;
-        let timeline = body.get("timeline").and_then(Value::as_u64).and_then(|n| u32::try_from(n).ok());
-        let timeline = timeline.map(Timeline);
-        let Some(ours) = body.get("matriarch") else {
-            return Ok(Self { leader, terms: None, timeline, votes: false });
-        };
-        let number = |key: &str| ours.get(key).and_then(Value::as_u64);
-        let epoch = ours.get("epoch").and_then(Value::as_i64);
-        // Earlier versions do not send the revision.
-        let revision = ours.get("revision").and_then(Value::as_i64).unwrap_or_default();
-        let (Some(epoch), Some(nonce), Some(millis)) = (epoch, number("nonce"), number("millis")) else {
-            return Err("matriarch must have the numbers epoch, nonce and millis");
-        };
-        let span = Duration::from_millis(millis);
-        if span > MAX_PROMISE {
-            return Err("millis is longer than anything that is promised");
-        }
-        let votes = ours.get("vote").and_then(Value::as_bool).unwrap_or_default();
-        Ok(Self { leader, terms: Some((Epoch(epoch), (revision, nonce), span)), timeline, votes })
-    }
-
-    /// The request of this node for its own vote.
-    pub fn own(me: &NodeName, epoch: Epoch, sent: Moment, span: Duration) -> Self {
-        Self { leader: me.clone(), terms: Some((epoch, (0, sent.0), span)), timeline: None, votes: true }
-    }
-
-    /// True if a candidate asks for a vote.
-    pub const fn is_for_vote(&self) -> bool {
-        self.votes
-    }
-
-    /// Returns true if this node has a later timeline than the leader that asks. Then another node
-    /// was leader after it, even if the store has lost that record.
-    pub fn is_older_than(&self, own: Option<Timeline>) -> bool {
-        self.timeline.zip(own).is_some_and(|(asking, own)| asking < own)
+/// Returns what the published status says about the local server.
+pub fn last_server_state(status: &NodeStatus) -> LastServerState {
+    LastServerState {
+        state: status.postgres.state,
+        role: status.postgres.role,
+        timeline: status.postgres.server.as_ref().and_then(|server| server.timeline),
+        is_fencer_armed: status.failover.fencer.armed,
     }
 }
 
 impl Promises {
-    /// Loads the promise and vote of an earlier run of the daemon. If the file cannot be read, a
-    /// promise of at least `ttl` is assumed. `asked` is true if leaders may have asked this member
-    /// before: then a missing file means that the disk was replaced.
-    pub fn load(paths: &Paths, me: &NodeName, ttl: Duration, asked: bool) -> Self {
-        let file = paths.beside(".promise");
+    /// Loads the promise and vote of an earlier run of the daemon. [`Voter`] says what follows if the
+    /// file is missing or cannot be read.
+    pub fn load(paths: &Paths, me: &NodeName, view: &ClusterView, ttl: Duration) -> Self {
+        let (file, now) = (paths.beside(".promise"), Moment::now());
         // Without a boot ID, the promise starts again now, as after a reboot.
         let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
         let boot = boot.trim().to_owned();
-        let save = |state: &PromiseState, before: &[u8]| {
-            let text = serde_json::to_vec(&to_file_format(state, &boot)).unwrap_or_default();
+        let save = |voter: &Voter, before: &[u8]| {
+            let text = serde_json::to_vec(&to_file_format(voter, &boot)).unwrap_or_default();
             if text != before
                 && let Err(error) = files::write(&file, &text, 0o600)
             {
                 tracing::warn!("{} cannot be written: {error}", file.display());
             }
         };
-        let state = match std::fs::read(&file) {
+        let voter = match std::fs::read(&file) {
             // Saves the times in the clock of this boot. Otherwise an old promise would begin again at each start.
-            Ok(text) => read(&text, &boot).inspect(|state| save(state, &text)).unwrap_or_else(|| {
+            Ok(text) => read(&text, &boot, now).inspect(|voter| save(voter, &text)).unwrap_or_else(|| {
                 tracing::error!(
                     "{} cannot be read: this node does not become leader until a possible earlier promise has ended",
                     file.display()
                 );
-                unreadable(me, ttl)
+                Voter::with_unreadable_file(me, ttl, now)
             }),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                let silent_until = if asked { Moment::now() + ttl * 2 } else { Moment::default() };
-                let state = PromiseState { silent_until, ..PromiseState::default() };
-                // A start after that time then knows that this node has forgotten nothing.
-                save(&state, &[]);
-                state
+                let voter = Voter::without_file(me, view, ttl, now);
+                // A start after the silence then knows that this node has forgotten nothing.
+                save(&voter, &[]);
+                voter
             }
             Err(error) => {
                 tracing::error!("{} cannot be read: {error}", file.display());
-                unreadable(me, ttl)
+                Voter::with_unreadable_file(me, ttl, now)
             }
         };
         let slots = Mutex::default();
-        Self { file, boot, state: Mutex::new(state), slots, writing: tokio::sync::Mutex::new(()) }
+        Self { file, boot, voter: Mutex::new(voter), slots, writing: tokio::sync::Mutex::new(()) }
     }
 
-    fn state(&self) -> MutexGuard<'_, PromiseState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    fn voter(&self) -> MutexGuard<'_, Voter> {
+        self.voter.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Stores the slot positions that the leader has sent.
@@ -249,201 +161,80 @@ impl Promises {
 
     /// Returns the current promise, if it has not expired.
     pub fn valid_promise(&self) -> Option<OwnPromise> {
-        let promise = self.state().promise.clone().filter(|promise| Moment::now() < promise.until)?;
-        Some(OwnPromise { leader: promise.leader, until: promise.until })
+        self.voter().valid_promise(Moment::now())
     }
 
-    /// Gives a promise or a vote, or says why not. `leads` reads the lease at that moment. Returns the
-    /// text of the promise if the leader runs matriarch.
-    pub async fn give(
+    /// Gives a promise or a vote, or says why not. `local` must read the lease when it is called.
+    /// Returns the text of the promise if the leader runs matriarch.
+    pub async fn give<'a>(
         &self,
         request: &PromiseRequest,
-        view: &ClusterView,
-        ttl: Duration,
-        leads: impl Fn() -> bool,
+        local: impl FnOnce() -> LocalState<'a>,
     ) -> Result<Option<String>, PromiseRefusal> {
-        let reply = {
-            let mut state = self.state();
-            // Check under the lock: a cycle then sees the lease or the promise (see
+        {
+            let mut voter = self.voter();
+            // Read the lease under the lock: a cycle then sees the lease or the promise (see
             // `Failsafe::observation`).
-            if leads() {
-                return Err(PromiseRefusal::Leads);
-            }
-            let now = Moment::now();
-            if now < state.silent_until {
-                return Err(PromiseRefusal::Forgot);
-            }
-            if request.votes {
-                let (vote, reply) = answer_candidate(&state, request, view, ttl, now)?;
-                state.vote = Some(vote);
-                reply
-            } else {
-                let (promise, reply) = answer_leader(&state, request, view, ttl, now)?;
-                state.promise = promise;
-                reply
-            }
-        };
-        if self.write().await.is_err() {
-            return Err(PromiseRefusal::Disk);
+            voter.answer(request, &local(), Moment::now())?;
         }
-        Ok(reply)
+        self.write().await.map_err(|_| PromiseRefusal::Disk)?;
+        let given = request.terms.filter(|terms| !terms.span.is_zero());
+        Ok(given.map(|terms| promise_text(terms.epoch, terms.number.1.0, terms.span)))
     }
 
     /// Writes the current promise and vote to disk.
     async fn write(&self) -> io::Result<()> {
         let _guard = self.writing.lock().await;
-        let (file, newest) = (self.file.clone(), self.state().clone());
+        let (file, newest) = (self.file.clone(), self.voter().clone());
         let text = serde_json::to_vec(&to_file_format(&newest, &self.boot)).map_err(io::Error::other)?;
         run_blocking(move || files::write(&file, &text, 0o600)).await
     }
 }
 
 /// Converts the promise and the vote to the format of the file.
-fn to_file_format(state: &PromiseState, boot: &str) -> PromiseFile {
-    let millis = |span: Duration| u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
-    let mut written = PromiseFile {
-        boot_id: boot.to_owned(),
-        silent_until_ns: state.silent_until.0,
-        ..PromiseFile::default()
-    };
-    if let Some(promise) = &state.promise {
+fn to_file_format(voter: &Voter, boot: &str) -> PromiseFile {
+    let times = |valid: Validity| (u64::try_from(valid.span.as_millis()).unwrap_or(u64::MAX), valid.until.0);
+    let mut written = PromiseFile { boot_id: boot.to_owned(), ..PromiseFile::default() };
+    if let Some(promise) = &voter.promise {
         written.leader = promise.leader.to_string();
         written.epoch = promise.epoch.map(|epoch| epoch.0);
-        (written.revision, written.nonce) = promise.number;
-        (written.span_ms, written.until_ns) = (millis(promise.span), promise.until.0);
+        (written.revision, written.nonce) = (promise.number.0.0, promise.number.1.0);
+        (written.span_ms, written.until_ns) = times(promise.valid);
     }
-    if let Some(vote) = &state.vote {
+    if let Some(vote) = voter.vote {
         written.vote_over = Some(vote.over.0);
-        (written.vote_span_ms, written.vote_until_ns) = (millis(vote.span), vote.until.0);
+        (written.vote_span_ms, written.vote_until_ns) = times(vote.valid);
     }
+    (written.silent_span_ms, written.silent_until_ns) = voter.silence.map(times).unwrap_or_default();
     written
 }
 
-fn unreadable(me: &NodeName, ttl: Duration) -> PromiseState {
-    let span = ttl.max(ASSUMED_PROMISE);
-    let until = Moment::now() + span;
-    // The leader is unknown, so only time can end this promise.
-    let leader = NodeName::new("unknown-leader").unwrap_or_else(|_| me.clone());
-    let promise = StoredPromise { leader, epoch: None, number: (0, 0), span, until };
-    PromiseState { promise: Some(promise), vote: None, silent_until: until }
-}
-
 /// Parses the file. `None` means that it is invalid.
-fn read(text: &[u8], boot: &str) -> Option<PromiseState> {
+fn read(text: &[u8], boot: &str, now: Moment) -> Option<Voter> {
     let written: PromiseFile = serde_json::from_slice(text).ok()?;
-    let is_same_boot = written.boot_id == boot && !boot.is_empty();
-    let end = |span_ms: u64, until_ns: u64| {
-        let span = Duration::from_millis(span_ms).min(MAX_PROMISE);
-        match is_same_boot {
-            true => (span, Moment(until_ns)),
-            // After a reboot the clock starts again, and the downtime is unknown.
-            false => (span, Moment::now() + span),
-        }
+    let valid =
+        |span_ms, until_ns| Validity { span: Duration::from_millis(span_ms), until: Moment(until_ns) };
+    let promise = match written.leader.as_str() {
+        "" => None,
+        leader => Some(StoredPromise {
+            leader: NodeName::new(leader).ok()?,
+            epoch: written.epoch.map(Epoch),
+            number: (Revision(written.revision), Moment(written.nonce)),
+            valid: valid(written.span_ms, written.until_ns),
+        }),
     };
-    let silent_until = Moment(if is_same_boot { written.silent_until_ns } else { 0 });
-    let mut state = PromiseState { silent_until, ..PromiseState::default() };
-    if !written.leader.is_empty() {
-        let leader = NodeName::new(&written.leader).ok()?;
-        let (span, until) = end(written.span_ms, written.until_ns);
-        let (epoch, number) = (written.epoch.map(Epoch), (written.revision, written.nonce));
-        state.promise = Some(StoredPromise { leader, epoch, number, span, until });
-    }
-    state.vote = written.vote_over.map(|over| {
-        let (span, until) = end(written.vote_span_ms, written.vote_until_ns);
-        Vote { over: Epoch(over), span, until }
-    });
-    Some(state)
-}
-
-/// Decides about the question of a candidate. Returns the vote and the text for the candidate. This
-/// node may vote for several candidates, because the store gives the lease to one of them.
-fn answer_candidate(
-    state: &PromiseState,
-    request: &PromiseRequest,
-    view: &ClusterView,
-    ttl: Duration,
-    now: Moment,
-) -> Result<(Vote, Option<String>), PromiseRefusal> {
-    let (over, number, span) = request.terms.ok_or(PromiseRefusal::Unknown)?;
-    if !view.members.contains_key(&request.leader) && !view.failsafe.voters.contains(&request.leader) {
-        return Err(PromiseRefusal::Unknown);
-    }
-    if over < view.epoch() {
-        return Err(PromiseRefusal::Old);
-    }
-    if span > ttl * VOTE_TTLS * 2 {
-        return Err(PromiseRefusal::Long);
-    }
-    let bound = state.promise.as_ref().filter(|given| now < given.until && given.leader != request.leader);
-    if let Some(given) = bound {
-        return Err(PromiseRefusal::Bound(given.leader.clone()));
-    }
-    let before = state.vote.filter(|vote| now < vote.until);
-    let (last, until) = before.map_or((over, now), |vote| (vote.over, vote.until));
-    let vote = Vote { over: over.max(last), span, until: until.max(now + span) };
-    Ok((vote, Some(promise_text(over, number.1, span))))
-}
-
-/// Decides about the question of a leader. Returns the new promise and the text for the leader.
-fn answer_leader(
-    state: &PromiseState,
-    request: &PromiseRequest,
-    view: &ClusterView,
-    ttl: Duration,
-    now: Moment,
-) -> Result<(Option<StoredPromise>, Option<String>), PromiseRefusal> {
-    let stored = state.promise.as_ref();
-    let listed = view.failsafe.members.as_ref().is_some_and(|record| record.contains_key(&request.leader));
-    let led = view.leader.as_ref().filter(|leader| leader.name == request.leader);
-    let known = listed || led.is_some();
-    // A new promise never shortens an earlier one.
-    let earlier_end = stored.map(|stored| stored.until).unwrap_or_default();
-    let Some((epoch, number, span)) = request.terms else {
-        let ours = view.members.get(&request.leader).is_some_and(|member| member.matriarch.is_some());
-        // Patroni answers every request with success. If the named leader runs matriarch, this is
-        // not its own request, so it gets no promise (F171).
-        if !known || ours {
-            return Ok((stored.cloned(), None));
-        }
-        let leader = request.leader.clone();
-        let until = earlier_end.max(now + ttl);
-        return Ok((Some(StoredPromise { leader, epoch: None, number: (0, 0), span: ttl, until }), None));
-    };
-    if !known {
-        return Err(PromiseRefusal::Unknown);
-    }
-    let other =
-        view.leader.as_ref().is_some_and(|leader| leader.epoch == epoch && leader.name != request.leader);
-    let binding = stored.filter(|stored| now < stored.until);
-    let later = binding.and_then(|stored| stored.epoch).is_some_and(|before| before > epoch);
-    if epoch < view.epoch() || other || later {
-        return Err(PromiseRefusal::Old);
-    }
-    let same = stored.filter(|stored| stored.leader == request.leader && stored.epoch == Some(epoch));
-    // A leader without a revision runs an older version. Then compare only the times.
-    let number_of = |last: &StoredPromise| if number.0 == 0 { (0, last.number.1) } else { last.number };
-    if same.is_some_and(|stored| number <= number_of(stored)) {
-        return Err(PromiseRefusal::Replayed);
-    }
-    if span > ttl * 2 {
-        return Err(PromiseRefusal::Long);
-    }
-    if span.is_zero() {
-        let released = same.map(|stored| StoredPromise { number, until: now, ..stored.clone() });
-        return Ok((released.or_else(|| stored.cloned()), None));
-    }
-    if state.vote.is_some_and(|vote| now < vote.until && epoch <= vote.over) {
-        return Err(PromiseRefusal::Voted);
-    }
-    let until = earlier_end.max(now + span);
-    let promised = StoredPromise { leader: request.leader.clone(), epoch: Some(epoch), number, span, until };
-    Ok((Some(promised), Some(promise_text(epoch, number.1, span))))
+    let vote = written
+        .vote_over
+        .map(|over| Vote { over: Epoch(over), valid: valid(written.vote_span_ms, written.vote_until_ns) });
+    let silence = Some(valid(written.silent_span_ms, written.silent_until_ns));
+    Some(Voter { promise, vote, silence }.after_restart(written.boot_id == boot && !boot.is_empty(), now))
 }
 
 #[cfg(test)]
 mod tests {
-    use matriarch_dcs::FailsafeRecords;
-    use matriarch_dcs::{Leader, Member, Revision};
+    use matriarch_api::status::{PostgresRole, PostgresState};
+    use matriarch_core::HeldLease;
+    use matriarch_dcs::{FailsafeRecords, Leader, Member};
     use serde_json::json;
 
     use super::*;
@@ -456,7 +247,7 @@ mod tests {
 
     fn request(leader: &str, epoch: i64, nonce: u64, millis: u64) -> PromiseRequest {
         let terms = json!({"epoch": epoch, "nonce": nonce, "millis": millis});
-        PromiseRequest::read(&json!({"name": leader, "matriarch": terms})).unwrap()
+        read_request(&json!({"name": leader, "matriarch": terms})).unwrap()
     }
 
     /// n1 leads in epoch 7. The record lists n1 and n2.
@@ -473,7 +264,23 @@ mod tests {
     }
 
     fn open(dir: &std::path::Path) -> Promises {
-        Promises::load(&Paths::new(dir.join("pg")), &name("n2"), TTL, false)
+        Promises::load(&Paths::new(dir.join("pg")), &name("n2"), &ClusterView::default(), TTL)
+    }
+
+    fn standby<'a>(me: &'a NodeName, view: &'a ClusterView) -> LocalState<'a> {
+        let (state, role) = (PostgresState::Running, PostgresRole::Replica);
+        let server = LastServerState { state, role, timeline: None, is_fencer_armed: false };
+        LocalState { me, view, ttl: TTL, failsafe_mode: true, lease: None, server }
+    }
+
+    /// Asks the standby n2.
+    async fn give(
+        promises: &Promises,
+        request: &PromiseRequest,
+        view: &ClusterView,
+    ) -> Result<Option<String>, PromiseRefusal> {
+        let me = name("n2");
+        promises.give(request, || standby(&me, view)).await
     }
 
     #[tokio::test]
@@ -482,7 +289,7 @@ mod tests {
         let promises = open(dir.path());
         assert_eq!(promises.valid_promise(), None);
         let before = Moment::now();
-        let said = promises.give(&request("n1", 7, 5, 10_000), &view(), TTL, || false).await;
+        let said = give(&promises, &request("n1", 7, 5, 10_000), &view()).await;
         assert_eq!(said, Ok(Some("7 5 10000".to_owned())));
         let given = promises.valid_promise().unwrap();
         assert!(given.leader == name("n1") && given.until >= before + TTL, "{given:?}");
@@ -502,7 +309,7 @@ mod tests {
         // A released promise stays released after a restart.
         std::fs::write(&file, text).unwrap();
         let promises = open(dir.path());
-        assert_eq!(promises.give(&request("n1", 7, 6, 0), &view(), TTL, || false).await, Ok(None));
+        assert_eq!(give(&promises, &request("n1", 7, 6, 0), &view()).await, Ok(None));
         assert_eq!((promises.valid_promise(), open(dir.path()).valid_promise()), (None, None));
     }
 
@@ -511,7 +318,7 @@ mod tests {
     async fn what_is_replayed_or_outdated_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         let promises = open(dir.path());
-        let ask = async |request: PromiseRequest| promises.give(&request, &view(), TTL, || false).await;
+        let ask = async |request: PromiseRequest| give(&promises, &request, &view()).await;
         assert!(ask(request("n1", 7, 5, 1000)).await.is_ok());
         let given = promises.valid_promise();
         assert_eq!(ask(request("n1", 7, 5, 10_000)).await, Err(PromiseRefusal::Replayed));
@@ -525,7 +332,7 @@ mod tests {
         assert_eq!(ask(request("n9", 8, 9, 10_000)).await, Err(PromiseRefusal::Unknown));
         assert_eq!(ask(request("n1", 7, 9, 20_001)).await, Err(PromiseRefusal::Long));
         // A request in Patroni's format in the name of a leader that runs matriarch.
-        let plain = PromiseRequest::read(&json!({"name": "n1"})).unwrap();
+        let plain = read_request(&json!({"name": "n1"})).unwrap();
         assert_eq!(ask(plain).await, Ok(None));
         assert_eq!(promises.valid_promise(), given, "nothing has changed it");
         assert!(ask(request("n1", 7, 6, 1000)).await.is_ok());
@@ -540,8 +347,8 @@ mod tests {
         let promises = open(dir.path());
         let ask = async |revision: i64, nonce: u64| {
             let terms = json!({"epoch": 7, "revision": revision, "nonce": nonce, "millis": 1000});
-            let request = PromiseRequest::read(&json!({"name": "n1", "matriarch": terms})).unwrap();
-            promises.give(&request, &view(), TTL, || false).await.map(drop)
+            let request = read_request(&json!({"name": "n1", "matriarch": terms})).unwrap();
+            give(&promises, &request, &view()).await.map(drop)
         };
         assert_eq!(ask(7, 5_000_000).await, Ok(()));
         assert_eq!(ask(9, 4000).await, Ok(()));
@@ -553,7 +360,7 @@ mod tests {
 
     fn ballot(candidate: &str, epoch: i64) -> PromiseRequest {
         let terms = json!({"epoch": epoch, "nonce": 5, "millis": 40_000, "vote": true});
-        PromiseRequest::read(&json!({"name": candidate, "matriarch": terms})).unwrap()
+        read_request(&json!({"name": candidate, "matriarch": terms})).unwrap()
     }
 
     /// Two majorities share a member, so a leader without the store and the next leader never both
@@ -563,9 +370,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut view = view();
         view.failsafe.voters = ["n1", "n2", "n3"].map(name).into();
-        let ask = async |dir: &std::path::Path, request: PromiseRequest| {
-            open(dir).give(&request, &view, TTL, || false).await
-        };
+        let ask =
+            async |dir: &std::path::Path, request: PromiseRequest| give(&open(dir), &request, &view).await;
         // Each call starts the daemon again.
         assert_eq!(ask(dir.path(), ballot("n9", 7)).await, Err(PromiseRefusal::Unknown));
         assert_eq!(ask(dir.path(), ballot("n3", 6)).await, Err(PromiseRefusal::Old));
@@ -586,18 +392,26 @@ mod tests {
     async fn a_member_without_its_file_gives_no_promise_at_first() {
         let dir = tempfile::tempdir().unwrap();
         let paths = Paths::new(dir.path().join("pg"));
-        let ask = async |promises: Promises| {
-            promises.give(&request("n1", 7, 5, 1000), &view(), TTL, || false).await.map(drop)
-        };
-        assert_eq!(ask(Promises::load(&paths, &name("n2"), TTL, true)).await, Err(PromiseRefusal::Forgot));
+        let ask =
+            async |promises: Promises| give(&promises, &request("n1", 7, 5, 1000), &view()).await.map(drop);
+        assert_eq!(ask(Promises::load(&paths, &name("n2"), &view(), TTL)).await, Err(PromiseRefusal::Forgot));
         assert_eq!(
-            ask(Promises::load(&paths, &name("n2"), TTL, true)).await,
+            ask(Promises::load(&paths, &name("n2"), &view(), TTL)).await,
             Err(PromiseRefusal::Forgot),
             "restarted"
         );
+        let file = dir.path().join("pg.promise");
+        let mut written: Value = serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
+        (written["boot_id"], written["silent_until_ns"]) = ("another".into(), 1.into());
+        std::fs::write(&file, written.to_string()).unwrap();
+        assert_eq!(ask(open(dir.path())).await, Err(PromiseRefusal::Forgot), "after a reboot");
         let paths = Paths::new(dir.path().join("other"));
-        Promises::load(&paths, &name("n2"), Duration::ZERO, true);
-        assert_eq!(ask(Promises::load(&paths, &name("n2"), TTL, true)).await, Ok(()), "the time has passed");
+        Promises::load(&paths, &name("n2"), &view(), Duration::ZERO);
+        assert_eq!(
+            ask(Promises::load(&paths, &name("n2"), &view(), TTL)).await,
+            Ok(()),
+            "the time has passed"
+        );
     }
 
     #[tokio::test]
@@ -607,18 +421,19 @@ mod tests {
         let mut view = view();
         view.members.insert(name("n1"), Member::default());
         let now = Moment::now();
-        let asked =
-            promises.give(&PromiseRequest::read(&json!({"name": "n1"})).unwrap(), &view, TTL, || false).await;
+        let asked = give(&promises, &read_request(&json!({"name": "n1"})).unwrap(), &view).await;
         assert_eq!(asked, Ok(None));
         assert!(promises.valid_promise().unwrap().until >= now + TTL);
     }
 
     #[tokio::test]
     async fn a_leader_promises_nothing() {
+        let (me, view, end) = (name("n2"), view(), Moment(u64::MAX));
+        let lease = Some(HeldLease { epoch: Epoch(9), revision: Revision(9), soft: Moment(0), hard: end });
         let dir = tempfile::tempdir().unwrap();
         let promises = open(dir.path());
         assert_eq!(
-            promises.give(&request("n1", 7, 5, 1000), &view(), TTL, || true).await,
+            promises.give(&request("n1", 7, 5, 1000), || LocalState { lease, ..standby(&me, &view) }).await,
             Err(PromiseRefusal::Leads)
         );
         assert_eq!(promises.valid_promise(), None);
@@ -628,10 +443,7 @@ mod tests {
     async fn a_promise_that_cannot_be_saved_is_not_given() {
         let dir = tempfile::tempdir().unwrap();
         let promises = open(&dir.path().join("no/such/folder"));
-        assert_eq!(
-            promises.give(&request("n1", 7, 5, 1000), &view(), TTL, || false).await,
-            Err(PromiseRefusal::Disk)
-        );
+        assert_eq!(give(&promises, &request("n1", 7, 5, 1000), &view()).await, Err(PromiseRefusal::Disk));
         assert!(promises.valid_promise().is_some(), "it is kept all the same");
     }
 
@@ -645,7 +457,7 @@ mod tests {
             json!({"name": "n1", "matriarch": {"epoch": 1, "nonce": -1, "millis": 5}}),
             json!({"name": "n1", "matriarch": {"epoch": 1, "nonce": 1, "millis": 600_001}}),
         ] {
-            assert!(PromiseRequest::read(&body).is_err(), "{body}");
+            assert!(read_request(&body).is_err(), "{body}");
         }
     }
 }
