@@ -20,7 +20,7 @@ use crate::failed_logins::FailedLogins;
 use crate::identity::{self, CallerIdentity, is_equal};
 use crate::password_queue::PasswordQueue;
 use crate::response::HttpResponse;
-use crate::routes::Endpoint;
+use crate::routes::AllowedCallers;
 use crate::server::ServerSettings;
 use crate::state::{ApiState, Caller};
 
@@ -191,13 +191,14 @@ impl AccessRules {
     /// for example behind NAT.
     pub(crate) async fn check(
         &self,
-        endpoint: Endpoint,
+        callers: AllowedCallers,
         caller: Caller,
         credentials: CallCredentials<'_>,
         view: Option<&ClusterView>,
     ) -> Result<AllowedCaller, AccessDenied> {
         let address = caller.address.to_canonical();
-        let restricted = !self.allowed.is_empty() || (self.include_members && !endpoint.is_among_members());
+        let restricted =
+            !self.allowed.is_empty() || (self.include_members && callers != AllowedCallers::Members);
         let listed = self.allowed.iter().any(|network| network.contains(address));
         if restricted && !listed && !(self.include_members && is_member(address, view).await) {
             return Err(AccessDenied::Address);
@@ -284,14 +285,14 @@ fn resolving(name: String) -> std::sync::mpsc::Receiver<std::io::Result<Vec<IpNe
 /// # Errors
 /// Why the call was refused.
 pub(crate) async fn guard(
-    State((node, endpoint)): State<(Arc<ApiState>, Endpoint)>,
+    State((node, callers)): State<(Arc<ApiState>, AllowedCallers)>,
     Extension(caller): Extension<Caller>,
     mut request: Request,
     next: Next,
 ) -> Result<HttpResponse, AccessDenied> {
     let what = format!("{} {}", request.method(), request.uri().path());
     let (address, only_reads) = (caller.address.to_canonical(), is_read_only(request.method()));
-    let passed = admit(&node, endpoint, caller, request.headers(), only_reads).await;
+    let passed = admit(&node, callers, caller, request.headers(), only_reads).await;
     let AllowedCaller { identity, how } = passed.inspect_err(|why| {
         let mut refusals = node.refusals.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(line) = refusals.line_to_log(&format!("a REST call was refused: {why}"), Moment::now()) {
@@ -300,7 +301,7 @@ pub(crate) async fn guard(
     })?;
     let name = identity.name.clone();
     request.extensions_mut().insert(identity);
-    if only_reads || endpoint.is_among_members() {
+    if only_reads || callers == AllowedCallers::Members {
         return Ok(next.run(request).await);
     }
     let who = name.map(|name| format!("{name}, ")).unwrap_or_default();
@@ -314,7 +315,7 @@ pub(crate) async fn guard(
 
 async fn admit(
     node: &ApiState,
-    endpoint: Endpoint,
+    callers: AllowedCallers,
     caller: Caller,
     headers: &HeaderMap,
     only_reads: bool,
@@ -337,11 +338,12 @@ async fn admit(
     };
     // A member that runs Patroni has only the password, and needs this answer to stay the leader.
     if failed_logins.is_some_and(is_blocked)
-        && !(endpoint.is_among_members() && is_member(caller.address.to_canonical(), view.as_deref()).await)
+        && !(callers == AllowedCallers::Members
+            && is_member(caller.address.to_canonical(), view.as_deref()).await)
     {
         return Err(AccessDenied::Guessing);
     }
-    let passed = policy.access.check(endpoint, caller, credentials, view.as_deref()).await;
+    let passed = policy.access.check(callers, caller, credentials, view.as_deref()).await;
     if let (Some(failed_logins), Err(AccessDenied::WrongPassword)) = (failed_logins, &passed) {
         failed_logins.lock().unwrap_or_else(PoisonError::into_inner).add(caller.address, Moment::now());
     }

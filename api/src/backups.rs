@@ -1,9 +1,11 @@
 //! The backups of the cluster, as the leader last saw them. `GET /backups` returns them.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The catalogue, and what runs now. All times are in seconds since 1970.
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Backups")]
 pub struct BackupCatalog {
     /// The complete backups, oldest first.
     pub backups: Vec<BackupEntry>,
@@ -71,7 +73,7 @@ impl BackupCatalog {
 }
 
 /// The member from which the files of a backup were read.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BackupSource {
     /// Its name.
     pub member: String,
@@ -89,7 +91,7 @@ impl std::fmt::Display for BackupSource {
 }
 
 /// How pgBackRest finds the Postgres of a replica on its host.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ReplicaFiles {
     /// The data directory.
     pub data_dir: String,
@@ -102,7 +104,8 @@ pub struct ReplicaFiles {
 }
 
 /// One backup.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Backup")]
 pub struct BackupEntry {
     /// Its name in the repository.
     pub label: String,
@@ -130,7 +133,8 @@ pub struct BackupEntry {
 }
 
 /// What runs now.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "RunningBackup")]
 pub struct RunningBackupWork {
     /// `full`, `incr`, `verify`, `check` or `drill`.
     pub what: String,
@@ -141,7 +145,7 @@ pub struct RunningBackupWork {
 }
 
 /// A copy of the cluster as it was at an earlier time.
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct RestoredCopy {
     /// The time or LSN that was asked for.
     pub target: String,
@@ -170,7 +174,8 @@ pub struct RestoredCopy {
 }
 
 /// A verification of all files in the repository.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Verified")]
 pub struct BackupVerification {
     /// When it ended.
     pub at: u64,
@@ -194,7 +199,7 @@ impl BackupVerification {
 }
 
 /// A WAL segment that is missing or damaged in the archive. No restore passes it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ArchiveGap {
     /// The first such segment after that backup.
     pub segment: String,
@@ -213,7 +218,7 @@ impl std::fmt::Display for ArchiveGap {
 }
 
 /// The result of a restore drill.
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct DrillResult {
     /// The member on which it ran.
     pub member: String,
@@ -235,7 +240,8 @@ pub struct DrillResult {
 }
 
 /// What `POST /backups` should restore.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
 pub struct RestoreRequest {
     /// A time with its zone, an LSN, `point:NAME` or `latest`. Without it, the end of `backup`.
     pub to: Option<String>,

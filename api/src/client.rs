@@ -247,7 +247,8 @@ impl ClientPool {
             .header(HOST, authority.rsplit_once('@').map_or(authority, |(_, host)| host))
             .header(USER_AGENT, format!("matriarch/{MATRIARCH_VERSION}"));
         // Do not send credentials with calls that need no login.
-        if method != Method::GET || routes::acting(method, uri.path()).is_some_and(|route| route.protected) {
+        if method != Method::GET || routes::find(method, uri.path()).is_some_and(routes::Route::is_protected)
+        {
             let login = self.authorization.iter().map(|login| (AUTHORIZATION.as_str(), login));
             let secret = secret.iter().map(|secret| (MEMBER_SECRET, *secret));
             for (name, value) in login.chain(secret) {

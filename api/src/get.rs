@@ -1,164 +1,327 @@
-//! Handles the reading requests of the REST API: health checks, documents and metrics.
+//! The calls that the server answers itself: health checks, documents and metrics.
 
-use std::convert::Infallible;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use axum::Extension;
-use axum::extract::{FromRequestParts, State};
-use http::request::Parts;
-use http::{HeaderMap, Method, Uri};
+use futures::FutureExt as _;
+use http::Method;
 use matriarch_dcs::{ClusterView, Moment};
-use serde_json::json;
+use serde_json::{Map, Value};
 
-use crate::identity::CallerIdentity;
-use crate::json_format::spaced;
-use crate::overview::{self, MemberReport, OtherMembers};
-use crate::response::{self, HttpResponse};
-use crate::state::ApiState;
+use crate::backups::BackupCatalog;
+use crate::call::{AnyCall, CallContext, NoBody, PlainTextBody, RestCall, TypedResponse};
+use crate::documents::{
+    ClusterDocument, LoginDocument, MembersDocument, NodeDocument, RoleDocument, SettingsDocument,
+    WhyDocument,
+};
+use crate::lenient::NumberOrText;
+use crate::overview::{self, MemberReport, OtherMembers, OverviewDocument};
+use crate::routes::{AllowedCallers, ErrorBody};
 use crate::status::NodeStatus;
-use crate::{documents, health, metrics, routes, status_page, wall_clock};
+use crate::{documents, health, metrics, response, routes, status_page, wall_clock};
 
-type GetState = State<Arc<ApiState>>;
+const CHECK: &[u16] = &[200, 503];
+
+/// The calls of this file, in the order of the reference page.
+pub(crate) static CALLS: &[&dyn AnyCall] = &[
+    &ROOT,
+    &health_check("/primary", "This node is the leader and takes writes. Also /master, /read-write."),
+    &health_check("/leader", "This node holds the leader lease, also in a standby cluster."),
+    &health_check("/standby-leader", "This node leads a standby cluster. Also /standby_leader."),
+    &health_check(
+        "/replica",
+        "A running replica without the tag noloadbalance. ?lag=1MB limits how far it may lag, \
+         ?replication_state=streaming and ?tag_name=value narrow further.",
+    )
+    .query(&[
+        ("lag", "string", "How far it may be behind, such as 1MB."),
+        ("replication_state", "string", "The state that it must have, such as streaming."),
+    ]),
+    &health_check("/read-only", "The leader or a replica."),
+    &health_check("/sync", "A synchronous standby. Also /synchronous."),
+    &health_check("/async", "A replica that is no synchronous or quorum standby. Also /asynchronous."),
+    &health_check("/quorum", "A quorum standby."),
+    &health_check("/read-only-sync", "The leader or a synchronous standby. Also /read-only-synchronous."),
+    &health_check("/read-only-quorum", "The leader or a quorum standby."),
+    &health_check("/health", "Postgres runs, whatever its role."),
+    &RestCall::get("/liveness", CHECK, "The main loop of the daemon runs.", |context, NoBody| {
+        liveness(context).boxed()
+    }),
+    &RestCall::get(
+        "/readiness",
+        CHECK,
+        "The leader, or a streaming replica within ?lag= (mode=apply or mode=write).",
+        |context, NoBody| readiness(context).boxed(),
+    )
+    .query(&[
+        ("lag", "string", "How far a replica may be behind, such as 1MB."),
+        ("mode", "string", "What counts as its position: apply or write."),
+    ]),
+    &RestCall::get(
+        "/patroni",
+        &[200],
+        "What this node knows of itself. Under `patroni` matriarch adds its version and \
+         `known_timeline`, the highest timeline that it has read from the store, \
+         `replicates_from_epoch`, the epoch of the only leader that it replicates from (the leader \
+         key's create revision; 0 while there may be another), `silent_leader_epoch`, the epoch of \
+         the leader whose host does not answer to this node (0 if it does), `no_room` if nothing more \
+         fits where Postgres writes, `low_settings` if Postgres would end at a promotion because its \
+         settings are lower than the primary's, `restored_backup` if its data directory was restored \
+         by a backup tool and has not recovered yet, `withheld` why this node may only follow, \
+         `untested` why clients must not use this new primary yet, and while a copy is made \
+         `copying`: how far it is, or what it waits for; `copy_failed` says why the last new copy was \
+         not made; `logical_slots` are the logical replication slots whose readers could go on if \
+         this member led; `retrying` lists what this node has tried for more than a minute without \
+         success: `what`, `since` (epoch seconds), `tries`, `cause`, `way_out`.",
+        |context, NoBody| patroni(context).boxed(),
+    ),
+    &RestCall::get(
+        "/cluster",
+        CHECK,
+        "Members, roles, lag, pause and planned switchovers.",
+        |context, NoBody| cluster(context).boxed(),
+    )
+    .errors(ErrorBody::Answer),
+    &RestCall::get("/members", CHECK, "The members of /cluster alone.", |context, NoBody| {
+        members(context).boxed()
+    }),
+    &RestCall::get("/history", CHECK, "Past promotions, oldest first.", |context, NoBody| {
+        history(context).boxed()
+    }),
+    &RestCall::get(
+        "/config",
+        &[200, 502],
+        "The configuration that the cluster shares.",
+        |context, NoBody| config(context).boxed(),
+    ),
+    &RestCall::get("/metrics", &[200], "Metrics in Prometheus's text format.", |context, NoBody| {
+        metrics(context).boxed()
+    }),
+    &RestCall::get(
+        "/failsafe",
+        &[200, 502],
+        "Members that the leader asks when the store is gone.",
+        |context, NoBody| failsafe(context).boxed(),
+    ),
+    &RestCall::get(
+        "/api/role",
+        &[200],
+        "primary, replica or unknown, with host name and time.",
+        |context, NoBody| role(context).boxed(),
+    ),
+    &WHY,
+    &RestCall::get(
+        "/report",
+        &[200],
+        "What a person on call needs to know of this member: problems, disks, connections, slots, \
+         certificates and backups.",
+        |context, NoBody| report(context).boxed(),
+    ),
+    &OVERVIEW,
+    &RestCall::get(
+        "/openapi.json",
+        &[200],
+        "This interface as an OpenAPI 3.1 document.",
+        |context, NoBody| openapi(context).boxed(),
+    ),
+    &BACKUPS,
+    &RestCall::get(
+        "/login",
+        &[200],
+        "The name of the user who asks (null for the shared login), and the role.",
+        |context, NoBody| login(context).boxed(),
+    )
+    .callers(AllowedCallers::Users),
+];
+
+/// `GET /`. It also answers each GET that matches no other call.
+pub(crate) static ROOT: RestCall<NoBody, NodeDocument> =
+    health_check("/", "Like /primary. A browser gets the status page of the cluster.");
+
+/// `GET /why`.
+pub static WHY: RestCall<NoBody, WhyDocument> = RestCall::get(
+    "/why",
+    &[200, 400],
+    "The last decision, its reason, and what keeps each member from becoming leader, and what \
+         this node has tried for more than a minute without success (`retrying`). ?last=20 and \
+         ?since=2026-11-20T09:04:00Z add the decisions before it.",
+    |context, NoBody| why(context).boxed(),
+)
+.query(&[
+    ("last", "integer", "Also return this number of earlier decisions."),
+    ("since", "string", "Also return the decisions since this time, in ISO 8601 with a time zone."),
+])
+.errors(ErrorBody::PlainText);
+
+/// `GET /overview`.
+pub static OVERVIEW: RestCall<NoBody, OverviewDocument> = RestCall::get(
+    "/overview",
+    &[200],
+    "All that the status page shows: the cluster, its last promotions, and the reports of all \
+         members. This member asks the others at most every 5 s.",
+    |context, NoBody| overview(context).boxed(),
+);
+
+/// `GET /backups`.
+pub static BACKUPS: RestCall<NoBody, BackupCatalog> = RestCall::get(
+    "/backups",
+    &[200],
+    "The backups that the leader knows, what runs now, the last archived WAL, the last \
+         verification and the last drill.",
+    |context, NoBody| backups(context).boxed(),
+);
+
+const fn health_check(path: &'static str, summary: &'static str) -> RestCall<NoBody, NodeDocument> {
+    RestCall::get(path, CHECK, summary, |context, NoBody| health(context).boxed())
+        .health_check()
+        .errors(ErrorBody::Answer)
+}
 
 /// The status and the cluster view at the time of the request.
-pub(crate) struct StatusAndView {
+struct StatusAndView {
     status: Arc<NodeStatus>,
     view: Option<Arc<ClusterView>>,
     now: Moment,
 }
 
-impl FromRequestParts<Arc<ApiState>> for StatusAndView {
-    type Rejection = Infallible;
-
-    async fn from_request_parts(_: &mut Parts, node: &Arc<ApiState>) -> Result<Self, Infallible> {
-        node.refresh_if_primary().await;
-        Ok(Self { status: node.status.borrow().clone(), view: node.view(), now: Moment::now() })
+impl CallContext {
+    async fn current(&self) -> StatusAndView {
+        self.node.refresh_if_primary().await;
+        StatusAndView {
+            status: self.node.status.borrow().clone(),
+            view: self.node.view(),
+            now: Moment::now(),
+        }
     }
 }
 
-fn query(uri: &Uri) -> &str {
-    uri.query().unwrap_or_default()
-}
-
-/// Returns a document, or an error page with `code` if there is none.
-fn document(code: u16, text: Option<String>) -> HttpResponse {
-    text.map_or_else(|| response::error(code, None), |text| response::json(200, text))
-}
-
-pub(crate) async fn health(State(node): GetState, uri: Uri, headers: HeaderMap) -> HttpResponse {
-    if status_page::is_wanted(uri.path(), &headers) {
-        return status_page::page();
+async fn health(context: CallContext) -> TypedResponse<NodeDocument> {
+    let (node, path, headers) = (&context.node, context.head.uri.path(), &context.head.headers);
+    if status_page::is_wanted(path, headers) {
+        return TypedResponse::raw(status_page::page());
     }
-    let check = |status: &NodeStatus| health::check(uri.path(), query(&uri), status, Moment::now());
+    let check = |status: &NodeStatus| health::check(path, context.query(), status, Moment::now());
     node.wait_for_start(|status| check(status) == health::OK).await;
     node.refresh_if_primary().await;
     let (status, now) = (node.status.borrow().clone(), Moment::now());
     let code = check(&status);
-    let path_hint = (code != health::OK).then(|| status_page::wrong_path(uri.path(), &headers)).flatten();
-    path_hint.unwrap_or_else(|| response::json(code, node.document(status, now)))
+    let path_hint = (code != health::OK).then(|| status_page::wrong_path(path, headers)).flatten();
+    TypedResponse::raw(path_hint.unwrap_or_else(|| response::json(code, node.document(status, now))))
 }
 
-pub(crate) async fn liveness(current: StatusAndView) -> HttpResponse {
-    response::bare(health::liveness(&current.status, current.now))
+async fn liveness(context: CallContext) -> TypedResponse<NoBody> {
+    let current = context.current().await;
+    TypedResponse::raw(response::bare(health::liveness(&current.status, current.now)))
 }
 
-pub(crate) async fn readiness(current: StatusAndView, uri: Uri) -> HttpResponse {
-    response::bare(health::readiness(query(&uri), &current.status, current.now))
+async fn readiness(context: CallContext) -> TypedResponse<NoBody> {
+    let current = context.current().await;
+    TypedResponse::raw(response::bare(health::readiness(context.query(), &current.status, current.now)))
 }
 
-pub(crate) async fn patroni(State(node): GetState, method: Method, uri: Uri) -> HttpResponse {
+async fn patroni(context: CallContext) -> TypedResponse<NodeDocument> {
+    let node = &context.node;
     // Without a leader, Patroni's members ask for these positions too, and do not write `?fresh`.
-    let is_election = query(&uri) == "fresh"
+    let is_election = context.query() == "fresh"
         || node.view().is_none_or(|view| view.leader.is_none() && view.patroni_members().next().is_some());
-    match method {
+    match context.head.method {
         Method::GET if is_election => node.refresh_now().await,
         Method::GET => node.refresh().await,
         _ => {}
     }
     let status = node.status.borrow().clone();
-    response::json(200, node.document(status, Moment::now()))
+    TypedResponse::raw(response::json(200, node.document(status, Moment::now())))
 }
 
 /// While the store is down, returns the last known state with status 503.
-pub(crate) async fn cluster(current: StatusAndView) -> HttpResponse {
+async fn cluster(context: CallContext) -> TypedResponse<ClusterDocument> {
+    let current = context.current().await;
     let code = if health::store_is_fresh(&current.status, current.now) { 200 } else { 503 };
     match current.view {
-        Some(view) => response::json(code, documents::cluster(&view, &current.status.scope)),
-        None => document(503, None),
+        Some(view) => TypedResponse::json(code, &documents::cluster(&view, &current.status.scope)),
+        None => TypedResponse::or_error(None, 503),
     }
 }
 
-pub(crate) async fn members(current: StatusAndView) -> HttpResponse {
-    document(503, current.view.as_deref().map(documents::members))
+async fn members(context: CallContext) -> TypedResponse<MembersDocument> {
+    TypedResponse::or_error(context.current().await.view.as_deref().map(documents::members).as_ref(), 503)
 }
 
-pub(crate) async fn history(current: StatusAndView) -> HttpResponse {
-    response::json(200, current.view.as_deref().map_or_else(|| "[]".to_owned(), documents::history))
+async fn history(context: CallContext) -> TypedResponse<Vec<Vec<NumberOrText>>> {
+    TypedResponse::json(
+        200,
+        &context.current().await.view.as_deref().map(documents::history).unwrap_or_default(),
+    )
 }
 
-pub(crate) async fn config(current: StatusAndView) -> HttpResponse {
-    document(502, current.view.as_deref().and_then(documents::config))
+async fn config(context: CallContext) -> TypedResponse<SettingsDocument> {
+    TypedResponse::or_error(context.current().await.view.as_deref().and_then(documents::config).as_ref(), 502)
 }
 
-pub(crate) async fn failsafe(current: StatusAndView) -> HttpResponse {
-    document(502, current.view.as_deref().and_then(documents::failsafe))
+async fn failsafe(context: CallContext) -> TypedResponse<BTreeMap<String, String>> {
+    TypedResponse::or_error(
+        context.current().await.view.as_deref().and_then(documents::failsafe).as_ref(),
+        502,
+    )
 }
 
-pub(crate) async fn metrics(State(node): GetState, current: StatusAndView) -> HttpResponse {
-    let requests = node.requests.load(Ordering::Relaxed);
-    response::metrics(metrics::page(&current.status, current.view.as_deref(), requests, current.now))
+async fn metrics(context: CallContext) -> TypedResponse<PlainTextBody> {
+    let StatusAndView { status, view, now } = context.current().await;
+    let requests = context.node.requests.load(Ordering::Relaxed);
+    TypedResponse::raw(response::metrics(metrics::page(&status, view.as_deref(), requests, now)))
 }
 
-pub(crate) async fn role(State(node): GetState, current: StatusAndView) -> HttpResponse {
+async fn role(context: CallContext) -> TypedResponse<RoleDocument> {
+    let StatusAndView { status, now, .. } = context.current().await;
     let time = wall_clock::epoch(wall_clock::now());
-    response::json(200, documents::role_document(&current.status, &node.hostname, time, current.now))
+    TypedResponse::json(200, &documents::role_document(&status, &context.node.hostname, time, now))
 }
 
 /// With `?last=` or `?since=`, also returns earlier decisions.
-pub(crate) async fn why(State(node): GetState, current: StatusAndView, uri: Uri) -> HttpResponse {
-    let parameter = |key: &str| health::first(query(&uri), key);
+async fn why(context: CallContext) -> TypedResponse<WhyDocument> {
+    let current = context.current().await;
+    let parameter = |key: &str| health::first(context.query(), key);
     let last = parameter("last").map(|text| text.parse::<usize>().ok().filter(|last| *last > 0));
     let since = parameter("since").map(|text| wall_clock::schedule(&text).ok().map(|(since, _)| since));
+    let refuse = |text| TypedResponse::raw(response::text(400, text));
     let history = match (last, since) {
         (None, None) => None,
-        (Some(None), _) => return response::text(400, "last must be a number from 1, such as ?last=20"),
+        (Some(None), _) => return refuse("last must be a number from 1, such as ?last=20"),
         (_, Some(None)) => {
-            return response::text(
-                400,
-                "since must be a time with its zone, such as ?since=2026-11-20T09:04:00Z",
-            );
+            return refuse("since must be a time with its zone, such as ?since=2026-11-20T09:04:00Z");
         }
-        (last, since) => Some(node.recent_decisions.latest(last.flatten(), since.flatten())),
+        (last, since) => Some(context.node.recent_decisions.latest(last.flatten(), since.flatten())),
     };
-    response::json(200, documents::why(&current.status, history.as_deref()))
+    TypedResponse::json(200, &documents::why(&current.status, history))
 }
 
 /// Returns the last known status, so that an open page causes no query in PostgreSQL.
-pub(crate) async fn report(State(node): GetState) -> HttpResponse {
-    let status = node.status.borrow().clone();
-    response::json(200, MemberReport::of(&status, Moment::now()).json())
+async fn report(context: CallContext) -> TypedResponse<MemberReport> {
+    let status = context.node.status.borrow().clone();
+    TypedResponse::json(200, &MemberReport::of(&status, Moment::now()))
 }
 
-pub(crate) async fn overview(State(node): GetState) -> HttpResponse {
+async fn overview(CallContext { node, .. }: CallContext) -> TypedResponse<OverviewDocument> {
     let (view, name) = (node.view(), node.status.borrow().name.clone());
     let others = match &view {
         Some(view) => node.reports.others(view, &name).await,
         None => OtherMembers::default(),
     };
     let status = node.status.borrow().clone();
-    response::json(200, overview::document(&status, view.as_deref(), others, Moment::now()))
+    TypedResponse::json(200, &overview::document(&status, view.as_deref(), others, Moment::now()))
 }
 
-pub(crate) async fn backups(current: StatusAndView) -> HttpResponse {
-    response::json(200, serde_json::to_string(&*current.status.backups).unwrap_or_default())
+async fn backups(context: CallContext) -> TypedResponse<BackupCatalog> {
+    TypedResponse::json(200, &*context.current().await.status.backups)
 }
 
 /// Returns the user who is logged in, for the status page.
-pub(crate) async fn login(Extension(caller): Extension<CallerIdentity>) -> HttpResponse {
-    response::json(200, spaced(&json!({"name": caller.name, "role": caller.right})))
+async fn login(context: CallContext) -> TypedResponse<LoginDocument> {
+    let caller = context.caller();
+    TypedResponse::json(200, &LoginDocument { name: caller.name, role: caller.right })
 }
 
-pub(crate) async fn openapi() -> HttpResponse {
-    response::json(200, routes::openapi())
+async fn openapi(_: CallContext) -> TypedResponse<Map<String, Value>> {
+    TypedResponse::raw(response::json(200, routes::openapi()))
 }

@@ -8,13 +8,15 @@ use std::time::Duration;
 use futures::future::join_all;
 use matriarch_config::NodeName;
 use matriarch_dcs::{ClusterView, Epoch, Moment};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::sync::Mutex;
 
 use crate::backups::{AFTER_DAMAGE, BackupCatalog, NOT_SET_UP};
 use crate::client::RestClient;
-use crate::json_format::{JsonObject, array, quoted};
+use crate::documents::ClusterDocument;
+use crate::lenient::NumberOrText;
 use crate::status::{NodeStatus, Retrying, WalPosition};
 use crate::{documents, health, metrics, wall_clock};
 
@@ -31,46 +33,40 @@ const BACKUPS: usize = 3;
 /// The number of past promotions in an overview.
 const PROMOTIONS: usize = 8;
 
-/// The fields of a [`MemberReport`], for the OpenAPI document.
-pub(crate) const REPORT_FIELDS: &[(&str, &str, &str)] = &[
-    ("name", "string", "The member."),
-    ("because", "string", "The reason of its last decision."),
-    ("obstacles", "{string|null}", "What keeps each member from leading; null if there is nothing."),
-    ("retrying", "[Retrying]", "What it has tried for more than a minute without success."),
-    ("writable", "boolean", "Its PostgreSQL takes writes."),
-    ("untested", "string", "Why clients must not use this new primary yet; empty if they may."),
-    ("failsafe", "boolean", "It leads without the store."),
-    ("warnings", "[string]", "What else a person should look at, and what to do."),
-    ("connections", "[integer]", "Client connections in use, and possible; both 0 if they are not known."),
-    ("disks", "{number}", "The used part of each disk, from 0 to 1, by a directory on it."),
-    ("slots", "{integer}", "WAL that each replication slot keeps, in bytes."),
-    ("inactive_slots", "[string]", "Slots that have no reader."),
-    ("logical_slots", "[string]", "Logical slots whose readers could go on if it led."),
-    ("backups", "Backups|null", "The last three backups; null if it does not lead, or backups are off."),
-];
-
-/// The fields of an overview, for the OpenAPI document.
-pub(crate) const OVERVIEW_FIELDS: &[(&str, &str, &str)] = &[
-    ("name", "string", "The member that answers."),
-    ("scope", "string", "The name of the cluster."),
-    ("store_answers", "boolean", "The store has answered this member within the ttl."),
-    ("cluster", "Cluster|null", "The last known records; null if the store has never answered."),
-    ("history", "[[integer|string]]", "The last eight rows of /history."),
-    ("missing", "[string]", "Members that the store does not list any more, and whose slots are still kept."),
-    ("former", "[string]", "Other earlier members. They may have been removed on purpose."),
-    ("silent", "[string]", "Members that did not answer this member."),
-    ("reports", "[Report]", "The reports of the members that run matriarch. This member's is the first."),
-];
+/// All that the status page shows.
+#[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
+#[schemars(rename = "Overview")]
+pub struct OverviewDocument {
+    /// The member that answers.
+    pub name: String,
+    /// The name of the cluster.
+    pub scope: String,
+    /// The store has answered this member within the ttl.
+    pub store_answers: bool,
+    /// The last known records; null if the store has never answered.
+    pub cluster: Option<ClusterDocument>,
+    /// The last eight rows of /history.
+    pub history: Vec<Vec<NumberOrText>>,
+    /// Members that the store does not list any more, and whose slots are still kept.
+    pub missing: Vec<String>,
+    /// Other earlier members. They may have been removed on purpose.
+    pub former: Vec<String>,
+    /// Members that did not answer this member.
+    pub silent: Vec<String>,
+    /// The reports of the members that run matriarch. This member's is the first.
+    pub reports: Vec<MemberReport>,
+}
 
 /// What one member says about itself.
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
+#[schemars(rename = "Report")]
 pub struct MemberReport {
     /// The member.
     pub name: String,
     /// The reason of its last decision.
     pub because: String,
-    /// What keeps each member from leading; `None` if there is nothing.
+    /// What keeps each member from leading; null if there is nothing.
     pub obstacles: BTreeMap<String, Option<String>>,
     /// What it has tried for more than a minute without success.
     pub retrying: Vec<Retrying>,
@@ -83,6 +79,7 @@ pub struct MemberReport {
     /// What else a person should look at, and what to do.
     pub warnings: Vec<String>,
     /// Client connections in use, and possible. Both are 0 if they are not known.
+    #[schemars(with = "[u64; 2]")]
     pub connections: (u64, u64),
     /// The used part of each disk, from 0 to 1, by a directory on it.
     pub disks: BTreeMap<String, f64>,
@@ -92,7 +89,7 @@ pub struct MemberReport {
     pub inactive_slots: Vec<String>,
     /// Logical slots whose readers could go on if it led.
     pub logical_slots: Vec<String>,
-    /// The last backups. `None` if this member does not lead, or backups are off.
+    /// The last backups; null if this member does not lead, or backups are off.
     pub backups: Option<BackupCatalog>,
 }
 
@@ -131,12 +128,6 @@ impl MemberReport {
     #[must_use]
     pub fn read(answer: &Value, name: &str) -> Option<Self> {
         Self::deserialize(answer).ok().filter(|report| report.name == name)
-    }
-
-    /// Returns the report as JSON.
-    #[must_use]
-    pub fn json(&self) -> String {
-        serde_json::to_string(self).unwrap_or_default()
     }
 }
 
@@ -203,8 +194,8 @@ fn warnings(status: &NodeStatus) -> Vec<String> {
 /// The last answers of the other members.
 #[derive(Debug, Clone, Default)]
 pub struct OtherMembers {
-    /// Their reports, as JSON.
-    pub reports: Vec<String>,
+    /// Their reports.
+    pub reports: Vec<MemberReport>,
     /// The members that did not answer.
     pub silent: Vec<NodeName>,
 }
@@ -248,7 +239,7 @@ impl ReportCache {
                     {
                         pause = SHORT_POLL_INTERVAL;
                     }
-                    others.reports.extend(report.map(|report| report.json()));
+                    others.reports.extend(report);
                 }
                 Err(_) => others.silent.push(name.clone()),
             }
@@ -265,21 +256,19 @@ pub fn document(
     view: Option<&ClusterView>,
     others: OtherMembers,
     now: Moment,
-) -> String {
-    let names = |names: &[NodeName]| array(names.iter().map(|name| quoted(name.as_str())));
-    let mut out = JsonObject::new();
-    out.text("name", status.name.as_str()).text("scope", &status.scope);
-    out.flag("store_answers", health::store_is_fresh(status, now));
-    match view {
-        Some(view) => out.raw("cluster", &documents::cluster(view, &status.scope)),
-        None => out.null("cluster"),
-    };
-    let rows = view.and_then(|view| view.history.as_deref()).unwrap_or_default();
-    let last = rows.get(rows.len().saturating_sub(PROMOTIONS)..).unwrap_or_default();
-    out.raw("history", &documents::history_rows(last));
-    out.raw("missing", &names(&status.why.missing)).raw("former", &names(&status.why.former));
-    out.raw("silent", &names(&others.silent));
-    let own = MemberReport::of(status, now).json();
-    out.raw("reports", &array([own].into_iter().chain(others.reports)));
-    out.finish()
+) -> OverviewDocument {
+    let names = |names: &[NodeName]| names.iter().map(NodeName::to_string).collect();
+    let mut history = view.map(documents::history).unwrap_or_default();
+    history.drain(..history.len().saturating_sub(PROMOTIONS));
+    OverviewDocument {
+        name: status.name.to_string(),
+        scope: status.scope.clone(),
+        store_answers: health::store_is_fresh(status, now),
+        cluster: view.map(|view| documents::cluster(view, &status.scope)),
+        history,
+        missing: names(&status.why.missing),
+        former: names(&status.why.former),
+        silent: names(&others.silent),
+        reports: [MemberReport::of(status, now)].into_iter().chain(others.reports).collect(),
+    }
 }

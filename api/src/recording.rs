@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use jiff::Timestamp;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The file format of this version.
@@ -33,18 +34,19 @@ pub struct RecordingHeader {
 }
 
 /// The summary of a recorded decision.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Decision")]
 pub struct DecisionSummary {
     /// The time, as ISO 8601 in UTC.
     pub at: String,
-    /// Number of equal decisions without an action since the last entry.
-    pub quiet: u64,
-    /// Number of decisions since the last entry that could not be written.
-    pub lost: u64,
     /// The reason, as one sentence.
     pub because: String,
     /// The steps, each as one line.
     pub steps: Vec<String>,
+    /// Number of equal decisions without an action since the last entry.
+    pub quiet: u64,
+    /// Number of decisions since the last entry that could not be written.
+    pub lost: u64,
 }
 
 impl DecisionSummary {

@@ -72,7 +72,7 @@ struct CachedDocument {
 
 impl CachedDocument {
     fn new(status: Arc<NodeStatus>, now: Moment) -> Self {
-        let body = documents::patroni(&status, now).into();
+        let body = documents::to_text(&documents::patroni(&status, now)).into();
         let (fresh, failsafe) = Self::time_fields(&status, now);
         Self { status, fresh, failsafe, body }
     }

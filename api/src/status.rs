@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use matriarch_config::{NodeName, Tags};
 use matriarch_dcs::{Epoch, Lsn, Moment, SystemId, Timeline};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -291,7 +292,7 @@ pub struct FailoverStatus {
 
 /// An action that fails repeatedly. Shown as: "n1 has tried since 10:03 to `what`: `cause`;
 /// `way_out`".
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Retrying {
     /// The action.
     pub what: String,
@@ -466,13 +467,14 @@ pub enum WalPosition {
 }
 
 /// A row of `pg_stat_replication`.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
+#[schemars(rename = "Sender")]
 pub struct ReplicationRow {
     /// The user.
     pub usename: String,
     /// `application_name`: the member's name.
     pub application_name: String,
-    /// The address; `None` for a local socket.
+    /// The address; null for a local socket.
     pub client_addr: Option<String>,
     /// The state, for example `streaming`.
     pub state: String,

@@ -10,7 +10,7 @@ use http::header::{ACCEPT, CONTENT_SECURITY_POLICY, HeaderName, HeaderValue, REF
 use http::header::{X_CONTENT_TYPE_OPTIONS, X_FRAME_OPTIONS};
 
 use crate::response::{self, HttpResponse};
-use crate::routes::ROUTES;
+use crate::routes;
 
 const STYLE: &str = include_str!("page.css");
 const SCRIPT: &str = include_str!("page.js");
@@ -48,7 +48,7 @@ fn is_browser(headers: &HeaderMap) -> bool {
 /// Returns a sentence for a browser that opens a folder such as `/postgres/`. Then a proxy has not
 /// removed its own part of the path. The status code is that of the failed health check.
 pub(crate) fn wrong_path(path: &str, headers: &HeaderMap) -> Option<HttpResponse> {
-    let is_known = || ROUTES.iter().any(|route| route.path == path.trim_end_matches('/'));
+    let is_known = || routes::all().any(|route| route.path == path.trim_end_matches('/'));
     let text = "The status page is at /, but this request has another path. If a proxy is in front, \
                 it must remove its own part of the path before it sends a request to this member.";
     (path.ends_with('/') && is_browser(headers) && !is_known()).then(|| response::text(503, text))

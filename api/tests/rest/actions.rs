@@ -62,6 +62,7 @@ fn switchovers_and_failovers_reach_the_node() {
             json!({"leader": "a", "scheduled_at": "2099-01-01T00:00:00Z"}),
             handover(Some("a"), None, Some((4_070_908_800, "2099-01-01T00:00:00+00:00"))),
         ),
+        ("/failover", json!({"member": "b", "other": 1}), handover(None, Some("b"), None)),
         ("/failover", json!({"candidate": "b"}), handover(None, Some("b"), None)),
         ("/failover", json!({"leader": "a", "candidate": "b"}), handover(Some("a"), Some("b"), None)),
     ] {
@@ -214,6 +215,11 @@ fn wrong_arguments_of_a_switchover_are_refused_in_patronis_words() {
         &mut served,
         "/failover",
         &[
+            (
+                json!({"leader": "a", "candidate": null}),
+                400,
+                "Failover could be performed only to a specific candidate",
+            ),
             (json!({"leader": "a"}), 400, "Failover could be performed only to a specific candidate"),
             (json!({"candidate": "b", "scheduled_at": past}), 400, "Failover can't be scheduled"),
             (json!({"leader": "b", "candidate": "b"}), 400, "Switchover target and source are the same"),
@@ -292,7 +298,7 @@ fn wrong_arguments_of_a_restart_are_refused_in_patronis_words() {
 #[test]
 fn versions_are_numbered_as_postgres_numbers_them() {
     for (text, number) in [("9.5.3", 90_503), ("9.3.13", 90_313), ("10.1", 100_001), ("17.0", 170_000)] {
-        assert_eq!(matriarch_api::parse_request::version_number(text), Ok(number));
+        assert_eq!(matriarch_api::command::restart::version_number(text), Ok(number));
     }
 }
 

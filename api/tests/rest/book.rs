@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use http::Method;
-use matriarch_api::routes::{self, Endpoint};
+use matriarch_api::routes;
 use serde_json::Value;
 
 use crate::fixture::RestFixture;
@@ -32,12 +32,12 @@ fn openapi_describes_every_route() {
     assert_eq!(code, 200);
     let document: Value = serde_json::from_str(&body).unwrap();
     assert_eq!(document["openapi"], "3.1.0");
-    for route in routes::ROUTES {
+    for route in routes::all() {
         let operation = &document["paths"][route.path][route.method.as_str().to_lowercase()];
         assert_eq!(operation["summary"], route.summary, "{} {}", route.method, route.path);
-        assert_eq!(operation["security"].is_array(), route.protected, "{} {}", route.method, route.path);
+        assert_eq!(operation["security"].is_array(), route.is_protected(), "{} {}", route.method, route.path);
         // The answer after too many wrong passwords.
-        assert_eq!(operation["responses"]["429"].is_object(), route.protected, "{}", route.path);
+        assert_eq!(operation["responses"]["429"].is_object(), route.is_protected(), "{}", route.path);
         for code in route.codes {
             assert!(operation["responses"][code.to_string()].is_object(), "{} {code}", route.path);
         }
@@ -48,20 +48,23 @@ fn openapi_describes_every_route() {
 /// a login.
 #[test]
 fn the_table_steers_the_server() {
-    for route in routes::ROUTES {
-        if route.method == Method::GET {
-            assert_eq!(routes::reading(route.path), route.endpoint, "{}", route.path);
-            let needs_login = matches!(
-                route.endpoint,
-                Endpoint::Quarantine | Endpoint::Audit | Endpoint::Approvals | Endpoint::Login
-            );
-            assert_eq!(route.protected, needs_login, "{}: what Patroni lets read is open", route.path);
-        } else {
-            assert_eq!(routes::acting(&route.method, route.path).unwrap().endpoint, route.endpoint);
-            assert!(route.protected, "{} {}", route.method, route.path);
-        }
+    for route in routes::all() {
+        let found = routes::find(&route.method, route.path).map(|found| (&found.method, found.path));
+        assert_eq!(found, (!route.is_health_check).then_some((&route.method, route.path)));
+        let is_private =
+            ["/quarantine", "/audit", "/approvals", "/login"].iter().any(|path| route.path.starts_with(path));
+        let needs_login = route.method != Method::GET || is_private;
+        assert_eq!(
+            route.is_protected(),
+            needs_login,
+            "{} {}: what Patroni lets read is open",
+            route.method,
+            route.path
+        );
     }
-    assert_eq!(routes::reading("/config/anything"), Endpoint::Config);
-    assert_eq!(routes::reading("/api/other"), Endpoint::Health);
-    assert_eq!(routes::reading("/matriarch/handover"), Endpoint::Health);
+    let get = |path| routes::find(&Method::GET, path).map(|route| route.path);
+    assert_eq!(get("/config/anything"), Some("/config"));
+    assert_eq!(get("/quarantine/entry"), Some("/quarantine"));
+    assert_eq!(get("/api/other"), None);
+    assert_eq!(get("/matriarch/handover"), None);
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use matriarch_api::client::{ClientSettings, RestClient};
 use matriarch_api::command::{CommandReply, PendingCommand};
-use matriarch_api::routes::{ROUTES, Route};
+use matriarch_api::routes::{self, Route};
 use matriarch_api::server::ServerSettings;
 use matriarch_api::tls::VerifyServer;
 use matriarch_config::{RestUser, Secret, UserRight, VerifyClient};
@@ -174,7 +174,7 @@ async fn the_table_of_callers_is_up_to_date() {
     page += &format!("| who calls | {} |\n|---|---|---|---|\n", KINDS.join(" | "));
     for caller in callers() {
         let mut may: [Option<bool>; 3] = [None; 3];
-        for route in ROUTES.iter().filter(|route| route.protected) {
+        for route in routes::all().filter(|route| route.is_protected()) {
             let mut bodies = vec![json!({"ttl": 20})];
             if route.path == "/config" {
                 let command = json!({"archive_command": "true"});

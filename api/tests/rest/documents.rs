@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use matriarch_api::backups::BackupCatalog;
+use matriarch_api::documents::to_text;
 use matriarch_api::statistics::Statistics;
 use matriarch_api::status::{
     FencerKill, FencerStatus, LeaseStatus, NodeStatus, PostgresRole, PostgresState, Retrying,
@@ -33,7 +34,7 @@ fn as_patroni(text: &str) -> String {
 #[test]
 fn a_primary_describes_itself_as_captured() {
     assert_eq!(
-        as_patroni(&documents::patroni(&primary(NOW), NOW)),
+        as_patroni(&to_text(&documents::patroni(&primary(NOW), NOW))),
         r#"{"state": "running", "postmaster_start_time": "2026-11-20 07:00:39.805522+00:00", "role": "primary", "server_version": 150020, "xlog": {"location": 50331744}, "timeline": 1, "replication": [{"usename": "replicator", "application_name": "node2", "client_addr": "127.0.0.1", "state": "streaming", "sync_state": "async", "sync_priority": 0}], "dcs_last_seen": 1795158110, "database_system_identifier": "7710145069470500063", "patroni": {"version": "4.1.5", "scope": "batman", "name": "node1"}}"#
     );
 }
@@ -42,7 +43,7 @@ fn a_primary_describes_itself_as_captured() {
 #[test]
 fn a_replica_describes_itself_as_captured() {
     assert_eq!(
-        as_patroni(&documents::patroni(&replica(NOW), NOW)),
+        as_patroni(&to_text(&documents::patroni(&replica(NOW), NOW))),
         r#"{"state": "running", "postmaster_start_time": "2026-11-20 07:01:12.537473+00:00", "role": "replica", "server_version": 150020, "xlog": {"received_location": 50331744, "replayed_location": 50331744, "replayed_timestamp": null, "paused": false}, "timeline": 1, "replication_state": "streaming", "dcs_last_seen": 1795158110, "tags": {"datacenter": "dc1"}, "database_system_identifier": "7710145069470500063", "patroni": {"version": "4.1.5", "scope": "batman", "name": "node2"}}"#
     );
 }
@@ -52,14 +53,17 @@ fn a_replica_describes_itself_as_captured() {
 fn a_dead_postgres_leaves_no_position() {
     let dead = changed(primary(NOW), |s| s.postgres.server = None);
     assert_eq!(
-        as_patroni(&documents::patroni(&dead, NOW)),
+        as_patroni(&to_text(&documents::patroni(&dead, NOW))),
         r#"{"state": "unknown", "role": "primary", "dcs_last_seen": 1795158110, "database_system_identifier": "7710145069470500063", "patroni": {"version": "4.1.5", "scope": "batman", "name": "node1"}}"#
     );
     let stopped = changed(dead, |s| {
         s.postgres.state = PostgresState::Stopped;
         s.postgres.role = PostgresRole::Demoted;
     });
-    assert!(documents::patroni(&stopped, NOW).starts_with(r#"{"state": "stopped", "role": "demoted", "dcs"#));
+    assert!(
+        to_text(&documents::patroni(&stopped, NOW))
+            .starts_with(r#"{"state": "stopped", "role": "demoted", "dcs"#)
+    );
 }
 
 /// P072: optional fields appear in the same order as in Patroni.
@@ -77,7 +81,7 @@ fn rare_fields_appear_in_order() {
             "postgres_version": "16.1", "schedule": "2026-11-20T09:04:00+00:00", "postmaster_start_time": "x"
         }));
     });
-    let text = as_patroni(&documents::patroni(&status, NOW));
+    let text = as_patroni(&to_text(&documents::patroni(&status, NOW)));
     let tail = text.split_once(r#""paused": false}, "#).unwrap().1;
     assert_eq!(
         tail,
@@ -99,13 +103,25 @@ fn the_cluster_reads_as_captured() {
         revision: Revision(9),
     });
     assert_eq!(
-        documents::cluster(&view, "batman"),
+        to_text(&documents::cluster(&view, "batman")),
         r#"{"members": [{"name": "node1", "role": "leader", "state": "running", "api_url": "http://127.0.0.1:30081/patroni", "host": "127.0.0.1", "port": 30541, "timeline": 1, "pending_restart": true, "pending_restart_reason": {"max_connections": {"old_value": "50", "new_value": "60"}}}, {"name": "node2", "role": "replica", "state": "streaming", "api_url": "http://127.0.0.1:30082/patroni", "host": "127.0.0.1", "port": 30542, "timeline": 1, "tags": {"datacenter": "dc1"}, "receive_lag": 0, "receive_lsn": "0/30486F8", "replay_lag": 0, "replay_lsn": "0/30486F8", "lag": 0, "lsn": "0/30486F8"}], "scheduled_switchover": {"at": "2026-11-20T09:04:00+00:00", "from": "node1", "to": "node2"}, "scope": "batman"}"#
     );
 }
 
+/// P075: Patroni writes an unknown position before its lag.
+#[test]
+fn unknown_lags_have_patronis_order() {
+    let mut view = view();
+    view.members.values_mut().for_each(|member| member.wal.receive_lsn = None);
+    let text = to_text(&documents::cluster(&view, "batman"));
+    assert!(
+        text.contains(r#""receive_lsn": "unknown", "receive_lag": "unknown", "replay_lag": 0, "replay_lsn""#),
+        "{text}"
+    );
+}
+
 fn parsed(view: &ClusterView) -> Value {
-    serde_json::from_str(&documents::cluster(view, "batman")).unwrap()
+    serde_json::from_str(&to_text(&documents::cluster(view, "batman"))).unwrap()
 }
 
 /// P075, P076: pause, roles, lag, and unknown positions.
@@ -156,7 +172,7 @@ fn hosts_and_ports_come_out_of_urls() {
 #[test]
 fn history_is_printed_as_stored() {
     let mut view = view();
-    assert_eq!(documents::history(&view), "[]");
+    assert_eq!(to_text(&documents::history(&view)), "[]");
     view.history = Some(vec![
         HistoryRow {
             timeline: Timeline(1),
@@ -174,7 +190,7 @@ fn history_is_printed_as_stored() {
         },
     ]);
     assert_eq!(
-        documents::history(&view),
+        to_text(&documents::history(&view)),
         r#"[[1, 50628640, "no recovery target specified", "2026-11-20T07:04:18.485455+00:00", "node2"], [2, 9, "x"]]"#
     );
 }
@@ -182,7 +198,7 @@ fn history_is_printed_as_stored() {
 /// P078.
 #[test]
 fn config_is_the_stored_object_or_nothing() {
-    assert_eq!(documents::config(&view()).unwrap(), r#"{"loop_wait": 10, "ttl": 30}"#);
+    assert_eq!(to_text(&documents::config(&view()).unwrap()), r#"{"loop_wait": 10, "ttl": 30}"#);
     assert_eq!(documents::config(&with_config(json!([1]))), None);
     assert_eq!(documents::config(&ClusterView::default()), None);
 }
@@ -352,7 +368,7 @@ fn metrics_carry_the_statuss_values() {
     ] {
         assert_eq!(value(&page, name), expected, "{name}");
     }
-    let shown: Value = serde_json::from_str(&documents::patroni(&fenced, NOW)).unwrap();
+    let shown: Value = serde_json::from_str(&to_text(&documents::patroni(&fenced, NOW))).unwrap();
     assert_eq!(shown["fenced"], json!({"at": 1_795_158_000, "processes": 9, "gone_ms": 0}));
     let unknown = changed(primary(NOW), |s| {
         s.postgres.server = None;
@@ -381,7 +397,7 @@ fn metrics_carry_the_statuss_values() {
 #[test]
 fn the_role_document_says_what_postgres_is() {
     let role = |status: &NodeStatus| -> Value {
-        serde_json::from_str(&documents::role_document(status, "db1", 1.5, NOW)).unwrap()
+        serde_json::from_str(&to_text(&documents::role_document(status, "db1", 1.5, NOW))).unwrap()
     };
     let shown = role(&primary(NOW));
     assert_eq!(
@@ -405,7 +421,7 @@ fn why_names_the_reason_and_every_obstacle() {
     status.why.obstacles.insert(crate::fixture::name("node1"), None);
     status.why.obstacles.insert(crate::fixture::name("node2"), Some("it lags".to_owned()));
     assert_eq!(
-        documents::why(&status, None),
+        to_text(&documents::why(&status, None)),
         r#"{"name": "node1", "scope": "batman", "because": "the lease is mine", "since": 7, "steps": ["promote"], "obstacles": {"node1": null, "node2": "it lags"}, "retrying": []}"#
     );
 }
@@ -424,10 +440,10 @@ fn failures_in_a_row_are_told_in_every_document() {
     let told = NodeStatus { retrying: vec![one.clone()], ..primary(NOW) };
     let wanted = json!([one]);
     let read = |text: String| serde_json::from_str::<Value>(&text).unwrap();
-    let mut patroni = read(documents::patroni(&told, NOW));
+    let mut patroni = read(to_text(&documents::patroni(&told, NOW)));
     assert_eq!(patroni["patroni"].as_object_mut().unwrap().remove("retrying").unwrap(), wanted);
-    assert_eq!(patroni, read(documents::patroni(&primary(NOW), NOW)));
-    assert_eq!(read(documents::why(&told, None))["retrying"], wanted);
+    assert_eq!(patroni, read(to_text(&documents::patroni(&primary(NOW), NOW))));
+    assert_eq!(read(to_text(&documents::why(&told, None)))["retrying"], wanted);
     let page = metrics::page(&told, None, 0, NOW);
     assert!(page.contains("\nmatriarch_retrying{scope=\"batman\",name=\"node1\"} 1\n"), "{page}");
     let labels = r#",what="reach the store",cause="it said \"no\"",way_out="start etcd"} 1795158110"#;

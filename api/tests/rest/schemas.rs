@@ -7,6 +7,7 @@ use matriarch_api::backups::{
     BackupCatalog, BackupEntry, BackupSource, BackupVerification, DrillResult, RestoredCopy,
     RunningBackupWork,
 };
+use matriarch_api::documents::to_text;
 use matriarch_api::status::{FencerKill, FencerStatus, NodeStatus, Retrying, WalPosition};
 use matriarch_api::{documents, overview, recording, routes};
 use matriarch_dcs::{Failover, Moment, Revision, Versioned};
@@ -37,6 +38,18 @@ impl SchemaChecker {
             let fits = choices.iter().any(|choice| self.check(choice, value, place).is_ok());
             return if fits { Ok(()) } else { Err(format!("{place}: {value} is none of {schema}")) };
         }
+        if let Some(types) = schema["type"].as_array() {
+            let with_type = |kind: &Value| {
+                let mut choice = schema.clone();
+                choice["type"] = kind.clone();
+                choice
+            };
+            return self.check(
+                &json!({"anyOf": types.iter().map(with_type).collect::<Vec<_>>()}),
+                value,
+                place,
+            );
+        }
         let fits = match schema["type"].as_str() {
             None => true,
             Some("null") => value.is_null(),
@@ -62,7 +75,7 @@ impl SchemaChecker {
         let schema = self.schemas[name].clone();
         let fields = value.as_object().ok_or(format!("{value} is no {name}"))?;
         let Some(properties) = schema["properties"].as_object() else { return Ok(()) };
-        for key in schema["required"].as_array().unwrap() {
+        for key in schema["required"].as_array().into_iter().flatten() {
             let _ = fields.get(key.as_str().unwrap()).ok_or(format!("{name} has no {key}: {value}"))?;
         }
         for (key, field) in fields {
@@ -127,8 +140,8 @@ fn full(mut status: NodeStatus) -> NodeStatus {
 fn the_schemas_are_those_of_the_documents() {
     let mut judge = SchemaChecker::new();
     for status in [full(primary(NOW)), full(replica(NOW))] {
-        judge.accept("Node", &documents::patroni(&status, NOW));
-        judge.accept("Role", &documents::role_document(&status, "host", 1.5, NOW));
+        judge.accept("Node", &to_text(&documents::patroni(&status, NOW)));
+        judge.accept("Role", &to_text(&documents::role_document(&status, "host", 1.5, NOW)));
         let entry = recording::DecisionSummary {
             at: "x".into(),
             quiet: 1,
@@ -136,7 +149,7 @@ fn the_schemas_are_those_of_the_documents() {
             because: "x".into(),
             steps: vec![],
         };
-        judge.accept("Why", &documents::why(&status, Some(&[entry])));
+        judge.accept("Why", &to_text(&documents::why(&status, Some(vec![entry]))));
     }
     let mut cluster = view();
     let request = Failover {
@@ -149,8 +162,8 @@ fn the_schemas_are_those_of_the_documents() {
     cluster.config = Some(Versioned { value: json!({"pause": true}), revision: Revision(1) });
     let restart = full(primary(NOW)).restart.scheduled;
     cluster.members.values_mut().for_each(|member| member.restart.scheduled.clone_from(&restart));
-    judge.accept("Cluster", &documents::cluster(&cluster, "batman"));
-    judge.accept("Members", &documents::members(&cluster));
+    judge.accept("Cluster", &to_text(&documents::cluster(&cluster, "batman")));
+    judge.accept("Members", &to_text(&documents::members(&cluster)));
     let backup = BackupEntry {
         label: "x".into(),
         kind: "full".into(),
@@ -172,8 +185,8 @@ fn the_schemas_are_those_of_the_documents() {
     judge.accept("Backups", &serde_json::to_string(&backups).unwrap());
     let leader =
         NodeStatus { backups: BackupCatalog { read_at: Some(1), ..backups }.into(), ..full(primary(NOW)) };
-    judge.accept("Overview", &overview::document(&leader, Some(&cluster), Default::default(), NOW));
-    judge.accept("Overview", &overview::document(&replica(NOW), None, Default::default(), NOW));
+    judge.accept("Overview", &to_text(&overview::document(&leader, Some(&cluster), Default::default(), NOW)));
+    judge.accept("Overview", &to_text(&overview::document(&replica(NOW), None, Default::default(), NOW)));
     let names = [
         "Overview",
         "Report",
@@ -207,7 +220,7 @@ fn the_schemas_are_those_of_the_documents() {
 fn a_wrong_document_is_found() {
     let mut judge = SchemaChecker::new();
     assert!(judge.check_named("Why", &json!({})).unwrap_err().contains("Why has no"));
-    let why: Value = serde_json::from_str(&documents::why(&primary(NOW), None)).unwrap();
+    let why: Value = serde_json::from_str(&to_text(&documents::why(&primary(NOW), None))).unwrap();
     for (key, value, problem) in
         [("new_field", json!(1), "Why has no new_field"), ("since", json!("x"), "Why.since")]
     {

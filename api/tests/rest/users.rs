@@ -105,8 +105,20 @@ fn what_is_missing_of_an_approval_is_named() {
         let mut body = whole.clone();
         body.as_object_mut().unwrap().remove(key);
         let (code, text) = served.post("/approvals/agree", &body.to_string());
-        assert_eq!((code, text), (400, format!("{key} is missing: send it as GET /approvals shows it")));
+        let advice = "send ticket, act, place and object as GET /approvals shows them";
+        assert_eq!((code, text), (400, format!("missing field `{key}`: {advice}")));
     }
     let (code, text) = served.post("/approvals", "{\"reason\": \"x\"}");
-    assert_eq!((code, text.as_str()), (400, "act is missing: say what is to be done, such as unprotect"));
+    let advice = r#"say what is to be done and why, such as {"act": "unprotect", "reason": "TEXT"}"#;
+    assert_eq!((code, text), (400, format!("missing field `act`: {advice}")));
+}
+
+/// A field of the wrong type does not count as missing. Otherwise this request would begin a full backup.
+#[test]
+fn a_field_of_the_wrong_type_is_refused() {
+    let mut served = RestFixture::plain();
+    let (code, text) = served.post("/backups", r#"{"work": 5}"#);
+    assert_eq!(code, 400);
+    assert!(text.starts_with("invalid type: integer `5`") && text.contains("send the work"), "{text}");
+    assert!(served.asked.try_recv().is_err());
 }

@@ -1,18 +1,14 @@
-//! The command line: every command, argument and option, with its help.
+//! The command line: the general options and the arguments, with their help. The commands are in
+//! `commands/mod.rs`.
 //! The reference page docs/src/reference/cli.md is generated from here.
 
 use std::path::PathBuf;
 
-use clap::{Args, Parser, Subcommand, ValueEnum};
+use clap::{Args, Parser, ValueEnum};
 
-use crate::commands::approvals::ApprovalsCommand;
-use crate::commands::audit::AuditArgs;
-use crate::commands::backup::BackupCommand;
+use crate::commands::CtlCommand;
 use crate::commands::connection_string::ClientDriver;
 use crate::commands::haproxy::HaproxyListener;
-use crate::commands::quarantine::QuarantineCommand;
-use crate::commands::standby_cluster::{DemoteClusterArgs, PromoteClusterArgs};
-use crate::commands::store::StoreCommand;
 use crate::output::OutputFormat;
 
 /// Show and control a matriarch or Patroni cluster.
@@ -40,158 +36,6 @@ pub struct CtlArgs {
     /// What to do.
     #[command(subcommand)]
     pub command: CtlCommand,
-}
-
-/// The commands.
-#[derive(Debug, Subcommand)]
-pub enum CtlCommand {
-    /// Show the members: role, state, timeline, lag
-    List(ListArgs),
-    /// Show the members as a tree: each one below the member that it replicates from
-    Topology(TopologyArgs),
-    /// Show the cluster live in a terminal, with keys for why, events and switchover
-    Top {
-        #[command(flatten)]
-        cluster: ClusterArg,
-        /// For programs: print the view and a form feed each time it changes, and read keys from standard
-        /// input until it ends
-        #[arg(short, long)]
-        batch: bool,
-    },
-    /// Show past failovers and switchovers
-    History {
-        #[command(flatten)]
-        cluster: ClusterArg,
-        /// Output format
-        #[arg(short, long, value_enum, default_value = "pretty")]
-        format: OutputFormat,
-    },
-    /// Show the versions of matriarchctl, of the members and of their Postgres
-    Version {
-        /// The cluster; without it only matriarchctl's own version is shown
-        cluster: Option<String>,
-        /// Only these members
-        members: Vec<String>,
-    },
-    /// Print host and port of a member, by default of the leader
-    Dsn {
-        #[command(flatten)]
-        cluster: ClusterArg,
-        #[command(flatten)]
-        member_choice: MemberChoice,
-    },
-    /// Print a connection string for an application, which finds the primary itself
-    ConnectionString(ConnectionStringArgs),
-    /// Print an HAProxy configuration for this cluster
-    Haproxy(HaproxyArgs),
-    /// Run SQL on a member, by default on the leader
-    Query(QueryArgs),
-    /// Show the settings of the whole cluster
-    ShowConfig {
-        #[command(flatten)]
-        cluster: ClusterArg,
-    },
-    /// Change the settings of the whole cluster; opens $EDITOR if no change is given
-    EditConfig(EditConfigArgs),
-    /// Show the reason for each member's last decision, and what prevents it from becoming leader
-    Why(WhyArgs),
-    /// Make a healthy replica the leader, without losing data
-    Switchover(SwitchoverArgs),
-    /// Make a replica the leader, even if there is no healthy leader
-    Failover {
-        #[command(flatten)]
-        cluster: ClusterArg,
-        /// The new leader
-        #[arg(long, value_name = "MEMBER")]
-        candidate: Option<String>,
-        #[command(flatten)]
-        force: ForceArg,
-    },
-    /// Restart Postgres on members
-    Restart(RestartArgs),
-    /// Reload the configuration of members
-    Reload {
-        #[command(flatten)]
-        members: MembersArgs,
-        /// Only members with this role
-        #[arg(short, long, value_enum, default_value = "any")]
-        role: RoleArg,
-        #[command(flatten)]
-        force: ForceArg,
-    },
-    /// Replace the data of replicas by a new copy
-    Reinit {
-        #[command(flatten)]
-        members: MembersArgs,
-        /// Copy from the leader, even if the configuration prefers another source
-        #[arg(long)]
-        from_leader: bool,
-        /// Wait until the copy is complete
-        #[arg(long)]
-        wait: bool,
-        #[command(flatten)]
-        force: ForceArg,
-    },
-    /// Disable automatic failover
-    Pause(PauseArgs),
-    /// Enable automatic failover again
-    Resume(PauseArgs),
-    /// Make this cluster a standby cluster of another one: it becomes read-only
-    DemoteCluster(DemoteClusterArgs),
-    /// Promote a standby cluster, so that it accepts writes
-    PromoteCluster(PromoteClusterArgs),
-    /// Cancel a scheduled restart or switchover
-    Flush {
-        /// CLUSTER [MEMBER]... restart|switchover
-        #[arg(required = true, num_args = 1.., value_name = "CLUSTER [MEMBER]... restart|switchover")]
-        words: Vec<String>,
-        /// Only members with this role
-        #[arg(short, long, value_enum, default_value = "any")]
-        role: RoleArg,
-        #[command(flatten)]
-        force: ForceArg,
-    },
-    /// Stop a member's daemon for an upgrade and leave its Postgres running
-    Handover {
-        #[command(flatten)]
-        members: MembersArgs,
-        #[command(flatten)]
-        force: ForceArg,
-    },
-    /// Show and change the members of the embedded store, move to another store, back up and restore
-    Store {
-        #[command(subcommand)]
-        verb: StoreCommand,
-    },
-    /// Show, make and verify the backups of the cluster
-    Backup {
-        #[command(subcommand)]
-        verb: BackupCommand,
-    },
-    /// Restore the whole cluster to an earlier time: make a copy, look at it, then accept it
-    Restore(RestoreArgs),
-    /// Show, open, restore or delete the data directories in the members' quarantines
-    Quarantine {
-        #[command(subcommand)]
-        verb: QuarantineCommand,
-    },
-    /// Show the audit log: who changed the members' data directories and why; or verify this log
-    Audit(AuditArgs),
-    /// Show, request or approve actions that can lose data
-    Approvals {
-        #[command(subcommand)]
-        verb: ApprovalsCommand,
-    },
-    /// Ask for a new password and print its hash, for matriarch.users.NAME.password
-    HashPassword,
-    /// Delete all keys of a cluster from the store; Postgres and its data stay
-    Remove {
-        /// The cluster
-        cluster: String,
-        /// Output format of the member list, which is shown first
-        #[arg(short, long, value_enum, default_value = "pretty")]
-        format: OutputFormat,
-    },
 }
 
 /// The cluster a command is about.

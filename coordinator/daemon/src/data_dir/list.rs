@@ -8,7 +8,8 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use serde_json::{Map, Value, json};
+use matriarch_api::command::quarantine::{QuarantineDetails, QuarantineRow};
+use serde_json::{Map, Value};
 
 use crate::data_dir::{DataDirError, files, wal_backup};
 
@@ -158,16 +159,19 @@ fn outside_directories<'a>(ticket: &'a Map<String, Value>, entry: &Path) -> impl
 
 impl QuarantineEntry {
     /// The entry as a row of the list.
-    pub fn row(&self) -> Value {
-        let text = |key: &str| self.ticket.get(key).cloned().unwrap_or_default();
-        json!({
-            "entry": self.name,
-            "kind": self.kind,
-            "at": text("at"),
-            "why": text("why"),
-            "system_id": text("system_id"),
-            "problem": self.problem,
-        })
+    pub fn row(&self) -> QuarantineRow {
+        let text = |key: &str| {
+            let value = self.ticket.get(key).filter(|value| !value.is_null())?;
+            Some(value.as_str().map_or_else(|| value.to_string(), str::to_owned))
+        };
+        QuarantineRow {
+            entry: self.name.clone(),
+            kind: self.kind.to_owned(),
+            at: text("at"),
+            why: text("why"),
+            system_id: text("system_id"),
+            problem: self.problem.clone(),
+        }
     }
 
     /// Returns the bytes on disk and the number of files, including parts outside of the
@@ -191,18 +195,17 @@ impl QuarantineEntry {
     }
 
     /// Returns all details of an entry. Reads the whole tree to measure its size.
-    pub fn details(&self, quarantine: &Path) -> Result<Value, DataDirError> {
-        let (bytes, count) = self.size(quarantine)?;
-        let mut all = self.row();
-        if let Some(all) = all.as_object_mut() {
-            all.insert("path".to_owned(), json!(quarantine.join(&self.name)));
-            all.insert("has_data".to_owned(), json!(self.has_data));
-            all.insert("bytes".to_owned(), json!(bytes));
-            all.insert("files".to_owned(), json!(count));
-            all.insert("summary".to_owned(), json!(self.summary));
-            all.insert("ticket".to_owned(), json!(self.ticket));
-        }
-        Ok(all)
+    pub fn details(&self, quarantine: &Path) -> Result<QuarantineDetails, DataDirError> {
+        let (bytes, files) = self.size(quarantine)?;
+        Ok(QuarantineDetails {
+            row: self.row(),
+            path: quarantine.join(&self.name).display().to_string(),
+            has_data: self.has_data,
+            bytes,
+            files,
+            summary: self.summary.clone(),
+            ticket: self.ticket.clone(),
+        })
     }
 }
 
@@ -279,10 +282,10 @@ mod tests {
             ("purging", true),
         ];
         assert_eq!(kinds, expected);
-        assert_eq!(found[0].row()["why"], "Diverged");
+        assert_eq!(found[0].row().why.as_deref(), Some("Diverged"));
         let details = found[0].details(quarantine).unwrap();
-        assert_eq!(details["files"], 2);
-        assert!(details["bytes"].as_u64().unwrap() > 0);
+        assert_eq!(details.files, 2);
+        assert!(details.bytes > 0);
         let sizes = sizes(quarantine, &BTreeMap::from([("1-whole".to_owned(), 7)])).unwrap();
         assert_eq!(sizes.get("1-whole"), Some(&7), "it was measured before");
         assert!(sizes["4-fork"] > 0 && !sizes.contains_key("9-copy"));
@@ -290,6 +293,6 @@ mod tests {
         fs::create_dir(quarantine.join("incoming")).unwrap();
         assert_eq!(list(quarantine).unwrap().len(), found.len());
         // A link is not followed.
-        assert_eq!(found[7].details(quarantine).unwrap()["files"], 0);
+        assert_eq!(found[7].details(quarantine).unwrap().files, 0);
     }
 }

@@ -7,6 +7,10 @@ use std::time::Duration;
 use jiff::Timestamp;
 use matriarch_api::audit;
 use matriarch_api::audit::AuditEvent;
+use matriarch_api::command::approvals::{
+    AGREE, ASK, ApprovalListing, ApprovalOutcome, ApprovalRow, LIST_APPROVALS, StandingApproval,
+};
+use matriarch_api::command::quarantine::{AUDIT, AuditDocument, LIST_ENTRIES, QuarantineListing, SHOW_ENTRY};
 use matriarch_api::command::{ApprovalCommand, CommandReply};
 use matriarch_api::identity::CallerIdentity;
 use matriarch_core::data_dir::approval::{
@@ -14,7 +18,7 @@ use matriarch_core::data_dir::approval::{
 };
 use matriarch_core::data_dir::{PurgeAuthorization, approval};
 use matriarch_postgres::{Paths, run_blocking};
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::sync::oneshot;
 
 use crate::data_dir::approvals::{ApprovalError, StoredApproval, UNPROTECTED_TIME};
@@ -51,12 +55,12 @@ impl CommandRunner {
         let active_approval = |action: ProtectedAction| {
             let (request, by, at) = approvals::valid_approval(&stored, action, &object, now.as_ref()?)?;
             let until = time(at.wall.saturating_add(UNPROTECTED_TIME.as_secs().cast_signed()));
-            Some(json!({"by": [name(&request.requester), name(&by)], "until": until}))
+            Some(StandingApproval { by: vec![name(&request.requester), name(&by)], until })
         };
-        let rows: Vec<Value> = stored.iter().map(row).collect();
+        let requests = stored.iter().map(row).collect();
         let (unprotected, lose) =
             (active_approval(ProtectedAction::Unprotect), active_approval(ProtectedAction::Lose));
-        CommandReply::json(200, json!({"requests": rows, "unprotected": unprotected, "lose": lose}))
+        LIST_APPROVALS.reply(200, &ApprovalListing { requests, unprotected, lose })
     }
 
     async fn add_request(
@@ -90,10 +94,7 @@ impl CommandRunner {
                 } else {
                     tracing::warn!("{} asks to {act} {}: {reason}", name(&by), subject.object);
                 }
-                (
-                    format!("waits, ticket {:032x}", request.ticket),
-                    CommandReply::json(202, row(&unapproved(request))),
-                )
+                (format!("waits, ticket {:032x}", request.ticket), ASK.reply(202, &row(&unapproved(request))))
             }
             Err(error) => (format!("denied: {error}"), denied(&error)),
         };
@@ -251,7 +252,7 @@ impl CommandRunner {
                     name(&by)
                 );
                 let reply = match done {
-                    Ok(outcome) => CommandReply::json(200, json!({"outcome": outcome})),
+                    Ok(outcome) => AGREE.reply(200, &ApprovalOutcome { outcome }),
                     Err(problem) => CommandReply::text(503, problem),
                 };
                 (request.reason, outcome, reply)
@@ -333,7 +334,7 @@ fn time(wall: i64) -> String {
 }
 
 /// The public fields of a request. Its confirmation words appear only in the node's log.
-fn row(stored: &StoredApproval) -> Value {
+fn row(stored: &StoredApproval) -> ApprovalRow {
     let request = &stored.request;
     let until = request.asked.wall.saturating_add(request.lasts.as_secs().cast_signed());
     let check = approvals::clocks().map(|now| approval::check_approval(request, None, &now));
@@ -343,19 +344,24 @@ fn row(stored: &StoredApproval) -> Value {
         (None, Some(Err(denial))) => denial.to_string(),
         (None, None) => "unknown".to_owned(),
     };
-    json!({
-        "ticket": format!("{:032x}", request.ticket),
-        "act": request.subject.action.command_name(),
-        "place": request.subject.place,
-        "object": request.subject.object,
-        "takes": request.level,
-        "by": name(&request.requester),
-        "automation": request.requester.automation,
-        "reason": request.reason,
-        "asked": time(request.asked.wall),
-        "until": time(until),
-        "state": state,
-    })
+    let takes = match request.level {
+        ApprovalLevel::Auto => "auto",
+        ApprovalLevel::Confirm => "confirm",
+        ApprovalLevel::TwoPerson => "two-person",
+    };
+    ApprovalRow {
+        ticket: format!("{:032x}", request.ticket),
+        act: request.subject.action.command_name().to_owned(),
+        place: request.subject.place.to_string(),
+        object: request.subject.object.clone(),
+        takes: takes.to_owned(),
+        by: name(&request.requester),
+        automation: request.requester.automation,
+        reason: request.reason.clone(),
+        asked: time(request.asked.wall),
+        until: time(until),
+        state,
+    }
 }
 
 fn denied(error: &ApprovalError) -> CommandReply {
@@ -400,11 +406,12 @@ impl RecordLocations {
         read_records(move || {
             let found = list::list(&quarantine)?;
             let Some(entry) = entry else {
-                let rows: Vec<Value> = found.iter().map(list::QuarantineEntry::row).collect();
-                return Ok(CommandReply::json(200, json!({"quarantine": quarantine, "entries": rows})));
+                let entries = found.iter().map(list::QuarantineEntry::row).collect();
+                let quarantine = quarantine.display().to_string();
+                return Ok(LIST_ENTRIES.reply(200, &QuarantineListing { quarantine, entries }));
             };
             match found.iter().find(|found| found.name == entry) {
-                Some(found) => Ok(CommandReply::json(200, found.details(&quarantine)?)),
+                Some(found) => Ok(SHOW_ENTRY.reply(200, &found.details(&quarantine)?)),
                 None => Ok(CommandReply::text(
                     404,
                     "the quarantine has no such entry: see matriarchctl quarantine list",
@@ -436,8 +443,8 @@ impl RecordLocations {
             let text = audit_log::read(&paths)?;
             let breaks = audit::verify(&text, None).breaks;
             let breaks: Vec<String> = breaks.iter().map(ToString::to_string).collect();
-            let file = audit_log::path(&paths);
-            Ok(CommandReply::json(200, json!({"file": file, "journal": text, "breaks": breaks})))
+            let file = audit_log::path(&paths).display().to_string();
+            Ok(AUDIT.reply(200, &AuditDocument { file, journal: text, breaks }))
         })
         .await
     }

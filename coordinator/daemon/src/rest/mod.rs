@@ -74,7 +74,7 @@ impl CommandQueue {
             tokio::select! {
                 pending = self.inbox.recv() => match pending {
                     None => break,
-                    Some(pending) if is_for_the_node(&pending.command) => {
+                    Some(pending) if pending.command.needs_main_loop() => {
                         // If the queue is full, the client gets an error. Waiting would block all
                         // other clients.
                         let _ = self.to_node.try_send(pending);
@@ -93,26 +93,6 @@ impl CommandQueue {
             }
         }
         while running.join_next().await.is_some() {}
-    }
-}
-
-fn is_for_the_node(command: &RestCommand) -> bool {
-    match command {
-        RestCommand::Restart(_)
-        | RestCommand::CancelRestart
-        | RestCommand::Reload
-        | RestCommand::Reinitialize { .. }
-        | RestCommand::DetachRequest { .. }
-        | RestCommand::Backup { .. }
-        | RestCommand::LeaveRunning => true,
-        RestCommand::Switchover(_)
-        | RestCommand::CancelSwitchover
-        | RestCommand::PatchConfig(_)
-        | RestCommand::PutConfig(_)
-        | RestCommand::Quarantine(_)
-        | RestCommand::Audit
-        | RestCommand::Consult(_)
-        | RestCommand::Failsafe(_) => false,
     }
 }
 
@@ -164,17 +144,7 @@ impl CommandRunner {
             RestCommand::CancelSwitchover => self.cancel_switchover(view).await,
             RestCommand::PatchConfig(change) => self.patch_config(view, &change).await,
             RestCommand::PutConfig(document) => self.put_config(view, document).await,
-            RestCommand::Failsafe(_)
-            | RestCommand::Quarantine(_)
-            | RestCommand::Audit
-            | RestCommand::Consult(_)
-            | RestCommand::Restart(_)
-            | RestCommand::CancelRestart
-            | RestCommand::Reload
-            | RestCommand::Reinitialize { .. }
-            | RestCommand::DetachRequest { .. }
-            | RestCommand::Backup { .. }
-            | RestCommand::LeaveRunning => CommandReply::text(503, "the node is stopping; try again"),
+            other => CommandReply::text(501, format!("{other:?} is for the node's loop")),
         }
     }
 

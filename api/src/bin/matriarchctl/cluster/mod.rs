@@ -15,9 +15,11 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use http::Method;
+use matriarch_api::call::{RequestType, RestCall};
 use matriarch_dcs::{
     ClusterKeys, ClusterView, Dcs, Failover, HistoryRow, Initialize, Moment, Revision, StoreMember,
 };
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::output::prompt::note;
@@ -185,6 +187,34 @@ impl ClusterAccess {
     #[must_use]
     pub fn rest(&self) -> &MemberClient {
         &self.rest
+    }
+
+    /// Makes a call at a member, and returns its status code and text.
+    ///
+    /// # Errors
+    /// If there is no answer. A refusal is not an error.
+    pub async fn send<Q: RequestType, A>(
+        &self,
+        member: &members::ListedMember,
+        call: &RestCall<Q, A>,
+        request: &Q,
+        timeout: Duration,
+    ) -> anyhow::Result<rest::MemberResponse> {
+        Ok(self.rest.send(select::api_url(member)?, call, request, timeout).await?)
+    }
+
+    /// Makes a call at a member, and returns the document that it answers.
+    ///
+    /// # Errors
+    /// If the member does not answer, refuses, or does not know the call.
+    pub async fn call<Q: RequestType, A: DeserializeOwned>(
+        &self,
+        member: &members::ListedMember,
+        call: &RestCall<Q, A>,
+        request: &Q,
+        timeout: Duration,
+    ) -> anyhow::Result<A> {
+        self.send(member, call, request, timeout).await?.document()
     }
 
     /// Reads all records of the cluster from the store.

@@ -2,10 +2,13 @@
 
 use std::time::Duration;
 
+use anyhow::{Context as _, bail};
 use http::Method;
+use matriarch_api::call::{RequestType, RestCall};
 use matriarch_api::client::{CallError, ClientSettings, RestClient};
 use matriarch_api::tls::TlsError;
 use matriarch_config::Secret;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 /// The answer of a member.
@@ -18,6 +21,23 @@ pub struct MemberResponse {
 }
 
 impl MemberResponse {
+    /// Reads the answer of a call.
+    ///
+    /// # Errors
+    /// If the member refused the call, does not know it, or answered in another format.
+    pub fn document<A: DeserializeOwned>(&self) -> anyhow::Result<A> {
+        // An unknown GET is answered like a health check, and other unknown calls with 501.
+        let is_health_check =
+            || serde_json::from_str::<Value>(&self.body).is_ok_and(|body| body.get("patroni").is_some());
+        match self.code {
+            200..300 => serde_json::from_str(&self.body).context("its answer has another format"),
+            code if code == 501 || is_health_check() => {
+                bail!("it does not know this call: it runs Patroni, or an older version")
+            }
+            _ => bail!("it answered {self}"),
+        }
+    }
+
     /// Returns what the user can do if the member denied access; otherwise an empty text. It is
     /// added to the error message.
     #[must_use]
@@ -51,6 +71,9 @@ pub enum RestError {
     /// The request failed.
     #[error(transparent)]
     Ask(#[from] CallError),
+    /// The request cannot be written as JSON.
+    #[error(transparent)]
+    Body(#[from] serde_json::Error),
 }
 
 /// A client for the members, with the login and certificates from the configuration.
@@ -69,6 +92,21 @@ impl MemberClient {
     /// a member's host may control the cluster.
     pub fn set_secret(&self, secret: &Secret) {
         self.0.set_secret(secret);
+    }
+
+    /// Makes a call at the member with this `api_url`.
+    ///
+    /// # Errors
+    /// [`RestError`] if there is no answer. A refusal is not an error.
+    pub async fn send<Q: RequestType, A>(
+        &self,
+        api_url: &str,
+        call: &RestCall<Q, A>,
+        request: &Q,
+        timeout: Duration,
+    ) -> Result<MemberResponse, RestError> {
+        let (method, endpoint) = (call.route.method.clone(), call.route.path.trim_start_matches('/'));
+        self.ask(api_url, method, endpoint, request.to_json()?.as_ref(), timeout).await
     }
 
     /// Sends a request to `endpoint` of the member with this `api_url`.

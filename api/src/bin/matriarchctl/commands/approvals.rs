@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use clap::Subcommand;
-use http::Method;
-use serde_json::{Value, json};
+use matriarch_api::call::NoBody;
+use matriarch_api::command::approvals::{AGREE, ASK, AgreeBody, ApprovalRow, AskBody, LIST_APPROVALS};
+use serde_json::json;
 
 use crate::cli::{ForceArg, MembersArgs, RoleArg};
 use crate::cluster::ClusterAccess;
@@ -73,7 +74,8 @@ pub async fn approvals(settings: &CtlSettings, verb: &ApprovalsCommand) -> anyho
             let access = ClusterAccess::open(settings, Some(cluster)).await?;
             let seen = access.read_state().await?;
             let member = select::one(&seen.member_list, access.cluster(), None, Some(member))?;
-            ask(&access, member, &json!({"act": act, "reason": reason})).await
+            ask(&access, member, &AskBody { act: act.clone(), reason: Some(reason.clone()), object: None })
+                .await
         }
         ApprovalsCommand::Agree { cluster, member, ticket, force } => {
             let access = ClusterAccess::open(settings, Some(cluster)).await?;
@@ -89,18 +91,18 @@ pub async fn approvals(settings: &CtlSettings, verb: &ApprovalsCommand) -> anyho
 ///
 /// # Errors
 /// If the member does not answer or refuses.
-pub async fn ask(access: &ClusterAccess, member: &ListedMember, body: &Value) -> anyhow::Result<()> {
-    let request = request_json(access, member, Method::POST, "approvals", Some(body), 202).await?;
-    let ticket = text(&request, "ticket");
-    if text(&request, "takes") == "confirm" {
+pub async fn ask(access: &ClusterAccess, member: &ListedMember, body: &AskBody) -> anyhow::Result<()> {
+    let request = access.call(member, &ASK, body, TIMEOUT).await.with_context(|| member.name.clone())?;
+    let ticket = request.ticket.as_str();
+    if request.takes == "confirm" {
         return agree(access, member, ticket, &ForceArg { force: false }).await;
     }
     report::result(
-        || request.clone(),
+        || json!(request),
         format!(
             "{} waits for an approval until {}; another user must run: matriarchctl --user NAME approvals agree {} {} {}",
-            text(&request, "act"),
-            text(&request, "until"),
+            request.act,
+            request.until,
             access.cluster(),
             member.name,
             ticket.get(..8).unwrap_or(ticket)
@@ -113,21 +115,20 @@ async fn list(access: &ClusterAccess, names: &[String], format: OutputFormat) ->
     let mut tally = FailureCount::new("asking for approvals");
     let mut rows = Vec::new();
     for member in select::named(&seen.member_list, access.cluster(), names, RoleArg::Any)? {
-        let document = request_json(access, member, Method::GET, "approvals", None, 200).await;
+        let document = access.call(member, &LIST_APPROVALS, &NoBody, TIMEOUT).await;
         tally.count(document.is_ok());
         match document {
             Ok(document) => {
-                if let Some(off) = document.get("unprotected").filter(|off| !off.is_null()) {
-                    note(format!("{}: deletion protection is off until {}", member.name, text(off, "until")));
+                if let Some(off) = &document.unprotected {
+                    note(format!("{}: deletion protection is off until {}", member.name, off.until));
                 }
-                if let Some(agreed) = document.get("lose").filter(|agreed| !agreed.is_null()) {
+                if let Some(agreed) = &document.lose {
                     note(format!(
                         "{}: until {} reinit may move unreplicated data into the quarantine",
-                        member.name,
-                        text(agreed, "until")
+                        member.name, agreed.until
                     ));
                 }
-                rows.extend(requests(&document).iter().map(|request| row(&member.name, request)));
+                rows.extend(document.requests.iter().map(|request| row(&member.name, request)));
             }
             Err(error) => note(format!("{}: {error:#}", member.name)),
         }
@@ -139,10 +140,23 @@ async fn list(access: &ClusterAccess, names: &[String], format: OutputFormat) ->
     tally.end()
 }
 
-fn row(member: &str, request: &Value) -> Vec<Cell> {
-    let cells = ["ticket", "act", "object", "takes", "by", "reason", "until", "state"];
-    let cells = cells.map(|key| Cell::text(text(request, key)));
-    [Cell::text(member)].into_iter().chain(cells).collect()
+fn row(member: &str, request: &ApprovalRow) -> Vec<Cell> {
+    let cells = [member, &request.ticket].into_iter().chain(shown(request).map(|(_, text)| text));
+    cells.map(Cell::text).collect()
+}
+
+/// The fields that a person reads before an approval, with their names.
+fn shown(request: &ApprovalRow) -> [(&'static str, &str); 7] {
+    let ApprovalRow { act, object, takes, by, reason, until, state, .. } = request;
+    [
+        ("act", act),
+        ("object", object),
+        ("takes", takes),
+        ("by", by),
+        ("reason", reason),
+        ("until", until),
+        ("state", state),
+    ]
 }
 
 async fn agree(
@@ -151,52 +165,26 @@ async fn agree(
     ticket: &str,
     force: &ForceArg,
 ) -> anyhow::Result<()> {
-    let document = request_json(access, member, Method::GET, "approvals", None, 200).await?;
-    let matching: Vec<&Value> =
-        requests(&document).iter().filter(|request| text(request, "ticket").starts_with(ticket)).collect();
+    let document =
+        access.call(member, &LIST_APPROVALS, &NoBody, TIMEOUT).await.with_context(|| member.name.clone())?;
+    let matching: Vec<&ApprovalRow> =
+        document.requests.iter().filter(|request| request.ticket.starts_with(ticket)).collect();
     let request = match matching[..] {
         [one] => one,
         [] => bail!("{} has no such request: see matriarchctl approvals list", member.name),
         _ => bail!("{} has more than one request that begins so: write more of the ticket", member.name),
     };
-    let shown = ["act", "object", "takes", "by", "reason", "until", "state"];
-    for key in shown {
-        note(format!("{key}: {}", text(request, key)));
+    for (name, text) in shown(request) {
+        note(format!("{name}: {text}"));
     }
-    let echoed =
-        ["ticket", "act", "place", "object"].map(|key| (key.to_owned(), Value::from(text(request, key))));
-    let mut body = serde_json::Map::from_iter(echoed);
-    if text(request, "takes") == "confirm" {
+    let ApprovalRow { ticket, act, place, object, .. } = request.clone();
+    let mut body = AgreeBody { ticket, act, place, object, words: None };
+    if request.takes == "confirm" {
         let question = format!("The three words that the log of {} shows", member.name);
-        body.insert("words".to_owned(), Value::from(prompt(&question, None, TYPE)?));
+        body.words = Some(prompt(&question, None, TYPE)?);
     } else if !force.force && !confirm(&format!("Do you agree that {} does this?", member.name))? {
         bail!("not confirmed, so nothing was changed");
     }
-    let response =
-        request_json(access, member, Method::POST, "approvals/agree", Some(&body.into()), 200).await?;
-    say(format!("{}: {}", member.name, text(&response, "outcome")))
-}
-
-fn requests(document: &Value) -> &[Value] {
-    document.get("requests").and_then(Value::as_array).map_or(&[], Vec::as_slice)
-}
-
-fn text<'a>(object: &'a Value, key: &str) -> &'a str {
-    object.get(key).and_then(Value::as_str).unwrap_or_default()
-}
-
-async fn request_json(
-    access: &ClusterAccess,
-    member: &ListedMember,
-    method: Method,
-    endpoint: &str,
-    body: Option<&Value>,
-    expected_code: u16,
-) -> anyhow::Result<Value> {
-    let url = select::api_url(member)?;
-    let answer = access.rest().ask(url, method, endpoint, body, TIMEOUT).await?;
-    if answer.code != expected_code {
-        bail!("{} answered {answer}", member.name);
-    }
-    serde_json::from_str(&answer.body).context("it answered no JSON: it runs Patroni, or an older version")
+    let answer = access.call(member, &AGREE, &body, TIMEOUT).await.with_context(|| member.name.clone())?;
+    say(format!("{}: {}", member.name, answer.outcome))
 }

@@ -1,22 +1,27 @@
 //! `audit`: shows the members' audit logs and checks them. The check uses the full text and the
 //! copy of the last line in the store, so it does not rely on the member.
 
-use anyhow::{Context, bail};
+use std::time::Duration;
+
+use anyhow::Context;
 use clap::{Args, Subcommand};
 use matriarch_api::audit::{self as journal, AuditHead, AuditVerdict};
+use matriarch_api::call::NoBody;
+use matriarch_api::command::quarantine::AUDIT;
 use matriarch_config::NodeName;
 use matriarch_dcs::ClusterView;
-use serde_json::Value;
 
 use crate::cli::{MembersArgs, RoleArg};
 use crate::cluster::ClusterAccess;
 use crate::cluster::members::ListedMember;
 use crate::cluster::select;
 use crate::cluster::settings::CtlSettings;
-use crate::commands::list;
 use crate::commands::maintenance::FailureCount;
 use crate::output::prompt::{note, say};
 use crate::output::{Cell, OutputFormat, OutputTable};
+
+/// Timeout of a member.
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// `audit`.
 #[derive(Debug, Args)]
@@ -132,9 +137,5 @@ async fn check(
 
 /// Returns the text of a member's audit log.
 async fn fetch_log(access: &ClusterAccess, member: &ListedMember) -> anyhow::Result<String> {
-    let document = list::ask(access, member, "audit").await?;
-    match document.get("journal").and_then(Value::as_str) {
-        Some(text) => Ok(text.to_owned()),
-        None => bail!("it keeps no audit: it runs Patroni, or an older version"),
-    }
+    Ok(access.call(member, &AUDIT, &NoBody, TIMEOUT).await?.journal)
 }

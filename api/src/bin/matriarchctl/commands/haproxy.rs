@@ -5,7 +5,7 @@ use std::path::Path;
 use std::str::FromStr;
 
 use anyhow::{bail, ensure};
-use matriarch_api::routes::{Endpoint, ROUTES};
+use matriarch_api::routes;
 
 use crate::cli::HaproxyArgs;
 use crate::cluster::ClusterAccess;
@@ -41,9 +41,8 @@ impl FromStr for HaproxyListener {
         let (port, check) = text.split_once('=').ok_or_else(format_error)?;
         let port = port.parse().ok().filter(|port| *port != 0).ok_or_else(format_error)?;
         let path = check.split('?').next().unwrap_or_default();
-        let mut checks = ROUTES
-            .iter()
-            .filter(|route| matches!(route.endpoint, Endpoint::Health | Endpoint::Readiness))
+        let mut checks = routes::all()
+            .filter(|route| route.is_health_check || route.path == "/readiness")
             .map(|route| route.path);
         if !checks.clone().any(|known| known == path) {
             let checks: Vec<&str> = checks.by_ref().collect();

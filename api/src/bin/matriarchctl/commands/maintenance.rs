@@ -6,8 +6,13 @@ use std::time::Duration;
 
 use anyhow::bail;
 use http::Method;
+use matriarch_api::call::NoBody;
+use matriarch_api::command::daemon::{HANDOVER, RELOAD};
+use matriarch_api::command::reinitialize::{REINITIALIZE, ReinitializeBody};
+use matriarch_api::command::restart::CANCEL_RESTART;
+use matriarch_api::command::switchover::CANCEL_SWITCHOVER;
 use matriarch_dcs::Moment;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::cli::{ForceArg, MembersArgs, RoleArg};
 use crate::cluster::members::{ListedMember, leader_first};
@@ -128,7 +133,7 @@ pub async fn reload(
     select::confirm(&chosen, force.force, "reload")?;
     let mut tally = FailureCount::new("reload");
     for member in chosen {
-        let answer = ask_member(access, member, Method::POST, "reload", None, REQUEST_TIMEOUT).await;
+        let answer = access.send(member, &RELOAD, &NoBody, REQUEST_TIMEOUT).await;
         let name = &member.name;
         let done = match &answer {
             Ok(MemberResponse { code: 200, .. }) => {
@@ -196,19 +201,22 @@ async fn start_clone(
     access: &ClusterAccess,
     member: &ListedMember,
     from_leader: bool,
-    force: bool,
+    mut force: bool,
 ) -> anyhow::Result<bool> {
-    let mut body = json!({ "force": force, "from_leader": from_leader });
     loop {
-        let answer =
-            ask_member(access, member, Method::POST, "reinitialize", Some(&body), REQUEST_TIMEOUT).await;
+        let body = ReinitializeBody {
+            force: Some(force).into(),
+            from_leader: Some(from_leader).into(),
+            ..ReinitializeBody::default()
+        };
+        let answer = access.send(member, &REINITIALIZE, &body, REQUEST_TIMEOUT).await;
         let accepted = report("reinitialize", member, &answer, false)?;
         let busy = matches!(&answer, Ok(answer) if answer.body.trim_end().ends_with(" already in progress"));
-        let can_force = !accepted && busy && body.get("force") == Some(&Value::Bool(false));
+        let can_force = !accepted && busy && !force;
         if !can_force || !prompt::confirm_further("Do you want to cancel it and reinitialize anyway?")? {
             return Ok(accepted);
         }
-        body = json!({ "force": true, "from_leader": from_leader });
+        force = true;
     }
 }
 
@@ -286,7 +294,7 @@ pub async fn flush_restart(
             say(format!("No scheduled restart for member {}", member.name))?;
             continue;
         }
-        let answer = ask_member(access, member, Method::DELETE, "restart", None, REQUEST_TIMEOUT).await;
+        let answer = access.send(member, &CANCEL_RESTART, &NoBody, REQUEST_TIMEOUT).await;
         tally.count(report("flush scheduled restart", member, &answer, false)?);
     }
     tally.end()
@@ -300,7 +308,7 @@ pub async fn flush_switchover(access: &ClusterAccess) -> anyhow::Result<()> {
     let seen = access.read_state().await?;
     let Some(revision) = seen.failover_revision()? else { return say("No pending scheduled switchover") };
     for member in leader_first(&seen) {
-        match ask_member(access, member, Method::DELETE, "switchover", None, REQUEST_TIMEOUT).await {
+        match access.send(member, &CANCEL_SWITCHOVER, &NoBody, REQUEST_TIMEOUT).await {
             Ok(MemberResponse { code: 200, body }) => return say(format!("Success: {body}")),
             Ok(MemberResponse { code: 404, body }) => bail!("{body}"),
             Ok(answer) => {
@@ -329,7 +337,7 @@ pub async fn handover(access: &ClusterAccess, members: &MembersArgs, force: &For
     select::confirm(&chosen, force.force, "stop the daemon of")?;
     let mut tally = FailureCount::new("handover");
     for member in chosen {
-        let work = ask_member(access, member, Method::POST, "matriarch/handover", None, REQUEST_TIMEOUT);
+        let work = access.send(member, &HANDOVER, &NoBody, REQUEST_TIMEOUT);
         let answer = progress::with_progress(access, work).await;
         let done = match &answer {
             Ok(MemberResponse { code: 501 | 404, .. }) => {

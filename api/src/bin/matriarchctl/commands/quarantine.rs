@@ -6,7 +6,11 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use clap::Subcommand;
 use http::Method;
-use serde_json::{Value, json};
+use matriarch_api::call::NoBody;
+use matriarch_api::command::approvals::AskBody;
+use matriarch_api::command::quarantine::{LIST_ENTRIES, QuarantineDetails, QuarantineRow};
+use matriarch_api::command::reinitialize::{REINITIALIZE, ReinitializeBody};
+use serde_json::json;
 
 use crate::cli::{ForceArg, MembersArgs, RoleArg};
 use crate::cluster::ClusterAccess;
@@ -98,7 +102,12 @@ pub async fn quarantine(settings: &CtlSettings, verb: &QuarantineCommand) -> any
             let access = ClusterAccess::open(settings, Some(cluster)).await?;
             let seen = access.read_state().await?;
             let member = select::one(&seen.member_list, access.cluster(), None, Some(member))?;
-            approvals::ask(&access, member, &json!({"act": "purge", "object": entry, "reason": reason})).await
+            let body = AskBody {
+                act: "purge".to_owned(),
+                reason: Some(reason.clone()),
+                object: Some(entry.clone()),
+            };
+            approvals::ask(&access, member, &body).await
         }
     }
 }
@@ -108,17 +117,10 @@ async fn list(access: &ClusterAccess, names: &[String], format: OutputFormat) ->
     let mut tally = FailureCount::new("asking for the quarantine");
     let mut rows = Vec::new();
     for member in select::named(&seen.member_list, access.cluster(), names, RoleArg::Any)? {
-        let document = ask(access, member, "quarantine").await.and_then(|document| {
-            let document = document.context("it has no quarantine")?;
-            document
-                .get("entries")
-                .and_then(Value::as_array)
-                .cloned()
-                .context("its answer has another format")
-        });
+        let document = access.call(member, &LIST_ENTRIES, &NoBody, TIMEOUT).await;
         tally.count(document.is_ok());
         match document {
-            Ok(entries) => rows.extend(entries.iter().map(|entry| row(&member.name, entry))),
+            Ok(document) => rows.extend(document.entries.into_iter().map(|entry| row(&member.name, entry))),
             Err(error) => note(format!("{}: {error:#}", member.name)),
         }
     }
@@ -128,24 +130,29 @@ async fn list(access: &ClusterAccess, names: &[String], format: OutputFormat) ->
     tally.end()
 }
 
-fn row(member: &str, entry: &Value) -> Vec<Cell> {
-    let text = |key: &str| Cell::text(entry.get(key).and_then(Value::as_str).unwrap_or_default());
-    vec![Cell::text(member), text("entry"), text("kind"), text("at"), text("why"), text("problem")]
+fn row(member: &str, row: QuarantineRow) -> Vec<Cell> {
+    let cells = [Some(member.to_owned()), Some(row.entry), Some(row.kind), row.at, row.why, row.problem];
+    cells.map(|text| Cell::text(text.unwrap_or_default())).to_vec()
 }
 
 async fn show(access: &ClusterAccess, member: &ListedMember, entry: &str) -> anyhow::Result<()> {
-    let document =
-        ask(access, member, &format!("quarantine/{entry}")).await.with_context(|| member.name.clone())?;
-    let Some(document) = document else {
+    let (url, endpoint) = (select::api_url(member)?, format!("quarantine/{entry}"));
+    let answer = access
+        .rest()
+        .ask(url, Method::GET, &endpoint, None, TIMEOUT)
+        .await
+        .with_context(|| member.name.clone())?;
+    if answer.code == 404 {
         bail!("the quarantine of {} has no entry {entry:?}: see matriarchctl quarantine list", member.name);
-    };
+    }
+    let document = json!(answer.document::<QuarantineDetails>().with_context(|| member.name.clone())?);
     let text = format!("member: {}\n{}", member.name, matriarch_config::yaml(&document).trim_end());
     report::result(|| document.clone(), text)
 }
 
 async fn restore(access: &ClusterAccess, member: &ListedMember, entry: &str) -> anyhow::Result<()> {
-    let (url, body) = (select::api_url(member)?, json!({"entry": entry}));
-    let answer = access.rest().ask(url, Method::POST, "reinitialize", Some(&body), TIMEOUT).await?;
+    let body = ReinitializeBody { entry: Some(entry.to_owned()).into(), ..ReinitializeBody::default() };
+    let answer = access.send(member, &REINITIALIZE, &body, TIMEOUT).await?;
     if answer.code != 200 {
         bail!("{} answered {answer}", member.name);
     }
@@ -153,22 +160,4 @@ async fn restore(access: &ClusterAccess, member: &ListedMember, entry: &str) -> 
         "{}: {entry} takes the place of the data directory; it is compared with the leader then. See matriarchctl list",
         member.name
     ))
-}
-
-/// Reads an endpoint of a member. Returns `None` if the object does not exist.
-///
-/// # Errors
-/// If the member does not answer or refuses.
-pub async fn ask(
-    access: &ClusterAccess,
-    member: &ListedMember,
-    endpoint: &str,
-) -> anyhow::Result<Option<Value>> {
-    let url = select::api_url(member)?;
-    let answer = access.rest().ask(url, Method::GET, endpoint, None, TIMEOUT).await?;
-    match answer.code {
-        200 => serde_json::from_str(&answer.body).map(Some).context("it answered no JSON"),
-        404 => Ok(None),
-        _ => bail!("it answered {answer}"),
-    }
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::bail;
 use http::Method;
+use matriarch_api::command::switchover::SwitchoverBody;
 use serde_json::{Value, json};
 
 use crate::cli::{ForceArg, SwitchoverArgs};
@@ -46,13 +47,12 @@ struct HandoverPlan {
 }
 
 impl HandoverPlan {
-    fn body(&self) -> Value {
-        let mut body = json!({ "candidate": self.candidate });
-        if let (Some(fields), HandoverKind::Switchover) = (body.as_object_mut(), self.kind) {
-            fields.insert("leader".to_owned(), json!(self.leader));
-            if let Some(at) = &self.at {
-                fields.insert("scheduled_at".to_owned(), json!(at));
-            }
+    fn body(&self) -> SwitchoverBody {
+        let mut body =
+            SwitchoverBody { candidate: Some(self.candidate.clone()).into(), ..SwitchoverBody::default() };
+        if self.kind == HandoverKind::Switchover {
+            body.leader = self.leader.clone().into();
+            body.scheduled_at = self.at.clone().map(Some).into();
         }
         body
     }
@@ -293,7 +293,7 @@ async fn request(
     handover_plan: &HandoverPlan,
     url: &str,
 ) -> anyhow::Result<MemberResponse> {
-    let body = handover_plan.body();
+    let body = json!(handover_plan.body());
     let time_limit = result_timeout(seen) + Duration::from_secs(10);
     let ask =
         |endpoint: &'static str| access.rest().ask(url, Method::POST, endpoint, Some(&body), time_limit);

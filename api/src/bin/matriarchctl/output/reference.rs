@@ -11,7 +11,7 @@ use crate::output::report;
 const HEAD: &str = "\
 # matriarchctl
 
-<!-- Generated from api/src/bin/matriarchctl/cli.rs: MATRIARCH_BLESS=1 cargo test -p matriarch-api --bin matriarchctl -->
+<!-- Generated from api/src/bin/matriarchctl: MATRIARCH_BLESS=1 cargo test -p matriarch-api --bin matriarchctl -->
 
 `matriarchctl` shows and controls a cluster. It has the commands, options and output of `patronictl`. The members can
 run matriarch, Patroni, or both. It needs the configuration file of a node, or a file with only the section of the

@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use http::Method;
+use matriarch_api::call::NoBody;
+use matriarch_api::command::approvals::{ApprovalListing, ApprovalRow, LIST_APPROVALS};
 use matriarch_api::overview::MemberReport;
 use matriarch_dcs::HistoryRow;
 use serde_json::Value;
@@ -75,9 +77,14 @@ impl<'a> TopReader<'a> {
             members.iter().zip(replies).filter_map(|(member, reply)| Some((member.name.clone(), reply?)));
         let answers = answers.collect();
         if self.round.is_multiple_of(APPROVALS_EVERY) {
-            let bodies = join_all(members.iter().map(|member| self.ask(member, "approvals"))).await;
+            let bodies = join_all(
+                members
+                    .iter()
+                    .map(|member| self.access.call(member, &LIST_APPROVALS, &NoBody, MEMBER_TIMEOUT)),
+            )
+            .await;
             let bodies =
-                members.iter().zip(&bodies).filter_map(|(member, body)| Some((member, body.as_ref()?)));
+                members.iter().zip(&bodies).filter_map(|(member, body)| Some((member, body.as_ref().ok()?)));
             self.approvals = bodies.flat_map(waiting).collect();
         }
         self.round = self.round.wrapping_add(1);
@@ -99,12 +106,9 @@ impl<'a> TopReader<'a> {
 }
 
 /// The requests of a member that wait for an approval.
-fn waiting((member, body): (&ListedMember, &Value)) -> Vec<String> {
-    let requests = body.get("requests").and_then(Value::as_array);
-    let requests = requests.into_iter().flatten().filter(|request| text(request, "state") == "waits");
-    let line = |request: &Value| {
-        let [by, act, object, reason, until] =
-            ["by", "act", "object", "reason", "until"].map(|key| text(request, key));
+fn waiting((member, body): (&ListedMember, &ApprovalListing)) -> Vec<String> {
+    let requests = body.requests.iter().filter(|request| request.state == "waits");
+    let line = |ApprovalRow { by, act, object, reason, until, .. }: &ApprovalRow| {
         let name = &member.name;
         format!("{name}: {by} asks to {act} {object}. Reason: {reason}. It needs an approval until {until}")
     };

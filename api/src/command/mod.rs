@@ -1,12 +1,50 @@
-//! The commands that a node accepts through the REST API, and its replies.
+//! The commands that a node accepts through the REST API, and its replies. Each file of this folder
+//! declares the calls of one subject, with the types of their requests and answers.
 
-use std::time::Duration;
+pub mod approvals;
+pub mod backups;
+pub mod config;
+pub mod daemon;
+pub mod peers;
+pub mod quarantine;
+pub mod reinitialize;
+pub mod restart;
+pub mod switchover;
 
 use matriarch_config::NodeName;
 use matriarch_dcs::{Epoch, Lsn};
 use serde_json::Value;
 
-use crate::identity::CallerIdentity;
+pub use self::approvals::ApprovalCommand;
+pub use self::restart::RestartRequest;
+pub use self::switchover::SwitchoverRequest;
+use crate::call::AnyCall;
+
+/// The calls of this folder, in the order of the reference page.
+pub(crate) static CALLS: &[&dyn AnyCall] = &[
+    &backups::BEGIN_WORK,
+    &config::PATCH_CONFIG,
+    &config::PUT_CONFIG,
+    &switchover::SWITCHOVER,
+    &switchover::CANCEL_SWITCHOVER,
+    &switchover::FAILOVER,
+    &restart::RESTART,
+    &restart::CANCEL_RESTART,
+    &daemon::RELOAD,
+    &reinitialize::REINITIALIZE,
+    &peers::FAILSAFE,
+    &daemon::SIGTERM,
+    &daemon::CITUS,
+    &daemon::MPP,
+    &daemon::HANDOVER,
+    &peers::DETACH,
+    &quarantine::LIST_ENTRIES,
+    &quarantine::SHOW_ENTRY,
+    &quarantine::AUDIT,
+    &approvals::LIST_APPROVALS,
+    &approvals::AGREE,
+    &approvals::ASK,
+];
 
 /// A request to change something. Its arguments are already checked (as in Patroni). The node then
 /// decides if it is possible.
@@ -63,60 +101,29 @@ pub enum RestCommand {
     Consult(ApprovalCommand),
 }
 
-/// Commands about actions that need an approval.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum ApprovalCommand {
-    /// Lists the requests and their state.
-    List,
-    /// Requests an action.
-    Ask {
-        /// The user who requests it.
-        by: CallerIdentity,
-        /// The name of the action.
-        act: String,
-        /// The object of the action, if it needs one.
-        object: Option<String>,
-        /// The reason.
-        reason: String,
-    },
-    /// Approves a request.
-    Agree {
-        /// The user who approves it.
-        by: CallerIdentity,
-        /// The number of the request.
-        ticket: u128,
-        /// What the user saw: action, place and object.
-        saw: [String; 3],
-        /// The text that the user typed to confirm.
-        words: String,
-    },
-}
-
-/// A request for a switchover or failover.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SwitchoverRequest {
-    /// The current leader, which steps down. Absent for a failover.
-    pub leader: Option<String>,
-    /// The member that becomes leader.
-    pub candidate: Option<String>,
-    /// The scheduled time in Unix seconds (UTC), and its original text.
-    pub scheduled_at: Option<(i64, String)>,
-}
-
-/// A restart, now or scheduled, with its conditions.
-#[derive(Debug, Clone, PartialEq, Default)]
-pub struct RestartRequest {
-    /// The scheduled time in Unix seconds (UTC), and its original text.
-    pub schedule: Option<(i64, String)>,
-    /// Restart only if the node has this role (`primary`, `standby_leader`, `replica`).
-    pub role: Option<String>,
-    /// Restart only if the server is older than this version (`server_version_num`), with the
-    /// original text.
-    pub postgres_version: Option<(u32, String)>,
-    /// Timeout for the start, in whole seconds.
-    pub timeout: Option<Duration>,
-    /// Restart only if a restart is pending.
-    pub restart_pending: bool,
+impl RestCommand {
+    /// True if the node's main loop executes the command. The others need only the store or the disk, and
+    /// run beside the loop.
+    #[must_use]
+    pub fn needs_main_loop(&self) -> bool {
+        match self {
+            Self::Restart(_)
+            | Self::CancelRestart
+            | Self::Reload
+            | Self::Reinitialize { .. }
+            | Self::DetachRequest { .. }
+            | Self::Backup { .. }
+            | Self::LeaveRunning => true,
+            Self::Switchover(_)
+            | Self::CancelSwitchover
+            | Self::PatchConfig(_)
+            | Self::PutConfig(_)
+            | Self::Quarantine(_)
+            | Self::Audit
+            | Self::Consult(_)
+            | Self::Failsafe(_) => false,
+        }
+    }
 }
 
 /// The reply of a node.

@@ -1,0 +1,87 @@
+//! `PATCH /config` and `PUT /config`: checks that the user may change these settings.
+
+use http::Method;
+use matriarch_config::{UserRight, command_settings};
+use serde_json::{Map, Value};
+
+use super::{CommandReply, RestCommand};
+use crate::access::ChangedSettings;
+use crate::call::{CallContext, RestCall};
+use crate::documents::SettingsDocument;
+use crate::state::ApiState;
+
+const HINT: &str = r#"send settings, such as {"ttl": 20}"#;
+
+/// `PATCH /config`.
+pub static PATCH_CONFIG: RestCall<SettingsDocument, SettingsDocument> = RestCall::command(
+    Method::PATCH,
+    "/config",
+    &[200, 400, 409, 411, 503],
+    "Merges the body into the shared configuration; null removes a key.",
+    |context, SettingsDocument(change)| {
+        let (before, change) = (shared_settings(&context.node), Value::Object(change));
+        let mut after = before.clone();
+        merge(&mut after, &change);
+        permitted(context, &before, &after)?;
+        Ok(RestCommand::PatchConfig(change))
+    },
+)
+.hint(HINT);
+
+/// `PUT /config`.
+pub static PUT_CONFIG: RestCall<SettingsDocument, SettingsDocument> = RestCall::command(
+    Method::PUT,
+    "/config",
+    &[200, 400, 411, 502],
+    "Replaces the shared configuration.",
+    |context, SettingsDocument(after)| {
+        let after = Value::Object(after);
+        permitted(context, &shared_settings(&context.node), &after)?;
+        Ok(RestCommand::PutConfig(after))
+    },
+)
+.hint(HINT);
+
+/// The cluster's settings, as last read from the store.
+fn shared_settings(node: &ApiState) -> Value {
+    let config = node.view().and_then(|view| view.config.clone());
+    config.map(|config| config.value).filter(Value::is_object).unwrap_or_else(|| Value::Object(Map::new()))
+}
+
+/// Merges a `PATCH` into the settings: null removes a key, objects merge, other values replace.
+fn merge(document: &mut Value, change: &Value) {
+    let (Value::Object(fields), Value::Object(changes)) = (&mut *document, change) else {
+        document.clone_from(change);
+        return;
+    };
+    for (key, value) in changes {
+        if value.is_null() {
+            fields.remove(key);
+        } else {
+            merge(fields.entry(key.clone()).or_insert(Value::Null), value);
+        }
+    }
+}
+
+/// Checks if the user may change these settings, and notes them for the log. Some settings run
+/// commands as the server's OS user. If there are users with the role `approve`, only they may
+/// change these settings.
+fn permitted(context: &CallContext, before: &Value, after: &Value) -> Result<(), CommandReply> {
+    if let Some(ChangedSettings(changed)) = context.head.extensions.get() {
+        // Each call has its own value, so it is still empty.
+        let _ = changed.set(command_settings::differences(before, after).join(", "));
+    }
+    if let Some(path) = command_settings::privileged_change(before, after)
+        && context.caller().right < UserRight::Approve
+        && context.node.policy.load().access.has_approvers()
+    {
+        return Err(CommandReply::text(
+            403,
+            format!(
+                "{path} decides which commands run as the server's user, or who gets its passwords: ask a user of matriarch.users with the role \
+                 approve to set it"
+            ),
+        ));
+    }
+    Ok(())
+}

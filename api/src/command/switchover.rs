@@ -1,0 +1,136 @@
+//! `/switchover` and `/failover`. Does all of Patroni's checks, with the same error texts, that do not
+//! depend on the cluster's members.
+
+use http::Method;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::restart::schedule;
+use super::{CommandReply, RestCommand};
+use crate::call::{NoBody, RestCall, SentenceBody};
+use crate::lenient::Lenient;
+
+/// `POST /switchover`.
+pub static SWITCHOVER: RestCall<SwitchoverBody, SentenceBody> = RestCall::command(
+    Method::POST,
+    "/switchover",
+    &[200, 202, 400, 412, 422, 503],
+    "Hands leadership over, now or at scheduled_at; answers when it is decided.",
+    |context, body: SwitchoverBody| body.check(false, context.node.paused()),
+)
+.hint(r#"send the current leader, {"leader": "NAME"}, and optionally "candidate" and "scheduled_at""#);
+
+/// `DELETE /switchover`.
+pub static CANCEL_SWITCHOVER: RestCall<NoBody, SentenceBody> = RestCall::command(
+    Method::DELETE,
+    "/switchover",
+    &[200, 404, 409],
+    "Takes back a switchover that has not begun.",
+    |_, _| Ok(RestCommand::CancelSwitchover),
+);
+
+/// `POST /failover`.
+pub static FAILOVER: RestCall<FailoverBody, SentenceBody> = RestCall::command(
+    Method::POST,
+    "/failover",
+    &[200, 400, 412, 503],
+    "Makes the candidate leader although the old one may be gone.",
+    |context, FailoverBody { candidate, others }| {
+        let candidate = Lenient::unchecked(candidate.value().cloned());
+        SwitchoverBody { candidate, ..others }.check(true, context.node.paused())
+    },
+)
+.hint(r#"send who shall lead, {"candidate": "NAME"}"#);
+
+/// A request to hand over.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(rename = "Switchover", extend("required" = ["leader"]))]
+pub struct SwitchoverBody {
+    /// The current leader.
+    #[serde(skip_serializing_if = "Lenient::is_missing")]
+    pub leader: Lenient<String>,
+    /// The next leader. Default: the best replica.
+    #[serde(skip_serializing_if = "Lenient::is_missing")]
+    pub candidate: Lenient<Option<String>>,
+    /// Patroni's earlier name of `candidate`.
+    #[schemars(skip)]
+    #[serde(skip_serializing_if = "Lenient::is_missing")]
+    pub member: Lenient<String>,
+    /// The time, in ISO 8601 with a time zone. Default: now.
+    #[serde(skip_serializing_if = "Lenient::is_missing")]
+    pub scheduled_at: Lenient<Option<String>>,
+}
+
+/// A request for a new leader.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(rename = "Failover", extend("required" = ["candidate"]))]
+pub struct FailoverBody {
+    /// The next leader.
+    pub candidate: Lenient<String>,
+    /// Patroni reads the other fields of a switchover here too.
+    #[serde(flatten)]
+    #[schemars(skip)]
+    pub others: SwitchoverBody,
+}
+
+/// A request for a switchover or failover.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SwitchoverRequest {
+    /// The current leader, which steps down. Absent for a failover.
+    pub leader: Option<String>,
+    /// The member that becomes leader.
+    pub candidate: Option<String>,
+    /// The scheduled time in Unix seconds (UTC), and its original text.
+    pub scheduled_at: Option<(i64, String)>,
+}
+
+impl SwitchoverBody {
+    fn check(&self, failover: bool, paused: bool) -> Result<RestCommand, CommandReply> {
+        let leader = name(&self.leader, "leader")?;
+        let candidate = match name(&self.candidate, "candidate")? {
+            Some(candidate) => Some(candidate),
+            None => name(&self.member, "member")?,
+        };
+        let refuse = |text: &str| Err(CommandReply::text(400, text));
+        if failover && candidate.is_none() {
+            return refuse("Failover could be performed only to a specific candidate");
+        }
+        if !failover && leader.is_none() {
+            return refuse("Switchover could be performed only from a specific leader");
+        }
+        let mut scheduled_at = None;
+        if let Some(at) = self.scheduled_at.value().filter(|at| is_given(at)) {
+            if failover {
+                return refuse("Failover can't be scheduled");
+            }
+            if paused {
+                return refuse("Can't schedule switchover in the paused state");
+            }
+            scheduled_at = Some(schedule(at, "switchover")?);
+        }
+        if paused && candidate.is_none() {
+            return refuse("Switchover is possible only to a specific candidate in a paused state");
+        }
+        if leader.is_some() && leader == candidate {
+            return refuse("Switchover target and source are the same");
+        }
+        Ok(RestCommand::Switchover(SwitchoverRequest { leader, candidate, scheduled_at }))
+    }
+}
+
+fn is_given(value: &Value) -> bool {
+    !value.is_null() && value != "" && value != &Value::Bool(false)
+}
+
+fn name<T>(field: &Lenient<T>, key: &str) -> Result<Option<String>, CommandReply> {
+    match field.value() {
+        Some(Value::String(name)) if !name.is_empty() => Ok(Some(name.clone())),
+        Some(value) if is_given(value) => {
+            Err(CommandReply::text(400, format!("{key} should be the name of a member")))
+        }
+        _ => Ok(None),
+    }
+}

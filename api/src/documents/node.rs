@@ -1,0 +1,358 @@
+//! The documents about one node: `/patroni` and `/api/role`.
+
+use std::collections::BTreeMap;
+
+use matriarch_dcs::Moment;
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::Value;
+
+use super::is_false;
+use crate::lenient::Lenient;
+use crate::status::{
+    NodeStatus, PostgresRole, PostgresState, ReplicationRow, Retrying, ServerInfo, WalPosition,
+};
+use crate::{MATRIARCH_VERSION, PATRONI_VERSION, health};
+
+/// The state of one node. Fields that say yes or no are missing if the answer is no.
+#[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
+#[schemars(rename = "Node")]
+pub struct NodeDocument {
+    /// The state of PostgreSQL, such as running.
+    pub state: &'static str,
+    /// When PostgreSQL was started.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub postmaster_start_time: String,
+    /// The role of PostgreSQL, such as primary or replica.
+    pub role: &'static str,
+    /// Missing while PostgreSQL does not answer.
+    #[serde(flatten)]
+    pub server: Option<RunningServerFields>,
+    /// The cluster is paused: there is no automatic failover.
+    #[serde(skip_serializing_if = "is_false")]
+    pub pause: bool,
+    /// There is no leader, as far as this node knows.
+    #[serde(skip_serializing_if = "is_false")]
+    pub cluster_unlocked: bool,
+    /// The leader goes on without the store.
+    #[serde(skip_serializing_if = "is_false")]
+    pub failsafe_mode_is_active: bool,
+    /// When the store last answered, in seconds since 1970.
+    pub dcs_last_seen: u64,
+    /// The tags of the node.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub tags: BTreeMap<String, Value>,
+    /// The system identifier of its data.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub database_system_identifier: Option<String>,
+    /// Whether a restart is needed.
+    #[serde(flatten)]
+    pub restart: PendingRestartFields,
+    /// The daemon of the node.
+    pub patroni: DaemonDocument,
+    /// The next planned restart.
+    #[serde(skip_serializing_if = "Lenient::is_missing")]
+    pub scheduled_restart: Lenient<ScheduledRestartDocument>,
+    /// The watchdog does not work, so the node may not lead.
+    #[serde(skip_serializing_if = "is_false")]
+    pub watchdog_failed: bool,
+    /// The last time that PostgreSQL was killed at the end of the lease.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub fenced: Option<FencedDocument>,
+}
+
+/// The fields of a node whose PostgreSQL answers.
+#[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
+pub struct RunningServerFields {
+    /// The version of PostgreSQL, such as 180001.
+    pub server_version: u32,
+    /// The positions in the WAL.
+    pub xlog: XlogDocument,
+    /// It is a synchronous standby.
+    #[serde(skip_serializing_if = "is_false")]
+    pub sync_standby: bool,
+    /// It is a quorum standby.
+    #[serde(skip_serializing_if = "is_false")]
+    pub quorum_standby: bool,
+    /// The timeline.
+    pub timeline: Option<u32>,
+    /// How a replica gets its WAL, such as streaming.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replication_state: Option<String>,
+    /// The servers and programs that replicate from it.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub replication: Vec<ReplicationRow>,
+}
+
+/// Positions in the WAL, in bytes. A primary has only location.
+#[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
+#[schemars(rename = "Positions")]
+pub struct XlogDocument {
+    /// The end of the WAL of a primary.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub location: Option<u64>,
+    /// Missing on a primary.
+    #[serde(flatten)]
+    pub standby: Option<StandbyXlogFields>,
+}
+
+/// The positions of a standby.
+#[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
+pub struct StandbyXlogFields {
+    /// The end of the WAL that a replica has received.
+    pub received_location: u64,
+    /// The end of the WAL that a replica has replayed.
+    pub replayed_location: u64,
+    /// The time of the last replayed commit.
+    pub replayed_timestamp: Option<String>,
+    /// The replay is paused.
+    pub paused: bool,
+}
+
+/// The fields of a node that needs a restart.
+#[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
+pub struct PendingRestartFields {
+    /// PostgreSQL must be restarted to use its settings.
+    #[serde(skip_serializing_if = "is_false")]
+    pub pending_restart: bool,
+    /// The settings that need the restart.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pending_restart_reason: Option<BTreeMap<String, PendingValue>>,
+}
+
+/// A setting that was changed.
+#[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
+#[schemars(rename = "Change")]
+pub struct PendingValue {
+    /// The value in use.
+    pub old_value: String,
+    /// The value after a restart.
+    pub new_value: String,
+}
+
+/// A planned restart of PostgreSQL.
+#[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
+#[schemars(rename = "ScheduledRestart")]
+pub struct ScheduledRestartDocument {
+    /// The time, in ISO 8601.
+    pub schedule: String,
+    /// It is only restarted if it still runs since this time.
+    #[serde(skip_serializing_if = "Lenient::is_missing")]
+    pub postmaster_start_time: Lenient<Option<String>>,
+    /// It is only restarted if it is older than this version.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub postgres_version: Option<String>,
+    /// It is only restarted if it has this role.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub role: Option<String>,
+    /// It is only restarted if a restart is pending.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restart_pending: Option<Value>,
+    /// The timeout for the start, in seconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub timeout: Option<Value>,
+}
+
+/// The daemon of a node. Fields that say yes or no are missing if the answer is no.
+#[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
+#[schemars(rename = "Daemon")]
+pub struct DaemonDocument {
+    /// The version of Patroni whose interface this is.
+    pub version: &'static str,
+    /// The cluster.
+    pub scope: String,
+    /// The member.
+    pub name: String,
+    /// The version of matriarch.
+    pub matriarch: &'static str,
+    /// The highest timeline in the store.
+    pub known_timeline: u32,
+    /// The epoch of the only leader that it replicates from.
+    pub replicates_from_epoch: i64,
+    /// The epoch of the leader whose host does not answer; 0 if it does.
+    pub silent_leader_epoch: i64,
+    /// The store has not answered since the start.
+    #[serde(skip_serializing_if = "is_false")]
+    pub waits_for_store: bool,
+    /// What may keep the node from becoming leader.
+    #[serde(flatten)]
+    pub limits: LeadershipLimitFields,
+    /// Why clients must not use this new primary yet.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub untested: String,
+    /// The progress while it copies its data from another server.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub copying: String,
+    /// Why the last copy failed.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub copy_failed: String,
+    /// Logical slots whose readers could go on if it led.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub logical_slots: Option<Vec<String>>,
+    /// What it has tried for more than a minute without success.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub retrying: Vec<Retrying>,
+}
+
+/// What may keep a node from becoming leader.
+#[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
+pub struct LeadershipLimitFields {
+    /// The disk of PostgreSQL is full.
+    #[serde(skip_serializing_if = "is_false")]
+    pub no_room: bool,
+    /// Its settings are lower than those of the primary.
+    #[serde(skip_serializing_if = "is_false")]
+    pub low_settings: bool,
+    /// Its data were restored, and have not recovered yet.
+    #[serde(skip_serializing_if = "is_false")]
+    pub restored_backup: bool,
+    /// Why this node may not lead.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub withheld: String,
+}
+
+/// How PostgreSQL was killed at the end of a lease.
+#[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
+#[schemars(rename = "Fenced")]
+pub struct FencedDocument {
+    /// The time, in seconds since 1970.
+    pub at: u64,
+    /// The number of processes.
+    pub processes: u64,
+    /// The time until all had ended, in milliseconds.
+    pub gone_ms: u64,
+}
+
+/// The role of PostgreSQL on this node.
+#[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
+#[schemars(rename = "Role")]
+pub struct RoleDocument {
+    /// primary, replica or unknown.
+    pub role: &'static str,
+    /// The name of the host.
+    pub hostname: String,
+    /// The time of the answer, in seconds since 1970.
+    pub timestamp: f64,
+    /// The member.
+    pub name: String,
+    /// The cluster.
+    pub scope: String,
+    /// The state of PostgreSQL.
+    pub state: &'static str,
+    /// It holds the leader lease.
+    pub leader: bool,
+}
+
+/// `GET /patroni`, also the body of all health checks (as in Patroni).
+#[must_use]
+pub fn patroni(status: &NodeStatus, now: Moment) -> NodeDocument {
+    let server = status.postgres.server.as_ref();
+    let silent = server.is_none() && status.postgres.state == PostgresState::Running;
+    let pending_restart = status.restart.pending || !status.restart.parameters.is_empty();
+    let scheduled =
+        status.restart.scheduled.as_ref().and_then(Value::as_object).cloned().map(|mut restart| {
+            restart.remove("postmaster_start_time");
+            Value::Object(restart)
+        });
+    NodeDocument {
+        state: if silent { "unknown" } else { status.postgres.state.text() },
+        postmaster_start_time: server.map(|server| server.started.clone()).unwrap_or_default(),
+        role: status.postgres.role.text(),
+        server: server.map(|server| running(status, server)),
+        pause: status.settings.pause,
+        cluster_unlocked: !status.store.leader_known || !health::store_is_fresh(status, now),
+        failsafe_mode_is_active: health::failsafe_is_active(status, now),
+        dcs_last_seen: status.store.last_answer.map_or(0, |(_, epoch)| epoch),
+        tags: status.settings.tags.published.clone(),
+        database_system_identifier: status.postgres.system_id.map(|id| id.to_string()),
+        restart: PendingRestartFields {
+            pending_restart,
+            pending_restart_reason: pending_restart.then(|| pending(&status.restart.parameters)),
+        },
+        patroni: daemon(status),
+        scheduled_restart: Lenient::unchecked(scheduled),
+        watchdog_failed: status.failover.watchdog_failed,
+        fenced: status.failover.fencer.last.map(|kill| FencedDocument {
+            at: kill.at,
+            processes: kill.processes,
+            gone_ms: u64::try_from(kill.gone.as_millis()).unwrap_or(u64::MAX),
+        }),
+    }
+}
+
+fn daemon(status: &NodeStatus) -> DaemonDocument {
+    DaemonDocument {
+        version: PATRONI_VERSION,
+        scope: status.scope.clone(),
+        name: status.name.to_string(),
+        matriarch: MATRIARCH_VERSION,
+        known_timeline: status.store.known_timeline.0,
+        replicates_from_epoch: status.replication.replicates_from_epoch.0,
+        silent_leader_epoch: status.failover.silent_leader_epoch.0,
+        waits_for_store: status.store.never_answered,
+        limits: LeadershipLimitFields {
+            no_room: status.postgres.disk_full,
+            low_settings: status.failover.low_settings,
+            restored_backup: status.failover.restored_backup,
+            withheld: status.failover.withheld.clone(),
+        },
+        untested: status.postgres.untested.clone(),
+        copying: status.replication.copying.clone(),
+        copy_failed: status.replication.copy_failed.clone(),
+        logical_slots: status.replication.logical_slots.clone(),
+        retrying: status.retrying.clone(),
+    }
+}
+
+fn running(status: &NodeStatus, server: &ServerInfo) -> RunningServerFields {
+    let xlog = match &server.position {
+        WalPosition::Primary(lsn) => XlogDocument { location: Some(lsn.0), standby: None },
+        WalPosition::Standby { received, replayed, replayed_at, paused, .. } => XlogDocument {
+            location: None,
+            standby: Some(StandbyXlogFields {
+                received_location: received.or(*replayed).unwrap_or_default().0,
+                replayed_location: replayed.unwrap_or_default().0,
+                replayed_timestamp: replayed_at.as_ref().map(|(text, _)| text.clone()),
+                paused: *paused,
+            }),
+        },
+    };
+    let is_replica = status.postgres.role == PostgresRole::Replica;
+    RunningServerFields {
+        server_version: server.version,
+        xlog,
+        sync_standby: is_replica && status.replication.sync_standby,
+        quorum_standby: is_replica && status.replication.quorum_standby,
+        timeline: server.timeline.map(|timeline| timeline.0),
+        replication_state: server.replication_state.clone(),
+        replication: server.senders.clone(),
+    }
+}
+
+/// Converts the parameters that need a restart: name → (old, new).
+pub(super) fn pending(parameters: &BTreeMap<String, (String, String)>) -> BTreeMap<String, PendingValue> {
+    let changes = parameters.clone().into_iter();
+    changes.map(|(name, (old_value, new_value))| (name, PendingValue { old_value, new_value })).collect()
+}
+
+/// `GET /api/role`: `primary`, `replica`, or `unknown` if PostgreSQL does not answer. For scripts
+/// that used `pg_controldata` before.
+#[must_use]
+pub fn role_document(status: &NodeStatus, hostname: &str, timestamp: f64, now: Moment) -> RoleDocument {
+    let answers = status.postgres.server.is_some();
+    let fresh = now.since(status.postgres.checked_at) <= health::PRIMARY_STALE;
+    let role = match status.postgres.role {
+        PostgresRole::Primary if answers && status.postgres.writable && fresh => "primary",
+        PostgresRole::Replica | PostgresRole::StandbyLeader | PostgresRole::Promoted if answers => "replica",
+        _ => "unknown",
+    };
+    RoleDocument {
+        role,
+        hostname: hostname.to_owned(),
+        timestamp,
+        name: status.name.to_string(),
+        scope: status.scope.clone(),
+        state: status.postgres.state.text(),
+        leader: status.lease.is_some_and(|lease| now < lease.until),
+    }
+}
