@@ -10,6 +10,8 @@ permissions:
 
 env:
   CARGO_TERM_COLOR: always
+  # The tests do not run as root here. Those that need it are counted as ignored.
+  MATRIARCH_SKIP: cgroups,namespaces,volumes,systemd
 
 jobs:
   test:
@@ -27,7 +29,7 @@ jobs:
 
   embedded:
     runs-on: ubuntu-latest
-    timeout-minutes: 60
+    timeout-minutes: 90
     steps:
       - uses: actions/checkout@v4
       - uses: actions/cache@v4
@@ -36,11 +38,11 @@ jobs:
             ~/.cargo/registry
             target
           key: test-${{ runner.os }}-${{ hashFiles('Cargo.lock') }}
-      - run: .ci/run -p matriarch-chaos
+      - run: .ci/run
         env:
           MATRIARCH_TEST_STORE: embedded
 
-  # What this does not find is named in its output, and does not fail.
+  # A version that cannot be installed is named in a warning, and its test is counted as ignored.
   majors:
     runs-on: ubuntu-latest
     timeout-minutes: 60
@@ -53,8 +55,14 @@ jobs:
             target
           key: test-${{ runner.os }}-${{ hashFiles('Cargo.lock') }}
       - run: sudo apt-get install -y postgresql-common && sudo /usr/share/postgresql-common/pgdg/apt.postgresql.org.sh -y
-      - run: for major in 13 14 15 16 17 18 19; do sudo apt-get install -y postgresql-$major || true; done
-      - run: cargo test -p matriarch-chaos --test clusters -- majors:: failover_slots:: archive:: store_rollback::
+      - run: |
+          for major in 13 14 15 16 17 18 19; do
+            sudo apt-get install -y postgresql-$major && continue
+            echo "::warning::Postgres $major could not be installed"
+            MATRIARCH_SKIP+=,postgres-$major
+          done
+          echo "MATRIARCH_SKIP=$MATRIARCH_SKIP" >>"$GITHUB_ENV"
+      - run: cargo test-clusters -- majors:: failover_slots:: archive:: store_rollback::
 
   simulation:
     runs-on: ubuntu-latest

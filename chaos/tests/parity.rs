@@ -110,7 +110,12 @@ fn runs(text: &str, name: &str) -> Result<(), &'static str> {
     if !(has("#[test]") || has("#[tokio::test]") || has("#[tokio::test(")) {
         return Err("is not a test");
     }
-    if has("#[ignore") || has("#[cfg") { Err("is ignored") } else { Ok(()) }
+    // `MATRIARCH_SKIP` ignores a test only on a machine that cannot run it.
+    if has("#[ignore") || (has("#[cfg") && !above.iter().any(|line| line.contains("MATRIARCH_SKIP"))) {
+        Err("is ignored")
+    } else {
+        Ok(())
+    }
 }
 
 fn is_qualifier(before: &str) -> bool {

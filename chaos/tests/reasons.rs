@@ -11,6 +11,7 @@ use matriarch_dcs::{Lsn, SystemId, Timeline};
 use matriarch_sim::variant;
 
 /// One example of every reason.
+#[allow(clippy::too_many_lines, reason = "one table")]
 fn samples() -> Vec<Reason> {
     let n1 = || NodeName::new("n1").expect("a name");
     let why = || "WHY".to_owned();

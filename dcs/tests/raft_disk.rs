@@ -49,7 +49,7 @@ impl MemberProcess {
     fn freeze(&self, frozen: bool) {
         let pid = self.child.as_ref().unwrap().id().to_string();
         let signal = if frozen { "-STOP" } else { "-CONT" };
-        assert!(Command::new("kill").args([signal, &pid]).status().unwrap().success());
+        assert!(Command::new("sh").args(["-c", &format!("kill {signal} {pid}")]).status().unwrap().success());
     }
 
     /// Waits until the process has ended by itself.

@@ -65,7 +65,7 @@ impl Drop for QueryServer {
         }
         // SIGQUIT also ends the children of the postmaster.
         let pid = self.process.id().to_string();
-        let _ = Command::new("kill").args(["-QUIT", &pid]).status();
+        let _ = Command::new("sh").args(["-c", &format!("kill -QUIT {pid}")]).status();
         let _ = self.process.wait();
     }
 }

@@ -16,6 +16,7 @@ use serde_json::json;
 use tokio::sync::{Notify, mpsc, watch};
 
 use crate::fixture::{RestFixture, later, primary, replica, settings};
+use crate::packages::{self, RequiredProgram};
 
 const DEADLINE: Duration = Duration::from_secs(10);
 
@@ -261,8 +262,8 @@ print(cluster.get_cluster_state()['ttl'], cluster.get_primary()['host'], cluster
 fn a_monitoring_client_written_for_patroni_works() {
     let served = RestFixture::plain();
     let url = format!("http://{}", served.address);
-    let output = Command::new("python3").args(["-c", MONITOR, &url]).output();
-    let output = output.expect("this test needs Python: apt-get install python3");
+    let python = packages::get("python3", RequiredProgram::Python).unwrap();
+    let output = Command::new(python).args(["-c", MONITOR, &url]).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let text = String::from_utf8(output.stdout).unwrap();
     assert_eq!(text.trim(), "30 127.0.0.1 30541 ['127.0.0.1:30542'] primary ['hostname', 'leader']");

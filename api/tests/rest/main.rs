@@ -10,6 +10,9 @@ mod documents;
 mod fixture;
 mod health;
 mod log;
+#[allow(dead_code, reason = "these tests need only Python")]
+#[path = "../../../chaos/src/cluster/packages.rs"]
+mod packages;
 mod schemas;
 mod status_page;
 mod users;

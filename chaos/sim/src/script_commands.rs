@@ -70,6 +70,7 @@ impl World {
         Ok(())
     }
 
+    #[allow(clippy::too_many_lines, reason = "one table")]
     fn verb_on(&mut self, verb: &str, name: &NodeName, rest: &[&str]) -> CommandResult {
         let now = self.clock(name);
         if let Some(done) = self.fault_on(verb, name, rest).or_else(|| self.configured(verb, name, rest)) {

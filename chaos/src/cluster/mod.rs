@@ -23,6 +23,7 @@ pub mod spec;
 pub mod sql;
 pub mod store;
 pub mod test_slot;
+mod test_times;
 pub mod user;
 pub mod wait;
 pub mod workspace;
@@ -103,6 +104,7 @@ impl Cluster {
     pub async fn in_slot(spec: Spec) -> anyhow::Result<Self> {
         setup::tools().await?;
         let slot = TestSlot::wait().await?;
+        test_times::count_cluster(true);
         let mut cluster = Self::prepare_in(&test_slot::home(), spec).await?;
         cluster._slot = Some(slot);
         Ok(cluster)

@@ -15,6 +15,7 @@ use crate::cluster::Cluster;
 use crate::cluster::node::ClusterNode;
 use crate::cluster::spec::Spec;
 use crate::cluster::test_slot::wait_for_slot_or;
+use crate::cluster::test_times;
 use crate::cluster::wait::until;
 
 /// How long a cluster may take to recover from the previous test.
@@ -77,6 +78,7 @@ impl SharedCluster {
     pub async fn lend(&'static self) -> anyhow::Result<BorrowedCluster> {
         let kept = match wait_for_slot_or(|| self.take_unused()).await {
             Some(kept) => {
+                test_times::count_cluster(false);
                 recover(&kept).await?;
                 kept
             }

@@ -13,8 +13,9 @@ use crate::cluster::pool;
 
 /// Maximum number of test processes with clusters on one machine.
 const TEST_PROCESSES: u8 = 2;
-/// Maximum number of clusters in one process.
-static CLUSTERS: Semaphore = Semaphore::const_new(4);
+/// Maximum number of clusters in one process. A test mostly waits for leases and servers, so six need less than two
+/// cores. It equals `RUST_TEST_THREADS`: a further thread would end unused clusters before the next test can take them.
+static CLUSTERS: Semaphore = Semaphore::const_new(6);
 /// The lock that lets this process run clusters. It is held until the process ends.
 static PLACE: OnceCell<File> = OnceCell::const_new();
 

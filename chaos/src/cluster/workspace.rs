@@ -140,7 +140,7 @@ fn cargo_build(to: &Path) -> anyhow::Result<Option<Command>> {
 /// True for variables that cargo sets for one package. Build scripts watch some of them. If they
 /// were passed on, cargo would rebuild half of the workspace each time.
 fn is_of_a_package(name: &OsStr) -> bool {
-    ["CARGO_MANIFEST_", "CARGO_PKG_", "CARGO_BIN_", "CARGO_CRATE_"]
+    ["CARGO_MANIFEST_", "CARGO_PKG_", "CARGO_BIN_", "CARGO_CRATE_", "OUT_DIR"]
         .iter()
         .any(|prefix| name.as_encoded_bytes().starts_with(prefix.as_bytes()))
 }

@@ -15,6 +15,7 @@ use crate::backups::{
     TIMEOUT, ctl, directory, done, has_backup, in_directory, moment, refused, restored, shell, size_of_run,
     start_with, two_nodes, with_backups,
 };
+use crate::requirements::require;
 
 const ROWS: &str = "select count(*) from orders";
 
@@ -95,10 +96,9 @@ async fn work_that_is_killed_loses_nothing_and_succeeds_the_next_time() {
 /// The storage of the backups is full. The old backup can still be restored, and nothing is missing
 /// when there is room again.
 #[tokio::test]
+#[cfg_attr(skip = "volumes", ignore = "MATRIARCH_SKIP")]
 async fn a_full_storage_loses_nothing() {
-    if let Err(why) = disk::works() {
-        return println!("skipped: {why:#}");
-    }
+    require("volumes", disk::works());
     let cluster = Cluster::in_slot(Spec::tested(1)).await.unwrap();
     let volume = cluster.dir().join("volume");
     disk::make(&volume, FileSystem::Ext4, &RunAs::choose().unwrap()).await.unwrap();

@@ -11,6 +11,7 @@ use crate::backup_drills::doctor;
 use crate::backups::{
     TIMEOUT, directory, done, has_backup, in_directory, restored, shell, start_with, two_nodes,
 };
+use crate::requirements::require;
 
 /// Writes keys, and the program `ssh` into this directory. It starts one `sshd` for each connection, so
 /// no port is open. While the file `hold` exists, a connection that would copy files gets no answer.
@@ -42,9 +43,10 @@ fn prepare_ssh(sshd: &Path, dir: &Path) {
 /// A backup is read from the replica, and can be restored. If the replica refuses the login, or dies
 /// during the backup, the files are read from the leader and the cause is named.
 #[tokio::test]
+#[cfg_attr(skip = "sshd", ignore = "MATRIARCH_SKIP")]
 async fn a_backup_is_read_from_a_replica_or_else_from_the_leader() {
     // The tests do not install it, because its package opens a port.
-    let Some(sshd) = packages::find("sshd") else { return println!("skipped: install openssh-server") };
+    let sshd = require("sshd", packages::find("sshd").ok_or("sshd is missing: install openssh-server"));
     // pgBackRest must find the password on the replica. The copy has rules of its own.
     let rules = ["local all all scram-sha-256", "host all,replication all all scram-sha-256"];
     let cluster = Cluster::in_slot(two_nodes().local(&json!({"postgresql": {"pg_hba": rules}})));

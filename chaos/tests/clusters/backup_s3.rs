@@ -1,5 +1,5 @@
 //! Tests backups in S3 over TLS, with pgBackRest and with Barman. SeaweedFS is the storage. Debian does
-//! not have it, so these tests are skipped without the program `weed`.
+//! not have it, so the tests cannot install its program `weed`.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
@@ -16,6 +16,7 @@ use crate::backup_drills::change_settings;
 use crate::backups::{
     TIMEOUT, directory, done, has_backup, moment, refused, restored, size_of_run, start_with,
 };
+use crate::requirements::require;
 
 const ORDERS: &str = "select count(*) from orders";
 
@@ -30,12 +31,10 @@ struct S3Server {
 }
 
 impl S3Server {
-    /// Prepares a cluster of one node and starts the storage. `None` if SeaweedFS is missing.
-    async fn with_cluster() -> Option<(Cluster, Self)> {
-        let Some(program) = packages::find("weed") else {
-            println!("skipped: put weed of SeaweedFS into PATH, for example from conda-forge");
-            return None;
-        };
+    /// Prepares a cluster of one node and starts the storage.
+    async fn with_cluster() -> (Cluster, Self) {
+        let advice = "weed is missing: put SeaweedFS into PATH, for example from conda-forge";
+        let program = require("weed", packages::find("weed").ok_or(advice));
         let cluster = Cluster::in_slot(Spec::tested(1)).await.unwrap();
         let (dir, host) = (directory(&cluster, "s3"), cluster.net().address(200).to_string());
         // pgBackRest 2.45 compares the address only with the names in the certificate.
@@ -50,7 +49,7 @@ impl S3Server {
         server.write("users.json", &json!({"identities": [user]}).to_string());
         let server = server.start().await;
         server.create_bucket().await;
-        Some((cluster, server))
+        (cluster, server)
     }
 
     fn write(&self, name: &str, text: &str) -> PathBuf {
@@ -112,8 +111,9 @@ fn from_book(title: &str) -> Value {
 /// Each work fails with a clear cause while the key is wrong, and while the storage hangs or is away.
 /// The cluster takes writes meanwhile, and they are all in the repository afterwards.
 #[tokio::test]
+#[cfg_attr(skip = "weed", ignore = "MATRIARCH_SKIP")]
 async fn backups_in_s3_outlive_the_faults_of_the_storage() {
-    let Some((cluster, mut storage)) = S3Server::with_cluster().await else { return };
+    let (cluster, mut storage) = S3Server::with_cluster().await;
     let keys = "repo1-s3-key=KEY\nrepo1-s3-key-secret=SECRET\n";
     let mut settings = from_book("## With S3");
     settings["backup"]["credentials_file"] = json!(storage.write("keys", keys));
@@ -163,8 +163,9 @@ async fn backups_in_s3_outlive_the_faults_of_the_storage() {
 
 /// Barman works through the commands that the book shows.
 #[tokio::test]
+#[cfg_attr(skip = "weed", ignore = "MATRIARCH_SKIP")]
 async fn barman_works_through_commands() {
-    let Some((cluster, storage)) = S3Server::with_cluster().await else { return };
+    let (cluster, storage) = S3Server::with_cluster().await;
     packages::get("barman-cloud-backup", RequiredProgram::Barman).unwrap();
     packages::get("jq", RequiredProgram::Jq).unwrap();
     let (host, port, authority) = (&storage.host, storage.port, storage.dir.join("cert.pem"));

@@ -15,6 +15,7 @@ use rustix::process::Signal;
 use serde_json::json;
 
 use crate::THREE;
+use crate::requirements::require;
 
 const LONG: Duration = Duration::from_secs(90);
 
@@ -68,11 +69,13 @@ fn stranger() -> Child {
 /// The daemon is frozen. Every process in the cgroup of its Postgres must end, even one that is
 /// found only through the group.
 #[tokio::test]
+#[cfg_attr(skip = "cgroups", ignore = "MATRIARCH_SKIP")]
 async fn the_fencer_kills_the_control_group_of_an_instance() {
     let cluster = THREE.lend().await.unwrap();
     let workload = Workload::everywhere(&cluster.servers()).await.unwrap();
     let old = cluster.roles().await.unwrap().0;
-    let group = Delegated::to(old.pid().unwrap());
+    let group =
+        require("cgroups", Delegated::to(old.pid().unwrap()).ok_or("this test needs root and cgroup v2"));
     let started = async || anyhow::Ok(old.get("/patroni").await?.json()["postmaster_start_time"].clone());
     let before = started().await.unwrap();
     let restarted = old.send("POST", "/restart", &json!({})).await.unwrap();
@@ -84,13 +87,9 @@ async fn the_fencer_kills_the_control_group_of_an_instance() {
     cluster.explain(seen.await).unwrap();
     let postmaster = old.postmaster().unwrap();
     let mut stranger = stranger();
-    if let Some(group) = &group {
-        let own = format!("postgres-{postmaster}");
-        assert_eq!(group.inner(), std::slice::from_ref(&own), "those of earlier servers are removed");
-        assert!(group.hold(&own, i32::try_from(stranger.id()).unwrap()));
-    } else {
-        println!("no control group can be made here: its processes are killed one by one");
-    }
+    let own = format!("postgres-{postmaster}");
+    assert_eq!(group.inner(), std::slice::from_ref(&own), "those of earlier servers are removed");
+    assert!(group.hold(&own, i32::try_from(stranger.id()).unwrap()));
     old.signal(Signal::STOP);
     let next = until(LONG, "a successor", async || {
         for node in cluster.others(old) {
@@ -104,14 +103,12 @@ async fn the_fencer_kills_the_control_group_of_an_instance() {
     let left = matriarch_chaos::cluster::process::working_within(&old.data());
     assert!(left.is_empty(), "{next} leads and of {} are left {left:?}", old.name);
     let ended = stranger.try_wait().unwrap().is_some();
-    assert_eq!(ended, group.is_some(), "only the processes in the group end");
+    assert!(ended, "a process in the group is left");
     let _over = (stranger.kill(), stranger.wait());
     old.signal(Signal::CONT);
     cluster.wait_healthy(LONG).await.unwrap();
     cluster.explain(workload.wait_acks_after(Moment::now(), LONG).await).unwrap();
-    if let Some(group) = &group {
-        let own = format!("postgres-{}", old.postmaster().unwrap());
-        assert_eq!(group.inner(), [own], "the next server has its own");
-    }
+    let own = format!("postgres-{}", old.postmaster().unwrap());
+    assert_eq!(group.inner(), [own], "the next server has its own");
     one_writer(&workload.stop().await).unwrap();
 }

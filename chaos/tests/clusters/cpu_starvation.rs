@@ -13,6 +13,7 @@ use matriarch_chaos::{BorrowedCluster, Cluster, ClusterNode, HaProgram, Spec, Wo
 use matriarch_dcs::Moment;
 
 use crate::THREE;
+use crate::requirements::require;
 use crate::ttl_change::change_ttl;
 
 const LONG: Duration = Duration::from_secs(90);
@@ -92,10 +93,9 @@ async fn a_lease_thread_that_starves() {
 /// Thousands of clients that connect at once fill the queue of the port, and the kernel drops new connections.
 /// A filter does the same here, for the daemon's own connections. The leader stays, also without its session.
 #[tokio::test]
+#[cfg_attr(skip = "namespaces", ignore = "MATRIARCH_SKIP")]
 async fn a_full_queue_of_connections_is_no_failure() {
-    if let Err(why) = netns::works().await {
-        return eprintln!("not tested: {why:#}");
-    }
+    require("namespaces", netns::works().await);
     let spec = Spec::new(HaProgram::Matriarch, 2).with_hosts(HostKind::Namespaces);
     let cluster = Cluster::healthy(spec).await.unwrap();
     let leader = cluster.leader().await.unwrap();

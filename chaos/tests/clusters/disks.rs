@@ -7,16 +7,16 @@ use matriarch_chaos::{Cluster, Spec, Workload, until};
 use matriarch_dcs::Moment;
 
 use crate::quarantine;
+use crate::requirements::require;
 
 const LONG: Duration = Duration::from_secs(90);
 
 /// The disk of the primary is full. Another node takes over, and HAProxy sees the change at once
 /// (F107).
 #[tokio::test]
+#[cfg_attr(skip = "volumes", ignore = "MATRIARCH_SKIP")]
 async fn a_leader_with_a_full_disk_hands_over() {
-    if let Err(why) = disk::works() {
-        return println!("not tried on this machine: {why:#}");
-    }
+    require("volumes", disk::works());
     let spec = Spec { volumes: Some(disk::FileSystem::Ext4), ..Spec::matriarch(2) };
     let cluster = Cluster::healthy(spec).await.unwrap();
     let workload = Workload::everywhere(&cluster.servers()).await.unwrap();
@@ -42,10 +42,9 @@ async fn a_leader_with_a_full_disk_hands_over() {
 /// An old data directory is the first thing to delete from a full disk. The request, its approval and the audit log
 /// are files on the same disk.
 #[tokio::test]
+#[cfg_attr(skip = "volumes", ignore = "MATRIARCH_SKIP")]
 async fn an_old_data_directory_is_deleted_from_a_full_disk() {
-    if let Err(why) = disk::works() {
-        return println!("not tried on this machine: {why:#}");
-    }
+    require("volumes", disk::works());
     let spec = Spec { volumes: Some(disk::FileSystem::Ext4), ..Spec::matriarch(3) };
     let cluster = Cluster::healthy(spec.local(&quarantine::users())).await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();

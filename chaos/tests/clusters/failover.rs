@@ -1,6 +1,6 @@
 //! Failovers of a real cluster: the leader fails in different ways, and no acknowledged row may be
 //! lost.
-//! Commits wait for one replica, so a lost row is always an error.
+//! Commits wait for one replica where a crash could lose a row otherwise.
 
 use std::time::Duration;
 
@@ -44,34 +44,6 @@ async fn forbid(cluster: &Cluster, nodes: &[&ClusterNode], barred: bool) -> anyh
         Ok(Some(()))
     });
     cluster.explain(known.await)
-}
-
-/// The leader key contains the node's name and has a lease (P003). The member key of a dead node
-/// disappears (P009). The replica with the most WAL takes over automatically (P204, P207), and the
-/// old leader returns through its slot (P047).
-#[tokio::test]
-async fn the_node_of_the_leader_dies_and_another_takes_over_without_loss() {
-    let cluster = THREE.lend().await.unwrap();
-    let workload = under_writes(&cluster, CommitSafety::Wait).await.unwrap();
-    let (leader, _) = cluster.roles().await.unwrap();
-    let key = cluster.store.get(&cluster.key("leader")).await.unwrap().unwrap();
-    assert_eq!(key.value, leader.name);
-    assert_ne!(key.lease, 0);
-
-    leader.kill();
-    let next = cluster.wait_leader(&[&leader.name], TIMEOUT).await.unwrap();
-    let key = cluster.store.get(&cluster.key("leader")).await.unwrap().unwrap();
-    assert_eq!(key.value, next.name);
-    let member = cluster.key(&format!("members/{}", leader.name));
-    let gone = until(TIMEOUT, "the end of the dead member's key", async || {
-        Ok(cluster.store.get(&member).await?.is_none().then_some(()))
-    });
-    gone.await.unwrap();
-    cluster.explain(workload.wait_acks_after(Moment::now(), TIMEOUT).await).unwrap();
-
-    leader.start().unwrap();
-    cluster.wait_streaming(leader, next, TIMEOUT).await.unwrap();
-    nothing_is_lost(&cluster, workload).await.unwrap();
 }
 
 /// A killed postmaster is restarted in place, with the same leader and timeline, and without data
@@ -129,11 +101,12 @@ async fn a_complete_replica_does_not_wait_for_a_slow_recovery() {
 }
 
 /// SIGTERM stops Postgres cleanly (P158). The leader releases its lease as soon as a replica has
-/// all WAL, so the failover is fast (P244). The old leader then follows without pg_rewind (P217).
+/// all WAL, so the failover is fast and loses no asynchronous commit (P243, P244, P245). The old
+/// leader then follows without pg_rewind (P217).
 #[tokio::test]
 async fn sigterm_on_the_leader_hands_over_at_once() {
     let cluster = THREE.lend().await.unwrap();
-    let workload = under_writes(&cluster, CommitSafety::Wait).await.unwrap();
+    let workload = under_writes(&cluster, CommitSafety::Return).await.unwrap();
     let (leader, _) = cluster.roles().await.unwrap();
     let asked = Moment::now();
     let status = leader.stop(TIMEOUT).await.unwrap();
@@ -189,55 +162,6 @@ async fn a_member_that_must_not_lead_does_not() {
     assert!(wrong.await.is_err(), "a member tagged nofailover was promoted");
     next.start().unwrap();
     admit(&cluster, &[barred, leader]).await.unwrap();
-    cluster.wait_healthy(TIMEOUT).await.unwrap();
-}
-
-/// A leader stops writing at once if the leader key has another name (P218). It does not delete
-/// that key (P007).
-#[tokio::test]
-async fn a_leader_that_lost_its_key_stops_writing_at_once() {
-    let cluster = THREE.lend().await.unwrap();
-    let (leader, _) = cluster.roles().await.unwrap();
-    cluster.store.put(&cluster.key("leader"), "other-leader").await.unwrap();
-    let stopped = until(cluster.ttl(), "the end of writes", async || {
-        let writable = leader.cell("select not pg_is_in_recovery()").await;
-        Ok((writable.ok().as_deref() != Some("t") && leader.code("/primary").await != 200).then_some(()))
-    });
-    cluster.explain(stopped.await).unwrap();
-    let key = cluster.store.get(&cluster.key("leader")).await.unwrap().unwrap();
-    assert_eq!(key.value, "other-leader");
-    cluster.store.delete(&cluster.key("leader")).await.unwrap();
-    cluster.wait_healthy(TIMEOUT).await.unwrap();
-}
-
-/// Without its store a primary becomes read-only within `ttl` (P219), and `/primary` then returns
-/// 503 (P008). The cluster recovers when the store is back.
-#[tokio::test]
-async fn a_leader_without_its_store_is_read_only_within_the_ttl() {
-    let cluster = THREE.lend().await.unwrap();
-    let (leader, _) = cluster.roles().await.unwrap();
-    let ttl = cluster.ttl();
-    cluster.store.freeze().unwrap();
-    let frozen = Moment::now();
-    // Only a question that was asked after the `ttl` shows a fault. The answers may be slow.
-    let mut led = frozen;
-    let demoted = until(TIMEOUT, "503 on /primary", async || {
-        let asked = Moment::now();
-        let code = leader.code("/primary").await;
-        led = if code == 200 { asked } else { led };
-        Ok((code == 503).then_some(()))
-    });
-    cluster.explain(demoted.await).unwrap();
-    let mut wrote = frozen;
-    let read_only = until(TIMEOUT, "the end of writes", async || {
-        let asked = Moment::now();
-        let writable = leader.cell("select not pg_is_in_recovery()").await.is_ok_and(|answer| answer == "t");
-        wrote = if writable { asked } else { wrote };
-        Ok((!writable).then_some(()))
-    });
-    cluster.explain(read_only.await).unwrap();
-    assert!(led.since(frozen) < ttl && wrote.since(frozen) < ttl, "{}", cluster.report());
-    cluster.store.thaw();
     cluster.wait_healthy(TIMEOUT).await.unwrap();
 }
 

@@ -1,12 +1,13 @@
 //! Logical failover slots, which Postgres 17 and later synchronise to standbys, and what matriarch
 //! adds.
 
-use std::io::Write as _;
 use std::time::Duration;
 
 use matriarch_chaos::cluster::packages;
 use matriarch_chaos::{Cluster, ClusterNode, Spec};
 use serde_json::json;
+
+use crate::requirements::require;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -30,13 +31,14 @@ async fn switch(from: &ClusterNode, to: &ClusterNode) -> (u16, String) {
 /// after a switchover. `synchronized_standby_slots` never names the leader.
 /// A switchover is refused if the new leader would lack a slot.
 #[tokio::test]
+#[cfg_attr(all(skip = "postgres-17", skip = "postgres-18", skip = "postgres-19"), ignore = "MATRIARCH_SKIP")]
 async fn postgres_brings_logical_slots_to_standbys() {
     let usual = packages::find_postgres();
     let newer: Vec<_> = [19, 18, 17].into_iter().filter_map(packages::find_major).collect();
-    let Some(postgres) = usual.filter(|usual| newer.contains(usual)).or(newer.into_iter().next()) else {
-        std::io::stderr().write_all(b"not tested: no Postgres from 17 on is installed\n").unwrap();
-        return;
-    };
+    let postgres = usual.filter(|usual| newer.contains(usual)).or(newer.into_iter().next());
+    let advice =
+        "Postgres 17 or newer is missing: install it, or name its programs in MATRIARCH_POSTGRES_DIRS";
+    let postgres = require("postgres-17,postgres-18,postgres-19", postgres.ok_or(advice));
     let dcs = json!({
         "slots": {"named": {"type": "logical", "database": "postgres", "plugin": "pgoutput"}},
         "postgresql": {"parameters": {"wal_level": "logical", "synchronized_standby_slots": "n1,n2,n3"}},

@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use matriarch_chaos::workload::InsertRecord;
 use matriarch_chaos::workload::verified::one_writer;
 use matriarch_chaos::{BorrowedCluster, Cluster, ClusterNode, Spec, Workload, until};
 use matriarch_dcs::Moment;
@@ -13,6 +12,7 @@ use rustix::process::Signal;
 use serde_json::json;
 
 use crate::THREE;
+use crate::succession::{ended_before_another_began, last_on, successor, wait_succeeded};
 use crate::ttl_change::change_ttl;
 
 const LONG: Duration = Duration::from_secs(90);
@@ -23,72 +23,6 @@ async fn start() -> (BorrowedCluster, Workload) {
     let cluster = THREE.lend().await.unwrap();
     let workload = Workload::everywhere(&cluster.servers()).await.unwrap();
     (cluster, workload)
-}
-
-/// When the last write to this node was acknowledged.
-pub(crate) fn last_on(records: &[InsertRecord], node: &ClusterNode) -> Moment {
-    acked(records)
-        .filter(|record| record.server == node.postgres)
-        .map(|record| record.answered)
-        .max()
-        .unwrap()
-}
-
-fn acked(records: &[InsertRecord]) -> impl Iterator<Item = &InsertRecord> {
-    records.iter().filter(|record| record.outcome == matriarch_chaos::workload::InsertOutcome::Ok)
-}
-
-/// Checks that the old server's last acknowledged write came before the first one of another
-/// server.
-pub(crate) fn ended_before_another_began(records: &[InsertRecord], old: &ClusterNode) {
-    let others = acked(records).filter(|record| record.server != old.postgres);
-    let first = others.map(|record| record.answered).min().unwrap();
-    assert!(last_on(records, old) < first);
-}
-
-/// Waits until another node leads. Does not ask the old leader, because it may be frozen.
-pub(crate) async fn successor<'a>(cluster: &'a Cluster, old: &ClusterNode) -> &'a ClusterNode {
-    let next = until(LONG, "a successor", async || {
-        for node in cluster.others(old) {
-            if node.code("/primary").await == 200 {
-                return Ok(cluster.nodes.iter().find(|one| one.name == node.name));
-            }
-        }
-        Ok(None)
-    });
-    cluster.explain(next.await).unwrap()
-}
-
-/// Waits until another node leads and takes writes. No process of the old server may be left.
-async fn wait_succeeded<'a>(cluster: &'a Cluster, old: &ClusterNode, workload: &Workload) -> &'a ClusterNode {
-    let next = successor(cluster, old).await;
-    let left = matriarch_chaos::cluster::process::working_within(&old.data());
-    assert!(left.is_empty(), "{} leads and of {} are left {left:?}", next.name, old.name);
-    workload.wait_acks_after(Moment::now(), LONG).await.unwrap();
-    next
-}
-
-/// The whole daemon is stopped, as by SIGSTOP or a debugger. The fencer ends its Postgres at the
-/// deadline. When the daemon continues, it becomes a replica (F35).
-#[tokio::test]
-async fn a_frozen_daemon_is_fenced() {
-    let (cluster, workload) = start().await;
-    let old = cluster.roles().await.unwrap().0;
-    let frozen = Moment::now();
-    old.signal(Signal::STOP);
-    let next = wait_succeeded(&cluster, old, &workload).await;
-    println!("{} led and took writes after {:?}", next.name, Moment::now().since(frozen));
-    old.signal(Signal::CONT);
-    cluster.wait_healthy(LONG).await.unwrap();
-    cluster.wait_log(old, "the fencer killed the instance", LONG).await.unwrap();
-    let log = old.log();
-    let words: Vec<_> = log.lines().filter(|line| line.contains("fencer")).collect();
-    println!("{}", words.join("\n"));
-    let records = workload.stop().await;
-    let last = last_on(&records, old).since(frozen);
-    println!("its last write was acknowledged after {last:?}");
-    ended_before_another_began(&records, old);
-    one_writer(&records).unwrap();
 }
 
 /// The `ttl` is lowered while a node leads. The old, longer lease must not remain in force.

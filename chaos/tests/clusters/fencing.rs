@@ -62,6 +62,9 @@ async fn a_frozen_store_ends_writes_within_the_lease() {
         Ok((leader.cell("select pg_is_in_recovery()").await? == "t").then_some(()))
     });
     cluster.explain(standby.await).unwrap();
+    let refuses =
+        until(LONG, "503 on /primary", async || Ok((leader.code("/primary").await == 503).then_some(())));
+    cluster.explain(refuses.await).unwrap();
     println!("it was a read-only standby after {:?}", Moment::now().since(frozen));
     // The daemon demotes Postgres itself. On a slow machine the fencer may be faster.
     let log = leader.log();
@@ -77,7 +80,7 @@ async fn a_frozen_store_ends_writes_within_the_lease() {
 }
 
 /// The leader key contains another name. Postgres stops at once, and no node is promoted until the
-/// key is deleted (P218, F79).
+/// key is deleted (P218, F79). The old leader does not delete it (P007).
 #[tokio::test]
 async fn an_overwritten_leader_key_stops_the_primary() {
     let (cluster, workload) = start().await;
@@ -85,12 +88,13 @@ async fn an_overwritten_leader_key_stops_the_primary() {
     let before = leader.timeline().await.unwrap();
     let changed = Moment::now();
     cluster.store.put(&cluster.key("leader"), "stranger").await.unwrap();
-    wait_no_writes(&cluster, leader, LONG).await;
+    wait_no_writes(&cluster, leader, cluster.ttl()).await;
     let (stopped, last) = (Moment::now(), workload.last_ack().unwrap());
     println!("the last write was acknowledged {:?} after the key changed", last.since(changed));
     tokio::time::sleep(cluster.ttl()).await;
     assert_eq!(workload.acked_since(stopped), 0, "a foreign leader key, and a server took writes");
     assert!(cluster.leader().await.is_none());
+    assert_eq!(cluster.store.get(&cluster.key("leader")).await.unwrap().unwrap().value, "stranger");
     cluster.store.delete(&cluster.key("leader")).await.unwrap();
     let next = cluster.wait_healthy(LONG).await.unwrap();
     println!("timeline {before}, then {}", next.timeline().await.unwrap());
@@ -461,23 +465,6 @@ async fn a_second_daemon_is_refused() {
     assert!(log.contains("another matriarch (process") && log.contains("data directory"), "{log}");
     assert_eq!(node.postmaster(), pid);
     cluster.wait_healthy(LONG).await.unwrap();
-}
-
-/// SIGTERM on the leader starts a handover without data loss (P243, P244, P245).
-#[tokio::test]
-async fn a_terminated_leader_hands_over() {
-    let (cluster, workload) = start().await;
-    let leader = cluster.roles().await.unwrap().0;
-    let began = Moment::now();
-    let end = leader.stop(LONG).await;
-    assert_eq!(cluster.explain(end).unwrap(), Some(0));
-    assert!(leader.postmaster().is_none());
-    let next = cluster.wait_leader(&[&leader.name], LONG).await.unwrap();
-    workload.wait_acks_after(Moment::now(), LONG).await.unwrap();
-    println!("writes were out for {:?}", workload.outage_since(began));
-    let server = next.postgres;
-    let verdict = workload.verdict(server).await.unwrap();
-    assert!(verdict.lost.is_empty() && verdict.phantom.is_empty(), "{verdict:?}");
 }
 
 /// The leader's disk hangs, simulated by a pipe in place of a file. The daemon still answers, and

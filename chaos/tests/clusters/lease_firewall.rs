@@ -11,27 +11,26 @@ use matriarch_dcs::Moment;
 use rustix::process::Signal;
 use serde_json::json;
 
-use crate::fencer::{ended_before_another_began, last_on, successor};
+use crate::requirements::require;
+use crate::succession::{ended_before_another_began, last_on, successor};
 
 const LONG: Duration = Duration::from_secs(90);
 
-/// Each node has a network of its own, and its fencer may write rules. `None` without root.
-async fn start() -> Option<Cluster> {
-    if let Err(why) = netns::works().await {
-        eprintln!("not tested: {why:#}");
-        return None;
-    }
+/// Each node has a network of its own, and its fencer may write rules.
+async fn start() -> Cluster {
+    require("namespaces", netns::works().await);
     let spec = Spec { hosts: HostKind::Namespaces, ..Spec::new(HaProgram::Matriarch, 3) };
     let spec = spec.dcs(&HaProgram::Matriarch.fastest());
     let spec = spec.local(&json!({"matriarch": {"lease_firewall": "required"}}));
-    Some(Cluster::healthy(spec).await.unwrap())
+    Cluster::healthy(spec).await.unwrap()
 }
 
 /// F37: the clients of a frozen node lose their sessions before another node takes writes. When it
 /// continues, it becomes a replica.
 #[tokio::test]
+#[cfg_attr(skip = "namespaces", ignore = "MATRIARCH_SKIP")]
 async fn the_kernel_ends_the_lease_of_a_frozen_node() {
-    let Some(cluster) = start().await else { return };
+    let cluster = start().await;
     let workload = Workload::everywhere(&cluster.servers()).await.unwrap();
     let old = cluster.roles().await.unwrap().0;
     workload.wait_acks_after(Moment::now(), LONG).await.unwrap();
@@ -60,10 +59,9 @@ async fn the_kernel_ends_the_lease_of_a_frozen_node() {
 /// The embedded store renews all leases at its start. So the next daemon still has the leader key, and the rules of
 /// the killed fencer keep it from connecting to its own Postgres.
 #[tokio::test]
+#[cfg_attr(skip = "namespaces", ignore = "MATRIARCH_SKIP")]
 async fn the_next_daemon_opens_the_port_that_the_kernel_has_closed() {
-    if let Err(why) = netns::works().await {
-        return eprintln!("not tested: {why:#}");
-    }
+    require("namespaces", netns::works().await);
     let spec = Spec::embedded(1).with_hosts(HostKind::Namespaces);
     let cluster =
         Cluster::healthy(spec.local(&json!({"postgresql": {"use_unix_socket": false}}))).await.unwrap();

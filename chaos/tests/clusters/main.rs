@@ -1,4 +1,5 @@
 //! Tests of clusters with real Postgres, etcd, HAProxy and Patroni, one file per subject.
+//! `cargo test-clusters` runs them.
 //! They are one program, so that tests can share clusters (`matriarch_chaos::SharedCluster`) and run side by side.
 
 #![allow(
@@ -11,16 +12,23 @@
 
 use matriarch_chaos::{SharedCluster, Spec};
 
+use crate::common::{backups, divergence, requirements, succession};
+
+// Tests start in the order of their names, and the longest must not start last.
+#[path = "symptoms.rs"]
+mod all_symptoms;
 mod approvals;
 mod archive;
 mod backup_drills;
 mod backup_faults;
 mod backup_from_replica;
+mod backup_mount_point;
 mod backup_restores;
 mod backup_s3;
-mod backups;
 mod bootstrap;
 mod cgroup;
+#[path = "../common/mod.rs"]
+mod common;
 mod config;
 mod config_errors;
 mod cpu_starvation;
@@ -39,7 +47,9 @@ mod failover_slots;
 mod failsafe;
 mod fake_programs;
 mod fencer;
+mod fencer_firewall;
 mod fencing;
+mod first_process;
 mod generate_config;
 mod harness;
 mod hooks;
@@ -78,7 +88,6 @@ mod store_keys;
 mod store_migration;
 mod store_rollback;
 mod switchover;
-mod symptoms;
 mod synchronous;
 mod tablespaces;
 mod takeover;

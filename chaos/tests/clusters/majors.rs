@@ -1,18 +1,17 @@
-//! Features that depend on the major version of Postgres. Each supported version is tested if it is
-//! installed.
-//! Otherwise a message says that it was not tested. The other tests use one version, which
-//! `MATRIARCH_POSTGRES_BIN` can change.
+//! Features that depend on the major version of Postgres, with each supported version.
+//! The other tests use one version, which `MATRIARCH_POSTGRES_BIN` can change.
 
-use std::io::Write as _;
 use std::time::Duration;
 
 use matriarch_chaos::cluster::packages;
 use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
 use serde_json::json;
 
-use crate::rejoin::diverge;
+use crate::divergence::diverge;
+use crate::requirements::require;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
+const ADVICE: &str = "install it, or name its programs in MATRIARCH_POSTGRES_DIRS";
 /// The first version that stores passwords for SCRAM by default. The access rules here need SCRAM.
 const SCRAM_BY_DEFAULT: u32 = 14;
 /// The first version that applies a new `restore_command` with a reload.
@@ -21,49 +20,60 @@ const RESTORE_BY_RELOAD: u32 = 14;
 const SYNCS_SLOTS: u32 = 17;
 
 #[tokio::test]
+#[cfg_attr(skip = "postgres-13", ignore = "MATRIARCH_SKIP")]
 async fn postgres_13() {
     tour(13).await;
 }
 
 #[tokio::test]
+#[cfg_attr(skip = "postgres-14", ignore = "MATRIARCH_SKIP")]
 async fn postgres_14() {
     tour(14).await;
 }
 
 #[tokio::test]
+#[cfg_attr(skip = "postgres-15", ignore = "MATRIARCH_SKIP")]
 async fn postgres_15() {
     tour(15).await;
 }
 
 #[tokio::test]
+#[cfg_attr(skip = "postgres-16", ignore = "MATRIARCH_SKIP")]
 async fn postgres_16() {
     tour(16).await;
 }
 
 #[tokio::test]
+#[cfg_attr(skip = "postgres-17", ignore = "MATRIARCH_SKIP")]
 async fn postgres_17() {
     tour(17).await;
 }
 
 #[tokio::test]
+#[cfg_attr(skip = "postgres-18", ignore = "MATRIARCH_SKIP")]
 async fn postgres_18() {
     tour(18).await;
 }
 
 #[tokio::test]
+#[cfg_attr(skip = "postgres-19", ignore = "MATRIARCH_SKIP")]
 async fn postgres_19() {
     tour(19).await;
 }
 
 #[tokio::test]
+#[cfg_attr(skip = "second-postgres", ignore = "MATRIARCH_SKIP")]
 async fn a_reload_reads_the_version_of_new_programs() {
     let cluster = Cluster::healthy(Spec::matriarch(1)).await.unwrap();
     let node = &cluster.nodes[0];
     let same = cluster.dir().join("same-version");
     std::os::unix::fs::symlink(&cluster.tools.postgres, &same).unwrap();
     let other = (13..=19).filter_map(packages::find_major).find(|other| *other != cluster.tools.postgres);
-    let other = other.map(|other| (other, "or reload again after the upgrade"));
-    for (bin_dir, words) in other.into_iter().chain([(same, "the next start uses PostgreSQL")]) {
+    let other =
+        require("second-postgres", other.ok_or(format!("a second version of Postgres is missing: {ADVICE}")));
+    for (bin_dir, words) in
+        [(other, "or reload again after the upgrade"), (same, "the next start uses PostgreSQL")]
+    {
         node.edit(&json!({"postgresql": {"bin_dir": bin_dir}})).unwrap();
         node.signal(rustix::process::Signal::HUP);
         cluster.wait_log(node, words, TIMEOUT).await.unwrap();
@@ -74,12 +84,8 @@ async fn a_reload_reads_the_version_of_new_programs() {
 /// Tests bootstrap, recovery parameters, a failover with pg_rewind, a switchover, and slots that
 /// survive both.
 async fn tour(major: u32) {
-    let Some(postgres) = packages::find_major(major) else {
-        // Do not use eprintln!, because its output is shown only for failed tests.
-        let said = format!("not tested: Postgres {major} is not installed\n");
-        std::io::stderr().write_all(said.as_bytes()).unwrap();
-        return;
-    };
+    let advice = format!("Postgres {major} is missing: {ADVICE}");
+    let postgres = require(&format!("postgres-{major}"), packages::find_major(major).ok_or(advice));
     let dcs = json!({
         "slots": {"changes": {"type": "logical", "database": "postgres", "plugin": "pgoutput"}},
         "postgresql": {"parameters": {"wal_level": "logical"}},

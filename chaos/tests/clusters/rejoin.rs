@@ -1,7 +1,5 @@
-//! How members rejoin: after diverged timelines, a crash of the daemon, a lost disk, and by
-//! reinitialization.
+//! How members rejoin: after diverged timelines, a crash of the daemon, and a lost disk.
 
-use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
 
 use matriarch_chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
@@ -10,6 +8,7 @@ use serde_json::json;
 
 use crate::THREE;
 use crate::backups::{done, shell};
+use crate::divergence::{diverge, freeze_streaming, ids};
 use crate::fake_programs::{dismiss, stand_in};
 use crate::ttl_change::change_ttl;
 
@@ -17,81 +16,6 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn postmaster_start(node: &ClusterNode) -> anyhow::Result<String> {
     node.cell("select pg_postmaster_start_time()").await
-}
-
-/// Freezes the walreceivers of the replicas, so that the leader gets ahead. Returns their pids.
-async fn freeze_streaming(replicas: &[&ClusterNode]) -> anyhow::Result<Vec<i32>> {
-    let mut frozen = Vec::new();
-    for replica in replicas {
-        let pid = replica.cell("select pid from pg_stat_wal_receiver").await?.parse()?;
-        matriarch_chaos::cluster::process::signal(pid, Signal::STOP);
-        frozen.push(pid);
-    }
-    Ok(frozen)
-}
-
-async fn ids(cluster: &Cluster, table: &str) -> anyhow::Result<Vec<String>> {
-    let (leader, _) = cluster.roles().await?;
-    Ok(leader.sql(&format!("select id from {table} order by id")).await?.into_iter().flatten().collect())
-}
-
-/// The leader writes rows that no other node has, dies, and rejoins.
-pub async fn diverge(cluster: &Cluster) -> anyhow::Result<()> {
-    let (leader, replicas) = cluster.roles().await?;
-    leader.sql("create table diverged (id int); insert into diverged values (1)").await?;
-    leader.checkpoint().await?;
-    let lsn = leader.cell("select pg_current_wal_flush_lsn()").await?;
-    for replica in &replicas {
-        let has_all = until(TIMEOUT, "the first row on the replica", async || {
-            let sql = format!("select pg_last_wal_replay_lsn() >= '{lsn}'");
-            Ok((replica.cell(&sql).await? == "t").then_some(()))
-        });
-        has_all.await?;
-    }
-    let frozen = freeze_streaming(&replicas).await?;
-    leader.sql("insert into diverged values (2), (3)").await?;
-    leader.kill();
-    // The walreceivers must not read the data that still waits in their sockets. They end as soon
-    // as they continue.
-    for pid in frozen {
-        matriarch_chaos::cluster::process::signal(pid, Signal::TERM);
-        matriarch_chaos::cluster::process::signal(pid, Signal::CONT);
-    }
-    let next = cluster.wait_leader(&[&leader.name], TIMEOUT).await?;
-    let written = until(TIMEOUT, "a write on the new leader", async || {
-        next.sql("insert into diverged values (4)").await.map(|_| Some(()))
-    });
-    cluster.explain(written.await)?;
-    // The leader is idle and its last WAL segment is empty. So only the rejoin itself can make it
-    // write.
-    next.checkpoint().await?;
-    next.sql("select pg_switch_wal()").await?;
-    // Otherwise this process writes WAL every 15 s.
-    let writer = "select pid from pg_stat_activity where backend_type = 'background writer'";
-    let writer = next.cell(writer).await?.parse()?;
-    matriarch_chaos::cluster::process::signal(writer, Signal::STOP);
-    leader.start()?;
-    let streams = cluster.wait_streaming(leader, next, TIMEOUT).await;
-    matriarch_chaos::cluster::process::signal(writer, Signal::CONT);
-    streams?;
-    cluster.wait_healthy(TIMEOUT).await?;
-    let ids = ids(cluster, "diverged").await?;
-    anyhow::ensure!(ids == ["1", "4"], "the rows are {ids:?}");
-    let there = until(TIMEOUT, "the new row on the old primary", async || {
-        let rows = leader.sql("select id from diverged order by id").await?;
-        Ok((rows.concat() == ["1", "4"]).then_some(()))
-    });
-    cluster.explain(there.await)?;
-    next.sql("drop table diverged").await?;
-    Ok(())
-}
-
-/// A crashed old primary first recovers (P230). After the checkpoint of the new primary (P236),
-/// pg_rewind removes its extra WAL (P232), and it streams on the new timeline.
-#[tokio::test]
-async fn an_old_primary_with_unreplicated_rows_is_rewound() {
-    let cluster = THREE.lend().await.unwrap();
-    diverge(&cluster).await.unwrap();
 }
 
 /// A person promotes a replica, which then writes more WAL than the idle leader has. After its rewind
@@ -296,23 +220,5 @@ async fn a_former_primary_that_is_alone_leads_again() {
     for replica in &replicas {
         replica.start().unwrap();
     }
-    cluster.wait_healthy(TIMEOUT).await.unwrap();
-}
-
-/// A replica is reinitialized on request, also from the leader itself (P101). The leader refuses
-/// (P100).
-#[tokio::test]
-async fn a_replica_is_reinitialised_and_a_leader_refuses() {
-    let cluster = THREE.lend().await.unwrap();
-    let (leader, replicas) = cluster.roles().await.unwrap();
-    let refused = leader.send("POST", "/reinitialize", &json!({"force": true})).await.unwrap();
-    assert_eq!((refused.status, refused.body.as_str()), (503, "I am the leader, can not reinitialize"));
-    let replica = replicas[0];
-    let inode = || std::fs::metadata(replica.data().join("global")).map(|found| found.ino());
-    let before = inode().unwrap();
-    replica.reinitialize(&json!({"from_leader": true})).await.unwrap();
-    let cloned = until(TIMEOUT, "a fresh copy", async || Ok((inode()? != before).then_some(())));
-    cluster.explain(cloned.await).unwrap();
-    cluster.wait_streaming(replica, leader, TIMEOUT).await.unwrap();
     cluster.wait_healthy(TIMEOUT).await.unwrap();
 }

@@ -13,7 +13,7 @@ use serde_json::json;
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpStream, UdpSocket};
 
-use crate::fencer::{ended_before_another_began, successor};
+use crate::succession::{ended_before_another_began, successor};
 
 const LONG: Duration = Duration::from_secs(90);
 /// Longer than the default, because other tests keep the machine busy.

@@ -17,6 +17,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::pgbouncer::{configure, wait_for_server};
+use crate::requirements::require;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -142,14 +143,11 @@ async fn a_leader_that_reaches_no_member_and_no_store_answers_503_before_a_renew
     assert_eq!(leader.postmaster(), postmaster, "Postgres was not restarted");
 }
 
-/// Starts a cluster whose network can be cut. `None` without root.
-async fn start_in_namespaces() -> Option<FaultedCluster> {
-    if let Err(why) = netns::works().await {
-        eprintln!("not tested: {why:#}");
-        return None;
-    }
+/// Starts a cluster whose network can be cut.
+async fn start_in_namespaces() -> FaultedCluster {
+    require("namespaces", netns::works().await);
     let spec = Spec::new(HaProgram::Matriarch, 3).with_hosts(HostKind::Namespaces);
-    Some(FaultedCluster::new(start(spec).await.unwrap()))
+    FaultedCluster::new(start(spec).await.unwrap())
 }
 
 /// Cuts the leader off from the members and the store, but not from clients. Returns the number of the cut.
@@ -175,8 +173,9 @@ async fn replace_leader(faulted: &FaultedCluster) -> (&ClusterNode, &ClusterNode
 
 /// The daemons of the standbys are frozen, so the leader is not replaced, as if the whole network were down.
 #[tokio::test]
+#[cfg_attr(skip = "namespaces", ignore = "MATRIARCH_SKIP")]
 async fn a_leader_that_is_cut_off_sends_its_clients_away_and_shows_no_unconfirmed_row() {
-    let Some(faulted) = start_in_namespaces().await else { return };
+    let faulted = start_in_namespaces().await;
     let cluster = &faulted.cluster;
     let (leader, standbys) = cluster.roles().await.unwrap();
     leader.sql("create table orders (id int)").await.unwrap();
@@ -203,8 +202,9 @@ async fn a_leader_that_is_cut_off_sends_its_clients_away_and_shows_no_unconfirme
 /// F53: the network comes back before the old lease ends. The old leader reaches the members before the
 /// store, so it does not know yet that they have replaced it.
 #[tokio::test]
+#[cfg_attr(skip = "namespaces", ignore = "MATRIARCH_SKIP")]
 async fn a_replaced_leader_does_not_answer_200_when_its_network_is_back() {
-    let Some(faulted) = start_in_namespaces().await else { return };
+    let faulted = start_in_namespaces().await;
     let cluster = &faulted.cluster;
     let (old, next, cut) = replace_leader(&faulted).await;
     let rejoined = async {
@@ -231,8 +231,9 @@ async fn a_replaced_leader_does_not_answer_200_when_its_network_is_back() {
 
 /// PgBouncer restarts after the failover, and still reaches the old leader, whose lease has not ended.
 #[tokio::test]
+#[cfg_attr(skip = "namespaces", ignore = "MATRIARCH_SKIP")]
 async fn a_replaced_leader_does_not_give_pgbouncer_its_address() {
-    let Some(faulted) = start_in_namespaces().await else { return };
+    let faulted = start_in_namespaces().await;
     let cluster = &faulted.cluster;
     let bouncer = PgBouncer::start(cluster, 0, None, "").await.unwrap();
     configure(cluster, &[pgbouncer::section(cluster, &[bouncer.address])], &[&bouncer]).await;

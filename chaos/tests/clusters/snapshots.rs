@@ -11,20 +11,17 @@ use serde_json::json;
 use crate::quarantine::{
     diverge, entries, last, look_into, part, quarantine, reinitialize, two_people_lose_it, users,
 };
+use crate::requirements::require;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A cluster on this file system that requires a snapshot before each pg_rewind. Prints the reason
-/// and returns `None` if this machine does not support it.
-async fn cluster(system: FileSystem) -> Option<Cluster> {
-    if let Err(why) = system.works() {
-        println!("snapshots on {system:?} ARE NOT TESTED HERE: {why:#}");
-        return None;
-    }
+/// A cluster on this file system that requires a snapshot before each pg_rewind.
+async fn cluster(system: FileSystem) -> Cluster {
+    require("volumes", system.works());
     let spec = Spec::new(HaProgram::Matriarch, 3)
         .local(&users())
         .local(&json!({"matriarch": {"rewind": "snapshot"}}));
-    Some(Cluster::healthy(Spec { volumes: Some(system), ..spec }).await.unwrap())
+    Cluster::healthy(Spec { volumes: Some(system), ..spec }).await.unwrap()
 }
 
 /// The snapshot can be started and queried for the lost rows. Two people must approve its deletion,
@@ -49,14 +46,16 @@ async fn rewound(cluster: &Cluster, driver: &str) -> anyhow::Result<()> {
 }
 
 #[tokio::test]
+#[cfg_attr(skip = "volumes", ignore = "MATRIARCH_SKIP")]
 async fn on_xfs_the_files_share_their_space() {
-    let Some(cluster) = cluster(FileSystem::Xfs).await else { return };
+    let cluster = cluster(FileSystem::Xfs).await;
     cluster.explain(rewound(&cluster, "reflink").await).unwrap();
 }
 
 #[tokio::test]
+#[cfg_attr(skip = "volumes", ignore = "MATRIARCH_SKIP")]
 async fn on_btrfs_it_is_a_snapshot_of_the_subvolume() {
-    let Some(cluster) = cluster(FileSystem::Btrfs).await else { return };
+    let cluster = cluster(FileSystem::Btrfs).await;
     cluster.explain(rewound(&cluster, "subvolume").await).unwrap();
     // A subvolume is not a mount point, so a copy can replace it in one step.
     let (leader, replicas) = cluster.roles().await.unwrap();
@@ -68,8 +67,9 @@ async fn on_btrfs_it_is_a_snapshot_of_the_subvolume() {
 /// Without a snapshot driver the old leader is not changed and logs what to do. With the operator's
 /// own `snapshot_command` it rejoins, and this command also deletes the snapshot.
 #[tokio::test]
+#[cfg_attr(skip = "volumes", ignore = "MATRIARCH_SKIP")]
 async fn without_a_driver_nothing_is_written_over() {
-    let Some(cluster) = cluster(FileSystem::Ext4).await else { return };
+    let cluster = cluster(FileSystem::Ext4).await;
     let whole = async {
         let (leader, next) = part(&cluster).await?;
         let says = until(TIMEOUT, "what is missing, in the log", async || {

@@ -33,6 +33,7 @@ async fn says(site: &Cluster, node: &ClusterNode, sql: &str, wanted: &str) {
 /// leader uses the delay (P271). It has its own slots and failover (P262). Then patronictl demotes
 /// the main cluster (P270, P187), and matriarchctl promotes the other (P269).
 #[tokio::test]
+#[allow(clippy::too_many_lines, reason = "each step needs the two sites as the one before has left them")]
 async fn a_site_is_made_from_another_one_and_they_change_places() {
     let archives = json!({"postgresql": {"parameters": {"archive_mode": "on", "archive_command": "true"}}});
     let main = Cluster::healthy(Spec::new(HaProgram::Matriarch, 2).dcs(&archives)).await.unwrap();

@@ -12,46 +12,6 @@ use crate::THREE;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A switchover returns Patroni's text (P086) after it is decided (P113), without data loss or
-/// pg_rewind (P217). The third node follows without a restart (P238). `history` has a new row
-/// (P027, P077), and `failover` is `{}` (P030).
-#[tokio::test]
-async fn a_switchover_to_a_candidate_loses_nothing_and_restarts_no_other_member() {
-    let cluster = THREE.lend().await.unwrap();
-    let (leader, replicas) = cluster.roles().await.unwrap();
-    let [candidate, third] = replicas[..] else { panic!("three nodes have two replicas") };
-    leader.sql("drop table if exists writes").await.unwrap();
-    let workload = Workload::start(&cluster.servers(), Duration::from_millis(2)).await.unwrap();
-    workload.wait_acks_after(Moment::now(), TIMEOUT).await.unwrap();
-    let untouched = third.postmaster().unwrap();
-
-    let body = json!({"leader": leader.name, "candidate": candidate.name});
-    let answer = leader.send("POST", "/switchover", &body).await.unwrap();
-    assert_eq!(answer.body, format!("Successfully switched over to \"{}\"", candidate.name));
-    assert_eq!(answer.status, 200);
-    let now = cluster.wait_healthy(TIMEOUT).await.unwrap();
-    assert_eq!(now.name, candidate.name);
-    workload.wait_acks_after(Moment::now(), TIMEOUT).await.unwrap();
-    let verdict = workload.verdict(now.postgres).await.unwrap();
-    assert!(verdict.lost.is_empty() && verdict.phantom.is_empty(), "{verdict:?}");
-    assert_eq!(third.postmaster(), Some(untouched), "the third node was restarted");
-    assert!(!leader.log().contains("pg_rewind: "), "a switchover needs no rewind");
-
-    let cleared = until(TIMEOUT, "an empty request", async || {
-        let failover = cluster.store.get(&cluster.key("failover")).await?;
-        Ok(failover.filter(|failover| failover.value == "{}").map(drop))
-    });
-    cluster.explain(cleared.await).unwrap();
-    let timeline = now.timeline().await.unwrap();
-    let row = until(TIMEOUT, "the new timeline in /history", async || {
-        let rows = now.get("/history").await?.json();
-        Ok(rows.as_array().and_then(|rows| rows.last().cloned()).filter(|row| row[0] == timeline - 1))
-    });
-    let row = cluster.explain(row.await).unwrap();
-    assert_eq!(row.as_array().unwrap().len(), 5, "{row}");
-    assert_eq!(row[4], candidate.name.as_str(), "{row}");
-}
-
 /// After a change of the timeline, each standby receives the current WAL segment again from its beginning. A switch to
 /// the next segment sends the standbys the unused rest instead, so it only helps if that is less.
 #[tokio::test]

@@ -17,6 +17,7 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout};
 
 use crate::backup_drills::change_settings;
+use crate::requirements::require;
 use crate::status_page::browser;
 
 const PAGE: &str = include_str!("../../../docs/src/operate/symptoms.md");
@@ -304,9 +305,6 @@ async fn disk_fills(person: &mut OnCall<'_>) {
     let slots = "sudo -u postgres psql -c \"select slot_name, active, wal_status from pg_replication_slots\"";
     person.runs(old, slots, "forgotten | f").await;
     person.runs(old, "sudo -u postgres psql -c \"select pg_drop_replication_slot('SLOT')\"", "").await;
-    if person.cluster.spec.volumes.is_none() {
-        return println!("no disk is filled: this machine has no volumes");
-    }
     // This time the WAL takes the last free space, beside a large file.
     old.sql(slot).await.unwrap();
     let (volume, filler) = (old.dir.join("disk"), old.dir.join("disk/dump"));
@@ -324,9 +322,11 @@ async fn disk_fills(person: &mut OnCall<'_>) {
 }
 
 #[tokio::test]
+#[cfg_attr(skip = "volumes", ignore = "MATRIARCH_SKIP")]
 async fn each_fault_is_seen_on_the_status_page_and_repaired_by_its_commands() {
     setup::pgbackrest().unwrap();
-    let volumes = disk::works().is_ok().then_some(FileSystem::Ext4);
+    require("volumes", disk::works());
+    let volumes = Some(FileSystem::Ext4);
     let spec = Spec { volumes, ..Spec::new(HaProgram::Matriarch, 3) }.dcs(&json!({"failsafe_mode": true}));
     let cluster = Cluster::in_slot(spec).await.unwrap();
     let repository = cluster.dir().join("backups");

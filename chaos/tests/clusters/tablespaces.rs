@@ -11,6 +11,7 @@ use matriarch_chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
 use serde_json::json;
 
 use crate::quarantine::{free, last, put_back, reinitialize, users};
+use crate::requirements::require;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -87,10 +88,9 @@ fn make_readable(volume: &Path) {
 /// A mount point cannot be moved, so its contents move into a quarantine inside it. If the
 /// quarantine is configured outside, the request is refused with advice and nothing is changed.
 #[tokio::test]
+#[cfg_attr(skip = "volumes", ignore = "MATRIARCH_SKIP")]
 async fn the_contents_of_a_mount_point_are_moved() {
-    if let Err(why) = FileSystem::Ext4.works() {
-        return println!("data directories that are mount points ARE NOT TESTED HERE: {why:#}");
-    }
+    require("volumes", FileSystem::Ext4.works());
     let cluster =
         Cluster::in_slot(Spec::new(HaProgram::Matriarch, 3).dcs(&json!({"ttl": 20})).local(&users()))
             .await
@@ -146,10 +146,9 @@ async fn follower_of<'a>(cluster: &'a Cluster, next: &ClusterNode) -> anyhow::Re
 
 /// If disk space is low, the node logs what to do. Nothing is deleted early.
 #[tokio::test]
+#[cfg_attr(skip = "volumes", ignore = "MATRIARCH_SKIP")]
 async fn when_space_is_short_the_quarantine_says_so_and_keeps_what_it_has() {
-    if let Err(why) = disk::works() {
-        return println!("a quarantine without space IS NOT TESTED HERE: {why:#}");
-    }
+    require("volumes", disk::works());
     let spec = Spec { volumes: Some(FileSystem::Ext4), ..Spec::new(HaProgram::Matriarch, 2) };
     let cluster = Cluster::healthy(spec).await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();

@@ -1,7 +1,7 @@
 //! Plays the commands of the pages for operators as they stand there, on hosts with systemd. The
 //! hosts are containers with the files of this machine; `play.py` has the steps.
 
-#![allow(clippy::unwrap_used, reason = "a panic is a failed test, in its helpers too")]
+#![allow(clippy::unwrap_used, clippy::panic, reason = "a panic is a failed test, in its helpers too")]
 
 use std::path::Path;
 use std::process::Command;
@@ -9,21 +9,28 @@ use std::process::Command;
 use matriarch_chaos::cluster::packages::{self, RequiredProgram};
 use matriarch_chaos::cluster::setup;
 
+use crate::requirements::require;
+
+#[path = "../common/requirements.rs"]
+mod requirements;
+
 /// Programs that the tests do not install by themselves, because they change how a machine is used.
 const NEEDED: [&str; 6] = ["systemd-nspawn", "sudo", "sshd", "socat", "etcdctl", "pg_createcluster"];
 /// The Python of the distribution, which has the module `yaml`.
 const PYTHON: &str = "/usr/bin/python3";
 
 #[tokio::test]
+#[cfg_attr(skip = "systemd", ignore = "MATRIARCH_SKIP")]
 async fn the_commands_of_the_pages_work_on_hosts_with_systemd() {
     let has_yaml =
         Command::new(PYTHON).args(["-c", "import yaml"]).output().is_ok_and(|ran| ran.status.success());
     let has_programs = NEEDED.iter().all(|program| packages::find(program).is_some());
-    if !rustix::process::geteuid().is_root() || !has_yaml || !has_programs {
-        return println!(
-            "skipped: it needs root, and Debian's systemd-container, dbus, sudo, openssh-server, socat, etcd-client and python3-yaml"
-        );
-    }
+    let advice = "this test needs root, and Debian's systemd-container, dbus, sudo, openssh-server, socat, etcd-client, \
+                  postgresql and python3-yaml";
+    require(
+        "systemd",
+        (rustix::process::geteuid().is_root() && has_yaml && has_programs).then_some(()).ok_or(advice),
+    );
     let tools = setup::tools().await.unwrap();
     setup::etcd().unwrap();
     setup::pgbackrest().unwrap();

@@ -15,7 +15,7 @@ import sys
 import book
 import hosts
 
-# Each has its own hosts. Two run at a time.
+# Each has its own hosts. Three run at a time.
 PARTS = ["backups", "planned_work", "repairs", "stores", "running_server", "tutorial"]
 # The chaos harness checks times, so it runs alone.
 LAST_PART = "breaking"
@@ -52,7 +52,7 @@ def play_all():
         book.PLAYED.update(json.loads(played or "[]"))
         return not ended.returncode
 
-    with concurrent.futures.ThreadPoolExecutor(2) as pool:
+    with concurrent.futures.ThreadPoolExecutor(3) as pool:
         passed = list(pool.map(passes, PARTS))
     if not all([*passed, passes(LAST_PART)]):
         sys.exit("".join(logs))

@@ -304,8 +304,7 @@ fn in_the_shell_the_kernel_refuses() {
     if said.contains("Landlock") {
         // Without Landlock, the shell must refuse to start.
         assert!(!probe.status.success());
-        eprintln!("not tested here, because of this kernel: {said}");
-        return;
+        panic!("this test needs a kernel with Landlock, or `-- --skip in_the_shell`: {said}");
     }
     assert!(probe.status.success(), "{said}");
     let lines = [

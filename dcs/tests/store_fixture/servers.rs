@@ -153,7 +153,7 @@ impl EtcdServer {
     pub fn freeze(&self, frozen: bool) {
         let pid = self.process.as_ref().unwrap().id().to_string();
         let signal = if frozen { "-STOP" } else { "-CONT" };
-        assert!(Command::new("kill").args([signal, &pid]).status().unwrap().success());
+        assert!(Command::new("sh").args(["-c", &format!("kill {signal} {pid}")]).status().unwrap().success());
         // A thread on another processor stops a moment later and may answer until then.
         let end = Moment::now() + TIMEOUT;
         while frozen && !stands_still(&pid) {

@@ -8,6 +8,7 @@ use crate::postgres::Unfinished;
 use crate::reason::Reason;
 
 impl fmt::Display for Reason {
+    #[allow(clippy::too_many_lines, reason = "one table")]
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::StoreNeverSeen => f.write_str("waiting for the store: nothing was ever read from it"),

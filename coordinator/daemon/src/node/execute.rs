@@ -101,6 +101,7 @@ impl Node {
         }
     }
 
+    #[allow(clippy::too_many_lines, reason = "one table")]
     async fn step(&mut self, step: &Step) -> anyhow::Result<()> {
         if !matches!(step, Step::Ask(_) | Step::AskToDetach(_)) {
             tracing::debug!("step: {step}");

@@ -4,6 +4,9 @@
 mod data_dir_removal;
 mod directories;
 mod lifecycle;
+#[allow(dead_code, reason = "these tests need only Postgres")]
+#[path = "../../../../chaos/src/cluster/packages.rs"]
+mod packages;
 mod rejoin;
 mod status;
 
@@ -40,6 +43,7 @@ pub struct TestInstance {
 /// Runs a test with real Postgres. Postgres refuses to run as root, so a test that runs as root
 /// starts itself again as an ordinary user.
 pub fn real<F: AsyncFnOnce(&TestDir)>(body: F) {
+    packages::get_postgres().unwrap();
     if rustix::process::geteuid().is_root() {
         return again_as_ordinary_user(std::any::type_name_of_val(&body));
     }
@@ -89,29 +93,11 @@ fn again_as_ordinary_user(closure: &str) {
     assert!(output.status.success() && said.contains("1 passed"), "{test} as {} failed", user.name);
 }
 
-/// Returns the folder of the Postgres programs: `MATRIARCH_POSTGRES_BIN`, in `PATH`, or the newest
-/// of the Linux distribution.
-fn bin_dir() -> PathBuf {
-    if let Some(dir) = std::env::var_os("MATRIARCH_POSTGRES_BIN") {
-        return PathBuf::from(dir);
-    }
-    let from_path = std::env::var_os("PATH").unwrap_or_default();
-    let mut known: Vec<PathBuf> = std::env::split_paths(&from_path).collect();
-    let versions = std::fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
-    let mut versions: Vec<PathBuf> = versions.map(|entry| entry.path().join("bin")).collect();
-    versions.sort();
-    known.extend(versions.into_iter().rev());
-    let found = known.into_iter().find(|dir| {
-        ["postgres", "initdb", "pg_controldata", "pg_rewind"].iter().all(|name| dir.join(name).exists())
-    });
-    found.expect("PostgreSQL's server programs are missing: apt-get install postgresql")
-}
-
 impl TestDir {
     /// Returns an instance that does not exist yet.
     pub fn node(&self, name: &str) -> TestInstance {
         let mut paths = Paths::new(self.dir.join(name));
-        paths.bin_dir = Some(bin_dir());
+        paths.bin_dir = packages::find_postgres();
         let sockets = self.dir.join(format!("{name}-sockets"));
         std::fs::create_dir(&sockets).unwrap();
         let parameters = [

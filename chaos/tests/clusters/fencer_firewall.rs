@@ -1,8 +1,6 @@
 //! Tests the lease firewall in a network namespace: the kernel closes the port at the deadline of a
 //! frozen fencer, also in open sessions. The tests need root.
 
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::panic, reason = "a panic is a failed test")]
-
 use std::fs::{self, File};
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -11,6 +9,8 @@ use std::path::Path;
 use std::process::{Child, Command};
 use std::time::Duration;
 
+use matriarch_chaos::cluster::hosts::netns;
+use matriarch_chaos::cluster::setup;
 use matriarch_dcs::{Epoch, Moment};
 use matriarch_fencing::deadline::{Deadline, Now};
 use matriarch_fencing::process_table::DataDirIdentity;
@@ -19,6 +19,8 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, recv, send, socketpair};
 use rustix::process::{Pid, Signal, kill_process};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
+
+use crate::requirements::require;
 
 /// A generous timeout for a busy machine.
 const LONG: Duration = Duration::from_secs(20);
@@ -101,10 +103,11 @@ struct NamespaceFencer {
 }
 
 impl NamespaceFencer {
-    fn start(host: &NamespaceHost, folder: &Path) -> Self {
+    async fn start(host: &NamespaceHost, folder: &Path) -> Self {
+        let program = setup::tools().await.unwrap().built.join("matriarch-fencer");
         let pair =
             socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None).unwrap();
-        let mut command = host.command(env!("CARGO_BIN_EXE_matriarch-fencer"));
+        let mut command = host.command(program.to_str().unwrap());
         let child = command.current_dir(folder).stdin(pair.1).spawn().unwrap();
         let fencer = Self { child, socket: pair.0 };
         let table = "matriarch/demo/n1".to_owned();
@@ -157,22 +160,13 @@ fn within(span: Duration) -> Deadline {
     Deadline { epoch: Epoch(7), ..Deadline::grace(span, Now::read()) }
 }
 
-fn is_root() -> bool {
-    let root = rustix::process::geteuid().is_root();
-    if !root {
-        eprintln!("not tested: only root can make a network namespace");
-    }
-    root
-}
-
 /// F37: a client that waits for an answer gets an error when the server sends it, and not the answer.
-#[test]
-fn the_kernel_closes_the_port_of_a_frozen_fencer() {
-    if !is_root() {
-        return;
-    }
+#[tokio::test]
+#[cfg_attr(skip = "namespaces", ignore = "MATRIARCH_SKIP")]
+async fn the_kernel_closes_the_port_of_a_frozen_fencer() {
+    require("namespaces", netns::works().await);
     let (host, folder) = (NamespaceHost::make(), tempfile::tempdir().unwrap());
-    let fencer = NamespaceFencer::start(&host, folder.path());
+    let fencer = NamespaceFencer::start(&host, folder.path()).await;
     let (listener, other) = (host.listen(PORT), host.listen(PORT + 1));
     let [mut client, mut server] = host.session(&listener);
     let [mut idle, _other_end] = host.session(&listener);
@@ -211,13 +205,12 @@ fn the_kernel_closes_the_port_of_a_frozen_fencer() {
 
 /// A fencer that runs keeps the port open until the deadline, also after another program has deleted
 /// all rules.
-#[test]
-fn each_renewal_keeps_the_port_open() {
-    if !is_root() {
-        return;
-    }
+#[tokio::test]
+#[cfg_attr(skip = "namespaces", ignore = "MATRIARCH_SKIP")]
+async fn each_renewal_keeps_the_port_open() {
+    require("namespaces", netns::works().await);
     let (host, folder) = (NamespaceHost::make(), tempfile::tempdir().unwrap());
-    let fencer = NamespaceFencer::start(&host, folder.path());
+    let fencer = NamespaceFencer::start(&host, folder.path()).await;
     let listener = host.listen(PORT);
     let [mut client, mut server] = host.session(&listener);
     let span = Duration::from_secs(3);
@@ -243,13 +236,12 @@ fn each_renewal_keeps_the_port_open() {
 
 /// If daemon and fencer are killed, the rules stay and close the port. The next fencer removes them
 /// when its daemon says that no server takes writes.
-#[test]
-fn the_next_fencer_removes_old_rules() {
-    if !is_root() {
-        return;
-    }
+#[tokio::test]
+#[cfg_attr(skip = "namespaces", ignore = "MATRIARCH_SKIP")]
+async fn the_next_fencer_removes_old_rules() {
+    require("namespaces", netns::works().await);
     let (host, folder) = (NamespaceHost::make(), tempfile::tempdir().unwrap());
-    let killed = NamespaceFencer::start(&host, folder.path());
+    let killed = NamespaceFencer::start(&host, folder.path()).await;
     let deadline = within(Duration::from_millis(1500));
     killed.arm(deadline);
     drop(killed);
@@ -258,7 +250,7 @@ fn the_next_fencer_removes_old_rules() {
         std::thread::park_timeout(Moment::now().until(deadline.boot));
     }
     assert!(host.connect(PORT).is_err());
-    let next = NamespaceFencer::start(&host, folder.path());
+    let next = NamespaceFencer::start(&host, folder.path()).await;
     assert!(host.connect(PORT).is_err(), "the old server may still take writes");
     next.say(&FencerCommand::Disarm { number: 1 });
     let end = Moment::now() + LONG;

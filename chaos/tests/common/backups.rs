@@ -1,5 +1,4 @@
-//! Tests the settings of the backups that matriarch makes, and their schedule after a failover. Also
-//! has the functions that all tests of these backups share.
+//! The functions that all tests of the backups that matriarch makes share.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -9,8 +8,6 @@ use matriarch_chaos::cluster::packages::{self, RequiredProgram};
 use matriarch_chaos::cluster::user::RunAs;
 use matriarch_chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
 use serde_json::{Value, json};
-
-use crate::backup_drills::{change_settings, doctor, why_says};
 
 pub const TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -129,75 +126,4 @@ pub fn shell(directory: &Path, script: &str) -> String {
 /// Reads a number from the environment. Longer runs for the figures in the book set them.
 pub fn size_of_run(variable: &str, usual: u32) -> u32 {
     std::env::var(variable).map_or(usual, |text| text.parse().unwrap())
-}
-
-#[tokio::test]
-async fn wrong_settings_of_backups_are_named() {
-    let (cluster, _) = with_backups().await;
-    let leader = cluster.leader().await.unwrap();
-    let wrong = json!({"backup": {"repository": "somewhere", "schedule": "at night"}});
-    let answer = leader.send("PATCH", "/config", &wrong).await.unwrap();
-    assert!(answer.status == 400 && answer.body.contains("0 2 * * *"), "{answer:?}");
-    let wrong = json!({"postgresql": {"parameters": {"archive_mode": "off"}}});
-    let answer = leader.send("PATCH", "/config", &wrong).await.unwrap();
-    assert!(answer.status == 400 && answer.body.contains("archive_mode"), "{answer:?}");
-
-    has_backup(&cluster, leader).await;
-    cluster.patch_config(&json!({"backup": {"options": {"compres-level": "1"}}})).await.unwrap();
-    let named = until(TIMEOUT, "the wrong option", async || {
-        let (code, text) = ctl(&cluster, &["backup", "check"]).await;
-        Ok((code == Some(1) && text.contains("invalid option 'compres-level'")).then_some(()))
-    });
-    cluster.explain(named.await).unwrap();
-}
-
-/// The volume of the repository is mounted on the first leader only. The next one has never seen it,
-/// and writes nothing into the empty folder. So the drill cannot run, and is late.
-#[tokio::test]
-async fn an_empty_mount_point_is_no_new_repository() {
-    let (cluster, repository) = with_backups().await;
-    let leader = cluster.leader().await.unwrap();
-    has_backup(&cluster, leader).await;
-    leader.kill();
-    let aside = cluster.dir().join("unmounted");
-    move_directory(&repository, &aside);
-    std::fs::create_dir(&repository).unwrap();
-    RunAs::choose().unwrap().own(&repository).unwrap();
-
-    let long_ago =
-        json!({"drill": matriarch_api::backups::DrillResult { ended: 1_000_000_000, ..Default::default() }});
-    cluster.store.put(&cluster.key("matriarch/backup_results"), &long_ago.to_string()).await.unwrap();
-
-    let second = cluster.wait_leader(&[&leader.name], TIMEOUT).await.unwrap();
-    change_settings(&cluster, second, json!({"drill": {"schedule": "0 6 * * 0"}})).await;
-    let refusal = until(TIMEOUT, "the refusal", async || {
-        let (code, text) = ctl(&cluster, &["backup", "check"]).await;
-        Ok((code == Some(1) && text.contains("mount its volume")).then_some(()))
-    });
-    cluster.explain(refusal.await).unwrap();
-    assert!(std::fs::read_dir(&repository).unwrap().next().is_none(), "nothing is written there");
-    let told = until(TIMEOUT, "the alarm", async || {
-        let metrics = second.get("/metrics").await?.body;
-        let is_told =
-            |line: &str| line.starts_with("matriarch_retrying_since") && line.contains("mount its volume");
-        Ok(metrics.lines().any(is_told).then_some(()))
-    });
-    cluster.explain(told.await).unwrap();
-    why_says(&cluster, "hours late").await;
-    assert!(doctor(&cluster, second).contains("hours late: run matriarchctl backup drill"));
-    change_settings(&cluster, second, json!({"drill": null})).await;
-
-    move_directory(&repository, &cluster.dir().join("mount-point"));
-    move_directory(&aside, &repository);
-    done(&cluster, &["backup", "check"]).await;
-    // The new leader goes on with the schedule, and makes no second first backup.
-    assert_eq!(has_backup(&cluster, second).await["backups"].as_array().unwrap().len(), 1);
-    done(&cluster, &["backup", "run", "--incremental"]).await;
-    let text = done(&cluster, &["backup", "list"]).await;
-    assert!(text.contains("incr") && text.contains("One can restore"), "{text}");
-}
-
-#[allow(clippy::disallowed_methods, reason = "mounts and unmounts a volume, in a throw-away cluster")]
-fn move_directory(from: &Path, to: &Path) {
-    std::fs::rename(from, to).unwrap();
 }
