@@ -459,10 +459,11 @@ fn with_absences(script: &str, seed: u64) -> String {
 fn divided_voters(sequence: &mut RandomSequence) -> String {
     let (cut, node) = (sequence.pick(&NODES), sequence.pick(&NODES));
     let (soon, later) = (sequence.roll(45_000), sequence.roll(40));
-    let lost = format!("kill-daemon {node}\nlose-promises {node}\nstart {node}");
+    // The leader must not renew the promise, so that only the file protects it.
+    let lost = format!("cut @primary @voter\nkill-daemon @voter\nlose-promises @voter\n{ALL_START}");
     let fault = match sequence.roll(6) {
-        0 => format!("kill-daemon {node}\nstart {node}"),
-        1 => format!("kill {node}\nstart {node}"),
+        0 => format!("cut @primary @voter\nkill-daemon @voter\n{ALL_START}"),
+        1 => format!("cut @primary @voter\nkill @voter\n{ALL_START}"),
         2 | 3 => lost,
         4 => format!("{lost}\nwait 1s\nkill {node}\nstart {node}"),
         _ => String::new(),

@@ -1,5 +1,5 @@
-//! Targets in scripts without a fixed name, such as `@leader` or `@rewind` (a node that runs this
-//! job). A script can also wait until a job begins.
+//! Targets in scripts without a fixed name, such as `@leader`, `@primary`, `@voter` (the node with the
+//! last promise) or `@rewind` (a node that runs this job). A script can also wait until a job begins.
 
 use std::time::Duration;
 
@@ -28,6 +28,16 @@ impl World {
     fn resolve_target(&self, aim: &str) -> Option<NodeName> {
         if aim == "leader" {
             return self.store.records.leader.as_ref().map(|leader| leader.name.clone());
+        }
+        if aim == "primary" {
+            return self.nodes.values().find(|node| node.server.writable()).map(|node| node.name.clone());
+        }
+        if aim == "voter" {
+            let promises = self.nodes.values().filter_map(|node| {
+                let promise = node.saved.voter.as_ref()?.valid_promise(self.clock(&node.name))?;
+                Some((node.clock.reaches(promise.until), node.name.clone()))
+            });
+            return promises.max().map(|(_, name)| name);
         }
         let works = |node: &&super::node::SimNode| {
             let job = node.daemon.as_ref().and_then(|daemon| daemon.job.as_ref());

@@ -5,8 +5,9 @@
 use matriarch_sim::injected::{FOUND_AT_RANDOM, InjectedBug};
 use matriarch_sim::{random_script, run};
 
-/// Maximum number of seeds for one fault.
-const SEEDS: u64 = 150;
+/// Maximum number of seeds for one fault. The search ends with the first seed that finds it, and a
+/// change of the scripts moves that seed.
+const SEEDS: u64 = 600;
 
 /// Returns the first broken rule of a seed.
 fn broken(seed: u64, fault: Option<InjectedBug>) -> Option<String> {

@@ -172,8 +172,8 @@ pub enum InjectedBug {
 
 /// Faults that random scripts must find too. For the others, the exact moment matters too much.
 pub const FOUND_AT_RANDOM: [InjectedBug; 22] = [
-    InjectedBug::VoteDespitePromise,
     InjectedBug::LostFileIgnored,
+    InjectedBug::VoteDespitePromise,
     InjectedBug::ChangedListIgnored,
     InjectedBug::AnswersWithoutKill,
     InjectedBug::KeyNotWrittenAgain,
