@@ -21,19 +21,11 @@ use crate::{election, failsafe, leader, replica, store_rollback, update_memory, 
 pub fn decide(observation: &Observation, memory: Memory) -> Decision {
     let observation = &*silent_leader::with_silent_leader_unreachable(observation);
     let memory = update_memory::update(memory, observation);
-    // The memory shows if the store was restored from an old backup. Add this to the observation.
-    let restored = memory.store.known.rollback_state(&memory.store.possible_leaders);
-    let with_restored = restored.map(|restored| {
-        let mut observation = observation.clone();
-        observation.store.restored = Some(restored);
-        observation
-    });
-    let observation = with_restored.as_ref().unwrap_or(observation);
+    let observation = &*store_rollback::with_rollback_state(observation, &memory);
     let before = observation.takeover.is_some().then(|| memory.clone());
-    // A promise to a leader in failsafe mode overrides every decision. The next leader needs votes.
+    // A promise to a leader in failsafe mode overrides every decision.
     let decision = failsafe::keep_promise(observation, choose_rule(observation, memory));
-    let mut decision =
-        takeover::protect_running_server(observation, before, failsafe::require_votes(observation, decision));
+    let mut decision = takeover::protect_running_server(observation, before, decision);
     decision.steps.extend(store_rollback::clear_old_request(observation));
     // A synchronous standby may become leader after this node, so remember its name.
     decision.memory.store.possible_leaders.include(observation, &decision.steps);

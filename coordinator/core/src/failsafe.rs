@@ -1,6 +1,6 @@
 //! Failsafe mode: a leader that lost the store continues while a majority of the members agrees.
 //! One writer remains: the leader stops in [`keep_primary`] before it loses its majority, and the next
-//! leader needs the votes of so many members in [`require_votes`] that one of them is in each majority.
+//! leader needs the votes of so many members in [`ask_for_votes`] that one of them is in each majority.
 //! No member gives both at a time (docs/src/decisions/0101-majority-without-the-store.md).
 
 pub mod voter;
@@ -202,13 +202,6 @@ pub fn keep_promise(seen: &Observation, decision: Decision) -> Decision {
         false => Decision::wait(seen, decision.memory, because),
     };
     decision.wake_by(promise.until)
-}
-
-/// Lets a decision take the free lease only with enough votes. Otherwise asks for them.
-pub fn require_votes(seen: &Observation, decision: Decision) -> Decision {
-    let acquires = decision.steps.iter().any(|step| matches!(step, Step::Acquire(_)));
-    let vote_request = if acquires { ask_for_votes(seen, &decision.memory) } else { None };
-    vote_request.unwrap_or(decision)
 }
 
 /// Returns the decision to ask for votes, if this node needs more of them to lead.

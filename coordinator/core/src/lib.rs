@@ -40,7 +40,9 @@ mod without_store;
 
 pub use decide::decide;
 pub use decision::Decision;
-pub use election::candidates::obstacles;
+pub use election::candidacy::Candidacy;
+pub use election::checks::{LEASE_CHECKS, LeaseCheck};
+pub use election::obstacles;
 pub use election::remote_fencing::fencer_permission;
 pub use election::silent_leader::is_replaceable;
 pub use failsafe::voter;

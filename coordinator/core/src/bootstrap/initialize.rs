@@ -3,7 +3,7 @@
 
 use matriarch_dcs::{ClusterView, Initialize, Timeline};
 
-use crate::bootstrap::{clean_up, take_first_lease};
+use crate::bootstrap::clean_up;
 use crate::decision::Decision;
 use crate::memory::Memory;
 use crate::observation::Observation;
@@ -12,8 +12,8 @@ use crate::reason::Reason;
 use crate::step::Step;
 use crate::system_id::mismatch;
 
-/// Decides while the lease is free. Returns `None` if the identifier in the store is correct, or if
-/// the server must be started first.
+/// Decides while the lease is free. Returns `None` if the identifier in the store is correct, if
+/// this node creates the cluster, or if the server must be started first.
 pub fn decide(
     seen: &Observation,
     memory: &Memory,
@@ -42,7 +42,7 @@ pub fn decide(
         }
         // `initialize` stays empty until the new cluster takes writes, so that a failed bootstrap
         // can delete it.
-        _ if memory.bootstrap.running => Some(take_first_lease(seen, memory.clone(), view)),
+        _ if memory.bootstrap.running => None,
         // The last leader may write it, even if it is a standby now. In a standby cluster every
         // server is a standby.
         _ if !was_standby(seen, control)

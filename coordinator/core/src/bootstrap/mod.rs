@@ -16,10 +16,10 @@ use crate::peers::{MAX_ANSWER_AGE, ask, without_recent_answer};
 use crate::postgres::{ProcessState, Unfinished};
 use crate::reason::Reason;
 use crate::step::Step;
+use crate::step_down;
 use crate::sync::candidate;
 use crate::tags::is_true;
 use crate::task::{RemovalReason, StopMode, Task};
-use crate::{step_down, timeline};
 
 /// How soon the deletion of an `initialize` key that may belong to this node is repeated, because
 /// the first try may have failed.
@@ -70,29 +70,10 @@ pub fn without_leader(seen: &Observation, mut memory: Memory, view: &ClusterView
     }
 }
 
-/// Finishes the bootstrap: takes the lease with the new data, which no client has used yet. If
-/// another member already has data of a cluster, discards the new data instead.
-pub fn take_first_lease(seen: &Observation, mut memory: Memory, view: &ClusterView) -> Decision {
-    if view.revision <= memory.bootstrap.claim_revision {
-        // This view is too old to show members that registered at the same time.
-        return Decision::wait(seen, memory, Reason::CreatedCluster);
-    }
-    let to_ask = without_recent_answer(seen, view, memory.election.lease_free_since.unwrap_or(seen.now));
-    if !to_ask.is_empty() {
-        return Decision::act(seen, memory, Reason::AskOthers, ask(seen, to_ask));
-    }
-    if let Some(member_with_data) = member_with_data(seen, &memory, view) {
-        (memory.bootstrap.member_with_data, memory.bootstrap.running) = (Some(member_with_data), false);
-        return clean_up(seen, memory);
-    }
-    let steps = [Step::RestoreConfig, timeline::acquire_step(seen, &memory)];
-    Decision::act(seen, memory, Reason::CreatedCluster, steps)
-}
-
 /// Returns a member that already has data. The store may have lost the records of its cluster, so
 /// no new cluster is created beside it. If the member does not answer, its record in the store
 /// counts.
-fn member_with_data(seen: &Observation, memory: &Memory, view: &ClusterView) -> Option<NodeName> {
+pub fn member_with_data(seen: &Observation, memory: &Memory, view: &ClusterView) -> Option<NodeName> {
     // A standby cluster takes no writes, and all copies of the remote cluster have the same system
     // identifier.
     if seen.settings.standby_cluster.is_some() {

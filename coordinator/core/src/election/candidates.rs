@@ -20,36 +20,6 @@ use crate::{failsafe, slots};
 /// An answer to an older question is too old to use.
 const MAX_ANSWER_AGE: core::time::Duration = core::time::Duration::from_secs(5);
 
-/// Returns the obstacle for this node, without a comparison with others. The lag is measured
-/// against the leader's last published position. `ignore_lag` is set if an operator named this node.
-pub fn own_obstacle(seen: &Observation, view: &ClusterView, ignore_lag: bool) -> Option<Obstacle> {
-    if !seen.me.tags.may_lead() {
-        return Some(Obstacle::Nofailover);
-    }
-    if let Some(why) = seen.me.leader_obstacles.first() {
-        return Some(Obstacle::UnsafeToLead(why.clone()));
-    }
-    let excluded = || sync_obstacle(seen, view, &seen.me.name, ignore_lag);
-    if let Some(obstacle) = failsafe::obstacle(seen, view, &seen.me.name).or_else(excluded) {
-        return Some(obstacle);
-    }
-    if !matches!(seen.storage.data, DataDirState::Present(_)) {
-        return Some(Obstacle::NoData);
-    }
-    let Some(running) = &seen.postgres.running else {
-        return Some(Obstacle::NotRunning(String::from("not running")));
-    };
-    if running.settings_too_low {
-        return Some(Obstacle::LowSettings);
-    }
-    if let Some(minimum_lsn) = seen.postgres.catch_up_to
-        && running.position < minimum_lsn
-    {
-        return Some(Obstacle::CatchingUp(minimum_lsn));
-    }
-    position_obstacle(seen, view, Some(running.position), Some(running.timeline), ignore_lag)
-}
-
 /// Returns an obstacle if the local standby lags too much to become leader.
 #[must_use]
 pub fn lag_obstacle(seen: &Observation, view: &ClusterView) -> Option<Obstacle> {
@@ -64,7 +34,7 @@ fn restore_obstacle(view: &ClusterView, timeline: Option<Timeline>) -> Option<Ob
 
 /// Returns an obstacle if the member may lack synchronous commits. A restore is named first, because the
 /// operator must know it before a failover by name.
-fn sync_obstacle(
+pub fn sync_obstacle(
     seen: &Observation,
     view: &ClusterView,
     name: &NodeName,
@@ -82,20 +52,32 @@ fn position_obstacle(
     timeline: Option<Timeline>,
     ignore_lag: bool,
 ) -> Option<Obstacle> {
-    if let Some(obstacle) = restore_obstacle(view, timeline).filter(|_| !ignore_lag) {
-        return Some(obstacle);
-    }
+    let loss = loss_obstacle(seen, view, position, timeline).filter(|_| !ignore_lag);
+    loss.or_else(|| check_timeline(seen, view, timeline))
+}
+
+/// Returns an obstacle if a promotion at this position loses more than the settings allow. The lag is
+/// measured against the leader's last published position.
+pub fn loss_obstacle(
+    seen: &Observation,
+    view: &ClusterView,
+    position: Option<Lsn>,
+    timeline: Option<Timeline>,
+) -> Option<Obstacle> {
     let limit = seen.settings.failover.maximum_lag;
     let bytes = view.status.optime.unwrap_or_default().ahead_of(position.unwrap_or_default());
-    if !ignore_lag && bytes > limit {
-        return Some(Obstacle::Lag { bytes, limit });
-    }
-    let cluster = view.timeline();
-    let own = timeline.unwrap_or_default();
-    if seen.settings.failover.check_timeline && seen.settings.standby_cluster.is_none() && own < cluster {
-        return Some(Obstacle::OldTimeline { own, cluster });
-    }
-    None
+    restore_obstacle(view, timeline).or((bytes > limit).then_some(Obstacle::Lag { bytes, limit }))
+}
+
+/// Returns an obstacle if `check_timeline` is on, and this timeline is older than the cluster's.
+pub fn check_timeline(
+    seen: &Observation,
+    view: &ClusterView,
+    timeline: Option<Timeline>,
+) -> Option<Obstacle> {
+    let (own, cluster) = (timeline.unwrap_or_default(), view.timeline());
+    let is_on = seen.settings.failover.check_timeline && seen.settings.standby_cluster.is_none();
+    (is_on && own < cluster).then_some(Obstacle::OldTimeline { own, cluster })
 }
 
 /// Returns the obstacle for another member, from its record in the store and its own answer.
@@ -171,31 +153,68 @@ pub fn replay_time(position: Lsn, replayed: Option<Lsn>) -> u64 {
     replayed.map_or(0, |replayed| position.ahead_of(replayed) / REPLAY_BYTES_PER_SECOND)
 }
 
-/// Returns the current obstacle of every member. The leader has none.
-#[must_use]
-pub fn obstacles(seen: &Observation) -> BTreeMap<NodeName, Option<Obstacle>> {
-    let view = seen.view();
-    let mut all: BTreeMap<_, _> = view
-        .members
-        .keys()
-        .filter(|name| **name != seen.me.name)
-        .map(|name| {
-            // Members are not asked while the cluster is healthy. Then use the record in the store
-            // instead of an old answer.
-            let asked = seen.peers.get(name).is_some_and(|peer| seen.now.since(peer.asked) < MAX_ANSWER_AGE);
-            match obstacle_of_peer(seen, &view, name, false) {
-                Some(Obstacle::NotAsked) => (name.clone(), obstacle_in_record(seen, &view, name)),
-                _ if !asked => (name.clone(), obstacle_in_record(seen, &view, name)),
-                obstacle => (name.clone(), obstacle),
+/// Returns the member that should lead instead of this node, and why.
+pub fn better_candidate(seen: &Observation, view: &ClusterView) -> Option<Obstacle> {
+    let running = seen.postgres.running.as_ref();
+    let own = running.map(|running| running.position).unwrap_or_default();
+    let timeline = running.map(|running| running.timeline).unwrap_or_default();
+    let replayed = running.and_then(|running| running.standby.as_ref()).map(|standby| standby.replayed);
+    let own_time = replay_time(own, replayed);
+    for (name, member) in view.members.iter().filter(|(name, _)| **name != seen.me.name) {
+        let Some(PeerReply::Answered(_, answer)) = seen.peers.get(name).map(|peer| &peer.answer) else {
+            continue;
+        };
+        if answer.primary {
+            return Some(Obstacle::PrimaryAlive(name.clone()));
+        }
+        if !candidate::must_compare_with(seen, view, name) {
+            continue;
+        }
+        if forbids_leading(&member.tags) || forbids_leading(&answer.tags) || answer.limits.watchdog_failed {
+            continue;
+        }
+        let theirs = answer.position.unwrap_or_default();
+        // Compare positions only on the same timeline: WAL that an old leader wrote after its
+        // replacement is not part of the cluster's history (F102).
+        let their_timeline = answer.timeline.unwrap_or(timeline);
+        if their_timeline < timeline {
+            continue;
+        }
+        if their_timeline > timeline {
+            if obstacle_of_peer(seen, view, name, false).is_none() {
+                return Some(Obstacle::LaterTimeline { member: name.clone(), timeline: their_timeline });
             }
-        })
-        .collect();
-    let own = if seen.holds_lease() { None } else { own_obstacle(seen, &view, false) };
-    all.insert(seen.me.name.clone(), own);
-    if let Some(leader) = &view.leader {
-        all.insert(leader.name.clone(), None);
+            continue;
+        }
+        if theirs > own {
+            return Some(Obstacle::Behind { member: name.clone(), bytes: theirs.ahead_of(own) });
+        }
+        let time = replay_time(theirs, answer.replayed);
+        if theirs == own && time < own_time {
+            let bytes = own.ahead_of(replayed.unwrap_or(own));
+            return Some(Obstacle::SlowerReplay { member: name.clone(), bytes });
+        }
+        let (rank, mine) = (priority(&answer.tags), seen.me.tags.priority());
+        if theirs == own && time == own_time && rank > mine {
+            return Some(Obstacle::LowerPriority { member: name.clone(), theirs: rank, own: mine });
+        }
     }
-    all
+    None
+}
+
+/// Returns the current obstacle of every other member.
+pub fn obstacles_of_others(seen: &Observation, view: &ClusterView) -> BTreeMap<NodeName, Option<Obstacle>> {
+    let obstacle = |name: &NodeName| {
+        // Members are not asked while the cluster is healthy. Then use the record in the store
+        // instead of an old answer.
+        let asked = seen.peers.get(name).is_some_and(|peer| seen.now.since(peer.asked) < MAX_ANSWER_AGE);
+        match obstacle_of_peer(seen, view, name, false) {
+            obstacle if asked && obstacle != Some(Obstacle::NotAsked) => obstacle,
+            _ => obstacle_in_record(seen, view, name),
+        }
+    };
+    let others = view.members.keys().filter(|name| **name != seen.me.name);
+    others.map(|name| (name.clone(), obstacle(name))).collect()
 }
 
 /// Returns why an eligible member should not take over from a healthy leader: wrong timeline or
@@ -346,7 +365,9 @@ mod tests {
         let mut seen = sample::standby(ClusterConfig::default(), view, Vec::new());
         seen.peers = Arc::new(peers);
 
-        let of = |seen: &Observation, member: &str| obstacles(seen).remove(&name(member)).unwrap();
+        let of = |seen: &Observation, member: &str| {
+            crate::obstacles(seen, &crate::Memory::default()).remove(&name(member)).unwrap()
+        };
         assert_eq!(of(&seen, "n1"), None, "it leads");
         assert_eq!(of(&seen, "n2"), Some(Obstacle::NoData));
         assert_eq!(of(&seen, "n3"), Some(Obstacle::Nofailover));

@@ -8,7 +8,8 @@ use matriarch_config::NodeName;
 use matriarch_dcs::ClusterView;
 
 use crate::decision::Decision;
-use crate::election::candidates::own_obstacle;
+use crate::election::candidacy::Candidacy;
+use crate::election::checks;
 use crate::failsafe;
 use crate::memory::Memory;
 use crate::observation::{HeldLease, Observation};
@@ -49,8 +50,7 @@ pub fn fence_and_replace(seen: &Observation, memory: &Memory, name: &NodeName) -
         return Some(Decision::act(seen, memory.clone(), Reason::LeaderFenced(name.clone()), [remove]));
     }
     // Postgres still serves its clients. Leave it running if no election could follow.
-    let failed = memory.failure_in_backoff(seen.now, |task| matches!(task, Task::Promote { .. })).is_some();
-    if failed || own_obstacle(seen, &view, false).is_some() || failsafe::own_promise(seen).is_some() {
+    if !checks::may_stand(seen, memory, Candidacy::Standby) {
         return None;
     }
     let because = Reason::LeaderDaemonAbsent(name.clone());

@@ -8,20 +8,18 @@ use alloc::sync::Arc;
 use core::time::Duration;
 
 use matriarch_config::{NodeName, SynchronousMode};
-use matriarch_dcs::{ClusterView, Epoch, Moment, SyncState, Versioned};
+use matriarch_dcs::{ClusterView, Epoch, Moment};
 
 use crate::decision::Decision;
-use crate::election::better_candidate;
-use crate::election::candidates::own_obstacle;
-use crate::election::other_primary::{immediate_request, wait_after_registration};
+use crate::election::candidacy::Candidacy;
+use crate::election::checks::try_to_lead;
+use crate::election::other_primary::immediate_request;
 use crate::memory::Memory;
 use crate::observation::{FailsafeVoters, Observation, Peer, PeerReply};
-use crate::peers::{MAX_ANSWER_AGE, ask, without_recent_answer};
+use crate::peers::MAX_ANSWER_AGE;
 use crate::reason::Reason;
-use crate::step::Step;
 use crate::sync::{candidate, primary};
-use crate::task::Task;
-use crate::{failsafe, step_down, store_rollback, timeline};
+use crate::{failsafe, step_down};
 
 /// The smallest cluster in which a standby can ask another one about the leader.
 const MIN_MEMBERS: usize = 3;
@@ -52,65 +50,36 @@ pub fn timeout_end(seen: &Observation, name: &NodeName) -> Option<Moment> {
 /// Replaces the leader `name` if its host is silent, enough other members confirm this, and this
 /// standby is the best candidate. Returns `None` if the leader must be followed.
 pub fn replace_leader(seen: &Observation, memory: &Memory, name: &NodeName) -> Option<Decision> {
-    let timeout_at = timeout_end(seen, name).filter(|due| seen.now >= *due)?;
+    timeout_end(seen, name).filter(|due| seen.now >= *due)?;
     let view = seen.view();
-    let key = view.leader.as_ref().filter(|key| key.name == *name && key.lease != 0)?;
-    let sync = record_for_replacement(seen, memory, &view, name)?;
-    let mut to_ask = without_recent_answer(seen, &view, timeout_at);
-    to_ask.remove(name);
-    if !to_ask.is_empty() {
-        let ask_step = ask(seen, to_ask);
-        return Some(Decision::act(seen, memory.clone(), Reason::LeaderSilent(name.clone()), ask_step));
-    }
-    let better = || better_candidate(seen, &view).or_else(|| candidate::quorum_obstacle(seen, &view));
-    if !is_silence_confirmed(seen, &view, name, key.epoch) || better().is_some() {
+    let has_lease = view.leader.as_ref().is_some_and(|key| key.name == *name && key.lease != 0);
+    if !has_lease || seen.standby().is_none() || !cluster_allows_replacement(seen, &view, name) {
         return None;
     }
-    if let Some(decision) = failsafe::ask_for_votes(seen, memory) {
-        return Some(decision);
-    }
-    let mut memory = memory.clone();
-    memory.lease.replaced_leader_at = Some(seen.now);
-    let remove = Step::RemoveLeader { leader: key.clone(), sync: Some(sync.clone()) };
-    let steps = [remove, timeline::acquire_step(seen, &memory)];
-    Some(Decision::act(seen, memory, Reason::ReplaceLeader(name.clone()), steps))
+    try_to_lead(seen, memory, Candidacy::ReplacesSilentLeader).ok()
 }
 
-/// Returns the sync record if this node may replace the leader `name` before its lease ends. All
-/// commits of that leader must wait for standbys, and every member must run matriarch.
-fn record_for_replacement<'a>(
-    seen: &Observation,
-    memory: &Memory,
-    view: &'a ClusterView,
-    name: &NodeName,
-) -> Option<&'a Versioned<SyncState>> {
+/// True if the leader `name` may be replaced before its lease ends. All of its commits must wait for
+/// standbys, and every member must run matriarch.
+fn cluster_allows_replacement(seen: &Observation, view: &ClusterView, name: &NodeName) -> bool {
     // Without votes, the old leader may continue for longer than its lease in failsafe mode.
-    let failsafe = failsafe::own_promise(seen).is_some()
-        || FailsafeVoters::of(view).is_some_and(|voters| !voters.majority);
+    let may_continue = FailsafeVoters::of(view).is_some_and(|voters| !voters.majority);
     // Only a switchover for later changes nothing in an election. A request without a leader accepts data loss.
     let is_requested = view.failover.as_ref().is_some_and(|request| request.value.leader.is_none())
         || immediate_request(seen, view).is_some();
-    let cluster_allows = primary::mode(seen) != SynchronousMode::Off
+    primary::mode(seen) != SynchronousMode::Off
         && seen.store.reachable
         && seen.store.restored.is_none()
         && !is_requested
         && view.members.len() >= MIN_MEMBERS
-        && view.patroni_members().next().is_none();
-    let can_lead = || {
-        seen.standby().is_some()
-            && own_obstacle(seen, view, false).is_none()
-            && memory.failure_in_backoff(seen.now, |task| matches!(task, Task::Promote { .. })).is_none()
-            && wait_after_registration(seen, memory).is_none()
-            && store_rollback::member_with_later_timeline(seen, memory, view).is_none()
-    };
-    let sync =
-        view.sync.as_ref().filter(|sync| candidate::is_leader_in_record(&sync.value, name.as_str()))?;
-    (cluster_allows && !failsafe && can_lead()).then_some(sync)
+        && !may_continue
+        && view.patroni_members().next().is_none()
+        && view.sync.as_ref().is_some_and(|sync| candidate::is_leader_in_record(&sync.value, name.as_str()))
 }
 
 /// True if a majority of the members hears nothing from the leader of this epoch, and no member that
 /// answers hears it.
-fn is_silence_confirmed(seen: &Observation, view: &ClusterView, name: &NodeName, epoch: Epoch) -> bool {
+pub fn is_silence_confirmed(seen: &Observation, view: &ClusterView, name: &NodeName, epoch: Epoch) -> bool {
     let mut silent = 1;
     for other in view.members.keys().filter(|other| **other != seen.me.name && *other != name) {
         match seen.peers.get(other).map(|peer| &peer.answer) {

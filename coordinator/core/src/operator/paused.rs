@@ -2,21 +2,22 @@
 //! and promotes Postgres only on request (as in Patroni).
 
 use crate::decision::Decision;
+use crate::election::candidacy::Candidacy;
+use crate::election::checks::try_to_lead;
 use crate::election::other_primary;
 use crate::leader::{
     after_store_outage, handover, maintenance, promote, stale_key, standby_cluster, switchover,
 };
 use crate::memory::{Memory, StopIntent};
 use crate::observation::{LeaderKeyState, Observation};
-use crate::peers::{MAX_ANSWER_AGE, ask};
 use crate::postgres::{DataDirState, ProcessState};
 use crate::reason::Reason;
 use crate::replica::upstream;
 use crate::step::Step;
 use crate::sync::client_gate::GateVerdict;
-use crate::sync::{candidate, client_gate, primary};
+use crate::sync::{client_gate, primary};
 use crate::task::Task;
-use crate::{election, failsafe, peers, replica, slots, step_down, timeline};
+use crate::{election, replica, slots, step_down};
 
 /// Decides while the cluster is paused.
 pub fn decide(seen: &Observation, memory: Memory) -> Decision {
@@ -98,7 +99,7 @@ fn as_leader(seen: &Observation, mut memory: Memory) -> Decision {
 }
 
 /// A running primary takes a free lease; a named candidate may take over.
-fn without_leader(seen: &Observation, mut memory: Memory) -> Decision {
+fn without_leader(seen: &Observation, memory: Memory) -> Decision {
     let view = seen.view();
     let named = named_candidate(seen, &view);
     let on_disk = match &seen.storage.data {
@@ -115,40 +116,16 @@ fn without_leader(seen: &Observation, mut memory: Memory) -> Decision {
     if !is_same_cluster || !seen.me.may_lead() || (failed && !seen.is_primary()) {
         return Decision::wait(seen, memory, Reason::Paused);
     }
-    let named_standby = named == Some(seen.me.name.as_str()) && seen.standby().is_some();
-    let obstacle = failsafe::obstacle(seen, &view, &seen.me.name)
-        .or_else(|| candidate::membership_obstacle(seen, &view, &seen.me.name))
-        .or_else(|| candidate::quorum_obstacle(seen, &view));
-    if named_standby && let Some(obstacle) = obstacle {
-        let pause = core::time::Duration::from_secs(1);
-        let ask_step = peers::ask_again(seen, pause);
-        return Decision::act(seen, memory, Reason::NotEligible(obstacle), ask_step)
-            .wake_by(seen.now + pause);
+    let is_named = named == Some(seen.me.name.as_str());
+    if is_named && seen.standby().is_some() {
+        return election::compete_for_lease(seen, memory, &view);
     }
-    if named_standby {
-        return election::acquire_as_named_candidate(seen, memory, &view);
-    }
-    let may_acquire = named.is_none_or(|named| named == seen.me.name.as_str());
-    if !seen.is_primary() || !may_acquire {
+    if !seen.is_primary() || (named.is_some() && !is_named) {
         return Decision::wait(seen, memory, Reason::Paused);
     }
     // There may be another primary. Then the operator must choose the leader.
-    if named.is_none() {
-        let to_ask = other_primary::members_to_ask(seen, &memory, &view);
-        if !to_ask.is_empty() {
-            let because = memory.election.why_not_taken.clone().unwrap_or(Reason::AskOthers);
-            return Decision::act(seen, memory, because, ask(seen, to_ask));
-        }
-        if let Some(obstacle) = other_primary::later_leader_in_store(seen, &view)
-            .or_else(|| other_primary::later_timeline_of_member(seen))
-        {
-            let because = Reason::NotEligible(obstacle);
-            memory.election.why_not_taken = Some(because.clone());
-            return Decision::wait(seen, memory, because).wake_by(seen.now + MAX_ANSWER_AGE);
-        }
-    }
-    let steps = [timeline::acquire_step(seen, &memory)];
-    Decision::act(seen, memory, Reason::PausedTakeLease, steps)
+    try_to_lead(seen, &memory, Candidacy::of_primary(seen, &view))
+        .unwrap_or_else(|objection| objection.wait(seen, memory))
 }
 
 /// Returns the candidate that an operator named for an immediate failover or switchover.

@@ -6,23 +6,23 @@ use alloc::string::ToString;
 use core::time::Duration;
 
 use crate::decision::Decision;
-use crate::election::other_primary;
+use crate::election::candidacy::Candidacy;
+use crate::election::checks::try_to_lead;
 use crate::leader::stale_key;
 use crate::memory::{Memory, StopIntent};
 use crate::observation::{LeaderKeyState, Observation};
+use crate::obstacle::Obstacle;
 use crate::postgres::{ControlData, DataDirState, ProcessState};
 use crate::reason::Reason;
 use crate::replica::rejoin::ran_as_standby;
 use crate::reply::RequestReply;
 use crate::step::Step;
-use crate::sync::{candidate, client_gate};
+use crate::sync::client_gate;
 use crate::task::Task;
-use crate::{failsafe, peers, replica, system_id, timeline};
+use crate::{replica, system_id};
 
 /// Minimum time before a start request in pause is answered with "still starting".
 const MIN_START_TIME: Duration = Duration::from_secs(60);
-/// How soon the other members are asked again while one of them is an obstacle.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Handles a restart request for a server that was stopped in pause. Returns `None` in all other
 /// cases.
@@ -93,29 +93,21 @@ fn as_leader(seen: &Observation, memory: Memory, control: &ControlData) -> Decis
     Decision::act(seen, memory, Reason::Restart, [Step::Begin(task)])
 }
 
-/// There is no leader. A former primary takes the lease, unless the cluster continued without it or
-/// another member may still take writes.
+/// There is no leader. A former primary takes the lease. It waits while another member may take
+/// writes, and starts as a standby if it must not lead.
 fn without_leader(seen: &Observation, memory: Memory, control: &ControlData) -> Decision {
-    let view = seen.view();
-    let eligible = system_id::mismatch(&view, control).is_none() && seen.me.may_lead();
-    if !eligible || !was_primary(control) || stale_key::key_obstacle(seen, &view, control).is_some() {
+    if system_id::mismatch(&seen.view(), control).is_some() || !was_primary(control) {
         return as_standby(seen, memory);
     }
-    let to_ask =
-        peers::without_recent_answer(seen, &view, memory.election.lease_free_since.unwrap_or(seen.now));
-    if !to_ask.is_empty() {
-        return Decision::act(seen, memory, Reason::AskOthers, peers::ask(seen, to_ask));
-    }
-    let obstacle = failsafe::obstacle(seen, &view, &seen.me.name)
-        .or_else(|| other_primary::primary_alive(seen))
-        .or_else(|| candidate::quorum_obstacle(seen, &view));
-    if let Some(obstacle) = obstacle {
-        let ask_step = peers::ask_again(seen, POLL_INTERVAL);
-        return Decision::act(seen, memory, Reason::NotEligible(obstacle), ask_step)
-            .wake_by(seen.now + POLL_INTERVAL);
-    }
-    let steps = [timeline::acquire_step(seen, &memory)];
-    Decision::act(seen, memory, Reason::Restart, steps)
+    try_to_lead(seen, &memory, Candidacy::StoppedPrimary).unwrap_or_else(|objection| {
+        match objection.because {
+            Reason::NotEligible(Obstacle::PrimaryAlive(_) | Obstacle::OutsideFailsafe) => {
+                objection.wait(seen, memory)
+            }
+            Reason::NotEligible(_) => as_standby(seen, memory),
+            _ => objection.wait(seen, memory),
+        }
+    })
 }
 
 fn as_standby(seen: &Observation, memory: Memory) -> Decision {

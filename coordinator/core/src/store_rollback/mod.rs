@@ -5,6 +5,7 @@
 
 pub mod possible_leaders;
 
+use alloc::borrow::Cow;
 use alloc::collections::BTreeSet;
 
 use matriarch_config::SynchronousMode;
@@ -90,6 +91,15 @@ impl KnownStore {
     }
 }
 
+/// Returns the observation with `store.restored` set, if the memory shows that the store was restored.
+pub fn with_rollback_state<'a>(seen: &'a Observation, memory: &Memory) -> Cow<'a, Observation> {
+    let mut seen = Cow::Borrowed(seen);
+    if let Some(restored) = memory.store.known.rollback_state(&memory.store.possible_leaders) {
+        seen.to_mut().store.restored = Some(restored);
+    }
+    seen
+}
+
 /// True if the leader key is from an epoch before the restore.
 #[must_use]
 pub fn has_old_key(seen: &Observation, view: &ClusterView) -> bool {
@@ -156,16 +166,4 @@ pub fn member_with_later_timeline(
         }
         _ => None,
     })
-}
-
-/// Like `member_with_later_timeline`, but only in a synchronous or failsafe mode. With `in_any_mode` it
-/// also applies in other modes, which gives that member time to start its server.
-#[must_use]
-pub fn outdated_timeline(
-    seen: &Observation,
-    memory: &Memory,
-    view: &ClusterView,
-    in_any_mode: bool,
-) -> Option<Obstacle> {
-    member_with_later_timeline(seen, memory, view).filter(|_| needs_protection(seen) || in_any_mode)
 }

@@ -250,7 +250,7 @@ impl Node {
         self.wake_standby_without_receiver();
         self.watch_stream(&decision.because).await;
         self.publisher.writes.note_admission(observation.store.view.is_some(), &decision);
-        let obstacles = matriarch_core::obstacles(&observation);
+        let obstacles = matriarch_core::obstacles(&observation, &decision.memory);
         self.check_slots(&observation).await;
         self.decisions.recorder.record(observation, memory, &decision);
         self.execute(&decision.steps).await;
