@@ -185,11 +185,11 @@ pub fn own_promise(seen: &Observation) -> Option<&OwnPromise> {
 }
 
 /// Drops a decision that could create a second writer while this node's promise is valid. If the
-/// node has received the lease in the meantime, it releases it.
+/// node has received the lease in the meantime, it releases it. For a free lease, see `election/checks.rs`.
 pub fn keep_promise(seen: &Observation, decision: Decision) -> Decision {
     let Some(promise) = own_promise(seen) else { return decision };
     let breaks_promise = |step: &Step| match step {
-        Step::Acquire(_) | Step::Adopt { .. } => true,
+        Step::Adopt { .. } => true,
         Step::Begin(task) => task.makes_writable(),
         _ => false,
     };

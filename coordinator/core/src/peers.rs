@@ -12,6 +12,11 @@ use crate::step::Step;
 
 /// How long an answer is valid. After that the member is asked again.
 pub const MAX_ANSWER_AGE: Duration = Duration::from_secs(1);
+/// How long an answer may decide about a promotion or a handover. It is longer than `MAX_ANSWER_AGE`, so
+/// that the last answer counts while the member is asked again.
+pub const MAX_DECISIVE_ANSWER_AGE: Duration = Duration::from_secs(2);
+/// How long `matriarchctl why` shows an answer. After that it shows the member's record in the store.
+pub const MAX_SHOWN_ANSWER_AGE: Duration = Duration::from_secs(5);
 /// How long to wait before a member that did not answer is asked again.
 const SILENT_MEMBER_DELAY: Duration = Duration::from_secs(4);
 
@@ -101,10 +106,10 @@ pub fn stopped_at(seen: &Observation) -> Moment {
     seen.postgres.crashed.max(seen.postgres.down).unwrap_or_default()
 }
 
-/// True if the member answered within twice `MAX_ANSWER_AGE`, and after the stop of this server.
+/// True if the member answered within `MAX_DECISIVE_ANSWER_AGE`, and after the stop of this server.
 pub fn answered_recently(seen: &Observation, name: &NodeName) -> bool {
     match seen.peers.get(name).map(|peer| &peer.answer) {
-        Some(PeerReply::Answered(at, _)) => *at >= (seen.now - MAX_ANSWER_AGE * 2).max(stopped_at(seen)),
+        Some(PeerReply::Answered(at, _)) => *at >= (seen.now - MAX_DECISIVE_ANSWER_AGE).max(stopped_at(seen)),
         _ => false,
     }
 }

@@ -1,18 +1,68 @@
 //! Chooses the timeline number for the next promotion. It is higher than all known numbers, and
 //! reserved together with the leader key, so that two leaders never create the same timeline
 //! (docs/src/decisions/0019-timeline-numbers.md).
+//!
+//! The number works like a term of Raft: it only grows, it is written with the leader key, each node
+//! keeps the highest on its disk, and each answer carries it. So a member that reports a higher number
+//! knows of a later leader, even if the store has lost it. [`later_leader`] asks this.
 
 use alloc::vec::Vec;
 
-use matriarch_config::SynchronousMode;
-use matriarch_dcs::{ClusterView, Epoch, Timeline, TimelineClaim};
+use matriarch_config::{NodeName, SynchronousMode};
+use matriarch_dcs::{ClusterView, Epoch, Moment, Timeline, TimelineClaim};
 
 use crate::memory::Memory;
 use crate::observation::{Observation, PeerReply};
+use crate::obstacle::Obstacle;
 use crate::postgres::{ControlState, DataDirState, ProcessState};
 use crate::step::Step;
 use crate::sync::{candidate, primary};
 use crate::task::Task;
+
+/// What a member knows of leaders after a timeline.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LaterLeader {
+    /// It was not asked, or its answer is still due.
+    NotAsked,
+    /// It did not answer in time.
+    Silent,
+    /// It knows this timeline and no later one.
+    None,
+    /// It cannot tell: it does not even know this timeline, or it runs Patroni, which remembers none.
+    Unaware,
+    /// A leader has reserved this later timeline.
+    Known(Timeline),
+}
+
+/// Returns what the member knows of leaders after the timeline `ours`. Only a question at `since` or
+/// later counts.
+pub fn later_leader(seen: &Observation, member: &NodeName, ours: Timeline, since: Moment) -> LaterLeader {
+    match seen.peers.get(member).filter(|peer| peer.asked >= since).map(|peer| &peer.answer) {
+        None | Some(PeerReply::Waiting) => LaterLeader::NotAsked,
+        Some(PeerReply::Nothing) => LaterLeader::Silent,
+        Some(PeerReply::Answered(_, answer)) => match answer.known {
+            Some(known) if known > ours => LaterLeader::Known(known),
+            Some(known) if known == ours => LaterLeader::None,
+            // The server of a Patroni member shows that it has not led since.
+            None if answer.timeline.is_some_and(|theirs| theirs <= ours) => LaterLeader::None,
+            _ => LaterLeader::Unaware,
+        },
+    }
+}
+
+/// Returns the first member that knows a leader after the timeline `ours`. An answer of any age counts,
+/// because the number only grows.
+pub fn member_with_later_leader(seen: &Observation, ours: Timeline) -> Option<Obstacle> {
+    seen.peers.keys().find_map(|member| match later_leader(seen, member, ours, Moment::default()) {
+        LaterLeader::Known(timeline) => Some(Obstacle::LaterTimeline { member: member.clone(), timeline }),
+        _ => None,
+    })
+}
+
+/// Returns the highest number that the store shows, or showed to this node before it lost its records.
+pub fn highest_known(memory: &Memory, view: &ClusterView) -> Timeline {
+    highest_in_view(view, None).max(memory.store.known.timeline)
+}
 
 /// Returns the steps to promote this standby to an unused timeline (F05, F102). If no number is
 /// reserved in this epoch, or it is already used, the first step reserves one.
@@ -20,8 +70,10 @@ pub fn promotion(seen: &Observation, memory: &Memory, epoch: Epoch) -> Vec<Step>
     let view = seen.view();
     // The view is older than the lease, so it does not show the number that was reserved with it.
     let is_view_older = view.revision.0 < epoch.0;
-    let above = highest_used(seen, memory, Some(epoch));
-    let above = if is_view_older { skip_timelines(seen, above) } else { above };
+    let above = match is_view_older {
+        true => skip_timelines(seen, highest_before_claim(seen, memory)),
+        false => highest_used(seen, memory, Some(epoch)),
+    };
     let next = Timeline(above.0.saturating_add(1));
     let claimed = is_view_older || (view.epoch == Some(epoch) && view.claim.timeline >= next);
     let claim = Step::ClaimTimeline(TimelineClaim { after: view.claim.revision, timeline: next });
@@ -48,10 +100,8 @@ pub fn acquire_steps(seen: &Observation, memory: &Memory) -> Vec<Step> {
 
 /// Returns the step that takes the free lease and reserves a timeline number. If the leader dies
 /// right after its promotion, the others still know the number.
-pub fn acquire_step(seen: &Observation, memory: &Memory) -> Step {
-    // Include the numbers seen before a store reset. Otherwise other members would take this claim
-    // for old data.
-    let used = highest_used(seen, memory, None).max(memory.store.known.timeline);
+fn acquire_step(seen: &Observation, memory: &Memory) -> Step {
+    let used = highest_before_claim(seen, memory);
     // The leader of a standby cluster creates no timeline. It reserves one when it is promoted.
     let creates_timeline = !seen.is_primary() && seen.settings.standby_cluster.is_none();
     let timeline = if creates_timeline {
@@ -65,6 +115,12 @@ pub fn acquire_step(seen: &Observation, memory: &Memory) -> Step {
     };
     let timeline = timeline.max(first_timeline(seen, memory));
     Step::Acquire(TimelineClaim { after: seen.view().claim.revision, timeline })
+}
+
+/// Returns the number that a claim with the leader key must exceed. This includes the numbers seen before a
+/// store reset. Otherwise other members would take the claim for old data.
+fn highest_before_claim(seen: &Observation, memory: &Memory) -> Timeline {
+    highest_used(seen, memory, None).max(memory.store.known.timeline)
 }
 
 /// Returns the first timeline of a cluster that this node has just created: that of its data, or

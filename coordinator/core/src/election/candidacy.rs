@@ -15,8 +15,6 @@ pub enum Candidacy {
     SwitchoverTarget,
     /// A manual failover names this standby.
     NamedStandby,
-    /// A switchover or a manual failover names this standby in a pause.
-    PausedStandby,
     /// A synchronous standby replaces a silent leader before its lease ends.
     ReplacesSilentLeader,
     /// A running primary has lost the leader key.
@@ -37,11 +35,10 @@ pub enum Candidacy {
 
 impl Candidacy {
     /// Every candidacy, and its description for the book.
-    pub const ALL: [(Self, &str); 12] = [
+    pub const ALL: [(Self, &str); 11] = [
         (Self::Standby, "A standby finds the lease free."),
         (Self::SwitchoverTarget, "A switchover names this standby."),
         (Self::NamedStandby, "A manual failover names this standby."),
-        (Self::PausedStandby, "A switchover or a manual failover names this standby in a pause."),
         (Self::ReplacesSilentLeader, "A synchronous standby replaces a silent leader before its lease ends."),
         (Self::RunningPrimary, "A running primary has lost the leader key."),
         (Self::PausedPrimary, "A running primary finds the lease free in a pause."),
@@ -55,7 +52,6 @@ impl Candidacy {
     /// Returns the candidacy of a standby for a free lease.
     pub(crate) fn of_standby(seen: &Observation, view: &ClusterView) -> Self {
         match is_named(seen, view) {
-            true if seen.settings.pause => Self::PausedStandby,
             true if candidate::loss_accepted(view, seen.me.name.as_str()) => Self::NamedStandby,
             true => Self::SwitchoverTarget,
             false => Self::Standby,
@@ -80,11 +76,7 @@ impl Candidacy {
     pub(crate) fn is_standby(self) -> bool {
         matches!(
             self,
-            Self::Standby
-                | Self::SwitchoverTarget
-                | Self::NamedStandby
-                | Self::PausedStandby
-                | Self::ReplacesSilentLeader
+            Self::Standby | Self::SwitchoverTarget | Self::NamedStandby | Self::ReplacesSilentLeader
         )
     }
 

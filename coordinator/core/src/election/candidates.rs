@@ -11,14 +11,11 @@ use matriarch_dcs::{ClusterView, Lsn, Timeline};
 
 use crate::observation::{Observation, PeerReply};
 use crate::obstacle::Obstacle;
-use crate::peers::answered_recently;
+use crate::peers::{MAX_SHOWN_ANSWER_AGE, answered_recently};
 use crate::postgres::DataDirState;
 use crate::sync::candidate;
 use crate::tags::{forbids_leading, priority};
 use crate::{failsafe, slots};
-
-/// An answer to an older question is too old to use.
-const MAX_ANSWER_AGE: core::time::Duration = core::time::Duration::from_secs(5);
 
 /// Returns an obstacle if the local standby lags too much to become leader.
 #[must_use]
@@ -207,7 +204,8 @@ pub fn obstacles_of_others(seen: &Observation, view: &ClusterView) -> BTreeMap<N
     let obstacle = |name: &NodeName| {
         // Members are not asked while the cluster is healthy. Then use the record in the store
         // instead of an old answer.
-        let asked = seen.peers.get(name).is_some_and(|peer| seen.now.since(peer.asked) < MAX_ANSWER_AGE);
+        let asked =
+            seen.peers.get(name).is_some_and(|peer| seen.now.since(peer.asked) < MAX_SHOWN_ANSWER_AGE);
         match obstacle_of_peer(seen, view, name, false) {
             obstacle if asked && obstacle != Some(Obstacle::NotAsked) => obstacle,
             _ => obstacle_in_record(seen, view, name),

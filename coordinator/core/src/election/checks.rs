@@ -10,8 +10,8 @@ use matriarch_dcs::Moment;
 
 use crate::decision::Decision;
 use crate::election::candidacy::Candidacy::{
-    self, NamedBackup, NamedPrimary, NamedStandby, NewCluster, PausedPrimary, PausedStandby,
-    ReplacesSilentLeader, RestoredBackup, RunningPrimary, Standby, StoppedPrimary, SwitchoverTarget,
+    self, NamedBackup, NamedPrimary, NamedStandby, NewCluster, PausedPrimary, ReplacesSilentLeader,
+    RestoredBackup, RunningPrimary, Standby, StoppedPrimary, SwitchoverTarget,
 };
 use crate::election::rules::{self, Candidate, Verdict};
 use crate::memory::Memory;
@@ -31,8 +31,6 @@ pub struct LeaseCheck {
     pub skip: &'static [(&'static [Candidacy], &'static str)],
     run: fn(&Candidate) -> Verdict,
 }
-
-const UNEXPLAINED: &str = "No reason is known.";
 
 /// The checks before a node takes the lease, in this order. The first that objects decides.
 pub const LEASE_CHECKS: &[LeaseCheck] = &[
@@ -58,52 +56,40 @@ pub const LEASE_CHECKS: &[LeaseCheck] = &[
     LeaseCheck {
         run: rules::store_is_current,
         rule: "In synchronous or failsafe mode, after the store was restored or emptied: this node led last, or an operator has named it since.",
-        skip: &[
-            (&[NewCluster], "There are no records yet."),
-            (&[PausedStandby, RunningPrimary, PausedPrimary, NamedPrimary], UNEXPLAINED),
-        ],
+        skip: &[(&[NewCluster], "There are no records yet.")],
     },
     LeaseCheck {
         run: rules::primary_led_last,
         rule: "In any mode, after the store was restored: a primary was the last leader.",
-        skip: &[
-            (&[NamedPrimary], "The operator accepts the loss."),
-            (&[PausedPrimary, StoppedPrimary], UNEXPLAINED),
-        ],
+        skip: &[(&[NamedPrimary], "The operator accepts the loss.")],
     },
     LeaseCheck {
         run: rules::is_in_failsafe_record,
         rule: "If all members must agree in failsafe mode, the `failsafe` record names this node.",
-        skip: &[
-            (&[NewCluster], "There are no records yet."),
-            (&[RunningPrimary, PausedPrimary, NamedPrimary], UNEXPLAINED),
-        ],
+        skip: &[(&[NewCluster], "There are no records yet.")],
     },
     LeaseCheck {
         run: rules::is_in_sync_record,
         rule: "In synchronous mode, the `sync` record or a manual failover names this node.",
-        skip: &[(&[NewCluster], "There are no records yet."), (&[PausedPrimary, NamedPrimary], UNEXPLAINED)],
+        skip: &[(&[NewCluster], "There are no records yet.")],
     },
     LeaseCheck {
         run: rules::standby_is_ready,
         rule: "A standby runs, its settings are not lower than the primary's, and it has caught up after a rewind.",
-        skip: &[(&[PausedStandby], UNEXPLAINED)],
+        skip: &[],
     },
     LeaseCheck {
         run: rules::lag_is_small,
         rule: "A standby lacks at most `maximum_lag_on_failover`, and its data is not from before a restore.",
         skip: &[
-            (&[NamedStandby, PausedStandby], "The operator accepts the loss."),
+            (&[NamedStandby], "The operator accepts the loss."),
             (&[SwitchoverTarget], "The leader releases the lease only when a standby has all of its WAL."),
         ],
     },
     LeaseCheck {
         run: rules::timeline_is_current,
         rule: "The history in the store has no later timeline than a primary. With `check_timeline`, the same holds for a standby.",
-        skip: &[
-            (&[NamedPrimary], "The operator accepts the loss."),
-            (&[PausedStandby, PausedPrimary], UNEXPLAINED),
-        ],
+        skip: &[(&[NamedPrimary], "The operator accepts the loss.")],
     },
     LeaseCheck {
         run: rules::promotion_has_not_failed,
@@ -119,44 +105,17 @@ pub const LEASE_CHECKS: &[LeaseCheck] = &[
                 "`/primary` fails until this node has the lease. It asks the members that it remembers instead.",
             ),
             (&[NewCluster], "They have had the time of `initdb`."),
-            (&[PausedStandby, StoppedPrimary], UNEXPLAINED),
         ],
     },
     LeaseCheck {
         run: rules::has_made_no_promise,
         rule: "This node has not promised a leader that it may continue without the store.",
-        skip: &[(
-            &[
-                PausedStandby,
-                RunningPrimary,
-                PausedPrimary,
-                NamedPrimary,
-                StoppedPrimary,
-                RestoredBackup,
-                NamedBackup,
-                NewCluster,
-            ],
-            UNEXPLAINED,
-        )],
+        skip: &[],
     },
     LeaseCheck {
         run: rules::failsafe_leader_has_stopped,
         rule: "After failsafe mode was turned off, the last leader cannot continue without the promise of this node.",
-        skip: &[
-            (&[NewCluster], "There are no records yet."),
-            (
-                &[
-                    PausedStandby,
-                    RunningPrimary,
-                    PausedPrimary,
-                    NamedPrimary,
-                    StoppedPrimary,
-                    RestoredBackup,
-                    NamedBackup,
-                ],
-                UNEXPLAINED,
-            ),
-        ],
+        skip: &[(&[NewCluster], "There are no records yet.")],
     },
     LeaseCheck {
         run: rules::race_backoff_has_ended,
@@ -174,7 +133,7 @@ pub const LEASE_CHECKS: &[LeaseCheck] = &[
         skip: &[
             (&[NamedPrimary], "The operator has chosen among the primaries."),
             (
-                &[SwitchoverTarget, NamedStandby, PausedStandby],
+                &[SwitchoverTarget, NamedStandby],
                 "Positions are not compared, so clients need not wait for a dead standby.",
             ),
         ],
@@ -184,15 +143,11 @@ pub const LEASE_CHECKS: &[LeaseCheck] = &[
         rule: "If the list in the store may be incomplete, the members that this node remembers were asked.",
         skip: &[
             (&[NamedPrimary], "The operator has chosen among the primaries."),
+            (&[SwitchoverTarget], "Clients must not wait for a member that is gone."),
             (
-                &[SwitchoverTarget, NamedStandby, PausedStandby],
-                "Positions are not compared, so clients need not wait for a dead standby.",
+                &[NamedStandby],
+                "While it waits for dead members, another standby can take the lease (`store-wiped-leader-gone`).",
             ),
-            (
-                &[ReplacesSilentLeader],
-                "A majority of the listed members must answer, and follow this leader.",
-            ),
-            (&[StoppedPrimary, NewCluster], UNEXPLAINED),
         ],
     },
     LeaseCheck {
@@ -203,13 +158,10 @@ pub const LEASE_CHECKS: &[LeaseCheck] = &[
     LeaseCheck {
         run: rules::no_other_candidate_is_named,
         rule: "No other member that can lead was requested by an operator, or it has had one `ttl` to take the lease.",
-        skip: &[
-            (
-                &[RunningPrimary, PausedPrimary],
-                "This server still takes writes. As leader it hands over without a loss.",
-            ),
-            (&[StoppedPrimary, RestoredBackup, NewCluster], UNEXPLAINED),
-        ],
+        skip: &[(
+            &[RunningPrimary, PausedPrimary],
+            "This server still takes writes. As leader it hands over without a loss.",
+        )],
     },
     LeaseCheck {
         run: rules::no_member_knows_a_later_leader,
@@ -217,64 +169,45 @@ pub const LEASE_CHECKS: &[LeaseCheck] = &[
         skip: &[
             (&[NamedStandby, NamedPrimary, NamedBackup], "The operator accepts the loss."),
             (&[NewCluster], "A member without data may remember an earlier cluster."),
-            (
-                &[
-                    SwitchoverTarget,
-                    PausedStandby,
-                    RunningPrimary,
-                    PausedPrimary,
-                    StoppedPrimary,
-                    RestoredBackup,
-                ],
-                UNEXPLAINED,
-            ),
         ],
     },
     LeaseCheck {
         run: rules::no_member_is_ahead,
         rule: "No member has better data. For a standby, that is more WAL, a shorter replay or a higher priority. For a primary, a later timeline. For a backup, a running server or a later position in the store. For a new cluster, any data.",
         skip: &[
-            (&[NamedStandby, PausedStandby, NamedPrimary, NamedBackup], "The operator accepts the loss."),
+            (&[NamedStandby, NamedPrimary, NamedBackup], "The operator accepts the loss."),
             (&[SwitchoverTarget], "The leader releases the lease only when a standby has all of its WAL."),
-            (&[StoppedPrimary], UNEXPLAINED),
         ],
     },
     LeaseCheck {
         run: rules::no_other_primary_runs,
         rule: "No member answers as a primary, or did so a moment ago and still sends WAL.",
-        skip: &[
-            (
-                &[RunningPrimary, PausedPrimary, NamedPrimary],
-                "One of two primaries must take the lease, so that the other one is stopped.",
-            ),
-            (&[ReplacesSilentLeader, RestoredBackup, NewCluster], UNEXPLAINED),
-        ],
+        skip: &[(
+            &[RunningPrimary, PausedPrimary, NamedPrimary],
+            "One of two primaries must take the lease, so that the other one is stopped.",
+        )],
     },
     LeaseCheck {
         run: rules::paused_primary_has_stopped,
         rule: "After a pause, a standby that still receives WAL has given the daemon of that primary one `ttl` to return.",
-        skip: &[(&[SwitchoverTarget, NamedStandby, PausedStandby], "In a pause the operator decides.")],
+        skip: &[(&[SwitchoverTarget, NamedStandby], "In a pause the operator decides.")],
     },
     LeaseCheck {
         run: rules::has_quorum,
         rule: "In quorum mode, enough synchronous standbys have no more WAL than a running server, unless a manual failover names it.",
-        skip: &[(&[RunningPrimary, PausedPrimary, NamedPrimary], UNEXPLAINED)],
+        skip: &[],
     },
     LeaseCheck {
         run: rules::has_not_just_released,
         rule: "If this node has just released the lease, another member that can lead has had 2 s to take it (as in Patroni).",
         skip: &[
-            (
-                &[SwitchoverTarget, NamedStandby, PausedStandby, NamedBackup],
-                "The operator has chosen this node.",
-            ),
+            (&[SwitchoverTarget, NamedStandby, NamedBackup], "The operator has chosen this node."),
             (&[ReplacesSilentLeader], "Another member has taken it since."),
             (&[RunningPrimary], "This server takes writes, so it must not wait."),
             (
                 &[PausedPrimary, NamedPrimary, StoppedPrimary],
                 "In a pause, no standby takes the lease by itself.",
             ),
-            (&[RestoredBackup, NewCluster], UNEXPLAINED),
         ],
     },
     LeaseCheck {
@@ -380,10 +313,7 @@ fn ask_members(candidate: &Candidate, names: BTreeSet<NodeName>) -> Decision {
     let because = match (candidacy, &view.leader) {
         (ReplacesSilentLeader, Some(leader)) => Reason::LeaderSilent(leader.name.clone()),
         // While the members are asked again, show the result of their last answers as the reason.
-        (Standby | PausedPrimary | RestoredBackup | NamedBackup, _) => {
-            memory.election.why_not_taken.clone().unwrap_or(Reason::AskOthers)
-        }
-        _ => Reason::AskOthers,
+        _ => memory.election.why_not_taken.clone().unwrap_or(Reason::AskOthers),
     };
     Decision::act(seen, memory.clone(), because, ask(seen, names))
 }
@@ -400,7 +330,7 @@ fn acquire(candidate: &Candidate) -> Decision {
             Reason::ReplaceLeader(leader.name.clone())
         }
         (Standby | ReplacesSilentLeader, _) => Reason::BestCandidate,
-        (SwitchoverTarget | NamedStandby | PausedStandby, _) => {
+        (SwitchoverTarget | NamedStandby, _) => {
             let own = seen.postgres.running.as_ref().map(|running| running.position).unwrap_or_default();
             Reason::NamedCandidate { lacks: view.status.optime.unwrap_or_default().ahead_of(own) }
         }
@@ -413,11 +343,6 @@ fn acquire(candidate: &Candidate) -> Decision {
             Reason::CreatedCluster
         }
     };
-    match candidacy {
-        PausedPrimary | NamedPrimary | StoppedPrimary | NewCluster => {
-            steps.push(timeline::acquire_step(seen, &memory));
-        }
-        _ => steps.extend(timeline::acquire_steps(seen, &memory)),
-    }
+    steps.extend(timeline::acquire_steps(seen, &memory));
     Decision::act(seen, memory, because, steps)
 }

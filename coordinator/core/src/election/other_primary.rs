@@ -1,6 +1,6 @@
 //! Finds a primary that still runs while the lease is free, and the request of an operator for another one.
 
-use matriarch_dcs::{ClusterView, Failover};
+use matriarch_dcs::{ClusterView, Failover, Timeline};
 
 use crate::memory::Memory;
 use crate::observation::{Observation, PeerReply};
@@ -8,30 +8,12 @@ use crate::obstacle::Obstacle;
 use crate::peers::MAX_ANSWER_AGE;
 use crate::sync::candidate;
 
-/// Returns an obstacle if the store shows that the cluster continued without this primary.
-pub fn later_leader_in_store(seen: &Observation, view: &ClusterView) -> Option<Obstacle> {
-    let own = seen.timeline();
-    let cluster = view.timeline();
-    let later = (own < cluster).then_some(Obstacle::OldTimeline { own, cluster });
-    later.or_else(|| candidate::membership_obstacle(seen, view, &seen.me.name))
-}
-
-/// Returns an obstacle if a member reports a later timeline: the cluster continued without this
-/// primary.
-pub fn later_timeline_of_member(seen: &Observation) -> Option<Obstacle> {
-    let own = seen.timeline();
-    // After a store reset, the highest timeline that a member remembers counts too, because its
-    // server may not run yet.
-    let store_restored = seen.store.restored.is_some();
-    seen.peers.iter().find_map(|(member, peer)| match &peer.answer {
-        PeerReply::Answered(_, answer) => {
-            let timeline = answer
-                .timeline
-                .max(answer.known.filter(|_| store_restored))
-                .filter(|theirs| *theirs > own)?;
-            Some(Obstacle::LaterTimeline { member: member.clone(), timeline })
-        }
-        _ => None,
+/// Returns an obstacle if the server of a member is on a later timeline than `own`: the cluster continued
+/// without this primary.
+pub fn server_on_later_timeline(seen: &Observation, own: Timeline) -> Option<Obstacle> {
+    seen.peers.keys().find_map(|member| {
+        let timeline = candidate::answer(seen, member)?.timeline.filter(|theirs| *theirs > own)?;
+        Some(Obstacle::LaterTimeline { member: member.clone(), timeline })
     })
 }
 

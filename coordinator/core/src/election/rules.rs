@@ -21,7 +21,7 @@ use crate::postgres::DataDirState;
 use crate::reason::Reason;
 use crate::sync::candidate;
 use crate::task::Task;
-use crate::{bootstrap, failsafe, peers, store_rollback};
+use crate::{bootstrap, failsafe, peers, store_rollback, timeline};
 
 /// How long a member that released the lease leaves it to the others, as in Patroni.
 const WAIT_AFTER_RELEASE: Duration = Duration::from_secs(2);
@@ -99,13 +99,9 @@ pub fn safety_settings_work(&Candidate { seen, .. }: &Candidate) -> Verdict {
 }
 
 pub fn store_is_current(&Candidate { seen, memory, view, .. }: &Candidate) -> Verdict {
-    let obstacle = store_rollback::obstacle(seen, view, None);
+    let Some(obstacle) = store_rollback::obstacle(seen, view, None) else { return Verdict::Pass };
     // A member that knows a later timeline tells the operator which data is the newest.
-    refuse(
-        obstacle.map(|obstacle| {
-            store_rollback::member_with_later_timeline(seen, memory, view).unwrap_or(obstacle)
-        }),
-    )
+    refuse(timeline::member_with_later_leader(seen, timeline::highest_known(memory, view)).or(Some(obstacle)))
 }
 
 pub fn primary_led_last(&Candidate { seen, candidacy, .. }: &Candidate) -> Verdict {
@@ -248,19 +244,30 @@ pub fn no_other_candidate_is_named(candidate: &Candidate) -> Verdict {
     other.map_or(Verdict::Pass, |name| Verdict::Refuse(Reason::LeaveToCandidate(name.as_str().into())))
 }
 
-/// In an asynchronous cluster, the wait gives that member time to start its server.
+/// In an asynchronous cluster, the wait of a standby gives that member time to start its server.
 pub fn no_member_knows_a_later_leader(candidate: &Candidate) -> Verdict {
-    let Candidate { seen, memory, view, .. } = *candidate;
-    let applies = store_rollback::needs_protection(seen) || candidate.is_within_first_ttl();
-    refuse(store_rollback::member_with_later_timeline(seen, memory, view).filter(|_| applies))
+    let Candidate { seen, memory, view, candidacy } = *candidate;
+    if candidacy.is_standby() && !store_rollback::needs_protection(seen) && !candidate.is_within_first_ttl() {
+        return Verdict::Pass;
+    }
+    let highest = timeline::highest_known(memory, view);
+    let ours = match candidacy.is_primary() {
+        // The store has lost the history that would show if this primary is still the latest.
+        true if seen.store.restored.is_some() => candidate.primary_timeline(),
+        true => highest.max(candidate.primary_timeline()),
+        false => highest,
+    };
+    refuse(timeline::member_with_later_leader(seen, ours))
 }
 
-pub fn no_member_is_ahead(&Candidate { seen, memory, view, candidacy }: &Candidate) -> Verdict {
+pub fn no_member_is_ahead(candidate: &Candidate) -> Verdict {
+    let Candidate { seen, memory, view, candidacy } = *candidate;
     let because = match candidacy {
         _ if candidacy.is_standby() => candidates::better_candidate(seen, view).map(Reason::NotEligible),
-        _ if candidacy.is_primary() => other_primary::later_leader_in_store(seen, view)
-            .or_else(|| other_primary::later_timeline_of_member(seen))
-            .map(Reason::NotEligible),
+        _ if candidacy.is_primary() => {
+            other_primary::server_on_later_timeline(seen, candidate.primary_timeline())
+                .map(Reason::NotEligible)
+        }
         Candidacy::NewCluster => bootstrap::member_with_data(seen, memory, view).map(Reason::DataElsewhere),
         _ => newer_data_than_backup(seen, view).map(Reason::RestoredBackupWaits),
     };

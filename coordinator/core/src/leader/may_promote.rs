@@ -2,7 +2,6 @@
 //! commits.
 
 use alloc::collections::BTreeSet;
-use core::time::Duration;
 
 use matriarch_config::{NodeName, SynchronousMode};
 use matriarch_dcs::{ClusterView, SyncState, Timeline};
@@ -10,6 +9,7 @@ use matriarch_dcs::{ClusterView, SyncState, Timeline};
 use crate::memory::Memory;
 use crate::observation::{Observation, PeerReply};
 use crate::obstacle::Obstacle;
+use crate::peers::MAX_DECISIVE_ANSWER_AGE;
 use crate::step::Step;
 use crate::store_rollback;
 use crate::sync::candidate::{
@@ -17,9 +17,6 @@ use crate::sync::candidate::{
     quorum_obstacle, sync_record, voters, votes_needed,
 };
 use crate::sync::primary;
-
-/// Maximum age of an answer when a node that holds the lease checks its right to be promoted.
-const MAX_ANSWER_AGE: Duration = Duration::from_secs(2);
 
 /// Returns the needed voters that may still acknowledge commits of the old leader. If its key was
 /// deleted or its clock is wrong, it may still take writes. Empty if enough other voters have switched
@@ -146,7 +143,7 @@ fn lacks_answers(seen: &Observation, view: &ClusterView, record: &SyncState) -> 
     });
     others.into_iter().any(|(name, _)| {
         seen.peers.get(name).is_none_or(|peer| {
-            seen.now.since(peer.asked) > MAX_ANSWER_AGE || peer.answer == PeerReply::Waiting
+            seen.now.since(peer.asked) > MAX_DECISIVE_ANSWER_AGE || peer.answer == PeerReply::Waiting
         })
     })
 }

@@ -19,7 +19,7 @@ use crate::replica::rejoin::ran_as_standby;
 use crate::step::Step;
 use crate::step_down::release;
 use crate::sync::{candidate, primary};
-use crate::{peers, step_down, store_rollback, system_id};
+use crate::{peers, step_down, store_rollback, system_id, timeline};
 
 /// How long silent members are asked again before a recovered key is trusted. After a store
 /// restore, operators restart all daemons, and one of them may soon report a later leader.
@@ -76,8 +76,8 @@ pub fn ask_members_as_primary(seen: &Observation, memory: &Memory) -> Option<Dec
         return None;
     }
     let view = seen.view();
-    let is_later = |obstacle: &Obstacle| matches!(obstacle, Obstacle::LaterTimeline { timeline, .. } if *timeline > running.timeline);
-    if let Some(obstacle) = store_rollback::member_with_later_timeline(seen, memory, &view).filter(is_later) {
+    let ours = timeline::highest_known(memory, &view).max(running.timeline);
+    if let Some(obstacle) = timeline::member_with_later_leader(seen, ours) {
         return Some(step_down::give_up(seen, memory.clone(), Reason::LeaseWithoutRight(obstacle)));
     }
     let to_ask = peers::without_recent_answer(seen, &view, Moment::default());
@@ -133,7 +133,7 @@ pub fn key_obstacle(seen: &Observation, view: &ClusterView, control: &ControlDat
 /// standby that lags too far; a manual failover does.
 pub fn ask_members_first(seen: &Observation, memory: &mut Memory) -> Option<Decision> {
     let since = memory.lease.old_key_adopted_at?;
-    let later = store_rollback::member_with_later_timeline(seen, memory, &seen.view());
+    let later = timeline::member_with_later_leader(seen, timeline::highest_known(memory, &seen.view()));
     if let Some(obstacle) = later.clone() {
         // Remember the answer, because the release can fail and the member may not answer again.
         memory.intent = Some(StopIntent::GiveUp(Reason::LeaseWithoutRight(obstacle)));

@@ -12,7 +12,7 @@ use matriarch_config::SynchronousMode;
 use matriarch_dcs::{ClusterView, Epoch, Revision, Timeline};
 
 use crate::memory::{KnownStore, Memory, PossibleLeaders};
-use crate::observation::{Observation, OldRecords, PeerReply, RestoredStore};
+use crate::observation::{Observation, OldRecords, RestoredStore};
 use crate::obstacle::Obstacle;
 use crate::step::Step;
 use crate::sync::{candidate, primary};
@@ -148,22 +148,4 @@ pub fn clear_old_request(seen: &Observation) -> Option<Step> {
     let is_old = restored.earlier && revision <= restored.old.asked;
     (is_old && seen.store.is_available() && needs_protection(seen))
         .then_some(Step::ClearFailover { revision })
-}
-
-/// Returns a member that knows a later timeline than the store. The store's data is then outdated,
-/// including what it says about this node.
-#[must_use]
-pub fn member_with_later_timeline(
-    seen: &Observation,
-    memory: &Memory,
-    view: &ClusterView,
-) -> Option<Obstacle> {
-    let highest = timeline::highest_in_view(view, None).max(memory.store.known.timeline);
-    seen.peers.iter().find_map(|(name, peer)| match &peer.answer {
-        PeerReply::Answered(_, answer) => {
-            let timeline = answer.known.filter(|known| *known > highest)?;
-            Some(Obstacle::LaterTimeline { member: name.clone(), timeline })
-        }
-        _ => None,
-    })
 }

@@ -5,12 +5,13 @@
 use alloc::string::String;
 
 use matriarch_config::{NodeName, SynchronousMode};
-use matriarch_dcs::{Moment, SyncState, Timeline};
+use matriarch_dcs::{SyncState, Timeline};
 
 use crate::memory::PossibleLeaders;
-use crate::observation::{Observation, PeerReply};
+use crate::observation::Observation;
 use crate::step::Step;
 use crate::sync::primary;
+use crate::timeline::{LaterLeader, later_leader};
 
 impl PossibleLeaders {
     /// Returns the part that is saved for the next start of the daemon.
@@ -39,7 +40,7 @@ impl PossibleLeaders {
             }
         }
         let since = self.restore_seen_at.unwrap_or(seen.now);
-        self.names.retain(|name| !knows_no_later_timeline(seen, name, since, known));
+        self.names.retain(|name| later_leader(seen, name, known, since) != LaterLeader::None);
     }
 
     /// Reads the members from the sync record, unless this node may have written a newer one.
@@ -73,15 +74,4 @@ impl PossibleLeaders {
 fn other_members<'a>(me: &'a NodeName, record: &'a SyncState) -> impl Iterator<Item = &'a str> {
     let named = record.standbys.iter().chain(&record.leader);
     named.map(String::as_str).filter(|name| *name != me.as_str())
-}
-
-/// True if a member has reported since then that it knows no later timeline. A member that knows an
-/// older one has lost its memory, so its report does not count.
-fn knows_no_later_timeline(seen: &Observation, name: &NodeName, since: Moment, known: Timeline) -> bool {
-    match seen.peers.get(name).map(|peer| &peer.answer) {
-        Some(PeerReply::Answered(at, answer)) if *at >= since => answer
-            .known
-            .map_or(answer.timeline.is_some_and(|theirs| theirs <= known), |theirs| theirs == known),
-        _ => false,
-    }
 }

@@ -9,15 +9,16 @@ use alloc::collections::BTreeSet;
 use alloc::string::String;
 use core::time::Duration;
 
-use matriarch_api::peer::PeerAnswer;
 use matriarch_config::NodeName;
 use matriarch_dcs::{Epoch, Moment};
 
 use crate::memory::{KnownStore, Memory, StopIntent};
-use crate::observation::{Observation, OldRecords, PeerReply};
+use crate::observation::{Observation, OldRecords};
 use crate::obstacle::Obstacle;
 use crate::reason::Reason;
 use crate::step::Step;
+use crate::sync::candidate;
+use crate::timeline::{LaterLeader, later_leader};
 use crate::{peers, timeline};
 
 /// How long a leader waits for the other answers when enough members have answered. It is short,
@@ -47,23 +48,21 @@ pub fn check(
     let standbys: BTreeSet<NodeName> = standbys.iter().filter_map(|name| NodeName::new(name).ok()).collect();
     let mut members = standbys.clone();
     members.extend(view.members.keys().filter(|name| **name != seen.me.name).cloned());
-    let reply =
-        |name: &NodeName| seen.peers.get(name).filter(|peer| peer.asked >= since).map(|peer| &peer.answer);
-    let answer = |name: &NodeName| match reply(name) {
-        Some(PeerReply::Answered(_, answer)) => Some(answer),
-        _ => None,
-    };
     let highest = timeline::highest_in_view(&view, None).max(seen.timeline());
-    let later_timeline = |answer: &PeerAnswer| {
-        let follows = answer.streaming && answer.epochs.replicates_from == Some(epoch);
-        answer.known.filter(|known| *known > highest && !follows)
+    let follows = |name: &NodeName| {
+        candidate::answer(seen, name)
+            .is_some_and(|answer| answer.streaming && answer.epochs.replicates_from == Some(epoch))
     };
-    let knows_no_later =
-        |name: &NodeName| answer(name).is_some_and(|answer| later_timeline(answer).is_none());
+    let report = |name: &NodeName| match later_leader(seen, name, highest, since) {
+        // A standby that streams from this leader has not replaced it.
+        LaterLeader::Known(_) if follows(name) => LaterLeader::None,
+        report => report,
+    };
+    let knows_no_later = |name: &NodeName| matches!(report(name), LaterLeader::None | LaterLeader::Unaware);
     if !standbys.is_empty() && standbys.iter().all(knows_no_later) {
         return ReplacementCheck::Passed;
     }
-    let is_open = |name: &&NodeName| matches!(reply(name), None | Some(PeerReply::Waiting));
+    let is_open = |name: &&NodeName| report(name) == LaterLeader::NotAsked;
     let open: BTreeSet<NodeName> = members.iter().filter(is_open).cloned().collect();
     // A majority must find a leader silent. So half of the other members include one of them.
     let enough = members.iter().filter(|name| knows_no_later(name)).count() >= members.len() / 2;
@@ -72,7 +71,10 @@ pub fn check(
         let again = if seen.now < deadline { deadline } else { seen.now + peers::MAX_ANSWER_AGE };
         return ReplacementCheck::Wait(peers::ask(seen, open), again);
     }
-    let later = members.iter().find_map(|name| Some((name.clone(), later_timeline(answer(name)?)?)));
+    let later = members.iter().find_map(|name| match report(name) {
+        LaterLeader::Known(timeline) => Some((name.clone(), timeline)),
+        _ => None,
+    });
     let Some((member, timeline)) = later else { return ReplacementCheck::Passed };
     // Remember that a later epoch exists. The sync record names this node, and the member may not answer again.
     let sync = view.sync.as_ref().map(|sync| sync.revision);
