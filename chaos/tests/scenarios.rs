@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use matriarch_core::{Candidacy, LEASE_CHECKS};
 use matriarch_sim::injected::PLANTED;
 use matriarch_sim::reasons::{ELSEWHERE, declared};
 use matriarch_sim::{self, World, script};
@@ -200,9 +201,37 @@ fn every_known_bug_is_injected_or_has_a_reason() {
 fn the_book_lists_every_reason() {
     let (page, missing) = reasons::page(&declared(), shown());
     assert!(missing.is_empty(), "the book's samples lack {missing:?}");
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/src/reference/reasons.md");
+    assert_page_is_current("reasons.md", &page);
+}
+
+const LEASE_CHECKS_HEAD: &str = "# Checks before a node takes the lease\n\n\
+A node takes the free leader lease only if every check on this page passes. The first check that objects decides, and\n\
+`matriarchctl why` prints its reason. The page is generated from the table in `coordinator/core/src/election/checks.rs`.\n\n\
+## Candidates\n\n| Candidacy | Why the node wants the lease |\n|---|---|\n";
+
+#[test]
+fn the_book_lists_every_check_before_the_lease() {
+    let mut lines: Vec<String> = Candidacy::ALL
+        .iter()
+        .map(|(candidacy, meaning)| format!("| `{candidacy:?}` | {meaning} |"))
+        .collect();
+    lines.push("\n## Checks\n\n| | What must be true | Exceptions, and why |\n|---|---|---|".to_owned());
+    for (number, check) in (1..).zip(LEASE_CHECKS) {
+        let exception = |(skipped, why): &(&[Candidacy], &str)| {
+            let names: Vec<String> = skipped.iter().map(|candidacy| format!("`{candidacy:?}`")).collect();
+            format!("{}: {why}", names.join(", "))
+        };
+        let exceptions: Vec<String> = check.skip.iter().map(exception).collect();
+        lines.push(format!("| {number} | {} | {} |", check.rule, exceptions.join(" ")));
+    }
+    assert_page_is_current("lease-checks.md", &format!("{LEASE_CHECKS_HEAD}{}\n", lines.join("\n")));
+}
+
+/// Compares a generated page of the reference with the file in the book.
+fn assert_page_is_current(name: &str, page: &str) {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/src/reference").join(name);
     if blessing() {
-        std::fs::write(&path, &page).expect("a writable page");
+        std::fs::write(&path, page).expect("a writable page");
     }
     let found = std::fs::read_to_string(&path).unwrap_or_default();
     assert!(

@@ -18,6 +18,14 @@ pub struct Revision(pub i64);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Epoch(pub i64);
 
+impl Epoch {
+    /// True if the leader key of this epoch was created after that revision.
+    #[must_use]
+    pub fn began_after(self, revision: Revision) -> bool {
+        revision.0 < self.0
+    }
+}
+
 /// The cluster's records at one revision.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct ClusterView {
@@ -126,6 +134,13 @@ fn serialize_presence<S: serde::Serializer>(
 }
 
 impl ClusterView {
+    /// True if this view was read before that epoch began. It then shows neither its leader key nor
+    /// what was written with it.
+    #[must_use]
+    pub fn is_older_than(&self, epoch: Epoch) -> bool {
+        epoch.began_after(self.revision)
+    }
+
     /// The current timeline according to the history: the last row plus one. 1 for an empty
     /// history, 0 if there is none (as in Patroni).
     #[must_use]

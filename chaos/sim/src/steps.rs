@@ -370,7 +370,7 @@ impl World {
             && leader.epoch == held.epoch
         {
             self.store.records.leader = None;
-            if held.revision.0 == held.epoch.0 {
+            if !held.is_adopted() {
                 self.store.records.voters.clear();
             }
             if position.is_some() {

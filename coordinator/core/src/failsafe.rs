@@ -279,7 +279,7 @@ pub fn outsider_wait(
     let because = Reason::NotEligible(Obstacle::OutsideFailsafe);
     // A leader that is alone in the record needs no promise, so it may continue without an end.
     let has_one_member = view.failsafe.members.as_ref().is_some_and(|record| record.len() == 1);
-    let written_in_epoch = view.epoch.is_some_and(|epoch| epoch.0 <= view.failsafe.revision.0);
+    let written_in_epoch = view.epoch.is_some_and(|epoch| !epoch.began_after(view.failsafe.revision));
     if !named && (has_one_member || written_in_epoch) {
         return Some((seen.now + seen.settings.loop_wait, because));
     }

@@ -69,7 +69,7 @@ pub fn highest_known(memory: &Memory, view: &ClusterView) -> Timeline {
 pub fn promotion(seen: &Observation, memory: &Memory, epoch: Epoch) -> Vec<Step> {
     let view = seen.view();
     // The view is older than the lease, so it does not show the number that was reserved with it.
-    let is_view_older = view.revision.0 < epoch.0;
+    let is_view_older = view.is_older_than(epoch);
     let above = match is_view_older {
         true => skip_timelines(seen, highest_before_claim(seen, memory)),
         false => highest_used(seen, memory, Some(epoch)),

@@ -113,7 +113,7 @@ fn update_lease(memory: &mut Memory, seen: &Observation) {
     let lease = &mut memory.lease;
     lease.held_since = lease.held_since.or(Some(seen.now)).filter(|_| seen.holds_lease());
     // This node created the key in this epoch, so it is not an old key.
-    let created_key = seen.lease.is_some_and(|held| held.revision.0 == held.epoch.0);
+    let created_key = seen.lease.is_some_and(|held| !held.is_adopted());
     let certain = created_key || seen.is_primary() && seen.holds_lease();
     lease.old_key_adopted_at = lease.old_key_adopted_at.filter(|_| !certain);
 }

@@ -102,7 +102,7 @@ pub const LEASE_CHECKS: &[LeaseCheck] = &[
         skip: &[
             (
                 &[RunningPrimary, PausedPrimary, NamedPrimary],
-                "`/primary` fails until this node has the lease. It asks the members that it remembers instead.",
+                "`/primary` fails until this node has the lease, so it must not wait.",
             ),
             (&[NewCluster], "They have had the time of `initdb`."),
         ],
@@ -115,7 +115,13 @@ pub const LEASE_CHECKS: &[LeaseCheck] = &[
     LeaseCheck {
         run: rules::failsafe_leader_has_stopped,
         rule: "After failsafe mode was turned off, the last leader cannot continue without the promise of this node.",
-        skip: &[(&[NewCluster], "There are no records yet.")],
+        skip: &[
+            (&[NewCluster], "There are no records yet."),
+            (
+                &[RunningPrimary, PausedPrimary, NamedPrimary, StoppedPrimary],
+                "This node was the last leader. The record is older: Patroni does not delete it.",
+            ),
+        ],
     },
     LeaseCheck {
         run: rules::race_backoff_has_ended,

@@ -141,3 +141,26 @@ pub fn obstacles(seen: &Observation, memory: &Memory) -> BTreeMap<NodeName, Opti
     }
     all
 }
+
+#[cfg(test)]
+mod tests {
+    use alloc::vec::Vec;
+
+    use matriarch_config::ClusterConfig;
+    use matriarch_dcs::{Epoch, Revision, StatusRecord};
+
+    use super::*;
+    use crate::observation::OldRecords;
+    use crate::sample;
+
+    #[test]
+    fn why_shows_that_the_store_has_old_records() {
+        let settings = ClusterConfig { failsafe_mode: true, ..ClusterConfig::default() };
+        let seen = sample::standby(settings, sample::view(StatusRecord::default()), Vec::new());
+        let own = |memory: &Memory| obstacles(&seen, memory).remove(&seen.me.name).unwrap();
+        let mut memory = Memory::default();
+        assert_eq!(own(&memory), Some(Obstacle::NoData));
+        memory.store.known.old = Some(OldRecords { epoch: Some(Epoch(5)), sync: None, asked: Revision(0) });
+        assert_eq!(own(&memory), Some(Obstacle::OldRecords));
+    }
+}

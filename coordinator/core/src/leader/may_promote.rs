@@ -123,7 +123,7 @@ fn has_replaced_live_leader(seen: &Observation, memory: &Memory) -> bool {
 
 /// True if the view is older than the lease. It does not show writes made with the lease.
 fn is_view_older_than_lease(view: &ClusterView, seen: &Observation) -> bool {
-    seen.lease.is_some_and(|held| view.revision.0 < held.epoch.0)
+    seen.lease.is_some_and(|held| view.is_older_than(held.epoch))
 }
 
 /// Returns the first timeline since which no failover has lost an acknowledged commit. `None` if

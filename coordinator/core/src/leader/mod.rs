@@ -133,7 +133,7 @@ fn keep_slow_primary(seen: &Observation, memory: &Memory, epoch: Epoch) -> Optio
 /// Returns until when a primary keeps the lease although this node must not lead. After a restart of
 /// the daemon on a loaded host, its fencer may need some time to start, and Postgres to answer.
 fn fencer_start_deadline(seen: &Observation, memory: &Memory) -> Option<Moment> {
-    let adopted = seen.lease.is_some_and(|held| held.revision.0 != held.epoch.0);
+    let adopted = seen.lease.is_some_and(|held| held.is_adopted());
     let until = memory.lease.held_since? + seen.settings.ttl / 3;
     let may_serve = seen.postgres.process == ProcessState::Postmaster && seen.standby().is_none();
     (adopted && may_serve && seen.now < until).then_some(until)

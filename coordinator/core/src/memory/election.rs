@@ -22,8 +22,9 @@ pub struct ElectionMemory {
     /// When this node last saw a pause, if the lease has been free since then. A pause leaves a
     /// primary without a lease running, so the last one may still run.
     pub free_in_pause: Option<Moment>,
-    /// Highest timeline number seen in the store, without the claim of the current epoch. A store
-    /// that lost its data no longer shows it.
+    /// Highest timeline number seen in the store, without the claim of the current epoch. A promotion
+    /// must not use it again. `KnownStore::timeline` cannot serve for that, because a rewind or a clone
+    /// resets it (scenario `store-wiped-rewind-keeps-timeline`).
     pub highest_timeline: Timeline,
     /// The last complete member list of the store. Not updated while the store may show old or
     /// incomplete data.

@@ -26,10 +26,10 @@ pub struct StoreMemory {
 /// What this node remembers of the store, also after a restart of its daemon.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct KnownStore {
-    /// The highest timeline in the store, claimed or in the history.
+    /// The highest timeline in the store, claimed or in the history. This node reports it to the members.
     pub timeline: Timeline,
-    /// The highest claimed timeline. A restored store may have a newer history, but not a newer
-    /// claim.
+    /// The highest claimed timeline. `timeline` does not show every loss: an empty store looks like one
+    /// on timeline 1, which has no history (scenario `store-wiped-leader-slept`).
     pub claim: Timeline,
     /// The last epoch. If the store was restored, the last epoch before that.
     pub epoch: Option<Epoch>,

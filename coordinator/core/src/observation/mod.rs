@@ -221,6 +221,14 @@ pub struct HeldLease {
     pub hard: Moment,
 }
 
+impl HeldLease {
+    /// True if this node took over an existing leader key. False if it created the key, and so the epoch.
+    #[must_use]
+    pub fn is_adopted(&self) -> bool {
+        self.revision.0 != self.epoch.0
+    }
+}
+
 /// A job that runs.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Job {

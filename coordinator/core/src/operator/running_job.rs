@@ -190,7 +190,7 @@ fn start_timeout(seen: &Observation, task: &Task) -> Duration {
 /// the lease.
 fn named_successor(seen: &Observation) -> Option<NodeName> {
     let (view, epoch) = (seen.view(), seen.lease?.epoch);
-    let request = &view.failover.as_ref().filter(|request| request.revision.0 > epoch.0)?.value;
+    let request = &view.failover.as_ref().filter(|request| !epoch.began_after(request.revision))?.value;
     let name = NodeName::new(request.candidate.as_deref()?).ok().filter(|name| *name != seen.me.name)?;
     let is_failover = request.leader.is_none() && request.scheduled_at.is_none();
     (is_failover && candidates::obstacle_of_peer(seen, &view, &name, true).is_none()).then_some(name)

@@ -28,7 +28,7 @@ impl KnownStore {
             if self.old.is_none() {
                 (self.epoch, self.timeline) = (Some(held.epoch), self.timeline.max(seen.timeline()));
                 // A recovered key may be from Patroni, which does not claim timelines.
-                if held.revision.0 == held.epoch.0 {
+                if !held.is_adopted() {
                     self.claim = self.claim.max(seen.timeline());
                 }
             }
@@ -109,7 +109,7 @@ pub fn has_old_key(seen: &Observation, view: &ClusterView) -> bool {
 /// True if the key with this epoch came back with the backup. Patroni or a person writes a leader key
 /// without an epoch. A key newer than the view did not come from the backup.
 fn is_old_key(seen: &Observation, view: &ClusterView, key: Option<Epoch>) -> bool {
-    let key = key.filter(|epoch| epoch.0 <= view.revision.0);
+    let key = key.filter(|epoch| !view.is_older_than(*epoch));
     let unchanged = |restored: &RestoredStore| restored.earlier && view.epoch == restored.old.epoch;
     key.is_some()
         && (key == view.epoch || view.epoch.is_none())
