@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use matriarch_api::command::CommandReply;
+use matriarch_api::command::peers::DetachBody;
 use matriarch_core::{
     ReinitCheck, RequestReply, RequestedAction, SlotChange, Step, StopIntent, StopMode, Task, Upstream,
 };
@@ -187,7 +188,8 @@ impl Node {
             Step::AskToDetach(names) => {
                 let held = self.lease.state.borrow().leading();
                 let me = &self.config.settings.node.name;
-                let detach_request = held.map(|held| json!({"name": me.as_str(), "epoch": held.epoch.0}));
+                let detach_request =
+                    held.map(|held| json!(DetachBody { name: me.clone(), epoch: held.epoch }));
                 self.members.peers.ask(names, detach_request.as_ref());
             }
             Step::RequestPromises(names) => self.request_promises(names),

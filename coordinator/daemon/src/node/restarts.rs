@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use matriarch_api::command::{CommandReply, ReplyBody, RestartRequest};
+use matriarch_api::documents::ScheduledRestartDocument;
 use matriarch_api::status::NodeStatus;
 use matriarch_api::wall_clock;
 use matriarch_core::{RequestedAction, Task};
@@ -181,24 +182,16 @@ impl ScheduledRestart {
 
     /// The format for the member record.
     pub fn document(&self) -> Value {
-        let mut document = serde_json::Map::new();
-        if let Some(role) = &self.request.role {
-            document.insert("role".into(), role.clone().into());
-        }
-        if let Some((_, text)) = &self.request.postgres_version {
-            document.insert("postgres_version".into(), text.clone().into());
-        }
-        if self.request.restart_pending {
-            document.insert("restart_pending".into(), true.into());
-        }
-        if let Some(timeout) = self.request.timeout {
-            document.insert("timeout".into(), timeout.as_secs().into());
-        }
-        if let Some((_, text)) = &self.request.schedule {
-            document.insert("schedule".into(), text.clone().into());
-        }
-        document.insert("postmaster_start_time".into(), self.postmaster_start.clone().into());
-        Value::Object(document)
+        let RestartRequest { schedule, role, postgres_version, timeout, restart_pending } =
+            self.request.clone();
+        serde_json::json!(ScheduledRestartDocument {
+            schedule: schedule.map(|(_, text)| text).unwrap_or_default(),
+            postmaster_start_time: Some(self.postmaster_start.clone()).into(),
+            postgres_version: postgres_version.map(|(_, text)| text),
+            role,
+            restart_pending: restart_pending.then_some(true.into()),
+            timeout: timeout.map(|timeout| timeout.as_secs().into()),
+        })
     }
 }
 

@@ -4,11 +4,13 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use clap::Subcommand;
-use http::Method;
 use matriarch_api::backups::{
-    AFTER_DAMAGE, BackupCatalog, BackupEntry, BackupVerification, DrillResult, RestoredCopy,
+    AFTER_DAMAGE, BackupCatalog, BackupEntry, BackupVerification, DrillResult, RestoreRequest, RestoredCopy,
 };
-use serde_json::{Value, json};
+use matriarch_api::call::NoBody;
+use matriarch_api::command::backups::{BEGIN_WORK, BackupBody};
+use matriarch_api::get::BACKUPS;
+use serde_json::json;
 
 use crate::cli::ClusterArg;
 use crate::cluster::ClusterAccess;
@@ -157,7 +159,7 @@ pub(super) async fn read(
     access: &ClusterAccess,
     member: &members::ListedMember,
 ) -> anyhow::Result<BackupCatalog> {
-    let answer = access.rest().ask(select::api_url(member)?, Method::GET, "backups", None, TIMEOUT).await?;
+    let answer = access.send(member, &BACKUPS, &NoBody, TIMEOUT).await?;
     if answer.code != 200 {
         bail!("{} answered {answer}", member.name);
     }
@@ -191,12 +193,13 @@ fn print_gaps(verified: &BackupVerification) -> anyhow::Result<()> {
 pub(super) async fn begin(
     access: &ClusterAccess,
     member: &members::ListedMember,
-    body: &Value,
+    work: &str,
+    restore: RestoreRequest,
 ) -> anyhow::Result<()> {
+    let body = BackupBody { work: Some(work.to_owned()), restore };
     let mut tries = 0;
     loop {
-        let answer =
-            access.rest().ask(select::api_url(member)?, Method::POST, "backups", Some(body), TIMEOUT).await?;
+        let answer = access.send(member, &BEGIN_WORK, &body, TIMEOUT).await?;
         tries += 1;
         match answer.code {
             202 => return Ok(()),
@@ -233,7 +236,7 @@ fn usage_text(copy: &RestoredCopy) -> String {
 
 /// Removes the copy of a member, and waits until it is gone.
 async fn discard(access: &ClusterAccess, member: &members::ListedMember) -> anyhow::Result<()> {
-    begin(access, member, &json!({"work": "discard"})).await?;
+    begin(access, member, "discard", RestoreRequest::default()).await?;
     let gone = async {
         loop {
             match read(access, member).await?.copy {
@@ -294,7 +297,7 @@ async fn run(
     leader: &members::ListedMember,
     work: &str,
 ) -> anyhow::Result<BackupCatalog> {
-    begin(access, leader, &json!({"work": work})).await?;
+    begin(access, leader, work, RestoreRequest::default()).await?;
     let mut report = PercentReport::default();
     let ended = async {
         loop {

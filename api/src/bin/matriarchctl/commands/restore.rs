@@ -142,13 +142,13 @@ async fn make_copy(
         (None, Some(to)) => Some(target(to, &TimeZone::system())?),
         (None, None) => None,
     };
-    let mut body = json!({"work": "restore", "reuse": step.is_some()});
-    let texts = [("to", &to), ("backup", &args.backup), ("into", &args.into)];
-    if let Some(fields) = body.as_object_mut() {
-        fields
-            .extend(texts.iter().filter_map(|(key, text)| Some(((*key).to_owned(), json!(text.as_ref()?)))));
-    }
-    backup::begin(access, leader, &body).await?;
+    let request = matriarch_api::backups::RestoreRequest {
+        to,
+        backup: args.backup.clone(),
+        into: args.into.clone(),
+        reuse: step.is_some(),
+    };
+    backup::begin(access, leader, "restore", request).await?;
     let ready = async {
         let (mut report, mut is_announced) = (PercentReport::default(), false);
         loop {

@@ -4,11 +4,12 @@
 use std::path::Path;
 
 use anyhow::{Context, bail};
+use matriarch_api::documents::WhyDocument;
 use matriarch_api::recording::{self, DecisionSummary};
-use serde_json::Value;
 
 use crate::cli::{RoleArg, WhyArgs};
 use crate::cluster::ClusterAccess;
+use crate::cluster::members::ListedMember;
 use crate::cluster::select;
 use crate::commands::{list, store};
 use crate::output::prompt::{note, say};
@@ -43,11 +44,9 @@ pub async fn history(access: &ClusterAccess, args: &WhyArgs) -> anyhow::Result<(
     let (mut asked, mut silent) = (0, 0);
     for member in select::named(&seen.member_list, access.cluster(), &names, RoleArg::Any)? {
         asked += 1;
-        let entries = list::ask(access, member, &endpoint).await.and_then(|mut body| {
-            let history = body.get_mut("history").map(Value::take);
-            let history =
-                history.context("it does not keep its decisions: it runs Patroni, or an older version")?;
-            serde_json::from_value::<Vec<DecisionSummary>>(history).context("its answer has another format")
+        let entries = list::ask(access, member, &endpoint).await.and_then(|body| {
+            let history = serde_json::from_value(body).ok().and_then(|why: WhyDocument| why.history);
+            history.context("it does not keep its decisions: it runs Patroni, or an older version")
         });
         match entries {
             Ok(entries) => decisions.extend(entries.into_iter().map(|entry| (member.name.clone(), entry))),
@@ -121,33 +120,15 @@ pub async fn why(access: &ClusterAccess, only: Option<&str>, format: OutputForma
     let seen = access.read_state().await?;
     let names: Vec<String> = only.map(str::to_owned).into_iter().collect();
     let mut rows = Vec::new();
-    let mut silent = 0;
     for member in select::named(&seen.member_list, access.cluster(), &names, RoleArg::Any)? {
-        let answer = list::ask(access, member, "why").await;
-        let because = answer.as_ref().ok().and_then(|body| body.get("because")).and_then(Value::as_str);
-        match (&answer, because) {
-            (Ok(body), Some(because)) => rows.push((member, because.to_owned(), Some(body.clone()))),
-            (Ok(_), None) => {
-                silent += 1;
-                let because = "it does not run matriarch, so it cannot say".to_owned();
-                rows.push((member, because, Some(Value::Null)));
-            }
-            (Err(error), _) => {
-                silent += 1;
-                rows.push((member, format!("no answer: {error:#}"), None));
-            }
-        }
+        // Patroni answers like a health check.
+        let answer = list::ask(access, member, "why").await.map(|body| serde_json::from_value(body).ok());
+        rows.push(WhyRow { member, answer });
     }
-    let leader = seen.member_list.leader().map(|leader| leader.name.as_str());
-    let reporter = rows.iter().find(|(member, ..)| Some(member.name.as_str()) == leader).or(rows.first());
-    let obstacles =
-        reporter.and_then(|(_, _, body)| body.as_ref()?.get("obstacles")).cloned().unwrap_or_default();
+    let reporter = rows.iter().find(|row| row.member.is_leader()).or(rows.first()).and_then(WhyRow::document);
     let mut columns = vec!["Member", "Role", "Because", "Last steps", "Keeps it from leading"];
-    let mut cells: Vec<Vec<Cell>> = rows
-        .iter()
-        .map(|(member, because, body)| reasons(member, because, body.as_ref(), &obstacles))
-        .collect();
-    let retrying: Vec<Cell> = rows.iter().map(|(.., body)| retries(body.as_ref())).collect();
+    let mut cells: Vec<Vec<Cell>> = rows.iter().map(|row| row.cells(reporter)).collect();
+    let retrying: Vec<Cell> = rows.iter().map(WhyRow::retries).collect();
     // Leave out the column in tables for people if it is empty.
     if format != OutputFormat::Pretty || retrying.iter().any(|cell| *cell != Cell::Empty) {
         columns.push("Retrying");
@@ -161,7 +142,7 @@ pub async fn why(access: &ClusterAccess, only: Option<&str>, format: OutputForma
     };
     say(output_table.write(format, "\t"))?;
     store::warn_about_silent_voters(&access.store_members().await);
-    if silent == rows.len() {
+    if rows.iter().all(|row| row.document().is_none()) {
         bail!("no member could say why");
     }
     Ok(())
@@ -170,37 +151,41 @@ pub async fn why(access: &ClusterAccess, only: Option<&str>, format: OutputForma
 /// What to do if a member does not answer.
 const SILENT: &str = "unknown, because it does not answer: start matriarch on its host, or correct the network to its REST port";
 
-/// Returns the cells of a member. `body` is its answer, if there is one.
-fn reasons(
-    member: &crate::cluster::members::ListedMember,
-    because: &str,
-    body: Option<&Value>,
-    obstacles: &Value,
-) -> Vec<Cell> {
-    // The member's own answer comes first. With a problem of its host it publishes `nofailover`, and the
-    // leader sees only that.
-    let own = body.and_then(|body| body.get("obstacles")?.get(&member.name));
-    let sources = [own, obstacles.get(&member.name)];
-    let obstacle = match sources.into_iter().flatten().find_map(Value::as_str) {
-        _ if body.is_none() => SILENT,
-        _ if member.is_leader() => "",
-        Some(text) => text,
-        None if sources.iter().any(Option::is_some) => "nothing",
-        None => "",
-    };
-    let steps = body.and_then(|body| body.get("steps")?.as_array());
-    let steps: Vec<&str> = steps.into_iter().flatten().filter_map(Value::as_str).collect();
-    vec![
-        Cell::text(&*member.name),
-        Cell::text(&*member.role),
-        Cell::text(because),
-        Cell::text(steps.join("\n")),
-        Cell::text(obstacle),
-    ]
+/// A member and its answer to `GET /why`, which is `None` if it runs Patroni.
+struct WhyRow<'a> {
+    member: &'a ListedMember,
+    answer: anyhow::Result<Option<WhyDocument>>,
 }
 
-fn retries(body: Option<&Value>) -> Cell {
-    let list = retrying::read(body.and_then(|body| body.get("retrying")));
-    let lines: Vec<String> = list.iter().map(retrying::line).collect();
-    Cell::text(lines.join("\n"))
+impl WhyRow<'_> {
+    fn document(&self) -> Option<&WhyDocument> {
+        self.answer.as_ref().ok()?.as_ref()
+    }
+
+    /// Returns the cells of the member. `reporter` is the answer of the leader, or of another member.
+    fn cells(&self, reporter: Option<&WhyDocument>) -> Vec<Cell> {
+        let member = self.member;
+        let because = match &self.answer {
+            Ok(Some(why)) => why.because.clone(),
+            Ok(None) => "it does not run matriarch, so it cannot say".to_owned(),
+            Err(error) => format!("no answer: {error:#}"),
+        };
+        // The member's own answer comes first. With a problem of its host it publishes `nofailover`, and the
+        // leader sees only that.
+        let sources = [self.document(), reporter].map(|why| why?.obstacles.get(&member.name));
+        let obstacle = match sources.into_iter().flatten().find_map(Option::as_deref) {
+            _ if self.answer.is_err() => SILENT,
+            _ if member.is_leader() => "",
+            Some(text) => text,
+            None if sources.iter().any(Option::is_some) => "nothing",
+            None => "",
+        };
+        let steps = self.document().map(|why| why.steps.join("\n")).unwrap_or_default();
+        [member.name.as_str(), &member.role, &because, &steps, obstacle].map(Cell::text).to_vec()
+    }
+
+    fn retries(&self) -> Cell {
+        let list = self.document().into_iter().flat_map(|why| &why.retrying);
+        Cell::text(list.map(retrying::line).collect::<Vec<_>>().join("\n"))
+    }
 }
