@@ -101,5 +101,5 @@ pub use unreadable_settings::leader_obstacles;
 pub use users::{PasswordHash, RestUser, UserRight};
 pub use version_features::VersionFeature;
 pub use witness::{WitnessConfig, load_witness};
-pub use write::yaml;
+pub use write::{yaml, yaml_line};
 pub use yaml::yaml_value;

@@ -132,7 +132,7 @@ pub fn merged(
     let mut tree = merge_sources(argument, environment::read(environment), &mut Vec::new())
         .map_err(|problem| Problems(vec![problem]))?;
     write::hide_secrets(&mut tree, "(secret)");
-    Ok(write::yaml(&tree))
+    Ok(write::emit(&tree))
 }
 
 fn sorted(mut problems: Vec<Problem>) -> Problems {

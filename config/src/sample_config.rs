@@ -262,7 +262,7 @@ pub(crate) fn with_comments(tree: &YamlNode, comments: &[(&str, &str)]) -> Strin
         if let Some((_, comment)) = comment {
             out.push_str(&format!("# {comment}\n"));
         }
-        out.push_str(&write::yaml(&BTreeMap::from([(key, node)])));
+        out.push_str(&write::emit(&BTreeMap::from([(key, node)])));
     }
     out
 }

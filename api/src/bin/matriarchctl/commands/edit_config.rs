@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use http::Method;
-use matriarch_config::ClusterConfig;
+use matriarch_config::{ClusterConfig, yaml};
 use matriarch_dcs::Revision;
 use serde_json::{Map, Value};
 
@@ -16,7 +16,7 @@ use crate::cli::EditConfigArgs;
 use crate::cluster::members::leader_first;
 use crate::cluster::{ClusterAccess, input_file, select};
 use crate::output::prompt::say;
-use crate::output::{prompt, report, yaml};
+use crate::output::{prompt, report};
 
 /// Timeout for a member to test new settings with its PostgreSQL.
 const TEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -27,7 +27,7 @@ const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// If the store cannot be read.
 pub async fn show(access: &ClusterAccess) -> anyhow::Result<()> {
     match access.settings_document().await? {
-        Some(document) => report::result(|| document.clone(), yaml::block(&document)),
+        Some(document) => report::result(|| document.clone(), yaml(&document)),
         None => bail!(
             "cluster {} has no settings in the store: it was never bootstrapped, or its name is wrong",
             access.cluster()
@@ -70,7 +70,7 @@ pub async fn edit(access: &ClusterAccess, args: &EditConfigArgs) -> anyhow::Resu
         ));
     }
     if !args.quiet {
-        show_difference(&yaml::block(&before), &yaml::block(&after))?;
+        show_difference(&yaml(&before), &yaml(&after))?;
     }
     let from_stdin = [&args.apply, &args.replace].into_iter().flatten().any(|file| file == "-");
     if from_stdin && !args.force.force {
@@ -225,7 +225,7 @@ fn in_editor(before: &Value, cluster: &str) -> anyhow::Result<Value> {
         .mode(0o600)
         .open(&path)
         .with_context(|| format!("{} cannot be written", path.display()))?;
-    file.write_all(yaml::block(before).as_bytes())
+    file.write_all(yaml(before).as_bytes())
         .with_context(|| format!("{} cannot be written", path.display()))?;
     drop(file);
     let edited = choices.into_iter().find_map(|editor| run_editor(&editor, &path));
@@ -312,7 +312,7 @@ mod tests {
             "a": ["y", "n", "12e3", "1.5e3", "on", "12", "0640", "", "a: b"],
             "postgresql": {"parameters": {"x": true, "y": "off", "z": 1.5, "n": 12}}
         });
-        assert_eq!(parse(&yaml::block(&document)).unwrap(), document);
+        assert_eq!(parse(&yaml(&document)).unwrap(), document);
         assert_eq!(
             parse("{parameters: {x: on, y: 1.10}}").unwrap(),
             json!({"parameters": {"x": true, "y": 1.1}})

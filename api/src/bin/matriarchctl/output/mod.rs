@@ -5,13 +5,12 @@ pub(crate) mod report;
 pub(crate) mod retrying;
 pub(crate) mod table;
 pub(crate) mod time;
-pub(crate) mod yaml;
-pub(crate) mod yaml_scalar;
 
 #[cfg(test)]
 pub(crate) mod reference;
 
 use clap::ValueEnum;
+use matriarch_config::{yaml, yaml_line};
 use serde_json::Value;
 
 use crate::output::table::Align;
@@ -59,8 +58,8 @@ impl Cell {
             Self::Tree(Value::Bool(true)) => "True".to_owned(),
             Self::Tree(Value::Bool(false)) => "False".to_owned(),
             Self::Tree(Value::Number(number)) => number.to_string(),
-            Self::Tree(tree) if block => yaml::block(tree).trim().to_owned(),
-            Self::Tree(tree) => yaml::flow(tree),
+            Self::Tree(tree) if block => yaml(tree).trim().to_owned(),
+            Self::Tree(tree) => yaml_line(tree),
         }
     }
 
@@ -98,7 +97,7 @@ impl OutputTable {
             OutputFormat::Json => self.json(),
             OutputFormat::Yaml => {
                 let rows = self.rows.iter().map(|row| self.entries(row).collect::<serde_json::Map<_, _>>());
-                yaml::block(&Value::Array(rows.map(Value::Object).collect()))
+                yaml(&Value::Array(rows.map(Value::Object).collect()))
             }
         }
     }
