@@ -34,15 +34,14 @@ async fn garbage_ends_its_connection_only() {
     let members = RaftMembers::started(3);
     let dcs = members.dcs(0);
     written(|| async { dcs.write_status(&status(1)).await }).await;
-    let hello =
-        br#"{"matriarch":2,"cluster":0,"member":1,"address":"127.0.0.1:1","sealed":true,"nonce":[1],"share":[2]}"#;
+    let hello = br#"{"matriarch":3,"passwords":1,"scope":""}"#;
     let framed = |content: &[u8]| {
         let mut bytes = u32::try_from(content.len()).unwrap().to_be_bytes().to_vec();
         bytes.extend_from_slice(content);
         bytes
     };
-    let version = br#"{"matriarch":9,"cluster":0,"member":1,"address":"","sealed":true,"nonce":[]}"#;
-    let proof = [framed(hello), framed(&[7; 32])].concat();
+    let version = br#"{"matriarch":9}"#;
+    let proof = [framed(hello), framed(&[7; 64])].concat();
     let attempts: [&[u8]; 8] = [
         b"",
         b"GET / HTTP/1.1\r\nHost: x\r\n\r\n",

@@ -1,28 +1,24 @@
 //! Finds etcd servers with DNS SRV records (`srv`, `srv_suffix`), with the same names and order as
 //! Patroni: `_etcd-client-ssl._tcp.<domain>`, then `-client`, `-ssl` and none. `-ssl` means TLS.
-//! The system's resolver cannot read SRV records, so this file sends the queries itself (RFC 1035,
-//! RFC 2782).
+//! The system's resolver cannot read SRV records, so this file asks the name servers. `simple-dns`
+//! writes and reads the messages (docs/src/decisions/0146-srv-records.md).
 
+use std::cmp::Reverse;
+use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use ring::rand::{SystemRandom, generate};
+use simple_dns::rdata::RData;
+use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, SimpleDnsError, TYPE, header_buffer};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 
-use crate::Moment;
 use crate::store::StoreError;
 
 const SERVICES: [&str; 4] = ["-client-ssl", "-client", "-ssl", ""];
 /// Timeout for one name server.
 const TIMEOUT: Duration = Duration::from_millis(1500);
-const SRV: u16 = 33;
-const CLASS_IN: u16 = 1;
-/// The answer was too long for UDP. Ask again over TCP.
-const TRUNCATED: u16 = 0x0200;
-/// The bits of the flags that hold the result (RFC 1035, 4.1.1).
-const RESPONSE_CODE: u16 = 0x000F;
-/// The response code for a name that does not exist.
-const NO_SUCH_NAME: u16 = 3;
 
 /// Returns the URLs of the servers in `domain`, in the order in which to try them.
 pub(crate) async fn resolve(domain: &str, suffix: Option<&str>) -> Result<Vec<String>, StoreError> {
@@ -44,10 +40,7 @@ async fn resolve_at(
             Ok(targets) if targets.is_empty() => {}
             Ok(targets) => {
                 let scheme = if service.ends_with("-ssl") { "https" } else { "http" };
-                return Ok(targets
-                    .iter()
-                    .map(|target| format!("{scheme}://{}:{}", target.host, target.port))
-                    .collect());
+                return Ok(targets.iter().map(|target| format!("{scheme}://{target}")).collect());
             }
             Err(error) => why = error,
         }
@@ -67,10 +60,15 @@ fn name_servers(file: &str) -> Vec<SocketAddr> {
     if found.is_empty() { vec![SocketAddr::from(([127, 0, 0, 1], 53))] } else { found }
 }
 
-async fn ask_all(servers: &[SocketAddr], name: &str) -> Result<Vec<SrvTarget>, String> {
+/// Returns the answer of the first name server that has one.
+async fn ask_all(servers: &[SocketAddr], name: &str) -> Result<Vec<String>, String> {
+    // A random ID makes it hard to forge an answer (RFC 5452).
+    let id = generate(&SystemRandom::new()).map_err(|_| "the system gives no random numbers")?;
+    let query =
+        query(u16::from_be_bytes(id.expose()), name).map_err(|_| format!("{name} is no domain name"))?;
     let mut why = String::new();
     for server in servers {
-        match tokio::time::timeout(TIMEOUT, ask(*server, name)).await {
+        match tokio::time::timeout(TIMEOUT, ask(*server, &query)).await {
             Ok(Ok(targets)) => return Ok(targets),
             Ok(Err(error)) => why = format!("name server {server}: {error}"),
             Err(_) => why = format!("name server {server} did not answer"),
@@ -79,120 +77,51 @@ async fn ask_all(servers: &[SocketAddr], name: &str) -> Result<Vec<SrvTarget>, S
     Err(why)
 }
 
-async fn ask(server: SocketAddr, name: &str) -> Result<Vec<SrvTarget>, std::io::Error> {
-    let id = u16::try_from(Moment::now().0 & 0xFFFF).unwrap_or_default();
-    let question = question(id, name);
-    let unreadable = || std::io::Error::other("the answer cannot be read");
+/// Asks over UDP, and again over TCP if the answer is too long for that.
+async fn ask(server: SocketAddr, query: &[u8]) -> io::Result<Vec<String>> {
     let any = if server.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
     let socket = UdpSocket::bind(any).await?;
     socket.connect(server).await?;
-    socket.send(&question).await?;
-    let mut buffer = vec![0; 4096];
-    let flags = loop {
-        let length = socket.recv(&mut buffer).await?;
-        let message = buffer.get(..length).unwrap_or_default();
-        // Ignore answers to other queries.
-        if number(message, 0) != Some(id) {
-            continue;
-        }
-        let flags = number(message, 2).ok_or_else(unreadable)?;
-        let code = flags & RESPONSE_CODE;
-        if !matches!(code, 0 | NO_SUCH_NAME) {
-            return Err(std::io::Error::other(format!("it has failed with the response code {code}")));
-        }
-        if flags & TRUNCATED == 0 {
-            return targets(message).ok_or_else(unreadable);
-        }
-        break flags;
-    };
-    tracing::debug!("the answer about {name} is cut short (flags {flags:x}): asking {server} over TCP");
-    let mut stream = TcpStream::connect(server).await?;
-    stream.write_u16(u16::try_from(question.len()).unwrap_or_default()).await?;
-    stream.write_all(&question).await?;
-    let mut message = vec![0; usize::from(stream.read_u16().await?)];
-    stream.read_exact(&mut message).await?;
-    targets(&message).ok_or_else(unreadable)
+    socket.send(query).await?;
+    let mut answer = Vec::with_capacity(4096);
+    // Ignore answers to other queries.
+    while header_buffer::id(&answer).ok() != header_buffer::id(query).ok() {
+        answer.clear();
+        socket.recv_buf(&mut answer).await?;
+    }
+    if header_buffer::has_flags(&answer, PacketFlag::TRUNCATION).unwrap_or_default() {
+        let mut stream = TcpStream::connect(server).await?;
+        stream.write_u16(u16::try_from(query.len()).unwrap_or_default()).await?;
+        stream.write_all(query).await?;
+        answer = vec![0; usize::from(stream.read_u16().await?)];
+        stream.read_exact(&mut answer).await?;
+    }
+    targets(&answer)
 }
 
 /// Creates a query for the SRV records of `name`.
-fn question(id: u16, name: &str) -> Vec<u8> {
-    let mut message = Vec::with_capacity(name.len() + 18);
-    // Flag "recursion desired", and one question.
-    for number in [id, 0x0100, 1, 0, 0, 0] {
-        message.extend(number.to_be_bytes());
-    }
-    for label in name.split('.').filter(|label| !label.is_empty()) {
-        let label: &[u8] = label.as_bytes().get(..63).unwrap_or(label.as_bytes());
-        message.push(u8::try_from(label.len()).unwrap_or_default());
-        message.extend(label);
-    }
-    message.push(0);
-    message.extend(SRV.to_be_bytes());
-    message.extend(CLASS_IN.to_be_bytes());
-    message
+fn query(id: u16, name: &str) -> Result<Vec<u8>, SimpleDnsError> {
+    let mut packet = Packet::new_query(id);
+    packet.set_flags(PacketFlag::RECURSION_DESIRED);
+    packet.questions.push(Question::new(Name::new(name)?, TYPE::SRV.into(), CLASS::IN.into(), false));
+    packet.build_bytes_vec()
 }
 
-/// A server from an SRV record.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct SrvTarget {
-    priority: u16,
-    /// 65535 minus the weight, so that higher weights sort first.
-    inverse_weight: u16,
-    host: String,
-    port: u16,
-}
-
-fn number(message: &[u8], at: usize) -> Option<u16> {
-    let bytes = message.get(at..at.checked_add(2)?)?;
-    Some(u16::from_be_bytes(bytes.try_into().ok()?))
-}
-
-/// Reads the SRV records of an answer, best first. Returns `None` if the answer is invalid.
-fn targets(message: &[u8]) -> Option<Vec<SrvTarget>> {
-    let (questions, answers) = (number(message, 4)?, number(message, 6)?);
-    let mut at = 12;
-    for _ in 0..questions {
-        at = name(message, at)?.1.checked_add(4)?;
+/// Returns `host:port` of each SRV record in an answer: the lowest priority first, and then the
+/// highest weight. A name that does not exist has no records.
+fn targets(answer: &[u8]) -> io::Result<Vec<String>> {
+    let packet = Packet::parse(answer).map_err(|_| io::Error::other("the answer cannot be read"))?;
+    let code = packet.rcode();
+    if !matches!(code, RCODE::NoError | RCODE::NameError) {
+        return Err(io::Error::other(format!("it has failed with the response code {code:?}")));
     }
-    let mut found = Vec::new();
-    for _ in 0..answers {
-        at = name(message, at)?.1;
-        let (kind, length) = (number(message, at)?, number(message, at.checked_add(8)?)?);
-        let data = at.checked_add(10)?;
-        if kind == SRV {
-            found.push(SrvTarget {
-                priority: number(message, data)?,
-                inverse_weight: u16::MAX - number(message, data.checked_add(2)?)?,
-                port: number(message, data.checked_add(4)?)?,
-                host: name(message, data.checked_add(6)?)?.0,
-            });
-        }
-        at = data.checked_add(usize::from(length))?;
-    }
-    found.sort();
-    Some(found)
-}
-
-/// Reads the name at `at`. Also returns the position after it.
-fn name(message: &[u8], mut at: usize) -> Option<(String, usize)> {
-    let mut labels: Vec<String> = Vec::new();
-    let mut after = None;
-    // A valid name has at most 127 labels. More labels mean that the pointers form a loop.
-    for _ in 0..127 {
-        let length = usize::from(*message.get(at)?);
-        if length == 0 {
-            return Some((labels.join("."), after.unwrap_or(at + 1)));
-        }
-        if length & 0xC0 == 0xC0 {
-            after = after.or(Some(at.checked_add(2)?));
-            at = usize::from(number(message, at)? & 0x3FFF);
-            continue;
-        }
-        let end = at.checked_add(1 + length)?;
-        labels.push(String::from_utf8_lossy(message.get(at + 1..end)?).into_owned());
-        at = end;
-    }
-    None
+    let records = packet.answers.iter().filter_map(|record| match &record.rdata {
+        RData::SRV(srv) => Some((srv.priority, Reverse(srv.weight), format!("{}:{}", srv.target, srv.port))),
+        _ => None,
+    });
+    let mut records: Vec<_> = records.collect();
+    records.sort();
+    Ok(records.into_iter().map(|(_, _, target)| target).collect())
 }
 
 #[cfg(test)]
@@ -223,7 +152,7 @@ mod tests {
     }
 
     fn asked(message: &[u8]) -> String {
-        name(message, 12).unwrap().0
+        Packet::parse(message).unwrap().questions[0].qname.to_string()
     }
 
     #[tokio::test]
@@ -268,6 +197,30 @@ mod tests {
         assert!(matches!(nothing, Err(StoreError::Unreachable(_))));
     }
 
+    #[tokio::test]
+    async fn a_truncated_answer_is_read_again_over_tcp() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let server = listener.local_addr().unwrap();
+        let socket = UdpSocket::bind(server).await.unwrap();
+        let name_server = async move {
+            let mut buffer = [0; 512];
+            let (length, from) = socket.recv_from(&mut buffer).await.unwrap();
+            let whole = answer(&buffer[..length], &[(0, 0, 2379, "a"), (0, 0, 2379, "b")]);
+            let mut truncated = whole[..whole.len() - 5].to_vec();
+            truncated[2] |= 2;
+            socket.send_to(&truncated, from).await.unwrap();
+            let (mut stream, _) = listener.accept().await.unwrap();
+            assert_eq!(usize::from(stream.read_u16().await.unwrap()), length);
+            stream.read_exact(&mut buffer[..length]).await.unwrap();
+            stream.write_u16(u16::try_from(whole.len()).unwrap()).await.unwrap();
+            stream.write_all(&whole).await.unwrap();
+        };
+        let mut tasks = JoinSet::new();
+        tasks.spawn(name_server);
+        let urls = resolve_at(&[server], "example.org.", None).await.unwrap();
+        assert_eq!(urls, ["https://a:2379", "https://b:2379"]);
+    }
+
     #[test]
     fn name_servers_are_read() {
         let file = "# hello\nsearch lan\nnameserver 10.0.0.1\nnameserver ::1\nnameserver x\n";
@@ -284,7 +237,7 @@ mod tests {
 
         #[test]
         fn no_damaged_answer_panics(at in 0usize..80, byte in any::<u8>()) {
-            let mut message = answer(&question(7, "_etcd._tcp.example.org"), &[(1, 2, 3, "host.example.org")]);
+            let mut message = answer(&query(7, "_etcd._tcp.example.org").unwrap(), &[(1, 2, 3, "host.example.org")]);
             if let Some(place) = message.get_mut(at) {
                 *place = byte;
             }

@@ -133,7 +133,7 @@ impl RaftClient {
     ) -> Result<RemoteWatch, StoreError> {
         let address = self.address().to_owned();
         let opening = async {
-            let mut link = self.security.connect(&address, self.hello()?).await?;
+            let mut link = self.security.connect(&address, self.hello()).await?;
             let request = RaftRequest::Watch { prefix: prefix.to_owned(), from };
             let ask = ControlMessage::Ask { number: 1, request, time_limit: 0 };
             link.sender.write(&Frame::Control(ask)).await?;
@@ -156,12 +156,12 @@ impl RaftClient {
     }
 
     /// Creates the greeting of a client. Member 0 means that it is not a member.
-    fn hello(&self) -> Result<Hello, LinkError> {
+    fn hello(&self) -> Hello {
         Hello::new(0, 0, self.self_address.clone())
     }
 
     async fn attempt(&self, address: &str, request: &RaftRequest, time_limit: Duration) -> Attempt {
-        let connecting = async { self.security.connect(address, self.hello()?).await };
+        let connecting = self.security.connect(address, self.hello());
         let link = match tokio::time::timeout(time_limit, connecting).await {
             Ok(Ok(link)) => link,
             Ok(Err(why)) => return Attempt::NotSent(why),
@@ -264,7 +264,7 @@ mod tests {
     /// Accepts one connection, as a member does.
     async fn accept(listener: &TcpListener, security: &Security) -> RaftConnection {
         let (tcp, _) = listener.accept().await.unwrap();
-        let mut link = security.accept(tcp, Hello::new(9, 1, String::new()).unwrap()).await.unwrap();
+        let mut link = security.accept(tcp, Hello::new(9, 1, String::new())).await.unwrap();
         link.sender.write(&Frame::Control(ControlMessage::Welcome)).await.unwrap();
         link
     }

@@ -4,28 +4,21 @@
 
 use std::time::Duration;
 
-use ring::agreement::{EphemeralPrivateKey, X25519};
-use ring::rand::{SecureRandom, SystemRandom};
 use rustls::pki_types::ServerName;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadHalf, WriteHalf};
 use tokio::net::TcpStream;
 
-use crate::store::raft::frame::{ControlMessage, Frame, FrameCipher, FrameError, LONGEST, LONGEST_HELLO};
-use crate::store::raft::secret::{ClusterKey, ConnectionKeys};
+use crate::store::raft::cipher::FrameCipher;
+use crate::store::raft::frame::{self, ControlMessage, Frame, FrameError, LONGEST};
+use crate::store::raft::handshake::{self, Authenticated, VERSION};
+use crate::store::raft::secret::ClusterKey;
 use crate::store::raft::security::Security;
-use crate::store::raft::{frame, secret};
 
-/// The protocol version of this program.
-const VERSION: u32 = 2;
 /// Timeout of the handshake.
 pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout of a write, and of its TCP acknowledgement.
 pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Length of a proof in bytes, and the maximum number per side: one for the current and one for the
-/// previous password.
-const PROOF_LEN: usize = 32;
-const MAX_PASSWORDS: usize = 2;
 
 /// Why a connection failed.
 #[derive(Debug, thiserror::Error)]
@@ -39,6 +32,8 @@ pub(crate) enum LinkError {
          each cert must name its member's host"
     )]
     Certificate(String),
+    #[error(transparent)]
+    Noise(#[from] snow::Error),
     #[error("no answer within {}", crate::format_duration(.0))]
     Silent(Duration),
     #[error("it does not know the password of the embedded store (raft.password), or it is no member")]
@@ -83,10 +78,9 @@ impl LinkError {
     }
 }
 
-/// The greeting of each side.
+/// The greeting of each side. Only a side that knows the password can read it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Hello {
-    matriarch: u32,
     /// ID of the store; 0 for a client, or if there is none yet.
     pub cluster: u64,
     /// ID of the member; 0 for a client.
@@ -101,21 +95,6 @@ pub(crate) struct Hello {
     /// [`RaftAction::RenewInMemory`]: crate::store::raft::command::RaftAction::RenewInMemory
     #[serde(default)]
     pub renews_in_memory: bool,
-    /// True if the sender has a password.
-    sealed: bool,
-    /// The sender's cluster; empty if it is not known yet.
-    #[serde(default)]
-    scope: String,
-    nonce: Vec<u8>,
-    /// The public key of a key pair that is used only for this connection.
-    #[serde(default)]
-    share: Vec<u8>,
-}
-
-/// The part of the greeting that is the same in all versions.
-#[derive(Deserialize)]
-struct Version {
-    matriarch: u32,
 }
 
 trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -126,8 +105,8 @@ pub(crate) struct RaftConnection {
     pub them: Hello,
     pub receiver: FrameReader,
     pub sender: FrameWriter,
-    /// The key that the other side has proved to know, if there is a password.
-    pub proved: Option<ClusterKey>,
+    /// The key that the other side has proved to know.
+    pub proved: ClusterKey,
 }
 
 /// The reading half of a connection.
@@ -146,15 +125,16 @@ pub(crate) struct FrameWriter {
 impl FrameReader {
     /// Reads one frame. Do not cancel this future, because the rest of the frame would be lost.
     pub async fn read(&mut self) -> Result<Frame, FrameError> {
-        Frame::decode(&frame::read(&mut self.stream, &mut self.cipher, LONGEST).await?)
+        let encrypted = frame::read(&mut self.stream, LONGEST).await?;
+        Frame::decode(&self.cipher.decrypt(&encrypted).ok_or(FrameError::Seal)?)
     }
 }
 
 impl FrameWriter {
     /// Writes one frame, with a timeout of two seconds.
     pub async fn write(&mut self, frame: &Frame) -> Result<(), FrameError> {
-        let bytes = frame.encode();
-        let writing = frame::write(&mut self.stream, &mut self.cipher, &bytes);
+        let bytes = self.cipher.encrypt(&frame.encode()).ok_or(FrameError::Seal)?;
+        let writing = frame::write(&mut self.stream, &bytes);
         let late = || std::io::Error::new(std::io::ErrorKind::TimedOut, "a write took too long");
         tokio::time::timeout(WRITE_TIMEOUT, writing).await.map_err(|_| late())?
     }
@@ -205,46 +185,21 @@ impl Security {
         accepted.map_err(|_| LinkError::Silent(HANDSHAKE_TIMEOUT))?.map_err(LinkError::certificate_error)
     }
 
-    /// Exchanges greetings. With a password, first the connecting side proves that it knows it,
-    /// then the other. Proofs and keys depend on both greetings, so they cannot be used for another
-    /// connection.
+    /// Runs the handshake, and refuses a member of another store.
     async fn handshake(
         &self,
         mut stream: Box<dyn ByteStream>,
         us: Hello,
         is_client: bool,
     ) -> Result<RaftConnection, LinkError> {
-        let no_random = |_| std::io::Error::other("the system gives no random numbers");
-        let private = EphemeralPrivateKey::generate(&X25519, &SystemRandom::new()).map_err(no_random)?;
-        let share = private.compute_public_key().map_err(no_random)?.as_ref().to_vec();
-        let us = Hello { sealed: self.has_password(), scope: self.cluster(), share, ..us };
         let ours = serde_json::to_vec(&us).unwrap_or_default();
-        let mut no_cipher = FrameCipher::default();
-        frame::write(&mut stream, &mut no_cipher, &ours).await?;
-        let theirs = frame::read(&mut stream, &mut no_cipher, LONGEST_HELLO).await?;
-        let them = Hello::read(&theirs)?;
-        match (us.sealed, them.sealed) {
-            (false, true) => return Err(LinkError::Open),
-            (true, false) => return Err(LinkError::Sealed),
-            (true, true) | (false, false) => {}
-        }
-        let mut proved = None;
-        let (mut read_cipher, mut write_cipher) = (FrameCipher::default(), FrameCipher::default());
-        if us.sealed {
-            let cluster =
-                if is_client { common(&us.scope, &them.scope)? } else { common(&them.scope, &us.scope)? };
-            let shared = secret::agree(private, &them.share).ok_or(LinkError::Password)?;
-            let greetings = if is_client { [&*ours, &theirs] } else { [&*theirs, &ours] };
-            let keys = self.keys(cluster).into_iter();
-            let keys = keys
-                .map(|cluster_key| (ConnectionKeys::new(&cluster_key, &shared, greetings), cluster_key))
-                .collect();
-            let (keys, cluster_key) = authenticate(&mut stream, keys, is_client).await?;
-            self.set_cluster(cluster);
-            (read_cipher, write_cipher) =
-                (FrameCipher::with(keys.direction(!is_client)), FrameCipher::with(keys.direction(is_client)));
-            proved = Some(cluster_key);
-        }
+        let Authenticated { greeting, key: proved, read_cipher, write_cipher } = if is_client {
+            handshake::as_client(&mut stream, self, &ours).await?
+        } else {
+            handshake::as_server(&mut stream, self, &ours).await?
+        };
+        let them: Hello =
+            serde_json::from_slice(&greeting).map_err(|error| FrameError::Garbage(error.to_string()))?;
         let (reader, writer) = tokio::io::split(stream);
         let receiver = FrameReader { stream: BufReader::new(reader), cipher: read_cipher };
         let mut sender = FrameWriter { stream: writer, cipher: write_cipher };
@@ -258,68 +213,15 @@ impl Security {
     }
 }
 
-/// Returns the cluster whose password is used: that of the listener. A new client may not know it
-/// yet.
-fn common<'a>(connects: &str, listens: &'a str) -> Result<&'a str, LinkError> {
-    match (connects, listens) {
-        (_, "") if !connects.is_empty() => Err(LinkError::Nameless),
-        ("", _) => Ok(listens),
-        _ if connects == listens => Ok(listens),
-        _ => Err(LinkError::Scope { connects: connects.to_owned(), listens: listens.to_owned() }),
-    }
-}
-
-/// Each side proves that it knows a password of the other. Returns the keys of the newest common
-/// password.
-async fn authenticate(
-    stream: &mut Box<dyn ByteStream>,
-    keys: Vec<(ConnectionKeys, ClusterKey)>,
-    is_client: bool,
-) -> Result<(ConnectionKeys, ClusterKey), LinkError> {
-    let mut no_cipher = FrameCipher::default();
-    let proofs = |connects: bool| keys.iter().filter_map(move |(keys, _)| keys.proof(connects));
-    if is_client {
-        let all: Vec<u8> = proofs(true).flat_map(|proof| proof.as_ref().to_vec()).collect();
-        frame::write(stream, &mut no_cipher, &all).await?;
-    }
-    let theirs = frame::read(stream, &mut no_cipher, LONGEST_HELLO).await?;
-    let is_valid = |(keys, _): &(ConnectionKeys, ClusterKey)| {
-        theirs.chunks(PROOF_LEN).take(MAX_PASSWORDS).any(|proof| keys.is_proof(!is_client, proof))
-    };
-    let common = keys.into_iter().find(is_valid);
-    if !is_client {
-        // An empty proof means that no password matches.
-        let proof = common.as_ref().and_then(|(keys, _)| keys.proof(false));
-        frame::write(stream, &mut no_cipher, proof.as_ref().map_or(&[], AsRef::as_ref)).await?;
-    }
-    common.ok_or(LinkError::Password)
-}
-
 impl Hello {
     /// Creates the greeting for a new connection.
-    pub fn new(cluster: u64, member: u64, address: String) -> Result<Self, LinkError> {
-        let mut nonce = vec![0; 32];
-        let random = SystemRandom::new().fill(&mut nonce);
-        random.map_err(|_| std::io::Error::other("the system gives no random numbers"))?;
-        let (name, scope, share) = (String::new(), String::new(), Vec::new());
-        let (matriarch, sealed, renews_in_memory) = (VERSION, false, true);
-        Ok(Self { matriarch, cluster, member, address, name, renews_in_memory, sealed, scope, nonce, share })
+    pub fn new(cluster: u64, member: u64, address: String) -> Self {
+        Self { cluster, member, address, name: String::new(), renews_in_memory: true }
     }
 
     /// Adds the node's name.
     pub fn with_name(self, name: &str) -> Self {
         Self { name: name.to_owned(), ..self }
-    }
-
-    /// Reads the other side's greeting. Checks the version first, because the rest may have another
-    /// format.
-    fn read(bytes: &[u8]) -> Result<Self, LinkError> {
-        let garbage = |_| FrameError::Garbage("it does not begin as a member or client would".to_owned());
-        let Version { matriarch } = serde_json::from_slice(bytes).map_err(garbage)?;
-        if matriarch != VERSION {
-            return Err(LinkError::Version(matriarch));
-        }
-        Ok(serde_json::from_slice(bytes).map_err(garbage)?)
     }
 }
 

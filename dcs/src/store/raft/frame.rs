@@ -1,9 +1,8 @@
-//! Defines the messages between members, and their format: length, type and content, encrypted if
-//! there is a password. Invalid data returns an error and cannot cause a panic.
+//! Defines the messages between members, and their format: the length, and then type and content,
+//! which are encrypted. Invalid data returns an error and cannot cause a panic.
 
 use prost::Message as _;
 use raft::eraftpb::{EntryType, Message, MessageType};
-use ring::aead::{Aad, LessSafeKey, NONCE_LEN, Nonce};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
@@ -138,57 +137,14 @@ fn check(message: &Message) -> Result<(), String> {
     Ok(())
 }
 
-/// Encrypts one direction of a connection, if there is a password. Each connection has its own key,
-/// and each frame a number. So frames cannot be read, changed, repeated or left out.
-#[derive(Debug, Default)]
-pub(crate) struct FrameCipher {
-    key: Option<LessSafeKey>,
-    count: u64,
-}
-
-impl FrameCipher {
-    pub fn with(key: Option<LessSafeKey>) -> Self {
-        Self { key, count: 0 }
-    }
-
-    fn nonce(&mut self) -> Nonce {
-        self.count += 1;
-        let mut nonce = [0; NONCE_LEN];
-        nonce.iter_mut().rev().zip(self.count.to_le_bytes()).for_each(|(to, from)| *to = from);
-        Nonce::assume_unique_for_key(nonce)
-    }
-
-    fn seal(&mut self, content: &[u8]) -> Result<Vec<u8>, FrameError> {
-        let nonce = self.nonce();
-        let mut bytes = content.to_vec();
-        if let Some(key) = &self.key {
-            key.seal_in_place_append_tag(nonce, Aad::empty(), &mut bytes).map_err(|_| FrameError::Seal)?;
-        }
-        Ok(bytes)
-    }
-
-    fn open(&mut self, mut bytes: Vec<u8>) -> Result<Vec<u8>, FrameError> {
-        let nonce = self.nonce();
-        let Some(key) = &self.key else { return Ok(bytes) };
-        let length = key.open_in_place(nonce, Aad::empty(), &mut bytes).map_err(|_| FrameError::Seal)?.len();
-        bytes.truncate(length);
-        Ok(bytes)
-    }
-}
-
-/// Writes one frame.
-pub(crate) async fn write(
-    writer: &mut (impl AsyncWrite + Unpin),
-    cipher: &mut FrameCipher,
-    content: &[u8],
-) -> Result<(), FrameError> {
-    let sealed = cipher.seal(content)?;
-    let length = sealed.len();
+/// Writes one frame: its length, and the bytes as they are.
+pub(crate) async fn write(writer: &mut (impl AsyncWrite + Unpin), content: &[u8]) -> Result<(), FrameError> {
+    let length = content.len();
     if length > LONGEST {
         return Err(FrameError::Oversized(length));
     }
     let mut bytes = u32::try_from(length).unwrap_or(u32::MAX).to_be_bytes().to_vec();
-    bytes.extend(sealed);
+    bytes.extend(content);
     writer.write_all(&bytes).await?;
     writer.flush().await?;
     Ok(())
@@ -198,7 +154,6 @@ pub(crate) async fn write(
 /// be lost.
 pub(crate) async fn read(
     reader: &mut (impl AsyncRead + Unpin),
-    cipher: &mut FrameCipher,
     longest: usize,
 ) -> Result<Vec<u8>, FrameError> {
     let mut length = [0; 4];
@@ -217,5 +172,5 @@ pub(crate) async fn read(
     if got < length {
         return Err(FrameError::Closed);
     }
-    cipher.open(bytes)
+    Ok(bytes)
 }

@@ -4,47 +4,16 @@ use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 use raft::eraftpb::{Entry, Message, MessageType};
-use ring::aead::{CHACHA20_POLY1305, LessSafeKey, UnboundKey};
 
 use crate::Revision;
 use crate::store::raft::command::{CommandId, CommandOutcome, RaftAction, RaftCommand};
-use crate::store::raft::frame::{ControlMessage, Frame, FrameCipher, FrameError};
+use crate::store::raft::frame::{ControlMessage, Frame};
 use crate::store::raft::state_machine::{StateMachine, WINDOW};
 use crate::store::raft::{checksum, frame};
 use crate::store::{Condition, Txn, Write};
 
 fn run<T>(future: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(future)
-}
-
-fn key(byte: u8) -> FrameCipher {
-    FrameCipher::with(UnboundKey::new(&CHACHA20_POLY1305, &[byte; 32]).ok().map(LessSafeKey::new))
-}
-
-fn written(seals: &mut FrameCipher, content: &[u8]) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    run(frame::write(&mut bytes, seals, content)).unwrap();
-    bytes
-}
-
-fn read(seals: &mut FrameCipher, mut bytes: &[u8]) -> Result<Vec<u8>, FrameError> {
-    run(frame::read(&mut bytes, seals, frame::LONGEST))
-}
-
-#[test]
-fn repeated_reordered_and_foreign_frames_are_refused() {
-    let (mut sender, mut receiver) = (key(1), key(1));
-    let frames: Vec<Vec<u8>> = (0..3u8).map(|byte| written(&mut sender, &[byte])).collect();
-    assert_eq!(read(&mut receiver, &frames[0]).unwrap(), [0]);
-    assert!(matches!(read(&mut receiver, &frames[0]), Err(FrameError::Seal)));
-    let mut receiver = key(1);
-    assert!(matches!(read(&mut receiver, &frames[1]), Err(FrameError::Seal)));
-    assert!(matches!(read(&mut key(2), &frames[0]), Err(FrameError::Seal)));
-    assert!(matches!(read(&mut key(1), &[0, 0, 0, 2, 0, 0]), Err(FrameError::Seal)));
-    // The encrypted frame does not contain the text.
-    let text = b"the password of the replication role";
-    let heard = written(&mut key(1), text);
-    assert!(!heard.windows(8).any(|part| text.windows(8).any(|word| word == part)));
 }
 
 #[test]
@@ -125,8 +94,7 @@ proptest! {
     #[test]
     fn no_bytes_make_the_frame_decoder_panic(bytes in any_bytes()) {
         let _ = Frame::decode(&bytes);
-        let _ = read(&mut FrameCipher::default(), &bytes);
-        let _ = read(&mut key(1), &bytes);
+        let _ = run(frame::read(&mut bytes.as_slice(), frame::LONGEST));
     }
 
     #[test]

@@ -93,11 +93,10 @@ async fn ask_all(transport: &Arc<Transport>, others: &BTreeSet<String>) -> Intro
     for address in others.iter().cloned() {
         let transport = Arc::clone(transport);
         asking.spawn(async move {
-            let hello = transport.hello().map_err(|error| error.to_string());
-            let answer = match hello {
-                _ if transport.is_cut(&address) => Err("cut off by a test".to_owned()),
-                Ok(hello) => client::ask_identity(&transport.security(), &address, hello).await,
-                Err(why) => Err(why),
+            let answer = if transport.is_cut(&address) {
+                Err("cut off by a test".to_owned())
+            } else {
+                client::ask_identity(&transport.security(), &address, transport.hello()).await
             };
             let answer = answer.and_then(|reply| match reply {
                 RaftReply::Introduced(them) => Ok(them),
@@ -179,10 +178,9 @@ async fn ask_to_join(transport: &Arc<Transport>, cluster: u64, answers: &Introdu
         if them.cluster == cluster && them.known.contains(&transport.address) {
             known = true;
         }
-        let Ok(hello) = transport.hello() else { continue };
         let message = ControlMessage::Join { member: transport.member, address: transport.address.clone() };
         if them.cluster == cluster
-            && client::send(&transport.security(), address, hello, message).await.is_ok()
+            && client::send(&transport.security(), address, transport.hello(), message).await.is_ok()
         {
             asked += 1;
         }

@@ -4,12 +4,14 @@
 //! [`EmbeddedMember::ended`] returns, the process must exit.
 
 mod checksum;
+mod cipher;
 mod client;
 mod command;
 mod connection;
 mod embedded;
 mod event_log;
 mod frame;
+mod handshake;
 mod join;
 mod lease;
 mod log;
@@ -40,6 +42,8 @@ mod access_tests;
 mod damaged_log_tests;
 #[cfg(test)]
 mod fuzz_tests;
+#[cfg(test)]
+mod handshake_tests;
 #[cfg(test)]
 mod one_member_tests;
 

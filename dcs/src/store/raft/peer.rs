@@ -99,7 +99,7 @@ impl RaftPeer {
         if self.transport.is_cut(&self.address) {
             return Err(LinkError::Refused("cut off by a test".to_owned()));
         }
-        let link = self.transport.security().connect(&self.address, self.transport.hello()?).await?;
+        let link = self.transport.security().connect(&self.address, self.transport.hello()).await?;
         if link.them.member != self.member {
             let found = link.them.member;
             return Err(LinkError::Refused(format!(

@@ -54,6 +54,11 @@ impl Security {
         !self.passwords.is_empty()
     }
 
+    /// The number of valid passwords.
+    pub fn password_count(&self) -> usize {
+        self.passwords.len()
+    }
+
     /// The cluster's name; empty if it is not known.
     pub fn cluster(&self) -> String {
         self.cluster.get().cloned().unwrap_or_default()
@@ -66,14 +71,18 @@ impl Security {
         }
     }
 
-    /// Returns the keys of all valid passwords, the current one first.
+    /// Returns the keys of all valid passwords, the current one first. Without a password, the only
+    /// key is [`ClusterKey::OPEN`].
     pub fn keys(&self, cluster: &str) -> Vec<ClusterKey> {
+        if !self.has_password() {
+            return vec![ClusterKey::OPEN];
+        }
         self.passwords.iter().map(|password| ClusterKey::of(password, cluster)).collect()
     }
 
     /// True if a connection that was opened with this key is still allowed.
-    pub fn accepts_key(&self, proved: Option<&ClusterKey>) -> bool {
-        proved.map_or(!self.has_password(), |proved| self.keys(&self.cluster()).contains(proved))
+    pub fn accepts_key(&self, proved: &ClusterKey) -> bool {
+        self.keys(&self.cluster()).contains(proved)
     }
 }
 

@@ -95,7 +95,7 @@ async fn admit(
     tcp: TcpStream,
     permits: &Arc<Semaphore>,
 ) -> Result<(RaftConnection, OwnedSemaphorePermit), LinkError> {
-    let mut link = transport.security().accept(tcp, transport.hello()?).await?;
+    let mut link = transport.security().accept(tcp, transport.hello()).await?;
     let full = || format!("it serves {MAX_CONNECTIONS} members and clients already");
     let permit = match refusal(transport, &link.them) {
         Some(why) => Err(why),
@@ -130,7 +130,7 @@ async fn serve_connection(
     let mut security = transport.watch_security();
     let key_revoked = async move {
         // The sender exists as long as the connections.
-        let _ = security.wait_for(|now| !now.accepts_key(proved.as_ref())).await;
+        let _ = security.wait_for(|now| !now.accepts_key(&proved)).await;
     };
     let caller = IncomingConnection { transport, them, from, answers };
     let ended = tokio::select! {

@@ -11,7 +11,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use crate::Moment;
 use crate::store::StoreError;
 use crate::store::raft::command::{CommandId, RaftCommand};
-use crate::store::raft::connection::{Hello, LinkError};
+use crate::store::raft::connection::Hello;
 use crate::store::raft::event_log::EventLog;
 use crate::store::raft::frame::{ControlMessage, Frame};
 use crate::store::raft::member_change::MemberChange;
@@ -150,9 +150,9 @@ impl Transport {
     }
 
     /// Creates the greeting for a new connection.
-    pub fn hello(&self) -> Result<Hello, LinkError> {
-        let hello = Hello::new(self.introduction.borrow().cluster, self.member, self.address.clone())?;
-        Ok(hello.with_name(&self.name))
+    pub fn hello(&self) -> Hello {
+        let hello = Hello::new(self.introduction.borrow().cluster, self.member, self.address.clone());
+        hello.with_name(&self.name)
     }
 
     /// Sets the number of voters that have been silent for a minute.
@@ -336,7 +336,7 @@ mod tests {
         let queues = (mpsc::channel(1).0, mpsc::channel(1).0);
         let transport = Transport::new((1, String::new(), address.to_string()), security, queues, new);
         let meet = |member: u64| {
-            transport.add_unknown_member(&Hello::new(9, member, format!("127.0.0.1:{member}")).unwrap());
+            transport.add_unknown_member(&Hello::new(9, member, format!("127.0.0.1:{member}")));
         };
         let others = || transport.others.borrow().keys().copied().collect::<Vec<u64>>();
         (1..4).for_each(meet);
