@@ -129,6 +129,7 @@ fn samples() -> Vec<Reason> {
         Reason::PausedTakeLease,
         Reason::PausedReleaseLease,
         Reason::Restart,
+        Reason::Operation("rolling restart".into()),
         Reason::Reinitialize,
         Reason::CheckBeforeReinit,
         Reason::Declined(why()),

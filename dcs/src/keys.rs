@@ -60,6 +60,8 @@ pub enum RecordKey {
     BackupResults,
     /// `matriarch/restores`: when the cluster was restored, and from which timeline (only matriarch).
     Restores,
+    /// `matriarch/operation`: the open or the last operation (only matriarch).
+    Operation,
 }
 
 impl ClusterKeys {
@@ -112,6 +114,7 @@ impl ClusterKeys {
             RecordKey::Repositories => format!("{base}/matriarch/repositories"),
             RecordKey::BackupResults => format!("{base}/matriarch/backup_results"),
             RecordKey::Restores => format!("{base}/matriarch/restores"),
+            RecordKey::Operation => format!("{base}/matriarch/operation"),
             RecordKey::Audit(name) => format!("{base}/matriarch/audit/{name}"),
             RecordKey::ClusterLock => format!("{base}/matriarch/cluster_lock"),
         }
@@ -141,6 +144,7 @@ impl ClusterKeys {
             "matriarch/repositories" => RecordKey::Repositories,
             "matriarch/backup_results" => RecordKey::BackupResults,
             "matriarch/restores" => RecordKey::Restores,
+            "matriarch/operation" => RecordKey::Operation,
             other => match other.strip_prefix("matriarch/audit/") {
                 Some(name) => RecordKey::Audit(NodeName::new(name).ok()?),
                 None => RecordKey::Member(NodeName::new(other.strip_prefix("members/")?).ok()?),
@@ -194,6 +198,7 @@ mod tests {
             RecordKey::Repositories,
             RecordKey::BackupResults,
             RecordKey::Restores,
+            RecordKey::Operation,
         ] {
             assert_eq!(keys.place(&keys.path(&place)), Some(place));
         }

@@ -11,6 +11,7 @@ mod lease_time;
 mod log_limit;
 mod lsn;
 mod moment;
+mod operation;
 mod records;
 mod store;
 mod timer;
@@ -27,6 +28,9 @@ pub use lease_time::{ETCD_CLOCK, WriteAuthority, authority};
 pub use log_limit::LogLimit;
 pub use lsn::{BadLsn, Lsn, SystemId, Timeline};
 pub use moment::{Moment, format_duration};
+pub use operation::{
+    MemberTurn, Operation, OperationResult, RestartFilter, RestartPhase, RollingRestart, TurnResult, Work,
+};
 pub use records::{
     ClaimRecord, ClusterView, Epoch, Failover, FailsafeRecords, HistoryRow, Initialize, LastRestore, Leader,
     Member, MemberDataDir, MemberRestart, MemberWal, ProtectionRecords, Revision, StatusRecord, SyncState,

@@ -1,13 +1,14 @@
 //! Types for the cluster's records, as read from the store at one revision. Their JSON format is in
 //! `json`.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use matriarch_config::{NodeName, Secret};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::{Lsn, SystemId, Timeline};
+use crate::{Lsn, Operation, SystemId, Timeline, Work};
 
 /// A revision of the store. Each write has a higher revision than the one before.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
@@ -66,6 +67,9 @@ pub struct ClusterView {
     /// The last restore that has replaced the data of the cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_restore: Option<LastRestore>,
+    /// The open operation, or the last one with its result.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub operation: Option<Versioned<Operation>>,
 }
 
 /// A restore of the cluster to another time, or its undo.
@@ -155,6 +159,12 @@ impl ClusterView {
     #[must_use]
     pub fn restore_after(&self, timeline: Timeline) -> Option<&LastRestore> {
         self.last_restore.as_ref().filter(|last| timeline <= last.replaced && last.replaced < self.timeline())
+    }
+
+    /// The operation that has no result yet.
+    #[must_use]
+    pub fn open_operation(&self) -> Option<&Operation> {
+        self.operation.as_ref().map(|record| &record.value).filter(|operation| operation.result.is_none())
     }
 
     /// False if the store has no records of this cluster.
@@ -261,6 +271,9 @@ pub struct Member {
     pub version: Option<String>,
     /// The matriarch version, if the member runs matriarch.
     pub matriarch: Option<String>,
+    /// The kinds of operations that its daemon knows. Patroni does not write this.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub operations: Vec<Cow<'static, str>>,
     /// The member has not yet finished a checkpoint on its new timeline.
     pub checkpoint_pending: bool,
     /// The member's tags.
@@ -298,8 +311,9 @@ pub struct MemberWal {
 /// Restarts that are needed or scheduled.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct MemberRestart {
-    /// Parameters that need a restart: name → (old, new). Not serialized.
-    #[serde(skip)]
+    /// Parameters that need a restart: name → (old, new). Only the limits are serialized, because other
+    /// values may be secret.
+    #[serde(rename = "pending_limits", default, serialize_with = "serialize_limits")]
     pub parameters: BTreeMap<String, (String, String)>,
     /// True if the record contains `pending_restart`.
     #[serde(rename = "pending_restart_flag")]
@@ -307,6 +321,32 @@ pub struct MemberRestart {
     /// A scheduled restart.
     #[serde(rename = "scheduled_restart")]
     pub scheduled: Option<Value>,
+}
+
+/// Parameters that a replica must not have below the primary's value.
+const LIMITS: [&str; 5] = [
+    "max_connections",
+    "max_worker_processes",
+    "max_wal_senders",
+    "max_prepared_transactions",
+    "max_locks_per_transaction",
+];
+
+impl MemberRestart {
+    /// True if a restart lowers a parameter that a replica must not have below the primary's value.
+    #[must_use]
+    pub fn lowers_a_limit(&self) -> bool {
+        let number = |text: &str| text.parse::<u64>().ok();
+        let mut changes = LIMITS.iter().filter_map(|name| self.parameters.get(*name));
+        changes.any(|(old, new)| number(new).zip(number(old)).is_some_and(|(new, old)| new < old))
+    }
+}
+
+fn serialize_limits<S: serde::Serializer>(
+    parameters: &BTreeMap<String, (String, String)>,
+    to: S,
+) -> Result<S::Ok, S::Error> {
+    to.collect_map(parameters.iter().filter(|(name, _)| LIMITS.contains(&name.as_str())))
 }
 
 /// Facts about the member's data directories.
@@ -325,6 +365,12 @@ impl Member {
     #[must_use]
     pub fn takes_writes(&self) -> bool {
         self.role == "primary"
+    }
+
+    /// True if the member's daemon knows this kind of operation.
+    #[must_use]
+    pub fn knows(&self, work: &Work) -> bool {
+        self.operations.iter().any(|kind| kind == work.kind())
     }
 
     /// True if the member reports a timeline or position, so it has a data directory.

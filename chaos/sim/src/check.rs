@@ -242,6 +242,18 @@ impl World {
     /// Ends all faults. The cluster must then become healthy within `bound`.
     pub fn converge(&mut self, bound: Duration) {
         self.end_faults();
+        if !self.become_healthy(bound) || (self.finish_operation() && !self.become_healthy(bound)) {
+            return;
+        }
+        // The cluster must stay healthy.
+        self.run(Duration::from_secs(20));
+        if let Some(why) = self.why_unhealthy() {
+            self.broken(format!("the cluster came together and fell apart again: {why}"));
+        }
+    }
+
+    /// Runs until the cluster is healthy. Returns false if that takes longer than `bound`.
+    fn become_healthy(&mut self, bound: Duration) -> bool {
         let mut ending: Vec<NodeName> =
             self.nodes.values().filter(|node| is_stopping(node)).map(|node| node.name.clone()).collect();
         let mut left = bound;
@@ -250,7 +262,7 @@ impl World {
         while let Some(why) = self.why_unhealthy().or_else(|| self.due_switchover()) {
             if left.is_zero() {
                 self.broken(format!("the cluster has not come together within {} s: {why}", bound.as_secs()));
-                return;
+                return false;
             }
             left = left.saturating_sub(step);
             self.run(step);
@@ -264,11 +276,7 @@ impl World {
                 self.start_node(&name);
             }
         }
-        // The cluster must stay healthy.
-        self.run(Duration::from_secs(20));
-        if let Some(why) = self.why_unhealthy() {
-            self.broken(format!("the cluster came together and fell apart again: {why}"));
-        }
+        true
     }
 }
 

@@ -370,6 +370,7 @@ impl World {
         (self.store.records.sync, self.store.records.failsafe, self.store.records.epoch) = (None, None, None);
         self.store.records.failsafe_at = matriarch_dcs::Revision(0);
         self.store.records.voters.clear();
+        self.store.records.operation = None;
         self.checks.commits.forgot = self.checks.commits.forgot.max(Some(self.store.records.claimed.1));
         self.store.records.claimed = Default::default();
         self.store.records.status = matriarch_dcs::StatusRecord::default();

@@ -79,6 +79,7 @@ impl World {
     /// Applies the changes at the start of a job.
     pub(super) fn job_begins(&mut self, name: &NodeName, task: &Task) {
         self.check_begin(name, task);
+        self.check_one_restart_at_a_time(name);
         if self.waits_for_standby(name, task) {
             self.begin_wait_for_standby(name);
         }

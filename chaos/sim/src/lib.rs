@@ -30,6 +30,7 @@ mod lease_thread;
 mod member;
 mod network;
 mod node;
+mod operation;
 mod operator_repair;
 pub mod parallel;
 pub mod random;
@@ -128,6 +129,7 @@ pub struct CheckState {
     /// Set if the script says that this cluster cannot recover without an operator.
     pub stays: Option<String>,
     both_since: Option<Moment>,
+    operation: operation::OperationChecks,
 }
 
 /// What the simulation has found so far.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use matriarch_api::peer::{PeerAnswer, PeerEpochs, PeerLimits};
 use matriarch_core::LeaderSilence;
 use matriarch_core::sync::detach::{self, WalReceiverState, WalSource};
-use matriarch_dcs::{Epoch, Lsn, Member, MemberWal, Moment};
+use matriarch_dcs::{Epoch, Lsn, Member, MemberWal, Moment, Work};
 
 use super::node::{SimDaemon, SimNode, conn_url};
 
@@ -55,6 +55,7 @@ impl SimNode {
         (record.state.as_str(), record.role.as_str()) == (self.state(), self.role())
             && record.checkpoint_pending == self.checkpoint_pending()
             && record.wal.timeline == self.timeline().filter(|_| self.server.answers())
+            && record.operations.is_empty() != self.config.knows_operations
             && record.tags == self.published_tags()
     }
 
@@ -73,6 +74,11 @@ impl SimNode {
             role: self.role().to_owned(),
             checkpoint_pending: self.checkpoint_pending(),
             tags: self.published_tags(),
+            operations: Work::KINDS
+                .iter()
+                .filter(|_| self.config.knows_operations)
+                .map(|kind| (*kind).into())
+                .collect(),
             wal: MemberWal {
                 xlog_location: dir.map(|dir| Lsn(dir.wal.end)),
                 timeline: dir.map(|dir| dir.wal.timeline()),

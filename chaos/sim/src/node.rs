@@ -78,6 +78,8 @@ pub struct SimNodeConfig {
     pub repair: AllowedRepairs,
     /// True if the node forgets its failsafe promises when its daemon restarts, as Patroni does.
     pub forgetful: bool,
+    /// False for a daemon of a version without operations.
+    pub knows_operations: bool,
     /// The backup that its clone methods would restore.
     pub backup: Option<SimDataDir>,
 }
@@ -268,6 +270,7 @@ impl SimNode {
                 bootstrap: BootstrapPermission::Initdb,
                 repair: AllowedRepairs { rewind: true, after_failed_rewind: false, when_diverged: false },
                 forgetful: false,
+                knows_operations: true,
                 backup: None,
             },
             server,
@@ -348,10 +351,16 @@ impl SimNode {
 
     pub fn observe(&self, now: Moment) -> Option<Observation> {
         let daemon = self.daemon.as_ref()?;
-        let scheduled = daemon.store.view.as_ref().and_then(|view| {
-            let at: i64 = view.failover.as_ref()?.value.scheduled_at.as_ref()?.parse().ok()?;
-            Some(at - i64::try_from(self.clock.true_seconds(now)).ok()? - self.faults.wall_ahead)
-        });
+        let seconds_until = |at: &str| {
+            Some(
+                at.parse::<i64>().ok()?
+                    - i64::try_from(self.clock.true_seconds(now)).ok()?
+                    - self.faults.wall_ahead,
+            )
+        };
+        let view = daemon.store.view.as_ref();
+        let without_operation =
+            |view: &Arc<ClusterView>| Arc::new(ClusterView { operation: None, ..ClusterView::clone(view) });
         Some(Observation {
             now,
             me: ThisNode {
@@ -364,12 +373,14 @@ impl SimNode {
             },
             settings: daemon.settings.clone(),
             store: matriarch_core::StoreState {
-                view: daemon.store.view.clone(),
+                view: if self.config.knows_operations { view.cloned() } else { view.map(without_operation) },
                 reachable: daemon.store.reachable,
                 silent: !daemon.store.reachable,
                 last_answer_at: daemon.store.seen,
                 released: daemon.lease.released,
-                failover_due: scheduled,
+                failover_due: view
+                    .and_then(|view| seconds_until(view.failover.as_ref()?.value.scheduled_at.as_ref()?)),
+                operation_due: view.and_then(|view| seconds_until(view.open_operation()?.waits_until()?)),
                 restored: None,
             },
             failsafe: FailsafeState {

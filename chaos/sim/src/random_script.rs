@@ -487,10 +487,43 @@ fn with_divided_voters(script: &str, seed: u64) -> String {
     lines.join("\n")
 }
 
+/// Requests a rolling restart. Most often something happens in one of its phases.
+fn rolling_restart(sequence: &mut RandomSequence) -> String {
+    let options = sequence.pick(&["", "", "", " replicas", " in=20s"]);
+    let phase = sequence.pick(&["turn of", "catch up", "switchover", "turn of n3"]);
+    let (node, later) = (sequence.pick(&NODES), sequence.roll(40));
+    let what = match sequence.roll(8) {
+        0 => "cancel-operation".to_owned(),
+        1 | 2 => format!("kill-daemon @leader\nwait {later}s\n{ALL_START}"),
+        3 => format!("kill @leader\nwait {later}s\n{ALL_START}"),
+        4 => format!("kill-daemon {node}\nwait {later}s\nstart {node}"),
+        5 => format!("fail {node} restart"),
+        _ => return format!("rolling-restart{options}"),
+    };
+    format!("rolling-restart{options}\nawait-phase 3s {phase}\n{what}")
+}
+
+/// Adds rolling restarts to a third of the scripts with faults.
+fn with_rolling_restarts(script: &str, seed: u64) -> String {
+    let mut sequence = RandomSequence::new(seed, 8);
+    if is_calm(script) || sequence.roll(3) > 0 {
+        return script.to_owned();
+    }
+    let mut lines: Vec<String> = Vec::new();
+    for line in script.lines() {
+        lines.push(line.to_owned());
+        if line.starts_with("wait") && line.ends_with("ms") && sequence.roll(8) == 0 {
+            lines.push(rolling_restart(&mut sequence));
+        }
+    }
+    lines.join("\n")
+}
+
 /// Creates a script for about this many minutes. One in thirty has no faults.
 #[must_use]
 pub fn script(seed: u64, minutes: u64) -> String {
-    with_divided_voters(&with_absences(&with_silences(&faults(seed, minutes), seed), seed), seed)
+    let script = with_divided_voters(&with_absences(&with_silences(&faults(seed, minutes), seed), seed), seed);
+    with_rolling_restarts(&script, seed)
 }
 
 fn faults(seed: u64, minutes: u64) -> String {

@@ -22,7 +22,7 @@ impl World {
         let words: &[&str] = &named.iter().map(String::as_str).collect::<Vec<_>>();
         self.mark_verb(words);
         self.note_change();
-        if let Some(done) = self.fault(words) {
+        if let Some(done) = self.fault(words).or_else(|| self.operation_verb(words)) {
             done?;
             self.run(Duration::ZERO);
             return Ok(());
@@ -103,6 +103,7 @@ impl World {
             }
             ("recovery-signal", []) => self.dir(name)?.recovers = true,
             ("lose-promises", []) => self.lose_promises(name),
+            ("old-version", []) => self.node(name).config.knows_operations = false,
             ("forgetful", []) => self.node(name).config.forgetful = true,
             ("unrewindable", []) => self.dir(name)?.rewindable = false,
             ("fail", [job]) => self.node(name).faults.failing_jobs.push((*job).to_owned()),

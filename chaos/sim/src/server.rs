@@ -167,6 +167,8 @@ pub struct SimServer {
     pub faults: ServerFaults,
     pub process: ProcessState,
     pub primary: bool,
+    /// How often it was started.
+    pub starts: u64,
     /// How it came to take writes. The checks use this.
     pub writes: WriteHistory,
     pub crashed: Option<Moment>,
@@ -356,6 +358,7 @@ impl SimServer {
             dir.state = if primary { ControlState::InProduction } else { ControlState::InArchiveRecovery };
         }
         self.process = ProcessState::Postmaster;
+        self.starts += 1;
         self.commits.closed = false;
         (self.standby.insufficient, self.standby.stuck_before) = (false, None);
         self.commits.older_names.clear();

@@ -149,6 +149,9 @@ impl World {
             Step::WriteSync { .. } | Step::DeleteSync { .. } | Step::SetStandbyNames(_) => {
                 self.synchronous(name, step)?;
             }
+            Step::WriteOperation { operation, guard, switchover } => {
+                self.write_operation(name, operation, *guard, switchover.as_ref())?;
+            }
             Step::TerminateWalSenders(pids) => self.terminate_walsender(name, pids),
             Step::RequestPromises(names) => self.request_promises(name, names),
             Step::RequestVotes { names, epoch } => self.request_votes(name, names, *epoch),

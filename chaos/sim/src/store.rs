@@ -7,8 +7,8 @@ use std::time::Duration;
 use matriarch_config::{ClusterConfig, FailoverSettings, NodeName};
 use matriarch_dcs::{
     ClaimRecord, ClusterView, Epoch, Failover, FailsafeRecords, HistoryRow, Initialize, Leader, Member,
-    Moment, ProtectionRecords, Revision, StatusRecord, SyncState, SystemId, Timeline, TimelineClaim,
-    Versioned,
+    Moment, Operation, ProtectionRecords, Revision, StatusRecord, SyncState, SystemId, Timeline,
+    TimelineClaim, Versioned,
 };
 
 /// The records, and the sessions to which some of them belong.
@@ -26,6 +26,8 @@ pub struct SimStore {
     pub settings: Arc<ClusterConfig>,
     /// True if the sync record comes from an old backup. The members do not rely on it.
     pub sync_is_old: bool,
+    /// True if a backup was restored at any time.
+    pub was_restored: bool,
     /// The sessions and their leases.
     pub leases: SimSessions,
     snapshot: Option<Arc<ClusterView>>,
@@ -76,6 +78,7 @@ pub struct SimRecords {
     pub epoch: Option<Epoch>,
     /// The last claimed timeline, and the revision of the claim.
     pub claimed: (Revision, Timeline),
+    pub operation: Option<Versioned<Operation>>,
 }
 
 /// The sessions and their leases.
@@ -122,6 +125,7 @@ impl SimStore {
         }
         let view = Arc::new(ClusterView {
             last_restore: None,
+            operation: self.records.operation.clone(),
             revision: Revision(self.revision),
             initialize: self.records.initialize,
             founder: self.records.claim.clone(),
@@ -234,6 +238,7 @@ impl SimStore {
             identities: now.identities,
             saved: None,
             sync_is_old: true,
+            was_restored: true,
             ..*saved
         };
         self.commit();

@@ -14,7 +14,7 @@ use crate::request::RequestedAction;
 use crate::step::Step;
 use crate::sync::detach;
 use crate::task::Task;
-use crate::{election, failsafe, leader, replica, store_rollback, update_memory, without_store};
+use crate::{election, failsafe, leader, operation, replica, store_rollback, update_memory, without_store};
 
 /// Decides what this node does next.
 #[must_use]
@@ -27,6 +27,7 @@ pub fn decide(observation: &Observation, memory: Memory) -> Decision {
     let decision = failsafe::keep_promise(observation, choose_rule(observation, memory));
     let mut decision = takeover::protect_running_server(observation, before, decision);
     decision.steps.extend(store_rollback::clear_old_request(observation));
+    let mut decision = operation::decide(observation, decision);
     // A synchronous standby may become leader after this node, so remember its name.
     decision.memory.store.possible_leaders.include(observation, &decision.steps);
     match requests::next_due(observation) {

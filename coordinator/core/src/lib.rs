@@ -18,6 +18,7 @@ mod leader;
 mod memory;
 mod observation;
 mod obstacle;
+pub mod operation;
 mod operator;
 mod peers;
 mod postgres;
@@ -49,8 +50,8 @@ pub use failsafe::voter;
 pub use failure::{Failure, is_rejoin};
 pub use memory::{
     ActiveNames, BootstrapMemory, ClosedServer, ElectionMemory, KnownStore, LeaderMemory, LeaseMemory,
-    LeavingStandby, Memory, PossibleLeaders, ReplacedSyncRecord, ReplicaMemory, SlotMemory, StopIntent,
-    StoreMemory, SwitchoverCheckpoints, SyncMemory,
+    LeavingStandby, Memory, OperationMemory, PhaseMemory, PossibleLeaders, ReplacedSyncRecord, ReplicaMemory,
+    SlotMemory, StopIntent, StoreMemory, SwitchoverCheckpoints, SyncMemory, TaskState,
 };
 pub use observation::{
     AllowedRepairs, BootstrapPermission, DetachRequest, DiskState, FailsafeAnswer, FailsafeReply,

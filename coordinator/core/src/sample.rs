@@ -73,6 +73,7 @@ pub fn standby(settings: ClusterConfig, view: ClusterView, slots: Vec<Replicatio
             last_answer_at: NOW,
             released: None,
             failover_due: None,
+            operation_due: None,
             restored: None,
         },
         sync: SyncWrites::default(),

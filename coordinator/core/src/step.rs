@@ -1,5 +1,6 @@
 //! One quick action of a decision, such as a write to the store. Long work is a [`Task`].
 
+use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -7,7 +8,9 @@ use core::fmt;
 use core::time::Duration;
 
 use matriarch_config::NodeName;
-use matriarch_dcs::{Epoch, Leader, Lsn, Moment, Revision, SyncState, SystemId, TimelineClaim, Versioned};
+use matriarch_dcs::{
+    Epoch, Failover, Leader, Lsn, Moment, Operation, Revision, SyncState, SystemId, TimelineClaim, Versioned,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::postgres::Upstream;
@@ -54,6 +57,15 @@ pub enum Step {
     ClearFailover {
         /// The revision at which it was read.
         revision: Revision,
+    },
+    /// Write the next phase or the result of the operation.
+    WriteOperation {
+        /// The record.
+        operation: Box<Operation>,
+        /// The revision that the key must still have.
+        guard: Revision,
+        /// A request for the `failover` key, in the same transaction.
+        switchover: Option<Failover>,
     },
     /// Ask these members for their status.
     Ask(BTreeSet<NodeName>),
@@ -135,6 +147,7 @@ impl fmt::Display for Step {
             Self::Release { position: Some(at) } => write!(f, "release lease at {at}"),
             Self::Release { position: None } => f.write_str("release lease"),
             Self::ClearFailover { .. } => f.write_str("clear failover"),
+            Self::WriteOperation { operation, .. } => write!(f, "write operation ({operation})"),
             Self::Ask(names) => {
                 f.write_str("ask")?;
                 names.iter().try_for_each(|name| write!(f, " {name}"))

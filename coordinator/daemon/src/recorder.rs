@@ -417,6 +417,7 @@ mod tests {
                 last_answer_at: Moment(7),
                 released: None,
                 failover_due: None,
+                operation_due: None,
                 restored: None,
             },
             failsafe: Default::default(),

@@ -9,7 +9,7 @@ use crate::cluster::Dcs;
 use crate::keys::{ClusterKeys, RecordKey};
 use crate::records::{ClusterView, MOVED};
 use crate::store::{Condition, StoreError, StoreSnapshot, Txn, Write};
-use crate::{SystemId, Timeline, json};
+use crate::{Operation, OperationResult, SystemId, Timeline, json};
 
 /// The first field of a backup file.
 const FORMAT: &str = "matriarch store dump";
@@ -133,12 +133,19 @@ fn writes<'a>(
             && !wanted.clone().any(|(relative, _)| path(relative) == record.key)
     });
     let mut all: Vec<Write> = stale.map(|record| Write::Delete(record.key.clone())).collect();
-    all.extend(wanted.map(|(relative, value)| Write::Put {
-        key: path(relative),
-        value: value.to_owned(),
-        lease: 0,
+    all.extend(wanted.map(|(relative, value)| {
+        let key = path(relative);
+        let is_operation = keys.place(&key) == Some(RecordKey::Operation);
+        Write::Put { key, value: if is_operation { ended(value) } else { value.to_owned() }, lease: 0 }
     }));
     all
+}
+
+/// Returns the record of an operation with a result, so that it does not run again.
+fn ended(record: &str) -> String {
+    let mut operation = Operation::read(record);
+    operation.result.get_or_insert_with(|| OperationResult::Failed(Operation::FROM_BACKUP.to_owned()));
+    operation.text()
 }
 
 impl Dump {

@@ -26,7 +26,7 @@ use crate::records::{
 use crate::store::backend::Backend;
 use crate::store::retry::RetryDelays;
 use crate::store::{Committed, Condition, Store as _, StoreError, StoreSnapshot, Timeouts, Txn, Write};
-use crate::{Lsn, Moment, SystemId, WatchedView, json};
+use crate::{Lsn, Moment, Operation, SystemId, WatchedView, json};
 
 /// The records of one cluster in its store. Clones share the connection.
 #[derive(Clone)]
@@ -303,6 +303,27 @@ impl Dcs {
             Some(guard) => Ok(self.guarded_put(&RecordKey::Failover, value, guard).await?.is_some()),
             None => self.plain_put(&RecordKey::Failover, value, 0).await.map(|()| true),
         }
+    }
+
+    /// Writes the operation, and with it the request for a switchover, if there is one. Guard: the
+    /// record has mod revision `guard` (0: absent). Returns `false` otherwise.
+    ///
+    /// # Errors
+    /// [`StoreError::Unknown`] if the result is unknown; you can try again.
+    pub async fn write_operation(
+        &self,
+        operation: &Operation,
+        guard: Revision,
+        switchover: Option<&Failover>,
+    ) -> Result<bool, StoreError> {
+        let key = self.path(&RecordKey::Operation);
+        let when = vec![Condition::Modified(key.clone(), guard.0)];
+        let mut then = vec![put(key, operation.text())];
+        then.extend(
+            switchover
+                .map(|request| put(self.path(&RecordKey::Failover), json::failover_text(Some(request)))),
+        );
+        Ok(self.commit(&Txn { when, then, read: None }).await?.held)
     }
 
     /// Writes the synchronous standbys. Guard: the record has mod revision `guard`; with `None`, it

@@ -1,5 +1,6 @@
 //! Reads and writes the JSON of a member record, in Patroni's format.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use serde::Serialize;
@@ -22,6 +23,8 @@ struct MemberJson<'a> {
     version: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     matriarch: Option<&'a str>,
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    matriarch_operations: &'a [Cow<'static, str>],
     #[serde(skip_serializing_if = "Option::is_none")]
     proxy_url: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -84,6 +87,7 @@ pub(crate) fn member_text(member: &Member) -> String {
         role: &member.role,
         version: member.version.as_deref(),
         matriarch: member.matriarch.as_deref(),
+        matriarch_operations: &member.operations,
         proxy_url: member.proxy_url.as_deref(),
         checkpoint_after_promote: member.checkpoint_pending.then_some(false),
         tags: &member.tags,
@@ -132,6 +136,10 @@ pub(super) fn member(value: &str, lease: i64) -> Member {
         role: if role == "master" { "primary".to_owned() } else { role },
         version: field(&record, "version").and_then(text),
         matriarch: field(&record, "matriarch").and_then(text),
+        operations: match field(&record, "matriarch_operations") {
+            Some(Value::Array(kinds)) => kinds.iter().filter_map(text).map(Cow::Owned).collect(),
+            _ => Vec::new(),
+        },
         checkpoint_pending: field(&record, "checkpoint_after_promote").is_some_and(|value| !is_true(value)),
         tags: match field(&record, "tags") {
             Some(Value::Object(tags)) => tags.iter().map(|(name, tag)| (name.clone(), tag.clone())).collect(),

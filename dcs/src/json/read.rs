@@ -13,7 +13,7 @@ use crate::records::{
     SyncState, Versioned,
 };
 use crate::store::Record;
-use crate::{Lsn, SystemId, Timeline};
+use crate::{Lsn, Operation, SystemId, Timeline};
 
 /// Reads the timeline number in front of the name; 0 if there is none.
 fn claim(value: &str) -> Timeline {
@@ -47,6 +47,7 @@ pub(crate) fn view<'a>(
         match keys.place(&record.key) {
             None | Some(RecordKey::ClusterLock | RecordKey::Repositories | RecordKey::BackupResults) => {}
             Some(RecordKey::Restores) => view.last_restore = last_restore(value),
+            Some(RecordKey::Operation) => view.operation = Some(versioned(Operation::read(value), record)),
             Some(RecordKey::Bootstrap) => view.founder = NodeName::new(value).ok(),
             Some(RecordKey::Epoch) => view.epoch = Some(Epoch(record.modified)),
             Some(RecordKey::Claim) => {

@@ -7,9 +7,9 @@ use matriarch_api::peer::PeerAnswer;
 use matriarch_config::NodeName;
 use matriarch_core::{
     ControlData, DataDirState, Decision, FailsafeReply, Observation, OwnPromise, PeerReply, ProcessState,
-    Reason, Step, Task, Unfinished,
+    Reason, Step, Task, TaskState, Unfinished,
 };
-use matriarch_dcs::{Epoch, Initialize, Moment, Timeline};
+use matriarch_dcs::{Epoch, Initialize, Moment, RestartPhase, Timeline, Work};
 
 use super::InjectedBug;
 use crate::World;
@@ -22,6 +22,15 @@ impl World {
             InjectedBug::SilentIsStandby if seen.postgres.running.is_none() => {
                 if let DataDirState::Present(control) = &mut seen.storage.data {
                     control.standby_signal = true;
+                }
+            }
+            InjectedBug::TurnIgnored => {
+                let record = seen.store.view.as_mut().and_then(|view| Arc::make_mut(view).operation.as_mut());
+                if let Some(Work::RollingRestart(restart)) = record.map(|record| &mut record.value.work)
+                    && let RestartPhase::Restart(member) = &mut restart.phase
+                    && seen.lease.is_none()
+                {
+                    member.clone_from(name);
                 }
             }
             InjectedBug::PromiseForEver => {
@@ -172,6 +181,13 @@ impl World {
             }
             InjectedBug::ChangedListIgnored if decision.because == Reason::StandbyNamesChanged => {
                 decision.steps.clear();
+            }
+            InjectedBug::RestartOnlyWritten if matches!(decision.because, Reason::Operation(_)) => {
+                decision.steps.clear();
+                decision.memory.operation.phase.iter_mut().for_each(|phase| phase.task = TaskState::Done);
+            }
+            InjectedBug::PhaseNeverWritten => {
+                decision.steps.retain(|step| !matches!(step, Step::WriteOperation { .. }));
             }
             InjectedBug::ClaimKept => decision.steps.retain(|step| !matches!(step, Step::GiveUpInitialize)),
             InjectedBug::ListAssumed => {

@@ -13,6 +13,12 @@ use super::World;
 /// A fault that the simulation contains on purpose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum InjectedBug {
+    /// A member writes that it was restarted, and has not begun the restart.
+    RestartOnlyWritten,
+    /// Every member takes the turn of another member for its own.
+    TurnIgnored,
+    /// No member writes the next phase of an operation.
+    PhaseNeverWritten,
     /// A standby is promoted without the lease.
     PromoteWithoutLease,
     /// A node never gives up its lease, even if the store says so.
@@ -197,7 +203,10 @@ pub const FOUND_AT_RANDOM: [InjectedBug; 22] = [
 ];
 
 /// Each fault, a script or scenario that shows it, and the expected message.
-pub const PLANTED: [(InjectedBug, &str, &str); 69] = [
+pub const PLANTED: [(InjectedBug, &str, &str); 72] = [
+    (InjectedBug::RestartOnlyWritten, "rolling-restart", "counts as restarted"),
+    (InjectedBug::TurnIgnored, "rolling-restart", "restart at the same time"),
+    (InjectedBug::PhaseNeverWritten, "rolling-restart", "the operation does not end"),
     (InjectedBug::ChangedListIgnored, "scenario silent-leader-list-by-hand", "it is not so"),
     (InjectedBug::AnswersWithoutKill, "scenario remote-fencing", "take writes under valid leases"),
     (

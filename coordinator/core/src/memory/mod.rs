@@ -5,6 +5,7 @@ mod bootstrap;
 mod election;
 mod leader;
 mod lease;
+mod operation;
 mod replica;
 mod slots;
 mod store;
@@ -24,6 +25,7 @@ pub use bootstrap::BootstrapMemory;
 pub use election::ElectionMemory;
 pub use leader::{LeaderMemory, SwitchoverCheckpoints};
 pub use lease::LeaseMemory;
+pub use operation::{OperationMemory, PhaseMemory, TaskState};
 pub use replica::ReplicaMemory;
 pub use slots::SlotMemory;
 pub use store::{KnownStore, PossibleLeaders, StoreMemory};
@@ -52,6 +54,9 @@ pub struct Memory {
     pub slots: SlotMemory,
     /// The store.
     pub store: StoreMemory,
+    /// The operation of the cluster.
+    #[serde(default)]
+    pub operation: OperationMemory,
 }
 
 /// Why Postgres is stopped on purpose.
@@ -110,6 +115,7 @@ impl Memory {
             store: StoreMemory { known: self.store.known, possible_leaders, ..StoreMemory::default() },
             election: ElectionMemory { former_members, ..ElectionMemory::default() },
             sync: SyncMemory { replaced_record: self.sync.replaced_record.clone(), ..SyncMemory::default() },
+            operation: OperationMemory { ended: self.operation.ended, phase: None },
             ..Memory::default()
         }
     }

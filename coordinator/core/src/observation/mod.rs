@@ -170,6 +170,9 @@ pub struct StoreState {
     pub released: Option<Epoch>,
     /// Seconds until the scheduled switchover in the `failover` key; negative once it has passed.
     pub failover_due: Option<i64>,
+    /// The same for the scheduled operation.
+    #[serde(default)]
+    pub operation_due: Option<i64>,
     /// Set if the store was restored from an old backup. `decide` derives this from the memory.
     pub restored: Option<RestoredStore>,
 }

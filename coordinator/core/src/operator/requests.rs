@@ -141,6 +141,17 @@ fn refuse(seen: &Observation, memory: &Memory, id: u64) -> Decision {
 }
 
 fn restart(seen: &Observation, memory: Memory, id: u64, timeout: Option<Duration>) -> Decision {
+    let steps = [Step::Begin(restart_task(seen, &memory, Some(id), timeout))];
+    Decision::act(seen, memory, Reason::Restart, steps)
+}
+
+/// Returns the task that restarts the server in its present role. Its result answers `request`.
+pub fn restart_task(
+    seen: &Observation,
+    memory: &Memory,
+    request: Option<u64>,
+    timeout: Option<Duration>,
+) -> Task {
     let standby = match seen.state_of_key() {
         _ if standby_cluster::is_standby_leader(seen) && !seen.is_primary() => {
             Some(standby_cluster::wal_source(seen))
@@ -151,9 +162,8 @@ fn restart(seen: &Observation, memory: Memory, id: u64, timeout: Option<Duration
         LeaderKeyState::HeldBy(name) => Some(upstream::upstream(seen, &seen.view(), &name)),
         _ => Some(None),
     };
-    let closed = standby.is_none() && client_gate::stays_closed(seen, &memory);
-    let steps = [Step::Begin(Task::Restart { request: Some(id), standby, timeout, closed })];
-    Decision::act(seen, memory, Reason::Restart, steps)
+    let closed = standby.is_none() && client_gate::stays_closed(seen, memory);
+    Task::Restart { request, standby, timeout, closed }
 }
 
 /// The result of the check before a reinitialization.

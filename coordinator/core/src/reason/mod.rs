@@ -325,6 +325,8 @@ pub enum Reason {
     PausedReleaseLease,
     /// An operator requested a restart.
     Restart,
+    /// It is the turn of this node in the operation that an operator has requested.
+    Operation(String),
     /// An operator requested a new copy of the data.
     Reinitialize,
     /// An operator requested a new copy, and this node checks first if the old data may be removed.
@@ -356,6 +358,18 @@ pub enum MemberProgress {
 }
 
 impl Reason {
+    /// True if the node leads or follows, and has nothing else to do.
+    pub(crate) fn is_routine(&self) -> bool {
+        matches!(
+            self,
+            Self::Leading
+                | Self::StandbyLeading
+                | Self::NoSynchronousStandby
+                | Self::HandOverScheduled
+                | Self::Following(_)
+        )
+    }
+
     /// Returns the progress of a member that decides for this reason. If it waits for long, a
     /// warning is reported.
     #[must_use]
@@ -378,6 +392,7 @@ impl Reason {
             Self::Busy(_)
             | Self::CancelJob
             | Self::Restart
+            | Self::Operation(_)
             | Self::Reinitialize
             | Self::CheckBeforeReinit
             | Self::Declined(_)

@@ -172,6 +172,7 @@ impl fmt::Display for Reason {
             Self::PausedTakeLease => f.write_str("PAUSE: acquiring the free lease, I am the primary"),
             Self::PausedReleaseLease => f.write_str("PAUSE: releasing the lease, I am not a primary"),
             Self::Restart => f.write_str("restart in progress, an operator asked for it"),
+            Self::Operation(title) => write!(f, "{title} in progress, and it is the turn of this node"),
             Self::Reinitialize => f.write_str("reinitialize in progress, an operator asked for it"),
             Self::CheckBeforeReinit => f.write_str("an operator asked for a new copy: checking that the old one may be replaced"),
             Self::Declined(why) => write!(f, "what an operator asked for is not done: {why}"),

@@ -184,6 +184,12 @@ impl Node {
                 // If the request changed meanwhile, the next cycle reads the new one.
                 self.store.dcs.clear_failover(Some(*revision)).await?;
             }
+            Step::WriteOperation { operation, guard, switchover } => {
+                // If the record changed meanwhile, the next cycle reads the new one.
+                if self.store.dcs.write_operation(operation, *guard, switchover.as_ref()).await? {
+                    tracing::info!("{operation}");
+                }
+            }
             Step::Ask(names) => self.members.peers.ask(names, None),
             Step::AskToDetach(names) => {
                 let held = self.lease.state.borrow().leading();
@@ -258,7 +264,7 @@ impl Node {
             Task::Stop(_) => {
                 matches!(self.decisions.memory.intent, Some(StopIntent::HandOver { revision: Some(_), .. }))
             }
-            Task::Restart { request, .. } => request.is_some(),
+            Task::Restart { request, .. } => request.is_some() || self.decisions.memory.operation.runs(&task),
             _ => false,
         };
         let replacement = match &task {

@@ -52,12 +52,10 @@ impl Node {
         if let Some(detach_request) = self.members.peers.detach_request.as_mut().filter(|_| !reachable) {
             detach_request.extend_during_outage(known, now, ttl);
         }
-        let failover_due = seen.view.as_ref().and_then(|view| {
-            let at = view.failover.as_ref()?.value.scheduled_at.as_deref()?;
-            let (due, _) = matriarch_api::wall_clock::schedule(at).ok()?;
-            Some(due.as_second() - matriarch_api::wall_clock::now().as_second())
-        });
         let view = seen.view.as_deref();
+        let failover_due =
+            view.and_then(|view| seconds_until(view.failover.as_ref()?.value.scheduled_at.as_deref()?));
+        let operation_due = view.and_then(|view| seconds_until(view.open_operation()?.waits_until()?));
         let leader_host = LeaderHost { silence: self.leader_silence(view), fencer: self.ask_fencer(view) };
         Observation {
             now: Moment::now(),
@@ -70,6 +68,7 @@ impl Node {
                 last_answer_at: seen.reached,
                 released: lease.released,
                 failover_due,
+                operation_due,
                 restored: None,
             },
             // Must be read after the lease, see `Failsafe::observation`.
@@ -319,6 +318,12 @@ impl Node {
             }
         }
     }
+}
+
+/// Returns the seconds until a scheduled time; negative once it has passed. `None` if it is no time.
+fn seconds_until(at: &str) -> Option<i64> {
+    let (due, _) = matriarch_api::wall_clock::schedule(at).ok()?;
+    Some(due.as_second() - matriarch_api::wall_clock::now().as_second())
 }
 
 fn running(at: Moment, server_status: &ServerStatus, commit: Option<&str>) -> RunningPostgres {

@@ -354,6 +354,7 @@ impl Node {
             role: status.postgres.role.text().to_owned(),
             version: Some(PATRONI_VERSION.to_owned()),
             matriarch: Some(MATRIARCH_VERSION.to_owned()),
+            operations: matriarch_dcs::Work::KINDS.iter().map(|kind| (*kind).into()).collect(),
             tags: status.settings.tags.published.clone(),
             restart: MemberRestart {
                 parameters: status.restart.parameters.clone(),

@@ -1,0 +1,198 @@
+//! Operations in the simulation: their verbs, their record, and the checks of a rolling restart.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use matriarch_config::NodeName;
+use matriarch_core::operation;
+use matriarch_dcs::{
+    Failover, Operation, OperationResult, RestartPhase, Revision, RollingRestart, TurnResult, Versioned, Work,
+};
+
+use super::World;
+use super::script::duration;
+use super::script_commands::CommandResult;
+
+/// Interval between checks while a script waits for a phase. Some phases are very short.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// Time in which an open operation must end after all faults have ended.
+const END_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// What the checks remember about the last operation.
+#[derive(Debug, Default)]
+pub struct OperationChecks {
+    /// How often each server had been started at the time of the request.
+    starts: BTreeMap<NodeName, u64>,
+}
+
+impl World {
+    /// Handles the verbs for operations. `None` for other verbs.
+    pub(super) fn operation_verb(&mut self, words: &[&str]) -> Option<CommandResult> {
+        Some(match words {
+            ["rolling-restart", options @ ..] => self.rolling_restart(options),
+            ["newer-operation"] => {
+                let (work, id) =
+                    (Work::Unknown(serde_json::json!({"kind": "upgrade"})), self.now.0 / 1_000_000);
+                let (asked_by, timeline) = (String::new(), self.store.records.claimed.1);
+                let (scheduled_at, cancelled_by, result) = (None, None, None);
+                self.put_operation(Operation {
+                    id,
+                    asked_by,
+                    scheduled_at,
+                    timeline,
+                    work,
+                    cancelled_by,
+                    result,
+                });
+                Ok(())
+            }
+            ["cancel-operation"] => {
+                match operation::cancel(&self.store.view(), "operator".to_owned()) {
+                    Some(cancelled) => {
+                        self.say("store", &cancelled.to_string());
+                        self.put_operation(cancelled);
+                    }
+                    None => self.say("store", "no operation is open"),
+                }
+                Ok(())
+            }
+            ["await-phase", span, phase @ ..] => self.await_phase(span, &phase.join(" ")),
+            ["expect", "operation", state] => self.expect_operation(state),
+            _ => return None,
+        })
+    }
+
+    /// Handles `rolling-restart [replicas] [if-pending] [below=VERSION] [in=SPAN]`.
+    fn rolling_restart(&mut self, options: &[&str]) -> CommandResult {
+        let find = |key: &str| options.iter().find_map(|option| option.strip_prefix(key));
+        let mut restart = RollingRestart::default();
+        restart.filter.replicas_only = options.contains(&"replicas");
+        restart.filter.pending = options.contains(&"if-pending");
+        restart.filter.below_version = find("below=").and_then(|version| version.parse().ok());
+        let due = find("in=").map(duration).transpose()?.map(|span| (self.now + span).0 / 1_000_000_000);
+        self.begin_operation(Work::RollingRestart(restart), due.map(|due| due.to_string()));
+        Ok(())
+    }
+
+    /// Requests an operation, as `POST /operation` does. A refusal is written to the transcript.
+    pub(super) fn begin_operation(&mut self, work: Work, scheduled_at: Option<String>) {
+        let (view, now) = (self.store.view(), self.now.0 / 1_000_000);
+        match operation::begin(
+            &view,
+            self.store.settings.pause,
+            "operator".to_owned(),
+            work,
+            scheduled_at,
+            now,
+        ) {
+            Ok(begun) => {
+                let starts = self.nodes.values().map(|node| (node.name.clone(), node.server.starts));
+                self.checks.operation.starts = starts.collect();
+                self.put_operation(begun);
+            }
+            Err(why) => self.say("store", &format!("refused: {why}")),
+        }
+    }
+
+    fn put_operation(&mut self, value: Operation) {
+        self.store.records.operation = Some(Versioned { value, revision: self.store.commit() });
+    }
+
+    fn open_operation(&self) -> Option<&Operation> {
+        self.store.records.operation.as_ref().map(|record| &record.value).filter(|open| open.result.is_none())
+    }
+
+    /// Handles `await-phase SPAN WORDS`: waits until the sentence of the phase has these words.
+    fn await_phase(&mut self, span: &str, words: &str) -> CommandResult {
+        let end = self.now + duration(span)?;
+        let mut revision = None;
+        while let Some(open) = self.open_operation().filter(|_| self.now < end) {
+            if revision != Some(self.store.revision) && open.work.to_string().contains(words) {
+                return Ok(());
+            }
+            revision = Some(self.store.revision);
+            self.run(POLL_INTERVAL);
+        }
+        Err("this phase has not come".to_owned())
+    }
+
+    /// Handles `expect operation open|done|cancelled|failed`.
+    fn expect_operation(&self, wanted: &str) -> CommandResult {
+        let operation = &self.store.records.operation.as_ref().ok_or("there is none")?.value;
+        let state = match operation.result {
+            None => "open",
+            Some(OperationResult::Done) => "done",
+            Some(OperationResult::Cancelled) => "cancelled",
+            Some(OperationResult::Failed(_)) => "failed",
+        };
+        if state == wanted { Ok(()) } else { Err(format!("it is not so: {operation}")) }
+    }
+
+    /// Executes [`matriarch_core::Step::WriteOperation`].
+    pub(super) fn write_operation(
+        &mut self,
+        name: &NodeName,
+        operation: &Operation,
+        guard: Revision,
+        switchover: Option<&Failover>,
+    ) -> CommandResult {
+        let known = self.asks(name, true)?;
+        if self.store.records.operation.as_ref().is_some_and(|record| record.revision == guard) {
+            self.check_operation(operation);
+            self.put_operation(operation.clone());
+            if let Some(request) = switchover {
+                let revision = Revision(self.store.revision);
+                self.store.records.failover = Some(Versioned { value: request.clone(), revision });
+            }
+        }
+        if known { Ok(()) } else { Err("the store did not answer in time".to_owned()) }
+    }
+
+    /// Checks a record before it is written: a member counts as restarted only if its server was.
+    fn check_operation(&mut self, operation: &Operation) {
+        let Work::RollingRestart(restart) = &operation.work else { return };
+        self.outcome.counted.insert("a rolling restart");
+        if operation.result == Some(OperationResult::Done) {
+            self.outcome.counted.insert("a rolling restart that was done");
+        }
+        let last = restart.finished.last().filter(|turn| turn.result == TurnResult::Restarted);
+        let is_next = matches!(restart.phase, RestartPhase::Restart(_) | RestartPhase::Finished);
+        let is_own = self.checks.operation.starts.len() == self.nodes.len() && !self.store.was_restored;
+        if let Some(name) = last.map(|turn| &turn.member).filter(|_| is_next && is_own)
+            && self.checks.operation.starts[name] == self.nodes[name].server.starts
+        {
+            self.broken(format!("{name} counts as restarted, but its server was not"));
+        }
+    }
+
+    /// Checks that no other server is down for this rolling restart when this node begins its own.
+    pub(super) fn check_one_restart_at_a_time(&mut self, name: &NodeName) {
+        let restarts = |name: &NodeName| {
+            let daemon = self.nodes[name].daemon.as_ref()?;
+            let (job, phase) = (&daemon.job.as_ref()?.0, daemon.memory.operation.phase.as_ref()?);
+            daemon.memory.operation.runs(&job.task).then_some(phase.id)
+        };
+        let Some(id) = restarts(name).filter(|_| !self.store.was_restored) else { return };
+        if let Some(other) = self.nodes.keys().find(|other| *other != name && restarts(other) == Some(id)) {
+            self.broken(format!("{name} and {other} restart at the same time"));
+        }
+    }
+
+    /// Runs until the open operation has ended. Returns false if there was none. Only an operator ends
+    /// one of an unknown kind.
+    pub(super) fn finish_operation(&mut self) -> bool {
+        let (begun, end) = (self.now, self.now + END_TIMEOUT);
+        if self.open_operation().and_then(Operation::waits_until).is_some() {
+            // The time of a schedule comes by the wall clock of the leader, which may be an hour late.
+            self.nodes.values_mut().for_each(|node| node.faults.wall_ahead = 0);
+        }
+        while let Some(open) = self.open_operation().filter(|open| !matches!(open.work, Work::Unknown(_))) {
+            if self.now >= end {
+                self.broken(format!("the operation does not end: {open}"));
+                break;
+            }
+            self.run(Duration::from_millis(500));
+        }
+        self.now > begun
+    }
+}

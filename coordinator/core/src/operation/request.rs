@@ -1,0 +1,60 @@
+//! Checks an operator's request to begin or to cancel an operation, and returns the record to write.
+
+use alloc::format;
+use alloc::string::{String, ToString};
+
+use matriarch_config::NodeName;
+use matriarch_dcs::{ClusterView, Member, Operation, OperationResult, Work};
+
+/// Returns the record of a new operation. `now` is the wall clock in milliseconds since 1970.
+///
+/// # Errors
+/// Why it cannot begin, as one sentence.
+pub fn begin(
+    view: &ClusterView,
+    is_paused: bool,
+    asked_by: String,
+    work: Work,
+    scheduled_at: Option<String>,
+    now: u64,
+) -> Result<Operation, String> {
+    if let Some(open) = view.open_operation() {
+        return Err(format!(
+            "another operation is open ({open}): wait for it, or run matriarchctl operation --cancel"
+        ));
+    }
+    if is_paused {
+        return Err("the cluster is paused: run matriarchctl resume first".to_string());
+    }
+    if view.leader_member().is_none() {
+        return Err("the cluster has no leader: see matriarchctl why".to_string());
+    }
+    if let Some(why) = view.members.iter().find_map(|(name, member)| why_unable(name, member, &work)) {
+        return Err(why);
+    }
+    let id = view.operation.as_ref().map_or(now, |last| now.max(last.value.id.saturating_add(1)));
+    let timeline = view.claim.timeline;
+    Ok(Operation { id, asked_by, scheduled_at, timeline, work, cancelled_by: None, result: None })
+}
+
+/// Returns the record of the open operation after a cancel. It ends at once if it has not begun, or
+/// if no member knows its kind, and one that this version does not know ends at the second cancel.
+/// Otherwise the member whose turn it is ends it. `None` if none is open.
+#[must_use]
+pub fn cancel(view: &ClusterView, by: String) -> Option<Operation> {
+    let open = view.open_operation()?;
+    // A newer version may have written a phase that no member knows any more.
+    let is_ignored = matches!(open.work, Work::Unknown(_)) && open.cancelled_by.is_some();
+    let runs =
+        !is_ignored && open.work.has_begun() && view.members.values().any(|member| member.knows(&open.work));
+    let result = (!runs).then_some(OperationResult::Cancelled);
+    Some(Operation { cancelled_by: Some(by), result, ..open.clone() })
+}
+
+/// Returns why this member cannot take part in an operation of this kind.
+pub(super) fn why_unable(name: &NodeName, member: &Member, work: &Work) -> Option<String> {
+    let title = work.title();
+    (!member.knows(work)).then(|| {
+        format!("{name} runs Patroni, or a version of matriarch that knows no {title}: upgrade it first")
+    })
+}
