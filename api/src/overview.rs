@@ -45,6 +45,8 @@ pub struct OverviewDocument {
     pub store_answers: bool,
     /// The last known records; null if the store has never answered.
     pub cluster: Option<ClusterDocument>,
+    /// The phase of the open operation, as a sentence; null if none is open.
+    pub operation: Option<String>,
     /// The last eight rows of /history.
     pub history: Vec<Vec<NumberOrText>>,
     /// Members that the store does not list any more, and whose slots are still kept.
@@ -265,6 +267,7 @@ pub fn document(
         scope: status.scope.clone(),
         store_answers: health::store_is_fresh(status, now),
         cluster: view.map(|view| documents::cluster(view, &status.scope)),
+        operation: view.and_then(ClusterView::open_operation).map(ToString::to_string),
         history,
         missing: names(&status.why.missing),
         former: names(&status.why.former),

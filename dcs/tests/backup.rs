@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use crate::store_fixture::{BackendKind, StoreFixture, name, won, written};
 use matriarch_dcs::{
-    AcquireResult, Dcs, Dump, DumpError, Epoch, MemoryStore, RecordKey, RenewError, SystemId, TimelineClaim,
+    AcquireResult, Dcs, Dump, DumpError, Epoch, MemoryStore, Operation, OperationResult, RecordKey,
+    RenewError, Revision, RollingRestart, SystemId, TimelineClaim, Work,
 };
 use serde_json::json;
 
@@ -140,4 +141,28 @@ async fn a_store_is_not_closed_without_a_backup() {
     let refused = dcs.dump_and_close("raft").await.unwrap_err();
     assert!(format!("{refused:?}").contains("more than fit"), "{refused:?}");
     assert!(!dcs.load().await.unwrap().is_closed());
+}
+
+/// An operation that was open at the time of a backup does not run again.
+#[tokio::test]
+async fn an_open_operation_is_restored_as_failed() {
+    let new_store = || {
+        let keys = matriarch_dcs::ClusterKeys::new("service", "batman");
+        Dcs::in_faulty_memory(MemoryStore::new(), keys, TTL, matriarch_dcs::FaultQueue::default())
+    };
+    let (old, new) = (new_store(), new_store());
+    let open = Operation {
+        id: 7,
+        asked_by: "alice".to_owned(),
+        scheduled_at: None,
+        timeline: matriarch_dcs::Timeline(1),
+        work: Work::RollingRestart(RollingRestart::default()),
+        cancelled_by: None,
+        result: None,
+    };
+    assert!(old.write_operation(&open, Revision(0), None).await.unwrap());
+    assert!(!old.write_operation(&open, Revision(0), None).await.unwrap(), "the record exists");
+    new.restore(&old.dump("raft").await.unwrap()).await.unwrap();
+    let result = Some(OperationResult::Failed(Operation::FROM_BACKUP.to_owned()));
+    assert_eq!(new.load().await.unwrap().operation.unwrap().value, Operation { result, ..open });
 }

@@ -61,6 +61,9 @@ _matriarchctl() {
             matriarchctl,list)
                 cmd="matriarchctl__subcmd__list"
                 ;;
+            matriarchctl,operation)
+                cmd="matriarchctl__subcmd__operation"
+                ;;
             matriarchctl,pause)
                 cmd="matriarchctl__subcmd__pause"
                 ;;
@@ -234,6 +237,9 @@ _matriarchctl() {
                 ;;
             matriarchctl__subcmd__help,list)
                 cmd="matriarchctl__subcmd__help__subcmd__list"
+                ;;
+            matriarchctl__subcmd__help,operation)
+                cmd="matriarchctl__subcmd__help__subcmd__operation"
                 ;;
             matriarchctl__subcmd__help,pause)
                 cmd="matriarchctl__subcmd__help__subcmd__pause"
@@ -425,7 +431,7 @@ _matriarchctl() {
 
     case "${cmd}" in
         matriarchctl)
-            opts="-c -d -k -h -V --config-file --dcs --dcs-url --insecure --url --user --help --version list topology top history version dsn connection-string haproxy query show-config edit-config why switchover failover restart reload reinit pause resume demote-cluster promote-cluster flush handover store backup restore quarantine audit approvals hash-password remove help"
+            opts="-c -d -k -h -V --config-file --dcs --dcs-url --insecure --url --user --help --version list topology top history version dsn connection-string haproxy query show-config edit-config why switchover failover restart operation reload reinit pause resume demote-cluster promote-cluster flush handover store backup restore quarantine audit approvals hash-password remove help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 1 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -1275,7 +1281,7 @@ _matriarchctl() {
             return 0
             ;;
         matriarchctl__subcmd__help)
-            opts="list topology top history version dsn connection-string haproxy query show-config edit-config why switchover failover restart reload reinit pause resume demote-cluster promote-cluster flush handover store backup restore quarantine audit approvals hash-password remove help"
+            opts="list topology top history version dsn connection-string haproxy query show-config edit-config why switchover failover restart operation reload reinit pause resume demote-cluster promote-cluster flush handover store backup restore quarantine audit approvals hash-password remove help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -1625,6 +1631,20 @@ _matriarchctl() {
             return 0
             ;;
         matriarchctl__subcmd__help__subcmd__list)
+            opts=""
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarchctl__subcmd__help__subcmd__operation)
             opts=""
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
@@ -2059,6 +2079,28 @@ _matriarchctl() {
                     ;;
                 -w)
                     COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarchctl__subcmd__operation)
+            opts="-f -h --cancel --format --help"
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                --format)
+                    COMPREPLY=($(compgen -W "text json" -- "${cur}"))
+                    return 0
+                    ;;
+                -f)
+                    COMPREPLY=($(compgen -W "text json" -- "${cur}"))
                     return 0
                     ;;
                 *)

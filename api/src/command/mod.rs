@@ -5,6 +5,7 @@ pub mod approvals;
 pub mod backups;
 pub mod config;
 pub mod daemon;
+pub mod operation;
 pub mod peers;
 pub mod quarantine;
 pub mod reinitialize;
@@ -19,6 +20,7 @@ pub use self::approvals::ApprovalCommand;
 pub use self::restart::RestartRequest;
 pub use self::switchover::SwitchoverRequest;
 use crate::call::AnyCall;
+use crate::identity::CallerIdentity;
 
 /// The calls of this folder, in the order of the reference page.
 pub(crate) static CALLS: &[&dyn AnyCall] = &[
@@ -30,6 +32,9 @@ pub(crate) static CALLS: &[&dyn AnyCall] = &[
     &switchover::FAILOVER,
     &restart::RESTART,
     &restart::CANCEL_RESTART,
+    &operation::BEGIN_OPERATION,
+    &operation::SHOW_OPERATION,
+    &operation::CANCEL_OPERATION,
     &daemon::RELOAD,
     &reinitialize::REINITIALIZE,
     &peers::FAILSAFE,
@@ -58,6 +63,20 @@ pub enum RestCommand {
     Restart(RestartRequest),
     /// `DELETE /restart`.
     CancelRestart,
+    /// `POST /operation`.
+    BeginOperation {
+        /// The user who requests it.
+        by: CallerIdentity,
+        /// Its kind and its conditions.
+        request: operation::OperationRequest,
+    },
+    /// `GET /operation`.
+    ShowOperation,
+    /// `DELETE /operation`.
+    CancelOperation {
+        /// The user who cancels it.
+        by: CallerIdentity,
+    },
     /// `POST /reload`.
     Reload,
     /// `POST /reinitialize`.
@@ -116,6 +135,9 @@ impl RestCommand {
             | Self::LeaveRunning => true,
             Self::Switchover(_)
             | Self::CancelSwitchover
+            | Self::BeginOperation { .. }
+            | Self::ShowOperation
+            | Self::CancelOperation { .. }
             | Self::PatchConfig(_)
             | Self::PutConfig(_)
             | Self::Quarantine(_)

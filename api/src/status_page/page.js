@@ -197,6 +197,7 @@ function attention() {
   if (replicas.length && overview.store_answers && replicas.every(member => typeof obstacleOf(member) === "string")) {
     list.push("No replica can take over now. See the page: It did not fail over. Why not?");
   }
+  if (overview.operation) list.push(`Operation: ${overview.operation}. To watch or cancel it, run matriarchctl operation.`);
   const planned = overview.cluster?.scheduled_switchover;
   if (planned) list.push(`A switchover from ${planned.from ?? "the leader"} to ${planned.to ?? "the best replica"} is planned for ${planned.at}.`);
   for (const one of approvals.list) list.push(`${one.by} asks to ${one.act} ${one.object}. Reason: ${one.reason}. It needs an approval until ${one.until}.`);

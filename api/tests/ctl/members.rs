@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use matriarch_api::command::operation::{OperationRequest, RollingRestartRequest};
 use matriarch_api::command::{CommandReply, PendingCommand, RestCommand};
 use matriarch_api::recording::DecisionSummary;
 use matriarch_api::server::ServerSettings;
@@ -247,64 +248,87 @@ fn restart_chooses_members() {
     assert!(done.err.ends_with("Error: restart failed on 1 of 1 members, see above\n"), "{done:?}");
 }
 
-/// A restart of all members begins with the replicas. Then another member leads, and the old leader
-/// is restarted by that. If no member can take its place, or if a limit is lowered, the leader is
-/// restarted in place.
+/// The record of a rolling restart, with these further fields.
+fn operation_record(phase: &str, more: &Value) -> String {
+    let finished = json!([{"member": "node2", "result": "restarted"}]);
+    let filter = json!({"replicas_only": false, "pending": false});
+    let work = json!({"kind": "rolling_restart", "filter": filter, "phase": phase, "waiting": [], "finished": finished});
+    let mut record = json!({"id": 7, "asked_by": "", "timeline": 1, "work": work});
+    record.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+    record.to_string()
+}
+
+/// Lets the members know operations, and returns their answer to a request for one.
+fn with_operations(cluster: &mut RestCluster) -> impl Fn(&RestCommand) -> CommandReply + Copy + use<> {
+    for name in ["members/node1", "members/node2"] {
+        let record = cluster.stage.get(name).unwrap();
+        cluster.stage.put(name, &record.replacen('{', r#"{"matriarch_operations":["rolling_restart"],"#, 1));
+    }
+    |command| {
+        let at = match command {
+            RestCommand::BeginOperation { request: OperationRequest::RollingRestart(asked), .. } => {
+                asked.schedule.clone()
+            }
+            _ => None,
+        };
+        let status = json!({"id": 7, "kind": "", "asked_by": "", "scheduled_at": at, "state": "running", "text": "TEXT"});
+        CommandReply::json(202, status)
+    }
+}
+
+/// A restart of the cluster is one request with all conditions. Its result comes from the store.
+/// With a member that runs Patroni, the members are asked one after the other, the leader last.
 #[test]
-fn a_restart_of_all_leaves_a_primary_for_writes() {
-    let reply = |command: &RestCommand| match command {
-        RestCommand::Switchover(_) => CommandReply::text(200, "Successfully switched over to \"node2\""),
-        _ => CommandReply::text(200, "restarted successfully"),
+fn a_restart_of_all_is_a_rolling_restart() {
+    let mut cluster = RestCluster::new();
+    let (done, _) = cluster.run(&["restart", "batman", "--force"], |_| CommandReply::text(200, "restarted"));
+    assert!(done.out.ends_with("restart on member node2\nSuccess: restart on member node1\n"), "{done:?}");
+
+    let accepted = with_operations(&mut cluster);
+    let args = ["restart", "batman", "-r", "replica", "--pg-version", "16.1", "--timeout", "1min", "--force"];
+    cluster.stage.put("matriarch/operation", &operation_record("finished", &json!({"result": "done"})));
+    let (done, heard) = cluster.run(&args, accepted);
+    assert!(done.code == 0 && done.out.ends_with("+\nSuccess: restart on member node2\n"), "{done:?}");
+    let [RestCommand::BeginOperation { request, .. }] = heard.as_slice() else { panic!("{heard:?}") };
+    let wanted = RollingRestartRequest {
+        replicas_only: true,
+        postgres_version: Some("16.1".to_owned()),
+        timeout: Some("1min".to_owned()),
+        ..RollingRestartRequest::default()
     };
-    let all = ["restart", "batman", "--force"];
-    let mut cluster = RestCluster::new();
-    let asked = std::cell::Cell::new(0);
-    let (done, heard) = cluster.play(&all, "", reply, |stage| {
-        asked.set(asked.get() + 1);
-        if asked.get() == 2 {
-            stage.put("leader", "node2");
-        }
-    });
-    assert_eq!(done.code, 0, "{done:?}");
-    let end = "\nSuccess: restart on member node2\nSuccessfully switched over to \"node2\", before node1 is restarted\n\
-               Success: restart on member node1\n";
-    assert!(done.out.ends_with(end), "{done:?}");
-    assert!(matches!(heard.as_slice(), [RestCommand::Restart(_), RestCommand::Switchover(_)]), "{heard:?}");
+    assert_eq!(*request, OperationRequest::RollingRestart(wanted));
 
-    // The only replica reads the archive, and never streams.
-    let mut cluster = RestCluster::new();
-    let replica =
-        NODE2.replace("streaming", "in archive recovery").replace(r#""dc1""#, r#""dc1","nostream":true"#);
-    cluster.stage.put("members/node2", &replica.replace("127.0.0.1:9", &cluster.served.address.to_string()));
-    let (done, _) = cluster.run(&all, |command| match command {
-        RestCommand::Switchover(_) => CommandReply::text(412, "no good candidates have been found"),
-        _ => reply(command),
-    });
-    assert!(done.code == 0 && done.out.ends_with("restart on member node1\n"), "{done:?}");
+    cluster
+        .stage
+        .put("matriarch/operation", &operation_record("finished", &json!({"result": {"failed": "WHY"}})));
+    for done in [cluster.run(&args, accepted).0, cluster.stage.run(&["operation"])] {
+        assert!(done.code == 1 && done.err.ends_with("Error: rolling restart failed: WHY\n"), "{done:?}");
+    }
+}
 
+/// A scheduled rolling restart is shown, replaced by `--force`, and removed by `flush`.
+#[test]
+fn a_rolling_restart_is_scheduled_and_flushed() {
     let mut cluster = RestCluster::new();
-    let (done, heard) = cluster.run(&all, |command| match command {
-        RestCommand::Switchover(_) => CommandReply::text(412, "no good candidates have been found"),
-        _ => reply(command),
-    });
+    let accepted = with_operations(&mut cluster);
+    let at = "2099-01-01T00:00:00+00:00";
+    cluster.stage.put("matriarch/operation", &operation_record("requested", &json!({"scheduled_at": at})));
+    for command in ["list", "why", "operation"] {
+        let shown = cluster.stage.shown(&[command]);
+        assert!(shown.ends_with(&format!("Operation: rolling restart scheduled at {at}\n")), "{shown}");
+    }
+    let (done, heard) =
+        cluster.run(&["restart", "batman", "--scheduled", "2001-01-01T00:00Z", "--force"], accepted);
+    assert!(done.err.contains("in the past; the scheduled restart stays") && heard.is_empty(), "{done:?}");
+    let (done, heard) = cluster.run(&["restart", "batman", "--scheduled", at, "--force"], accepted);
+    assert!(done.code == 0 && done.out.ends_with("Success: TEXT\n"), "{done:?}");
     assert!(
-        done.code == 0 && done.err.contains("node1 stays the leader during its restart: no good"),
-        "{done:?}"
-    );
-    assert!(
-        matches!(
-            heard.as_slice(),
-            [RestCommand::Restart(_), RestCommand::Switchover(_), RestCommand::Restart(_)]
-        ),
+        matches!(heard[..], [RestCommand::CancelOperation { .. }, RestCommand::BeginOperation { .. }]),
         "{heard:?}"
     );
-
-    let at = cluster.served.address.to_string();
-    let reason = r#""pending_restart":true,"pending_restart_reason":{"max_connections":{"old_value":"50","new_value":"40"}},"timeline""#;
-    cluster.stage.put("members/node1", &NODE1.replace("127.0.0.1:9", &at).replace("\"timeline\"", reason));
-    let (done, heard) = cluster.run(&all, reply);
-    let end = "\nSuccess: restart on member node1\nSuccess: restart on member node2\n";
-    assert!(done.code == 0 && done.out.ends_with(end) && heard.len() == 2, "{done:?}");
+    let (done, heard) = cluster.run(&["flush", "batman", "restart", "--force"], accepted);
+    assert!(done.out.ends_with("Success: flush scheduled rolling restart\n"), "{done:?}");
+    assert!(matches!(heard[..], [RestCommand::CancelOperation { .. }]), "{heard:?}");
 }
 
 /// If the restart of one member fails, the other members are not restarted.

@@ -522,7 +522,8 @@ fn with_rolling_restarts(script: &str, seed: u64) -> String {
 /// Creates a script for about this many minutes. One in thirty has no faults.
 #[must_use]
 pub fn script(seed: u64, minutes: u64) -> String {
-    let script = with_divided_voters(&with_absences(&with_silences(&faults(seed, minutes), seed), seed), seed);
+    let script =
+        with_divided_voters(&with_absences(&with_silences(&faults(seed, minutes), seed), seed), seed);
     with_rolling_restarts(&script, seed)
 }
 

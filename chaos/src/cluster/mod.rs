@@ -286,7 +286,11 @@ impl Cluster {
         process::end_of(self.controlling(program, args)?, COMMAND_TIMEOUT).await
     }
 
-    pub(crate) fn controlling(&self, program: &Path, args: &[&str]) -> anyhow::Result<std::process::Command> {
+    /// Returns the command that runs `patronictl` or `matriarchctl` for this cluster.
+    ///
+    /// # Errors
+    /// If the cluster has no nodes.
+    pub fn controlling(&self, program: &Path, args: &[&str]) -> anyhow::Result<std::process::Command> {
         let file = self.nodes.first().context("the cluster has no nodes")?.file();
         let mut command = std::process::Command::new(program);
         command

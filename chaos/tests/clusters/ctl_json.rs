@@ -42,6 +42,8 @@ const COMMANDS: &[(&str, &str, i32)] = &[
     ("switchover", "--candidate n9 --force", 1),
     ("failover", "--candidate REPLICA --force", 0),
     ("restart", "CLUSTER REPLICA --force", 0),
+    ("operation", "", 0),
+    ("operation", "--cancel", 1),
     ("reload", "--force", 0),
     ("reinit", "CLUSTER REPLICA --wait --force", 0),
     ("pause", "--wait", 0),

@@ -11,7 +11,7 @@ use matriarch_chaos::cluster::process::ProgramOutput;
 use matriarch_chaos::cluster::setup;
 use matriarch_chaos::{Cluster, ClusterNode, HaProgram, SharedCluster, Spec, until};
 use serde_json::{Value, json};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -373,7 +373,8 @@ async fn restarts_reach_exactly_those_that_are_meant() {
 }
 
 /// `matriarchctl restart` of all members begins with the replicas. The leader is last: another member
-/// takes its place first.
+/// takes its place first. It goes on after `kill -9` of matriarchctl and of the leader's daemon, and a
+/// second one is refused meanwhile.
 #[tokio::test]
 async fn a_restart_of_all_ends_with_the_old_leader() {
     let cluster = CLUSTER.lend().await.unwrap();
@@ -382,7 +383,23 @@ async fn a_restart_of_all_ends_with_the_old_leader() {
     for node in &cluster.nodes {
         before.push(started(node).await.unwrap());
     }
-    let said = ctl(&cluster, "matriarchctl", &["restart", "demo", "--force"]).await.unwrap();
+    let mut command =
+        cluster.controlling(&cluster.binary("matriarchctl"), &["restart", "demo", "--force"]).unwrap();
+    command.stdout(Stdio::piped());
+    let mut restart = tokio::process::Command::from(command).kill_on_drop(true).spawn().unwrap();
+    let mut lines = BufReader::new(restart.stdout.take().unwrap()).lines();
+    let first =
+        async { while !lines.next_line().await.unwrap().unwrap().starts_with("Success: restart on") {} };
+    tokio::time::timeout(TIMEOUT, first).await.unwrap();
+    // Without its daemon the leader cannot take its turn, so the operation is still open below.
+    leader.kill_coordinator();
+    restart.kill().await.unwrap();
+    let second = replicas[0].send("POST", "/operation", &json!({"kind": "rolling_restart"})).await;
+    leader.start().unwrap();
+    let second = second.unwrap();
+    assert!(second.status == 409 && second.body.starts_with("another operation is open"), "{}", second.body);
+    let said = ctl(&cluster, "matriarchctl", &["operation"]).await.unwrap();
+    assert!(said.ends_with("Operation: rolling restart done\n"), "{said}");
     let done: Vec<&str> =
         said.lines().filter_map(|line| line.strip_prefix("Success: restart on member ")).collect();
     assert_eq!(done, [&replicas[0].name, &replicas[1].name, &leader.name], "{said}");

@@ -50,6 +50,7 @@ def run(machine):
 
     play(n1, runbook.command("--scheduled"), "scheduled", fill={"TIME": "2099-01-01T10:00"})
     play(n1, runbook.command("flush"), "Success")
+    play(n1, runbook.command("matriarchctl operation"), "rolling restart done")
     for words in ["failover --candidate NAME", "failover --candidate NODE"]:
         name = healthy(members)[1].name
         play(n1, runbook.command(words), "Successfully", fill={"NAME": name, "NODE": name})

@@ -3,6 +3,7 @@
 
 mod approvals;
 pub(crate) mod member_secret;
+mod operation;
 mod patch_config;
 mod switchover;
 
@@ -142,6 +143,9 @@ impl CommandRunner {
                 self.with_pgbouncer_warnings(self.hand_over(view, request).await)
             }
             RestCommand::CancelSwitchover => self.cancel_switchover(view).await,
+            RestCommand::BeginOperation { by, request } => self.begin_operation(view, by, request).await,
+            RestCommand::ShowOperation => operation::show(&view),
+            RestCommand::CancelOperation { by } => self.cancel_operation(view, by).await,
             RestCommand::PatchConfig(change) => self.patch_config(view, &change).await,
             RestCommand::PutConfig(document) => self.put_config(view, document).await,
             other => CommandReply::text(501, format!("{other:?} is for the node's loop")),

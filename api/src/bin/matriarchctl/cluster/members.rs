@@ -20,6 +20,8 @@ pub struct MemberList {
     pub pause: bool,
     /// A scheduled switchover.
     pub switchover: Option<ScheduledSwitchover>,
+    /// The phase of the open operation, as a sentence.
+    pub operation: Option<String>,
 }
 
 /// A scheduled switchover.
@@ -127,6 +129,7 @@ impl MemberList {
             },
             members: members.collect(),
             pause: modes.pause,
+            operation: view.open_operation().map(ToString::to_string),
             switchover: view.failover.as_ref().and_then(|failover| {
                 let request = &failover.value;
                 request.scheduled_at.as_ref().map(|at| ScheduledSwitchover {
@@ -145,6 +148,7 @@ impl MemberList {
         let members = body.get("members").and_then(Value::as_array);
         Self {
             identity: "store unreachable".to_owned(),
+            operation: None,
             members: members.into_iter().flatten().map(entry_from_json).collect(),
             pause: body.get("pause").and_then(Value::as_bool).unwrap_or(false),
             switchover: body.get("scheduled_switchover").and_then(|request| {

@@ -93,6 +93,26 @@ impl ClusterSnapshot {
         self.view.as_ref()?.restore_after(matriarch_dcs::Timeline(self.member_list.member(name)?.timeline?))
     }
 
+    /// The operation that has no result yet. `None` also if the store could not be read.
+    #[must_use]
+    pub fn open_operation(&self) -> Option<&matriarch_dcs::Operation> {
+        self.view.as_ref()?.open_operation()
+    }
+
+    /// True if the open operation is a rolling restart that waits for its time.
+    #[must_use]
+    pub fn has_scheduled_restart(&self) -> bool {
+        self.open_operation().is_some_and(|open| {
+            matches!(open.work, matriarch_dcs::Work::RollingRestart(_)) && open.waits_until().is_some()
+        })
+    }
+
+    /// True if the store could be read, and the daemons of all members know this kind of operation.
+    #[must_use]
+    pub fn all_know(&self, work: &matriarch_dcs::Work) -> bool {
+        self.view.as_ref().is_some_and(|view| view.members.values().all(|member| member.knows(work)))
+    }
+
     /// True if `name` is the leader or a synchronous standby, according to the store.
     #[must_use]
     pub fn is_synchronous(&self, name: &str) -> bool {

@@ -273,6 +273,9 @@ fn notes(member_list: &MemberList) -> String {
             }
         }
     }
+    if let Some(operation) = &member_list.operation {
+        text.push_str(&format!("\n Operation: {operation}"));
+    }
     let old = member_list.members.iter().filter(|member| member.old_data > 0);
     let old: Vec<_> =
         old.map(|member| format!("{} {} MB", member.name, megabytes(member.old_data))).collect();

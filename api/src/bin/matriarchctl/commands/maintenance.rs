@@ -18,7 +18,7 @@ use crate::cli::{ForceArg, MembersArgs, RoleArg};
 use crate::cluster::members::{ListedMember, leader_first};
 use crate::cluster::rest::MemberResponse;
 use crate::cluster::{ClusterAccess, ClusterSnapshot, progress, select};
-use crate::commands::list_rows;
+use crate::commands::{list_rows, operation};
 use crate::output::prompt::{note, say};
 use crate::output::{OutputFormat, prompt, time};
 
@@ -289,7 +289,17 @@ pub async fn flush_restart(
     let chosen = choose(access, &seen, names, role)?;
     select::confirm(&chosen, force.force, "flush")?;
     let mut tally = FailureCount::new("flush");
+    let is_rolling = seen.has_scheduled_restart();
+    if is_rolling && names.is_empty() {
+        operation::request_cancel(access, &seen).await?;
+        say("Success: flush scheduled rolling restart")?;
+    } else if is_rolling {
+        note("the scheduled rolling restart stays: to cancel it, name no member");
+    }
     for member in chosen {
+        if member.restart.scheduled.is_none() && is_rolling {
+            continue;
+        }
         if member.restart.scheduled.is_none() {
             say(format!("No scheduled restart for member {}", member.name))?;
             continue;

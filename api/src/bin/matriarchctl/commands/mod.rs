@@ -9,6 +9,7 @@ pub(crate) mod haproxy;
 pub(crate) mod list;
 pub(crate) mod list_rows;
 pub(crate) mod maintenance;
+pub(crate) mod operation;
 pub(crate) mod pause;
 pub(crate) mod quarantine;
 pub(crate) mod query;
@@ -105,8 +106,16 @@ pub enum CtlCommand {
         #[command(flatten)]
         force: ForceArg,
     },
-    /// Restart Postgres on members
+    /// Restart Postgres on members; without their names, as a rolling restart
     Restart(RestartArgs),
+    /// Watch the open operation, such as a rolling restart, or show the result of the last one
+    Operation {
+        #[command(flatten)]
+        cluster: ClusterArg,
+        /// End it before its next phase
+        #[arg(long)]
+        cancel: bool,
+    },
     /// Reload the configuration of members
     Reload {
         #[command(flatten)]
@@ -207,6 +216,7 @@ pub fn only_prints(command: &CtlCommand) -> bool {
         | C::Query(_)
         | C::ShowConfig { .. }
         | C::Why(_)
+        | C::Operation { cancel: false, .. }
         | C::Audit(_)
         | C::HashPassword => true,
         C::Store { verb } => {
@@ -291,6 +301,12 @@ pub async fn run_command(settings: &CtlSettings, command: &CtlCommand) -> anyhow
             switchover::failover(&open(&cluster.cluster).await?, candidate.clone(), force).await
         }
         CtlCommand::Restart(args) => restart::restart(&open(&args.members.cluster).await?, args).await,
+        CtlCommand::Operation { cluster, cancel: false } => {
+            operation::show(&open(&cluster.cluster).await?).await
+        }
+        CtlCommand::Operation { cluster, cancel: true } => {
+            operation::cancel(&open(&cluster.cluster).await?).await
+        }
         CtlCommand::Reload { members, role, force } => {
             maintenance::reload(&open(&members.cluster).await?, members, *role, force).await
         }

@@ -1,16 +1,22 @@
-//! `restart`: restarts PostgreSQL on members, now or later, also with conditions.
+//! `restart`: restarts PostgreSQL, now or later, also with conditions. For the whole cluster it requests
+//! a rolling restart and watches it. Single members are asked one after the other.
 
 use std::time::Duration;
 
 use anyhow::bail;
-use http::Method;
-use serde_json::{Map, Value, json};
+use matriarch_api::call::NoBody;
+use matriarch_api::command::ReplyBody;
+use matriarch_api::command::operation::{OperationRequest, RollingRestartRequest};
+use matriarch_api::command::restart::{CANCEL_RESTART, RESTART, RestartBody};
+use matriarch_api::lenient::NumberOrText;
+use matriarch_dcs::{RollingRestart, Work};
 
-use crate::cli::RestartArgs;
-use crate::cluster::members::{ListedMember, MemberList};
+use crate::cli::{RestartArgs, RoleArg};
+use crate::cluster::members::ListedMember;
 use crate::cluster::rest::MemberResponse;
-use crate::cluster::{ClusterAccess, progress, select};
-use crate::commands::maintenance::{FailureCount, ask_member, choose, report};
+use crate::cluster::{ClusterAccess, ClusterSnapshot, progress, select};
+use crate::commands::maintenance::{FailureCount, choose, report};
+use crate::commands::operation;
 use crate::output::prompt::{note, say};
 use crate::output::{prompt, time};
 
@@ -18,17 +24,6 @@ use crate::output::{prompt, time};
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout of a restart. The member answers after the restart.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(3600);
-/// Timeout of a switchover, and of each wait for a member that was restarted.
-const SWITCHOVER_TIMEOUT: Duration = Duration::from_secs(90);
-
-/// Parameters that a replica must not have below the primary's value.
-const LIMITS: [&str; 5] = [
-    "max_connections",
-    "max_worker_processes",
-    "max_wal_senders",
-    "max_prepared_transactions",
-    "max_locks_per_transaction",
-];
 
 /// `restart`.
 ///
@@ -56,10 +51,7 @@ pub async fn restart(access: &ClusterAccess, args: &RestartArgs) -> anyhow::Resu
         let chosen = any_index(members.len());
         members = members.into_iter().skip(chosen).take(1).collect();
     }
-    let leader_first = members.iter().any(|member| member.is_leader() && lowers_a_limit(member));
-    // Otherwise the leader is last, because then the others are ready to take its place.
-    members.sort_by_key(|member| member.is_leader() != leader_first);
-    let mut body = Map::new();
+    members.sort_by_key(|member| member.is_leader());
     confirm_restart(&members, args, at.as_deref())?;
     let version = match &args.pg_version {
         None if !force => {
@@ -68,114 +60,88 @@ pub async fn restart(access: &ClusterAccess, args: &RestartArgs) -> anyhow::Resu
         }
         given => given.clone().unwrap_or_default(),
     };
-    if !version.is_empty() {
-        check_version(&version)?;
-        body.insert("postgres_version".to_owned(), json!(version));
+    let version = Some(version).filter(|version| !version.is_empty());
+    version.as_deref().map(check_version).transpose()?;
+    if at.is_some() && seen.modes.pause {
+        bail!("Can't schedule restart in the paused state: run matriarchctl resume first");
     }
-    if args.pending {
-        body.insert("restart_pending".to_owned(), json!(true));
-    }
-    if let Some(at) = &at {
-        if seen.modes.pause {
-            bail!("Can't schedule restart in the paused state: run matriarchctl resume first");
+    let replace_scheduled = force && at.is_some();
+    let done = if is_rolling(&seen, args) {
+        let request = RollingRestartRequest {
+            schedule: at,
+            replicas_only: args.role != RoleArg::Any,
+            restart_pending: args.pending,
+            postgres_version: version,
+            timeout: args.timeout.clone(),
+        };
+        rolling_restart(access, &seen, request, replace_scheduled).await
+    } else {
+        if at.is_some() && members.len() > 1 {
+            note("this is no rolling restart: at that time, these members restart all at once");
         }
-        body.insert("schedule".to_owned(), json!(at));
-    }
-    if let Some(timeout) = &args.timeout {
-        body.insert("timeout".to_owned(), json!(timeout));
-    }
-    let is_whole_cluster = members.len() > 1 && members.len() == seen.member_list.members.len();
-    let can_switch = at.is_none() && version.is_empty() && !seen.modes.pause && !seen.modes.standby_cluster;
-    let switch_over = is_whole_cluster && can_switch && !leader_first;
-    let done = restart_each(access, &members, Value::Object(body), force && at.is_some(), switch_over).await;
+        let body = RestartBody {
+            schedule: at.into(),
+            restart_pending: args.pending.then_some(true).into(),
+            postgres_version: version.into(),
+            timeout: args.timeout.clone().map(NumberOrText::Text).into(),
+            ..RestartBody::default()
+        };
+        restart_each(access, &members, &body, replace_scheduled).await
+    };
     crate::commands::list_rows::note_result(access).await;
     done
 }
 
-/// Returns true if the restart lowers a limit that replicas may not have below the primary's. Then
-/// the replicas can use the new value only after the primary.
-fn lowers_a_limit(leader: &ListedMember) -> bool {
-    let number = |text: &str| text.parse::<u64>().ok();
-    leader.restart.reasons.iter().any(|(name, old, new)| {
-        LIMITS.contains(&name.as_str()) && number(new).zip(number(old)).is_some_and(|(new, old)| new < old)
-    })
+/// True if all members or all replicas are meant, and the daemons can run a rolling restart. They
+/// cannot in a pause, without a leader, or if one of them runs Patroni or an older version.
+fn is_rolling(seen: &ClusterSnapshot, args: &RestartArgs) -> bool {
+    let is_all = args.members.members.is_empty() && !args.any && seen.member_list.members.len() > 1;
+    is_all
+        && matches!(args.role, RoleArg::Any | RoleArg::Replica | RoleArg::Standby)
+        && !seen.modes.pause
+        && seen.member_list.leader().is_some()
+        && seen.all_know(&Work::RollingRestart(RollingRestart::default()))
 }
 
-fn is_streaming(member: &ListedMember) -> bool {
-    member.state == "streaming"
-}
-
-/// True for a replica without the tag `nostream`.
-fn should_stream(member: &ListedMember) -> bool {
-    !member.is_leader() && member.tags.get("nostream").is_none_or(|tag| *tag != true)
-}
-
-/// Waits until `condition` is true for the members. Returns false after [`SWITCHOVER_TIMEOUT`].
-async fn wait(access: &ClusterAccess, condition: impl Fn(&MemberList) -> bool) -> anyhow::Result<bool> {
-    let found = access.wait_until(SWITCHOVER_TIMEOUT, |view| condition(&MemberList::from_view(view)));
-    Ok(progress::with_progress(access, found).await?.is_some())
-}
-
-/// Lets another member lead, so that clients can write during the restart. This also restarts
-/// Postgres on the old leader. Returns false if no member can take its place.
-async fn hand_over(access: &ClusterAccess, leader: &ListedMember) -> anyhow::Result<bool> {
-    let name = &leader.name;
-    // The replicas have just been restarted. If none is ready in time, the switchover says why.
-    let synchronous = access.read_state().await?.modes.synchronous;
-    wait(access, |member_list| {
-        let may_lead = |member: &ListedMember| !synchronous || member.role.ends_with("_standby");
-        member_list.members.iter().any(|member| is_streaming(member) && may_lead(member))
-            || !member_list.members.iter().any(should_stream)
-    })
-    .await?;
-    let body = json!({ "leader": name });
-    let work = ask_member(access, leader, Method::POST, "switchover", Some(&body), SWITCHOVER_TIMEOUT);
-    let answer = progress::with_progress(access, work).await?;
-    let text = answer.body.trim();
-    if answer.code == 412 || text.ends_with("failed") {
-        note(format!("{name} stays the leader during its restart: {text}"));
-        return Ok(false);
+/// Requests a rolling restart, and watches it unless it is scheduled.
+async fn rolling_restart(
+    access: &ClusterAccess,
+    seen: &ClusterSnapshot,
+    request: RollingRestartRequest,
+    replace_scheduled: bool,
+) -> anyhow::Result<()> {
+    if replace_scheduled && seen.has_scheduled_restart() {
+        // A request that would be refused must not cost the schedule.
+        if let Err(refusal) = request.clone().check() {
+            let ReplyBody::Text(why) = refusal.body else { bail!("the request is invalid") };
+            bail!("{why}; the scheduled restart stays");
+        }
+        operation::request_cancel(access, seen).await?;
     }
-    if answer.code != 200 {
-        let (code, advice) = (answer.code, answer.advice());
-        bail!(
-            "{name} was not restarted, because the switchover before it has no result: {code}, {text}{advice}"
-        );
+    let begun = operation::begin(access, seen, &OperationRequest::RollingRestart(request)).await?;
+    if begun.scheduled_at.is_some() {
+        return say(format!("Success: {}", begun.text));
     }
-    say(format!("{}, before {name} is restarted", answer.body.trim()))?;
-    let follows = |member_list: &MemberList| {
-        let runs = |member: &ListedMember| {
-            !member.is_leader() && matches!(member.state.as_str(), "streaming" | "running")
-        };
-        member_list.leader().is_some() && member_list.member(name).is_some_and(runs)
-    };
-    if !wait(access, follows).await? {
-        bail!("{name} does not run as a replica after {SWITCHOVER_TIMEOUT:?}: look at matriarchctl why");
-    }
-    Ok(true)
+    note("the members do this on their own: after Ctrl-C, matriarchctl operation watches or cancels it");
+    operation::watch(access, begun.id).await.map(drop)
 }
 
+/// Asks one member after the other, and stops at the first one that fails.
 async fn restart_each(
     access: &ClusterAccess,
     members: &[&ListedMember],
-    content: Value,
+    body: &RestartBody,
     replace_scheduled: bool,
-    switch_over: bool,
 ) -> anyhow::Result<()> {
     let mut tally = FailureCount::new("restart");
     let mut remaining = members.iter();
     while let Some(member) = remaining.next() {
-        if switch_over && member.is_leader() && hand_over(access, member).await? {
-            say(format!("Success: restart on member {}", member.name))?;
-            tally.count(true);
-            continue;
-        }
         if replace_scheduled && member.restart.scheduled.is_some() {
-            let answer = ask_member(access, member, Method::DELETE, "restart", None, REQUEST_TIMEOUT).await;
+            let answer = access.send(member, &CANCEL_RESTART, &NoBody, REQUEST_TIMEOUT).await;
             report("flush scheduled restart", member, &answer, true)?;
         }
-        let work = ask_member(access, member, Method::POST, "restart", Some(&content), RESTART_TIMEOUT);
-        let answer = progress::with_progress(access, work).await;
+        let answer =
+            progress::with_progress(access, access.send(member, &RESTART, body, RESTART_TIMEOUT)).await;
         let name = &member.name;
         let done = match &answer {
             Ok(MemberResponse { code: 200, .. }) => {
@@ -195,15 +161,6 @@ async fn restart_each(
         };
         let done = done?;
         tally.count(done);
-        // One replica at a time, so that the others can replace the leader.
-        let must_stream = done && switch_over && should_stream(member);
-        if must_stream
-            && !wait(access, |member_list| member_list.member(name).is_none_or(is_streaming)).await?
-        {
-            bail!(
-                "stopped at {name}, which does not stream after {SWITCHOVER_TIMEOUT:?}: look at matriarchctl why"
-            );
-        }
         let names: Vec<&str> = remaining.clone().map(|member| member.name.as_str()).collect();
         // If a restart is already scheduled there, continue with the next member.
         let harmless = matches!(&answer, Ok(MemberResponse { code: 409, .. }));

@@ -141,6 +141,9 @@ pub async fn why(access: &ClusterAccess, only: Option<&str>, format: OutputForma
         sparse: true,
     };
     say(output_table.write(format, "\t"))?;
+    if let Some(operation) = seen.open_operation().filter(|_| format == OutputFormat::Pretty) {
+        say(format!(" Operation: {operation}"))?;
+    }
     store::warn_about_silent_voters(&access.store_members().await);
     if rows.iter().all(|row| row.document().is_none()) {
         bail!("no member could say why");

@@ -1,0 +1,142 @@
+//! `/operation`: begins, shows and cancels long work of the whole cluster. Any member answers,
+//! because the state is in the store.
+
+use http::Method;
+use matriarch_dcs::{Operation, OperationResult, RestartFilter, RollingRestart};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::restart::RestartBody;
+use super::{CommandReply, RestCommand};
+use crate::call::{NoBody, RestCall};
+use crate::lenient::NumberOrText;
+
+/// `POST /operation`.
+pub static BEGIN_OPERATION: RestCall<OperationRequest, OperationStatus> = RestCall::command(
+    Method::POST,
+    "/operation",
+    &[202, 400, 409, 411, 422, 503],
+    "Begins or schedules an operation, such as a rolling restart. Only one can be open.",
+    |context, request| Ok(RestCommand::BeginOperation { by: context.caller(), request }),
+)
+.hint(r#"send the kind of the operation, such as {"kind": "rolling_restart"}"#);
+
+/// `GET /operation`.
+pub static SHOW_OPERATION: RestCall<NoBody, OperationStatus> = RestCall::command(
+    Method::GET,
+    "/operation",
+    &[200, 404, 503],
+    "The open operation, or the last one with its result.",
+    |_, _| Ok(RestCommand::ShowOperation),
+);
+
+/// `DELETE /operation`.
+pub static CANCEL_OPERATION: RestCall<NoBody, OperationStatus> = RestCall::command(
+    Method::DELETE,
+    "/operation",
+    &[200, 404, 409, 503],
+    "Cancels the open operation. It ends before its next phase.",
+    |context, _| Ok(RestCommand::CancelOperation { by: context.caller() }),
+);
+
+/// A request for an operation.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(tag = "kind", rename_all = "snake_case")]
+pub enum OperationRequest {
+    /// Restarts PostgreSQL on one member after the other. The leader is last, after a switchover.
+    RollingRestart(RollingRestartRequest),
+}
+
+/// The conditions of a rolling restart. All of them can be left out.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+#[schemars(inline)]
+pub struct RollingRestartRequest {
+    /// The time, in ISO 8601 with a time zone. Default: now.
+    pub schedule: Option<String>,
+    /// Not the leader.
+    pub replicas_only: bool,
+    /// Only where a restart is pending.
+    pub restart_pending: bool,
+    /// Only where PostgreSQL is older than this version, such as 16.1.
+    pub postgres_version: Option<String>,
+    /// The timeout for each start, such as 90 (seconds) or 5min.
+    pub timeout: Option<String>,
+}
+
+impl RollingRestartRequest {
+    /// Checks the fields as `POST /restart` does. Returns the first phase, and the scheduled time.
+    ///
+    /// # Errors
+    /// The reply for the client.
+    pub fn check(self) -> Result<(RollingRestart, Option<String>), CommandReply> {
+        let body = RestartBody {
+            schedule: self.schedule.into(),
+            postgres_version: self.postgres_version.into(),
+            timeout: self.timeout.map(NumberOrText::Text).into(),
+            ..RestartBody::default()
+        };
+        let checked = body.check(false)?;
+        let filter = RestartFilter {
+            replicas_only: self.replicas_only,
+            pending: self.restart_pending,
+            below_version: checked.postgres_version.map(|(number, _)| number),
+        };
+        let timeout = checked.timeout.map(|timeout| timeout.as_secs());
+        let restart = RollingRestart { filter, timeout, ..RollingRestart::default() };
+        Ok((restart, checked.schedule.map(|(_, text)| text)))
+    }
+}
+
+/// The state of an operation.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Operation")]
+pub struct OperationStatus {
+    /// Its number. A later operation has a higher one.
+    pub id: u64,
+    /// Its kind, such as `rolling_restart`.
+    pub kind: String,
+    /// The user who requested it; empty for the shared login.
+    pub asked_by: String,
+    /// The time for which it was scheduled, in ISO 8601.
+    pub scheduled_at: Option<String>,
+    /// How far it is.
+    pub state: OperationState,
+    /// Its phase or its result, as a sentence for people.
+    pub text: String,
+}
+
+/// How far an operation is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+#[schemars(inline)]
+#[allow(missing_docs, reason = "with a text for each value, the schema would be no plain enum")]
+pub enum OperationState {
+    Scheduled,
+    Running,
+    Cancelling,
+    Done,
+    Cancelled,
+    Failed,
+}
+
+impl From<&Operation> for OperationStatus {
+    fn from(operation: &Operation) -> Self {
+        let state = match operation.result {
+            Some(OperationResult::Done) => OperationState::Done,
+            Some(OperationResult::Cancelled) => OperationState::Cancelled,
+            Some(OperationResult::Failed(_)) => OperationState::Failed,
+            None if operation.waits_until().is_some() => OperationState::Scheduled,
+            None if operation.cancelled_by.is_some() => OperationState::Cancelling,
+            None => OperationState::Running,
+        };
+        Self {
+            id: operation.id,
+            kind: operation.work.kind().to_owned(),
+            asked_by: operation.asked_by.clone(),
+            scheduled_at: operation.scheduled_at.clone(),
+            state,
+            text: operation.to_string(),
+        }
+    }
+}

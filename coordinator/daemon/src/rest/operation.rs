@@ -1,0 +1,87 @@
+//! Handles `/operation`. It only reads and writes the record: the main loops of the members do the work.
+
+use matriarch_api::command::CommandReply;
+use matriarch_api::command::operation::{
+    BEGIN_OPERATION, CANCEL_OPERATION, OperationRequest, SHOW_OPERATION,
+};
+use matriarch_api::identity::CallerIdentity;
+use matriarch_api::wall_clock;
+use matriarch_core::operation;
+use matriarch_dcs::{ClusterView, Operation, Revision, Work};
+
+use crate::rest::{CommandRunner, unreachable_store};
+
+/// How often a write is tried. A member may write the next phase at the same time.
+const TRIES: usize = 5;
+
+/// `GET /operation`.
+pub(super) fn show(view: &ClusterView) -> CommandReply {
+    match &view.operation {
+        Some(record) => SHOW_OPERATION.reply(200, &(&record.value).into()),
+        None => CommandReply::text(404, "no operation has been requested"),
+    }
+}
+
+/// Returns the first phase of the requested operation, and its scheduled time.
+fn work_of(request: OperationRequest) -> Result<(Work, Option<String>), CommandReply> {
+    match request {
+        OperationRequest::RollingRestart(request) => {
+            request.check().map(|(restart, at)| (Work::RollingRestart(restart), at))
+        }
+    }
+}
+
+impl CommandRunner {
+    /// `POST /operation`.
+    pub(super) async fn begin_operation(
+        &self,
+        view: ClusterView,
+        by: CallerIdentity,
+        request: OperationRequest,
+    ) -> CommandReply {
+        let now = u64::try_from(wall_clock::now().as_millisecond()).unwrap_or_default();
+        let begun = self.write_operation(view, |view| {
+            let (work, at) = work_of(request.clone())?;
+            operation::begin(
+                view,
+                matriarch_api::paused(view),
+                by.name.clone().unwrap_or_default(),
+                work,
+                at,
+                now,
+            )
+            .map_err(|why| CommandReply::text(409, why))
+        });
+        begun.await.map_or_else(|refusal| refusal, |begun| BEGIN_OPERATION.reply(202, &(&begun).into()))
+    }
+
+    /// `DELETE /operation`.
+    pub(super) async fn cancel_operation(&self, view: ClusterView, by: CallerIdentity) -> CommandReply {
+        let cancelled = self.write_operation(view, |view| {
+            operation::cancel(view, by.name.clone().unwrap_or_default())
+                .ok_or_else(|| CommandReply::text(404, "no operation is open"))
+        });
+        cancelled.await.map_or_else(|refusal| refusal, |ended| CANCEL_OPERATION.reply(200, &(&ended).into()))
+    }
+
+    /// Writes the record that `change` makes from the view. Reads the store again if the record has
+    /// changed since the view.
+    async fn write_operation(
+        &self,
+        mut view: ClusterView,
+        change: impl Fn(&ClusterView) -> Result<Operation, CommandReply>,
+    ) -> Result<Operation, CommandReply> {
+        let store_failed = |error| unreachable_store(&error);
+        for _ in 0..TRIES {
+            let (record, guard) = (change(&view)?, view.operation.map_or(Revision(0), |last| last.revision));
+            if self.dcs.write_operation(&record, guard, None).await.map_err(store_failed)? {
+                return Ok(record);
+            }
+            view = self.dcs.load().await.map_err(store_failed)?;
+        }
+        Err(CommandReply::text(
+            409,
+            "the operation was changed at the same time, so nothing was written: ask again",
+        ))
+    }
+}
