@@ -8,7 +8,7 @@ use std::time::Duration;
 use matriarch_api::status::Retrying;
 use matriarch_config::NodeName;
 use matriarch_core::{
-    Decision, ElectionMemory, KnownStore, MemberProgress, Memory, PossibleLeaders, Reason,
+    Decision, ElectionMemory, KnownStore, MemberProgress, Memory, OperationMemory, PossibleLeaders, Reason,
     ReplacedSyncRecord, StoreMemory, SyncMemory, Task, is_rejoin,
 };
 use matriarch_dcs::Moment;
@@ -72,6 +72,9 @@ struct MemoryFile {
     /// Members that may have been leader after this node.
     #[serde(default)]
     possible_leaders: PossibleLeaders,
+    /// The `id` of the last operation that has ended.
+    #[serde(default)]
+    ended_operation: Option<u64>,
 }
 
 /// Pause between two tries to read the file.
@@ -138,6 +141,7 @@ impl SavedMemory {
                 memory.store.possible_leaders.names.extend(earlier.store.possible_leaders.names);
                 memory.election.former_members.extend(earlier.election.former_members);
                 memory.sync.replaced_record = earlier.sync.replaced_record;
+                memory.operation.ended = memory.operation.ended.max(earlier.operation.ended);
             }
             return true;
         }
@@ -165,6 +169,7 @@ impl SavedMemory {
             store: StoreMemory { known, possible_leaders, ..StoreMemory::default() },
             election: ElectionMemory { former_members, ..ElectionMemory::default() },
             sync: SyncMemory { replaced_record, ..SyncMemory::default() },
+            operation: OperationMemory { ended: stored.ended_operation, phase: None },
             ..Memory::default()
         }
     }
@@ -196,6 +201,7 @@ impl SavedMemory {
         let same = stored.is_some_and(|stored| {
             stored.scope == self.scope
                 && stored.known == memory.store.known
+                && stored.ended_operation == memory.operation.ended
                 && stored.replaced_record == memory.sync.replaced_record
                 && stored.possible_leaders.names == memory.store.possible_leaders.names
                 && stored.members.iter().eq(members.clone())
@@ -210,6 +216,7 @@ impl SavedMemory {
             members,
             replaced_record: memory.sync.replaced_record.clone(),
             possible_leaders: memory.store.possible_leaders.persistent(),
+            ended_operation: memory.operation.ended,
         };
         let file = self.file.clone();
         self.writing.spawn_blocking(move || {
@@ -507,6 +514,7 @@ mod saved_memory_tests {
         memory.store.known = known;
         memory.store.possible_leaders.names = [name.clone()].into();
         memory.election.members = [name.clone()].into();
+        memory.operation.ended = Some(5);
         memory.sync.replaced_record =
             Some(ReplacedSyncRecord { record, timeline: matriarch_dcs::Timeline(3) });
         let addresses = BTreeMap::from([(name.clone(), "http://a".to_owned())]);
