@@ -239,6 +239,54 @@ pub struct DrillResult {
     pub problems: Vec<String>,
 }
 
+/// Something to do with the repository.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum BackupWork {
+    /// Make a full backup.
+    Full,
+    /// Make an incremental backup.
+    Incremental,
+    /// Read all files of the repository and compare their checksums.
+    Verify,
+    /// Archive one WAL segment and wait until it is in the repository.
+    Check,
+    /// Restore the newest backup as a test.
+    Drill,
+}
+
+impl BackupWork {
+    /// Reads the name that the REST API uses.
+    #[must_use]
+    pub fn read(name: &str) -> Option<Self> {
+        [Self::Full, Self::Incremental, Self::Verify, Self::Check, Self::Drill]
+            .into_iter()
+            .find(|work| work.name() == name)
+    }
+
+    /// Returns the name that the REST API uses.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Full => "full",
+            Self::Incremental => "incr",
+            Self::Verify => "verify",
+            Self::Check => "check",
+            Self::Drill => "drill",
+        }
+    }
+}
+
+/// What `POST /backups` asks for.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum BackupRequest {
+    /// Begin this work.
+    Run(BackupWork),
+    /// Make a copy of an earlier state, or move it to another time.
+    Restore(RestoreRequest),
+    /// Remove the copy.
+    Discard,
+}
+
 /// What `POST /backups` should restore.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]

@@ -155,10 +155,17 @@ impl ClusterView {
         }
     }
 
-    /// Returns the restore that has replaced the data of this timeline, once its server was promoted.
+    /// Returns the last restore, if a member on this timeline still has the data that it has replaced.
     #[must_use]
-    pub fn restore_after(&self, timeline: Timeline) -> Option<&LastRestore> {
-        self.last_restore.as_ref().filter(|last| timeline <= last.replaced && last.replaced < self.timeline())
+    pub fn restore_lacking_on(&self, name: &str, timeline: Timeline) -> Option<&LastRestore> {
+        self.last_restore.as_ref().filter(|last| timeline <= last.replaced && !self.has_restored_data(name))
+    }
+
+    /// True if this member has made the last restore, and the history shows no promotion since. After an
+    /// undo, its timeline is older than the replaced one.
+    #[must_use]
+    pub fn has_restored_data(&self, name: &str) -> bool {
+        self.last_restore.as_ref().is_some_and(|last| last.member == name && self.timeline() <= last.replaced)
     }
 
     /// The operation that has no result yet.

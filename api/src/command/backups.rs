@@ -4,20 +4,25 @@ use http::Method;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::RestCommand;
-use crate::backups::RestoreRequest;
+use super::{CommandReply, RestCommand};
+use crate::backups::{BackupRequest, BackupWork, RestoreRequest};
 use crate::call::{RestCall, SentenceBody};
 
 /// `POST /backups`.
 pub static BEGIN_WORK: RestCall<BackupBody, SentenceBody> = RestCall::command(
     Method::POST,
     "/backups",
-    &[200, 202, 400, 409, 411, 503],
+    &[202, 400, 409, 411, 503],
     "Begins work on the backups: full, incr, verify, check or drill (work); restore makes a copy \
-     of an earlier state beside the data directory, discard removes it, accept replaces the data \
-     of the cluster with it, undo brings the replaced data back. Ask the leader.",
+     of an earlier state beside the data directory, discard removes it. Ask the leader.",
     |_, BackupBody { work, restore }| {
-        Ok(RestCommand::Backup { work: work.unwrap_or_else(|| "full".to_owned()), restore })
+        let request = match work.as_deref().unwrap_or("full") {
+            "restore" => Some(BackupRequest::Restore(restore)),
+            "discard" => Some(BackupRequest::Discard),
+            work => BackupWork::read(work).map(BackupRequest::Run),
+        };
+        let unknown = "work should be full, incr, verify, check, drill, restore or discard";
+        request.map(RestCommand::Backup).ok_or_else(|| CommandReply::text(400, unknown))
     },
 )
 .hint(r#"send the work, such as {"work": "full"}"#);
@@ -27,7 +32,7 @@ pub static BEGIN_WORK: RestCall<BackupBody, SentenceBody> = RestCall::command(
 #[serde(default)]
 #[schemars(rename = "BackupWork")]
 pub struct BackupBody {
-    /// full, incr, verify, check, drill, restore, discard, accept or undo. Default: full.
+    /// full, incr, verify, check, drill, restore or discard. Default: full.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub work: Option<String>,
     /// The target for `restore`.

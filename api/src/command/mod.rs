@@ -108,12 +108,7 @@ pub enum RestCommand {
     /// Lists the quarantine, or one of its entries (`GET /quarantine`).
     Quarantine(Option<String>),
     /// Begins work on the backups (`POST /backups`).
-    Backup {
-        /// `full`, `incr`, `verify`, `check`, `drill`, `restore`, `discard`, `accept` or `undo`.
-        work: String,
-        /// The target for `restore`.
-        restore: crate::backups::RestoreRequest,
-    },
+    Backup(crate::backups::BackupRequest),
     /// Returns the audit log (`GET /audit`).
     Audit,
     /// A command about actions that need an approval (`/approvals`).
@@ -131,7 +126,7 @@ impl RestCommand {
             | Self::Reload
             | Self::Reinitialize { .. }
             | Self::DetachRequest { .. }
-            | Self::Backup { .. }
+            | Self::Backup(_)
             | Self::LeaveRunning => true,
             Self::Switchover(_)
             | Self::CancelSwitchover

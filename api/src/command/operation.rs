@@ -2,7 +2,7 @@
 //! because the state is in the store.
 
 use http::Method;
-use matriarch_dcs::{Operation, OperationResult, RestartFilter, RollingRestart};
+use matriarch_dcs::{Operation, OperationResult, RestartFilter, RestoreSource, RollingRestart};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -16,7 +16,7 @@ pub static BEGIN_OPERATION: RestCall<OperationRequest, OperationStatus> = RestCa
     Method::POST,
     "/operation",
     &[202, 400, 409, 411, 422, 503],
-    "Begins or schedules an operation, such as a rolling restart. Only one can be open.",
+    "Begins or schedules an operation, such as a rolling restart or a restore. Only one can be open.",
     |context, request| Ok(RestCommand::BeginOperation { by: context.caller(), request }),
 )
 .hint(r#"send the kind of the operation, such as {"kind": "rolling_restart"}"#);
@@ -45,6 +45,13 @@ pub static CANCEL_OPERATION: RestCall<NoBody, OperationStatus> = RestCall::comma
 pub enum OperationRequest {
     /// Restarts PostgreSQL on one member after the other. The leader is last, after a switchover.
     RollingRestart(RollingRestartRequest),
+    /// Replaces the data of the cluster. Clients are disconnected. The leader keeps the present data in
+    /// its quarantine.
+    Restore {
+        /// `copy`: the copy from `POST /backups`. `undo`: the data from before the last restore.
+        #[schemars(with = "String")]
+        source: RestoreSource,
+    },
 }
 
 /// The conditions of a rolling restart. All of them can be left out.

@@ -29,6 +29,7 @@ impl World {
             ["waiting", name] => !self.nodes[&known(self, name)?].server.commits.waiting.is_empty(),
             ["nothing", "lost"] => self.keeps_everything(),
             ["something", "lost"] => !self.keeps_everything(),
+            ["restored"] => self.leads_with_restored_data(),
             ["timeline", name, number] => {
                 let dir = &self.nodes[&known(self, name)?].server.dir;
                 dir.as_ref().is_some_and(|dir| dir.wal.last().timeline.to_string() == *number)

@@ -52,6 +52,7 @@ impl World {
                     self.checks.commits.forgot = self.checks.commits.forgot.max(Some(claimed));
                     self.checks.commits.restored = true;
                     self.note_restored_key(last_epoch);
+                    self.store_forgets_restore();
                     self.allow_old_epoch(self.store.longest());
                 }
             }
@@ -373,6 +374,8 @@ impl World {
         self.store.records.operation = None;
         self.checks.commits.forgot = self.checks.commits.forgot.max(Some(self.store.records.claimed.1));
         self.store.records.claimed = Default::default();
+        self.store.records.last_restore = None;
+        self.store_forgets_restore();
         self.store.records.status = matriarch_dcs::StatusRecord::default();
         self.store.commit();
     }

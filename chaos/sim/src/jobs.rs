@@ -38,6 +38,8 @@ pub fn script_name(task: &Task) -> &'static str {
         Task::Reclone { .. } => "reclone",
         Task::Retire { .. } => "retire",
         Task::Restart { .. } => "restart",
+        Task::ReplaceData { .. } => "replace-data",
+        Task::RecordRestore => "record-restore",
     }
 }
 
@@ -70,8 +72,8 @@ impl World {
             Task::CopySlots { .. } => 300,
             Task::RecoverCrash => 300,
             Task::Rewind { .. } => 1000,
-            Task::Retire { .. } => 20,
-            Task::Restart { .. } => 250,
+            Task::Retire { .. } | Task::RecordRestore => 20,
+            Task::Restart { .. } | Task::ReplaceData { .. } => 250,
         };
         Duration::from_millis(millis + self.chances.roll(RandomPurpose::Disk, 50))
     }
@@ -101,6 +103,7 @@ impl World {
                 }
                 self.becoming_writable(name, task);
             }
+            Task::ReplaceData { source } => self.begin_restore(name, *source),
             // The server stops first; this is short.
             Task::Restart { .. } | Task::CopySlots { .. } => {
                 self.note_unread_wal(name);
@@ -176,6 +179,8 @@ impl World {
             Task::Retire { removal_reason, leader } => {
                 return self.retire(name, *removal_reason, leader.as_ref());
             }
+            Task::ReplaceData { source } => return self.end_restore(name, *source),
+            Task::RecordRestore => return self.record_restore(name).map(drop),
             Task::Restart { standby, closed, .. } => match standby {
                 Some(upstream) => self.start_standby(name, upstream.clone())?,
                 None => {
@@ -244,7 +249,9 @@ impl World {
             server.faults.start_error = Some("it panicked: invalid magic number 0000".into());
             return;
         }
-        self.loss_is_bounded(name);
+        if !self.check_promotion_after_restore(name) {
+            self.loss_is_bounded(name);
+        }
         self.mints += 1;
         let mint = self.mints;
         let server = &mut self.node(name).server;
@@ -314,7 +321,7 @@ impl World {
     }
 
     /// Stops a server cleanly. A primary first sends all WAL to the streaming standbys.
-    fn stop_cleanly(&mut self, name: &NodeName) {
+    pub(super) fn stop_cleanly(&mut self, name: &NodeName) {
         if self.nodes[name].server.process == ProcessState::Postmaster
             && self.nodes[name].server.primary
             && let Some(dir) = &mut self.node(name).server.dir
@@ -371,18 +378,20 @@ impl World {
         if !self.nodes[from].server.primary {
             return Err(format!("{from} is in recovery"));
         }
+        // After a restore of the cluster, the leader's WAL may end long before that of this server.
+        let limit = if self.checks.exchanged.is_some() { source.wal.end } else { u64::MAX };
         let Some(dir) = &mut self.node(name).server.dir else {
             return Err("there is nothing to rewind".into());
         };
         if dir.wal.timeline() != source.wal.timeline() {
-            dir.minimum_lsn = Some(Lsn(dir.wal.end));
+            dir.minimum_lsn = Some(Lsn(dir.wal.end.min(limit)));
             let fork = dir.wal.common(&source.wal);
             dir.wal = source.wal;
             dir.wal.cut(fork);
         }
         dir.state = ControlState::InArchiveRecovery;
         dir.signal = true;
-        dir.marker = None;
+        (dir.marker, dir.replaces) = (None, None);
         Ok(())
     }
 

@@ -34,10 +34,12 @@ mod operation;
 mod operator_repair;
 pub mod parallel;
 pub mod random;
+mod random_restores;
 pub mod random_script;
 pub mod reasons;
 mod remote_fencing;
 mod replication;
+mod restore;
 pub mod run;
 pub mod script;
 mod script_commands;
@@ -126,6 +128,8 @@ pub struct CheckState {
     pub commits: commit_checks::AcknowledgedCommits,
     /// Leaders that were replaced before their lease ended.
     replaced: silent_leader::ReplacedLeaders,
+    /// The last exchange of a data directory by a restore of the cluster.
+    exchanged: Option<restore::ExchangedData>,
     /// Set if the script says that this cluster cannot recover without an operator.
     pub stays: Option<String>,
     both_since: Option<Moment>,
@@ -332,6 +336,7 @@ impl World {
             return false;
         }
         woken |= self.arrivals(name) | self.receive_answers(name);
+        self.continue_restore(name);
         let daemon = self.daemon(name);
         if let Some((job, _)) = daemon.job.take_if(|(_, ends)| *ends <= now) {
             let failure = self.job_ends(name, &job.task).err();

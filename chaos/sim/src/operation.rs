@@ -47,6 +47,10 @@ impl World {
                 Ok(())
             }
             ["cancel-operation"] => {
+                if let Some(why) = operation::why_too_late(&self.store.view()) {
+                    self.say("store", &format!("refused: {why}"));
+                    return Some(Ok(()));
+                }
                 match operation::cancel(&self.store.view(), "operator".to_owned()) {
                     Some(cancelled) => {
                         self.say("store", &cancelled.to_string());

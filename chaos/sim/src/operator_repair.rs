@@ -30,8 +30,12 @@ impl World {
     pub(super) fn name_new_leader(&mut self) {
         // Nodes report this only if the store really lost data.
         let lost = self.checks.commits.forgot.is_some();
+        let is_restored_data_gone = !self.nodes.keys().any(|name| self.has_restored_data(name));
         let asks = |reason: Option<&Reason>| match reason {
             Some(Reason::NotEligible(Obstacle::OutsideFailsafe) | Reason::NeedVotes { .. }) => true,
+            Some(Reason::NotEligible(Obstacle::BeforeRestore(_))) => lost || is_restored_data_gone,
+            // An old backup of the store may have the position of the data that a restore has replaced.
+            Some(Reason::NotEligible(Obstacle::Lag { .. })) => lost && self.checks.exchanged.is_some(),
             Some(Reason::NotEligible(why) | Reason::LeaseWithoutRight(why)) => {
                 lost && matches!(
                     why,

@@ -3,10 +3,11 @@
 
 use super::World;
 use super::random::RandomSequence;
+use super::random_restores::with_restores;
 use super::script;
 
 /// Names in scripts. Lines for nodes that the cluster does not have are ignored.
-const NODES: [&str; 4] = ["n1", "n2", "n3", "n4"];
+pub(super) const NODES: [&str; 4] = ["n1", "n2", "n3", "n4"];
 const JOBS: [&str; 12] = [
     "promote",
     "start",
@@ -71,7 +72,7 @@ const FAMILIES: [FaultFamily; 14] = [
 
 /// The leader must be reachable before its key is deleted. Otherwise acknowledged commits are not
 /// guaranteed.
-const HEARS: &str = "heal\nstore up\nwait 4s\n";
+pub(super) const HEARS: &str = "heal\nstore up\nwait 4s\n";
 
 /// Returns the script lines for one fault of this kind.
 fn event(kind: FaultFamily, sequence: &mut RandomSequence) -> String {
@@ -220,7 +221,7 @@ fn disks(roll: u64, node: &str, sequence: &mut RandomSequence) -> String {
     }
 }
 
-const ALL_START: &str = "start n1\nstart n2\nstart n3\nstart n4";
+pub(super) const ALL_START: &str = "start n1\nstart n2\nstart n3\nstart n4";
 
 /// Rewinds an old leader slowly, and runs `what` during the rewind.
 fn rewind_and(what: &str, sequence: &mut RandomSequence) -> String {
@@ -524,7 +525,7 @@ fn with_rolling_restarts(script: &str, seed: u64) -> String {
 pub fn script(seed: u64, minutes: u64) -> String {
     let script =
         with_divided_voters(&with_absences(&with_silences(&faults(seed, minutes), seed), seed), seed);
-    with_rolling_restarts(&script, seed)
+    with_restores(&with_rolling_restarts(&script, seed), seed)
 }
 
 fn faults(seed: u64, minutes: u64) -> String {

@@ -54,7 +54,13 @@ impl World {
         if self.nodes[name].server.dir.is_some() {
             return Err("the data directory is not empty".into());
         }
-        let dir = SimDataDir { state: ControlState::InArchiveRecovery, signal: true, marker: None, ..source };
+        let dir = SimDataDir {
+            state: ControlState::InArchiveRecovery,
+            signal: true,
+            marker: None,
+            replaces: None,
+            ..source
+        };
         self.node(name).server.dir = Some(dir);
         self.node(name).server.slots.clear();
         Ok(())

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use matriarch_config::{NodeName, StandbyCluster};
 use matriarch_core::{BootstrapPermission, ReinitCheck, RequestedAction};
-use matriarch_dcs::{Failover, SystemId, Timeline, Versioned};
+use matriarch_dcs::{Failover, RestoreSource, SystemId, Timeline, Versioned};
 
 use super::injected::InjectedBug;
 use super::node::SimDaemon;
@@ -48,6 +48,9 @@ impl World {
             }
             ["switchover", rest @ ..] => self.handover(true, rest),
             ["failover", rest @ ..] => self.handover(false, rest),
+            ["restore", "--to", back] => self.make_copy(back),
+            ["restore", "--accept"] => self.request_restore(RestoreSource::Copy),
+            ["restore", "--undo"] => self.request_restore(RestoreSource::Undo),
             ["heal"] => {
                 self.network.cuts.clear();
                 self.network.one_way_cuts.clear();
@@ -97,7 +100,14 @@ impl World {
                 let source = known(self, source)?;
                 let copy = self.dir(&source)?.clone();
                 let state = matriarch_core::ControlState::InProduction;
-                let copy = SimDataDir { state, signal: false, label: true, minimum_lsn: None, ..copy };
+                let copy = SimDataDir {
+                    state,
+                    signal: false,
+                    label: true,
+                    minimum_lsn: None,
+                    replaces: None,
+                    ..copy
+                };
                 self.node(name).server.dir = Some(copy);
                 self.loses_by_hand();
             }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use matriarch_core::{ControlData, ControlState, DataDirState, ProcessState, Unfinished, Upstream};
 use matriarch_dcs::{Epoch, Lsn, Moment, SystemId, Timeline};
 
+use super::restore::SimRestoreFiles;
 use super::standby_names::SimStandbyNames;
 
 /// One timeline of a WAL history.
@@ -96,6 +97,8 @@ pub struct SimDataDir {
     pub label: bool,
     /// True if it must first recover from the archive (`recovery.signal`).
     pub recovers: bool,
+    /// From a restore of the cluster until the promotion: the timeline of the replaced data.
+    pub replaces: Option<Timeline>,
     /// A rewound server must reach this position before it may lead.
     pub minimum_lsn: Option<Lsn>,
     /// True if there was a checkpoint on its last timeline.
@@ -119,6 +122,7 @@ impl SimDataDir {
             rewindable: true,
             label: false,
             recovers: false,
+            replaces: None,
             minimum_lsn: None,
             settled: true,
             to_recover: 0,
@@ -140,6 +144,7 @@ impl SimDataDir {
             standby_signal: self.signal,
             recovery_signal: self.recovers && !self.signal,
             backup_label: self.label,
+            replaces: self.replaces,
             rewindable: self.rewindable,
             to_recover: self.to_recover,
             recovery_rate: RECOVERY_RATE,
@@ -161,6 +166,8 @@ impl SimDataDir {
 #[derive(Debug, Clone, Default)]
 pub struct SimServer {
     pub dir: Option<SimDataDir>,
+    /// The data beside the data directory.
+    pub restore: SimRestoreFiles,
     /// Faults of the disk and of the data directory.
     pub disk: SimDisk,
     /// Faults of the running server.
@@ -353,6 +360,7 @@ impl SimServer {
     pub fn start(&mut self, primary: bool, upstream: Option<Upstream>) {
         if let Some(dir) = &mut self.dir {
             dir.signal = !primary;
+            dir.replaces = dir.replaces.filter(|_| !primary && upstream.is_none());
             (dir.label, dir.recovers) = (false, false);
             dir.to_recover = 0;
             dir.state = if primary { ControlState::InProduction } else { ControlState::InArchiveRecovery };
@@ -377,7 +385,7 @@ impl SimServer {
         let timeline = dir.wal.last().timeline.max(above.0) + 1;
         Arc::make_mut(&mut dir.wal.branches).push(WalBranch { timeline, mint, from: dir.wal.end });
         dir.wal.end += 0x30;
-        dir.signal = false;
+        (dir.signal, dir.replaces) = (false, None);
         dir.state = ControlState::InProduction;
         dir.settled = false;
         dir.minimum_lsn = None;

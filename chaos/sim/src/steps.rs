@@ -290,7 +290,7 @@ impl World {
     }
 
     /// Claims another timeline in the same epoch.
-    fn claim(&mut self, name: &NodeName, claim: TimelineClaim) -> Result<(), String> {
+    pub(super) fn claim(&mut self, name: &NodeName, claim: TimelineClaim) -> Result<(), String> {
         let known = self.asks(name, true)?;
         let held = self.daemon(name).lease.held.map(|held| held.epoch);
         let ours = self.store.records.leader.as_ref().is_some_and(|leader| Some(leader.epoch) == held);

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use matriarch_config::{ClusterConfig, FailoverSettings, NodeName};
 use matriarch_dcs::{
-    ClaimRecord, ClusterView, Epoch, Failover, FailsafeRecords, HistoryRow, Initialize, Leader, Member,
-    Moment, Operation, ProtectionRecords, Revision, StatusRecord, SyncState, SystemId, Timeline,
+    ClaimRecord, ClusterView, Epoch, Failover, FailsafeRecords, HistoryRow, Initialize, LastRestore, Leader,
+    Member, Moment, Operation, ProtectionRecords, Revision, StatusRecord, SyncState, SystemId, Timeline,
     TimelineClaim, Versioned,
 };
 
@@ -78,6 +78,8 @@ pub struct SimRecords {
     pub epoch: Option<Epoch>,
     /// The last claimed timeline, and the revision of the claim.
     pub claimed: (Revision, Timeline),
+    /// The last restore of the cluster.
+    pub last_restore: Option<LastRestore>,
     pub operation: Option<Versioned<Operation>>,
 }
 
@@ -124,7 +126,7 @@ impl SimStore {
             return view.clone();
         }
         let view = Arc::new(ClusterView {
-            last_restore: None,
+            last_restore: self.records.last_restore.clone(),
             operation: self.records.operation.clone(),
             revision: Revision(self.revision),
             initialize: self.records.initialize,

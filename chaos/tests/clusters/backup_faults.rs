@@ -11,6 +11,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::backup_drills::change_settings;
+use crate::backup_restores::request_restore;
 use crate::backups::{
     TIMEOUT, ctl, directory, done, has_backup, in_directory, moment, refused, restored, shell, size_of_run,
     start_with, two_nodes, with_backups,
@@ -59,19 +60,25 @@ async fn work_that_is_killed_loses_nothing_and_succeeds_the_next_time() {
         let (delay, kills_host) =
             (Duration::from_millis(fastrand::u64(..longest)), round + failovers > rounds);
         println!("round {round}: {work} is killed after {delay:?}, with its host: {kills_host}");
-        let exchange = async {
-            if later.is_some() {
-                let _ended_by_the_kill = leader.send("POST", "/backups", &json!({"work": work})).await;
-            }
-        };
-        tokio::join!(exchange, async {
-            tokio::time::sleep(delay).await;
-            if kills_host { leader.kill() } else { leader.kill_coordinator() }
-        });
+        if later.is_some() {
+            request_restore(leader, if work == "undo" { work } else { "copy" }).await;
+        }
+        tokio::time::sleep(delay).await;
         if kills_host {
+            leader.kill();
+        } else {
+            leader.kill_coordinator();
+        }
+        // After a restore, a member with the replaced data does not take over.
+        if kills_host && later.is_none() {
             cluster.wait_leader(&[&leader.name], TIMEOUT).await.unwrap();
         }
         leader.start().unwrap();
+        if later.is_some() {
+            cluster.wait_healthy(TIMEOUT).await.unwrap();
+            // The restore is done, or has failed.
+            ctl(&cluster, &["operation"]).await;
+        }
         leader = cluster.wait_healthy(TIMEOUT).await.unwrap();
         assert_eq!(leader.cell(ROWS).await.unwrap(), round.to_string());
         has_backup(&cluster, leader).await;

@@ -15,6 +15,12 @@ use crate::backups::{
 
 const ORDERS: &str = "select count(*) from orders";
 
+/// Requests a restore, and does not wait for it. `source` is `copy` or `undo`.
+pub async fn request_restore(node: &ClusterNode, source: &str) {
+    let answer = node.send("POST", "/operation", &json!({"kind": "restore", "source": source})).await;
+    assert_eq!(answer.unwrap().status, 202);
+}
+
 /// Kills a leader that has not archived its last segments. The next leader skips timeline numbers,
 /// as if other members had died during their promotion.
 async fn fail_over_with_gaps<'a>(cluster: &'a Cluster, first: &ClusterNode) -> &'a ClusterNode {
@@ -161,9 +167,10 @@ async fn the_timeline_of_a_copy_is_not_used_again() {
     let text = done(&cluster, &["restore", "--to", "latest"]).await;
     let of_copy = in_copy(&text, "select substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8)::int");
     leader.sql("create table later as select 7 as id").await.unwrap();
-    assert_eq!(ctl(&cluster, &["restore", "--accept", "--force"]).await.0, Some(1));
+    request_restore(leader, "copy").await;
 
     let second = cluster.wait_leader(&[&leader.name], TIMEOUT).await.unwrap();
+    refused(&cluster, &["operation"], "The cluster keeps its data").await;
     assert!(second.timeline().await.unwrap() > of_copy.parse().unwrap(), "{of_copy}");
     assert_eq!(restored(&cluster, &["--to", "latest"], "select id from later").await, "7");
 }
@@ -178,20 +185,21 @@ async fn a_restore_and_its_undo_outlive_the_daemon() {
     let leader = &cluster.nodes[0];
     has_backup(&cluster, leader).await;
     leader.sql("create table orders as select 1 as id").await.unwrap();
-    for (work, rows) in [("--accept", "1"), ("--undo", "2")] {
+    for (work, rows) in [("copy", "1"), ("undo", "2")] {
         leader.kill_coordinator();
         let dies = [("MATRIARCH_TEST_DIES_AT".to_owned(), "exchanged".to_owned())];
         leader.start_with(&[leader.file().display().to_string()], &dies).unwrap();
         cluster.wait_healthy(TIMEOUT).await.unwrap();
         has_backup(&cluster, leader).await;
-        if work == "--accept" {
+        if work == "copy" {
             done(&cluster, &["restore", "--to", "latest"]).await;
             leader.sql("insert into orders values (2)").await.unwrap();
         }
-        assert_eq!(ctl(&cluster, &["restore", work, "--force"]).await.0, Some(1));
+        request_restore(leader, work).await;
         leader.wait_end(TIMEOUT).await.unwrap();
         leader.start().unwrap();
         cluster.wait_healthy(TIMEOUT).await.unwrap();
+        assert!(done(&cluster, &["operation"]).await.contains("restore done"), "{work}");
         assert_eq!(leader.cell(ORDERS).await.unwrap(), rows, "{work}");
     }
     assert_eq!(restored(&cluster, &["--to", "latest"], ORDERS).await, "2");
@@ -216,7 +224,7 @@ async fn neither_a_failover_nor_an_undo_brings_back_other_data() {
     second.checkpoint().await.unwrap();
     let replaced = first.timeline().await.unwrap();
     second.kill();
-    assert_eq!(first.send("POST", "/backups", &json!({"work": "accept"})).await.unwrap().status, 200);
+    request_restore(first, "copy").await;
     let published = until(TIMEOUT, "the new timeline in the history", async || {
         Ok((first.get("/history").await?.json().as_array().map_or(0, Vec::len) >= replaced as usize)
             .then_some(()))
@@ -229,6 +237,7 @@ async fn neither_a_failover_nor_an_undo_brings_back_other_data() {
     first.start().unwrap();
     assert_eq!(cluster.wait_healthy(TIMEOUT).await.unwrap().name, first.name);
     cluster.wait_answer(second, "select to_regclass('bad') is null", "t", TIMEOUT).await.unwrap();
+    done(&cluster, &["operation"]).await;
 
     let hand_over = async |from: &ClusterNode| {
         cluster.switch_over(from, &json!({"leader": from.name})).await.unwrap();

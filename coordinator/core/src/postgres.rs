@@ -230,6 +230,10 @@ pub struct ControlData {
     /// The server must recover to its target before it takes writes.
     #[serde(default)]
     pub recovery_signal: bool,
+    /// Set if a restore of the cluster has put these data in place, and they were not promoted yet: the
+    /// timeline of the data that they replace.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replaces: Option<Timeline>,
     /// `pg_rewind` is possible: `wal_log_hints` or checksums are on.
     pub rewindable: bool,
     /// WAL written since the last redo point, in bytes, as far as known.

@@ -6,7 +6,7 @@ use core::fmt;
 use core::time::Duration;
 
 use matriarch_config::NodeName;
-use matriarch_dcs::{Epoch, Timeline};
+use matriarch_dcs::{Epoch, RestoreSource, Timeline};
 use serde::{Deserialize, Serialize};
 
 use crate::postgres::Upstream;
@@ -113,6 +113,14 @@ pub enum Task {
         #[serde(default)]
         closed: bool,
     },
+    /// Stop the primary, exchange its data directory, record the restore in the store, and start the
+    /// restored data as a standby.
+    ReplaceData {
+        /// What takes the place of the data directory.
+        source: RestoreSource,
+    },
+    /// Record a restore in the store, because its job has ended right after the exchange.
+    RecordRestore,
 }
 
 impl Task {
@@ -182,6 +190,7 @@ impl fmt::Display for Task {
             Self::Reclone { from, .. } => write!(f, "cloning {from} again, beside the data directory"),
             Self::Retire { .. } => f.write_str("moving the data directory aside"),
             Self::Restart { .. } => f.write_str("restart"),
+            Self::ReplaceData { .. } | Self::RecordRestore => f.write_str("restore"),
         }
     }
 }

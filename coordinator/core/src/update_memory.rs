@@ -193,7 +193,13 @@ fn update_slots(slots: &mut SlotMemory, seen: &Observation, view: &ClusterView) 
 fn update_sync(sync: &mut SyncMemory, seen: &Observation) {
     // End the announcement when the server has restarted, or when no stop is wanted any more.
     let restarted = seen.jobs.ended.as_ref().is_some_and(|ended| {
-        matches!(ended.task, Task::Restart { .. } | Task::CopySlots { .. } | Task::StartStandby { .. })
+        matches!(
+            ended.task,
+            Task::Restart { .. }
+                | Task::CopySlots { .. }
+                | Task::StartStandby { .. }
+                | Task::ReplaceData { .. }
+        )
     });
     let wanted = |leaving: &LeavingStandby| {
         seen.jobs.running.is_some() || seen.now.since(leaving.wanted) < LEAVE_ANNOUNCEMENT

@@ -21,10 +21,10 @@ fn claim(value: &str) -> Timeline {
     Timeline(number.unwrap_or_default())
 }
 
-/// Reads the last complete restore from the list of all.
+/// Reads the last restore from the list of all.
 fn last_restore(value: &str) -> Option<LastRestore> {
     let restores: Vec<Value> = serde_json::from_str(value).ok()?;
-    let last = restores.iter().rfind(|restore| restore.get("resumed").and_then(Value::as_u64) > Some(0))?;
+    let last = restores.last()?;
     Some(LastRestore {
         member: last.get("member")?.as_str()?.to_owned(),
         at: last.get("stopped")?.as_u64()?,

@@ -1,6 +1,7 @@
 //! The record `matriarch/operation`: long work of the cluster that has several phases. There is at
 //! most one. It has no lease, and is written only with a guard on its revision.
 
+mod restore;
 mod rolling_restart;
 
 use std::fmt;
@@ -9,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::Timeline;
+pub use restore::{Restore, RestorePhase, RestoreSource};
 pub use rolling_restart::{MemberTurn, RestartFilter, RestartPhase, RollingRestart, TurnResult};
 
 /// An operation. The record stays with its result until the next operation replaces it.
@@ -52,6 +54,8 @@ pub enum OperationResult {
 pub enum Work {
     /// Restarts Postgres on one member after the other.
     RollingRestart(RollingRestart),
+    /// Replaces the data of the cluster.
+    Restore(Restore),
     /// A kind or a phase of a newer version, or a damaged record. It is kept as it was read.
     #[serde(untagged)]
     Unknown(Value),
@@ -59,13 +63,14 @@ pub enum Work {
 
 impl Work {
     /// The kinds that this version knows. Each member publishes them.
-    pub const KINDS: &[&str] = &["rolling_restart"];
+    pub const KINDS: &[&str] = &["rolling_restart", "restore"];
 
     /// The name of the kind, as in the record.
     #[must_use]
     pub fn kind(&self) -> &str {
         match self {
             Self::RollingRestart(_) => "rolling_restart",
+            Self::Restore(_) => "restore",
             Self::Unknown(work) => work.get("kind").and_then(Value::as_str).unwrap_or("unreadable"),
         }
     }
@@ -75,6 +80,7 @@ impl Work {
     pub fn has_begun(&self) -> bool {
         match self {
             Self::RollingRestart(restart) => restart.phase != RestartPhase::Requested,
+            Self::Restore(restore) => restore.phase != RestorePhase::Requested,
             Self::Unknown(_) => true,
         }
     }
@@ -94,6 +100,7 @@ impl fmt::Display for Work {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::RollingRestart(restart) => restart.fmt(f),
+            Self::Restore(restore) => restore.fmt(f),
             Self::Unknown(_) => {
                 f.write_str("this version of matriarch does not know it, and leaves it alone")
             }

@@ -21,49 +21,53 @@ use crate::{failsafe, slots};
 #[must_use]
 pub fn lag_obstacle(seen: &Observation, view: &ClusterView) -> Option<Obstacle> {
     let (running, _) = seen.standby()?;
-    position_obstacle(seen, view, Some(running.position), Some(running.timeline), false)
+    position_obstacle(seen, view, &seen.me.name, (Some(running.position), Some(running.timeline)), false)
 }
 
 /// Returns an obstacle if a promotion from this timeline would undo a restore, and lose all commits since.
-fn restore_obstacle(view: &ClusterView, timeline: Option<Timeline>) -> Option<Obstacle> {
-    view.restore_after(timeline?).map(|restore| Obstacle::BeforeRestore(restore.member.clone()))
+/// Only a failover by name may do that. A switchover must not lose data.
+pub fn restore_obstacle(view: &ClusterView, name: &NodeName, timeline: Option<Timeline>) -> Option<Obstacle> {
+    let restore = view.restore_lacking_on(name.as_str(), timeline?)?;
+    (!candidate::loss_accepted(view, name.as_str())).then(|| Obstacle::BeforeRestore(restore.member.clone()))
+}
+
+/// True if this member has restored data, and no member was promoted since the restore. The position and
+/// the timeline in the store then belong to the replaced data.
+pub fn has_restored_data(seen: &Observation, view: &ClusterView, name: &NodeName) -> bool {
+    // The daemon may have died before it recorded the restore.
+    let is_marked = *name == seen.me.name && seen.replaces().is_some();
+    is_marked || view.has_restored_data(name.as_str())
 }
 
 /// Returns an obstacle if the member may lack synchronous commits. A restore is named first, because the
 /// operator must know it before a failover by name.
-pub fn sync_obstacle(
-    seen: &Observation,
-    view: &ClusterView,
-    name: &NodeName,
-    ignore_lag: bool,
-) -> Option<Obstacle> {
+pub fn sync_obstacle(seen: &Observation, view: &ClusterView, name: &NodeName) -> Option<Obstacle> {
     let obstacle = candidate::membership_obstacle(seen, view, name)?;
     let timeline = view.members.get(name).and_then(|member| member.wal.timeline);
-    restore_obstacle(view, timeline).filter(|_| !ignore_lag).or(Some(obstacle))
+    restore_obstacle(view, name, timeline).or(Some(obstacle))
 }
 
 fn position_obstacle(
     seen: &Observation,
     view: &ClusterView,
-    position: Option<Lsn>,
-    timeline: Option<Timeline>,
+    name: &NodeName,
+    (position, timeline): (Option<Lsn>, Option<Timeline>),
     ignore_lag: bool,
 ) -> Option<Obstacle> {
-    let loss = loss_obstacle(seen, view, position, timeline).filter(|_| !ignore_lag);
-    loss.or_else(|| check_timeline(seen, view, timeline))
+    if has_restored_data(seen, view, name) {
+        return None;
+    }
+    restore_obstacle(view, name, timeline)
+        .or_else(|| loss_obstacle(seen, view, position).filter(|_| !ignore_lag))
+        .or_else(|| check_timeline(seen, view, timeline))
 }
 
 /// Returns an obstacle if a promotion at this position loses more than the settings allow. The lag is
 /// measured against the leader's last published position.
-pub fn loss_obstacle(
-    seen: &Observation,
-    view: &ClusterView,
-    position: Option<Lsn>,
-    timeline: Option<Timeline>,
-) -> Option<Obstacle> {
+pub fn loss_obstacle(seen: &Observation, view: &ClusterView, position: Option<Lsn>) -> Option<Obstacle> {
     let limit = seen.settings.failover.maximum_lag;
     let bytes = view.status.optime.unwrap_or_default().ahead_of(position.unwrap_or_default());
-    restore_obstacle(view, timeline).or((bytes > limit).then_some(Obstacle::Lag { bytes, limit }))
+    (bytes > limit).then_some(Obstacle::Lag { bytes, limit })
 }
 
 /// Returns an obstacle if `check_timeline` is on, and this timeline is older than the cluster's.
@@ -89,20 +93,21 @@ pub fn obstacle_of_peer(
     if forbids_leading(&member.tags) {
         return Some(Obstacle::Nofailover);
     }
-    let excluded = || sync_obstacle(seen, view, name, ignore_lag);
+    let excluded = || sync_obstacle(seen, view, name);
     if let Some(obstacle) = failsafe::obstacle(seen, view, name).or_else(excluded) {
         return Some(obstacle);
     }
     match seen.peers.get(name).map(|peer| &peer.answer) {
         None | Some(PeerReply::Waiting) => Some(Obstacle::NotAsked),
         Some(PeerReply::Nothing) => Some(Obstacle::Unreachable),
-        Some(PeerReply::Answered(_, answer)) => obstacle_in_answer(seen, view, answer, ignore_lag),
+        Some(PeerReply::Answered(_, answer)) => obstacle_in_answer(seen, view, name, answer, ignore_lag),
     }
 }
 
 fn obstacle_in_answer(
     seen: &Observation,
     view: &ClusterView,
+    name: &NodeName,
     answer: &PeerAnswer,
     ignore_lag: bool,
 ) -> Option<Obstacle> {
@@ -121,7 +126,7 @@ fn obstacle_in_answer(
     if answer.limits.low_settings {
         return Some(Obstacle::LowSettings);
     }
-    position_obstacle(seen, view, answer.position, answer.timeline, ignore_lag)
+    position_obstacle(seen, view, name, (answer.position, answer.timeline), ignore_lag)
 }
 
 /// Returns the obstacle for another member, only from its record in the store.
@@ -130,13 +135,13 @@ fn obstacle_in_record(seen: &Observation, view: &ClusterView, name: &NodeName) -
     if forbids_leading(&member.tags) {
         return Some(Obstacle::Nofailover);
     }
-    if let Some(obstacle) = sync_obstacle(seen, view, name, false) {
+    if let Some(obstacle) = sync_obstacle(seen, view, name) {
         return Some(obstacle);
     }
     if member.state != "running" {
         return Some(Obstacle::NotRunning(member.state.clone()));
     }
-    position_obstacle(seen, view, member.wal.xlog_location, member.wal.timeline, false)
+    position_obstacle(seen, view, name, (member.wal.xlog_location, member.wal.timeline), false)
 }
 
 /// Bytes of WAL that a standby replays in about one second. Smaller differences between members do

@@ -79,8 +79,13 @@ pub const LEASE_CHECKS: &[LeaseCheck] = &[
         skip: &[],
     },
     LeaseCheck {
+        run: rules::keeps_the_restore,
+        rule: "A standby does not have the data that a restore has replaced, unless a manual failover names it.",
+        skip: &[],
+    },
+    LeaseCheck {
         run: rules::lag_is_small,
-        rule: "A standby lacks at most `maximum_lag_on_failover`, and its data is not from before a restore.",
+        rule: "A standby lacks at most `maximum_lag_on_failover`, unless a restore has just put its data in place.",
         skip: &[
             (&[NamedStandby], "The operator accepts the loss."),
             (&[SwitchoverTarget], "The leader releases the lease only when a standby has all of its WAL."),

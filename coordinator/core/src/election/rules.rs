@@ -116,7 +116,7 @@ pub fn is_in_failsafe_record(&Candidate { seen, view, .. }: &Candidate) -> Verdi
 }
 
 pub fn is_in_sync_record(&Candidate { seen, view, .. }: &Candidate) -> Verdict {
-    refuse(candidates::sync_obstacle(seen, view, &seen.me.name, is_named(seen, view)))
+    refuse(candidates::sync_obstacle(seen, view, &seen.me.name))
 }
 
 pub fn standby_is_ready(&Candidate { seen, candidacy, .. }: &Candidate) -> Verdict {
@@ -131,15 +131,22 @@ pub fn standby_is_ready(&Candidate { seen, candidacy, .. }: &Candidate) -> Verdi
     })
 }
 
+pub fn keeps_the_restore(&Candidate { seen, view, .. }: &Candidate) -> Verdict {
+    // An undo that is not recorded yet has data from before the last restore.
+    let standby = seen.standby().filter(|_| seen.replaces().is_none());
+    refuse(candidates::restore_obstacle(view, &seen.me.name, standby.map(|(running, _)| running.timeline)))
+}
+
 pub fn lag_is_small(&Candidate { seen, view, .. }: &Candidate) -> Verdict {
-    let Some((running, _)) = seen.standby() else { return Verdict::Pass };
-    refuse(candidates::loss_obstacle(seen, view, Some(running.position), Some(running.timeline)))
+    let standby = seen.standby().filter(|_| !candidates::has_restored_data(seen, view, &seen.me.name));
+    refuse(standby.and_then(|(running, _)| candidates::loss_obstacle(seen, view, Some(running.position))))
 }
 
 pub fn timeline_is_current(candidate: &Candidate) -> Verdict {
     let Candidate { seen, view, candidacy, .. } = *candidate;
     let (own, cluster) = (candidate.primary_timeline(), view.timeline());
     refuse(match candidacy.is_standby() {
+        true if candidates::has_restored_data(seen, view, &seen.me.name) => None,
         true => candidates::check_timeline(seen, view, Some(seen.timeline())),
         false => (candidacy.is_primary() && own < cluster).then_some(Obstacle::OldTimeline { own, cluster }),
     })

@@ -26,8 +26,9 @@ pub fn stop_standby(seen: &Observation, memory: &Memory, epoch: Epoch) -> Option
     let view = seen.view();
     // Not for the leader of a standby cluster, which replicated from another server. If the sync
     // record was replaced for a promotion, promote: without a new timeline the old record could be
-    // restored later.
+    // restored later. The data of a restore of the cluster were never the primary of this epoch.
     let is_unchanged = seen.postgres.upstream.is_none()
+        && seen.replaces().is_none()
         && seen.store.restored.is_none()
         && memory.sync.replaced_record.is_none();
     // In pause, a stopped server would not be started again.

@@ -106,6 +106,9 @@ fn run(seen: &Observation, mut memory: Memory, epoch: Epoch) -> Decision {
     {
         return decision;
     }
+    if let Some(decision) = promote::record_restore(seen, &memory) {
+        return decision;
+    }
     match (seen.postgres.process, &seen.postgres.running) {
         (ProcessState::Gone, _) if memory.intent == Some(StopIntent::Resume(epoch)) => {
             after_store_outage::start_primary(seen, memory, epoch)

@@ -2,6 +2,7 @@
 //! other member may have acknowledged commits that this standby lacks. After a store outage,
 //! `after_store_outage.rs` can continue the old timeline.
 
+use alloc::string::ToString;
 use core::time::Duration;
 
 use matriarch_config::NodeName;
@@ -36,6 +37,24 @@ pub fn stop_failed_promotion(seen: &Observation, memory: &Memory) -> Option<Deci
     stops.then(|| Decision::act(seen, memory.clone(), Reason::CancelJob, stop))
 }
 
+/// Records a restore whose data are in place here, if the store does not have it. They must not be promoted
+/// before, because a member with the replaced data could take over later.
+pub fn record_restore(seen: &Observation, memory: &Memory) -> Option<Decision> {
+    let replaced = seen.replaces()?;
+    if seen.view().last_restore.as_ref().is_some_and(|last| last.replaced == replaced) {
+        return None;
+    }
+    let because = Reason::Busy(Task::RecordRestore.to_string());
+    // After a success, the view soon shows the record.
+    let has_ended = seen.jobs.ended.as_ref().is_some_and(|ended| ended.failure.is_none());
+    let failure = memory.failure_in_backoff(seen.now, |task| *task == Task::RecordRestore);
+    if has_ended || failure.is_some() || !seen.store.reachable {
+        let again = failure.map_or(seen.now + Duration::from_secs(1), |failure| failure.again);
+        return Some(Decision::wait(seen, memory.clone(), because).wake_by(again));
+    }
+    Some(Decision::act(seen, memory.clone(), because, [Step::Begin(Task::RecordRestore)]))
+}
+
 /// Promotes a standby under the lease, after the store has confirmed the lease.
 pub fn promote(seen: &Observation, mut memory: Memory, epoch: Epoch) -> Decision {
     if let Some(failure) = memory.failure_in_backoff(seen.now, |task| matches!(task, Task::Promote { .. })) {
@@ -66,6 +85,9 @@ pub fn promote(seen: &Observation, mut memory: Memory, epoch: Epoch) -> Decision
 
 /// Promotes a standby under the lease, unless others may have acknowledged commits that it lacks.
 pub fn promote_if_allowed(seen: &Observation, mut memory: Memory, epoch: Epoch) -> Decision {
+    if let Some(decision) = record_restore(seen, &memory) {
+        return decision;
+    }
     if seen.postgres.running.as_ref().is_some_and(|running| running.settings_too_low) {
         return replica::restart_standby(seen, &memory, Reason::SettingsTooLow);
     }

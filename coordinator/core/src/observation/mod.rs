@@ -309,6 +309,16 @@ pub enum LeaderKeyState {
 }
 
 impl Observation {
+    /// Returns the timeline that the local data replace, if a restore of the cluster has put them in place
+    /// and no member was promoted since.
+    #[must_use]
+    pub fn replaces(&self) -> Option<Timeline> {
+        match &self.storage.data {
+            DataDirState::Present(control) => control.replaces.filter(|old| *old >= self.view().timeline()),
+            _ => None,
+        }
+    }
+
     /// Returns who leads. This node's own lease counts until a view that is not older shows
     /// otherwise.
     #[must_use]

@@ -3,6 +3,7 @@
 //! kinds (docs/src/decisions/0142-operations.md).
 
 mod request;
+mod restore;
 mod rolling_restart;
 
 use alloc::boxed::Box;
@@ -20,7 +21,7 @@ use crate::reason::Reason;
 use crate::step::Step;
 use crate::sync::leave;
 use crate::task::Task;
-pub use request::{begin, cancel};
+pub use request::{NO_LEADER, begin, cancel, why_too_late};
 
 /// How long a phase waits for a member that is gone or busy. A scheduled operation may begin this late.
 const PHASE_TIMEOUT: Duration = Duration::from_secs(90);
@@ -120,6 +121,7 @@ pub(crate) fn decide(seen: &Observation, mut rules: Decision) -> Decision {
             format!("its time passed {late} s ago, while there was no leader or no store: schedule it again"),
         ),
         (Work::RollingRestart(restart), _) => rolling_restart::next(seen, &turn, restart),
+        (Work::Restore(work), _) => restore::next(seen, &turn, work),
     };
     let mut absent_since = None;
     let next = match next {

@@ -6,6 +6,9 @@ use alloc::string::{String, ToString};
 use matriarch_config::NodeName;
 use matriarch_dcs::{ClusterView, Member, Operation, OperationResult, Work};
 
+/// Why no operation begins without a leader.
+pub const NO_LEADER: &str = "the cluster has no leader: see matriarchctl why";
+
 /// Returns the record of a new operation. `now` is the wall clock in milliseconds since 1970.
 ///
 /// # Errors
@@ -27,7 +30,7 @@ pub fn begin(
         return Err("the cluster is paused: run matriarchctl resume first".to_string());
     }
     if view.leader_member().is_none() {
-        return Err("the cluster has no leader: see matriarchctl why".to_string());
+        return Err(NO_LEADER.to_string());
     }
     if let Some(why) = view.members.iter().find_map(|(name, member)| why_unable(name, member, &work)) {
         return Err(why);
@@ -49,6 +52,15 @@ pub fn cancel(view: &ClusterView, by: String) -> Option<Operation> {
         !is_ignored && open.work.has_begun() && view.members.values().any(|member| member.knows(&open.work));
     let result = (!runs).then_some(OperationResult::Cancelled);
     Some(Operation { cancelled_by: Some(by), result, ..open.clone() })
+}
+
+/// Returns why the open operation cannot be cancelled any more, as one sentence.
+#[must_use]
+pub fn why_too_late(view: &ClusterView) -> Option<String> {
+    let work = &view.open_operation()?.work;
+    (matches!(work, Work::Restore(_)) && work.has_begun()).then(|| {
+        format!("it is too late to cancel the restore ({work}): wait for its end, then run matriarchctl restore --undo")
+    })
 }
 
 /// Returns why this member cannot take part in an operation of this kind.

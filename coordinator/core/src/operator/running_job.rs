@@ -132,7 +132,8 @@ fn request_id(task: &Task) -> Option<u64> {
 /// Returns true if the task starts or keeps a writable server. Without the lease it is cancelled,
 /// and the server is stopped at once.
 fn needs_lease(task: &Task) -> bool {
-    matches!(task, Task::Stop(StopMode::Handover)) || task.makes_writable()
+    matches!(task, Task::Stop(StopMode::Handover) | Task::ReplaceData { .. } | Task::RecordRestore)
+        || task.makes_writable()
 }
 
 /// Returns true if the job is cancelled when the daemon stops. A stop or restart of Postgres

@@ -18,7 +18,9 @@ mod tool;
 use std::sync::Arc;
 use std::time::Duration;
 
-use matriarch_api::backups::{BackupCatalog, NOT_SET_UP, RestoreRequest, RestoredCopy, RunningBackupWork};
+use matriarch_api::backups::{
+    BackupCatalog, BackupWork, NOT_SET_UP, RestoreRequest, RestoredCopy, RunningBackupWork,
+};
 use matriarch_api::command::CommandReply;
 use matriarch_api::wall_clock::unix_time;
 use matriarch_config::BackupConfig;
@@ -48,40 +50,6 @@ const CLEAN_UP: &str = "remove the copy of the last drill";
 
 /// The state of the backups, as the REST API shows it. Clones share one state.
 type SharedBackups = watch::Sender<Arc<BackupCatalog>>;
-
-/// Something to do with the repository.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum BackupWork {
-    /// Make a full backup.
-    Full,
-    /// Make an incremental backup.
-    Incremental,
-    /// Read all files of the repository and compare their checksums.
-    Verify,
-    /// Archive one WAL segment and wait until it is in the repository.
-    Check,
-    /// Restore the newest backup as a test.
-    Drill,
-}
-
-impl BackupWork {
-    /// Reads the name that the REST API uses.
-    pub fn read(name: &str) -> Option<Self> {
-        [Self::Full, Self::Incremental, Self::Verify, Self::Check, Self::Drill]
-            .into_iter()
-            .find(|work| work.name() == name)
-    }
-
-    fn name(self) -> &'static str {
-        match self {
-            Self::Full => "full",
-            Self::Incremental => "incr",
-            Self::Verify => "verify",
-            Self::Check => "check",
-            Self::Drill => "drill",
-        }
-    }
-}
 
 /// The state of the backups, and the work in progress.
 #[derive(Debug)]

@@ -189,7 +189,13 @@ mod tests {
         let before = Ancestry { timeline: 1, switches: vec![] };
         let timelines = ClusterTimelines {
             present: Ancestry { timeline: 3, switches: vec![(1, 0x20), (2, 0x21)] },
-            restores: Some(vec![PastRestore { member: String::new(), before, stopped: 300, resumed: 310 }]),
+            restores: Some(vec![PastRestore {
+                member: String::new(),
+                entry: String::new(),
+                before,
+                stopped: 300,
+                resumed: 310,
+            }]),
         };
         plan((to, label), &backups, &timelines, 500).map(|plan| (plan.backup.label, plan.timeline))
     }

@@ -17,6 +17,7 @@ mod quarantine;
 mod rename;
 pub mod reserved_space;
 pub mod restore;
+mod restore_mark;
 pub mod snapshot;
 mod test_hooks;
 mod wal_backup;
@@ -33,6 +34,7 @@ pub use permit::{
 };
 pub use quarantine::{add_unused_copy, complete_interrupted, retire};
 pub use rename::{can_exchange, free_space, identity, same_file_system};
+pub use restore_mark::RestoreMark;
 pub use test_hooks::reached;
 pub use wal_backup::{WalBackup, out_of_reach, resume, save};
 

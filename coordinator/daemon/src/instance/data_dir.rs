@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use matriarch_core::{ControlData, ControlState, DataDirState, ProcessState, Unfinished};
-use matriarch_dcs::Moment;
+use matriarch_dcs::{Moment, Timeline};
 use matriarch_postgres::controldata::{ControlFile, ControlFileHead, DbState};
 use matriarch_postgres::process::PidFile;
 use matriarch_postgres::unfinished::{UnfinishedMark, UnfinishedWork};
@@ -45,6 +45,8 @@ pub struct DataDirReading {
     pub recovery_signal: bool,
     /// `backup_label` exists.
     pub backup_label: bool,
+    /// The timeline that restored data replace.
+    pub replaces: Option<Timeline>,
     /// The marker file of a rewind.
     pub rewind: Option<UnfinishedMark>,
     /// The marker file of a bootstrap.
@@ -148,8 +150,16 @@ fn read(paths: &Paths, before: FreeSpace) -> DataDirReading {
             (DataDirContents::Unreadable(format!("a marker beside it cannot be read: {error}")), (None, None))
         }
     };
+    // Without this mark, restored data would count as the cluster's own.
+    let (contents, replaces) = match (data_dir::RestoreMark::read(paths), contents) {
+        (Err(error), DataDirContents::Something) => {
+            (DataDirContents::Unreadable(format!("standby.signal cannot be read: {error}")), None)
+        }
+        (mark, contents) => (contents, mark.ok().flatten().map(|mark| mark.replaces)),
+    };
     DataDirReading {
         contents,
+        replaces,
         identity: data_dir::identity(&paths.data_dir).ok(),
         head: controldata::head(&paths.data_dir),
         control: paths.data_dir.join("global/pg_control").exists(),
@@ -304,6 +314,7 @@ impl Instance {
             standby_signal: found.standby_signal,
             recovery_signal: found.recovery_signal,
             backup_label: found.backup_label,
+            replaces: found.replaces,
             rewindable: self.control.as_ref().is_none_or(ControlFile::allows_rewind),
             to_recover: self.wal.last_flush.ahead_of(head.redo),
             recovery_rate: self.wal.rate.0,

@@ -163,7 +163,7 @@ async fn sync_guarantee(
     }
     // If this record cannot be read, the stricter rule below applies.
     let restores = point_in_time::past_restores(&context.dcs).await.unwrap_or_default();
-    if restores.iter().any(|restore| restore.resumed > 0 && restore.before.timeline == timeline.0) {
+    if restores.iter().any(|restore| restore.before.timeline == timeline.0) {
         return Ok(CommitGuarantee::LeftByRestore);
     }
     let view = context.dcs.load().await.context("reading the record of synchronous standbys")?;

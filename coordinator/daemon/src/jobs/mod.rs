@@ -30,7 +30,6 @@ use matriarch_postgres::{PostgresSession, Postmaster};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 
-use crate::jobs::point_in_time::Replacement;
 use crate::lease::LeaseHandle;
 use crate::log::retries::Retries;
 use crate::pgbouncer::{OpenTransactions, PgBouncers};
@@ -60,23 +59,16 @@ pub struct JobContext {
     pub pgbouncers: PgBouncers,
     /// True if an operator asked for this stop or restart, so it may be refused.
     pub refusable: bool,
-    /// What a restart changes while the server is stopped.
-    pub restart: RestartChanges,
+    /// The WAL segment that this standby needs to go on to the next timeline. A restart creates it.
+    pub missing_segment: Option<MissingSegment>,
+    /// For a restore from the copy: says when its server has stopped, or why the copy cannot be used.
+    pub released_copy: Option<Result<watch::Receiver<bool>, String>>,
     /// True if clients must wait for the test of this new primary.
     pub untested: bool,
     /// The list of failing work, which `matriarchctl why` shows.
     pub retries: Retries,
     /// Starts a cycle of the main loop, before the job has ended.
     pub refresh: Arc<Notify>,
-}
-
-/// What a restart changes while the server is stopped.
-#[derive(Debug, Default)]
-pub struct RestartChanges {
-    /// What takes the place of the data directory.
-    pub replacement: Option<Replacement>,
-    /// The WAL segment that this standby needs to go on to the next timeline.
-    pub missing_segment: Option<MissingSegment>,
 }
 
 impl JobContext {
@@ -136,7 +128,9 @@ pub async fn check_reinitialize(
 /// Fails with the cause. The next cycle can see and continue what was begun.
 pub async fn run(task: &Task, context: &JobContext) -> anyhow::Result<JobEffect> {
     match perform(task, context).await {
-        Err(error) if error.is::<OpenTransactions>() => Ok(JobEffect::NotStopped(error.to_string())),
+        Err(error) if error.is::<OpenTransactions>() && !matches!(task, Task::ReplaceData { .. }) => {
+            Ok(JobEffect::NotStopped(error.to_string()))
+        }
         done => done,
     }
 }
@@ -166,6 +160,8 @@ async fn perform(task: &Task, context: &JobContext) -> anyhow::Result<JobEffect>
         Task::Retire { removal_reason, leader } => {
             initdb_clone::retire(context, *removal_reason, leader.as_ref()).await
         }
+        Task::ReplaceData { source } => point_in_time::replace(context, *source).await,
+        Task::RecordRestore => point_in_time::record(context).await,
         Task::Restart { request, standby, timeout, closed } => {
             match start_stop::obstacle_to_restart(context, standby.as_ref()).await? {
                 // An operator asked for the restart and waits for the answer. This is not an error.
@@ -261,6 +257,7 @@ impl JobRunner {
             Some(
                 Task::Stop(_)
                     | Task::Restart { .. }
+                    | Task::ReplaceData { .. }
                     | Task::CopySlots { .. }
                     | Task::KillRemnants
                     | Task::RestartInPlace { .. }

@@ -11,14 +11,13 @@ use matriarch_api::audit::AuditEvent;
 use matriarch_api::backups::BackupEntry;
 use matriarch_api::wall_clock::unix_time;
 use matriarch_core::{RemovalReason, StopMode};
-use matriarch_dcs::{Dcs, Lsn, RecordKey, TimelineClaim};
+use matriarch_dcs::{Dcs, Lsn, RecordKey, RestoreSource, Timeline, TimelineClaim};
 use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
 use matriarch_postgres::{Paths, controldata, files, paths, process, replication, run_blocking};
 use serde::{Deserialize, Serialize};
-use tokio::sync::watch;
 
 use crate::data_dir;
-use crate::data_dir::{LockAttempt, restore};
+use crate::data_dir::{LockAttempt, RestoreMark, restore};
 use crate::jobs::initdb_clone::{
     KILL_TIMEOUT, LOCK_TIMEOUT, permit_request, verify_leader, wait_for_cluster_lock, with_cluster_lock,
 };
@@ -28,19 +27,6 @@ use crate::settings::Settings;
 
 /// Time to wait for the server of the copy to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// The content of `standby.signal` in data that a restore has put in place. So a new daemon knows them
-/// too. Postgres removes the file when it is promoted.
-const RESTORED: &[u8] = b"restored by matriarch\n";
-
-/// What takes the place of the data directory.
-#[derive(Debug)]
-pub enum Replacement {
-    /// The copy that was restored from a backup. The channel says when its server has stopped.
-    Copy(watch::Receiver<bool>),
-    /// The data from before the last restore.
-    Former,
-}
 
 /// How many restores the store remembers.
 const MAX_RESTORES: usize = 20;
@@ -86,8 +72,11 @@ pub struct PastRestore {
     pub before: Ancestry,
     /// The last time that can be restored on it, in seconds since 1970.
     pub stopped: u64,
-    /// From when the other data were in use, in seconds since 1970. 0 if that is not known.
+    /// From when the other data were in use, in seconds since 1970.
     pub resumed: u64,
+    /// The entry in the quarantine of `member` that has the replaced data.
+    #[serde(default)]
+    pub entry: String,
 }
 
 /// Reads the restores of the cluster, oldest first.
@@ -100,10 +89,25 @@ pub async fn past_restores(dcs: &Dcs) -> anyhow::Result<Vec<PastRestore>> {
     read.context("the record matriarch/restores in the store is damaged: delete it")
 }
 
-async fn write_restores(context: &JobContext, restores: &[PastRestore]) -> anyhow::Result<()> {
+/// Adds the restore to the record, unless it is there already. From then on, a member with the replaced
+/// data does not lead by itself.
+///
+/// # Errors
+/// If the data directory has no mark of a restore, the store does not answer, or another node leads.
+pub async fn record(context: &JobContext) -> anyhow::Result<JobEffect> {
+    let paths = context.settings.paths.clone();
+    let mark = run_blocking(move || RestoreMark::read(&paths)).await?;
+    let mark = mark.context("the data directory is not from a restore")?;
+    let restore: PastRestore = serde_json::from_str(&mark.record).context("reading standby.signal")?;
+    let mut restores = past_restores(&context.dcs).await?;
+    if restores.last().is_some_and(|last| last.before == restore.before) {
+        return Ok(JobEffect::Unchanged);
+    }
+    let entry = newest_replaced_data(&context.settings).await?.unwrap_or_default();
+    restores.push(PastRestore { resumed: unix_time() + 1, entry, ..restore });
     let last = restores.get(restores.len().saturating_sub(MAX_RESTORES)..).unwrap_or_default();
     let written = context.write_backup_record(&RecordKey::Restores, serde_json::to_string(last)?).await;
-    written.context("noting the restore in the store")
+    written.context("noting the restore in the store").map(|()| JobEffect::Unchanged)
 }
 
 /// The directory of the copy that was restored from a backup.
@@ -117,80 +121,69 @@ pub fn note_file(settings: &Settings) -> PathBuf {
     matriarch_config::backup_folder(&settings.paths.data_dir).join("copy.json")
 }
 
-/// The file with the name of the quarantine entry that has the data from before the last restore.
-fn former_entry_file(settings: &Settings) -> PathBuf {
-    matriarch_config::backup_folder(&settings.paths.data_dir).join("former")
+/// Returns the newest quarantine entry with data from before a restore. The names begin with their time.
+async fn newest_replaced_data(settings: &Settings) -> std::io::Result<Option<String>> {
+    let quarantine = settings.node.matriarch.quarantine_dir.clone();
+    run_blocking(move || {
+        let entries = data_dir::list::list(&quarantine).map_err(std::io::Error::other)?;
+        let names = entries.into_iter().map(|entry| entry.name);
+        Ok(names.filter(|name| name.ends_with(restore::BEFORE_RESTORE)).max())
+    })
+    .await
 }
 
-/// Returns the name of the quarantine entry with the data from before the last restore. A daemon that
-/// died during the exchange has not noted it, so a newer entry wins. The names begin with their time.
+/// Returns the name of the quarantine entry with the data from before the last restore.
 ///
 /// # Errors
 /// If the last restore was on another member. An entry here is then from an earlier one.
-async fn former_entry(context: &JobContext) -> anyhow::Result<String> {
-    let settings = &context.settings;
-    let (file, quarantine) = (former_entry_file(settings), settings.node.matriarch.quarantine_dir.clone());
-    let newest = run_blocking(move || {
-        let entries = data_dir::list::list(&quarantine).map_err(std::io::Error::other)?;
-        let names = entries.into_iter().map(|entry| entry.name);
-        let names = names.filter(|name| name.ends_with(restore::BEFORE_RESTORE));
-        Ok(names.chain(std::fs::read_to_string(&file).ok()).max())
-    });
-    let newest = newest.await?;
-    let restores = past_restores(&context.dcs).await?;
-    let last = restores.iter().rfind(|restore| restore.resumed > 0);
-    if let Some(last) = last.filter(|last| last.member != settings.node.name.as_str()) {
-        let time = jiff::Timestamp::from_second(last.stopped.cast_signed())?;
-        // A newer entry is from a restore during which the daemon died.
-        ensure!(
-            newest > Some(time.strftime("%Y%m%dt%H%M%S").to_string()),
-            "the last restore was on {0}, so the data from before it are there: switch over to {0}, or run \
-             matriarchctl restore --to '{1}'",
-            last.member,
-            time.strftime("%Y-%m-%d %H:%M:%S+00")
-        );
-    }
-    newest.context("there is no restore to undo: this member has no data from before one")
+async fn entry_to_undo(context: &JobContext) -> anyhow::Result<String> {
+    let Some(last) = past_restores(&context.dcs).await?.pop() else {
+        // The store may have lost its records.
+        let newest = newest_replaced_data(&context.settings).await?;
+        return newest.context("there is no restore to undo: this member has no data from before one");
+    };
+    ensure!(
+        last.member == context.settings.node.name.as_str(),
+        "the last restore was on {0}, so the data from before it are there: switch over to {0}, or run \
+         matriarchctl restore --to '{1}'",
+        last.member,
+        jiff::Timestamp::from_second(last.stopped.cast_signed())?.strftime("%Y-%m-%d %H:%M:%S+00")
+    );
+    Ok(last.entry)
 }
 
 /// Returns true if a restore has put these data in place, and they have not led or followed since.
 /// `follows` is true if they are about to follow.
 pub(super) async fn awaits_promotion(paths: &Paths, follows: bool) -> std::io::Result<bool> {
-    let (signal, mode) = (paths.standby_signal(), files::mode_for(&paths.data_dir));
-    run_blocking(move || match std::fs::read(&signal).is_ok_and(|text| text == RESTORED) {
-        true if follows => files::write(&signal, b"", mode).map(|()| false),
-        is_restored => Ok(is_restored),
+    let paths = paths.clone();
+    run_blocking(move || match RestoreMark::read(&paths)? {
+        Some(_) if follows => {
+            files::write(&paths.standby_signal(), b"", files::mode_for(&paths.data_dir)).map(|()| false)
+        }
+        mark => Ok(mark.is_some()),
     })
     .await
 }
 
-/// Replaces the data directory, and starts the server as a standby.
+/// Replaces the data directory, records the restore, and starts the server as a standby.
 ///
 /// # Errors
 /// Fails if a check refuses. If Postgres was stopped for that, the main loop starts it again with the
-/// old data.
-pub async fn replace(
-    context: &JobContext,
-    with: &Replacement,
-    timeout: Option<Duration>,
-) -> anyhow::Result<JobEffect> {
-    let cluster_lock =
-        wait_for_cluster_lock(context, "restoring the cluster to another time", LOCK_TIMEOUT).await?;
-    let aside =
-        with_cluster_lock(context, Some(&cluster_lock), exchange(context, with, &cluster_lock)).await?;
-    tracing::warn!(
-        "the cluster now uses the restored data; the previous data directory is in {}",
-        aside.display()
-    );
+/// old data. After the exchange, the main loop does the rest.
+pub async fn replace(context: &JobContext, source: RestoreSource) -> anyhow::Result<JobEffect> {
+    let lock = wait_for_cluster_lock(context, "restoring the cluster to another time", LOCK_TIMEOUT).await?;
+    with_cluster_lock(context, Some(&lock), exchange(context, source, &lock)).await?;
+    record(context).await?;
     let stopped = process::kill_all(&context.settings.paths, KILL_TIMEOUT).await?;
-    start_stop::start_standby_from(context, stopped, None, timeout, false).await
+    start_stop::start_standby_from(context, stopped, None, None, false).await
 }
 
+/// Stops the primary, and exchanges its data directory.
 async fn exchange(
     context: &JobContext,
-    with: &Replacement,
+    source: RestoreSource,
     cluster_lock: &LockAttempt,
-) -> anyhow::Result<PathBuf> {
+) -> anyhow::Result<()> {
     let settings = &context.settings;
     let me = &settings.node.name;
     let new_request = async || {
@@ -204,35 +197,24 @@ async fn exchange(
     let cluster = first.leadership.as_ref().and_then(|found| found.cluster);
     run_blocking(move || data_dir::check_without_stopping(&paths, &first).map_err(std::io::Error::other))
         .await?;
-    let entry = match with {
-        Replacement::Copy(stopped) => quarantine_copy(context, stopped.clone()).await?,
-        Replacement::Former => folder(context, &former_entry(context).await?)?,
+    // After the exchange it would be too late to find that the record is damaged.
+    past_restores(&context.dcs).await?;
+    let entry = match source {
+        RestoreSource::Copy => quarantine_copy(context).await?,
+        RestoreSource::Undo => folder(context, &entry_to_undo(context).await?)?,
     };
     let (paths, there) = (settings.paths.clone(), entry.clone());
-    run_blocking(move || {
-        restore::check(&paths, &there, cluster).map_err(std::io::Error::other)?;
-        // Whatever happens now, this directory never starts as a second primary.
-        let signal = data_dir::purge::data_directory(&there).join("standby.signal");
-        files::write(&signal, RESTORED, files::mode_for(&paths.data_dir))
-    })
-    .await?;
+    run_blocking(move || restore::check(&paths, &there, cluster).map_err(std::io::Error::other)).await?;
+    let past = archive_last(context).await?;
+    let mark =
+        RestoreMark { replaces: Timeline(past.before.timeline), record: serde_json::to_string(&past)? };
+    let (paths, data) = (settings.paths.clone(), data_dir::purge::data_directory(&entry));
+    run_blocking(move || mark.write(&paths, &data)).await?;
     data_dir::reached("restore-checked");
-    let mut restores = past_restores(&context.dcs).await?;
-    restores.push(archive_last(context).await?);
-    write_restores(context, &restores).await?;
-    let stop = async {
-        start_stop::checkpoint(context).await?;
-        // The evidence must be fresh when the server has stopped.
-        let request = new_request().await?;
-        anyhow::Ok((request, start_stop::shut_down(context, StopMode::Handover).await?))
-    };
-    let (request, stopped) = match stop.await {
-        Ok(stopped) => stopped,
-        Err(error) => {
-            forget_last_restore(context, restores).await;
-            return Err(error);
-        }
-    };
+    start_stop::checkpoint(context).await?;
+    // The evidence must be fresh when the server has stopped.
+    let request = new_request().await?;
+    let stopped = start_stop::shut_down(context, StopMode::Handover).await?;
     data_dir::reached("restore-stopped");
     let event = evidence::audit_event(context, data_dir::audit::RESTORE, RemovalReason::PointInTime);
     let event = AuditEvent { why: format!("{} takes its place", entry.display()), ..event };
@@ -242,30 +224,12 @@ async fn exchange(
     });
     let restored = restored.await;
     evidence::save_audit_position(context).await;
-    let aside = match restored? {
-        Err(refusal @ data_dir::DataDirError::Refused(_)) => {
-            forget_last_restore(context, restores).await;
-            return Err(refusal.into());
-        }
-        // After another error, the data directories may have changed places.
-        restored => restored?,
-    };
-    let (file, name) = (former_entry_file(settings), aside.file_name().unwrap_or_default().to_owned());
-    run_blocking(move || files::write(&file, name.as_encoded_bytes(), 0o600)).await?;
-    restores.iter_mut().rev().take(1).for_each(|restore| restore.resumed = unix_time() + 1);
-    if let Err(error) = write_restores(context, &restores).await {
-        tracing::warn!("{error:#}");
-    }
-    Ok(aside)
-}
-
-/// Removes the record of a restore that has not happened. With it, WAL that a later failover drops would be
-/// archived.
-async fn forget_last_restore(context: &JobContext, mut restores: Vec<PastRestore>) {
-    restores.pop();
-    if let Err(error) = write_restores(context, &restores).await {
-        tracing::warn!("{error:#}");
-    }
+    let aside = restored??;
+    tracing::warn!(
+        "the cluster now uses the restored data; the previous data directory is in {}",
+        aside.display()
+    );
+    Ok(())
 }
 
 /// Archives the end of the present timeline, so that one can restore to each time before this.
@@ -280,14 +244,14 @@ async fn archive_last(context: &JobContext) -> anyhow::Result<PastRestore> {
             tracing::warn!("the last WAL before the restore may be missing in the archive: {error}");
         }
     }
-    Ok(PastRestore { member: context.settings.node.name.to_string(), before, stopped, resumed: 0 })
+    let member = context.settings.node.name.to_string();
+    Ok(PastRestore { member, before, stopped, resumed: 0, entry: String::new() })
 }
 
 /// Waits for the end of the copy's server, and moves the copy into the quarantine.
-async fn quarantine_copy(
-    context: &JobContext,
-    mut stopped: watch::Receiver<bool>,
-) -> anyhow::Result<PathBuf> {
+async fn quarantine_copy(context: &JobContext) -> anyhow::Result<PathBuf> {
+    let released = context.released_copy.clone().context("the server of the copy still runs")?;
+    let mut stopped = released.map_err(anyhow::Error::msg)?;
     let settings = &context.settings;
     let copy_paths = copy_directory(settings);
     let waited = tokio::time::timeout(STOP_TIMEOUT, stopped.wait_for(|stopped| *stopped)).await;

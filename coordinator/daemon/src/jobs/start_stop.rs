@@ -462,9 +462,6 @@ pub async fn restart(
     timeout: Option<Duration>,
     closed: bool,
 ) -> anyhow::Result<JobEffect> {
-    if let Some(replacement) = &context.restart.replacement {
-        return point_in_time::replace(context, replacement, timeout).await;
-    }
     let stopped = shut_down_with(context, StopMode::Handover, ShutdownMode::ForRestart).await?;
     match standby {
         Some(upstream) => {
@@ -489,7 +486,7 @@ pub async fn restart(
 
 /// Creates the WAL segment without which this stopped standby cannot go on to the next timeline, if any.
 async fn create_missing_segment(context: &JobContext) -> anyhow::Result<()> {
-    let Some(missing) = context.restart.missing_segment else { return Ok(()) };
+    let Some(missing) = context.missing_segment else { return Ok(()) };
     let paths = context.settings.paths.clone();
     let (_, reached) = controldata::read(&paths).await?.minimum_replay_end();
     Ok(run_blocking(move || missing.create(&paths.wal(), files::mode_for(&paths.data_dir), reached)).await?)

@@ -69,7 +69,7 @@ impl CallbackState {
         process: ProcessState,
         job: Option<&Task>,
     ) -> Option<CallbackEvent> {
-        self.restarting |= matches!(job, Some(Task::Restart { .. }));
+        self.restarting |= matches!(job, Some(Task::Restart { .. } | Task::ReplaceData { .. }));
         let Some(role) = role.and_then(role_name) else {
             // A server that only does not answer still runs.
             self.up &= process == ProcessState::Postmaster || self.restarting;

@@ -9,13 +9,13 @@ use matriarch_api::command::peers::DetachBody;
 use matriarch_core::{
     ReinitCheck, RequestReply, RequestedAction, SlotChange, Step, StopIntent, StopMode, Task, Upstream,
 };
-use matriarch_dcs::{Lsn, Moment, StatusRecord, StoreError};
+use matriarch_dcs::{Lsn, Moment, RestoreSource, StatusRecord, StoreError};
 use matriarch_postgres::replication::UpstreamChange;
 use matriarch_postgres::{conninfo, replication, run_blocking, slots};
 use serde_json::json;
 
 use crate::jobs::archive::standby_conf;
-use crate::jobs::{FinishedJob, JobContext, JobEffect, RestartChanges};
+use crate::jobs::{FinishedJob, JobContext, JobEffect};
 use crate::node::{Node, timeline_history};
 use crate::settings::source;
 
@@ -226,6 +226,9 @@ impl Node {
     fn cancel(&mut self) {
         let task = self.jobs.running().map(|job| job.task);
         self.jobs.cancel();
+        if matches!(task, Some(Task::ReplaceData { .. })) {
+            self.postgres.backups.check_for_copy();
+        }
         self.postgres.instance.forget();
         self.wakeup.at = Moment::now();
         if task.is_some_and(|task| task.makes_writable()) {
@@ -251,7 +254,8 @@ impl Node {
                 .is_some(),
             pgbouncers: self.publisher.pgbouncers.clone(),
             refusable: false,
-            restart: RestartChanges::default(),
+            missing_segment: self.postgres.instance.missing_segment(),
+            released_copy: None,
             untested: self.hooks.smoke_test.holds_clients(),
             retries: self.retries.clone(),
             refresh: Arc::clone(&self.wakeup.refresh),
@@ -265,15 +269,15 @@ impl Node {
                 matches!(self.decisions.memory.intent, Some(StopIntent::HandOver { revision: Some(_), .. }))
             }
             Task::Restart { request, .. } => request.is_some() || self.decisions.memory.operation.runs(&task),
+            Task::ReplaceData { .. } => true,
             _ => false,
         };
-        let replacement = match &task {
-            Task::Restart { request: Some(id), .. } => self.requests.replacement_for(*id),
-            _ => None,
-        };
-        let restart =
-            RestartChanges { replacement, missing_segment: self.postgres.instance.missing_segment() };
-        let context = JobContext { refusable, restart, ..self.context() };
+        let mut released_copy = None;
+        if let Task::ReplaceData { source } = task {
+            self.postgres.backups.interrupt();
+            released_copy = (source == RestoreSource::Copy).then(|| self.postgres.backups.release_copy());
+        }
+        let context = JobContext { refusable, released_copy, ..self.context() };
         self.jobs.begin(task, context);
     }
 
@@ -448,9 +452,6 @@ impl Node {
 
     fn answer(&mut self, id: u64, reply: &RequestReply) {
         let Some((request, answer)) = self.requests.remove(id) else { return };
-        if self.requests.is_replacement(id) {
-            self.postgres.backups.check_for_copy();
-        }
         let unfiltered = matches!(
             request.action,
             RequestedAction::Restart { role: None, below_version: None, if_pending: false, .. }
@@ -490,6 +491,9 @@ fn does_not_lead(acquired: &anyhow::Result<bool>) -> bool {
 
 /// Updates the node with the result of a job.
 pub fn apply_job_result(node: &mut Node, done: &FinishedJob) {
+    if matches!(done.task, Task::ReplaceData { .. }) {
+        node.postgres.backups.check_for_copy();
+    }
     match &done.result {
         // The checkpoint changed `pg_control`.
         Ok(JobEffect::Unchanged) if done.task == Task::Checkpoint => node.postgres.instance.invalidate(),

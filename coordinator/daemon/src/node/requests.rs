@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use matriarch_api::backups::RestoreRequest;
+use matriarch_api::backups::BackupRequest;
 use matriarch_api::command::{CommandReply, PendingCommand, RestCommand};
 use matriarch_config::{NodeName, SettingsRole, StoreConfig, SynchronousMode};
 use matriarch_core::{DetachRequest, OperatorRequest, ReinitCheck, RequestedAction, Task};
@@ -18,11 +18,9 @@ use matriarch_postgres::{conf, controldata, parameters, run_blocking, start_stop
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 
-use crate::backup::BackupWork;
 use crate::jobs;
 use crate::jobs::JobContext;
 use crate::jobs::archive::standby_conf;
-use crate::jobs::point_in_time::Replacement;
 use crate::node::Node;
 use crate::node::restarts::ScheduledRestart;
 use crate::settings::{Settings, role_of_standby};
@@ -77,14 +75,8 @@ impl Node {
                     Some(DetachRequest { leader, epoch, at: Moment::now(), detached_at });
                 CommandReply::text(200, "heard")
             }
-            RestCommand::Backup { work, .. } if matches!(work.as_str(), "accept" | "undo") => {
-                match self.request_replacement(&work) {
-                    Ok((action, replacement)) => return self.requests.replace(action, answer, replacement),
-                    Err(why) => CommandReply::text(409, why),
-                }
-            }
-            RestCommand::Backup { work, restore } => {
-                let reply = self.backup(&work, restore);
+            RestCommand::Backup(request) => {
+                let reply = self.backup(request);
                 // The client asks for the state next, and must not get that from before its request.
                 let backups = self.postgres.backups.state();
                 self.publisher.status.send_modify(|status| Arc::make_mut(status).backups = backups);
@@ -101,54 +93,25 @@ impl Node {
         let _ = answer.send(reply);
     }
 
-    /// Prepares a restore of the cluster to another time. It is a restart in which the data directory
-    /// is replaced.
-    fn request_replacement(&mut self, work: &str) -> Result<(RequestedAction, Replacement), String> {
-        if self.lease.state.borrow().leading().is_none() {
-            return Err("only the leader can do this: ask it".to_owned());
-        }
-        if self.config.settings.cluster.pause {
-            return Err("the cluster is paused: run matriarchctl resume first".to_owned());
-        }
-        let replacement = match work {
-            "accept" => Replacement::Copy(self.postgres.backups.release_copy()?),
-            _ => Replacement::Former,
-        };
-        self.postgres.backups.interrupt();
-        let timeout = None;
-        let action = RequestedAction::Restart {
-            role: None,
-            below_version: None,
-            if_pending: false,
-            pending: false,
-            timeout,
-        };
-        Ok((action, replacement))
-    }
-
-    fn backup(&mut self, work: &str, restore: RestoreRequest) -> CommandReply {
-        if work == "discard" {
-            self.postgres.backups.discard_copy(self.config.settings.clone());
-            return CommandReply::text(202, "the copy is removed");
-        }
-        let Some(backup) = self.config.settings.postgres.backup.clone() else {
-            return CommandReply::text(409, matriarch_api::backups::NOT_SET_UP);
-        };
-        if self.lease.state.borrow().leading().is_none() {
-            return CommandReply::text(409, "only the leader makes backups: ask it");
-        }
-        let begun = if work == "restore" {
-            let timeline =
-                self.postgres.instance.last_status().map(|(_, server_status)| server_status.timeline);
-            let context = self.context();
-            self.postgres.backups.restore_copy((&context, timeline), backup, restore)
-        } else if let Some(work) = BackupWork::read(work) {
-            self.postgres.backups.request(work).map_err(|why| CommandReply::text(409, why))
-        } else {
-            Err(CommandReply::text(
-                400,
-                "work should be full, incr, verify, check, drill, restore, discard, accept or undo",
-            ))
+    fn backup(&mut self, request: BackupRequest) -> CommandReply {
+        let (backup, leads) =
+            (self.config.settings.postgres.backup.clone(), self.lease.state.borrow().leading().is_some());
+        let begun = match (request, backup) {
+            (BackupRequest::Discard, _) => {
+                self.postgres.backups.discard_copy(self.config.settings.clone());
+                return CommandReply::text(202, "the copy is removed");
+            }
+            (_, None) => return CommandReply::text(409, matriarch_api::backups::NOT_SET_UP),
+            _ if !leads => return CommandReply::text(409, "only the leader makes backups: ask it"),
+            (BackupRequest::Restore(restore), Some(backup)) => {
+                let timeline =
+                    self.postgres.instance.last_status().map(|(_, server_status)| server_status.timeline);
+                let context = self.context();
+                self.postgres.backups.restore_copy((&context, timeline), backup, restore)
+            }
+            (BackupRequest::Run(work), Some(_)) => {
+                self.postgres.backups.request(work).map_err(|why| CommandReply::text(409, why))
+            }
         };
         begun.err().unwrap_or_else(|| CommandReply::text(202, "it begins: GET /backups says how far it is"))
     }
@@ -433,9 +396,6 @@ pub struct Requests {
     /// Requests that need a decision, each with the channel for its answer.
     open: BTreeMap<u64, (OperatorRequest, oneshot::Sender<CommandReply>)>,
     next_id: u64,
-    /// The restart that replaces the data directory, and what takes its place. `None` inside after the
-    /// job has begun.
-    replacement: Option<(u64, Option<Replacement>)>,
     /// Commands from the REST interface.
     pub inbox: mpsc::Receiver<PendingCommand>,
     /// Signals of the operating system.
@@ -460,7 +420,6 @@ impl Requests {
         Self {
             open: BTreeMap::new(),
             next_id: 1,
-            replacement: None,
             inbox,
             signals,
             scheduled_restart: None,
@@ -482,28 +441,6 @@ impl Requests {
         let request = OperatorRequest { id: self.next_id, asked: Moment::now(), action };
         self.open.insert(request.id, (request, answer));
         self.next_id += 1;
-    }
-
-    /// Stores a restart that replaces the data directory.
-    fn replace(
-        &mut self,
-        action: RequestedAction,
-        answer: oneshot::Sender<CommandReply>,
-        replacement: Replacement,
-    ) {
-        self.replacement = Some((self.next_id, Some(replacement)));
-        self.add(action, answer);
-    }
-
-    /// Returns what takes the place of the data directory during the restart of this request.
-    pub fn replacement_for(&mut self, id: u64) -> Option<Replacement> {
-        let (_, replacement) = self.replacement.as_mut().filter(|(of, _)| *of == id)?;
-        replacement.take()
-    }
-
-    /// Returns true if this request replaces the data directory, and forgets that. Call it when it ends.
-    pub fn is_replacement(&mut self, id: u64) -> bool {
-        self.replacement.take_if(|(of, _)| *of == id).is_some()
     }
 
     /// Removes a request, to answer it.

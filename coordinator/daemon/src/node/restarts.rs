@@ -97,10 +97,6 @@ impl Node {
     /// answer waits.
     pub(crate) fn answer_restart(&mut self, done: &FinishedJob) {
         let Task::Restart { request: Some(id), timeout, .. } = &done.task else { return };
-        let replaces = self.requests.is_replacement(*id);
-        if replaces {
-            self.postgres.backups.check_for_copy();
-        }
         let Some((_, answer)) = self.requests.remove(*id) else { return };
         let reply = match &done.result {
             Ok(JobEffect::Starting(server, _)) => {
@@ -112,7 +108,6 @@ impl Node {
             }
             Ok(JobEffect::NotStopped(why)) => CommandReply::text(503, format!("not restarted: {why}")),
             Ok(_) => CommandReply::text(200, "restarted successfully"),
-            Err(error) if replaces => CommandReply::text(503, format!("{error:#}")),
             Err(_) => CommandReply::text(503, "restart failed"),
         };
         // The client may have closed the connection.

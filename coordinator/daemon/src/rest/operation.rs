@@ -7,7 +7,7 @@ use matriarch_api::command::operation::{
 use matriarch_api::identity::CallerIdentity;
 use matriarch_api::wall_clock;
 use matriarch_core::operation;
-use matriarch_dcs::{ClusterView, Operation, Revision, Work};
+use matriarch_dcs::{ClusterView, Operation, Restore, Revision, Work};
 
 use crate::rest::{CommandRunner, unreachable_store};
 
@@ -23,10 +23,14 @@ pub(super) fn show(view: &ClusterView) -> CommandReply {
 }
 
 /// Returns the first phase of the requested operation, and its scheduled time.
-fn work_of(request: OperationRequest) -> Result<(Work, Option<String>), CommandReply> {
+fn work_of(request: OperationRequest, view: &ClusterView) -> Result<(Work, Option<String>), CommandReply> {
     match request {
         OperationRequest::RollingRestart(request) => {
             request.check().map(|(restart, at)| (Work::RollingRestart(restart), at))
+        }
+        OperationRequest::Restore { source } => {
+            let leader = view.leader.as_ref().ok_or_else(|| CommandReply::text(409, operation::NO_LEADER))?;
+            Ok((Work::Restore(Restore::new(leader.name.clone(), source)), None))
         }
     }
 }
@@ -41,7 +45,7 @@ impl CommandRunner {
     ) -> CommandReply {
         let now = u64::try_from(wall_clock::now().as_millisecond()).unwrap_or_default();
         let begun = self.write_operation(view, |view| {
-            let (work, at) = work_of(request.clone())?;
+            let (work, at) = work_of(request.clone(), view)?;
             operation::begin(
                 view,
                 matriarch_api::paused(view),
@@ -58,6 +62,9 @@ impl CommandRunner {
     /// `DELETE /operation`.
     pub(super) async fn cancel_operation(&self, view: ClusterView, by: CallerIdentity) -> CommandReply {
         let cancelled = self.write_operation(view, |view| {
+            if let Some(why) = operation::why_too_late(view) {
+                return Err(CommandReply::text(409, why));
+            }
             operation::cancel(view, by.name.clone().unwrap_or_default())
                 .ok_or_else(|| CommandReply::text(404, "no operation is open"))
         });

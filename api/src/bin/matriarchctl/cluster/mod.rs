@@ -90,7 +90,8 @@ impl ClusterSnapshot {
     /// Returns the last restore, if this member still has the data that it has replaced.
     #[must_use]
     pub fn restore_lacking_on(&self, name: &str) -> Option<&matriarch_dcs::LastRestore> {
-        self.view.as_ref()?.restore_after(matriarch_dcs::Timeline(self.member_list.member(name)?.timeline?))
+        let timeline = matriarch_dcs::Timeline(self.member_list.member(name)?.timeline?);
+        self.view.as_ref()?.restore_lacking_on(name, timeline)
     }
 
     /// The operation that has no result yet. `None` also if the store could not be read.

@@ -1,36 +1,26 @@
-//! `restore`: restores the whole cluster to an earlier time. The leader does the work, and the other
-//! members follow it.
-
-use std::time::Duration;
+//! `restore`: restores the whole cluster to an earlier time. The members do the work, and this command
+//! watches it.
 
 use anyhow::{Context, bail};
-use http::Method;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 use matriarch_api::backups::RestoredCopy;
+use matriarch_api::command::operation::OperationRequest;
+use matriarch_dcs::{Restore, RestoreSource, Work};
 use serde_json::json;
 
 use crate::cli::RestoreArgs;
-use crate::cluster::{ClusterAccess, members, progress, select};
+use crate::cluster::{ClusterAccess, members, select};
 use crate::commands::backup::{self, POLL_INTERVAL, PercentReport, WORK_TIMEOUT};
-use crate::commands::maintenance::ask_member;
+use crate::commands::operation;
 use crate::output::prompt::{confirm, note, say};
 use crate::output::{report, time};
-
-/// Time limit for the exchange of the data. The leader answers after its Postgres has started.
-const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(3600);
-/// Time limit for the promotion after that.
-const PROMOTION_TIMEOUT: Duration = Duration::from_secs(600);
-/// Time to wait for the first replica after that. The rewind of a large one takes longer.
-const REPLICA_TIMEOUT: Duration = Duration::from_secs(30);
-/// Time limit for one answer.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// `restore`.
 ///
 /// # Errors
-/// If there is no leader, or a check refuses. Then the cluster goes on with its present data.
+/// If there is no leader, or the restore is refused or fails.
 pub async fn restore(access: &ClusterAccess, args: &RestoreArgs) -> anyhow::Result<()> {
     let seen = access.read_state().await?;
     let leader = select::one(&seen.member_list, access.cluster(), None, None)?;
@@ -54,58 +44,25 @@ pub async fn restore(access: &ClusterAccess, args: &RestoreArgs) -> anyhow::Resu
     if !args.force.force && !confirm(&question)? {
         bail!("nothing was changed");
     }
-    let work = if args.accept { "accept" } else { "undo" };
-    let body = json!({"work": work});
-    let request = ask_member(access, leader, Method::POST, "backups", Some(&body), EXCHANGE_TIMEOUT);
-    let answer = progress::with_progress(access, request).await?;
-    if answer.code != 200 {
-        bail!("{} answered {answer}", leader.name);
-    }
-    tokio::time::timeout(PROMOTION_TIMEOUT, wait_for_promotion(access, leader))
-        .await
-        .with_context(|| format!("{} does not take writes yet: see matriarchctl why", leader.name))?;
-    say(format!("{} is the primary again.", leader.name))?;
-    if seen.member_list.members.len() > 1 {
-        note("waiting for a replica: until one has the restored data, there is no automatic failover");
-        match tokio::time::timeout(REPLICA_TIMEOUT, wait_for_replica(access)).await {
-            Ok(name) => say(format!("{name} follows it. For the other members, see matriarchctl list"))?,
-            Err(_) => say(
-                "No replica has the restored data yet. Until then there is no automatic failover, and synchronous \
-                 commits may wait: see matriarchctl list",
-            )?,
-        }
+    let source = if args.accept { RestoreSource::Copy } else { RestoreSource::Undo };
+    let begun = operation::begin(access, &seen, &OperationRequest::Restore { source }).await?;
+    let Work::Restore(Restore { member, follower, .. }) = operation::watch(access, begun.id).await?.work
+    else {
+        bail!("the record of the restore cannot be read: see matriarchctl list");
+    };
+    say(format!("{member} has restored the cluster."))?;
+    if let Some(name) = follower {
+        say(format!("{name} follows it. For the other members, see matriarchctl list"))?;
+    } else if seen.member_list.members.len() > 1 {
+        say(
+            "No replica has the restored data yet. Until then there is no automatic failover, and synchronous \
+             commits may wait: see matriarchctl list",
+        )?;
     }
     crate::commands::list_rows::note_result(access).await;
     say(format!(
-        "The data that were in use until now are in the quarantine of {}. To bring them back: matriarchctl restore --undo",
-        leader.name
+        "The data that were in use until now are in the quarantine of {member}. To bring them back: matriarchctl restore --undo"
     ))
-}
-
-/// Waits until the member takes writes.
-async fn wait_for_promotion(access: &ClusterAccess, leader: &members::ListedMember) {
-    while !ask_member(access, leader, Method::GET, "primary", None, ANSWER_TIMEOUT)
-        .await
-        .is_ok_and(|answer| answer.code == 200)
-    {
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-}
-
-/// Waits until a replica streams the restored data. Returns its name.
-async fn wait_for_replica(access: &ClusterAccess) -> String {
-    loop {
-        if let Ok(view) = access.view().await
-            && let Some(restore) = &view.last_restore
-            && let Some((name, _)) = view.members.iter().find(|(_, member)| {
-                member.wal.replication_state.as_deref() == Some("streaming")
-                    && member.wal.timeline > Some(restore.replaced)
-            })
-        {
-            return name.to_string();
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
 }
 
 /// Returns the copy of the leader.

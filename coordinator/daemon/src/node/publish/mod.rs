@@ -260,7 +260,9 @@ impl Node {
                 Task::CloneFromBackup | Task::Clone { .. } | Task::Reclone { .. } | Task::CloneRemote => {
                     return PostgresState::CreatingReplica;
                 }
-                Task::Restart { .. } | Task::CopySlots { .. } => return PostgresState::Restarting,
+                Task::Restart { .. } | Task::CopySlots { .. } | Task::ReplaceData { .. } => {
+                    return PostgresState::Restarting;
+                }
                 Task::Stop(_) => return PostgresState::Stopping,
                 Task::StartStandby { .. } | Task::RestartInPlace { .. } if !answers => {
                     return PostgresState::Starting;
