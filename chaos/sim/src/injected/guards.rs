@@ -16,6 +16,7 @@ use crate::World;
 
 impl World {
     /// Changes the observation according to the injected fault.
+    #[allow(clippy::too_many_lines, reason = "one table")]
     pub(crate) fn change_observation(&self, name: &NodeName, seen: &mut Observation) {
         let Some(fault) = self.planted.filter(|_| !self.transcript.quiet) else { return };
         match fault {
