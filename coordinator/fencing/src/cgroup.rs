@@ -28,20 +28,25 @@ pub fn move_into_own_cgroup(postmaster: u32) -> io::Result<()> {
 pub struct Cgroup(PathBuf);
 
 impl Cgroup {
-    /// Finds the group of a postmaster. `None` if it has no own group.
+    /// Finds the group of a postmaster. The group may be created later, or never. `None` without cgroup v2.
     pub fn of(postmaster: u32) -> Option<Self> {
-        let group = dir_of(&postmaster.to_string()).ok()?;
-        let is_its_own = group.file_name()?.to_str()? == format!("{PREFIX}{postmaster}");
-        is_its_own.then_some(Self(group))
+        Some(Self(own_group(dir_of(&postmaster.to_string()).ok()?, postmaster)))
     }
 
     /// Kills all processes in the group.
     ///
     /// # Errors
-    /// If the group no longer exists. Then its processes have ended.
+    /// If the group does not exist: it was never created, or its processes have ended.
     pub fn kill(&self) -> io::Result<()> {
         fs::write(self.0.join("cgroup.kill"), "1")
     }
+}
+
+/// The own group of a postmaster that is in the group `present`. The daemon does not wait for a slow
+/// move, so the postmaster may still be in the group above.
+fn own_group(present: PathBuf, postmaster: u32) -> PathBuf {
+    let name = format!("{PREFIX}{postmaster}");
+    if present.ends_with(&name) { present } else { present.join(name) }
 }
 
 /// Removes the groups of ended postmasters. The kernel refuses if a group still has processes.
@@ -93,6 +98,13 @@ mod tests {
         let found = locate("1:name=systemd:/x\n0::/system.slice/matriarch.service\n", HYBRID);
         let place = "/sys/fs/cgroup/unified/system.slice/matriarch.service";
         assert_eq!(found.as_deref(), Some(Path::new(place)));
+    }
+
+    #[test]
+    fn the_group_is_the_same_before_and_after_the_move() {
+        for present in ["/daemon", "/daemon/postgres-7"] {
+            assert_eq!(own_group(present.into(), 7), Path::new("/daemon/postgres-7"));
+        }
     }
 
     #[test]
