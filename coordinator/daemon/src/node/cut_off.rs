@@ -42,12 +42,13 @@ impl CutOffWatch {
     pub fn new(
         dcs: Dcs,
         publisher: &Publisher,
+        pgbouncers: PgBouncers,
         lease: Arc<LeaseFlags>,
     ) -> (Self, impl Future<Output = ()> + use<>) {
         let (members, attempts) = HostContact::new();
         let (epoch, leading) = watch::channel(None);
         let session = watch::Sender::new(None);
-        let (status, pgbouncers) = (publisher.status.clone(), publisher.pgbouncers.clone());
+        let status = publisher.status.clone();
         let report = CutOffReport { status, pgbouncers, lease, session: session.subscribe() };
         let checks = run(leading, members.clone(), dcs, report);
         (Self { members, epoch, status: publisher.status.subscribe(), session }, async {

@@ -227,7 +227,7 @@ impl Node {
         let task = self.jobs.running().map(|job| job.task);
         self.jobs.cancel();
         if matches!(task, Some(Task::ReplaceData { .. })) {
-            self.postgres.backups.check_for_copy();
+            self.backups.check_for_copy();
         }
         self.postgres.instance.forget();
         self.wakeup.at = Moment::now();
@@ -252,7 +252,7 @@ impl Node {
                 .memory
                 .last_failure(|task| matches!(task, Task::Promote { .. }))
                 .is_some(),
-            pgbouncers: self.publisher.pgbouncers.clone(),
+            pgbouncers: self.pgbouncers.clone(),
             refusable: false,
             missing_segment: self.postgres.instance.missing_segment(),
             released_copy: None,
@@ -274,8 +274,8 @@ impl Node {
         };
         let mut released_copy = None;
         if let Task::ReplaceData { source } = task {
-            self.postgres.backups.interrupt();
-            released_copy = (source == RestoreSource::Copy).then(|| self.postgres.backups.release_copy());
+            self.backups.interrupt();
+            released_copy = (source == RestoreSource::Copy).then(|| self.backups.release_copy());
         }
         let context = JobContext { refusable, released_copy, ..self.context() };
         self.jobs.begin(task, context);
@@ -492,7 +492,7 @@ fn does_not_lead(acquired: &anyhow::Result<bool>) -> bool {
 /// Updates the node with the result of a job.
 pub fn apply_job_result(node: &mut Node, done: &FinishedJob) {
     if matches!(done.task, Task::ReplaceData { .. }) {
-        node.postgres.backups.check_for_copy();
+        node.backups.check_for_copy();
     }
     match &done.result {
         // The checkpoint changed `pg_control`.

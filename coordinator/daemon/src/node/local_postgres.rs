@@ -8,7 +8,6 @@ use matriarch_postgres::controldata::DbState;
 use matriarch_postgres::{Paths, controldata, waldump};
 use tokio::task::JoinSet;
 
-use crate::backup::BackupWorker;
 use crate::data_dir::deletion_watch::DeletionWatch;
 use crate::instance::Instance;
 use crate::lease::error_chain;
@@ -45,8 +44,6 @@ pub struct LocalPostgres {
     pub deletion_watch: DeletionWatch,
     /// Takeover of a server that was started without matriarch.
     pub takeover: Takeover,
-    /// Backups, while this server is the primary.
-    pub backups: BackupWorker,
     /// Values for alerts.
     pub statistics: StatisticsReader,
 }
@@ -71,7 +68,6 @@ impl LocalPostgres {
             foreign_senders: ForeignWalSenders::default(),
             deletion_watch: DeletionWatch::new(paths),
             takeover: Takeover::new(is_new),
-            backups: BackupWorker::default(),
             statistics: StatisticsReader::default(),
         }
     }

@@ -37,6 +37,7 @@ use matriarch_os::systemd::Signal;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 
+use crate::backup::BackupWorker;
 use crate::jobs::quarantine_worker::QuarantineWorker;
 use crate::jobs::{JobEffect, JobRunner};
 use crate::lease::LeaseHandle;
@@ -54,6 +55,7 @@ use crate::node::publish::Publisher;
 use crate::node::requests::Requests;
 use crate::node::smoke_test::SmokeTest;
 use crate::node::wakeup::Wakeup;
+use crate::pgbouncer::PgBouncers;
 use crate::settings::{Settings, source};
 use crate::store::StoreAccess;
 
@@ -76,6 +78,10 @@ pub struct Node {
     pub(crate) members: MemberConnections,
     pub(crate) failsafe: Failsafe,
     pub(crate) publisher: Publisher,
+    /// Backups, drills and restored copies.
+    pub(crate) backups: BackupWorker,
+    /// PgBouncer learns here if the local server takes writes.
+    pub(crate) pgbouncers: PgBouncers,
     /// The operator's commands that run when the server changes.
     pub(crate) hooks: OperatorHooks,
     /// Work that fails repeatedly.
@@ -139,13 +145,17 @@ impl Node {
         let settings = &config.settings;
         let members = parts.decisions.saved_memory.members();
         let publisher = Publisher::new(parts.status, retries.clone());
-        let mut background = parts.background;
+        let (mut background, pgbouncers) = (parts.background, PgBouncers::default());
         let (leader_contact, attempts) = LeaderContact::new();
         background.spawn(attempts);
-        let (cut_off, checks) =
-            CutOffWatch::new(parts.store.dcs.clone(), &publisher, Arc::clone(&parts.lease.flags));
+        let (cut_off, checks) = CutOffWatch::new(
+            parts.store.dcs.clone(),
+            &publisher,
+            pgbouncers.clone(),
+            Arc::clone(&parts.lease.flags),
+        );
         background.spawn(checks);
-        background.spawn(publisher.pgbouncers.clone().run(parts.store.watched.clone(), retries.clone()));
+        background.spawn(pgbouncers.clone().run(parts.store.watched.clone(), retries.clone()));
         let events = publisher.events.clone();
         background.spawn(events.run(parts.store.watched.clone(), settings.paths.clone(), retries.clone()));
         Self {
@@ -165,6 +175,8 @@ impl Node {
             background: BackgroundWork { quarantine_worker: parts.quarantine_worker, tasks: background },
             failsafe: Failsafe::new(parts.promises, client),
             publisher,
+            backups: BackupWorker::default(),
+            pgbouncers,
             hooks: OperatorHooks {
                 callbacks: Callbacks::new(retries.clone()),
                 smoke_test: SmokeTest::default(),
@@ -276,7 +288,7 @@ impl Node {
                     tracing::error!("the postmaster has ended on its own");
                     // In a pause nothing starts it again, so clients must not wait.
                     if !self.config.settings.cluster.pause {
-                        self.publisher.pgbouncers.note_crash();
+                        self.pgbouncers.note_crash();
                     }
                 }
                 self.postgres.instance.note_end(expected);
@@ -287,9 +299,9 @@ impl Node {
                 let context = self.context();
                 self.postgres.statistics.begin(context);
             }
-            is_due = self.postgres.backups.due() => if is_due {
+            is_due = self.backups.due() => if is_due {
                 let context = self.context();
-                self.postgres.backups.begin(context, &self.retries);
+                self.backups.begin(context, &self.retries);
             },
             () = self.postgres.takeover.next() => {}
             () = self.postgres.deletion_watch.deleted() => self.postgres.instance.invalidate(),

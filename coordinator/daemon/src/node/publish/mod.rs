@@ -28,7 +28,6 @@ use crate::node::publish::documents::{
 };
 use crate::node::publish::last_writes::{LastWrites, SPACE_CHECK_INTERVAL, WriteKind};
 use crate::node::restarts::ScheduledRestart;
-use crate::pgbouncer::PgBouncers;
 
 /// How long the daemon waits for its last writes before it exits.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -39,8 +38,6 @@ pub struct Publisher {
     pub status: watch::Sender<Arc<NodeStatus>>,
     /// The records in the store.
     pub writes: LastWrites,
-    /// PgBouncer learns here if the local server takes writes.
-    pub pgbouncers: PgBouncers,
     /// What happens goes to the operator's command and webhook.
     pub events: Events,
 }
@@ -48,8 +45,7 @@ pub struct Publisher {
 impl Publisher {
     /// Starts with nothing published.
     pub fn new(status: watch::Sender<Arc<NodeStatus>>, retries: Retries) -> Self {
-        let (pgbouncers, events) = (PgBouncers::default(), Events::default());
-        Self { status, writes: LastWrites::new(retries), pgbouncers, events }
+        Self { status, writes: LastWrites::new(retries), events: Events::default() }
     }
 }
 
@@ -63,7 +59,7 @@ impl Node {
         self.lease.flags.pause(paused);
         let status = Arc::new(status);
         self.publisher.status.send_replace(Arc::clone(&status));
-        self.publisher.pgbouncers.note(&self.config.settings, &status, self.postgres.instance.postmaster());
+        self.pgbouncers.note(&self.config.settings, &status, self.postgres.instance.postmaster());
         self.publisher.events.note(&self.config.settings, &status);
         self.call_back(&status);
         if self.requests.exit_code.is_some() {
@@ -188,7 +184,7 @@ impl Node {
                 silent_leader_epoch: self.silent_leader_epoch(&view),
             },
             retrying: self.retrying(now),
-            backups: self.postgres.backups.state(),
+            backups: self.backups.state(),
         }
     }
 
