@@ -122,7 +122,8 @@ async fn a_dropped_table_is_read_from_a_copy() {
     assert!(
         in_copy(&done(&cluster, &["restore", "--forward", &gap]).await, ORDERS).contains("does not exist")
     );
-    assert_eq!(shell(&place, "ls"), format!("matriarch-copy-{}", leader.name));
+    let copy = format!("matriarch-copy-{}", leader.name);
+    assert_eq!(shell(&place, "ls"), format!("{copy}\n{copy}.tablespaces\n{copy}.tmp"));
     done(&cluster, &["backup", "discard"]).await;
     assert_eq!(shell(&place, "ls"), "");
 

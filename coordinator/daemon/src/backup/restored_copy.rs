@@ -160,6 +160,9 @@ impl ServedCopy {
                 .context("removing the note about the copy")
         };
         let removed = removed.await;
+        if let (Err(_), Err(error)) = (&served, &removed) {
+            tracing::error!("{error:#}: run matriarchctl backup discard");
+        }
         let is_left = removed.is_err();
         self.show_end(served.and(removed), is_left);
     }

@@ -86,6 +86,8 @@ impl ScratchServer {
         let variables = ["TMPDIR", "PGBACKREST_SPOOL_PATH", "PGBACKREST_LOCK_PATH", "PGBACKREST_LOG_PATH"];
         let program =
             variables.iter().fold(program, |program, name| program.env(name, self.temporary_files()));
+        // The process for asynchronous archiving would outlive the server, and write while the copy is removed.
+        let program = program.env("PGBACKREST_ARCHIVE_ASYNC", "n");
         program.writing_only_in(self.directories().into_iter().chain([PathBuf::from(&self.address.host)]))
     }
 
