@@ -160,7 +160,8 @@ mod tests {
         let own = |memory: &Memory| obstacles(&seen, memory).remove(&seen.me.name).unwrap();
         let mut memory = Memory::default();
         assert_eq!(own(&memory), Some(Obstacle::NoData));
-        memory.store.known.old = Some(OldRecords { epoch: Some(Epoch(5)), sync: None, asked: Revision(0) });
+        memory.store.known.old =
+            Some(OldRecords { epoch: Some(Epoch(5)), sync: None, asked: Revision(0), operation: None });
         assert_eq!(own(&memory), Some(Obstacle::OldRecords));
     }
 }

@@ -428,6 +428,9 @@ pub struct OldRecords {
     pub sync: Option<Revision>,
     /// Revision of the operator's last failover request. It is outdated.
     pub asked: Revision,
+    /// The `id` of the last operation. It is not continued.
+    #[serde(default)]
+    pub operation: Option<u64>,
 }
 
 /// What a restored store means for this node.

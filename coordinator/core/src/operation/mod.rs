@@ -108,9 +108,10 @@ pub(crate) fn decide(seen: &Observation, mut rules: Decision) -> Decision {
     }
     let turn = Turn { operation, waited: seen.now.since(phase.since), task: &phase.task, rules: &rules };
     let late = seen.store.operation_due.filter(|_| operation.waits_until().is_some()).map(|due| -due);
+    let in_backup = seen.store.restored.as_ref().and_then(|restored| restored.old.operation);
     let next = match (&operation.work, late) {
         (Work::Unknown(_), _) => return rules,
-        _ if seen.store.restored.is_some() || rules.memory.operation.ended >= Some(operation.id) => {
+        _ if in_backup.max(rules.memory.operation.ended) >= Some(operation.id) => {
             turn.fail(Operation::FROM_BACKUP.to_string())
         }
         (_, Some(late)) if late < 0 => {

@@ -27,8 +27,11 @@ impl KnownStore {
             self.led = Some(held.epoch);
             if self.old.is_none() {
                 (self.epoch, self.timeline) = (Some(held.epoch), self.timeline.max(seen.timeline()));
-                // A recovered key may be from Patroni, which does not claim timelines.
-                if !held.is_adopted() {
+                // Infer the claim only until the view shows it: Postgres takes a higher number if the
+                // archive has the claimed one. A recovered key may be from Patroni, which claims none.
+                let view = seen.view();
+                let shows_claim = view.epoch == Some(held.epoch) && view.revision >= wrote;
+                if !held.is_adopted() && !shows_claim {
                     self.claim = self.claim.max(seen.timeline());
                 }
             }
@@ -61,7 +64,8 @@ impl KnownStore {
             && self.old.is_none_or(|old| view.epoch < old.epoch || self.shows_ended_epoch(old, view.epoch))
         {
             let asked = view.failover.as_ref().map(|failover| failover.revision).unwrap_or_default();
-            self.old = Some(OldRecords { epoch: view.epoch, sync, asked });
+            let operation = view.operation.as_ref().map(|record| record.value.id);
+            self.old = Some(OldRecords { epoch: view.epoch, sync, asked, operation });
         }
     }
 
@@ -148,4 +152,32 @@ pub fn clear_old_request(seen: &Observation) -> Option<Step> {
     let is_old = restored.earlier && revision <= restored.old.asked;
     (is_old && seen.store.is_available() && needs_protection(seen))
         .then_some(Step::ClearFailover { revision })
+}
+
+#[cfg(test)]
+mod tests {
+    use alloc::vec::Vec;
+    use core::time::Duration;
+
+    use matriarch_config::ClusterConfig;
+    use matriarch_dcs::StatusRecord;
+
+    use super::*;
+    use crate::observation::HeldLease;
+    use crate::sample;
+
+    #[test]
+    fn a_promotion_to_a_higher_timeline_than_the_claim_is_no_loss_of_the_claim() {
+        let (epoch, mut view) = (Epoch(4), sample::view(StatusRecord::default()));
+        view.leader.iter_mut().for_each(|leader| (leader.name, leader.epoch) = (sample::name("n2"), epoch));
+        (view.epoch, view.claim.timeline) = (Some(epoch), Timeline(3));
+        let mut seen = sample::standby(ClusterConfig::default(), view, Vec::new());
+        let until = seen.now + Duration::from_secs(5);
+        seen.lease = Some(HeldLease { epoch, revision: Revision(4), soft: until, hard: until });
+        let running = seen.postgres.running.as_mut().unwrap();
+        (running.standby, running.timeline) = (None, Timeline(5));
+        let mut known = KnownStore::default();
+        known.update(&seen, Revision(4));
+        assert_eq!((known.led, known.timeline, known.claim), (Some(epoch), Timeline(5), Timeline(3)));
+    }
 }

@@ -78,7 +78,8 @@ pub fn check(
     let Some((member, timeline)) = later else { return ReplacementCheck::Passed };
     // Remember that a later epoch exists. The sync record names this node, and the member may not answer again.
     let sync = view.sync.as_ref().map(|sync| sync.revision);
-    let old = Some(OldRecords { epoch: Some(epoch), sync, asked: view.revision });
+    let operation = view.operation.as_ref().map(|record| record.value.id);
+    let old = Some(OldRecords { epoch: Some(epoch), sync, asked: view.revision, operation });
     memory.store.known = KnownStore { timeline, epoch: None, old, ..memory.store.known };
     let because = Reason::LeaseWithoutRight(Obstacle::LaterTimeline { member, timeline });
     memory.intent = Some(StopIntent::GiveUp(because));
