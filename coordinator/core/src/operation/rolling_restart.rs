@@ -77,6 +77,12 @@ fn take_turn(seen: &Observation, turn: &Turn<'_>, restart: &RollingRestart) -> N
         };
     }
     if !seen.holds_lease() {
+        // A standby starts with a lower limit only after it has replayed the restart of the leader.
+        let restarted_at = view.leader_member().and_then(|leader| leader.wal.xlog_location);
+        let is_behind = running.standby.as_ref().is_some_and(|standby| Some(standby.replayed) < restarted_at);
+        if record.restart.lowers_a_limit() && is_behind && turn.waited < PHASE_TIMEOUT {
+            return Next::Wait;
+        }
         return run_restart(seen, turn, restart);
     }
     let in_place = Next::Phase(in_phase(restart, RestartPhase::RestartInPlace(me.clone())));
@@ -194,4 +200,47 @@ fn is_back(seen: &Observation, turn: &Turn<'_>) -> bool {
         && view.leader.as_ref().is_some_and(|leader| leader_serves(&view, &leader.name))
         && turn.is_idle(seen)
         && own_record(seen, &view).is_some()
+}
+
+#[cfg(test)]
+mod tests {
+    use alloc::vec::Vec;
+
+    use matriarch_config::ClusterConfig;
+    use matriarch_dcs::{Lsn, Operation, StatusRecord, Timeline};
+
+    use super::*;
+    use crate::decision::Decision;
+    use crate::memory::Memory;
+    use crate::reason::Reason;
+    use crate::sample::{self, name};
+
+    #[test]
+    fn a_replica_replays_a_lower_limit_before_its_restart() {
+        let restart =
+            RollingRestart { phase: RestartPhase::Restart(name("n2")), ..RollingRestart::default() };
+        let operation = Operation {
+            id: 1,
+            asked_by: "admin".to_string(),
+            scheduled_at: None,
+            timeline: Timeline(1),
+            work: Work::RollingRestart(restart.clone()),
+            cancelled_by: None,
+            result: None,
+        };
+        let restarts = |leader_at, new_limit: &str, waited| {
+            let mut view = sample::view(StatusRecord::default());
+            view.members.get_mut(&name("n1")).unwrap().wal.xlog_location = Some(Lsn(leader_at));
+            let pending = &mut view.members.get_mut(&name("n2")).unwrap().restart.parameters;
+            pending.insert("max_connections".to_string(), ("100".to_string(), new_limit.to_string()));
+            let seen = sample::standby(ClusterConfig::default(), view, Vec::new());
+            let rules = Decision::wait(&seen, Memory::default(), Reason::AskOthers);
+            let turn = Turn { operation: &operation, waited, task: &TaskState::NotBegun, rules: &rules };
+            matches!(next(&seen, &turn, &restart), Next::Run(_))
+        };
+        assert!(!restarts(200, "50", Duration::ZERO));
+        assert!(restarts(100, "50", Duration::ZERO));
+        assert!(restarts(200, "150", Duration::ZERO));
+        assert!(restarts(200, "50", PHASE_TIMEOUT));
+    }
 }
