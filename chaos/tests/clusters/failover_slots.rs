@@ -71,6 +71,8 @@ async fn postgres_brings_logical_slots_to_standbys() {
     for slot in ["named", "own"] {
         says(leader, &kept(slot), "t").await;
     }
+    // The old leader may just have restarted for its copy of a slot.
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
     // Nothing reads this slot, and its position is too old for standbys. Postgres does not
     // synchronise it.
     next.sql("create table written (i int)").await.unwrap();

@@ -136,7 +136,9 @@ impl NamespaceFencer {
         let mut buffer = [0; LARGEST];
         loop {
             let limit = Timespec { tv_sec: LONG.as_secs().cast_signed(), tv_nsec: 0 };
-            assert!(poll(&mut [PollFd::new(&self.socket, PollFlags::IN)], Some(&limit)).unwrap() > 0);
+            // The children of other tests interrupt the wait with SIGCHLD.
+            let wait = || poll(&mut [PollFd::new(&self.socket, PollFlags::IN)], Some(&limit));
+            assert!(rustix::io::retry_on_intr(wait).unwrap() > 0);
             let (said, _) = recv(&self.socket, &mut buffer, RecvFlags::empty()).unwrap();
             if enough(&FencerReport::decode(&buffer[..said]).unwrap()) {
                 return;
