@@ -299,6 +299,10 @@ async fn a_copy_never_writes_into_the_files_of_the_primary() {
     assert_eq!(files(), unchanged);
 
     done(&cluster, &["backup", "run"]).await;
+    for place in [&space, &wal] {
+        let into = ["restore", "--to", "latest", "--into", place.to_str().unwrap()];
+        refused(&cluster, &into, "of the running server").await;
+    }
     let printed = done(&cluster, &["restore", "--to", "latest"]).await;
     assert_eq!(in_copy(&printed, "select min(id) from orders"), "-1000");
     assert_eq!(files(), unchanged);

@@ -116,6 +116,10 @@ impl ScratchServer {
             if parent.starts_with(live.canonicalize()?) {
                 return Err(io::Error::other("it is inside the data directory"));
             }
+            let mut places = paths::outside_links(&live)?.into_iter().map(|place| place.canonicalize());
+            if places.any(|place| place.is_ok_and(|place| parent.starts_with(place))) {
+                return Err(io::Error::other("it is inside a tablespace or the WAL of the running server"));
+            }
             private_directory(&path)?;
             if path.is_symlink() || std::fs::read_dir(&path)?.next().is_some() {
                 return Err(io::Error::other("it exists and is not empty"));
