@@ -47,9 +47,7 @@ pub(super) fn next(seen: &Observation, turn: &Turn<'_>, restart: &RollingRestart
         _ if seen.settings.pause => {
             turn.fail("the cluster was paused: resume it, and request this again".to_string())
         }
-        (RestartPhase::Requested | RestartPhase::Finished, _) => {
-            next_turn(&view, turn, list_members(&view, restart))
-        }
+        (RestartPhase::Requested | RestartPhase::Finished, _) => begin(&view, turn, restart),
         (RestartPhase::CatchUp(_), _) => wait_for_catch_up(seen, turn, restart),
         (RestartPhase::Switchover(_), _) if seen.is_primary() && turn.is_idle(seen) => {
             Next::Phase(then(RestartPhase::RestartInPlace))
@@ -58,6 +56,18 @@ pub(super) fn next(seen: &Observation, turn: &Turn<'_>, restart: &RollingRestart
         (RestartPhase::Switchover(_), _) => wait_for_catch_up(seen, turn, restart),
         (RestartPhase::RestartInPlace(_), _) => run_restart(seen, turn, restart),
         (RestartPhase::Restart(_), _) => take_turn(seen, turn, restart),
+    }
+}
+
+/// Gives the turn to the first member. Fails if a server is down, because a restart of another one
+/// would take away a second copy.
+fn begin(view: &ClusterView, turn: &Turn<'_>, restart: &RollingRestart) -> Next {
+    let is_down = |member: &Member| matches!(member.state.as_str(), "stopped" | "crashed" | "start failed");
+    match view.members.iter().find(|(_, member)| is_down(member)) {
+        Some((name, _)) => turn.fail(format!(
+            "Postgres on {name} is down, so no member was restarted: start it, or name the members to restart"
+        )),
+        None => next_turn(view, turn, list_members(view, restart)),
     }
 }
 
