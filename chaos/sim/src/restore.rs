@@ -239,7 +239,9 @@ impl World {
                 }
             }
         }
+        // Without a promotion since, a position from a backup of the store is of the replaced data too.
         self.store.records.status.optime == exchanged.published
+            || (dir.replaces.is_some() && !exchanged.is_overtaken)
     }
 
     /// True if the leader takes writes, and has the data of the last restore.
