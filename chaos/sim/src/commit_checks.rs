@@ -289,8 +289,11 @@ impl World {
             let node = self.nodes.values().find(|node| node.name.as_str() == **name);
             let dir = node.and_then(|node| node.server.dir.as_ref());
             // A server without usable data cannot lead, nor one that was rewound and lacks WAL.
-            let able = dir.filter(|dir| dir.marker.is_none() && dir.minimum_lsn.is_none());
-            able.is_some_and(|dir| self.checks.commits.promised.iter().any(|log| !log.is_part_of(&dir.wal)))
+            let Some(dir) = dir.filter(|dir| dir.marker.is_none() && dir.minimum_lsn.is_none()) else {
+                return false;
+            };
+            let is_owed = |log: &Wal| !self.restore_gave_up(log, &dir.wal);
+            self.checks.commits.promised.iter().any(|log| !log.is_part_of(&dir.wal) && is_owed(log))
         };
         let lacking: Vec<String> = sync.standbys.iter().filter(lacks).cloned().collect();
         if lacking.len() > usize::try_from(sync.quorum).unwrap_or(usize::MAX) {

@@ -187,7 +187,8 @@ impl World {
             let hard = held.hard.max(granted.hard);
             daemon.lease.held = Some(HeldLease { soft: held.soft.max(granted.soft), hard, ..held });
             self.send_deadline(name, flight.sent, hard);
-        } else if held.soft > local {
+        } else if held.soft > local && daemon.lease.given_up != Some(held.epoch) {
+            daemon.lease.given_up = Some(held.epoch);
             let until = self.failsafe_deadline(name);
             self.forget_session(name, until);
             woken = true;

@@ -229,7 +229,7 @@ impl World {
         if is_called_off {
             return false;
         }
-        if dir.replaces.is_some() {
+        if dir.replaces.is_some() || exchanged.is_binding {
             for mut log in std::mem::take(&mut commits.promised) {
                 if log.is_part_of(&exchanged.replaced) {
                     log.cut(log.common(&exchanged.restored));
@@ -242,6 +242,13 @@ impl World {
         // Without a promotion since, a position from a backup of the store is of the replaced data too.
         self.store.records.status.optime == exchanged.published
             || (dir.replaces.is_some() && !exchanged.is_overtaken)
+    }
+
+    /// True if `wal` goes on from the data of the last restore, and `commits` are of the replaced data.
+    pub(super) fn restore_gave_up(&self, commits: &Wal, wal: &Wal) -> bool {
+        self.checks.exchanged.as_ref().is_some_and(|exchanged| {
+            exchanged.restored.is_part_of(wal) && commits.is_part_of(&exchanged.replaced)
+        })
     }
 
     /// True if the leader takes writes, and has the data of the last restore.

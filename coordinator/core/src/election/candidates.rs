@@ -26,9 +26,16 @@ pub fn lag_obstacle(seen: &Observation, view: &ClusterView) -> Option<Obstacle> 
 
 /// Returns an obstacle if a promotion from this timeline would undo a restore, and lose all commits since.
 /// Only a failover by name may do that. A switchover must not lose data.
-pub fn restore_obstacle(view: &ClusterView, name: &NodeName, timeline: Option<Timeline>) -> Option<Obstacle> {
+fn restore_obstacle(view: &ClusterView, name: &NodeName, timeline: Option<Timeline>) -> Option<Obstacle> {
     let restore = view.restore_lacking_on(name.as_str(), timeline?)?;
     (!candidate::loss_accepted(view, name.as_str())).then(|| Obstacle::BeforeRestore(restore.member.clone()))
+}
+
+/// Returns an obstacle if the promotion of the local standby would undo a restore.
+pub fn own_restore_obstacle(seen: &Observation, view: &ClusterView) -> Option<Obstacle> {
+    // An undo that is not recorded yet has data from before the last restore.
+    let (running, _) = seen.standby().filter(|_| seen.replaces().is_none())?;
+    restore_obstacle(view, &seen.me.name, Some(running.timeline))
 }
 
 /// True if this member has restored data, and no member was promoted since the restore. The position and

@@ -132,9 +132,7 @@ pub fn standby_is_ready(&Candidate { seen, candidacy, .. }: &Candidate) -> Verdi
 }
 
 pub fn keeps_the_restore(&Candidate { seen, view, .. }: &Candidate) -> Verdict {
-    // An undo that is not recorded yet has data from before the last restore.
-    let standby = seen.standby().filter(|_| seen.replaces().is_none());
-    refuse(candidates::restore_obstacle(view, &seen.me.name, standby.map(|(running, _)| running.timeline)))
+    refuse(candidates::own_restore_obstacle(seen, view))
 }
 
 pub fn lag_is_small(&Candidate { seen, view, .. }: &Candidate) -> Verdict {

@@ -6,6 +6,7 @@ use alloc::collections::BTreeSet;
 use matriarch_config::{NodeName, SynchronousMode};
 use matriarch_dcs::{ClusterView, SyncState, Timeline};
 
+use crate::election::candidates;
 use crate::memory::Memory;
 use crate::observation::{Observation, PeerReply};
 use crate::obstacle::Obstacle;
@@ -61,6 +62,13 @@ pub fn check(seen: &Observation, memory: &Memory, view: &ClusterView) -> Promoti
     if let Some(obstacle) = store_rollback::obstacle(seen, view, seen.lease.map(|held| held.epoch)) {
         return PromotionCheck::Refused(obstacle);
     }
+    // An older view lacks the last writes of the replaced leader, such as the record of a restore.
+    if has_replaced_live_leader(seen, memory) && is_view_older_than_lease(view, seen) {
+        return PromotionCheck::Wait;
+    }
+    if let Some(obstacle) = candidates::own_restore_obstacle(seen, view) {
+        return PromotionCheck::Refused(obstacle);
+    }
     let Some(record) = sync_record(seen, view) else {
         return match primary::mode(seen) {
             // The replaced leader may still wait for standbys, because it does not know the new mode.
@@ -76,10 +84,7 @@ pub fn check(seen: &Observation, memory: &Memory, view: &ClusterView) -> Promoti
             _ => PromotionCheck::AllowedAfter(primary::record_without_standbys(seen, guard, None)),
         };
     };
-    // The write that removed the replaced leader's key has changed the record's revision.
-    if primary::is_view_stale(seen, view)
-        || has_replaced_live_leader(seen, memory) && is_view_older_than_lease(view, seen)
-    {
+    if primary::is_view_stale(seen, view) {
         return PromotionCheck::Wait;
     }
     if let Some(obstacle) = membership_obstacle(seen, view, &seen.me.name) {

@@ -95,7 +95,9 @@ fn advance(
         sync_steps.steps.push(terminate);
         sync_steps.wake = Some(seen.now + CONFIRM_INTERVAL);
     }
-    let Some(record) = own_record(seen, view) else {
+    // The standbys of a record from a backup may lack the commits that were confirmed after it.
+    let in_backup = seen.store.restored.as_ref().and_then(|restored| restored.old.sync);
+    let Some(record) = own_record(seen, view).filter(|record| Some(record.revision) != in_backup) else {
         let guard = view.sync.as_ref().map(|sync| sync.revision);
         sync_steps.steps.push(record_without_standbys(seen, guard, Some(running.timeline)));
         return sync_steps;
