@@ -27,6 +27,7 @@ pub mod recording;
 mod response;
 mod router;
 pub mod routes;
+pub mod sealing;
 pub mod server;
 mod state;
 pub mod statistics;

@@ -21,6 +21,9 @@ pub struct PeerAnswer {
     /// The replayed position of a standby. It must replay the rest before it can accept writes.
     #[serde(default)]
     pub replayed: Option<Lsn>,
+    /// How the standby replays WAL.
+    #[serde(flatten)]
+    pub replay: PeerReplay,
     /// The timeline.
     pub timeline: Option<Timeline>,
     /// True if the standby streams from its source.
@@ -46,6 +49,17 @@ pub struct PeerAnswer {
     /// with matriarch.
     #[serde(default)]
     pub logical_slots: Option<BTreeSet<String>>,
+}
+
+/// How a standby replays WAL.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct PeerReplay {
+    /// True if its replay is paused, or delayed by `recovery_min_apply_delay`.
+    #[serde(default)]
+    pub delayed: bool,
+    /// True if it has just started, and may have more WAL than it reports. Only with matriarch.
+    #[serde(default)]
+    pub has_more_wal: bool,
 }
 
 /// What may keep the member from becoming leader.
@@ -107,6 +121,11 @@ impl PeerAnswer {
             primary: location.is_some() || (xlog.is_some() && (role == "primary" || role == "master")),
             position: location.or_else(|| lsn("received_location").max(lsn("replayed_location"))),
             replayed: lsn("replayed_location"),
+            replay: PeerReplay {
+                delayed: flag("delayed")
+                    || xlog.and_then(|xlog| xlog.get("paused")) == Some(&Value::Bool(true)),
+                has_more_wal: flag("has_more_wal"),
+            },
             timeline: body.get("timeline").and_then(timeline),
             streaming: body.get("replication_state").and_then(Value::as_str) == Some("streaming"),
             tags: body

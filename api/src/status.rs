@@ -238,7 +238,11 @@ pub struct ReplicationStatus {
     /// The epoch of the only leader that this standby replicates from; 0 if there may be an older
     /// one. See [`crate::peer::PeerEpochs::replicates_from`].
     pub replicates_from_epoch: Epoch,
-    /// The progress while the data directory is copied from another server; otherwise empty.
+    /// True if this primary confirms commits without a standby, although a synchronous mode is on.
+    pub commits_alone: bool,
+    /// How this standby replays WAL.
+    pub replay: crate::peer::PeerReplay,
+    /// The progress while the data directory is copied or rewound from another server; otherwise empty.
     pub copying: String,
     /// Why the last copy failed; empty if it succeeded.
     pub copy_failed: String,
@@ -339,6 +343,8 @@ impl NodeStatus {
                 sync_standby: false,
                 quorum_standby: false,
                 replicates_from_epoch: Epoch(0),
+                commits_alone: false,
+                replay: crate::peer::PeerReplay::default(),
                 copying: String::new(),
                 copy_failed: String::new(),
                 logical_slots: None,

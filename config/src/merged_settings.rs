@@ -390,7 +390,9 @@ fn logical_slots(
     if !logical || !cluster.slots.enabled || cluster.standby_cluster.is_some() || node.tags.nostream {
         return;
     }
-    let can_decode = parameters.get("wal_level").is_some_and(|level| level == "logical");
+    let can_decode = parameters
+        .get("wal_level")
+        .is_some_and(|level| VersionFeature::has_logical_slots(server_major, level));
     if !can_decode {
         warnings.push(Problem::warning(
             &ValueOrigin::Missing,

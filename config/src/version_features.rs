@@ -20,10 +20,14 @@ pub enum VersionFeature {
     CompressesOnServer,
     /// `pg_rewind --config-file`.
     RewindFindsConfig,
+    /// `pg_stat_database.sessions`.
+    CountsSessions,
     /// `promote_trigger_file` no longer exists.
     NoTriggerFile,
     /// Slots can be synchronised to standbys, and the server shows which ones.
     SyncsSlots,
+    /// Logical slots work with `wal_level = replica` (`effective_wal_level`).
+    DecodesOnDemand,
 }
 
 impl VersionFeature {
@@ -31,11 +35,19 @@ impl VersionFeature {
     const fn since(self) -> u32 {
         match self {
             Self::WalKeepSize | Self::SourceByReload | Self::RewindRestores => 13,
-            Self::RestoreByReload | Self::ReplayPauses | Self::SyncsAtOnce => 14,
+            Self::RestoreByReload | Self::ReplayPauses | Self::SyncsAtOnce | Self::CountsSessions => 14,
             Self::CompressesOnServer | Self::RewindFindsConfig => 15,
             Self::NoTriggerFile => 16,
             Self::SyncsSlots => 17,
+            Self::DecodesOnDemand => 19,
         }
+    }
+
+    /// Returns true if a server of this major version can have logical slots with this `wal_level`.
+    #[must_use]
+    pub fn has_logical_slots(major: u32, wal_level: &str) -> bool {
+        wal_level.eq_ignore_ascii_case("logical")
+            || (wal_level.eq_ignore_ascii_case("replica") && Self::DecodesOnDemand.of_major(major))
     }
 
     /// Returns true if a major version (for example 15) has this feature.

@@ -303,6 +303,10 @@ pub struct Member {
 /// The member's WAL positions and replication state.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct MemberWal {
+    /// The epoch of the leader whose Postgres port accepts no connection from this standby. Patroni does
+    /// not write this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub leader_port_closed: Option<Epoch>,
     /// Primary: current write position. Standby: the higher of received and replayed position.
     pub xlog_location: Option<Lsn>,
     /// Standby: received position.
@@ -392,6 +396,7 @@ impl Member {
     pub fn equal_for_other_members(&self, other: &Self) -> bool {
         (&self.state, &self.role, self.wal.timeline, self.checkpoint_pending)
             == (&other.state, &other.role, other.wal.timeline, other.checkpoint_pending)
+            && self.wal.leader_port_closed == other.wal.leader_port_closed
             && (&self.conn_url, &self.api_url, &self.tags) == (&other.conn_url, &other.api_url, &other.tags)
     }
 }
@@ -401,6 +406,10 @@ impl Member {
 pub struct StatusRecord {
     /// The leader's last published WAL position.
     pub optime: Option<Lsn>,
+    /// The position up to which its synchronous standbys have confirmed WAL. `None` if commits do not wait
+    /// for standbys. Patroni does not write this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub confirmed: Option<Lsn>,
     /// Slot name → position.
     pub slots: BTreeMap<String, Lsn>,
     /// Slots to keep for members that were active recently.

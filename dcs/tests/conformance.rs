@@ -468,6 +468,7 @@ async fn records_round_trip(fixture: StoreFixture) {
     let slots: BTreeMap<_, _> = [("n1".to_owned(), Lsn(9))].into();
     let status = StatusRecord {
         optime: Some(Lsn(9)),
+        confirmed: Some(Lsn(8)),
         slots,
         retain_slots: ["n1".to_owned()].into(),
         failover_slots: ["b".to_owned()].into(),

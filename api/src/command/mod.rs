@@ -43,6 +43,7 @@ pub(crate) static CALLS: &[&dyn AnyCall] = &[
     &daemon::MPP,
     &daemon::HANDOVER,
     &peers::DETACH,
+    &peers::LAST_WAL,
     &quarantine::LIST_ENTRIES,
     &quarantine::SHOW_ENTRY,
     &quarantine::AUDIT,
@@ -102,6 +103,8 @@ pub enum RestCommand {
         /// The new leader's epoch.
         epoch: Epoch,
     },
+    /// `POST /matriarch/wal`.
+    LastWal(peers::LastWalBody),
     /// Stops the daemon and leaves PostgreSQL running (`matriarchctl handover`, `POST
     /// /matriarch/handover`).
     LeaveRunning,
@@ -126,6 +129,7 @@ impl RestCommand {
             | Self::Reload
             | Self::Reinitialize { .. }
             | Self::DetachRequest { .. }
+            | Self::LastWal(_)
             | Self::Backup(_)
             | Self::LeaveRunning => true,
             Self::Switchover(_)

@@ -37,6 +37,34 @@ pub static DETACH: RestCall<DetachBody, SentenceBody> = RestCall::command(
 .callers(AllowedCallers::Members)
 .hint("name should be a member's name, and epoch the number of its epoch");
 
+/// `POST /matriarch/wal`.
+pub static LAST_WAL: RestCall<LastWalBody, SentenceBody> = RestCall::command(
+    Method::POST,
+    "/matriarch/wal",
+    &[200, 400, 409, 411, 413, 503],
+    "A leader whose Postgres has crashed sends a piece of its last WAL to the standby that is to lead next.",
+    |_, body| Ok(RestCommand::LastWal(body)),
+)
+.callers(AllowedCallers::Members)
+.hint("only the leader can make this call");
+
+/// A piece of the last WAL of a crashed leader. Only members send it.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "LastWal")]
+pub struct LastWalBody {
+    /// The epoch of the leader.
+    #[schemars(with = "i64")]
+    pub epoch: Epoch,
+    /// The timeline of the WAL.
+    pub timeline: u32,
+    /// The position of the first byte.
+    pub start: u64,
+    /// The end of the leader's WAL.
+    pub end: u64,
+    /// The bytes, encrypted and in Base64.
+    pub sealed: String,
+}
+
 /// The question of a leader that has lost the store. Only members send it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "FailsafeQuestion")]

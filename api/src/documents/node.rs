@@ -177,10 +177,13 @@ pub struct DaemonDocument {
     /// What may keep the node from becoming leader.
     #[serde(flatten)]
     pub limits: LeadershipLimitFields,
+    /// How a standby replays WAL.
+    #[serde(flatten)]
+    pub replay: ReplayFields,
     /// Why clients must not use this new primary yet.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub untested: String,
-    /// The progress while it copies its data from another server.
+    /// The progress while it copies or rewinds its data from another server.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub copying: String,
     /// Why the last copy failed.
@@ -192,6 +195,17 @@ pub struct DaemonDocument {
     /// What it has tried for more than a minute without success.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub retrying: Vec<Retrying>,
+}
+
+/// How a standby replays WAL.
+#[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
+pub struct ReplayFields {
+    /// The replay is paused, or delayed by `recovery_min_apply_delay`.
+    #[serde(skip_serializing_if = "is_false")]
+    pub delayed: bool,
+    /// It has just started, and may have more WAL than it reports.
+    #[serde(skip_serializing_if = "is_false")]
+    pub has_more_wal: bool,
 }
 
 /// What may keep a node from becoming leader.
@@ -295,6 +309,10 @@ fn daemon(status: &NodeStatus) -> DaemonDocument {
             low_settings: status.failover.low_settings,
             restored_backup: status.failover.restored_backup,
             withheld: status.failover.withheld.clone(),
+        },
+        replay: ReplayFields {
+            delayed: status.replication.replay.delayed,
+            has_more_wal: status.replication.replay.has_more_wal,
         },
         untested: status.postgres.untested.clone(),
         copying: status.replication.copying.clone(),

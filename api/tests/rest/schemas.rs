@@ -8,6 +8,7 @@ use matriarch_api::backups::{
     RunningBackupWork,
 };
 use matriarch_api::documents::to_text;
+use matriarch_api::peer::PeerReplay;
 use matriarch_api::status::{FencerKill, FencerStatus, NodeStatus, Retrying, WalPosition};
 use matriarch_api::{documents, overview, recording, routes};
 use matriarch_dcs::{Failover, Moment, Revision, Versioned};
@@ -115,6 +116,7 @@ fn full(mut status: NodeStatus) -> NodeStatus {
     changed(status, |s| {
         s.settings.pause = true;
         s.replication.sync_standby = true;
+        s.replication.replay = PeerReplay { delayed: true, has_more_wal: true };
         s.replication.quorum_standby = true;
         s.replication.copying = text();
         s.replication.copy_failed = text();

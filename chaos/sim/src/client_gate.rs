@@ -22,6 +22,7 @@ impl World {
         let recovers = self.nodes[name].server.dir.as_ref().is_some_and(|dir| dir.recovers);
         self.mints += u64::from(recovers);
         let mint = self.mints;
+        self.start_names(name);
         let server = &mut self.node(name).server;
         server.start(true, None);
         if recovers {
@@ -51,6 +52,9 @@ impl World {
 
     /// Starts the server again.
     pub(super) fn restart_server(&mut self, name: &NodeName, epoch: Option<Epoch>, closed: bool) {
+        if !self.daemon(name).settings.pause {
+            self.start_names(name);
+        }
         let server = &mut self.node(name).server;
         server.start(true, None);
         (server.writes.epoch, server.commits.closed) = (epoch, closed);

@@ -13,7 +13,7 @@ use super::injected::InjectedBug;
 use super::network::Traffic;
 use super::node::SimNode;
 use super::random::RandomPurpose;
-use super::server::Wal;
+use super::server::{SimDataDir, Wal};
 
 /// Maximum number of unanswered commits of one client.
 const PATIENT: usize = 4;
@@ -217,10 +217,7 @@ impl World {
         for name in self.names().iter() {
             let node = &self.nodes[name];
             let server = &node.server;
-            let open = server.writable()
-                && server.answers()
-                && !server.commits.closed
-                && node.stopped.host.is_none();
+            let open = server.serves_clients() && !server.commits.closed && node.stopped.host.is_none();
             if !open || server.commits.waiting.len() >= PATIENT {
                 continue;
             }
@@ -289,7 +286,10 @@ impl World {
             let node = self.nodes.values().find(|node| node.name.as_str() == **name);
             let dir = node.and_then(|node| node.server.dir.as_ref());
             // A server without usable data cannot lead, nor one that was rewound and lacks WAL.
-            let Some(dir) = dir.filter(|dir| dir.marker.is_none() && dir.minimum_lsn.is_none()) else {
+            // No leader can know that a disk was put back.
+            let is_usable =
+                |dir: &&SimDataDir| dir.marker.is_none() && dir.minimum_lsn.is_none() && !dir.reverted;
+            let Some(dir) = dir.filter(is_usable) else {
                 return false;
             };
             let is_owed = |log: &Wal| !self.restore_gave_up(log, &dir.wal);
@@ -307,7 +307,8 @@ impl World {
         let settings = &self.store.settings;
         let Some(dir) = &self.nodes[name].server.dir else { return };
         let bound = dir.wal.end.saturating_add(settings.failover.maximum_lag);
-        let published = self.store.records.status.optime.unwrap_or_default();
+        let status = &self.store.records.status;
+        let published = status.confirmed.or(status.optime).unwrap_or_default();
         // Skip a promotion that ended after its lease: the published position belongs to a later
         // leader.
         let takes_over = self.store.records.leader.as_ref().is_some_and(|leader| leader.name == *name);

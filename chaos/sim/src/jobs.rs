@@ -13,8 +13,10 @@ use super::injected::InjectedBug;
 use super::random::RandomPurpose;
 use super::server::{RECOVERY_RATE, SimDataDir, Wal, WalBranch};
 
-/// How long a stopping server waits for a standby that does not answer.
-const WAL_SENDER_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a stopping server waits for its archive, or for a standby that does not answer.
+const LINGER_TIME: Duration = Duration::from_secs(60);
+/// How long a job waits for a disk that hangs.
+const DISK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns the name of a job in scripts.
 pub fn script_name(task: &Task) -> &'static str {
@@ -28,6 +30,7 @@ pub fn script_name(task: &Task) -> &'static str {
         Task::Stop(StopMode::Fast) => "stop",
         Task::Stop(StopMode::Immediate) => "kill-stop",
         Task::KillRemnants => "kill-remnants",
+        Task::SendWal { .. } => "send-wal",
         Task::Checkpoint => "checkpoint",
         Task::CloneRemote => "clone-remote",
         Task::Clone { .. } => "clone",
@@ -52,8 +55,11 @@ impl World {
         if self.refuses(name, task) {
             return Duration::from_millis(100);
         }
-        if self.waits_for_standby(name, task) {
-            return WAL_SENDER_TIMEOUT;
+        if node.server.sickness.disk_hangs.is_some() {
+            return DISK_TIMEOUT;
+        }
+        if self.lingers(name, task) {
+            return LINGER_TIME;
         }
         let recover = node.server.dir.as_ref().map_or(0, |dir| dir.to_recover) * 1000 / RECOVERY_RATE;
         let millis = match task {
@@ -61,7 +67,7 @@ impl World {
             Task::FirstStart { .. } => 300,
             Task::StartStandby { .. } => 100,
             Task::RestartInPlace { .. } => 150 + recover,
-            Task::Promote { .. } => 100,
+            Task::Promote { .. } | Task::SendWal { .. } => 100,
             Task::Stop(StopMode::Handover) => 80,
             Task::Stop(StopMode::Fast) => 50,
             Task::Stop(StopMode::Immediate) => 20,
@@ -82,8 +88,9 @@ impl World {
     pub(super) fn job_begins(&mut self, name: &NodeName, task: &Task) {
         self.check_begin(name, task);
         self.check_one_restart_at_a_time(name);
-        if self.waits_for_standby(name, task) {
-            self.begin_wait_for_standby(name);
+        if self.lingers(name, task) {
+            self.begin_to_linger(name);
+            self.soon(name);
         }
         let node = self.node(name);
         match task {
@@ -93,6 +100,12 @@ impl World {
                 }
             }
             Task::Clone { .. } => node.server.disk.vanished = false,
+            Task::Stop(StopMode::Immediate) | Task::KillRemnants
+                if node.server.sickness.disk_hangs.is_some() =>
+            {
+                node.server.crash(ProcessState::Leftovers);
+                self.soon(name);
+            }
             Task::Initdb => {
                 let marked = SimDataDir { marker: Some(Unfinished::Bootstrap), ..empty(SystemId(0)) };
                 node.server.dir = Some(marked);
@@ -123,6 +136,13 @@ impl World {
         }
         if self.refuses(name, task) {
             return Err(AT_RISK.into());
+        }
+        let server = &mut self.node(name).server;
+        if server.sickness.disk_hangs.is_some() {
+            if matches!(task, Task::Stop(_) | Task::KillRemnants) {
+                server.crash(ProcessState::Leftovers);
+            }
+            return Err("the disk does not answer".into());
         }
         match task {
             Task::Initdb => {
@@ -157,6 +177,7 @@ impl World {
                     dir.settled = true;
                 }
             }
+            Task::SendWal { to, .. } => return self.send_wal(name, to),
             Task::CloneRemote => return self.clone_remote(name),
             Task::CloneFromBackup => return self.restore(name),
             Task::Clone { from, plain } => return self.copy_from(name, from, *plain),
@@ -199,6 +220,7 @@ impl World {
 
     fn first_start(&mut self, name: &NodeName, epoch: Epoch) -> Result<(), String> {
         self.fail_if_injected(name)?;
+        self.start_names(name);
         let server = &mut self.node(name).server;
         server.start(true, None);
         server.writes.epoch = Some(epoch);
@@ -259,6 +281,8 @@ impl World {
         server.writes.epoch = Some(epoch);
         server.standby.unreplayed = 0;
         let next = self.store.records.leader.as_ref().filter(|leader| leader.epoch > epoch);
+        // A leader that its standbys have replaced confirms no commit.
+        let next = next.filter(|_| !self.checks.replaced.may_run(Some(epoch), now));
         if let Some(next) = next.filter(|_| !self.is_old_epoch_allowed() && !self.nodes[name].is_unfenced()) {
             self.broken(format!("{name} takes writes after {} took the lease", next.name));
         }
@@ -314,7 +338,7 @@ impl World {
             return Err("toxic".into());
         }
         server.start(false, upstream);
-        self.standby_list(name);
+        self.start_names(name);
         let server = &mut self.node(name).server;
         server.faults.hung = server.disk.torn_wal.then_some(now);
         Ok(())
@@ -342,7 +366,7 @@ impl World {
     }
 
     fn source(&mut self, name: &NodeName, from: &NodeName) -> Result<SimDataDir, String> {
-        if !self.linked(name, from) {
+        if !self.linked(name, from) || self.nodes[from].server.sickness.port_blocked.is_some() {
             return Err(format!("{from} cannot be reached"));
         }
         let source = &self.nodes[from].server;

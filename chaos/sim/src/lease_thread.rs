@@ -289,7 +289,9 @@ impl World {
         if told && self.publish_slots(name) {
             self.store.commit();
         }
-        if told && self.store.records.status.optime != optime {
+        let (status, confirmed) =
+            (&self.store.records.status, told.then(|| self.confirmed_position(name)).flatten());
+        if told && (status.optime, status.confirmed) != (optime, confirmed) {
             let now = self.now;
             let daemon = self.daemon(name);
             // If clients write all the time, publish the position only as often as a renewal.
@@ -297,7 +299,7 @@ impl World {
                 || worth
             {
                 daemon.store.position_published = Some(now);
-                self.store.records.status.optime = optime;
+                (self.store.records.status.optime, self.store.records.status.confirmed) = (optime, confirmed);
                 self.store.commit();
             }
         }

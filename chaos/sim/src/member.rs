@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use matriarch_api::peer::{PeerAnswer, PeerEpochs, PeerLimits};
+use matriarch_api::peer::{PeerAnswer, PeerEpochs, PeerLimits, PeerReplay};
 use matriarch_core::LeaderSilence;
 use matriarch_core::sync::detach::{self, WalReceiverState, WalSource};
 use matriarch_dcs::{Epoch, Lsn, Member, MemberWal, Moment, Work};
@@ -45,6 +45,10 @@ impl SimNode {
         tags
     }
 
+    fn leader_port_closed(&self) -> Option<Epoch> {
+        self.daemon.as_ref()?.members.leader_port_closed
+    }
+
     fn checkpoint_pending(&self) -> bool {
         self.server.writable() && self.server.dir.as_ref().is_some_and(|dir| !dir.settled)
     }
@@ -56,6 +60,7 @@ impl SimNode {
             && record.checkpoint_pending == self.checkpoint_pending()
             && record.wal.timeline == self.timeline().filter(|_| self.server.answers())
             && record.operations.is_empty() != self.config.knows_operations
+            && record.wal.leader_port_closed == self.leader_port_closed()
             && record.tags == self.published_tags()
     }
 
@@ -82,6 +87,7 @@ impl SimNode {
             wal: MemberWal {
                 xlog_location: dir.map(|dir| Lsn(dir.wal.end)),
                 timeline: dir.map(|dir| dir.wal.timeline()),
+                leader_port_closed: self.leader_port_closed(),
                 ..MemberWal::default()
             },
             ..Member::default()
@@ -107,6 +113,10 @@ impl SimNode {
                 low_settings: self.server.standby.insufficient,
                 restored_backup: self.server.dir.as_ref().is_some_and(|dir| dir.recovers && !dir.signal),
                 withheld: self.config.withheld.first().cloned(),
+            },
+            replay: PeerReplay {
+                delayed: self.config.delayed || self.server.standby.replay_paused,
+                has_more_wal: false,
             },
             matriarch: true,
             known: Some(self.known().timeline),

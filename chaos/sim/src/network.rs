@@ -44,7 +44,7 @@ impl World {
         !self.network.cuts.iter().any(|cut| cut.0 == first && cut.1 == second)
     }
 
-    /// True if this kind of traffic passes between two running nodes.
+    /// True if this kind of traffic passes between two running nodes. `one` opens the connection.
     pub(crate) fn passes(&self, kind: Traffic, one: &NodeName, other: &NodeName) -> bool {
         let cut = |kind: Traffic| {
             if self.network.traffic_cuts.is_empty() {
@@ -53,7 +53,8 @@ impl World {
             let (first, second) = if one < other { (one, other) } else { (other, one) };
             self.network.traffic_cuts.iter().any(|cut| cut.0 == kind && cut.1 == *first && cut.2 == *second)
         };
-        self.linked(one, other) && !cut(kind)
+        let is_blocked = || kind == Traffic::Wal && self.nodes[other].server.sickness.port_blocked.is_some();
+        self.linked(one, other) && !cut(kind) && !is_blocked()
     }
 
     /// Returns the delay of a message between this node and the store. `None` if it is lost.

@@ -8,10 +8,11 @@ use std::time::Duration;
 use matriarch_config::{ClusterConfig, NodeName, Tags};
 use matriarch_core::voter::{LastServerState, Voter};
 use matriarch_core::{
-    AllowedRepairs, BootstrapPermission, DetachRequest, DiskState, FailsafeAnswer, FailsafeState,
-    FailsafeVoters, HeldLease, Job, JobOutcome, JobsState, KnownStore, LeaderHistory, LeaderHost,
-    LeaderSilence, Memory, Observation, OpenRequests, OperatorRequest, Peer, Postgres, ProcessState, Reason,
-    RequestedAction, RunningPostgres, Standby, Storage, SyncWrites, Task, ThisNode, Timelines,
+    AllowedRepairs, BootstrapPermission, CommitProgress, DetachRequest, DiskState, FailsafeAnswer,
+    FailsafeState, FailsafeVoters, HeldLease, Job, JobOutcome, JobsState, KnownStore, LeaderHistory,
+    LeaderHost, LeaderSilence, Memory, Observation, OpenRequests, OperatorRequest, Peer, Postgres,
+    ProcessState, Reason, RequestedAction, RunningPostgres, Standby, Storage, SyncWrites, Task, ThisNode,
+    Timelines, WritesEnded,
 };
 use matriarch_dcs::{ClusterView, Epoch, Lsn, Member, Moment, Revision, SystemId, Timeline};
 
@@ -21,6 +22,7 @@ use super::fencer::SimFencer;
 use super::lease_thread::RenewalInFlight;
 use super::remote_fencing::SimLeaderFencer;
 use super::server::{SimDataDir, SimServer};
+use super::sickness::Snapshot;
 use super::suspended::SuspendedParts;
 
 /// A simulated host.
@@ -46,6 +48,7 @@ pub struct SimNode {
     pub exited: Option<i32>,
     /// What the daemon keeps on disk for its next start.
     pub saved: SavedFiles,
+    pub snapshot: Option<Box<Snapshot>>,
 }
 
 /// Faults that a script has set for this host.
@@ -80,6 +83,8 @@ pub struct SimNodeConfig {
     pub forgetful: bool,
     /// False for a daemon of a version without operations.
     pub knows_operations: bool,
+    /// True if it has a `recovery_min_apply_delay`.
+    pub delayed: bool,
     /// The backup that its clone methods would restore.
     pub backup: Option<SimDataDir>,
 }
@@ -169,6 +174,8 @@ pub struct SimPeers {
     pub detach_request: Option<DetachRequest>,
     /// Set while the host of the leader does not answer.
     pub silence: Option<LeaderSilence>,
+    /// The epoch of the leader whose Postgres port accepts no connection.
+    pub leader_port_closed: Option<Epoch>,
 }
 
 /// Its part in failsafe mode.
@@ -271,12 +278,14 @@ impl SimNode {
                 repair: AllowedRepairs { rewind: true, after_failed_rewind: false, when_diverged: false },
                 forgetful: false,
                 knows_operations: true,
+                delayed: false,
                 backup: None,
             },
             server,
             daemon: None,
             exited: None,
             saved: SavedFiles { voter: None, memory: Memory::default() },
+            snapshot: None,
         }
     }
 
@@ -330,6 +339,7 @@ impl SimNode {
             replayed: Lsn(dir.wal.end.saturating_sub(self.server.standby.unreplayed)),
             streaming: self.server.standby.streaming,
             paused: self.server.standby.replay_paused,
+            delayed: self.config.delayed,
         });
         Some(RunningPostgres {
             at: now,
@@ -342,11 +352,24 @@ impl SimNode {
             syncs_slots: false,
             senders: Vec::new(),
             standby_names: self.server.commits.names.text.clone(),
-            is_checkpointer_idle: !self.checkpoints(),
+            is_checkpointer_idle: !self.checkpoints() && !self.server.sickness.checkpointer_stopped,
+            progress: CommitProgress::default(),
             rejects_clients: self.server.commits.closed,
             settings_too_low: self.server.standby.insufficient,
             stuck_before: self.server.standby.stuck_before,
         })
+    }
+
+    /// Returns why a server that a job stops can write no more.
+    fn writes_ended(&self) -> Option<WritesEnded> {
+        let (job, _) = self.daemon.as_ref()?.job.as_ref()?;
+        let is_killed =
+            self.server.process == ProcessState::Leftovers && self.server.sickness.disk_hangs.is_some();
+        match job.task {
+            Task::Stop(_) | Task::KillRemnants if self.server.is_shut_down() => Some(WritesEnded::ShutDown),
+            Task::Stop(_) | Task::KillRemnants if is_killed => Some(WritesEnded::Killed),
+            _ => None,
+        }
     }
 
     pub fn observe(&self, now: Moment) -> Option<Observation> {
@@ -394,6 +417,7 @@ impl SimNode {
             lease: daemon.lease.held,
             postgres: Postgres {
                 waits_for_standbys: self.server.waits_for_standbys(),
+                writes_ended: self.writes_ended(),
                 process: self.server.process,
                 upstream: self.server.standby.upstream.clone().filter(|_| !self.server.primary),
                 running: self.running(now),

@@ -31,9 +31,14 @@ impl World {
         // Nodes report this only if the store really lost data.
         let lost = self.checks.commits.forgot.is_some();
         let is_restored_data_gone = !self.nodes.keys().any(|name| self.has_restored_data(name));
+        // A leader that went on alone, and then lost WAL, leaves no member that is sure to have every commit.
+        let is_reverted =
+            self.nodes.values().any(|node| node.server.dir.as_ref().is_some_and(|dir| dir.reverted));
+        let is_alone = self.store.records.sync.as_ref().is_some_and(|sync| sync.value.standbys.is_empty());
         let asks = |reason: Option<&Reason>| match reason {
             Some(Reason::NotEligible(Obstacle::OutsideFailsafe) | Reason::NeedVotes { .. }) => true,
             Some(Reason::NotEligible(Obstacle::BeforeRestore(_))) => lost || is_restored_data_gone,
+            Some(Reason::NotEligible(Obstacle::NotSynchronous { .. })) => is_reverted && is_alone,
             // An old backup of the store may have the position of the data that a restore has replaced.
             Some(Reason::NotEligible(Obstacle::Lag { .. })) => lost && self.checks.exchanged.is_some(),
             Some(Reason::NotEligible(why) | Reason::LeaseWithoutRight(why)) => {

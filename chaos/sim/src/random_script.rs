@@ -4,6 +4,7 @@
 use super::World;
 use super::random::RandomSequence;
 use super::random_restores::with_restores;
+use super::random_sickness::with_sickness;
 use super::script;
 
 /// Names in scripts. Lines for nodes that the cluster does not have are ignored.
@@ -525,7 +526,7 @@ fn with_rolling_restarts(script: &str, seed: u64) -> String {
 pub fn script(seed: u64, minutes: u64) -> String {
     let script =
         with_divided_voters(&with_absences(&with_silences(&faults(seed, minutes), seed), seed), seed);
-    with_restores(&with_rolling_restarts(&script, seed), seed)
+    with_sickness(&with_restores(&with_rolling_restarts(&script, seed), seed), seed)
 }
 
 fn faults(seed: u64, minutes: u64) -> String {

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 /// Reasons that random simulations cannot show: name, explanation, and the scenario that shows it.
-pub const ELSEWHERE: [(&str, &str, &str); 22] = [
+pub const ELSEWHERE: [(&str, &str, &str); 20] = [
     (
         "FailsafeForgotten",
         "nodes that forget what they promised, as Patroni does, are in scripts only",
@@ -22,8 +22,6 @@ pub const ELSEWHERE: [(&str, &str, &str); 22] = [
     ("StandbyLeading", "random scripts have no standby cluster", "standby-cluster-bootstrap"),
     ("FollowRemote", "random scripts have no standby cluster", "standby-cluster-bootstrap"),
     ("DemoteCluster", "random scripts have no standby cluster", "standby-cluster"),
-    ("DiskFullHandOver", "random scripts fill no disk", "leader-full"),
-    ("DiskFull", "random scripts fill no disk", "leader-full"),
     (
         "DataElsewhere",
         "a disk that is replaced while the store is emptied may have been the last copy",

@@ -12,17 +12,18 @@ use super::random::RandomPurpose;
 use super::server::{self, SimDataDir};
 
 impl World {
-    /// True if a primary that is stopping waits for a standby that does not answer, after its
-    /// shutdown checkpoint.
-    pub(super) fn waits_for_standby(&self, name: &NodeName, task: &Task) -> bool {
+    /// True if a primary that is stopping waits after its shutdown checkpoint, for its archive or for a
+    /// standby that does not answer.
+    pub(super) fn lingers(&self, name: &NodeName, task: &Task) -> bool {
         let server = &self.nodes[name].server;
         matches!(task, Task::Stop(StopMode::Handover | StopMode::Fast))
-            && server.faults.silent_standby
+            && (server.faults.silent_standby || server.sickness.archive_hangs)
+            && server.sickness.disk_hangs.is_none()
             && server.writable()
     }
 
     /// Begins this wait.
-    pub(super) fn begin_wait_for_standby(&mut self, name: &NodeName) {
+    pub(super) fn begin_to_linger(&mut self, name: &NodeName) {
         let now = self.clock(name);
         let server = &mut self.node(name).server;
         server.faults.hung = Some(now);
@@ -33,14 +34,16 @@ impl World {
         self.deliver_all_wal();
     }
 
-    /// The silent standby answers again, so a shutdown that waits for it ends.
-    pub(super) fn end_wait_for_standby(&mut self, name: &NodeName) {
+    /// Ends this wait.
+    pub(super) fn end_lingering(&mut self, name: &NodeName) {
         let (now, node) = (self.now, self.node(name));
-        let job = node.daemon.as_mut().and_then(|daemon| daemon.job.as_mut());
-        if let Some((_, ends)) = job.filter(|_| node.server.waits_for_standbys()) {
-            *ends = now.min(*ends);
-        }
         node.server.faults.silent_standby = false;
+        if node.server.is_shut_down() {
+            node.server.stop();
+            if let Some((_, ends)) = node.daemon.as_mut().and_then(|daemon| daemon.job.as_mut()) {
+                *ends = now.min(*ends);
+            }
+        }
     }
 
     /// Creates a data directory from the node's backup.
@@ -138,6 +141,11 @@ impl World {
         if !self.nodes[name].server.standby.streaming {
             self.node(name).server.standby.streaming = true;
         }
+        let sickness = &self.nodes[name].server.sickness;
+        if sickness.stream_stalls || sickness.disk_hangs.is_some() {
+            self.streams(name, true);
+            return;
+        }
         let (now, far) = (self.now, self.nodes[name].faults.wal_delay);
         if !all && self.nodes[name].server.standby.arrives.is_none() {
             let due = now + Duration::from_millis(1 + self.chances.roll(RandomPurpose::Net, 30)) + far;
@@ -174,7 +182,7 @@ impl World {
         }
         let Some(dir) = &mut server.dir else { return };
         if let Some(log) = log {
-            dir.wal = log;
+            (dir.wal, dir.reverted) = (log, false);
             server.disk.torn_wal = false;
         }
         if dir.minimum_lsn.is_some_and(|minimum_lsn| Lsn(dir.wal.end) >= minimum_lsn) {

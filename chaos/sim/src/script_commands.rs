@@ -11,6 +11,7 @@ use super::injected::InjectedBug;
 use super::node::SimDaemon;
 use super::script::{duration, position};
 use super::server::SimDataDir;
+use super::sickness::Sickness;
 use super::{World, script};
 
 pub(super) type CommandResult = Result<(), String>;
@@ -57,6 +58,10 @@ impl World {
                 self.network.traffic_cuts.clear();
                 Ok(())
             }
+            ["end-faults"] => {
+                self.end_faults();
+                Ok(())
+            }
             ["cut", one, other] => self.cut(one, other),
             ["stays", why @ ..] => {
                 self.checks.stays = Some(why.join(" "));
@@ -77,6 +82,9 @@ impl World {
     fn verb_on(&mut self, verb: &str, name: &NodeName, rest: &[&str]) -> CommandResult {
         let now = self.clock(name);
         if let Some(done) = self.fault_on(verb, name, rest).or_else(|| self.configured(verb, name, rest)) {
+            return done;
+        }
+        if let Some(done) = rest.is_empty().then(|| self.sickness_verb(verb, name)).flatten() {
             return done;
         }
         if rest.is_empty() && self.disk_verb(verb, name) {
@@ -259,7 +267,7 @@ impl World {
     }
 
     fn write(&mut self, name: &NodeName, bytes: u64) -> CommandResult {
-        if !self.nodes[name].server.writable() || !self.nodes[name].server.answers() {
+        if !self.nodes[name].server.serves_clients() {
             return Err("it takes no writes".into());
         }
         if self.nodes[name].server.commits.closed {
@@ -385,7 +393,7 @@ impl World {
             self.allow_old_epoch(self.store.longest());
         }
         for name in self.names().iter() {
-            self.end_wait_for_standby(name);
+            self.end_lingering(name);
             if self.nodes[name].clock.is_broken() {
                 self.slew(name, 0);
             }
@@ -393,6 +401,7 @@ impl World {
             node.faults.failing_jobs.clear();
             node.faults.slow_jobs.clear();
             node.faults.refused = false;
+            (node.server.sickness, node.server.disk.full) = (Sickness::default(), false);
             node.config.withheld.clear();
             node.server.standby.frozen = false;
             node.server.standby.flush_lag = 0;

@@ -9,6 +9,7 @@ use matriarch_core::{ControlData, ControlState, DataDirState, ProcessState, Unfi
 use matriarch_dcs::{Epoch, Lsn, Moment, SystemId, Timeline};
 
 use super::restore::SimRestoreFiles;
+use super::sickness::Sickness;
 use super::standby_names::SimStandbyNames;
 
 /// One timeline of a WAL history.
@@ -101,6 +102,8 @@ pub struct SimDataDir {
     pub replaces: Option<Timeline>,
     /// A rewound server must reach this position before it may lead.
     pub minimum_lsn: Option<Lsn>,
+    /// True if it comes from a snapshot and has not streamed since.
+    pub reverted: bool,
     /// True if there was a checkpoint on its last timeline.
     pub settled: bool,
     pub to_recover: u64,
@@ -124,6 +127,7 @@ impl SimDataDir {
             recovers: false,
             replaces: None,
             minimum_lsn: None,
+            reverted: false,
             settled: true,
             to_recover: 0,
         }
@@ -172,6 +176,7 @@ pub struct SimServer {
     pub disk: SimDisk,
     /// Faults of the running server.
     pub faults: ServerFaults,
+    pub sickness: Sickness,
     pub process: ProcessState,
     pub primary: bool,
     /// How often it was started.
@@ -295,15 +300,29 @@ impl SimServer {
             Some(dir) => match dir.marker {
                 Some(Unfinished::Bootstrap) if bootstrapping => DataDirState::Present(dir.control()),
                 Some(unfinished) => DataDirState::Unfinished(unfinished),
+                None if self.sickness.wal_damaged && dir.state == ControlState::InProduction => {
+                    DataDirState::Present(ControlData { end: None, ..dir.control() })
+                }
                 None => DataDirState::Present(dir.control()),
             },
         }
     }
 
-    /// True if it has written its shutdown checkpoint and waits for a standby that does not answer.
-    pub fn waits_for_standbys(&self) -> bool {
+    /// True if it has written its shutdown checkpoint, and its last processes still run.
+    pub fn is_shut_down(&self) -> bool {
         let down = self.dir.as_ref().is_some_and(|dir| dir.state == ControlState::ShutDown);
-        self.faults.silent_standby && down && self.process == ProcessState::Postmaster
+        down && self.primary && self.process == ProcessState::Postmaster
+    }
+
+    /// True if its shutdown waits for a standby that does not answer.
+    pub fn waits_for_standbys(&self) -> bool {
+        self.faults.silent_standby && !self.sickness.archive_hangs && self.is_shut_down()
+    }
+
+    /// True if a commit of a client on another host is written.
+    pub fn serves_clients(&self) -> bool {
+        let is_sick = self.sickness.disk_hangs.or(self.sickness.port_blocked).is_some();
+        self.writable() && self.answers() && !is_sick
     }
 
     /// Blocks the daemon's login since this time, or allows it again.
@@ -313,12 +332,12 @@ impl SimServer {
 
     /// True if Postgres takes writes.
     pub fn writable(&self) -> bool {
-        self.process == ProcessState::Postmaster && self.primary
+        self.process == ProcessState::Postmaster && self.primary && !self.is_shut_down()
     }
 
     /// True if it answers SQL.
     pub fn answers(&self) -> bool {
-        self.process == ProcessState::Postmaster && self.faults.hung.is_none()
+        self.process == ProcessState::Postmaster && self.faults.hung.is_none() && !self.is_shut_down()
     }
 
     /// Ends the processes without a clean stop.
@@ -367,6 +386,7 @@ impl SimServer {
         }
         self.process = ProcessState::Postmaster;
         self.starts += 1;
+        (self.sickness.checkpointer_stopped, self.sickness.wal_damaged) = (false, false);
         self.commits.closed = false;
         (self.standby.insufficient, self.standby.stuck_before) = (false, None);
         self.commits.older_names.clear();

@@ -28,9 +28,11 @@ impl World {
         let local = self.clock(name);
         self.node(name).keep_detach_request(local);
         self.node(name).note_server_state();
+        self.reload_names(name);
+        self.daemon(name).members.leader_port_closed = self.closed_leader_port(name);
         let Some(mut seen) = self.nodes[name].observe(local) else { return };
         if let Some(running) = &mut seen.postgres.running {
-            running.senders = self.senders(name);
+            (running.senders, running.progress) = (self.senders(name), self.progress(name));
         }
         seen.me.leader_obstacles.extend(self.withheld_for_want_of_a_fencer(name));
         self.forget(&mut seen);
@@ -302,12 +304,13 @@ impl World {
 
     /// Executes a step that takes or releases the leader lease.
     fn lease(&mut self, name: &NodeName, step: &Step) -> Result<(), String> {
-        let known = self.asks(name, !matches!(step, Step::Release { .. }))?;
-        let (ttl, now, local) = (self.daemon(name).settings.ttl, self.now, self.clock(name));
         if let Step::Release { position } = step {
-            self.release(name, *position);
-            return Ok(());
+            let asked = self.asks(name, false);
+            self.release(name, *position, asked.is_ok());
+            return asked.map(drop);
         }
+        let known = self.asks(name, true)?;
+        let (ttl, now, local) = (self.daemon(name).settings.ttl, self.now, self.clock(name));
         let session =
             self.daemon(name).lease.session.filter(|session| self.store.leases.expiry.contains_key(session));
         let until = now + self.store_span(ttl);
@@ -333,6 +336,8 @@ impl World {
         let held = HeldLease { epoch, revision, soft: granted.soft, hard: granted.hard };
         self.daemon(name).lease.held = Some(held);
         self.daemon(name).lease.given_up = None;
+        // Each epoch writes its own sync record. A circle through many epochs repeats this step too.
+        self.daemon(name).cycle.step_times.retain(|text, _| !text.starts_with("write sync"));
         self.after_suspension(name);
         let server = &mut self.node(name).server;
         server.writes.started_by_operator = false;
@@ -360,7 +365,8 @@ impl World {
         Some((epoch, revision))
     }
 
-    pub(super) fn release(&mut self, name: &NodeName, position: Option<Lsn>) {
+    /// Steps down, and deletes the leader key if the request `arrives`.
+    pub(super) fn release(&mut self, name: &NodeName, position: Option<Lsn>, arrives: bool) {
         let held = self.daemon(name).lease.held.take();
         self.daemon(name).lease.released = held.map(|held| held.epoch);
         let process = self.nodes[name].server.process;
@@ -371,13 +377,14 @@ impl World {
         }
         if let (Some(held), Some(leader)) = (held, &self.store.records.leader)
             && leader.epoch == held.epoch
+            && arrives
         {
             self.store.records.leader = None;
             if !held.is_adopted() {
                 self.store.records.voters.clear();
             }
             if position.is_some() {
-                self.store.records.status.optime = position;
+                (self.store.records.status.optime, self.store.records.status.confirmed) = (position, None);
             }
             self.store.commit();
         }

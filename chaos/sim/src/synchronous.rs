@@ -8,7 +8,7 @@ use matriarch_core::sync::resolver::RequiredAcks;
 use matriarch_core::sync::standby_names;
 use matriarch_core::tags::slot_name;
 use matriarch_core::{Step, SyncWrites, WalSender};
-use matriarch_dcs::{Lsn, Revision, SyncState, Versioned};
+use matriarch_dcs::{Lsn, Moment, Revision, SyncState, Versioned};
 
 use super::World;
 use super::injected::InjectedBug;
@@ -90,11 +90,7 @@ impl World {
     /// Executes a step that changes the sync record or the list.
     pub(super) fn synchronous(&mut self, name: &NodeName, step: &Step) -> Result<(), String> {
         if let Step::SetStandbyNames(text) = step {
-            let now = self.clock(name);
-            let server = &mut self.node(name).server;
-            let old = std::mem::replace(&mut server.commits.names, SimStandbyNames::new(text.clone()));
-            server.commits.names_by_hand = None;
-            server.commits.older_names.push((now + RELOAD_DELAY, old));
+            self.set_names(name, text.clone());
             self.soon(name);
             return Ok(());
         }
@@ -173,13 +169,54 @@ impl World {
         }
     }
 
-    /// Sets the list that a standby starts with. It also applies right after its promotion.
-    pub(super) fn standby_list(&mut self, name: &NodeName) {
-        let settings = self.store.settings.clone();
-        let server = &mut self.node(name).server;
-        server.commits.names = SimStandbyNames::new(standby_names::of_standby(&settings).unwrap_or_default());
-        server.commits.older_names.clear();
-        server.commits.waiting.clear();
+    /// Sets the list that a server starts with. That of a standby also applies right after its promotion.
+    pub(super) fn start_names(&mut self, name: &NodeName) {
+        let daemon = self.nodes[name].daemon.as_ref();
+        let names = standby_names::at_start(daemon.map_or(&self.store.settings, |daemon| &daemon.settings));
+        let names = names.filter(|_| self.planted != Some(InjectedBug::WritesOnAlone));
+        let commits = &mut self.node(name).server.commits;
+        (commits.names, commits.names_by_hand) = (SimStandbyNames::new(names.unwrap_or_default()), None);
+        commits.older_names.clear();
+        commits.waiting.clear();
+    }
+
+    /// Adds or removes the placeholder after `synchronous_mode` has changed, as a reload does.
+    pub(super) fn reload_names(&mut self, name: &NodeName) {
+        let node = &self.nodes[name];
+        let Some(daemon) = node.daemon.as_ref().filter(|_| node.server.answers()) else { return };
+        let is_off = daemon.settings.synchronous.mode == SynchronousMode::Off
+            || daemon.settings.standby_cluster.is_some();
+        let has_placeholder = node.server.commits.names.wait == RequiredAcks::Forever;
+        let is_planted = self.planted == Some(InjectedBug::WritesOnAlone);
+        if is_off == has_placeholder && (is_off || !node.server.primary) && !is_planted {
+            self.set_names(name, standby_names::at_start(&daemon.settings).unwrap_or_default());
+        }
+    }
+
+    fn set_names(&mut self, name: &NodeName, text: String) {
+        let now = self.clock(name);
+        let commits = &mut self.node(name).server.commits;
+        let old = std::mem::replace(&mut commits.names, SimStandbyNames::new(text));
+        commits.names_by_hand = None;
+        commits.older_names.push((now + RELOAD_DELAY, old));
+    }
+
+    /// Returns the position up to which the synchronous standbys have confirmed WAL, like the daemon.
+    pub(super) fn confirmed_position(&self, name: &NodeName) -> Option<Lsn> {
+        let node = &self.nodes[name];
+        node.daemon.as_ref().filter(|daemon| daemon.settings.synchronous.mode != SynchronousMode::Off)?;
+        let end = Lsn(node.server.dir.as_ref()?.wal.end);
+        let last = self.store.records.status.confirmed.map(|last| last.min(end));
+        match &node.server.commits.names.wait {
+            RequiredAcks::For { names, count } => {
+                let listed = self.standbys(name).filter(|(_, standby, _)| names.contains(standby.as_str()));
+                let mut flushed: Vec<Lsn> = listed.filter_map(|(.., flushed)| flushed).collect();
+                flushed.sort_unstable();
+                flushed.into_iter().nth_back(count.saturating_sub(1)).or(last)
+            }
+            RequiredAcks::Forever => last,
+            RequiredAcks::NoStandby | RequiredAcks::Foreign => None,
+        }
     }
 
     /// Rejects a write because the sync record has changed.
@@ -219,8 +256,13 @@ impl World {
         }
         for name in self.names().iter() {
             let now = self.clock(name);
-            if self.nodes[name].server.commits.older_names.iter().any(|(until, _)| *until <= now) {
-                self.node(name).server.commits.older_names.retain(|(until, _)| *until > now);
+            // Only the checkpointer tells the backends that there is a list at all.
+            let is_stopped = self.nodes[name].server.sickness.checkpointer_stopped;
+            let is_used = |(until, list): &(Moment, SimStandbyNames)| {
+                *until > now || (is_stopped && list.wait == RequiredAcks::NoStandby)
+            };
+            if !self.nodes[name].server.commits.older_names.iter().all(is_used) {
+                self.node(name).server.commits.older_names.retain(is_used);
             }
             let server = &self.nodes[name].server;
             if server.commits.waiting.is_empty()

@@ -40,6 +40,8 @@ pub enum Partition {
     ReplicationOnly,
     /// Only what standbys send back. WAL arrives, acknowledgements do not.
     Acknowledgements,
+    /// Packets from all other hosts to the port of Postgres, as by a firewall.
+    PostgresPort,
     /// Only clients, including HAProxy.
     ClientsOnly,
     /// Only the REST API between nodes.
@@ -70,6 +72,9 @@ pub fn cuts(partition: Partition, node: u8, nodes: &[u8], members: u8) -> BTreeS
         Partition::ReplicationOnly => others().flat_map(both(Some(Port::Postgres))).collect(),
         Partition::Acknowledgements => {
             others().map(|other| Cut::one_way(other, own, Some(Port::Postgres))).collect()
+        }
+        Partition::PostgresPort => {
+            others().chain(clients).map(|other| Cut::one_way(other, own, Some(Port::Postgres))).collect()
         }
         Partition::ClientsOnly => clients.into_iter().flat_map(both(None)).collect(),
         Partition::PeersOnly => others().flat_map(both(Some(Port::Rest))).collect(),

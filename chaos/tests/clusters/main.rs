@@ -77,6 +77,7 @@ mod rest;
 mod rest_without_login;
 mod restart_reinit;
 mod role_settings;
+mod sick_leader;
 mod silent_leader;
 mod single_node;
 mod slots;

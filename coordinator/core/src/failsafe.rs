@@ -133,6 +133,11 @@ fn sufficient_promises(
         // Patroni forgets its answer in a restart, so a majority must not rely on it.
         let is_usable = |given: &MemberPromise| given.epoch == epoch && !(record.majority && given.forgetful);
         let mut given: Vec<MemberPromise> = given.filter(is_usable).collect();
+        // Without voters a candidate needs no votes, so a member that has lost its promise could lead. Only
+        // beside Patroni is that accepted. Otherwise a new leader just has not written the voters yet.
+        if !record.majority && !given.is_empty() && !given.iter().any(|given| given.forgetful) {
+            return None;
+        }
         given.sort_by_key(|given| core::cmp::Reverse(given.sent));
         counted.extend_from_slice(given.get(..record.promises_needed())?);
     }

@@ -62,8 +62,8 @@ pub use observation::{
 };
 pub use obstacle::Obstacle;
 pub use postgres::{
-    ControlData, ControlState, DataDirState, Postgres, ProcessState, ReplicationSlot, RunningPostgres,
-    Standby, Unfinished, Upstream, WalSender,
+    CommitProgress, ControlData, ControlState, DataDirState, Postgres, ProcessState, ReplicationSlot,
+    RunningPostgres, Standby, Unfinished, Upstream, WalSender, WritesEnded,
 };
 pub use reason::{MemberProgress, Reason};
 pub use recorded_decision::RecordedDecision;

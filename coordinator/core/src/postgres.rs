@@ -29,12 +29,24 @@ pub struct Postgres {
     /// answer.
     #[serde(default)]
     pub waits_for_standbys: bool,
+    /// Set while a job stops the server, if it can write no more although processes are left.
+    #[serde(default)]
+    pub writes_ended: Option<WritesEnded>,
     /// When the postmaster last ended without a request of this daemon.
     pub crashed: Option<Moment>,
     /// When the last postmaster ended, for any reason. Cleared when a server answers again.
     pub down: Option<Moment>,
     /// After a rewind or repair: the server may not lead or vote before it passes this position.
     pub catch_up_to: Option<Lsn>,
+}
+
+/// Why a server whose processes still exist can write no more.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum WritesEnded {
+    /// The primary has written its shutdown checkpoint. Only its archiver and its WAL senders still work.
+    ShutDown,
+    /// Each process has got `SIGKILL`. One that waits for a disk ends only when the disk answers.
+    Killed,
 }
 
 /// The processes of the instance.
@@ -86,6 +98,22 @@ pub struct RunningPostgres {
     pub stuck_before: Option<Timeline>,
     /// The checkpointer was idle, so it has read the latest settings.
     pub is_checkpointer_idle: bool,
+    /// Whether a primary gets on with its commits.
+    #[serde(default)]
+    pub progress: CommitProgress,
+}
+
+/// Whether a primary gets on with its commits.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CommitProgress {
+    /// The position up to which its WAL is on disk.
+    pub flushed: Lsn,
+    /// True if a commit waits for a synchronous standby.
+    pub waits_for_standby: bool,
+    /// Since when a process has waited for the disk without running, while no WAL was flushed.
+    pub blocked_since: Option<Moment>,
+    /// Since when no client has reached it. Measured only while a standby cannot reach its port.
+    pub no_client_since: Option<Moment>,
 }
 
 /// A walsender process.
@@ -126,6 +154,9 @@ pub struct Standby {
     pub streaming: bool,
     /// Replay is paused.
     pub paused: bool,
+    /// Replay is delayed by `recovery_min_apply_delay`.
+    #[serde(default)]
+    pub delayed: bool,
 }
 
 /// The server that a standby streams from.
@@ -243,6 +274,14 @@ pub struct ControlData {
 }
 
 impl ControlData {
+    /// Returns true if the server last ran as a standby, so it has acknowledged no commits of its own. Whether
+    /// its WAL goes too far is checked while it runs.
+    #[must_use]
+    pub const fn ran_as_standby(&self) -> bool {
+        self.standby_signal
+            || matches!(self.state, ControlState::ShutDownInRecovery | ControlState::InArchiveRecovery)
+    }
+
     /// Returns true if these are the files of a running primary.
     #[must_use]
     pub fn runs_as_primary(&self) -> bool {
@@ -255,7 +294,9 @@ impl ControlData {
     #[must_use]
     pub fn wal_end_timeline(&self) -> Timeline {
         match (self.state, self.minimum_recovery) {
-            (ControlState::InProduction, Some((later, _))) => self.timeline.max(later),
+            (ControlState::InProduction | ControlState::InCrashRecovery, Some((later, _))) => {
+                self.timeline.max(later)
+            }
             _ => self.timeline,
         }
     }

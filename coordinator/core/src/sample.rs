@@ -38,7 +38,13 @@ pub fn view(status: StatusRecord) -> ClusterView {
 /// Returns what `n2` sees. It streams from `n1` and has replayed the WAL up to position 100.
 /// Postgres synchronizes its slots.
 pub fn standby(settings: ClusterConfig, view: ClusterView, slots: Vec<ReplicationSlot>) -> Observation {
-    let standby = Standby { received: Some(Lsn(100)), replayed: Lsn(100), streaming: true, paused: false };
+    let standby = Standby {
+        received: Some(Lsn(100)),
+        replayed: Lsn(100),
+        streaming: true,
+        paused: false,
+        delayed: false,
+    };
     let running = RunningPostgres {
         at: NOW,
         system_id: SystemId(1),
@@ -54,6 +60,7 @@ pub fn standby(settings: ClusterConfig, view: ClusterView, slots: Vec<Replicatio
         settings_too_low: false,
         stuck_before: None,
         is_checkpointer_idle: true,
+        progress: Default::default(),
     };
     Observation {
         now: NOW,
@@ -87,6 +94,7 @@ pub fn standby(settings: ClusterConfig, view: ClusterView, slots: Vec<Replicatio
             locked_out: None,
             frozen: false,
             waits_for_standbys: false,
+            writes_ended: None,
             crashed: None,
             down: None,
             catch_up_to: None,

@@ -55,10 +55,13 @@ pub fn release_unpromoted(seen: &Observation, memory: Memory, because: Reason) -
 /// Pause before a failed release is tried again.
 const RELEASE_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Releases the lease. If the store does not answer, the lease expires by itself.
+/// Releases the lease. If the store does not answer, the lease expires by itself. The members still get their
+/// promises back, so that they can vote.
 pub fn release(seen: &Observation, mut memory: Memory, because: Reason, position: Option<Lsn>) -> Decision {
     let again = memory.lease.released_at.map_or(seen.now, |at| at + RELEASE_RETRY_DELAY);
-    if !seen.store.reachable || seen.now < again {
+    let has_promises =
+        seen.lease.zip(memory.lease.promises).is_some_and(|(held, (epoch, _))| held.epoch == epoch);
+    if !(seen.store.reachable || has_promises) || seen.now < again {
         return Decision::wait(seen, memory, because)
             .wake_by(again.max(seen.now + Duration::from_millis(100)));
     }

@@ -6,7 +6,7 @@ use core::fmt;
 use core::time::Duration;
 
 use matriarch_config::NodeName;
-use matriarch_dcs::{Epoch, RestoreSource, Timeline};
+use matriarch_dcs::{Epoch, Lsn, RestoreSource, Timeline};
 use serde::{Deserialize, Serialize};
 
 use crate::postgres::Upstream;
@@ -45,6 +45,15 @@ pub enum Task {
     Stop(StopMode),
     /// Kill the remaining processes of the instance and wait until they are gone.
     KillRemnants,
+    /// Send a standby the WAL of the crashed primary that it lacks, and wait until it has replayed that.
+    SendWal {
+        /// The standby.
+        to: NodeName,
+        /// The end of its WAL.
+        start: Lsn,
+        /// The end of the last complete record here.
+        end: Lsn,
+    },
     /// Run a checkpoint while clients stay connected.
     Checkpoint,
     /// Clone the primary of the remote cluster into the empty data directory (standby cluster).
@@ -176,6 +185,7 @@ impl fmt::Display for Task {
             Self::Promote { .. } => f.write_str("promote"),
             Self::Stop(_) => f.write_str("stopping Postgres"),
             Self::KillRemnants => f.write_str("killing what is left of the instance"),
+            Self::SendWal { to, .. } => write!(f, "sending the last WAL to {to}"),
             Self::Checkpoint => f.write_str("checkpoint"),
             Self::CloneRemote => f.write_str("bootstrap from the other cluster"),
             Self::CloneFromBackup => f.write_str("bootstrap from a backup"),

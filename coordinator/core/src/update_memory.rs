@@ -10,8 +10,8 @@ use crate::election::silent_leader;
 use crate::failure::Failure;
 use crate::leader::switchover;
 use crate::memory::{
-    ElectionMemory, KnownStore, LeavingStandby, Memory, ReplacedSyncRecord, SlotMemory, StopIntent,
-    StoreMemory, SyncMemory,
+    ElectionMemory, KnownStore, LeavingStandby, Memory, Placeholder, ReplacedSyncRecord, SentWal, SlotMemory,
+    StopIntent, StoreMemory, SyncMemory,
 };
 use crate::observation::{JobOutcome, LeaderKeyState, Observation, PeerReply};
 use crate::postgres::{DataDirState, ProcessState};
@@ -36,6 +36,7 @@ pub fn update(mut memory: Memory, seen: &Observation) -> Memory {
         switchover::checkpoints_so_far(seen, memory.leader.switchover_checkpoints);
     let unreadable = matches!(seen.storage.data, DataDirState::Unreadable(_));
     memory.leader.unreadable_since = memory.leader.unreadable_since.or(Some(seen.now)).filter(|_| unreadable);
+    memory.leader.sent_wal = memory.leader.sent_wal.filter(|_| seen.postgres.running.is_none());
     update_election(&mut memory, seen);
     update_lease(&mut memory, seen);
     if let Some(view) = &seen.store.view {
@@ -209,14 +210,18 @@ fn update_sync(sync: &mut SyncMemory, seen: &Observation) {
         // The WAL of the next server process may end at another position.
         sync.closed_server = None;
     }
-    if restarted || seen.postgres.process != ProcessState::Postmaster {
-        // After a restart, clients can read commits that were still waiting. Standbys must have these too.
-        sync.active_names.iter_mut().for_each(|active| active.barrier = None);
+    let in_place = |ended: &JobOutcome| matches!(ended.task, Task::RestartInPlace { .. });
+    let started = seen.jobs.ended.as_ref().is_some_and(|ended| {
+        (restarted || in_place(ended)) && ended.failure.is_none() && ended.stop_refused.is_none()
+    });
+    if restarted || started || seen.postgres.process != ProcessState::Postmaster || seen.standby().is_some() {
+        // After a restart or a promotion, clients can read commits that were still waiting. Standbys must
+        // have these too.
+        (sync.active_names, sync.no_standby_since) = (None, None);
+        sync.unconfirmed.clear();
     }
-    if seen.standby().is_some() {
-        // After its promotion, some processes may still use a list from before.
-        sync.active_names = None;
-    }
+    sync.placeholder =
+        Placeholder::track(seen, if started { Some(Placeholder::default()) } else { sync.placeholder });
     let is_unseen = |_: &matriarch_dcs::SyncState| {
         let view = seen.view();
         seen.lease.is_some()
@@ -237,7 +242,7 @@ fn forget_leader_state(intent: Option<StopIntent>) -> Option<StopIntent> {
     match intent {
         // A server that was stopped for a handover starts again as a standby, also in pause.
         Some(StopIntent::HandOver { .. } | StopIntent::Resume(_)) => Some(StopIntent::Demote),
-        Some(StopIntent::GiveUp(_)) => None,
+        Some(StopIntent::GiveUp(_) | StopIntent::FailOver) => None,
         other => other,
     }
 }
@@ -245,6 +250,10 @@ fn forget_leader_state(intent: Option<StopIntent>) -> Option<StopIntent> {
 /// Notes the result of a job.
 fn job_ended(memory: &mut Memory, ended: &JobOutcome, seen: &Observation) {
     let epoch = seen.lease.map(|held| held.epoch);
+    if matches!(ended.task, Task::SendWal { .. }) {
+        memory.leader.sent_wal = Some(SentWal { at: ended.at, failure: ended.failure.clone() });
+        return;
+    }
     if let Some(what) = &ended.failure {
         match ended.task {
             Task::Initdb | Task::CloneRemote | Task::FirstStart { .. } => memory.bootstrap.running = false,

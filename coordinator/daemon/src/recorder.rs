@@ -425,6 +425,7 @@ mod tests {
             lease: None,
             takeover: None,
             postgres: Postgres {
+                writes_ended: None,
                 waits_for_standbys: false,
                 process: ProcessState::Gone,
                 running: None,

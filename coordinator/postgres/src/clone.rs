@@ -109,22 +109,7 @@ pub async fn clone(
 
 async fn copy_once(program: Program, progress: &watch::Sender<CloneProgress>) -> Result<(), CommandError> {
     progress.send_replace(CloneProgress::begin(ClonePhase::Source));
-    let mut line = Vec::new();
-    let output = program
-        .watch(TIMEOUT, |piece| {
-            for byte in piece {
-                if matches!(byte, b'\r' | b'\n') {
-                    let known = *progress.borrow();
-                    if let Some(parsed) = known.parse_line(&String::from_utf8_lossy(&line)) {
-                        progress.send_replace(parsed);
-                    }
-                    line.clear();
-                } else {
-                    line.push(*byte);
-                }
-            }
-        })
-        .await?;
+    let output = program.watch(TIMEOUT, CloneProgress::follow(progress)).await?;
     output.into_success("pg_basebackup").map(drop)
 }
 

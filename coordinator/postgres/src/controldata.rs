@@ -98,6 +98,8 @@ pub struct ControlFile {
     pub checksums: bool,
     /// Size of a WAL segment, in bytes.
     pub wal_segment_size: u64,
+    /// Size of a WAL page, in bytes.
+    pub wal_block_size: u64,
     /// Parameters of the last primary that must not be lower on a standby: name → value (P147).
     pub limits: BTreeMap<&'static str, i64>,
 }
@@ -157,6 +159,7 @@ fn parse(text: &str) -> Result<ControlFile, ControlError> {
         wal_log_hints: get("wal_log_hints setting")? == "on",
         checksums: number("Data page checksum version")? != 0,
         wal_segment_size: number("Bytes per WAL segment")?,
+        wal_block_size: number("WAL block size")?,
         limits: limits.collect(),
     })
 }
@@ -218,6 +221,7 @@ max_worker_processes setting:         8
 max_wal_senders setting:              10
 max_prepared_xacts setting:           0
 max_locks_per_xact setting:           64
+WAL block size:                       8192
 Bytes per WAL segment:                16777216
 Data page checksum version:           0
 ";

@@ -14,6 +14,24 @@ pub fn write(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     replaced.inspect_err(|_| drop(fs::remove_file(&temp)))
 }
 
+/// A disk writes this many bytes at once, or none of them.
+const SECTOR: usize = 512;
+
+/// Like `write` for a short text that may end in spaces. After the first call it needs no free disk space,
+/// because it overwrites one sector, as Postgres does with its control file.
+pub fn write_in_place(path: &Path, text: &[u8], mode: u32) -> io::Result<()> {
+    let mut padded = text.to_vec();
+    padded.resize(text.len().max(SECTOR), b' ');
+    let flags = (rustix::fs::OFlags::NOFOLLOW | rustix::fs::OFlags::NONBLOCK).bits().cast_signed();
+    let is_one_sector = |file: &File| file.metadata().is_ok_and(|found| found.len() == SECTOR as u64);
+    match OpenOptions::new().write(true).custom_flags(flags).open(path) {
+        Ok(mut file) if padded.len() == SECTOR && is_one_sector(&file) => {
+            file.write_all(&padded).and_then(|()| file.sync_data())
+        }
+        _ => write(path, &padded, mode),
+    }
+}
+
 /// Like `write`, but only if the content differs. Returns true if it did.
 pub fn write_if_changed(path: &Path, content: &[u8], mode: u32) -> io::Result<bool> {
     let differs = differs(path, content)?;

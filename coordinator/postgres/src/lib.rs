@@ -9,6 +9,7 @@ pub mod controldata;
 pub mod files;
 pub mod hba_lockout;
 pub mod initdb;
+pub mod last_wal;
 mod original_conf;
 pub mod parameters;
 pub mod paths;

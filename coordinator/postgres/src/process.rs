@@ -155,6 +155,14 @@ impl Postmaster {
         self.pidfd.signal(signal)
     }
 
+    /// Sends a signal to one of its children. Returns false if the process is gone, or has another parent.
+    pub fn signal_child(&self, pid: u32, signal: Signal) -> bool {
+        // Read the parent after the pidfd was opened, so that both refer to the same process.
+        Pidfd::open(pid).is_ok_and(|child| {
+            ProcessStat::read(pid).is_some_and(|stat| stat.parent == self.pid) && child.signal(signal).is_ok()
+        })
+    }
+
     /// Opens a process that was started or found as the postmaster.
     pub(super) fn open(pid: u32) -> io::Result<Self> {
         let (pidfd, stat_file) = (Pidfd::open(pid)?, fs::File::open(format!("/proc/{pid}/stat"))?);
@@ -236,6 +244,49 @@ pub async fn kill_all(paths: &Paths, deadline: Duration) -> Result<Stopped, Proc
         Err(_) => {
             Err(ProcessError::Alive { pids: scan(paths, &BTreeSet::new())?.members.into_iter().collect() })
         }
+    }
+}
+
+/// Returns true if processes of the instance are left, and each has got `SIGKILL`. None of them runs another
+/// instruction of Postgres, but one that waits for a disk does not end.
+pub fn are_all_killed(paths: &Paths) -> bool {
+    let is_killed = |pid: &u32| Scheduling::read(*pid).is_some_and(|found| found.is_pending(Signal::KILL));
+    scan(paths, &BTreeSet::new())
+        .is_ok_and(|scan| !scan.members.is_empty() && scan.members.iter().all(is_killed))
+}
+
+/// What the kernel's scheduler says about a process, from `/proc/PID/status`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Scheduling {
+    /// Its state: `R` runs, `S` sleeps, `D` waits for a disk, `T` is stopped by a signal.
+    pub state: char,
+    /// How often it has left a CPU. It does not change while the process is blocked.
+    pub switches: u64,
+    /// One bit for each signal that it has not handled yet.
+    pending: u64,
+}
+
+impl Scheduling {
+    /// Reads it. `None` if the process is gone.
+    pub fn read(pid: u32) -> Option<Self> {
+        let text = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+        let field = |name: &str| text.lines().find_map(|line| Some(line.strip_prefix(name)?.trim()));
+        let number = |name: &str, radix| u64::from_str_radix(field(name)?, radix).ok();
+        Some(Self {
+            state: field("State:")?.chars().next()?,
+            switches: number("voluntary_ctxt_switches:", 10)? + number("nonvoluntary_ctxt_switches:", 10)?,
+            pending: number("SigPnd:", 16)? | number("ShdPnd:", 16)?,
+        })
+    }
+
+    fn is_pending(self, signal: Signal) -> bool {
+        self.pending & (1 << (signal.as_raw() - 1)) != 0
+    }
+
+    /// Returns true if it sleeps and has handled each request to reload. A stopped process shows its last wait
+    /// event too.
+    pub fn has_reloaded(self) -> bool {
+        self.state == 'S' && !self.is_pending(Signal::HUP)
     }
 }
 

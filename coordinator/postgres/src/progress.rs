@@ -7,13 +7,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use matriarch_dcs::{Lsn, Moment};
+use tokio::sync::watch;
 
 use crate::controldata::DbState;
 use crate::process::PidFile;
 use crate::start_stop::STANDBY_WAIT_TIMEOUT;
 use crate::{Paths, controldata, run_blocking};
 
-/// Progress of a clone.
+/// Progress of a clone or a rewind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct CloneProgress {
     /// The current step.
@@ -36,6 +37,10 @@ pub enum ClonePhase {
     Nothing,
     /// It connects to the source.
     Source,
+    /// Crash recovery runs before a rewind.
+    Recovering,
+    /// `pg_rewind` looks for the blocks that differ.
+    Comparing,
     /// It waits for a checkpoint of the source.
     Checkpoint,
     /// It receives data.
@@ -54,7 +59,26 @@ impl CloneProgress {
         Self { doing, at: Moment::now(), ..Self::default() }
     }
 
-    /// Parses the next line of `pg_basebackup`. Returns `None` for other lines.
+    /// Returns a function that takes the output of `pg_basebackup` or `pg_rewind` in pieces, and publishes
+    /// the progress.
+    pub fn follow(progress: &watch::Sender<Self>) -> impl FnMut(&[u8]) {
+        let mut line = Vec::new();
+        move |piece| {
+            for byte in piece {
+                if !matches!(byte, b'\r' | b'\n') {
+                    line.push(*byte);
+                    continue;
+                }
+                let known = *progress.borrow();
+                if let Some(parsed) = known.parse_line(&String::from_utf8_lossy(&line)) {
+                    progress.send_replace(parsed);
+                }
+                line.clear();
+            }
+        }
+    }
+
+    /// Parses the next line of `pg_basebackup` or `pg_rewind`. Returns `None` for other lines.
     pub fn parse_line(self, line: &str) -> Option<Self> {
         let at = Moment::now();
         if line.contains("waiting for checkpoint") {
@@ -78,6 +102,8 @@ impl fmt::Display for CloneProgress {
         match self.doing {
             ClonePhase::Nothing => Ok(()),
             ClonePhase::Source => f.write_str("waiting for the source"),
+            ClonePhase::Recovering => f.write_str("crash recovery, before the rewind"),
+            ClonePhase::Comparing => f.write_str("finding the blocks to rewind"),
             ClonePhase::Checkpoint => f.write_str("waiting for a checkpoint of the source"),
             ClonePhase::Verifying => write!(f, "verifying {} MB", megabytes(self.done)),
             ClonePhase::Paused => {
@@ -287,6 +313,19 @@ pub fn waits_for_standbys(paths: &Paths) -> bool {
         Ok(status.flatten().any(|file| file.path().extension().is_some_and(|end| end == "ready")))
     };
     down && (!unarchived().unwrap_or(true) || !is_archiver_running(paths))
+}
+
+/// Returns when a primary has written its shutdown checkpoint.
+pub async fn wait_for_shutdown_checkpoint(paths: &Paths) {
+    let mut ticker = tokio::time::interval(Duration::from_millis(4));
+    loop {
+        ticker.tick().await;
+        let data_dir = paths.data_dir.clone();
+        let head = run_blocking(move || Ok(controldata::head(&data_dir))).await.ok().flatten();
+        if head.is_some_and(|head| head.state == DbState::ShutDown) {
+            return;
+        }
+    }
 }
 
 /// Returns true if the archiver still runs. It ends after some failed attempts. If the processes

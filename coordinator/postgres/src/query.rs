@@ -437,11 +437,15 @@ impl QueryError {
     /// Returns why a running server refuses the connection: the login failed, or there are too many
     /// connections. Returns `None` for other errors, for example during a start or a shutdown.
     pub fn refused_login(&self) -> Option<String> {
-        let Self::Connect { reason, code, .. } = self else { return None };
-        let refused = match code.as_deref() {
-            // Class 28: invalid authorization. 53300: too many connections. 3D000: the database
-            // does not exist.
-            Some(code) => code.starts_with("28") || ["53300", "3D000"].contains(&code),
+        let (reason, code) = match self {
+            Self::Connect { reason, code, .. } => (reason, code.as_deref()),
+            Self::Refused { reason, code } => (reason, Some(code.as_str())),
+            _ => return None,
+        };
+        let refused = match code {
+            // Class 28: invalid authorization. 53200: a client has filled the lock table, as it would on the
+            // next primary. 53300: too many connections. 3D000: the database does not exist.
+            Some(code) => code.starts_with("28") || ["53200", "53300", "3D000"].contains(&code),
             None => reason == "password missing",
         };
         refused.then(|| reason.clone())
@@ -449,8 +453,9 @@ impl QueryError {
 
     /// Returns what to correct if a login was refused for another reason than its password.
     pub fn login_advice(&self) -> Option<&'static str> {
-        let Self::Connect { reason, code, .. } = self else { return None };
-        match code.as_deref()? {
+        let reason = self.server_error()?;
+        match self.code()? {
+            "53200" => Some("end the session that holds many locks, or raise max_locks_per_transaction"),
             "3D000" => Some("create this database, or name another one in postgresql.database"),
             "53300" => Some("end some sessions, or raise max_connections"),
             "28000" if reason.contains("pg_hba.conf") => {

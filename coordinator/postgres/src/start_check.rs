@@ -71,7 +71,9 @@ pub async fn too_low_for_the_data(
         )
         .await;
     let [slots, prepared, logical] = <[_; 3]>::try_from(rows.ok()?.into_iter().next()?).ok()?;
-    let level = parameters.get("wal_level").filter(|level| !level.eq_ignore_ascii_case("logical"));
+    let level = parameters.get("wal_level").filter(|level| {
+        !matriarch_config::VersionFeature::has_logical_slots(session.version() / 10_000, level)
+    });
     if let (Some(level), Some(logical)) = (level, logical) {
         return Some(format!(
             "wal_level is {level}, and there are logical replication slots: first drop {logical}"

@@ -24,9 +24,8 @@ pub struct ServerStatus {
     pub checkpoint_timeline: Timeline,
     /// The value of `synchronous_standby_names` in this session.
     pub standby_names: String,
-    /// Primary: true if the checkpointer is idle or pauses. It has then read the current settings.
-    /// Standby: true if it has replayed all local WAL and waits for more.
-    pub quiet: bool,
+    /// What its processes wait for.
+    pub activity: ServerActivity,
     /// The standbys and backups that stream from this server.
     pub senders: Vec<WalSenderRow>,
     /// The replication slots of this server.
@@ -39,6 +38,23 @@ pub struct ServerStatus {
     pub closed: bool,
     /// Start time of the postmaster, in seconds since 1970.
     pub postmaster_start: f64,
+}
+
+/// What the processes of a server wait for.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
+pub struct ServerActivity {
+    /// Standby: true if it has replayed all local WAL and waits for more.
+    pub waits_for_wal: bool,
+    /// Standby: PID of the process that replays WAL.
+    pub startup: Option<u32>,
+    /// PID of the checkpointer, if it is idle or pauses.
+    pub idle_checkpointer: Option<u32>,
+    /// True if a commit waits for a synchronous standby.
+    pub commits_wait: bool,
+    /// PIDs of some processes that write WAL or wait for that.
+    pub writing_wal: Vec<u32>,
+    /// PIDs of some backends that read or write a data file. Other files may be on a volume that commits do not need.
+    pub working: Vec<u32>,
 }
 
 /// The values that only a standby has.
@@ -54,6 +70,8 @@ pub struct StandbyStatus {
     pub replayed_at: Option<f64>,
     /// Standby: true if replay is paused.
     pub replay_paused: bool,
+    /// True if `recovery_min_apply_delay` is set.
+    pub replay_delayed: bool,
     /// Standby: the WAL receiver, if it runs.
     pub receiver: Option<WalReceiverRow>,
     /// True if `restore_command` is set.
@@ -80,6 +98,8 @@ impl ServerStatus {
 /// A running WAL receiver.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub struct WalReceiverRow {
+    /// Its PID.
+    pub pid: u32,
     /// The state: `streaming`, `waiting` …
     pub status: String,
     /// Host of the upstream.
@@ -168,12 +188,21 @@ pub(super) fn statement(version: u32) -> String {
         false => "",
     };
     // Call `pg_is_in_recovery` in each CASE, because a promotion can end recovery during the query.
-    // Functions for a standby still work after that. Read `quiet` before the positions.
+    // Functions for a standby still work after that. Read `activity` before the positions.
     format!(
         "SELECT pg_is_in_recovery() AS in_recovery, \
-         coalesce((SELECT b.wait_event IN ('CheckpointerMain', 'CheckpointWriteDelay', 'RecoveryWalStream', \
-           'RecoveryRetrieveRetryInterval') FROM pg_stat_activity AS b \
-           WHERE b.backend_type = CASE WHEN pg_is_in_recovery() THEN 'startup' ELSE 'checkpointer' END), false) AS quiet, \
+         (SELECT json_build_object( \
+           'waits_for_wal', count(*) FILTER (WHERE b.backend_type = 'startup' \
+             AND b.wait_event IN ('RecoveryWalStream', 'RecoveryRetrieveRetryInterval')) > 0, \
+           'startup', max(b.pid) FILTER (WHERE b.backend_type = 'startup'), \
+           'idle_checkpointer', max(b.pid) FILTER (WHERE b.wait_event IN ('CheckpointerMain', 'CheckpointWriteDelay')), \
+           'commits_wait', count(*) FILTER (WHERE b.wait_event = 'SyncRep') > 0, \
+           'writing_wal', coalesce((array_agg(b.pid) FILTER (WHERE lower(b.wait_event) IN \
+             ('walwrite', 'walsync', 'walinsert', 'walbufmapping', 'walinitwrite', 'walinitsync')))[1:8], '{{}}'), \
+           'working', coalesce((array_agg(b.pid) FILTER (WHERE b.backend_type = 'client backend' AND b.state = 'active' \
+             AND b.wait_event_type = 'IO' AND b.wait_event ~* '^(DataFile|SLRU)'))[1:16], '{{}}'))::text \
+           FROM pg_stat_get_activity(NULL) AS b) AS activity, \
+         current_setting('recovery_min_apply_delay') <> '0' AS replay_delayed, \
          CASE WHEN pg_is_in_recovery() THEN 0 ELSE \
            ('x' || substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8))::bit(32)::int4 END AS timeline, \
          CASE WHEN pg_is_in_recovery() THEN 0 ELSE pg_wal_lsn_diff(pg_current_wal_lsn(), '0/0')::int8 END AS write, \
@@ -182,7 +211,7 @@ pub(super) fn statement(version: u32) -> String {
          coalesce(pg_wal_lsn_diff(pg_last_wal_replay_lsn(), '0/0'), 0)::int8 AS replayed, \
          date_part('epoch', pg_last_xact_replay_timestamp()) AS replayed_at, \
          CASE WHEN pg_is_in_recovery() THEN pg_is_wal_replay_paused() ELSE false END AS replay_paused, \
-         CASE WHEN r.pid IS NOT NULL THEN json_build_object('status', r.status, \
+         CASE WHEN r.pid IS NOT NULL THEN json_build_object('pid', r.pid, 'status', r.status, \
            'sender_host', r.sender_host, 'sender_port', r.sender_port, 'slot', r.slot_name, \
            'timeline', r.received_tli, 'latest_end', {latest_end}, 'conninfo', r.conninfo)::text END AS receiver, \
          current_setting('restore_command') <> '' AS restores, \
@@ -248,6 +277,7 @@ impl PostgresSession {
                 control_timeline: replayed,
                 replayed_at: row.try_get("replayed_at").map_err(|_| QueryError::Answer("replayed_at"))?,
                 replay_paused: flag("replay_paused")?,
+                replay_delayed: flag("replay_delayed")?,
                 receiver,
                 restores: flag("restores")?,
                 syncs_slots: flag("syncs_slots")?,
@@ -255,7 +285,7 @@ impl PostgresSession {
             standby_names: row
                 .try_get("standby_names")
                 .map_err(|_| QueryError::Answer("synchronous_standby_names"))?,
-            quiet: flag("quiet")?,
+            activity: read(json("activity")?, "activity")?.unwrap_or_default(),
             checkpoint_timeline,
             senders: read(json("senders")?, "senders")?.unwrap_or_default(),
             slots: read(json("slots")?, "slots")?.unwrap_or_default(),

@@ -1,4 +1,4 @@
-//! Reads the local WAL with `pg_waldump`: where it ends, and where its last checkpoints are.
+//! Reads the local WAL with `pg_waldump`, to find where it ends.
 
 use std::fs;
 use std::path::Path;
@@ -91,7 +91,55 @@ async fn end_on_timeline(
         // All segments are valid, so the WAL ends there or just before.
         return Ok(Some(last));
     }
-    Ok(read_unwritten(&output.errors()).filter(|end| *end >= written))
+    let errors = output.errors();
+    let end = match last_before_unwritten_page(&errors) {
+        Some(record) => end_of_record(paths, control, record).await?,
+        None => read_unwritten(&errors),
+    };
+    Ok(end.filter(|end| *end >= written))
+}
+
+/// Returns the start of the last complete record, if the WAL after it runs into a page that was never written.
+/// A busy server writes whole pages, so its WAL often ends within a record.
+fn last_before_unwritten_page(errors: &str) -> Option<Lsn> {
+    let (at, text) = errors.split_once("error in WAL record at ")?.1.split_once(": ")?;
+    let is_unwritten =
+        text.starts_with("invalid magic number 0000 ") || text.starts_with("unexpected pageaddr ");
+    at.parse().ok().filter(|_| is_unwritten)
+}
+
+/// Returns the end of the record that begins at this position.
+async fn end_of_record(
+    paths: &Paths,
+    control: &ControlFile,
+    start: Lsn,
+) -> Result<Option<Lsn>, WaldumpError> {
+    let arguments = ["--limit=1".to_owned(), format!("--start={start}")];
+    let record = waldump(paths, control.timeline).args(arguments).run(READ_TIMEOUT).await?.text();
+    let end = record_length(&record)
+        .map(|length| add_length(start, length, control.wal_block_size, control.wal_segment_size));
+    let is_switch = record.contains("rmgr: XLOG ") && record.contains("desc: SWITCH");
+    Ok(end.map(
+        |end| if is_switch { Lsn(end.0.next_multiple_of(control.wal_segment_size.max(1))) } else { end },
+    ))
+}
+
+/// Parses the total length of a record from `len (rec/tot):    114/   114,`.
+fn record_length(record: &str) -> Option<u64> {
+    let (_, length) = record.split_once("len (rec/tot):")?.1.split_once('/')?;
+    length.split(',').next()?.trim().parse().ok()
+}
+
+/// Returns the end of a record of this length. Each page has a header, and records are aligned to 8 bytes.
+fn add_length(start: Lsn, mut length: u64, page_size: u64, segment_size: u64) -> Lsn {
+    let (mut at, page_size) = (start.0, page_size.max(PAGE));
+    while length > page_size - at % page_size {
+        length -= page_size - at % page_size;
+        at = (at + 1).next_multiple_of(page_size);
+        // `SizeOfXLogLongPHD` and `SizeOfXLogShortPHD`.
+        at += if at.is_multiple_of(segment_size) { 40 } else { 24 };
+    }
+    Lsn((at + length).next_multiple_of(8))
 }
 
 /// Returns the end of the last segment that follows the redo point without a gap.
@@ -145,11 +193,8 @@ pub fn read_end(records: &str, errors: &str, checkpoint: Lsn) -> Option<Lsn> {
     if !text.starts_with("invalid magic number ") && !text.starts_with("unexpected pageaddr ") {
         return read_unwritten(errors);
     }
-    // `len (rec/tot):    114/   114,`: records are aligned to 8 bytes, and this one ends with its
-    // page.
-    let (_, length) = records.split_once("len (rec/tot):")?.1.split_once('/')?;
-    let length: u64 = length.split(',').next()?.trim().parse().ok()?;
-    let end = (checkpoint.0 + length).next_multiple_of(8);
+    // Records are aligned to 8 bytes, and this one ends with its page.
+    let end = (checkpoint.0 + record_length(records)?).next_multiple_of(8);
     let (_, offset) = text.split_once("offset ")?;
     let offset: u64 = offset.split(|letter: char| !letter.is_ascii_digit()).next()?.parse().ok()?;
     (end.is_multiple_of(PAGE) && offset.is_multiple_of(PAGE)).then_some(Lsn(end))
@@ -157,43 +202,6 @@ pub fn read_end(records: &str, errors: &str, checkpoint: Lsn) -> Option<Lsn> {
 
 /// Minimum size of a WAL page.
 pub const PAGE: u64 = 1024;
-
-/// Returns the redo point of the last checkpoint before `fork`, from the existing WAL segments.
-/// `None` if that WAL was removed. The WAL from there on contains all later changes of this server.
-pub async fn checkpoint_before(
-    paths: &Paths,
-    control: &ControlFile,
-    fork: Lsn,
-) -> Result<Option<Lsn>, WaldumpError> {
-    if control.redo <= fork {
-        return Ok(Some(control.redo));
-    }
-    let size = control.wal_segment_size.max(1);
-    let mut segment = fork.0 / size;
-    loop {
-        let name = segment_name(control.timeline, segment, size);
-        if !paths.wal().join(name).exists() {
-            return Ok(None);
-        }
-        let (from, to) = (Lsn(segment * size), Lsn(fork.0.min((segment + 1) * size)));
-        let output = waldump(paths, control.timeline)
-            .args(["--rmgr=XLOG".to_owned(), format!("--start={from}"), format!("--end={to}")])
-            .run(READ_TIMEOUT)
-            .await?;
-        let found = output.text().lines().filter_map(redo_of).next_back();
-        if found.is_some() || segment == 0 {
-            return Ok(found);
-        }
-        segment -= 1;
-    }
-}
-
-/// Returns the redo point of a line such as `… desc: CHECKPOINT_ONLINE redo 0/3000028; tli 1; …`.
-pub fn redo_of(line: &str) -> Option<Lsn> {
-    let (_, rest) = line.split_once("CHECKPOINT_")?;
-    let (_, rest) = rest.split_once(" redo ")?;
-    rest.split(';').next()?.trim().parse().ok()
-}
 
 /// Returns the segment number from the file name, or `None` for other files.
 pub fn segment_number(name: &str, size: u64) -> Option<u64> {
@@ -214,6 +222,27 @@ pub fn segment_name(timeline: Timeline, segment: u64, segment_size: u64) -> Stri
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_record_ends_after_the_headers_of_its_pages() {
+        let end = |start, length| add_length(Lsn(start), length, 8192, 16 << 20).0;
+        assert_eq!(end(40, 114), 160);
+        assert_eq!(end(8192 - 120, 120), 8192);
+        assert_eq!(end(8192 - 120, 121), 8192 + 24 + 8);
+        assert_eq!(end(8192 - 8, 8 + 8168 + 8), 2 * 8192 + 24 + 8);
+        assert_eq!(end((16 << 20) - 8, 16), (16 << 20) + 40 + 8);
+    }
+
+    #[test]
+    fn a_page_that_was_never_written_ends_the_wal_and_a_damaged_one_does_not() {
+        let last = |text: &str| {
+            last_before_unwritten_page(&format!("pg_waldump: error: error in WAL record at 0/30: {text}"))
+        };
+        assert_eq!(last("invalid magic number 0000 in log segment 01, offset 8192"), Some(Lsn(0x30)));
+        assert_eq!(last("unexpected pageaddr 0/2000 in log segment 01, offset 8192"), Some(Lsn(0x30)));
+        assert_eq!(last("invalid magic number 5A5A in log segment 01, offset 8192"), None);
+        assert_eq!(last("incorrect resource manager data checksum in record at 0/80"), None);
+    }
 
     #[test]
     fn the_end_of_a_crashed_log_is_read() {
@@ -244,8 +273,6 @@ mod tests {
         assert_eq!(read_end(record, older, at), Some(Lsn(0x182_E298)));
         let since_19 = older.replace("0/1", "0/01");
         assert_eq!(read_end(record, &since_19, at), Some(Lsn(0x182_E298)));
-        assert_eq!(redo_of(record), Some(at));
-        assert_eq!(redo_of("desc: NEXTOID 24576"), None);
     }
 
     /// Seen once in a thousand switchovers: the old leader was rewound although that was not

@@ -45,6 +45,8 @@ struct MemberJson<'a> {
     old_data: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     special_file: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    leader_port_closed: Option<i64>,
 }
 
 /// The fields of a pending restart.
@@ -113,6 +115,7 @@ pub(crate) fn member_text(member: &Member) -> String {
         pause: member.pause.then_some(true),
         old_data: Some(member.data_dir.old_data).filter(|bytes| *bytes > 0),
         special_file: member.data_dir.special_file.as_deref(),
+        leader_port_closed: member.wal.leader_port_closed.map(|epoch| epoch.0),
     };
     super::write::compact(&record)
 }
@@ -146,6 +149,9 @@ pub(super) fn member(value: &str, lease: i64) -> Member {
             _ => BTreeMap::new(),
         },
         wal: MemberWal {
+            leader_port_closed: field(&record, "leader_port_closed")
+                .and_then(Value::as_i64)
+                .map(crate::Epoch),
             xlog_location: lsn("xlog_location"),
             receive_lsn: lsn("receive_lsn"),
             replay_lsn: lsn("replay_lsn"),

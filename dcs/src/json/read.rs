@@ -148,6 +148,7 @@ fn status(value: &str) -> StatusRecord {
     };
     StatusRecord {
         optime: field(&record, "optime").and_then(whole).map(Lsn),
+        confirmed: field(&record, "matriarch_confirmed").and_then(whole).map(Lsn),
         slots,
         retain_slots: names("retain_slots"),
         failover_slots: names("matriarch_failover_slots"),
@@ -342,6 +343,7 @@ mod tests {
         fn status_round_trips(optime in any::<Option<u64>>(), slots in proptest::collection::btree_map("[a-z_]{1,9}", any::<u64>(), 0..4)) {
             let status = StatusRecord {
                 optime: optime.map(Lsn),
+                confirmed: optime.map(|at| Lsn(at / 2)),
                 retain_slots: slots.keys().cloned().collect(),
                 failover_slots: slots.keys().take(1).cloned().collect(),
                 lost_slots: slots.keys().skip(1).cloned().collect(),

@@ -25,6 +25,8 @@ pub(crate) fn status_text(status: &StatusRecord) -> String {
         #[serde(skip_serializing_if = "Vec::is_empty")]
         retain_slots: Vec<&'a str>,
         // Our own fields: Patroni ignores them and writes the record without them.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        matriarch_confirmed: Option<Lsn>,
         #[serde(skip_serializing_if = "BTreeSet::is_empty")]
         matriarch_failover_slots: &'a BTreeSet<String>,
         #[serde(skip_serializing_if = "BTreeSet::is_empty")]
@@ -34,6 +36,7 @@ pub(crate) fn status_text(status: &StatusRecord) -> String {
         optime: status.optime,
         slots: &status.slots,
         retain_slots: status.retain_slots.iter().map(String::as_str).collect(),
+        matriarch_confirmed: status.confirmed,
         matriarch_failover_slots: &status.failover_slots,
         matriarch_lost_slots: &status.lost_slots,
     })

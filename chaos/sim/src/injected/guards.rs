@@ -7,7 +7,7 @@ use matriarch_api::peer::PeerAnswer;
 use matriarch_config::NodeName;
 use matriarch_core::{
     ControlData, DataDirState, Decision, FailsafeReply, Observation, OwnPromise, PeerReply, ProcessState,
-    Reason, Step, Task, TaskState, Unfinished,
+    Reason, RunningPostgres, Step, Task, TaskState, Unfinished,
 };
 use matriarch_dcs::{Epoch, Initialize, Moment, RestartPhase, Timeline, Work};
 
@@ -126,7 +126,14 @@ impl World {
                     history.settled = true;
                 }
             }
-            _ => falsify_answers(fault, seen),
+            InjectedBug::WaitsForLastProcess => seen.postgres.writes_ended = None,
+            InjectedBug::UnconfirmedWalCounts => {
+                seen.store.view.iter_mut().for_each(|view| Arc::make_mut(view).status.confirmed = None);
+            }
+            _ => {
+                falsify_answers(fault, seen);
+                seen.postgres.running.iter_mut().for_each(|running| falsify_server(fault, running));
+            }
         }
     }
 
@@ -169,8 +176,10 @@ impl World {
             InjectedBug::NamesNeverSet => {
                 decision.steps.retain(|step| !matches!(step, Step::SetStandbyNames(_)));
             }
-            InjectedBug::WritesOnAlone if decision.because == Reason::ContinueAsPrimary => {
-                decision.steps.retain(|step| !matches!(step, Step::SetStandbyNames(_)));
+            InjectedBug::StalledStandbyKept => decision.memory.sync.unconfirmed.clear(),
+            InjectedBug::QuorumNotCarried => decision.memory.sync.placeholder = None,
+            InjectedBug::LastWalNotSent if matches!(decision.because, Reason::SendLastWal(_)) => {
+                decision.steps = vec![Step::Release { position: None }];
             }
             InjectedBug::RecordAfterNames => {
                 decision.steps.retain(|step| !matches!(step, Step::WriteSync { .. }));
@@ -213,6 +222,17 @@ fn answers(seen: &mut Observation) -> impl Iterator<Item = &mut PeerAnswer> {
     })
 }
 
+/// Changes the answer of the local server according to the injected fault.
+fn falsify_server(fault: InjectedBug, running: &mut RunningPostgres) {
+    match fault {
+        InjectedBug::HungDiskIgnored => running.progress.blocked_since = None,
+        InjectedBug::ClosedPortIgnored => running.progress.no_client_since = None,
+        InjectedBug::CheckpointerAssumed => running.is_checkpointer_idle = true,
+        InjectedBug::DelayIgnored => running.standby.iter_mut().for_each(|standby| standby.delayed = false),
+        _ => {}
+    }
+}
+
 /// Changes the answers of other members according to the injected fault.
 fn falsify_answers(fault: InjectedBug, seen: &mut Observation) {
     match fault {
@@ -229,6 +249,10 @@ fn falsify_answers(fault: InjectedBug, seen: &mut Observation) {
             let leader = seen.store.view.as_ref().and_then(|view| Some(view.leader.as_ref()?.epoch));
             answers(seen).for_each(|answer| answer.epochs.silent_leader = leader);
         }
+        InjectedBug::WalNotCompared if seen.standby().is_none() => {
+            answers(seen).for_each(|answer| answer.position = None);
+        }
+        InjectedBug::DelayIgnored => answers(seen).for_each(|answer| answer.replay.delayed = false),
         InjectedBug::DataUnasked => answers(seen).for_each(|answer| answer.system_id = None),
         _ => {}
     }

@@ -117,8 +117,7 @@ pub enum InjectedBug {
     DetachRequestIgnored,
     /// A new cluster is created without asking the other members for data.
     DataUnasked,
-    /// After a store outage a leader takes writes again, and its first commits do not wait for
-    /// standbys.
+    /// A server starts without the placeholder, so its first commits do not wait for standbys.
     WritesOnAlone,
     /// The store ends a lease before its holder's deadline.
     LeaseEndsEarly,
@@ -174,6 +173,26 @@ pub enum InjectedBug {
     RestartNotAwaited,
     /// The fencer kills the Postgres of a daemon that is only slow.
     SlowDaemonFenced,
+    /// A leader does not notice that its disk hangs.
+    HungDiskIgnored,
+    /// A standby that confirms nothing stays synchronous.
+    StalledStandbyKept,
+    /// A leader does not notice that no other host reaches its port.
+    ClosedPortIgnored,
+    /// A leader assumes that the checkpointer has loaded the new list of standbys.
+    CheckpointerAssumed,
+    /// A crashed leader releases the lease without sending its last WAL.
+    LastWalNotSent,
+    /// The first sync record of a new leader names no standby, nor does the next one for a while.
+    QuorumNotCarried,
+    /// WAL that no standby has confirmed counts as lag.
+    UnconfirmedWalCounts,
+    /// The last leader does not compare its WAL with that of the members.
+    WalNotCompared,
+    /// A leader keeps the lease until its last process has ended.
+    WaitsForLastProcess,
+    /// A delayed standby is a candidate like any other.
+    DelayIgnored,
 }
 
 /// Faults that random scripts must find too. For the others, the exact moment matters too much.
@@ -203,7 +222,17 @@ pub const FOUND_AT_RANDOM: [InjectedBug; 22] = [
 ];
 
 /// Each fault, a script or scenario that shows it, and the expected message.
-pub const PLANTED: [(InjectedBug, &str, &str); 72] = [
+pub const PLANTED: [(InjectedBug, &str, &str); 82] = [
+    (InjectedBug::HungDiskIgnored, "scenario sick-disk-hangs", "it is not so"),
+    (InjectedBug::StalledStandbyKept, "scenario sick-standby-stalls", "it is not so"),
+    (InjectedBug::ClosedPortIgnored, "scenario sick-port-closed", "it is not so"),
+    (InjectedBug::CheckpointerAssumed, "scenario sick-checkpointer-stopped", "it is not so"),
+    (InjectedBug::LastWalNotSent, "scenario last-wal", "it is not so"),
+    (InjectedBug::QuorumNotCarried, "scenario synchronous-new-leader-dies", "it is not so"),
+    (InjectedBug::UnconfirmedWalCounts, "scenario synchronous-bulk-load", "it is not so"),
+    (InjectedBug::WalNotCompared, "scenario leader-from-a-snapshot", "lacks a commit"),
+    (InjectedBug::WaitsForLastProcess, "scenario switchover-archive-hangs", "it is not so"),
+    (InjectedBug::DelayIgnored, "scenario leader-dies-delayed-standby", "it is not so"),
     (InjectedBug::RestartOnlyWritten, "rolling-restart", "counts as restarted"),
     (InjectedBug::TurnIgnored, "rolling-restart", "restart at the same time"),
     (InjectedBug::PhaseNeverWritten, "rolling-restart", "the operation does not end"),
@@ -412,7 +441,7 @@ impl World {
                 }
             }
             InjectedBug::NothingStreams if replica => self.node(name).server.standby.frozen = true,
-            InjectedBug::ReleaseEarly if leader => self.release(name, None),
+            InjectedBug::ReleaseEarly if leader => self.release(name, None, true),
             InjectedBug::TwinTimeline if replica => {
                 let branches =
                     self.node(name).server.dir.as_mut().map(|dir| Arc::make_mut(&mut dir.wal.branches));

@@ -6,14 +6,14 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use matriarch_api::peer::PeerAnswer;
-use matriarch_config::NodeName;
+use matriarch_config::{NodeName, SynchronousMode};
 use matriarch_dcs::{ClusterView, Lsn, Timeline};
 
 use crate::observation::{Observation, PeerReply};
 use crate::obstacle::Obstacle;
 use crate::peers::{MAX_SHOWN_ANSWER_AGE, answered_recently};
 use crate::postgres::DataDirState;
-use crate::sync::candidate;
+use crate::sync::{candidate, primary};
 use crate::tags::{forbids_leading, priority};
 use crate::{failsafe, slots};
 
@@ -70,10 +70,12 @@ fn position_obstacle(
 }
 
 /// Returns an obstacle if a promotion at this position loses more than the settings allow. The lag is
-/// measured against the leader's last published position.
+/// measured against the leader's last published position. In a synchronous mode, WAL that no standby has
+/// confirmed does not count, because it has no commit that a client relies on.
 pub fn loss_obstacle(seen: &Observation, view: &ClusterView, position: Option<Lsn>) -> Option<Obstacle> {
     let limit = seen.settings.failover.maximum_lag;
-    let bytes = view.status.optime.unwrap_or_default().ahead_of(position.unwrap_or_default());
+    let confirmed = view.status.confirmed.filter(|_| primary::mode(seen) != SynchronousMode::Off);
+    let bytes = confirmed.or(view.status.optime).unwrap_or_default().ahead_of(position.unwrap_or_default());
     (bytes > limit).then_some(Obstacle::Lag { bytes, limit })
 }
 
@@ -168,7 +170,8 @@ pub fn better_candidate(seen: &Observation, view: &ClusterView) -> Option<Obstac
     let own = running.map(|running| running.position).unwrap_or_default();
     let timeline = running.map(|running| running.timeline).unwrap_or_default();
     let replayed = running.and_then(|running| running.standby.as_ref()).map(|standby| standby.replayed);
-    let own_time = replay_time(own, replayed);
+    let is_delayed = seen.standby().is_some_and(|(_, standby)| standby.paused || standby.delayed);
+    let own_time = (is_delayed, replay_time(own, replayed));
     for (name, member) in view.members.iter().filter(|(name, _)| **name != seen.me.name) {
         let Some(PeerReply::Answered(_, answer)) = seen.peers.get(name).map(|peer| &peer.answer) else {
             continue;
@@ -198,7 +201,7 @@ pub fn better_candidate(seen: &Observation, view: &ClusterView) -> Option<Obstac
         if theirs > own {
             return Some(Obstacle::Behind { member: name.clone(), bytes: theirs.ahead_of(own) });
         }
-        let time = replay_time(theirs, answer.replayed);
+        let time = (answer.replay.delayed, replay_time(theirs, answer.replayed));
         if theirs == own && time < own_time {
             let bytes = own.ahead_of(replayed.unwrap_or(own));
             return Some(Obstacle::SlowerReplay { member: name.clone(), bytes });
@@ -241,27 +244,40 @@ pub fn timeline_obstacle(seen: &Observation, name: &NodeName) -> Option<Obstacle
     (own != cluster).then_some(Obstacle::OldTimeline { own, cluster })
 }
 
-/// Returns eligible members that have all WAL of this timeline up to `end`. Members that can take
-/// writes soonest come first, then those with the highest priority.
+/// Returns eligible members that have all WAL of this timeline up to `end`, in the order of [`successors`].
 pub fn members_with_wal(seen: &Observation, timeline: Timeline, end: Lsn) -> Vec<NodeName> {
-    let view = seen.view();
-    // A member that lacks logical slots comes last, because their consumers could not continue
-    // there.
-    let mut found: Vec<(bool, u64, i64, NodeName)> = Vec::new();
-    for name in view.members.keys().filter(|name| **name != seen.me.name) {
-        let Some(PeerReply::Answered(_, answer)) = seen.peers.get(name).map(|peer| &peer.answer) else {
-            continue;
-        };
-        let complete = answer.position.is_some_and(|position| position >= end);
-        let same = answer.timeline.is_none_or(|theirs| theirs == timeline);
-        if complete && same && obstacle_of_peer(seen, &view, name, true).is_none() {
-            let lacks = !slots::left_behind(seen, &view, name).is_empty();
-            let time = replay_time(answer.position.unwrap_or_default(), answer.replayed);
-            found.push((lacks, time, -priority(&answer.tags), name.clone()));
-        }
-    }
-    found.sort();
-    found.into_iter().map(|(.., name)| name).collect()
+    let successors = successors(seen, &seen.view(), timeline, end).into_iter();
+    successors.filter(|(_, answer)| answer.position >= Some(end)).map(|(name, _)| name).collect()
+}
+
+/// Returns the members on this timeline that could lead if they had all WAL up to `end`, with their answers.
+/// Members that can take writes soonest come first, then those with the highest priority.
+pub fn successors<'a>(
+    seen: &'a Observation,
+    view: &ClusterView,
+    timeline: Timeline,
+    end: Lsn,
+) -> Vec<(NodeName, &'a PeerAnswer)> {
+    let is_eligible = |(name, answer): &(NodeName, &PeerAnswer)| {
+        answer.timeline.is_none_or(|theirs| theirs == timeline)
+            && obstacle_of_peer(seen, view, name, true).is_none()
+    };
+    let others = view.members.keys().filter(|name| **name != seen.me.name);
+    let answers = others.filter_map(|name| Some((name.clone(), candidate::answer(seen, name)?)));
+    let mut found: Vec<_> = answers.filter(is_eligible).collect();
+    found.sort_by_cached_key(|(name, answer)| {
+        // The consumers of a logical slot that a member lacks could not continue there.
+        let lacks_slots = !slots::left_behind(seen, view, name).is_empty();
+        let missing = end.ahead_of(answer.position.unwrap_or_default());
+        (
+            answer.replay.delayed,
+            lacks_slots,
+            replay_time(end, answer.replayed),
+            -priority(&answer.tags),
+            missing,
+        )
+    });
+    found
 }
 
 /// Returns an eligible member that answered recently and has flushed all WAL of this stopped

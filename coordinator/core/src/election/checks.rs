@@ -191,6 +191,11 @@ pub const LEASE_CHECKS: &[LeaseCheck] = &[
         ],
     },
     LeaseCheck {
+        run: rules::is_no_old_copy,
+        rule: "A primary, or a standby that was the last primary, has all WAL of its timeline that a member has. Members whose server is starting have had time to report their position.",
+        skip: &[(&[NamedStandby, NamedPrimary], "The operator accepts the loss.")],
+    },
+    LeaseCheck {
         run: rules::no_other_primary_runs,
         rule: "No member answers as a primary, or did so a moment ago and still sends WAL.",
         skip: &[(

@@ -3,6 +3,7 @@
 pub(crate) mod candidacy;
 pub(crate) mod candidates;
 pub(crate) mod checks;
+pub(crate) mod old_copy;
 pub(crate) mod other_primary;
 pub(crate) mod remote_fencing;
 pub(crate) mod restored_backup;

@@ -12,6 +12,7 @@ use matriarch_dcs::{ClusterView, Lsn, Member, Moment, Timeline};
 use crate::decision::Decision;
 use crate::election::candidacy::{Candidacy, is_named};
 use crate::election::candidates::{self, obstacle_of_peer};
+use crate::election::old_copy::{self, WalComparison};
 use crate::election::other_primary::{self, immediate_request};
 use crate::election::silent_leader;
 use crate::memory::Memory;
@@ -295,6 +296,14 @@ fn newer_data_than_backup(seen: &Observation, view: &ClusterView) -> Option<Stri
             "the store says that the cluster reached {recorded}, and this backup begins at {start}"
         )
     })
+}
+
+pub fn is_no_old_copy(candidate: &Candidate) -> Verdict {
+    match old_copy::compare(candidate.seen, candidate.view, candidate.since()) {
+        WalComparison::Complete => Verdict::Pass,
+        WalComparison::Waiting(member) => Verdict::Refuse(Reason::CompareWal(member)),
+        WalComparison::Incomplete(obstacle) => refuse(Some(obstacle)),
+    }
 }
 
 /// A member that the store does not list may still be a primary: one that uses another store.

@@ -3,8 +3,7 @@
 //! same timeline, as after a crash (F72,
 //! docs/src/decisions/0090-after-a-store-outage.md).
 
-use matriarch_config::SynchronousMode;
-use matriarch_dcs::{ClusterView, Epoch};
+use matriarch_dcs::Epoch;
 
 use crate::decision::Decision;
 use crate::leader::crash;
@@ -13,8 +12,6 @@ use crate::observation::{Observation, PeerReply};
 use crate::postgres::DataDirState;
 use crate::reason::Reason;
 use crate::step::Step;
-use crate::sync::resolver::RequiredAcks;
-use crate::sync::standby_names::text;
 use crate::sync::{client_gate, primary};
 use crate::task::{StopMode, Task};
 use crate::{step_down, timeline};
@@ -50,19 +47,9 @@ pub fn stop_standby(seen: &Observation, memory: &Memory, epoch: Epoch) -> Option
         let mut memory = memory.clone();
         memory.intent = resume_intent(epoch);
         let mut decision = step_down::stop(seen, memory, Reason::ContinueAsPrimary, StopMode::Fast);
-        let first = [primary::cancel_unknown_write(seen, &view), set_standby_names(seen, &view)];
-        decision.steps.splice(0..0, first.into_iter().flatten());
+        decision.steps.splice(0..0, primary::cancel_unknown_write(seen, &view));
         decision
     })
-}
-
-/// Sets `synchronous_standby_names` to all members that may lead, until the connected standbys are
-/// known. Otherwise the first commits would not wait for any standby.
-fn set_standby_names(seen: &Observation, view: &ClusterView) -> Option<Step> {
-    let record = primary::own_record(seen, view).filter(|record| !record.value.standbys.is_empty())?;
-    let (names, count) = (record.value.standbys.clone(), record.value.standbys.len());
-    let any = primary::mode(seen) == SynchronousMode::Quorum;
-    Some(Step::SetStandbyNames(text(&RequiredAcks::of(names, count), any)))
 }
 
 const fn resume_intent(epoch: Epoch) -> Option<StopIntent> {

@@ -9,8 +9,8 @@ use matriarch_dcs::Epoch;
 use crate::decision::Decision;
 use crate::election::restored_backup::RESTORED;
 use crate::election::{candidates, restored_backup};
-use crate::leader::stale_key;
-use crate::memory::Memory;
+use crate::leader::{last_wal, stale_key};
+use crate::memory::{Memory, StopIntent};
 use crate::observation::Observation;
 use crate::postgres::{ControlData, ControlState, DataDirState};
 use crate::reason::Reason;
@@ -40,6 +40,13 @@ pub fn handle_stopped_server(seen: &Observation, memory: Memory, epoch: Epoch) -
     let failed = memory.last_failure(|task| {
         matches!(task, Task::RestartInPlace { .. } | Task::StartStandby { .. } | Task::FirstStart { .. })
     });
+    let must_leave = failed.is_some() || is_recovery_too_slow(seen, &memory, control);
+    if !control.standby_signal
+        && !control.backup_label
+        && let Some(decision) = last_wal::fail_over(seen, &memory, control, must_leave)
+    {
+        return decision;
+    }
     if let Some(failure) = failed {
         if let Some(name) = candidates::candidate_with_all_wal(seen) {
             return give_up(seen, memory, Reason::CandidateReady(name));
@@ -69,7 +76,7 @@ pub fn handle_stopped_server(seen: &Observation, memory: Memory, epoch: Epoch) -
         return restart_standby(seen, memory);
     }
     let ask_step = peers::poll_members(seen);
-    if is_recovery_too_slow(seen, control) {
+    if is_recovery_too_slow(seen, &memory, control) {
         if let Some(name) = candidates::candidate_with_all_wal(seen) {
             return give_up(seen, memory, Reason::CandidateReady(name));
         }
@@ -87,7 +94,7 @@ pub fn handle_stopped_server(seen: &Observation, memory: Memory, epoch: Epoch) -
         // Postgres must not take writes until the store has confirmed the lease.
         return Decision::wait(seen, memory, Reason::StoreAwayLeaseHolds);
     }
-    let because = match is_recovery_too_slow(seen, control) {
+    let because = match is_recovery_too_slow(seen, &memory, control) {
         true => Reason::NoOtherCandidate { obstacles: candidates::obstacles_text(seen) },
         false => Reason::CrashRestart { to_recover: control.to_recover },
     };
@@ -119,10 +126,13 @@ pub fn estimated_recovery_time(control: &ControlData) -> Duration {
     Duration::from_millis(control.to_recover.saturating_mul(1000) / control.recovery_rate.max(1))
 }
 
-/// True if the estimated recovery takes longer than `primary_start_timeout` (at least 1 s).
-fn is_recovery_too_slow(seen: &Observation, control: &ControlData) -> bool {
+/// True if the estimated recovery takes longer than `primary_start_timeout` (at least 1 s), or if Postgres
+/// was stopped for a failover.
+fn is_recovery_too_slow(seen: &Observation, memory: &Memory, control: &ControlData) -> bool {
     let budget = seen.settings.failover.primary_start_timeout.max(Duration::from_secs(1));
-    seen.settings.failover.primary_start_timeout.is_zero() || estimated_recovery_time(control) > budget
+    memory.intent == Some(StopIntent::FailOver)
+        || seen.settings.failover.primary_start_timeout.is_zero()
+        || estimated_recovery_time(control) > budget
 }
 
 /// How long to wait for a postmaster that was stopped by a signal (`SIGSTOP`): it may be continued

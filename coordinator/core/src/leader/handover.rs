@@ -1,7 +1,7 @@
 //! Hands leadership to another member: for a switchover (see `switchover.rs`) or a clean shutdown.
 //!
-//! The order matters: stop Postgres cleanly, check that a member has the last checkpoint, then
-//! release the lease.
+//! The order matters: Postgres writes its shutdown checkpoint, a member confirms that it has it, then
+//! the lease is released.
 
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -13,9 +13,9 @@ use matriarch_dcs::{Lsn, Moment, Revision};
 use crate::decision::Decision;
 use crate::election::candidates::members_with_wal;
 use crate::memory::{Memory, StopIntent};
-use crate::observation::Observation;
-use crate::peers::{ask, no_member_to_ask, without_recent_answer};
-use crate::postgres::{ControlData, ControlState, DataDirState, ProcessState};
+use crate::observation::{Job, Observation};
+use crate::peers::{ask, ask_again, no_member_to_ask, without_recent_answer};
+use crate::postgres::{ControlData, ControlState, DataDirState, ProcessState, WritesEnded};
 use crate::reason::Reason;
 use crate::step::Step;
 use crate::step_down;
@@ -24,6 +24,9 @@ use crate::task::{StopMode, Task};
 
 /// How long a stopped leader waits for a candidate to confirm the last checkpoint.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long the archiver of the old primary may go on after the handover. As a standby, the member archives
+/// what is left.
+const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause before members are asked again if they have the last checkpoint.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -103,14 +106,37 @@ fn successor(seen: &Observation, control: &ControlData, candidate: Option<&str>)
     holders.find(|holder| candidate.is_none_or(|name| holder.as_str() == name))
 }
 
-/// Returns the next leader while this server has written its shutdown checkpoint but still runs.
-pub fn next_leader(seen: &Observation, memory: &Memory) -> Option<NodeName> {
-    let DataDirState::Present(control) = &seen.storage.data else { return None };
-    let candidate = match &memory.intent {
-        Some(StopIntent::HandOver { candidate, .. }) => candidate.as_deref(),
-        _ => None,
+/// Decides while a job stops a server that can write no more. Releases the lease without waiting for the last
+/// process, because an archiver, a WAL sender or a disk may hang. Returns `None` if the job just goes on.
+pub fn while_stopping(seen: &Observation, memory: &Memory, job: &Job) -> Option<Decision> {
+    let ended = seen.postgres.writes_ended?;
+    if !seen.holds_lease() {
+        let released_at = memory.lease.released_at.filter(|at| *at >= job.since)?;
+        // A daemon that stops cannot archive the rest later.
+        let is_late = seen.requests.shutdown.is_none() && seen.now.since(released_at) >= ARCHIVE_TIMEOUT;
+        let steps = [Step::Cancel, Step::Begin(Task::KillRemnants)];
+        return (job.task != Task::KillRemnants && (is_late || seen.postgres.waits_for_standbys))
+            .then(|| Decision::act(seen, memory.clone(), Reason::EndLastProcesses, steps));
+    }
+    let candidate = match (memory.intent.as_ref()?, ended) {
+        (StopIntent::GiveUp(because), WritesEnded::Killed) if memory.sync.replaced_record.is_none() => {
+            return Some(step_down::release(seen, memory.clone(), because.clone(), None));
+        }
+        (StopIntent::GiveUp(_), WritesEnded::ShutDown) => None,
+        (StopIntent::HandOver { candidate, .. }, WritesEnded::ShutDown) => candidate.as_deref(),
+        _ => return None,
     };
-    successor(seen, control, candidate).filter(|_| control.state == ControlState::ShutDown)
+    let DataDirState::Present(control) = &seen.storage.data else { return None };
+    Some(match successor(seen, control, candidate) {
+        Some(to) => {
+            step_down::release(seen, memory.clone(), Reason::HandOverLease { to }, Some(control.checkpoint))
+        }
+        None => {
+            let pause = (seen.now.since(job.since) / 100).max(POLL_INTERVAL);
+            Decision::act(seen, memory.clone(), Reason::WaitForCandidate, ask_again(seen, pause))
+                .wake_by(seen.now + pause)
+        }
+    })
 }
 
 /// Postgres did not stop cleanly. Abandons a switchover; a shutdown continues.

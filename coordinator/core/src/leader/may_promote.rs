@@ -2,9 +2,10 @@
 //! commits.
 
 use alloc::collections::BTreeSet;
+use alloc::string::{String, ToString};
 
 use matriarch_config::{NodeName, SynchronousMode};
-use matriarch_dcs::{ClusterView, SyncState, Timeline};
+use matriarch_dcs::{ClusterView, SyncState, Timeline, Work};
 
 use crate::election::candidates;
 use crate::memory::Memory;
@@ -14,8 +15,8 @@ use crate::peers::MAX_DECISIVE_ANSWER_AGE;
 use crate::step::Step;
 use crate::store_rollback;
 use crate::sync::candidate::{
-    answer, is_in_record, is_leader_in_record, is_only_candidate, loss_accepted, membership_obstacle,
-    quorum_obstacle, sync_record, voters, votes_needed,
+    answer, is_in_record, is_leader_in_record, is_old_copy, is_only_candidate, loss_accepted,
+    membership_obstacle, quorum_obstacle, sync_record, voters, votes_needed,
 };
 use crate::sync::primary;
 
@@ -42,8 +43,7 @@ fn voters_on_old_leader(seen: &Observation, view: &ClusterView) -> BTreeSet<Node
 pub enum PromotionCheck {
     /// It can be promoted now.
     Allowed,
-    /// First change the sync record with this step, so that it names no other member. This node will have
-    /// commits that no other member has.
+    /// First change the sync record with this step, so that it names this node as the leader.
     AllowedAfter(Step),
     /// First ask the other members again.
     AskMembers,
@@ -114,11 +114,42 @@ pub fn check(seen: &Observation, memory: &Memory, view: &ClusterView) -> Promoti
             return PromotionCheck::Refused(Obstacle::TooFewVotes { votes, quorum });
         }
     }
-    PromotionCheck::AllowedAfter(primary::record_without_standbys(
-        seen,
-        guard,
-        first_lossless_timeline(seen, view, record),
-    ))
+    let whole = first_lossless_timeline(seen, view, record);
+    PromotionCheck::AllowedAfter(
+        match carried_standbys(seen, memory, view, record).filter(|_| whole.is_some()) {
+            Some(standbys) => {
+                let leader = Some(seen.me.name.to_string());
+                Step::WriteSync { sync: SyncState { leader, quorum: record.quorum, standbys, whole }, guard }
+            }
+            None => primary::record_without_standbys(seen, guard, whole),
+        },
+    )
+}
+
+/// Returns the standbys of the first record of this leader: those of the last record, and the old leader in the
+/// place of this node. It has every commit, so the quorum stays. `None` if only this node may lead.
+fn carried_standbys(
+    seen: &Observation,
+    memory: &Memory,
+    view: &ClusterView,
+    record: &SyncState,
+) -> Option<BTreeSet<String>> {
+    // The first commits must wait for these standbys, and they must have the data that are promoted.
+    let commits_wait = memory.sync.placeholder.is_some_and(|placeholder| placeholder.is_in_force);
+    let is_restoring =
+        view.open_operation().is_some_and(|operation| matches!(operation.work, Work::Restore(_)));
+    let has_same_data = !is_restoring
+        && seen.store.restored.is_none()
+        && !candidates::has_restored_data(seen, view, &seen.me.name);
+    if !commits_wait || !has_same_data || view.patroni_members().next().is_some() {
+        return None;
+    }
+    let has_every_commit =
+        |name: &&String| !NodeName::new(name).is_ok_and(|name| is_old_copy(seen, view, &name));
+    let members = record.standbys.iter().chain(record.leader.iter().filter(has_every_commit));
+    let standbys: BTreeSet<String> =
+        members.filter(|name| !name.eq_ignore_ascii_case(seen.me.name.as_str())).cloned().collect();
+    usize::try_from(record.quorum).is_ok_and(|quorum| quorum < standbys.len()).then_some(standbys)
 }
 
 /// True if this node replaced a leader whose lease may still be valid.

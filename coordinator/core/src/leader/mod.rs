@@ -6,10 +6,12 @@ pub(crate) mod crash;
 pub(crate) mod data_dir_missing;
 pub(crate) mod disk_full;
 pub(crate) mod handover;
+mod last_wal;
 pub(crate) mod maintenance;
 mod may_promote;
 pub(crate) mod promote;
 pub(crate) mod stale_key;
+mod stall;
 pub(crate) mod standby_cluster;
 pub(crate) mod switchover;
 
@@ -114,7 +116,10 @@ fn run(seen: &Observation, mut memory: Memory, epoch: Epoch) -> Decision {
             after_store_outage::start_primary(seen, memory, epoch)
         }
         (ProcessState::Gone, _) => crash::handle_stopped_server(seen, memory, epoch),
-        (_, Some(running)) if running.standby.is_none() => run_as_primary(seen, memory, epoch, running),
+        (_, Some(running)) if running.standby.is_none() => stall::fail_over(seen, &memory, epoch, running)
+            .unwrap_or_else(|| {
+                stall::watch(seen, epoch, running, run_as_primary(seen, memory, epoch, running))
+            }),
         // The decision for a standby depends on its control file, which was not read yet.
         (_, Some(_)) if !matches!(seen.storage.data, DataDirState::Present(_)) => {
             Decision::wait(seen, memory, Reason::DataDirNotRead)
@@ -231,9 +236,9 @@ fn run_as_primary(
             }
             (None, Some(due)) if due > 0 => Decision::act(seen, memory, Reason::HandOverScheduled, steps)
                 .wake_by(seen.now + Duration::from_secs(due.unsigned_abs())),
-            _ if sync.blocked => Decision::act(seen, memory, Reason::NoSynchronousStandby, steps),
             _ => {
-                let because = switchover::checkpoint_reason(seen, &memory).unwrap_or(Reason::Leading);
+                let checkpoint = || switchover::checkpoint_reason(seen, &memory);
+                let because = sync.blocked.or_else(checkpoint).unwrap_or(Reason::Leading);
                 Decision::act(seen, memory, because, steps)
             }
         };

@@ -5,20 +5,20 @@
 use alloc::collections::BTreeSet;
 use core::time::Duration;
 
-use matriarch_config::{NodeName, SynchronousMode};
+use matriarch_config::NodeName;
 use matriarch_dcs::{ClusterView, Moment};
 
 use crate::decision::Decision;
 use crate::election::candidates::lag_obstacle;
-use crate::memory::{Memory, StopIntent};
+use crate::election::old_copy::{self, WalComparison};
+use crate::memory::Memory;
 use crate::observation::Observation;
 use crate::obstacle::Obstacle;
 use crate::postgres::{ControlData, DataDirState};
 use crate::reason::Reason;
-use crate::replica::rejoin::ran_as_standby;
 use crate::step::Step;
 use crate::step_down::release;
-use crate::sync::{candidate, primary};
+use crate::sync::{candidate, primary, replaced_leader};
 use crate::{peers, step_down, store_rollback, system_id, timeline};
 
 /// How long silent members are asked again before a recovered key is trusted. After a store
@@ -67,17 +67,21 @@ pub fn adopt(seen: &Observation, mut memory: Memory) -> Decision {
     Decision::act(seen, memory, Reason::TakeBackOwnKey, [Step::Adopt { revision: leader.revision }])
 }
 
-/// Asks the members if a running primary with a recovered key lacks its synchronous standbys. Stops it if
-/// one of them knows a later timeline. They may have elected another leader, and the key may come from a
+/// Asks the members if a running primary with a recovered key lacks its standbys. Stops it if one of them
+/// knows a later timeline, or has more WAL. They may have elected another leader, and the key may come from a
 /// backup of the store. A primary with its standbys does not wait, because `/primary` fails without the lease.
 pub fn ask_members_as_primary(seen: &Observation, memory: &Memory) -> Option<Decision> {
     let running = seen.postgres.running.as_ref().filter(|_| seen.is_primary())?;
-    if primary::mode(seen) == SynchronousMode::Off || primary::has_its_standbys(seen, running) {
+    if primary::has_its_standbys(seen, running) {
         return None;
     }
     let view = seen.view();
     let ours = timeline::highest_known(memory, &view).max(running.timeline);
-    if let Some(obstacle) = timeline::member_with_later_leader(seen, ours) {
+    let old_copy = || match old_copy::compare(seen, &view, seen.now) {
+        WalComparison::Incomplete(obstacle) => Some(obstacle),
+        _ => None,
+    };
+    if let Some(obstacle) = timeline::member_with_later_leader(seen, ours).or_else(old_copy) {
         return Some(step_down::give_up(seen, memory.clone(), Reason::LeaseWithoutRight(obstacle)));
     }
     let to_ask = peers::without_recent_answer(seen, &view, Moment::default());
@@ -122,29 +126,39 @@ pub fn key_obstacle(seen: &Observation, view: &ClusterView, control: &ControlDat
     // the lease (see `restored_backup::without_leader`).
     let restored = control.recovery_signal && seen.holds_lease();
     let behind =
-        !restored && !ran_as_standby(control) && own < cluster && last_leader != Some(seen.me.name.as_str());
+        !restored && !control.ran_as_standby() && own < cluster && last_leader != Some(seen.me.name.as_str());
     behind
         .then_some(Obstacle::OldTimeline { own, cluster })
         .or_else(|| candidate::membership_obstacle(seen, view, &seen.me.name))
 }
 
 /// Asks all members, also those no longer listed, before a recovered key makes this server
-/// writable. A restored store may name an old leader. A key written by hand does not promote a
-/// standby that lags too far; a manual failover does.
+/// writable. A restored store may name an old leader, and a restored disk lacks WAL. A key written by hand
+/// does not promote a standby that lags too far; a manual failover does.
 pub fn ask_members_first(seen: &Observation, memory: &mut Memory) -> Option<Decision> {
     let since = memory.lease.old_key_adopted_at?;
     let later = timeline::member_with_later_leader(seen, timeline::highest_known(memory, &seen.view()));
-    if let Some(obstacle) = later.clone() {
-        // Remember the answer, because the release can fail and the member may not answer again.
-        memory.intent = Some(StopIntent::GiveUp(Reason::LeaseWithoutRight(obstacle)));
+    if let (Some(Obstacle::LaterTimeline { member, timeline }), Some(held)) = (later.clone(), seen.lease) {
+        replaced_leader::give_way(seen, memory, held.epoch, member, timeline);
         // Do not restore the sync record from before, because its members may lack the later commits.
         memory.sync.replaced_record = None;
     }
-    let objection = later.or_else(|| lag_obstacle(seen, &seen.view())).map(Reason::LeaseWithoutRight);
+    let (old_copy, starting) = match old_copy::compare(seen, &seen.view(), since) {
+        WalComparison::Complete => (None, None),
+        WalComparison::Waiting(member) => (None, Some(member)),
+        WalComparison::Incomplete(obstacle) => (Some(obstacle), None),
+    };
+    let objection =
+        later.or(old_copy).or_else(|| lag_obstacle(seen, &seen.view())).map(Reason::LeaseWithoutRight);
     let mut to_ask = peers::without_recent_answer(seen, &seen.view(), since);
     to_ask.extend(peers::unlisted(seen, memory, &seen.view(), since));
     let silent =
         if seen.now.since(since) < SILENT_MEMBER_TIMEOUT { peers::silent(seen) } else { BTreeSet::new() };
+    if let Some(member) = starting.filter(|_| objection.is_none()) {
+        let decision =
+            Decision::act(seen, memory.clone(), Reason::CompareWal(member), peers::ask(seen, to_ask));
+        return Some(decision.wake_by(seen.now + POLL_INTERVAL));
+    }
     match (to_ask.is_empty(), objection) {
         (true, None) if !silent.is_empty() => {
             let is_due = |name: &NodeName| {

@@ -1,5 +1,6 @@
 //! What a leader remembers.
 
+use alloc::string::String;
 use core::time::Duration;
 
 use matriarch_dcs::{Epoch, Moment, Revision, Timeline};
@@ -21,6 +22,21 @@ pub struct LeaderMemory {
     pub failed_switchover: Option<Revision>,
     /// Since when the data directory has been unreadable.
     pub unreadable_since: Option<Moment>,
+    /// How the transfer of the last WAL has ended. It is tried once for each crash.
+    #[serde(default)]
+    pub sent_wal: Option<SentWal>,
+    /// When this leader last stopped Postgres because its port was closed.
+    #[serde(default)]
+    pub port_closed_at: Option<Moment>,
+}
+
+/// How the transfer of the last WAL has ended.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SentWal {
+    /// When.
+    pub at: Moment,
+    /// Why it has failed.
+    pub failure: Option<String>,
 }
 
 /// Checkpoints that the leader has written before a switchover, while it still serves clients.

@@ -23,13 +23,13 @@ use crate::reason::Reason;
 use crate::task::Task;
 pub use bootstrap::BootstrapMemory;
 pub use election::ElectionMemory;
-pub use leader::{LeaderMemory, SwitchoverCheckpoints};
+pub use leader::{LeaderMemory, SentWal, SwitchoverCheckpoints};
 pub use lease::LeaseMemory;
 pub use operation::{OperationMemory, PhaseMemory, TaskState};
 pub use replica::ReplicaMemory;
 pub use slots::SlotMemory;
 pub use store::{KnownStore, PossibleLeaders, StoreMemory};
-pub use sync::{ActiveNames, ClosedServer, LeavingStandby, ReplacedSyncRecord, SyncMemory};
+pub use sync::{ActiveNames, ClosedServer, LeavingStandby, Placeholder, ReplacedSyncRecord, SyncMemory};
 
 /// The data that one decision leaves for the next.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
@@ -75,9 +75,10 @@ pub enum StopIntent {
     Demote,
     /// To take writes again in the same epoch and timeline, because only the store was unavailable.
     Resume(Epoch),
-    /// To let another member lead. The lease is released when all processes of the instance are
-    /// gone.
+    /// To let another member lead. The lease is released when no process of the instance can write.
     GiveUp(Reason),
+    /// To let another member lead with the last WAL of this server, however short a restart would be.
+    FailOver,
     /// To start again in pause: an operator asked for a restart of a stopped server.
     RestartInPause {
         /// The request that asked for it.

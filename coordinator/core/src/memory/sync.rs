@@ -14,6 +14,15 @@ pub struct SyncMemory {
     pub replaced_record: Option<ReplacedSyncRecord>,
     /// The value of `synchronous_standby_names` that the server uses now.
     pub active_names: Option<ActiveNames>,
+    /// Set while that value lets no commit return.
+    #[serde(default)]
+    pub placeholder: Option<Placeholder>,
+    /// Since when commits have waited without a standby that could confirm them.
+    #[serde(default)]
+    pub no_standby_since: Option<Moment>,
+    /// The WAL senders whose standby owes a confirmation: the position that it has confirmed, and since when.
+    #[serde(default)]
+    pub unconfirmed: BTreeMap<i32, (Lsn, Moment)>,
     /// Since when commits wait for fewer standbys than the sync record says.
     #[serde(default)]
     pub uncovered_since: Option<Moment>,
@@ -55,6 +64,15 @@ pub struct ActiveNames {
     pub barrier: Option<Lsn>,
     /// The last list that this leader set, and when.
     pub asked: Option<(String, Moment)>,
+}
+
+/// The value of `synchronous_standby_names` that lets no commit return. Every server starts with it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Placeholder {
+    /// When it was first seen. Zero if the server was started with it.
+    pub since: Moment,
+    /// True if every process uses it.
+    pub is_in_force: bool,
 }
 
 /// End of the WAL of a closed server when it was first seen.

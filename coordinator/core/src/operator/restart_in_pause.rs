@@ -14,7 +14,6 @@ use crate::observation::{LeaderKeyState, Observation};
 use crate::obstacle::Obstacle;
 use crate::postgres::{ControlData, DataDirState, ProcessState};
 use crate::reason::Reason;
-use crate::replica::rejoin::ran_as_standby;
 use crate::reply::RequestReply;
 use crate::step::Step;
 use crate::sync::client_gate;
@@ -116,5 +115,5 @@ fn as_standby(seen: &Observation, memory: Memory) -> Decision {
 
 /// Returns true if the last server in this data directory was a primary.
 fn was_primary(control: &ControlData) -> bool {
-    !ran_as_standby(control) && !control.backup_label
+    !control.ran_as_standby() && !control.backup_label
 }

@@ -30,7 +30,14 @@ pub fn decide(seen: &Observation, memory: &Memory) -> Option<Decision> {
         // A checkpoint only shortens later work, so any other task may replace it.
         return None;
     }
-    if needs_lease(&job.task) && !seen.settings.pause && !seen.holds_lease() {
+    if let Some(decision) = handover::while_stopping(seen, memory, job) {
+        return Some(decision);
+    }
+    if needs_lease(&job.task)
+        && !seen.settings.pause
+        && !seen.holds_lease()
+        && seen.postgres.writes_ended.is_none()
+    {
         let mut steps = alloc::vec![Step::Cancel];
         if matches!(job.task, Task::Promote { .. }) && seen.postgres.process != ProcessState::Gone {
             // The server may still complete the promotion after another member has become leader.
@@ -47,14 +54,6 @@ pub fn decide(seen: &Observation, memory: &Memory) -> Option<Decision> {
         return Some(Decision::act(seen, memory, because, [Step::Cancel].into_iter().chain(reply_step)));
     }
     let mut steps = Vec::new();
-    if stop_waits_for_standby(seen, job) {
-        if let Some(to) = handover::next_leader(seen, memory) {
-            // Another member has the complete WAL, so this server can be killed.
-            let steps = [Step::Cancel, Step::Begin(Task::KillRemnants)];
-            return Some(Decision::act(seen, memory.clone(), Reason::SilentStandbySkipped(to), steps));
-        }
-        steps.extend(peers::ask_again(seen, POLL_INTERVAL));
-    }
     for request in seen.requests.open.iter().filter(|request| !is_for_request(&job.task, memory, request.id))
     {
         match &request.action {
@@ -93,19 +92,6 @@ pub fn decide(seen: &Observation, memory: &Memory) -> Option<Decision> {
     Some(Decision::act(seen, memory.clone(), because, steps).wake_by(again))
 }
 
-/// How soon the other members are asked again for their WAL position while this server does not
-/// end.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
-
-/// Returns true if the leader's shutdown only waits for a standby that does not answer.
-fn stop_waits_for_standby(seen: &Observation, job: &Job) -> bool {
-    let stops = matches!(job.task, Task::Stop(StopMode::Handover | StopMode::Fast));
-    // When this cluster becomes a standby cluster, the other cluster may read only the WAL archive.
-    // The last checkpoint is archived at the end of the shutdown.
-    let is_normal_leader = seen.holds_lease() && seen.settings.standby_cluster.is_none();
-    stops && is_normal_leader && seen.postgres.waits_for_standbys
-}
-
 /// A repeated repair that has run for less than this may still fail at once, as it did before.
 const EARLY_FAILURE_TIME: Duration = Duration::from_secs(10);
 
@@ -132,8 +118,13 @@ fn request_id(task: &Task) -> Option<u64> {
 /// Returns true if the task starts or keeps a writable server. Without the lease it is cancelled,
 /// and the server is stopped at once.
 fn needs_lease(task: &Task) -> bool {
-    matches!(task, Task::Stop(StopMode::Handover) | Task::ReplaceData { .. } | Task::RecordRestore)
-        || task.makes_writable()
+    matches!(
+        task,
+        Task::Stop(StopMode::Handover)
+            | Task::SendWal { .. }
+            | Task::ReplaceData { .. }
+            | Task::RecordRestore
+    ) || task.makes_writable()
 }
 
 /// Returns true if the job is cancelled when the daemon stops. A stop or restart of Postgres

@@ -158,6 +158,26 @@ pub enum Reason {
     /// An operator changed `synchronous_standby_names`, and the leader cannot tell the standbys
     /// through the store. They could replace it while it confirms commits, so it stops.
     StandbyNamesChanged,
+    /// No standby is connected to this leader. Commits wait a moment for one, before it goes on alone.
+    WaitForStandbys,
+    /// Postgres has crashed. This leader finds out if a failover is faster than a restart.
+    ChooseSuccessor,
+    /// Postgres has crashed. This leader sends its last WAL to the standby that is to lead.
+    SendLastWal(NodeName),
+    /// Postgres has crashed, and its last WAL cannot be used. Another member leads without it.
+    WithoutLastWal(String),
+    /// The disk of this leader does not answer, so no commit returns. Another member can become leader.
+    DiskHangs,
+    /// The disk of this leader does not answer, and no other member can become leader.
+    DiskHangsNoCandidate {
+        /// The obstacle of each other member.
+        obstacles: String,
+    },
+    /// No other host reaches the Postgres port of this leader.
+    PortClosed,
+    /// This node was the last primary. It compares its WAL with that of a member before it takes writes
+    /// again, because its disk may be an old copy.
+    CompareWal(NodeName),
     // electing
     /// The host of the leader does not answer. This node asks the others if they hear it.
     LeaderSilent(NodeName),
@@ -216,9 +236,9 @@ pub enum Reason {
         /// The member that has the complete WAL.
         to: NodeName,
     },
-    /// Postgres waits only for a standby that does not answer. Another member has all WAL, so the
-    /// switchover continues.
-    SilentStandbySkipped(NodeName),
+    /// The lease was handed over. The old primary still waits for its archive, or for a client that does not
+    /// answer.
+    EndLastProcesses,
     /// Postgres has stopped, but no member has confirmed yet that it has all WAL.
     WaitForCandidate,
     /// No candidate can become leader.

@@ -72,7 +72,7 @@ pub fn start(seen: &Observation, mut memory: Memory, leader: &NodeName) -> Decis
         return Decision { because, ..start_standby(seen, memory, &view, leader) };
     }
     let has_failed_to_follow = failed_to_follow(&memory, epoch.map(|epoch| (leader.clone(), epoch)).as_ref());
-    if ran_as_standby(control) && diverged.is_none() && !has_failed_to_follow {
+    if control.ran_as_standby() && diverged.is_none() && !has_failed_to_follow {
         return start_standby(seen, memory, &view, leader);
     }
     if !leader_serves(&view, leader) {
@@ -90,7 +90,7 @@ pub fn start(seen: &Observation, mut memory: Memory, leader: &NodeName) -> Decis
     if let Some((.., fork)) = diverged {
         return handle_divergence(seen, memory, leader, control, history, fork);
     }
-    if ran_as_standby(control) {
+    if control.ran_as_standby() {
         return handle_failed_start(seen, memory, leader, control, history);
     }
     let clean = control.state == ControlState::ShutDown;
@@ -163,13 +163,6 @@ fn handle_failed_start(
         }
         HistoryComparison::Agrees => start_standby(seen, memory, &seen.view(), leader),
     }
-}
-
-/// True if the server last ran as a standby, so it has acknowledged no commits of its own. Whether
-/// its WAL goes too far is checked while it runs.
-pub fn ran_as_standby(control: &ControlData) -> bool {
-    control.standby_signal
-        || matches!(control.state, ControlState::ShutDownInRecovery | ControlState::InArchiveRecovery)
 }
 
 fn start_standby(seen: &Observation, mut memory: Memory, view: &ClusterView, leader: &NodeName) -> Decision {

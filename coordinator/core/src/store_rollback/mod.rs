@@ -15,6 +15,7 @@ use crate::memory::{KnownStore, Memory, PossibleLeaders};
 use crate::observation::{Observation, OldRecords, RestoredStore};
 use crate::obstacle::Obstacle;
 use crate::step::Step;
+pub use crate::sync::replaced_leader::needs_protection;
 use crate::sync::{candidate, primary};
 use crate::timeline;
 
@@ -118,13 +119,6 @@ fn is_old_key(seen: &Observation, view: &ClusterView, key: Option<Epoch>) -> boo
     key.is_some()
         && (key == view.epoch || view.epoch.is_none())
         && seen.store.restored.as_ref().is_some_and(unchanged)
-}
-
-/// True if an old record could cause harm: a leader without all acknowledged commits, or two
-/// leaders.
-#[must_use]
-pub fn needs_protection(seen: &Observation) -> bool {
-    primary::mode(seen) != SynchronousMode::Off || seen.settings.failsafe_mode
 }
 
 /// Returns why this node must not lead while the store has old records, or with a leader key of

@@ -12,6 +12,7 @@ use crate::postgres::{ControlData, DataDirState, ProcessState};
 use crate::step::Step;
 use crate::sync::primary;
 use crate::tags::is_true;
+use crate::timeline;
 
 /// Returns the sync record if it restricts who may lead: a synchronous mode is on and a leader has
 /// written it. An old record from a store restore does not restrict the node that led last.
@@ -53,8 +54,22 @@ pub fn loss_accepted(view: &ClusterView, name: &str) -> bool {
 #[must_use]
 pub fn membership_obstacle(seen: &Observation, view: &ClusterView, name: &NodeName) -> Option<Obstacle> {
     let record = sync_record(seen, view)?;
-    let is_allowed = is_in_record(record, name.as_str()) || loss_accepted(view, name.as_str());
+    // A former leader is a standby in the record. It leads again only by a promotion, which needs votes.
+    // With restored data, it lacks commits that the record counts on.
+    let is_listed =
+        match *name == seen.me.name && (leads_without_promotion(seen) || seen.replaces().is_some()) {
+            true => is_leader_in_record(record, name.as_str()),
+            false => is_in_record(record, name.as_str()),
+        };
+    let is_allowed = is_listed || loss_accepted(view, name.as_str());
     (!is_allowed).then(|| Obstacle::NotSynchronous { leader: record.leader.clone().unwrap_or_default() })
+}
+
+/// True if the local server is a primary, or would start as one. In a pause the operator may have promoted it.
+fn leads_without_promotion(seen: &Observation) -> bool {
+    let was_primary = matches!(&seen.storage.data, DataDirState::Present(control)
+        if !control.ran_as_standby() && !control.recovery_signal);
+    !seen.settings.pause && (seen.may_write() || (was_primary && seen.standby().is_none()))
 }
 
 /// True if a candidate must compare its position with this member, because the sync record names
@@ -97,10 +112,30 @@ pub fn voters<'a>(seen: &'a Observation, view: &'a ClusterView) -> impl Iterator
         let nothing_more = timeline < own.timeline || (timeline == own.timeline && position <= own.position);
         // A member with `nosync` may have been rewound or cloned, and so lost commits that it had
         // acknowledged.
-        nothing_more && !is_true(answer.tags.get("nosync"))
+        nothing_more && !is_true(answer.tags.get("nosync")) && !is_old_copy(seen, view, name)
     };
     let others = view.members.keys().filter(|name| **name != seen.me.name);
     others.filter(move |name| record.is_some_and(|record| is_in_record(record, name.as_str()))).filter(votes)
+}
+
+/// True if the sync record names this member as the leader.
+#[must_use]
+pub fn has_led(seen: &Observation, view: &ClusterView, name: &NodeName) -> bool {
+    sync_record(seen, view).is_some_and(|record| is_leader_in_record(record, name.as_str()))
+}
+
+/// True if this member is the last leader, and has less of its own WAL than the local standby has replayed.
+/// Its vote then proves nothing.
+#[must_use]
+pub fn is_old_copy(seen: &Observation, view: &ClusterView, name: &NodeName) -> bool {
+    let (Some((running, standby)), Some(answer)) = (seen.standby(), answer(seen, name)) else {
+        return false;
+    };
+    // A leader that was never promoted has reserved a later timeline, and may have less WAL than others.
+    let reserved = timeline::highest_in_view(view, seen.lease.map(|held| held.epoch));
+    let is_its_wal = has_led(seen, view, name) && running.timeline >= reserved;
+    let theirs = answer.timeline.zip(answer.position).filter(|_| !answer.replay.has_more_wal);
+    is_its_wal && theirs.is_some_and(|theirs| theirs < (running.timeline, standby.replayed))
 }
 
 /// Returns the last answer of this member.
@@ -131,7 +166,9 @@ impl ReplacedSyncRecord {
             return true;
         };
         let me = seen.me.name.as_str();
-        view.sync.as_ref().is_some_and(|sync| sync.value == self.record || is_only_candidate(&sync.value, me))
+        view.sync
+            .as_ref()
+            .is_some_and(|sync| sync.value == self.record || is_leader_in_record(&sync.value, me))
     }
 }
 

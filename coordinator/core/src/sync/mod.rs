@@ -5,9 +5,10 @@ pub mod client_gate;
 pub mod detach;
 pub mod leave;
 pub mod primary;
-mod replaced_leader;
+pub(crate) mod replaced_leader;
 pub mod resolver;
 pub mod standby_names;
+pub(crate) mod standbys;
 
 #[cfg(test)]
 mod tests;

@@ -1,6 +1,5 @@
-//! The leader's part of synchronous replication: finds the standbys that can acknowledge commits,
-//! and makes the next change to the sync record or `synchronous_standby_names`. `resolver.rs` has
-//! the rules for these changes.
+//! The leader's part of synchronous replication: makes the next change to the sync record or
+//! `synchronous_standby_names`. `resolver.rs` has the rules for these changes.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
@@ -9,16 +8,18 @@ use core::time::Duration;
 
 use matriarch_config::SynchronousMode;
 use matriarch_dcs::{ClusterView, Epoch, Lsn, Moment, Revision, SyncState, Timeline, Versioned};
-use serde_json::Value;
 
-use crate::memory::{ActiveNames, Memory};
+use crate::memory::{ActiveNames, Memory, Placeholder};
 use crate::observation::Observation;
-use crate::postgres::{RunningPostgres, WalSender};
+use crate::peers;
+use crate::postgres::{ProcessState, RunningPostgres, WalSender};
+use crate::reason::Reason;
 use crate::step::Step;
 use crate::sync::replaced_leader::ReplacementCheck;
 use crate::sync::resolver::{RequiredAcks, SyncChange, SyncSituation, SyncVoters};
-use crate::sync::{replaced_leader, resolver, standby_names};
-use crate::tags::{forbids_leading, is_true, slot_name};
+use crate::sync::standbys::EligibleStandby;
+use crate::sync::{replaced_leader, resolver, standby_names, standbys};
+use crate::tags::slot_name;
 
 /// Time until all Postgres processes use a new list (as in Patroni): each reads it between two
 /// tasks. The checkpointer can be busy for longer, so it must also be seen idle.
@@ -27,6 +28,8 @@ pub const RELOAD_TIME: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// Pause between checks while the leader waits for a standby to be confirmed.
 const CONFIRM_INTERVAL: Duration = Duration::from_millis(200);
+/// First pause between checks while commits wait for the first standby. The pause grows with time.
+const FIRST_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Pause between checks that the synchronous standbys are still connected, because commits wait for
 /// a lost one.
 const CONNECTION_CHECK_INTERVAL: Duration = Duration::from_millis(400);
@@ -43,8 +46,8 @@ pub struct SyncSteps {
     pub steps: Vec<Step>,
     /// Latest time of the next check.
     pub wake: Option<Moment>,
-    /// Strict mode: commits wait, and no standby can acknowledge them.
-    pub blocked: bool,
+    /// Why commits wait although no standby can acknowledge them.
+    pub blocked: Option<Reason>,
 }
 
 /// Returns the synchronous mode. It is always off in a standby cluster.
@@ -67,7 +70,9 @@ pub fn next_steps(
     let mut sync_steps = advance(seen, memory, view, epoch, running);
     if mode(seen) != SynchronousMode::Off {
         let next_check = seen.now + CONNECTION_CHECK_INTERVAL;
-        sync_steps.wake = Some(sync_steps.wake.map_or(next_check, |wake| wake.min(next_check)));
+        let waits_since = memory.sync.no_standby_since;
+        let poll = waits_since.map(|since| seen.now + (seen.now.since(since) / 8).max(FIRST_POLL_INTERVAL));
+        sync_steps.wake = [sync_steps.wake, poll, Some(next_check)].into_iter().flatten().min();
     }
     sync_steps
 }
@@ -86,7 +91,7 @@ fn advance(
         return sync_steps;
     }
     if mode(seen) == SynchronousMode::Off {
-        memory.sync.active_names = None;
+        (memory.sync.active_names, memory.sync.no_standby_since) = (None, None);
         sync_steps.steps.extend(view.sync.as_ref().map(|sync| Step::DeleteSync { guard: sync.revision }));
         return sync_steps;
     }
@@ -108,7 +113,8 @@ fn advance(
         sync_steps.steps.push(Step::WriteSync { sync: record.value.clone(), guard: Some(record.revision) });
         return sync_steps;
     }
-    let mut situation = situation(seen, view, running, &in_force, record);
+    standbys::track_confirmations(seen, &mut memory.sync, running);
+    let mut situation = situation(seen, memory, view, running, &in_force, record);
     // The last list may be in the configuration file but not loaded; the next start would load it.
     // Until the list is certain, no standby counts as confirmed.
     let not_loaded = match &in_force.asked {
@@ -119,7 +125,14 @@ fn advance(
         situation.settled = false;
         situation.confirmed.clear();
     }
-    sync_steps.blocked = situation.strict && situation.wanted.is_empty();
+    let is_blocked = situation.strict && situation.wanted.is_empty();
+    sync_steps.blocked = is_blocked.then_some(Reason::NoSynchronousStandby);
+    if awaits_standby(seen, memory, view, running, &situation) && !situation.strict {
+        (situation.strict, sync_steps.blocked) = (true, Some(Reason::WaitForStandbys));
+        sync_steps
+            .steps
+            .extend(peers::ask(seen, peers::without_recent_answer(seen, view, Moment::default())));
+    }
     let any = situation.any;
     let wanted = match resolver::next_change(&situation) {
         Some(SyncChange::Record(voters)) => {
@@ -149,10 +162,10 @@ fn advance(
         None => in_force.text.clone(),
     };
     let changes = wanted != in_force.text || not_loaded;
-    if let Some(standbys) =
-        possible_successors(seen, &situation.wait, &in_force).filter(|_| changes || sync_steps.blocked)
+    if let Some(standbys) = possible_successors(seen, memory, &situation.wait, &in_force)
+        .filter(|_| changes || sync_steps.blocked.is_some())
     {
-        // In strict mode the list does not change when all standbys are lost, so repeat the question.
+        // The list does not change while commits wait for a lost standby, so repeat the question.
         let since = asking_since.filter(|since| changes || seen.now.since(*since) < ASK_AGAIN_INTERVAL);
         let since = *memory.sync.asking_since.insert(since.unwrap_or(seen.now));
         if let ReplacementCheck::Wait(ask_step, until) =
@@ -173,17 +186,41 @@ fn advance(
     sync_steps
 }
 
+/// True if commits go on waiting although no standby can confirm them, because one may connect in a moment.
+/// Notes since when they wait.
+fn awaits_standby(
+    seen: &Observation,
+    memory: &mut Memory,
+    view: &ClusterView,
+    running: &RunningPostgres,
+    situation: &SyncSituation<String>,
+) -> bool {
+    let is_blocked = match situation.wait {
+        RequiredAcks::Forever => true,
+        RequiredAcks::For { .. } => situation.wanted.is_empty(),
+        RequiredAcks::NoStandby | RequiredAcks::Foreign => false,
+    };
+    let since = memory.sync.no_standby_since.or(Some(seen.now)).filter(|_| is_blocked);
+    memory.sync.no_standby_since = since;
+    situation.wanted.is_empty()
+        && since.is_some_and(|since| standbys::is_one_expected(seen, &memory.sync, view, running, since))
+}
+
 /// Returns the standbys of the list if this leader may have been replaced. A new leader that still has its
 /// first list cannot have been, so a failover does not wait for the members.
 fn possible_successors(
     seen: &Observation,
+    memory: &Memory,
     wait: &RequiredAcks<String>,
     in_force: &ActiveNames,
 ) -> Option<BTreeSet<String>> {
+    let is_new = in_force.asked.is_none()
+        && seen.lease.is_some_and(|held| !held.is_adopted())
+        && memory.lease.held_since.is_some_and(|since| seen.now.since(since) < seen.settings.ttl);
     match wait {
         _ if seen.settings.pause || seen.settings.failover.failure_timeout.is_zero() => None,
         RequiredAcks::For { names, .. } => Some(names.clone()),
-        RequiredAcks::Forever if in_force.asked.is_some() => Some(BTreeSet::new()),
+        RequiredAcks::Forever if !is_new => Some(BTreeSet::new()),
         _ => None,
     }
 }
@@ -195,6 +232,10 @@ fn set_standby_names(seen: &Observation, memory: &mut Memory, sync_steps: &mut S
     if let Some((_, at)) = recent {
         sync_steps.wake = Some(*at + RETRY_DELAY);
         return;
+    }
+    if active.asked.as_ref().is_some_and(|(text, _)| *text != active.text && *text != wanted) {
+        // Some processes may have loaded that other list.
+        (active.since, active.barrier, memory.sync.placeholder) = (seen.now, None, None);
     }
     active.asked = Some((wanted.clone(), seen.now));
     sync_steps.steps.push(Step::SetStandbyNames(wanted));
@@ -250,18 +291,44 @@ fn track_active_names(
 ) -> ActiveNames {
     let known = memory.sync.active_names.take().filter(|known| known.epoch == epoch);
     let asked = known.as_ref().and_then(|known| known.asked.clone());
+    // Processes that still use the placeholder confirm nothing, so the list after it counts at once.
+    let was_blocked = known.as_ref().is_some_and(|known| {
+        known.barrier.is_some()
+            && standby_names::read(&known.text) == RequiredAcks::Forever
+            && known.asked.as_ref().is_some_and(|(text, _)| *text == running.standby_names)
+    });
     let mut active = known.filter(|known| known.text == running.standby_names).unwrap_or_else(|| {
         ActiveNames { epoch, text: running.standby_names.clone(), since: seen.now, barrier: None, asked }
     });
-    if active.barrier.is_none() && running.is_checkpointer_idle && running.at >= active.since + RELOAD_TIME {
+    let is_blocked = memory.sync.placeholder.is_some_and(|placeholder| placeholder.is_in_force);
+    if active.barrier.is_none() && (was_blocked || is_blocked || is_loaded(running, active.since)) {
         active.barrier = Some(running.position);
     }
     memory.sync.active_names = Some(active.clone());
     active
 }
 
+/// True if every process uses the list that the server has shown since that moment.
+fn is_loaded(running: &RunningPostgres, since: Moment) -> bool {
+    running.is_checkpointer_idle && running.at >= since + RELOAD_TIME
+}
+
+impl Placeholder {
+    /// Returns the state of the placeholder after this observation. `None` if the server has another value.
+    pub(crate) fn track(seen: &Observation, before: Option<Self>) -> Option<Self> {
+        let Some(running) = &seen.postgres.running else {
+            return before.filter(|_| seen.postgres.process == ProcessState::Postmaster);
+        };
+        let Self { since, is_in_force } = before.unwrap_or(Self { since: seen.now, is_in_force: false });
+        (running.standby_names.contains(standby_names::PLACEHOLDER)
+            && standby_names::read(&running.standby_names) == RequiredAcks::Forever)
+            .then(|| Self { since, is_in_force: is_in_force || is_loaded(running, since) })
+    }
+}
+
 fn situation(
     seen: &Observation,
+    memory: &Memory,
     view: &ClusterView,
     running: &RunningPostgres,
     in_force: &ActiveNames,
@@ -273,7 +340,7 @@ fn situation(
         RequiredAcks::For { names, .. } => names.clone(),
         _ => BTreeSet::new(),
     };
-    let (able, barred) = usable_standbys(seen, view, running, &present);
+    let (able, barred) = standbys::usable(seen, &memory.sync, view, running, &present);
     let confirmed = match in_force.barrier {
         Some(barrier) => {
             able.iter().filter(|able| able.flushed >= barrier).map(|able| able.name.clone()).collect()
@@ -331,95 +398,9 @@ fn member_spelling(view: &ClusterView, name: &str) -> String {
     member.map_or_else(|| name.to_string(), ToString::to_string)
 }
 
-/// A standby that can acknowledge commits.
-#[derive(Debug)]
-struct EligibleStandby {
-    name: String,
-    flushed: Lsn,
-    /// Position that commits wait for. It can stand still while WAL is still written to disk.
-    awaited: Lsn,
-    rank: (bool, i64, bool),
-}
-
-impl EligibleStandby {
-    fn never_leads(&self) -> bool {
-        self.rank.0
-    }
-}
-
-/// Returns the standbys that can acknowledge commits, the preferred first, and the connected
-/// standbys that must not (as in Patroni). Order: `nofailover`, `sync_priority`, already chosen,
-/// position, name.
-fn usable_standbys(
-    seen: &Observation,
-    view: &ClusterView,
-    running: &RunningPostgres,
-    present: &BTreeSet<String>,
-) -> (Vec<EligibleStandby>, BTreeSet<String>) {
-    let (mut able, mut barred) = (Vec::new(), BTreeSet::new());
-    for (name, member) in view.members.iter().filter(|(name, _)| **name != seen.me.name) {
-        let name = name.to_string();
-        let alike = view.members.keys().filter(|other| other.as_str().eq_ignore_ascii_case(&name)).count();
-        let priority = priority(&member.tags);
-        let senders = || running.senders.iter().filter(|sender| sender.is_for(&name));
-        // A foreign server that uses a member's name will be disconnected. Meanwhile the member
-        // itself keeps its place.
-        let foreign = senders().any(|sender| !is_members_walsender(seen, &name, sender))
-            && !senders().any(|sender| is_members_walsender(seen, &name, sender));
-        if alike > 1 || priority <= 0 || foreign {
-            barred.insert(name);
-            continue;
-        }
-        let behind_another = member.tags.get("replicatefrom").and_then(Value::as_str).is_some_and(|from| {
-            from != seen.me.name.as_str() && running.senders.iter().any(|sender| sender.is_for(from))
-        });
-        let mut streaming =
-            senders().filter(|sender| sender.streaming && is_members_walsender(seen, &name, sender));
-        let (Some(sender), None) = (streaming.next(), streaming.next()) else { continue };
-        let Some(flushed) = sender.flushed.filter(|_| member.state == "running" && !behind_another) else {
-            continue;
-        };
-        let rank = (forbids_leading(&member.tags), -priority, !present.contains(&name));
-        able.push(EligibleStandby { name, flushed, awaited: sender.awaited.unwrap_or(flushed), rank });
-    }
-    if let Some(limit) = seen.settings.synchronous.maximum_lag {
-        // A single standby is compared with the leader.
-        let best = match able.as_slice() {
-            [_] => running.position,
-            _ => able.iter().map(|able| able.awaited).max().unwrap_or_default(),
-        };
-        let behind = |able: &EligibleStandby| best.ahead_of(able.awaited) > limit;
-        // In strict mode a slow standby is better than none.
-        let keep_all = seen.settings.synchronous.strict && able.iter().all(behind);
-        let lags = |able: &EligibleStandby| !keep_all && behind(able);
-        barred.extend(able.iter().filter(|able| lags(able)).map(|able| able.name.clone()));
-        able.retain(|able| !lags(able));
-    }
-    able.sort_by(|one, other| {
-        let by_rank = one.rank.cmp(&other.rank);
-        by_rank.then(other.awaited.cmp(&one.awaited)).then_with(|| one.name.cmp(&other.name))
-    });
-    (able, barred)
-}
-
-/// Returns the published `sync_priority`: 1 by default; 0 or less means that the member must not
-/// acknowledge commits. An explicit `nosync` takes precedence.
-fn priority(tags: &BTreeMap<String, Value>) -> i64 {
-    let written = match tags.get("sync_priority") {
-        Some(Value::String(text)) => text.trim().parse().ok(),
-        Some(other) => other.as_i64(),
-        None => None,
-    };
-    match tags.get("nosync") {
-        None | Some(Value::Null) => written.unwrap_or(1),
-        tag if is_true(tag) => 0,
-        _ => written.unwrap_or(1).max(1),
-    }
-}
-
 /// True if a WAL sender with a member's name really serves that member (F133): it uses the member's
 /// slot. Without slots, only the name can be checked.
-fn is_members_walsender(seen: &Observation, name: &str, sender: &WalSender) -> bool {
+pub(super) fn is_members_walsender(seen: &Observation, name: &str, sender: &WalSender) -> bool {
     !seen.settings.slots.enabled || sender.slot.as_deref() == Some(&*slot_name(name))
 }
 

@@ -9,15 +9,15 @@ use alloc::collections::BTreeSet;
 use alloc::string::String;
 use core::time::Duration;
 
-use matriarch_config::NodeName;
-use matriarch_dcs::{Epoch, Moment};
+use matriarch_config::{NodeName, SynchronousMode};
+use matriarch_dcs::{Epoch, Moment, Timeline};
 
 use crate::memory::{KnownStore, Memory, StopIntent};
 use crate::observation::{Observation, OldRecords};
 use crate::obstacle::Obstacle;
 use crate::reason::Reason;
 use crate::step::Step;
-use crate::sync::candidate;
+use crate::sync::{candidate, primary};
 use crate::timeline::{LaterLeader, later_leader};
 use crate::{peers, timeline};
 
@@ -76,12 +76,27 @@ pub fn check(
         _ => None,
     });
     let Some((member, timeline)) = later else { return ReplacementCheck::Passed };
-    // Remember that a later epoch exists. The sync record names this node, and the member may not answer again.
+    give_way(seen, memory, epoch, member, timeline);
+    ReplacementCheck::Wait(None, seen.now)
+}
+
+/// Decides to give up the leader key of `epoch`, because `member` knows a leader on a later timeline. Remembers
+/// that leader: the sync record names this node, the release can fail, and the member may not answer again.
+pub fn give_way(seen: &Observation, memory: &mut Memory, epoch: Epoch, member: NodeName, timeline: Timeline) {
+    let view = seen.view();
     let sync = view.sync.as_ref().map(|sync| sync.revision);
     let operation = view.operation.as_ref().map(|record| record.value.id);
     let old = Some(OldRecords { epoch: Some(epoch), sync, asked: view.revision, operation });
-    memory.store.known = KnownStore { timeline, epoch: None, old, ..memory.store.known };
+    if needs_protection(seen) {
+        memory.store.known = KnownStore { timeline, epoch: None, old, ..memory.store.known };
+    }
     let because = Reason::LeaseWithoutRight(Obstacle::LaterTimeline { member, timeline });
     memory.intent = Some(StopIntent::GiveUp(because));
-    ReplacementCheck::Wait(None, seen.now)
+}
+
+/// True if an old record could cause harm: a leader without all acknowledged commits, or two
+/// leaders.
+#[must_use]
+pub fn needs_protection(seen: &Observation) -> bool {
+    primary::mode(seen) != SynchronousMode::Off || seen.settings.failsafe_mode
 }

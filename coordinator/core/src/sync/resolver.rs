@@ -130,7 +130,8 @@ pub struct SyncSituation<N: Ord> {
     pub barred: BTreeSet<N>,
     /// Any `count` of them are enough (`synchronous_mode: quorum`).
     pub any: bool,
-    /// Commits wait even if no standby is connected (`synchronous_mode_strict`).
+    /// Commits wait even if no standby is connected: with `synchronous_mode_strict`, or while standbys have
+    /// time to connect.
     pub strict: bool,
 }
 
@@ -157,6 +158,10 @@ pub fn next_change<N: Ord + Clone>(state: &SyncSituation<N>) -> Option<SyncChang
     }
     if state.voters.covers(&target) {
         return Some(SyncChange::Names(target));
+    }
+    if state.wait == RequiredAcks::Forever && state.settled && !state.any && !state.wanted.is_empty() {
+        // No commit returns meanwhile. So the record can go to the new standbys at once, and is never empty.
+        return grow(state).map(SyncChange::Record);
     }
     Some(SyncChange::Record(widened(state, &target).unwrap_or_else(|| narrowed(state, &target))))
 }
@@ -206,7 +211,7 @@ fn guaranteed_copies<N: Ord + Clone>(state: &SyncSituation<N>, names: &BTreeSet<
     state.wait.min_copies(names).min(old.max(state.confirmed.intersection(names).count()))
 }
 
-/// The list has its final value. Extends the record to the members that certainly have all commits.
+/// Extends the record to the wanted members that certainly have all commits.
 fn grow<N: Ord + Clone>(state: &SyncSituation<N>) -> Option<SyncVoters<N>> {
     if state.wanted.is_empty() || !state.settled {
         return None;

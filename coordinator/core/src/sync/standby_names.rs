@@ -6,7 +6,6 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use matriarch_config::{ClusterConfig, SynchronousMode};
-use matriarch_dcs::SyncState;
 
 use crate::sync::resolver::RequiredAcks;
 
@@ -23,27 +22,15 @@ fn quoted(name: &str) -> String {
     if plain { name.to_string() } else { format!("\"{}\"", name.replace('"', "\"\"")) }
 }
 
-/// Value of the setting for a standby, and so for the first moments after its promotion. `None`
-/// keeps the operator's own value.
+/// Value of the setting with which a server starts, as a standby or as a primary. No commit returns until the
+/// leader has set a list, so the sync record stays true across a promotion or a restart. `None` keeps the
+/// operator's own value.
 #[must_use]
-pub fn of_standby(settings: &ClusterConfig) -> Option<String> {
+pub fn at_start(settings: &ClusterConfig) -> Option<String> {
     match (settings.synchronous.mode, &settings.standby_cluster) {
         (SynchronousMode::Off, _) | (_, Some(_)) => None,
-        (mode, None) if settings.synchronous.strict => {
-            Some(text(&RequiredAcks::Forever, mode == SynchronousMode::Quorum))
-        }
-        _ => Some(String::new()),
+        (mode, None) => Some(text(&RequiredAcks::Forever, mode == SynchronousMode::Quorum)),
     }
-}
-
-/// Value of the setting for a primary that starts again without a value in its file, which can be
-/// empty after a crash of the host. Commits wait for every member that may lead by this record.
-/// `None` if there is no such member, or if no commit returns without this value (strict mode).
-#[must_use]
-pub fn of_record(settings: &ClusterConfig, record: &SyncState) -> Option<String> {
-    of_standby(settings).filter(String::is_empty)?;
-    let all = RequiredAcks::of(record.standbys.clone(), record.standbys.len());
-    (all != RequiredAcks::NoStandby).then(|| text(&all, settings.synchronous.mode == SynchronousMode::Quorum))
 }
 
 /// Returns the value of the setting (as in Patroni); quorum mode uses `ANY`. So does a list from quorum
@@ -162,8 +149,6 @@ fn tokens(text: &str) -> Option<Vec<NamesToken>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use matriarch_config::SynchronousSettings;
-
     fn of(names: &[&str], count: usize) -> RequiredAcks<String> {
         RequiredAcks::of(names.iter().map(ToString::to_string).collect(), count)
     }
@@ -178,24 +163,6 @@ mod tests {
         assert_eq!(text(&of(&["1a", "a\"b"], 2), false), "2 (\"1a\",\"a\"\"b\")");
         assert_eq!(text(&RequiredAcks::NoStandby, true), "");
         assert_eq!(text(&RequiredAcks::Forever, true), "ANY 1 (__patroni_strict_sync_replica_placeholder__)");
-    }
-
-    #[test]
-    fn a_lost_value_is_replaced_by_all_members_that_may_lead() {
-        let standbys = ["n2", "n3"].map(String::from).into();
-        let record = SyncState { leader: Some("n1".into()), standbys, ..SyncState::default() };
-        let mode = |synchronous_mode| ClusterConfig {
-            synchronous: SynchronousSettings {
-                mode: synchronous_mode,
-                ..ClusterConfig::default().synchronous
-            },
-            ..ClusterConfig::default()
-        };
-        let of = |set: SynchronousMode| of_record(&mode(set), &record);
-        assert_eq!(of(SynchronousMode::Off), None);
-        assert_eq!(of(SynchronousMode::On).as_deref(), Some("2 (n2,n3)"));
-        assert_eq!(of(SynchronousMode::Quorum).as_deref(), Some("ANY 2 (n2,n3)"));
-        assert_eq!(of_record(&mode(SynchronousMode::On), &SyncState::default()), None);
     }
 
     #[test]

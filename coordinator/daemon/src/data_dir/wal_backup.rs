@@ -13,6 +13,7 @@ use matriarch_postgres::waldump::segment_number;
 use matriarch_postgres::{Paths, Stopped};
 
 use crate::data_dir::quarantine::UnfinishedEntry;
+use crate::data_dir::snapshot::RECOVERED;
 use crate::data_dir::{DataDirError, files, purge};
 
 /// Proof that the WAL from a position on, the control file and the history files were copied
@@ -52,31 +53,37 @@ pub fn out_of_reach(paths: &Paths, quarantine: &Path) -> Result<(), DataDirError
 /// Path of the control file in a data directory and in the copy.
 const CONTROL: &str = "global/pg_control";
 
-/// Copies `pg_control`, all history files, and all WAL segments from `from` on into the quarantine.
-/// If an earlier attempt made the same copy, returns that. Blocking: it may copy all of `pg_wal`.
-///
-/// `from` is the redo point of the last checkpoint before the timelines diverged. If it is `None`,
-/// that WAL was already removed, and all remaining WAL is copied.
+/// Copies `pg_control`, all history files, and the WAL segments from `fork` on into the quarantine. If the WAL at
+/// `fork` was already removed, it copies all that is left. An earlier copy of the same WAL is used again, also
+/// one from before the crash recovery. Blocking: it may copy all of `pg_wal`.
 pub fn save(
     paths: &Paths,
     stopped: &Stopped,
     quarantine: &Path,
     control: &ControlFile,
-    from: Option<Lsn>,
+    fork: Lsn,
 ) -> Result<WalBackup, DataDirError> {
     if stopped.data_dir() != paths.data_dir {
         return Err(DataDirError::NotOurs { path: stopped.data_dir().to_owned() });
     }
     let (wal, size) = (paths.data_dir.join("pg_wal"), control.wal_segment_size.max(1));
     // Look for a gap first. Otherwise each new attempt would leave another copy, until the disk is full.
-    let names = needed_files(&wal, size, control.timeline, from);
+    let names = needed_files(&wal, size, control.timeline, fork);
     let names = names.map_err(files("reading the WAL that a repair may discard in", &wal))?;
     // Operators give these two values to pg_waldump, so the position is in a segment of this timeline.
     let own = names.iter().filter(|name| name.starts_with(&format!("{:08X}", control.timeline.0)));
     let first = own.filter_map(|name| segment_number(name, size)).min().map(|number| Lsn(number * size));
-    let text = format!("timeline {}\nfrom {}\n", control.timeline, from.max(first).unwrap_or_default());
+    let text =
+        format!("timeline {}\nfrom {}\n", control.timeline, first.map_or(fork, |first| first.max(fork)));
     if let Some(directory) = existing_copy(paths, quarantine, &text) {
         return Ok(WalBackup { directory });
+    }
+    if let Some(directory) = copy_before_recovery(paths, quarantine) {
+        let backup = WalBackup { directory };
+        let added = add_recovery(&wal, &backup.wal_directory(), &names, control)
+            .and_then(|()| write(&backup.directory.join(SUMMARY), text.as_bytes(), 0o600));
+        added.map_err(files("copying the WAL that a repair may discard into", quarantine))?;
+        return Ok(backup);
     }
     let unfinished = UnfinishedEntry::new(quarantine, "fork", PART, "a repair could lose it")?;
     let target = unfinished.path().join("pg_wal");
@@ -101,27 +108,50 @@ pub fn save(
     Ok(WalBackup { directory: unfinished.mark_complete(paths, None)? })
 }
 
-/// Returns the names of the history files, and of the segments from `from` on. Fails if a segment is
-/// missing between them. Without `from`, timelines before `own` may have gaps: Postgres leaves single
-/// old segments of them behind.
-fn needed_files(wal: &Path, size: u64, own: Timeline, from: Option<Lsn>) -> io::Result<Vec<String>> {
-    let first = from.map(|from| from.0 / size);
-    let (mut names, mut numbers) = (Vec::new(), Vec::new());
+/// Returns the names of the history files, and of the segments from `fork` on: at least the last one. Fails if a
+/// segment is missing between them. If the WAL at `fork` is gone, timelines before `own` may have gaps: Postgres
+/// leaves single old segments of them behind.
+fn needed_files(wal: &Path, size: u64, own: Timeline, fork: Lsn) -> io::Result<Vec<String>> {
+    let (mut names, mut segments) = (Vec::new(), Vec::new());
     for entry in fs::read_dir(wal)? {
         let Ok(name) = entry?.file_name().into_string() else { continue };
         match segment_number(&name, size) {
-            Some(number) if Some(number) >= first && is_in_use(&wal.join(&name), number * size)? => {
-                // Names begin with the timeline in 8 digits, so they are sorted by it.
-                if first.is_some() || name >= format!("{:08X}", own.0) {
-                    numbers.push(number);
-                }
-                names.push(name);
-            }
+            Some(number) if is_in_use(&wal.join(&name), number * size)? => segments.push((number, name)),
             None if name.ends_with(".history") => names.push(name),
             _ => {}
         }
     }
-    check_no_gap(numbers, first).map(|()| names)
+    let first = segments.iter().map(|(number, _)| *number).max().unwrap_or_default().min(fork.0 / size);
+    segments.retain(|(number, _)| *number >= first);
+    let has_fork = segments.iter().any(|(number, _)| *number == first);
+    // Names begin with the timeline in 8 digits, so they are sorted by it.
+    let counted = segments.iter().filter(|(_, name)| has_fork || *name >= format!("{:08X}", own.0));
+    check_no_gap(counted.map(|(number, _)| *number).collect(), has_fork.then_some(first))?;
+    Ok(names.into_iter().chain(segments.into_iter().map(|(_, name)| name)).collect())
+}
+
+/// Returns the entry with the copy that was made before the crash recovery, if no server has run since.
+fn copy_before_recovery(paths: &Paths, quarantine: &Path) -> Option<PathBuf> {
+    let control = fs::read(paths.data_dir.join(CONTROL)).ok()?;
+    let is_same = |entry: &PathBuf| {
+        fs::read(entry.join(RECOVERED)).is_ok_and(|then| then == control)
+            && entry.join(PART).is_dir()
+            && purge::read(entry).is_some_and(|ticket| ticket.done && ticket.to_delete.is_empty())
+    };
+    fs::read_dir(quarantine).ok()?.flatten().map(|entry| entry.path()).find(is_same)
+}
+
+/// Adds what crash recovery has written to a copy: its checkpoints, which `pg_rewind` reads.
+fn add_recovery(wal: &Path, target: &Path, names: &[String], control: &ControlFile) -> io::Result<()> {
+    let size = control.wal_segment_size.max(1);
+    // The checkpoint at the end of recovery comes just before the last one.
+    let changed = Some(control.checkpoint.0.saturating_sub(control.wal_block_size) / size);
+    for name in
+        names.iter().filter(|name| segment_number(name, size) >= changed || !target.join(name).exists())
+    {
+        copy(&wal.join(name), &target.join(name))?;
+    }
+    sync_file_systems(&[target.to_owned()])
 }
 
 /// Returns an existing entry with the same copy. An equal control file shows that no server has run
@@ -223,9 +253,11 @@ mod tests {
             let header = [[0; 8], (number << 24).to_ne_bytes()].concat();
             fs::write(wal.path().join(format!("{timeline:08X}{number:016X}")), header).unwrap();
         }
-        let needed = |own: u32, from: Option<Lsn>| needed_files(wal.path(), 1 << 24, Timeline(own), from);
-        assert_eq!(needed(3, None).unwrap().len(), 4);
-        assert!(needed(1, None).is_err() && needed(3, Some(Lsn(4 << 24))).is_err());
+        let needed =
+            |own: u32, segment: u64| needed_files(wal.path(), 1 << 24, Timeline(own), Lsn(segment << 24));
+        assert_eq!(needed(3, 0).unwrap().len(), 4);
+        assert!(needed(1, 0).is_err() && needed(3, 4).is_err());
+        assert_eq!(needed(3, 8).unwrap(), [format!("{:08X}{:016X}", 3, 8)], "nothing before the fork");
     }
 
     #[test]

@@ -40,6 +40,8 @@ struct LocalState {
     name: Option<NodeName>,
     /// This node holds the lease, and its server does the work of a leader.
     leads: bool,
+    /// Its server confirms commits without a standby, although a synchronous mode is on.
+    commits_alone: bool,
     timeline: Timeline,
     ttl: Duration,
     /// Why the last backup or verification failed. Empty if it succeeded.
@@ -70,6 +72,7 @@ impl LocalState {
             name: Some(status.name.clone()),
             leads: is_serving && status.lease.is_some() && status.postgres.state == PostgresState::Running,
             timeline: server.and_then(|server| server.timeline).unwrap_or_default(),
+            commits_alone: status.replication.commits_alone,
             ttl: status.settings.ttl,
             backup_error: status.backups.error.clone(),
             failed_drill: (status.backups.drill.as_ref())

@@ -95,6 +95,9 @@ struct ReportedState {
     leader: Option<NodeName>,
     timeline: Timeline,
     members: BTreeSet<NodeName>,
+    /// The sync record has named a standby since the last event about that.
+    #[serde(default)]
+    had_standby: bool,
     backup_failed: bool,
     /// The end of the last failed drill, in seconds since 1970.
     #[serde(default)]
@@ -147,6 +150,7 @@ impl EventQueue {
         if let Some(view) = view {
             new_events.extend(self.leader_event(local, me, view, outage, now));
             new_events.extend(self.member_events(local, me, view, now));
+            new_events.extend(self.standby_event(local, me, view));
         }
         new_events.extend(self.approval_events(me, waiting));
         new_events.extend(self.backup_event(&local.backup_error));
@@ -283,6 +287,21 @@ impl EventQueue {
             NewEvent::new("member_joined", format!("{name}/{at}"), text, json!({"about": name}))
         });
         gone.chain(new).collect()
+    }
+
+    /// The leader reports that it has lost its last synchronous standby.
+    fn standby_event(&mut self, local: &LocalState, me: &NodeName, view: &ClusterView) -> Option<NewEvent> {
+        let has_standby = view.sync.as_ref().map(|sync| !sync.value.standbys.is_empty());
+        self.told.had_standby = has_standby.is_some_and(|has_standby| has_standby || self.told.had_standby);
+        let is_alone = local.leads && local.commits_alone && has_standby == Some(false);
+        (is_alone && std::mem::take(&mut self.told.had_standby)).then(|| {
+            let text = format!(
+                "{me} has no synchronous standby, and confirms commits alone. Until a standby is back, {} has no \
+                 automatic failover.",
+                self.scope
+            );
+            NewEvent::new("no_synchronous_standby", format!("{me}/{}", wall_clock::now().as_second()), text, json!({}))
+        })
     }
 
     fn approval_events(&mut self, me: &NodeName, waiting: &[ApprovalRequest]) -> Vec<NewEvent> {

@@ -39,6 +39,8 @@ pub struct DataDirReading {
     pub waits_for_standbys: bool,
     /// If a server is running, it is starting.
     pub starting: bool,
+    /// The PID of a postmaster that has begun a shutdown. It is read before the control file.
+    pub stopping: Option<u32>,
     /// `standby.signal` exists.
     pub standby_signal: bool,
     /// `recovery.signal` exists without `standby.signal`.
@@ -157,6 +159,7 @@ fn read(paths: &Paths, before: FreeSpace) -> DataDirReading {
         }
         (mark, contents) => (contents, mark.ok().flatten().map(|mark| mark.replaces)),
     };
+    let pid_file = PidFile::read(&paths.pid_file());
     DataDirReading {
         contents,
         replaces,
@@ -164,7 +167,8 @@ fn read(paths: &Paths, before: FreeSpace) -> DataDirReading {
         head: controldata::head(&paths.data_dir),
         control: paths.data_dir.join("global/pg_control").exists(),
         waits_for_standbys: progress::waits_for_standbys(paths),
-        starting: PidFile::read(&paths.pid_file()).is_some_and(|file| file.status == "starting"),
+        starting: pid_file.as_ref().is_some_and(|file| file.status == "starting"),
+        stopping: pid_file.filter(|file| file.status == "stopping").map(|file| file.pid),
         standby_signal: paths.standby_signal().exists(),
         recovery_signal: paths.recovery_signal().exists() && !paths.standby_signal().exists(),
         backup_label: paths.data_dir.join("backup_label").exists(),

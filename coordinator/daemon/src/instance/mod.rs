@@ -1,5 +1,6 @@
 //! Observes the local Postgres: its postmaster, the monitoring session, and the last status.
 
+mod blocked;
 pub(crate) mod data_dir;
 mod standby_timeline;
 
@@ -12,11 +13,12 @@ use matriarch_postgres::connection_test::{self, ConnectionTest};
 use matriarch_postgres::controldata::ControlFile;
 use matriarch_postgres::process::{FoundProcesses, PidFile, Postmaster};
 use matriarch_postgres::progress::ReplayRate;
-use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
+use matriarch_postgres::query::{PostgresSession, QueryError, SessionTimeouts};
 use matriarch_postgres::status_query::ServerStatus;
 use matriarch_postgres::timeline_switch::MissingSegment;
 use matriarch_postgres::{controldata, process, start_stop};
 
+use crate::instance::blocked::BlockedProcesses;
 use crate::instance::data_dir::DataDirReader;
 use crate::instance::standby_timeline::StandbyTimeline;
 use crate::lease::error_chain;
@@ -115,6 +117,8 @@ struct WalProgress {
     rate: ReplayRate,
     /// Corrects what a standby reports.
     timeline: StandbyTimeline,
+    /// The processes that wait for the disk.
+    blocked: BlockedProcesses,
     /// The last two statuses had the same position.
     unchanged: bool,
 }
@@ -126,14 +130,19 @@ impl Instance {
             self.find_processes(settings);
         }
         self.health.frozen = self.postmaster.as_ref().is_some_and(|postmaster| postmaster.is_frozen());
-        if self.health.frozen {
-            // Open sessions may still answer, but no client can connect (F38).
+        let has_session = self.session.as_ref().is_some_and(|session| session.is_usable());
+        if !has_session {
+            self.disk.refresh(&settings.paths, true).await;
+        }
+        // Open sessions of a frozen server may still answer, but no client can connect (F38). A server that
+        // stops may let a new connection wait until it has ended.
+        if self.health.frozen || (!has_session && self.is_stopping()) {
             self.note_no_answer(Moment::now());
         } else if self.postmaster.is_some() {
             self.query_status(settings).await;
         }
         // If the server answers, the data directory is read less often.
-        self.disk.refresh(&settings.paths, self.status.is_none()).await;
+        self.disk.refresh(&settings.paths, has_session && self.status.is_none()).await;
         let silent = self.postmaster.is_some() && self.status.is_none();
         let waits_for_standbys =
             silent && self.disk.last_result().is_some_and(|found| found.waits_for_standbys);
@@ -337,6 +346,18 @@ impl Instance {
         self.health.frozen
     }
 
+    /// Returns true if the postmaster has begun a shutdown. It then accepts no client any more.
+    pub fn is_stopping(&self) -> bool {
+        let stopping = self.disk.last_result().and_then(|found| found.stopping);
+        self.postmaster.as_ref().is_some_and(|postmaster| Some(postmaster.pid()) == stopping)
+    }
+
+    /// Since when a process of the primary has waited for the disk without running, while no WAL was flushed.
+    pub fn blocked_since(&self) -> Option<Moment> {
+        // Without a login, the last status is old.
+        self.wal.blocked.since().filter(|_| self.health.locked_out.is_none())
+    }
+
     /// Returns true if a shutdown waits too long for a standby that does not answer.
     pub fn waits_for_standbys(&self) -> bool {
         self.ending
@@ -395,6 +416,12 @@ impl Instance {
     }
 }
 
+/// Returns why the server refuses this daemon, and what to correct.
+fn refusal_text(error: &QueryError) -> String {
+    let why = error.refused_login().unwrap_or_default();
+    error.login_advice().map_or_else(|| why.clone(), |advice| format!("{why} ({advice})"))
+}
+
 impl Instance {
     pub(super) async fn query_status(&mut self, settings: &Settings) {
         // If the session has ended, the server may still run: try a second session.
@@ -404,6 +431,10 @@ impl Instance {
             match session.status().await {
                 Ok(server_status) => return self.store_status(settings, server_status, now).await,
                 Err(error) if !is_last_try && error.is_end() => self.session = None,
+                Err(error) if error.refused_login().is_some() => {
+                    self.session = None;
+                    return self.note_refused_login(refusal_text(&error), now);
+                }
                 Err(error) => {
                     if let Some(why) =
                         error.server_error().filter(|why| self.log_limit.allows("look", why, now))
@@ -438,10 +469,7 @@ impl Instance {
                     (now, None, None);
             }
             Err(error) => match error.refused_login() {
-                Some(why) => match error.login_advice() {
-                    Some(advice) => self.note_refused_login(format!("{why} ({advice})"), now),
-                    None => self.note_refused_login(why, now),
-                },
+                Some(_) => self.note_refused_login(refusal_text(&error), now),
                 None if error.code().is_none()
                     && self.try_sockets(settings).await == ConnectionTest::Busy =>
                 {
@@ -468,9 +496,12 @@ impl Instance {
         self.health.last_asked = now;
         self.wal.timeline.correct(&settings.paths.wal(), &mut server_status).await;
         let streams = server_status.standby.is_streaming();
-        self.wal.unchanged = self.status.is_some() && self.wal.last_flush == server_status.position();
+        self.wal.blocked.update(&server_status, now);
+        self.wal.unchanged = self.status.is_some()
+            && self.wal.last_flush == server_status.position()
+            && self.wal.blocked.since().is_none();
         self.wal.last_flush = server_status.position();
-        self.wal.drained |= server_status.in_recovery && (server_status.quiet || streams);
+        self.wal.drained |= server_status.in_recovery && (server_status.activity.waits_for_wal || streams);
         if server_status.standby.replayed > self.wal.replayed.1 {
             self.wal.replayed = (now, server_status.standby.replayed);
         }

@@ -7,6 +7,7 @@ mod bootstrap;
 mod dropped_wal;
 mod evidence;
 mod initdb_clone;
+pub(crate) mod last_wal;
 pub mod point_in_time;
 pub mod purge;
 pub(crate) mod quarantine_worker;
@@ -15,6 +16,7 @@ pub(crate) mod rewind;
 mod skip_restore_command;
 mod slots;
 mod start_stop;
+mod wal_senders;
 mod watch_archive_command;
 
 pub use evidence::record_in_store;
@@ -22,6 +24,7 @@ pub use skip_restore_command::SkippedArchive;
 
 use std::sync::Arc;
 
+use matriarch_api::client::RestClient;
 use matriarch_core::{Job, JobOutcome, Task, Upstream};
 use matriarch_dcs::{ClusterView, Dcs, Moment, RecordKey};
 use matriarch_postgres::progress::CloneProgress;
@@ -61,6 +64,10 @@ pub struct JobContext {
     pub refusable: bool,
     /// The WAL segment that this standby needs to go on to the next timeline. A restart creates it.
     pub missing_segment: Option<MissingSegment>,
+    /// The last WAL of the leader, if this standby crashed before it had replayed that.
+    pub received_wal: Option<last_wal::ReceivedWal>,
+    /// HTTP client for the other members.
+    pub client: RestClient,
     /// For a restore from the copy: says when its server has stopped, or why the copy cannot be used.
     pub released_copy: Option<Result<watch::Receiver<bool>, String>>,
     /// True if clients must wait for the test of this new primary.
@@ -144,6 +151,7 @@ async fn perform(task: &Task, context: &JobContext) -> anyhow::Result<JobEffect>
         Task::Promote { epoch, above } => start_stop::promote(context, *epoch, *above).await,
         Task::Stop(mode) => start_stop::stop(context, *mode).await,
         Task::KillRemnants => start_stop::kill(context).await,
+        Task::SendWal { to, start, end } => last_wal::send(context, to, *start, *end).await,
         Task::Checkpoint => start_stop::checkpoint(context).await,
         Task::CloneRemote => initdb_clone::clone_remote(context).await,
         Task::CloneFromBackup => initdb_clone::restore(context).await,

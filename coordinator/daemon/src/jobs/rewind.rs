@@ -6,12 +6,14 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use anyhow::Context as _;
 use matriarch_config::{NodeName, RewindPolicy, ToolArguments, VersionFeature};
 use matriarch_core::RemovalReason;
 use matriarch_dcs::{Lsn, Timeline};
 use matriarch_os::program::{CommandError, Program};
 use matriarch_postgres::conninfo::write_pgpass;
-use matriarch_postgres::controldata::{ControlError, DbState};
+use matriarch_postgres::controldata::{ControlError, ControlFile, DbState};
+use matriarch_postgres::progress::{ClonePhase, CloneProgress};
 use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
 use matriarch_postgres::unfinished::{UnfinishedMark, UnfinishedWork};
 use matriarch_postgres::waldump::READ_TIMEOUT;
@@ -19,6 +21,7 @@ use matriarch_postgres::{
     ConnectTarget, Conninfo, Paths, Stopped, conf, controldata, files, process, query, replication,
     run_blocking, start_stop, waldump,
 };
+use tokio::sync::watch;
 
 use crate::data_dir;
 use crate::data_dir::snapshot::{SnapshotError, SnapshotSource};
@@ -33,18 +36,23 @@ use crate::jobs::{JobContext, JobEffect, archive, evidence};
 /// Time to wait while other members do the same repair.
 const LOCK_WAIT: Duration = Duration::from_secs(300);
 
-/// Runs crash recovery on a stopped primary, after copying its WAL.
+/// Runs crash recovery on a stopped primary, after copying the WAL that the leader does not have.
 pub async fn recover_crash(context: &JobContext) -> anyhow::Result<JobEffect> {
     let settings = &context.settings;
     let stopped = process::kill_all(&settings.paths, KILL_TIMEOUT).await?;
     let control = controldata::read(&settings.paths).await?;
-    let (stopped, saved_wal) = save_wal(context, stopped, Some(control.redo)).await?;
+    // The leader has the WAL before the fork. A rewind that follows uses the same copy.
+    let timeline = control.timeline.max(control.min_recovery_timeline);
+    let leader = context.view.leader.as_ref().context("there is no leader")?;
+    let fork = divergence_point(context, &leader.name, timeline).await?;
+    let (stopped, saved_wal) = save_wal(context, stopped, fork).await?;
+    context.progress.send_replace(CloneProgress::begin(ClonePhase::Recovering));
     let snapshot = snapshot(context, &stopped, &saved_wal).await?;
     // The configuration may be that of a standby, or outdated.
     conf::write_async(&settings.paths, &settings.primary_conf()).await?;
     archive::archive_before_repair(context).await?;
     run_crash_recovery(&settings.paths, &stopped, &saved_wal, RECOVERY_TIMEOUT).await?;
-    if let Some(entry) = snapshot {
+    for entry in snapshot.into_iter().chain([saved_wal.directory().to_owned()]) {
         let paths = settings.paths.clone();
         run_blocking(move || data_dir::snapshot::note_crash_recovery(&entry, &paths)).await?;
     }
@@ -90,10 +98,12 @@ async fn rewind_with_lock(
     let control = controldata::read(&settings.paths).await?;
     let end = waldump::end_of_checkpoint(&settings.paths, &control).await.unwrap_or(control.checkpoint);
     let fork = divergence_point(context, from, control.timeline).await?.min(end);
-    let start = waldump::checkpoint_before(&settings.paths, &control, fork).await?;
     let (stopped, saved_wal) = match earlier_backup {
-        Some(earlier_backup) => (stopped, earlier_backup),
-        None => save_wal(context, stopped, start).await?,
+        Some(earlier_backup) => {
+            fetch_truncated_segments(context, &settings.remote(&host, port), &control).await?;
+            (stopped, earlier_backup)
+        }
+        None => save_wal(context, stopped, fork).await?,
     };
     snapshot(context, &stopped, &saved_wal).await?;
     // `pg_rewind` reads `restore_command` from the local configuration. That of a primary has none,
@@ -107,6 +117,7 @@ async fn rewind_with_lock(
         version: settings.version,
         // The server must only pass the fork, because the leader does not have the WAL after it.
         minimum_lsn: fork,
+        progress: context.progress.clone(),
     };
     archive::archive_before_repair(context).await?;
     run_pg_rewind(&settings.paths, &stopped, &saved_wal, &options).await?;
@@ -119,6 +130,42 @@ async fn rewind_with_lock(
     })
     .await?;
     Ok(JobEffect::DataReplaced)
+}
+
+/// Gets the segments before the fork that an interrupted `pg_rewind` has emptied, because the next one reads
+/// them. It empties only those that its source has too.
+async fn fetch_truncated_segments(
+    context: &JobContext,
+    source: &ConnectTarget,
+    control: &ControlFile,
+) -> anyhow::Result<()> {
+    let (wal, size, own) =
+        (context.settings.paths.wal(), control.wal_segment_size, format!("{:08X}", control.timeline.0));
+    let mode = files::mode_for(&context.settings.paths.data_dir);
+    let folder = wal.clone();
+    let truncated: Vec<String> = run_blocking(move || {
+        let short = std::fs::read_dir(folder)?
+            .flatten()
+            .filter(|entry| entry.metadata().is_ok_and(|found| found.len() < size));
+        let names = short.filter_map(|entry| entry.file_name().into_string().ok());
+        Ok(names
+            .filter(|name| waldump::segment_number(name, size).is_some() && name.get(..8) <= Some(&own))
+            .collect())
+    })
+    .await?;
+    let timeouts = SessionTimeouts { deadline: COMMAND_TIMEOUT, statement_timeout: COMMAND_TIMEOUT };
+    let session = PostgresSession::open(source, timeouts).await?;
+    for name in truncated {
+        let read = "SELECT pg_catalog.pg_read_binary_file('pg_wal/' || $1, 0, $2, true)";
+        let rows = session.query(read, &[&name, &size.cast_signed()]).await?;
+        let (content, file) = (rows.first().and_then(|row| row.get::<_, Option<Vec<u8>>>(0)), wal.join(name));
+        // Without the file, `pg_rewind` tries `restore_command`.
+        run_blocking(move || {
+            content.map_or_else(|| files::remove(&file).map(drop), |bytes| files::write(&file, &bytes, mode))
+        })
+        .await?;
+    }
+    Ok(())
 }
 
 /// Marks the WAL files that wait for the archive as archived. `pg_rewind` has copied these marks from its
@@ -164,17 +211,13 @@ pub(super) async fn divergence_point(
     Ok(fork.min(replication::read_position(&session).await?.flushed))
 }
 
-/// Copies the WAL that a repair could lose: from `from` on, or all that is left.
-async fn save_wal(
-    context: &JobContext,
-    stopped: Stopped,
-    from: Option<Lsn>,
-) -> anyhow::Result<(Stopped, WalBackup)> {
+/// Copies the WAL that a repair could lose: that after the fork.
+async fn save_wal(context: &JobContext, stopped: Stopped, fork: Lsn) -> anyhow::Result<(Stopped, WalBackup)> {
     let paths = context.settings.paths.clone();
     let quarantine = context.settings.node.matriarch.quarantine_dir.clone();
     let control = controldata::read(&paths).await?;
     let (stopped, saved_wal) = run_blocking(move || {
-        let copied = data_dir::save(&paths, &stopped, &quarantine, &control, from);
+        let copied = data_dir::save(&paths, &stopped, &quarantine, &control, fork);
         copied.map(|saved_wal| (stopped, saved_wal)).map_err(std::io::Error::other)
     })
     .await?;
@@ -276,6 +319,8 @@ pub struct RewindOptions {
     pub version: u32,
     /// WAL position that this server must pass again before it votes or leads.
     pub minimum_lsn: Lsn,
+    /// Receives the progress.
+    pub progress: watch::Sender<CloneProgress>,
 }
 
 /// Rewinds the data directory to the point where it left the source's history (P232). After that,
@@ -321,6 +366,7 @@ pub async fn run_pg_rewind(
         .args(options.options.as_slice())
         // One sync of the file system follows below.
         .arg("--no-sync")
+        .arg("--progress")
         // `recover_crash` has already run crash recovery, with the right configuration.
         .arg("--no-ensure-shutdown")
         .env("PGOPTIONS", query::options(0, false))
@@ -338,7 +384,8 @@ pub async fn run_pg_rewind(
     }
     let mut fetched = None;
     loop {
-        let output = program.clone().run(REWIND_TIMEOUT).await?;
+        options.progress.send_replace(CloneProgress::begin(ClonePhase::Comparing));
+        let output = program.clone().watch(REWIND_TIMEOUT, CloneProgress::follow(&options.progress)).await?;
         let (missing, result) = (missing_segment(&output.errors()), output.into_success("pg_rewind"));
         let Err(error) = result else { break };
         match (&options.restore_command, missing) {
@@ -350,6 +397,7 @@ pub async fn run_pg_rewind(
             _ => return Err(error.into()),
         }
     }
+    options.progress.send_modify(|progress| progress.doing = ClonePhase::Syncing);
     let (data_dir, wal) = (paths.data_dir.clone(), paths.wal());
     run_blocking(move || {
         if !archives_all {

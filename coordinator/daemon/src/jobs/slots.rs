@@ -117,7 +117,10 @@ async fn leader_slots(
     // Check the configured values, because the server is restarted with them.
     let parameter = |name: &str| settings.postgres.parameters.get(name).map(String::as_str);
     ensure!(
-        parameter("wal_level") == Some("logical"),
+        parameter("wal_level").is_some_and(|level| matriarch_config::VersionFeature::has_logical_slots(
+            settings.version / 10_000,
+            level
+        )),
         "wal_level is not logical: Postgres would not start with such a slot"
     );
     let max_slots =

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use matriarch_core::sync::standby_names;
 use matriarch_core::{StopMode, Upstream};
 use matriarch_dcs::{Epoch, Lsn, Timeline};
 use matriarch_os::operator_command;
@@ -12,11 +11,14 @@ use matriarch_postgres::progress::{RecoveryProgress, ShutdownTimeout};
 use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
 use matriarch_postgres::start_stop::{RunError, ShutdownMode, StartRole};
 use matriarch_postgres::{
-    Paths, Postmaster, Stopped, conf, conninfo, controldata, files, hba_lockout, process, promote,
+    Paths, Postmaster, Stopped, conf, conninfo, controldata, files, hba_lockout, process, progress, promote,
     run_blocking, start_check, start_stop, timeline_switch, waldump,
 };
 
-use crate::jobs::{JobContext, JobEffect, archive, before_handover, point_in_time, skip_restore_command};
+use crate::jobs::{
+    JobContext, JobEffect, archive, before_handover, last_wal, point_in_time, skip_restore_command,
+    wal_senders,
+};
 
 /// Time limit for killing all processes of the instance.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -59,6 +61,7 @@ pub(super) async fn start_standby_from(
     // A standby accepts no writes, so no deadline is needed until the promotion.
     context.lease.flags.disarm();
     let control = controldata::read(&settings.paths).await?;
+    last_wal::erase_received(context, &control).await?;
     let ((own, reached), paths) = (local_wal_end(context, &control).await, settings.paths.clone());
     let foreign = run_blocking(move || {
         let foreign = promote::remove_foreign_histories(&paths, own, reached)?;
@@ -233,12 +236,8 @@ async fn start_primary_from(
     let settings = &context.settings;
     prove_lease_and_arm_fencer(context, epoch).await?;
     let mut conf = settings.primary_conf();
-    // If the file has lost its value, the first commits must still wait for the synchronous standbys.
-    let record = context.view.sync.as_ref().map(|sync| &sync.value);
-    let names = record.and_then(|record| standby_names::of_record(&settings.cluster, record));
-    if let (Some(names), Some(default)) = (names, conf.kept.get_mut(conf::STANDBY_NAMES)) {
-        *default = names;
-    }
+    // Not the last list of standbys: the sync record may have changed since.
+    conf.parameters.append(&mut conf.kept);
     conf::write_async(&settings.paths, &conf).await?;
     // After a crash, recovery runs first. Meanwhile the main loop decides if that takes too long.
     let wait = settings.postgres.pg_ctl_timeout.max(settings.cluster.failover.primary_start_timeout);
@@ -388,10 +387,29 @@ async fn shut_down_with(context: &JobContext, mode: StopMode, how: ShutdownMode)
                 )
                 .await;
             }
+            let session = context.session.as_deref().filter(|_| mode != StopMode::Immediate);
             if mode == StopMode::Handover {
-                context.pgbouncers.pause(context.refusable, context.session.as_deref()).await?;
+                if let Some(session) = session {
+                    wal_senders::wait_for_readers(session, postmaster).await;
+                }
+                context.pgbouncers.pause(context.refusable, session).await?;
             }
-            let shutdown = start_stop::stop(&settings.paths, postmaster, how, time_limit).await?;
+            let status = match session {
+                Some(session) => session.status().await.ok(),
+                None => None,
+            };
+            // The main loop hands the lease over while the last processes end.
+            let announce = async {
+                progress::wait_for_shutdown_checkpoint(&settings.paths).await;
+                context.refresh.notify_one();
+            };
+            let shutdown = tokio::select! {
+                shutdown = start_stop::stop(&settings.paths, postmaster, how, time_limit) => shutdown?,
+                never = async {
+                    tokio::join!(announce, wal_senders::end_logical_senders(status, postmaster));
+                    std::future::pending().await
+                } => never,
+            };
             if let Some(why) = shutdown.killed {
                 tracing::warn!("Postgres was killed, and will need crash recovery: {why}");
             }

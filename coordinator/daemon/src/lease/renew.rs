@@ -369,13 +369,13 @@ impl Renewer {
     }
 
     async fn release(&mut self, status: Option<StatusRecord>) -> Result<bool, StoreError> {
-        let (Some(dcs), Some(leadership)) = (&self.dcs, self.leadership.take()) else { return Ok(false) };
-        let epoch = leadership.epoch();
-        // Step down now, even if the request fails.
+        let leadership = self.leadership.take();
+        // Step down now, even if the request fails. In failsafe mode the key may be gone already.
         self.publish.send_modify(|state| {
             (state.held, state.failsafe_deadline) = (None, None);
-            state.released = Some(epoch);
+            state.released = leadership.as_ref().map(Leadership::epoch).or(state.released);
         });
+        let (Some(dcs), Some(leadership)) = (&self.dcs, leadership) else { return Ok(false) };
         match status {
             Some(status) => dcs.write_status_and_release(&status, leadership).await,
             None => dcs.release(leadership).await,

@@ -1,5 +1,6 @@
 //! Executes the steps of a decision in order, one arm per [`Step`]. If a step fails, the cycle ends.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -255,6 +256,11 @@ impl Node {
             pgbouncers: self.pgbouncers.clone(),
             refusable: false,
             missing_segment: self.postgres.instance.missing_segment(),
+            received_wal: self
+                .postgres
+                .received_wal
+                .filter(|_| self.postgres.instance.crashed_at().is_some()),
+            client: self.members.peers.client(),
             released_copy: None,
             untested: self.hooks.smoke_test.holds_clients(),
             retries: self.retries.clone(),
@@ -320,12 +326,21 @@ impl Node {
         // Wait for pending writes: an older status would overwrite the last one.
         self.publisher.writes.wait_for_writes(Duration::from_millis(200)).await;
         let epoch = self.lease.state.borrow().held.map(|held| held.epoch);
-        let released = self.lease.release(status).await;
-        // Even if the request failed, this node is not the leader in that epoch any more.
+        let (lease, mut state) = (self.lease.clone(), self.lease.state.clone());
+        let mut releasing = pin!(lease.release(status));
+        let early = tokio::select! {
+            biased;
+            released = &mut releasing => Some(released),
+            _ = state.wait_for(|state| state.held.is_none()) => None,
+        };
+        // This node is not the leader in that epoch any more, even if the store does not answer.
         if let Some(epoch) = epoch {
             self.give_promises_back(epoch);
         }
-        let ours = released?;
+        let ours = match early {
+            Some(released) => released?,
+            None => releasing.await?,
+        };
         tracing::info!(
             "{}",
             if ours { "released the leader lease" } else { "the leader lease was not ours any more" }
@@ -499,6 +514,8 @@ pub fn apply_job_result(node: &mut Node, done: &FinishedJob) {
         Ok(JobEffect::Unchanged) if done.task == Task::Checkpoint => node.postgres.instance.invalidate(),
         Ok(JobEffect::Unchanged | JobEffect::NotStopped(_)) => {}
         Ok(JobEffect::Started(postmaster, upstream) | JobEffect::Starting(postmaster, upstream)) => {
+            node.postgres.received_wal = None;
+            node.postgres.logical_slots.tries.end_pauses();
             // A standby that restarted may have kept an upstream that was not known. Then read it.
             node.postgres.instance.note_start(Arc::clone(postmaster), upstream.clone().map(Some));
             Arc::make_mut(&mut node.config.settings).read_address();
@@ -513,11 +530,12 @@ pub fn apply_job_result(node: &mut Node, done: &FinishedJob) {
         }
         Ok(JobEffect::Stopped) => node.postgres.instance.note_end(true),
         Ok(JobEffect::DataReplaced) => {
+            node.postgres.received_wal = None;
             node.postgres.instance.note_end(true);
             node.background.quarantine_worker.start_round_now();
         }
-        // A failed checkpoint does not affect the server.
-        Err(_) if done.task == Task::Checkpoint => {}
+        // These tasks do not affect the server.
+        Err(_) if matches!(done.task, Task::Checkpoint | Task::SendWal { .. }) => {}
         // The state is unknown: observe it again.
         Err(_) => {
             node.postgres.instance.note_failed_job();

@@ -145,7 +145,7 @@ async fn run(
                 Some(target) => {
                     let (found, known) = watch::channel(BTreeMap::new());
                     let attempts = watch_hosts(target, &known, &mut measured, &silent_since);
-                    tokio::join!(look_up_names(target, &found), attempts);
+                    tokio::join!(look_up_names(&target.hosts, &found), attempts);
                 }
                 None => std::future::pending().await,
             }
@@ -160,10 +160,27 @@ async fn run(
     }
 }
 
+/// Tries the Postgres port of a host once a second, without end. Reports if two attempts in a row have failed.
+pub async fn watch_postgres_port(host: &HostPorts, report: impl Fn(bool)) {
+    const INTERVAL: Duration = Duration::from_secs(1);
+    const CONNECT_TIMEOUT: Duration = Duration::from_millis(700);
+    let (found, known) = watch::channel(BTreeMap::new());
+    let attempts = async {
+        let mut was_open = true;
+        loop {
+            sleep(if was_open { INTERVAL } else { INTERVAL - CONNECT_TIMEOUT }).await;
+            let is_open = timeout(CONNECT_TIMEOUT, accepts(&host.postgres, &known)).await.unwrap_or(false);
+            report(!is_open && !was_open);
+            was_open = is_open;
+        }
+    };
+    tokio::join!(look_up_names(std::slice::from_ref(host), &found), attempts);
+}
+
 /// Looks up the host names again and again, one at a time, because a lookup that hangs keeps a thread. After a
 /// failure the old addresses stay: a host that is cut off does not reach its name service either.
-async fn look_up_names(target: &ContactTarget, found: &watch::Sender<BTreeMap<String, Vec<IpAddr>>>) {
-    let all = target.hosts.iter().flat_map(|host| [&host.rest.0, &host.postgres.0]);
+async fn look_up_names(hosts: &[HostPorts], found: &watch::Sender<BTreeMap<String, Vec<IpAddr>>>) {
+    let all = hosts.iter().flat_map(|host| [&host.rest.0, &host.postgres.0]);
     let names: BTreeSet<&String> = all.filter(|name| name.parse::<IpAddr>().is_err()).collect();
     if names.is_empty() {
         return;
@@ -334,13 +351,11 @@ mod tests {
     async fn a_host_name_keeps_its_last_address_without_the_name_service() {
         let closed = |name: &str| (name.to_owned(), 1);
         let hosts = vec![HostPorts { rest: closed("n1.invalid"), postgres: closed("localhost") }];
-        let target =
-            ContactTarget { name: String::new(), hosts, needed: 1, failure_timeout: LOOKUP_INTERVAL };
         let before = ("n1.invalid".to_owned(), vec![IpAddr::from([127, 0, 0, 1])]);
         let (found, mut known) = watch::channel(BTreeMap::from([before]));
         assert!(accepts(&closed("localhost"), &known).await, "an unknown address is not a silent host");
         tokio::select! {
-            () = look_up_names(&target, &found) => {}
+            () = look_up_names(&hosts, &found) => {}
             _ = known.wait_for(|known| known.contains_key("localhost")) => {}
         }
         assert!(!accepts(&closed("n1.invalid"), &known).await);

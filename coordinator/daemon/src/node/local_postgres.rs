@@ -10,6 +10,7 @@ use tokio::task::JoinSet;
 
 use crate::data_dir::deletion_watch::DeletionWatch;
 use crate::instance::Instance;
+use crate::jobs::last_wal::ReceivedWal;
 use crate::lease::error_chain;
 use crate::node::replication_slots::{LogicalSlots, SlotSyncAttempts};
 use crate::node::statistics::StatisticsReader;
@@ -22,6 +23,10 @@ pub struct LocalPostgres {
     pub instance: Instance,
     /// The end of WAL after a stop.
     pub wal_end: WalEnd,
+    /// The last WAL of a crashed leader, until it is replayed.
+    pub received_wal: Option<ReceivedWal>,
+    /// Since when this standby has not streamed from a leader that runs, and when it was last woken.
+    pub reconnecting: Option<(Moment, Moment)>,
     /// WAL position that a rewound server must reach before it may lead.
     pub minimum_position: Option<Lsn>,
     /// The timeline history of the leader that it follows.
@@ -57,6 +62,8 @@ impl LocalPostgres {
         Self {
             instance: Instance::default(),
             wal_end: WalEnd::default(),
+            received_wal: None,
+            reconnecting: None,
             minimum_position: None,
             leader_history: None,
             history_reader: HistoryReader::default(),

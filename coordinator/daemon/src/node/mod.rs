@@ -2,12 +2,14 @@
 //! steps.
 
 pub(crate) mod callbacks;
+mod closed_port;
 pub(crate) mod configuration;
 mod cut_off;
 pub(crate) mod decisions;
 pub(crate) mod execute;
 pub(crate) mod failsafe;
 mod host_contact;
+mod last_wal;
 pub(crate) mod leader_silence;
 pub(crate) mod local_postgres;
 pub(crate) mod observe;
@@ -44,6 +46,7 @@ use crate::lease::LeaseHandle;
 use crate::log;
 use crate::log::retries::Retries;
 use crate::node::callbacks::Callbacks;
+use crate::node::closed_port::LeaderPort;
 use crate::node::configuration::Configuration;
 use crate::node::cut_off::CutOffWatch;
 use crate::node::decisions::Decisions;
@@ -99,6 +102,7 @@ pub struct BackgroundWork {
 pub struct MemberConnections {
     pub(crate) peers: Peers,
     pub(crate) leader_contact: LeaderContact,
+    pub(crate) leader_port: LeaderPort,
     cut_off: CutOffWatch,
 }
 
@@ -148,6 +152,8 @@ impl Node {
         let (mut background, pgbouncers) = (parts.background, PgBouncers::default());
         let (leader_contact, attempts) = LeaderContact::new();
         background.spawn(attempts);
+        let (leader_port, attempts) = LeaderPort::new(Arc::clone(&parts.refresh));
+        background.spawn(attempts);
         let (cut_off, checks) = CutOffWatch::new(
             parts.store.dcs.clone(),
             &publisher,
@@ -163,6 +169,7 @@ impl Node {
             members: MemberConnections {
                 peers: Peers::new(client.clone(), &settings.node.scope, members),
                 leader_contact,
+                leader_port,
                 cut_off,
             },
             config,
@@ -233,6 +240,7 @@ impl Node {
             // An operator may have started the server.
             Arc::make_mut(&mut self.config.settings).read_address();
         }
+        self.forget_replayed_wal();
         self.check_takeover();
         if self.config.unchecked && Moment::now() >= self.config.check_at {
             self.check_parameters().await;

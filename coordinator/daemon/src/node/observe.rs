@@ -2,11 +2,13 @@
 
 use matriarch_config::{SynchronousMode, VersionFeature};
 use matriarch_core::{
-    ControlState, DataDirState, DiskState, Job, JobsState, LeaderHost, Observation, OpenRequests,
-    ProcessState, ReplicationSlot, RunningPostgres, Standby, Storage, StoreState, Task, Timelines,
-    Unfinished, Upstream, WalSender,
+    CommitProgress, ControlState, DataDirState, DiskState, Job, JobsState, LeaderHost, Observation,
+    OpenRequests, ProcessState, ReplicationSlot, RunningPostgres, Standby, Storage, StoreState, Task,
+    Timelines, Unfinished, Upstream, WalSender, WritesEnded,
 };
 use matriarch_dcs::{Lsn, Moment, Timeline};
+use matriarch_postgres::controldata::DbState;
+use matriarch_postgres::process::{self, Scheduling};
 use matriarch_postgres::status_query::ServerStatus;
 use matriarch_postgres::unfinished::UnfinishedWork;
 use matriarch_postgres::{Conninfo, parameters, replication, run_blocking};
@@ -17,6 +19,8 @@ use crate::node::decisions::UNREADABLE;
 
 /// How long a cycle waits for the removal of a marker file.
 const MARKER_REMOVAL_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(500);
+/// Killed processes usually end within this time, and then nobody has to ask why they do not.
+const SLOW_KILL: std::time::Duration = std::time::Duration::from_millis(200);
 
 impl Node {
     /// Returns the current observation.
@@ -30,7 +34,12 @@ impl Node {
         let lease = self.lease.state.borrow().clone();
         let data = self.observe_data_dir(lease.leading().is_some());
         let mut postgres = self.observe_postgres();
+        self.watch_leader_port(seen.view.as_deref());
+        let no_client_since =
+            self.no_client_since(seen.view.as_deref(), lease.leading().map(|held| held.epoch)).await;
         if let Some(running) = &mut postgres.running {
+            running.progress.blocked_since = self.postgres.instance.blocked_since();
+            running.progress.no_client_since = no_client_since;
             running.settings_too_low = self.are_settings_too_low().await;
             running.stuck_before = self.postgres.instance.missing_segment().map(|missing| missing.timeline);
         }
@@ -239,11 +248,27 @@ impl Node {
             locked_out: self.postgres.instance.locked_out(),
             frozen: self.postgres.instance.frozen(),
             waits_for_standbys: self.postgres.instance.waits_for_standbys(),
+            writes_ended: self.writes_ended(),
             crashed: self.postgres.instance.crashed_at(),
             down: self.postgres.instance.down_since(),
             // `observe` sets it, because `note_role` may still clear it.
             catch_up_to: None,
         }
+    }
+
+    /// Returns why a server that is being stopped can write no more. No other job runs then, so none starts one.
+    fn writes_ended(&self) -> Option<WritesEnded> {
+        let instance = &self.postgres.instance;
+        let job = self.jobs.running().filter(|job| matches!(job.task, Task::Stop(_) | Task::KillRemnants))?;
+        if instance.process() == ProcessState::Gone || instance.last_status().is_some() {
+            return None;
+        }
+        let head = instance.disk().last_result().and_then(|found| found.head);
+        if instance.is_stopping() && head.is_some_and(|head| head.state == DbState::ShutDown) {
+            return Some(WritesEnded::ShutDown);
+        }
+        let is_slow = Moment::now().since(job.since) >= SLOW_KILL;
+        (is_slow && process::are_all_killed(&self.config.settings.paths)).then_some(WritesEnded::Killed)
     }
 
     /// The server that the configuration files name as upstream. `None` if there is none, or if it
@@ -294,6 +319,8 @@ impl Node {
         match &postgres.running {
             // The server is not managed by matriarch yet, so no deadline applies.
             _ if self.postgres.takeover.is_pending() => {}
+            // The kill at the deadline would only hit the archiver.
+            _ if postgres.writes_ended.is_some() => self.lease.flags.disarm(),
             _ if primary => {
                 if let Some(postmaster) = self.postgres.instance.postmaster() {
                     self.lease.flags.set_postmaster(&postmaster);
@@ -332,7 +359,9 @@ fn running(at: Moment, server_status: &ServerStatus, commit: Option<&str>) -> Ru
         replayed: server_status.standby.replayed,
         streaming: server_status.standby.is_streaming(),
         paused: server_status.standby.replay_paused,
+        delayed: server_status.standby.replay_delayed,
     });
+    let checkpointer = server_status.activity.idle_checkpointer.and_then(Scheduling::read);
     RunningPostgres {
         at,
         system_id: server_status.system_id,
@@ -366,7 +395,12 @@ fn running(at: Moment, server_status: &ServerStatus, commit: Option<&str>) -> Ru
             .filter_map(|sender| sender_of(sender, server_status, commit))
             .collect(),
         standby_names: server_status.standby_names.clone(),
-        is_checkpointer_idle: server_status.quiet,
+        is_checkpointer_idle: checkpointer.is_some_and(Scheduling::has_reloaded),
+        progress: CommitProgress {
+            flushed: server_status.flush,
+            waits_for_standby: server_status.activity.commits_wait,
+            ..CommitProgress::default()
+        },
         rejects_clients: server_status.closed,
         settings_too_low: false,
         stuck_before: None,

@@ -43,6 +43,11 @@ impl Peers {
         }
     }
 
+    /// The HTTP client for the other members.
+    pub fn client(&self) -> RestClient {
+        self.client.clone()
+    }
+
     /// The last answer of each member.
     pub fn answers(&self) -> Arc<BTreeMap<NodeName, Peer>> {
         self.answers.clone()
@@ -66,7 +71,9 @@ impl Peers {
             self.questions.spawn(async move {
                 if let Some(detach_request) = detach_request {
                     // The status shows if the standby has detached.
-                    let _ = client.ask("POST", &detach_url(&url), Some(&detach_request), TIMEOUT).await;
+                    let _ = client
+                        .ask("POST", &call_url(&url, "matriarch/detach"), Some(&detach_request), TIMEOUT)
+                        .await;
                 }
                 // Patroni ignores the query. Matriarch checks its Postgres before it answers.
                 let answer = client.ask("GET", &format!("{url}?fresh"), None, TIMEOUT).await.ok();
@@ -132,9 +139,9 @@ impl Peers {
     }
 }
 
-/// The URL for the request to stop replicating, from the member's `api_url`.
-fn detach_url(api_url: &str) -> String {
-    format!("{}/matriarch/detach", api_url.trim_end_matches('/').trim_end_matches("/patroni"))
+/// The URL of a call to a member, from its `api_url`.
+pub fn call_url(api_url: &str, path: &str) -> String {
+    format!("{}/{path}", api_url.trim_end_matches('/').trim_end_matches("/patroni"))
 }
 
 /// Returns true if the answer is from this member, because another member may now use its address.

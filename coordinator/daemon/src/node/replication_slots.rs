@@ -166,6 +166,12 @@ impl SlotRetries {
         list.get(&retry_name(change)).is_none_or(|failing| now >= failing.retry_at)
     }
 
+    /// Ends all pauses. A server that has started may have new settings, such as `wal_level`.
+    pub fn end_pauses(&self) {
+        let mut list = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        list.values_mut().for_each(|failing| (failing.tries, failing.retry_at) = (0, Moment::default()));
+    }
+
     /// Notes the result of a try. Logs a failure if it is the first one or has a new cause.
     pub fn note<T, E: Display>(
         &self,
@@ -227,6 +233,9 @@ mod tests {
         let told = retries.reported(Moment::now() + Duration::from_secs(61));
         assert_eq!(told.len(), 1);
         assert_eq!(told[0].what, "create the replication slot cdc");
+        assert!(!tries.may_try(&create, now));
+        tries.end_pauses();
+        assert!(tries.may_try(&create, now), "after a restart of Postgres");
         tries.note(&create, &Ok::<_, &str>(()), &retries, now);
         assert!(tries.may_try(&create, now));
         assert!(retries.reported(Moment::now() + Duration::from_secs(61)).is_empty());

@@ -59,6 +59,7 @@ impl Node {
                     Some(DetachRequest { leader, epoch, at: Moment::now(), detached_at });
                 CommandReply::text(200, "heard")
             }
+            RestCommand::LastWal(body) => return self.receive_last_wal(&body, answer),
             RestCommand::Backup(request) => {
                 let reply = self.backup(request);
                 // The client asks for the state next, and must not get that from before its request.
@@ -162,7 +163,7 @@ pub struct Requests {
     pub signals: mpsc::Receiver<Signal>,
     /// A restart at a later time.
     pub scheduled_restart: Option<ScheduledRestart>,
-    /// Clients that wait for a restarted server to answer.
+    /// Clients that wait for work beside the main loop, such as the start of a server.
     pub waiting_clients: JoinSet<()>,
     /// Checks if the local copy may be replaced.
     pub reinit_checks: ReinitChecks,

@@ -6,6 +6,7 @@ use matriarch_core::Reason;
 use matriarch_dcs::{Lsn, Moment};
 use matriarch_postgres::status_query::ServerStatus;
 use matriarch_postgres::{run_blocking, start_stop};
+use rustix::process::Signal;
 
 use crate::log::retries::summary;
 use crate::node::Node;
@@ -14,20 +15,44 @@ use crate::node::Node;
 const RECEIVE: &str = "receive WAL from the server that it follows";
 /// Time without WAL before the warning.
 const NO_WAL_WARNING_DELAY: Duration = Duration::from_secs(15);
+/// First pause before a standby that does not stream is woken again. The pause grows with time.
+const FIRST_RECONNECT_PAUSE: Duration = Duration::from_millis(40);
+/// After this time Postgres tries again by itself (`wal_retrieve_retry_interval`).
+const RECONNECT_TIME: Duration = Duration::from_secs(5);
 /// Timeout for reading the end of the Postgres log.
 const LOG_READ_TIMEOUT: Duration = Duration::from_millis(300);
 
 impl Node {
-    /// Wakes the postmaster of a standby that has no WAL receiver. Synchronous commits may wait for it.
-    pub(crate) fn wake_standby_without_receiver(&self) {
-        let instance = &self.postgres.instance;
-        let has_none = instance
-            .last_status()
-            .is_some_and(|(_, status)| status.in_recovery && status.standby.receiver.is_none());
-        if let Some(postmaster) = instance.postmaster().filter(|_| has_none) {
+    /// Wakes a standby that has no WAL receiver, because synchronous commits may wait for it. After a failed
+    /// connection Postgres pauses for `wal_retrieve_retry_interval`, so end that pause when the leader runs again.
+    pub(crate) fn wake_standby_without_receiver(&mut self) {
+        let (before, now, instance) =
+            (self.postgres.reconnecting.take(), Moment::now(), &self.postgres.instance);
+        let status = instance.last_status().map(|(_, status)| status);
+        let status = status.filter(|status| status.in_recovery && !status.standby.is_streaming());
+        let Some((status, postmaster)) = status.zip(instance.postmaster()) else { return };
+        let has_receiver = status.standby.receiver.is_some();
+        if !has_receiver {
             // It fails only if the postmaster has ended, and the main loop notices that.
             let _ = start_stop::wake(&postmaster);
         }
+        let view = self.store.watched.borrow().view.clone().unwrap_or_default();
+        let follows = view.leader.as_ref().is_some_and(|key| key.name != self.config.settings.node.name);
+        if !follows || view.leader_member().is_none_or(|leader| leader.state != "running") {
+            return;
+        }
+        let (since, mut woken) = before.unwrap_or((now, Moment::default()));
+        let pause = (now.since(since) / 2).max(FIRST_RECONNECT_PAUSE);
+        if now.since(since) < RECONNECT_TIME {
+            if let Some(startup) =
+                status.activity.startup.filter(|_| !has_receiver && now.since(woken) >= pause / 2)
+            {
+                postmaster.signal_child(startup, Signal::HUP);
+                woken = now;
+            }
+            self.wakeup.at = self.wakeup.at.min(now + pause);
+        }
+        self.postgres.reconnecting = Some((since, woken));
     }
 
     /// Warns if this standby receives no WAL from its upstream server.

@@ -194,10 +194,9 @@ impl Settings {
         hosts.flat_map(|host| [self.source(host, upstream.port), self.remote(host, upstream.port)]).collect()
     }
 
-    /// `synchronous_standby_names` for a standby, used after its promotion. `None`: the operator's
-    /// value.
+    /// `synchronous_standby_names` at the start of a server. `None`: the operator's value.
     fn standby_names(&self) -> Option<String> {
-        matriarch_core::sync::standby_names::of_standby(&self.cluster)
+        matriarch_core::sync::standby_names::at_start(&self.cluster)
     }
 
     /// The parameters of a server in this role.

@@ -320,7 +320,10 @@ fn a_clone_follows_a_link() {
         node.follow(Some(&primary));
         let (_standby, standby_session) = node.start(StartRole::Standby).await;
         assert!(standby_session.status().await.unwrap().in_recovery);
-        until("it waits for more of the log", async || standby_session.status().await.unwrap().quiet).await;
+        until("it waits for more of the log", async || {
+            standby_session.status().await.unwrap().activity.waits_for_wal
+        })
+        .await;
     });
 }
 

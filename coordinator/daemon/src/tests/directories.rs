@@ -42,8 +42,7 @@ fn no_file_decides_where_a_server_runs() {
         let stopped = process::kill_all(&node.paths, LONG).await.unwrap();
         let control = controldata::read(&node.paths).await.unwrap();
         let quarantine = node.paths.beside(".quarantine");
-        let saved_wal =
-            data_dir::save(&node.paths, &stopped, &quarantine, &control, Some(control.redo)).unwrap();
+        let saved_wal = data_dir::save(&node.paths, &stopped, &quarantine, &control, control.redo).unwrap();
         rewind::run_crash_recovery(&node.paths, &stopped, &saved_wal, LONG).await.unwrap();
         assert_eq!(fs::read(theirs.paths.data_dir.join("global/pg_control")).unwrap(), untouched);
     });

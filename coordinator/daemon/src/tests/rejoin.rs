@@ -51,12 +51,12 @@ fn order(leader: &TestInstance, minimum_lsn: Lsn) -> RewindOptions {
         restore_command: None,
         version: 150_000,
         minimum_lsn,
+        progress: tokio::sync::watch::Sender::default(),
     }
 }
 
-async fn wal_backup_before(node: &TestInstance, control: &ControlFile, fork: Lsn) -> WalBackup {
-    let from = waldump::checkpoint_before(&node.paths, control, fork).await.unwrap();
-    data_dir::save(&node.paths, &node.stopped(), &node.paths.beside(".quarantine"), control, from).unwrap()
+fn save_wal(node: &TestInstance, control: &ControlFile, fork: Lsn) -> WalBackup {
+    data_dir::save(&node.paths, &node.stopped(), &node.paths.beside(".quarantine"), control, fork).unwrap()
 }
 
 /// After a switchover, the shutdown checkpoint of the old primary ends where the new timeline
@@ -112,18 +112,15 @@ fn a_diverged_primary_is_rewound() {
         assert_eq!(control.state, DbState::InProduction);
         let leader = replication::timeline_history(&new_session).await.unwrap();
         let fork = leader.switches.first().unwrap().at;
-        // Segment 0 does not exist. An attempt that finds a gap must not take space.
         let quarantine = old.paths.beside(".quarantine");
-        assert!(data_dir::save(&old.paths, &stopped, &quarantine, &control, Some(Lsn(0))).is_err());
-        assert!(!quarantine.exists());
-        // Neither must an attempt that fails in the middle: here at a link to nothing.
+        // An attempt that fails in the middle must not take space: here at a link to nothing.
         let unreadable = old.paths.wal().join("00000009.history");
         std::os::unix::fs::symlink("missing", &unreadable).unwrap();
-        let error = data_dir::save(&old.paths, &stopped, &quarantine, &control, None).unwrap_err();
+        let error = data_dir::save(&old.paths, &stopped, &quarantine, &control, fork).unwrap_err();
         assert_eq!(std::fs::read_dir(&quarantine).unwrap().count(), 0, "{error}");
         assert!(error.to_string().contains(" MB"), "{error}");
         matriarch_postgres::files::remove(&unreadable).unwrap();
-        let saved_wal = wal_backup_before(&old, &control, fork).await;
+        let saved_wal = save_wal(&old, &control, fork);
         assert!(saved_wal.directory().join("fork-wal/global/pg_control").exists());
         rewind::run_crash_recovery(&old.paths, &stopped, &saved_wal, LONG).await.unwrap();
         println!("crash recovery done after {:?}", Moment::now().since(began));
@@ -136,7 +133,7 @@ fn a_diverged_primary_is_rewound() {
 
         new_session.checkpoint(LONG).await.unwrap();
         assert!(replication::timeline_history(&new_session).await.unwrap().settled);
-        let saved_wal = wal_backup_before(&old, &control, fork).await;
+        let saved_wal = save_wal(&old, &control, fork);
         let copied = std::fs::read_dir(saved_wal.directory().join("fork-wal/pg_wal")).unwrap().count();
         assert!(copied >= 3, "only {copied} files in the copy of the WAL");
         let rewinding = Moment::now();
@@ -227,7 +224,7 @@ fn missing_wal_is_restored_for_a_rewind() {
         let halted = start_stop::stop(&old.paths, &old_postmaster, ShutdownMode::Fast, LONG).await.unwrap();
         new_session.checkpoint(LONG).await.unwrap();
         let control = controldata::read(&old.paths).await.unwrap();
-        let saved_wal = wal_backup_before(&old, &control, fork).await;
+        let saved_wal = save_wal(&old, &control, fork);
         let mut order = order(&new, control.checkpoint);
         order.restore_command = Some(restore);
         rewind::run_pg_rewind(&old.paths, &halted.proof, &saved_wal, &order).await.unwrap();
@@ -245,7 +242,7 @@ fn a_failed_rewind_leaves_its_mark() {
         drop(session);
         let halted = start_stop::stop(&node.paths, &postmaster, ShutdownMode::Fast, LONG).await.unwrap();
         let control = controldata::read(&node.paths).await.unwrap();
-        let saved_wal = wal_backup_before(&node, &control, control.checkpoint).await;
+        let saved_wal = save_wal(&node, &control, control.checkpoint);
         let not_started = bench.node("n2");
         let error =
             rewind::run_pg_rewind(&node.paths, &halted.proof, &saved_wal, &order(&not_started, Lsn(7)))
@@ -276,7 +273,7 @@ fn a_pid_file_of_a_dead_postmaster_is_harmless() {
         let stale = format!("{}\n{}", dead.id(), file.split_once('\n').unwrap().1);
         std::fs::write(node.paths.pid_file(), &stale).unwrap();
         let control = controldata::read(&node.paths).await.unwrap();
-        let saved_wal = wal_backup_before(&node, &control, control.redo).await;
+        let saved_wal = save_wal(&node, &control, control.redo);
         rewind::run_crash_recovery(&node.paths, &stopped, &saved_wal, LONG).await.unwrap();
         std::fs::write(node.paths.pid_file(), &stale).unwrap();
         node.start(StartRole::Primary).await;
@@ -292,7 +289,7 @@ fn a_restored_backup_is_not_recovered_alone() {
         drop(session);
         let halted = start_stop::stop(&node.paths, &postmaster, ShutdownMode::Immediate, LONG).await.unwrap();
         let control = controldata::read(&node.paths).await.unwrap();
-        let saved_wal = wal_backup_before(&node, &control, control.redo).await;
+        let saved_wal = save_wal(&node, &control, control.redo);
         std::fs::write(node.paths.data_dir.join("backup_label"), "START WAL LOCATION: 0/1 (file x)\n")
             .unwrap();
         let error =
@@ -404,7 +401,7 @@ fn crash_recovery_remembers_what_is_archived() {
         postmaster.signal(Signal::KILL).unwrap();
         let stopped = process::kill_all(&node.paths, LONG).await.unwrap();
         let control = controldata::read(&node.paths).await.unwrap();
-        let saved_wal = wal_backup_before(&node, &control, control.redo).await;
+        let saved_wal = save_wal(&node, &control, control.redo);
         rewind::run_crash_recovery(&node.paths, &stopped, &saved_wal, LONG).await.unwrap();
         assert!(first.exists() && !first.with_extension("ready").exists());
         let left = archive_all(&node, &command).await;

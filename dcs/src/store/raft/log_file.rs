@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::io::{Read as _, Write as _};
-use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
 use matriarch_config::Secret;
 use redb::{Database, TableDefinition, WriteTransaction};
 use ring::rand::{SecureRandom, SystemRandom};
+use rustix::fs::{FallocateFlags, fallocate};
 
 use crate::store::raft::checksum;
 use crate::store::raft::log::{LogError, MemberIdentity};
@@ -40,7 +41,24 @@ pub(crate) fn commit(
         transaction.commit()?;
         Ok(())
     };
-    run().map_err(|error: redb::Error| LogError::Write { dir: dir.to_owned(), why: error.to_string() })
+    run().map_err(|error: redb::Error| LogError::Write { dir: dir.to_owned(), why: error.to_string() })?;
+    // Not every file system can reserve space. The next commit reports a disk that is full.
+    let _ = reserve_space(&dir.join(FILE));
+    Ok(())
+}
+
+/// Space that is reserved after the end of the log, in bytes.
+const RESERVE: u64 = 8 << 20;
+
+/// Allocates the holes of the log and some space after its end. So this member still votes when another
+/// program has filled the disk.
+fn reserve_space(file: &Path) -> io::Result<()> {
+    let file = File::options().write(true).open(file)?;
+    let found = file.metadata()?;
+    if found.blocks() * 512 < found.len() + RESERVE {
+        fallocate(&file, FallocateFlags::KEEP_SIZE, 0, found.len() + RESERVE)?;
+    }
+    Ok(())
 }
 
 /// Creates a new log. The file gets its final name when it is complete, so that a crash leaves no

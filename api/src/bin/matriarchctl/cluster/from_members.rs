@@ -70,8 +70,7 @@ pub async fn complete(rest: &MemberClient, member_list: &mut MemberList) {
         let reported = reported_status(rest, member).await;
         let patroni_field =
             |key: &str| reported.as_ref().and_then(|reported| reported.get("patroni")?.get(key));
-        let copying = patroni_field("copying").filter(|_| member.state == "creating replica");
-        member.copying = copying.and_then(Value::as_str).map(str::to_owned);
+        member.copying = patroni_field("copying").and_then(Value::as_str).map(str::to_owned);
         member.is_second_primary = !member.is_leader()
             && reported
                 .as_ref()

@@ -112,8 +112,9 @@ impl Promises {
         let boot = boot.trim().to_owned();
         let save = |voter: &Voter, before: &[u8]| {
             let text = serde_json::to_vec(&to_file_format(voter, &boot)).unwrap_or_default();
-            if text != before
-                && let Err(error) = files::write(&file, &text, 0o600)
+            // Earlier versions wrote a file without padding.
+            if (text != before.trim_ascii_end() || text == before)
+                && let Err(error) = files::write_in_place(&file, &text, 0o600)
             {
                 tracing::warn!("{} cannot be written: {error}", file.display());
             }
@@ -182,12 +183,12 @@ impl Promises {
         Ok(given.map(|terms| promise_text(terms.epoch, terms.number.1.0, terms.span)))
     }
 
-    /// Writes the current promise and vote to disk.
+    /// Writes the current promise and vote to disk. This works on a full disk too.
     async fn write(&self) -> io::Result<()> {
         let _guard = self.writing.lock().await;
         let (file, newest) = (self.file.clone(), self.voter().clone());
         let text = serde_json::to_vec(&to_file_format(&newest, &self.boot)).map_err(io::Error::other)?;
-        run_blocking(move || files::write(&file, &text, 0o600)).await
+        run_blocking(move || files::write_in_place(&file, &text, 0o600)).await
     }
 }
 

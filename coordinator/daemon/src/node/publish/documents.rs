@@ -8,6 +8,8 @@ use matriarch_api::status::{PostgresRole, ReplicationRow, ServerInfo, WalPositio
 use matriarch_api::wall_clock;
 use matriarch_config::{NodeName, PermanentSlot, SynchronousMode, VersionFeature};
 use matriarch_core::slots::inherit_logical_slots;
+use matriarch_core::sync::resolver::RequiredAcks;
+use matriarch_core::sync::standby_names;
 use matriarch_core::tags::{is_true, slot_name};
 use matriarch_core::{DataDirState, Memory, Task};
 use matriarch_dcs::{ClusterView, Lsn, Member, MemberWal, Moment, StatusRecord};
@@ -15,6 +17,7 @@ use matriarch_postgres::status_query::{ServerStatus, SlotRow};
 use serde_json::Value;
 
 use crate::node::Node;
+use crate::settings::Settings;
 
 /// The leader's `status`: its position, its slots, and the member slots to keep. Unusable slots are
 /// left out, so that standbys keep their copies.
@@ -38,8 +41,14 @@ pub fn leader_status(
     let lost = server_status.slots.iter().filter(|slot| is_logical(&slot.name) && !is_usable(slot, cluster));
     let lost_slots = lost.map(|slot| slot.name.clone()).collect();
     let optime = Some(server_status.position());
-    let mut status =
-        StatusRecord { optime, slots, retain_slots: BTreeSet::new(), failover_slots, lost_slots };
+    let mut status = StatusRecord {
+        optime,
+        confirmed: None,
+        slots,
+        retain_slots: BTreeSet::new(),
+        failover_slots,
+        lost_slots,
+    };
     if cluster.standby_cluster.is_none() {
         let exists = |name: &str| server_status.slots.iter().any(|slot| slot.name == name);
         inherit_logical_slots(&mut status, cluster, memory, &view.status, exists);
@@ -74,6 +83,35 @@ pub fn leader_status(
     retain.insert(own_slot);
     retain.retain(|name| !cluster.slots.permanent.contains_key(name));
     StatusRecord { retain_slots: retain, ..status }
+}
+
+/// Returns the position up to which the synchronous standbys have confirmed WAL. While too few are connected,
+/// that is the last published one. `None` if commits do not wait for standbys.
+pub fn confirmed_position(
+    server_status: &ServerStatus,
+    view: &ClusterView,
+    settings: &Settings,
+) -> Option<Lsn> {
+    standby_names::at_start(&settings.cluster)?;
+    let commit = settings.postgres.parameters.get("synchronous_commit").map_or("on", String::as_str);
+    if !["on", "true", "yes", "1", "remote_write", "remote_apply"]
+        .iter()
+        .any(|waits| commit.eq_ignore_ascii_case(waits))
+    {
+        return None;
+    }
+    let last = view.status.confirmed.map(|last| last.min(server_status.position()));
+    match standby_names::read(&server_status.standby_names) {
+        RequiredAcks::For { names, count } => {
+            let is_listed = |name: &str| names.iter().any(|listed| listed.eq_ignore_ascii_case(name));
+            let listed = server_status.senders.iter().filter(|sender| is_listed(&sender.application_name));
+            let mut flushed: Vec<u64> = listed.filter_map(|sender| sender.flush).collect();
+            flushed.sort_unstable();
+            flushed.into_iter().rev().nth(count.saturating_sub(1)).map(Lsn).or(last)
+        }
+        RequiredAcks::Forever => last,
+        RequiredAcks::NoStandby | RequiredAcks::Foreign => None,
+    }
 }
 
 /// Returns true if the slot has all its WAL and matches the settings.
@@ -178,6 +216,7 @@ impl PositionFilter {
         };
         let small = before.slots.len() == now.slots.len()
             && self.small(before.optime, now.optime)
+            && self.small(before.confirmed, now.confirmed)
             && before
                 .slots
                 .iter()

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use matriarch_api::peer::PeerReplay;
 use matriarch_api::status::{
     FailoverStatus, LastDecision, LeaseStatus, NodeStatus, PostgresRole, PostgresState, PostgresStatus,
     PublishedSettings, ReplicationStatus, RestartStatus, StoreStatus, WalPosition,
@@ -24,7 +25,7 @@ use crate::lease::LeaseState;
 use crate::log::retries::{Retries, epoch_of};
 use crate::node::Node;
 use crate::node::publish::documents::{
-    PositionFilter, leader_status, logical_slots, postgres_status, sync_state,
+    PositionFilter, confirmed_position, leader_status, logical_slots, postgres_status, sync_state,
 };
 use crate::node::publish::last_writes::{LastWrites, SPACE_CHECK_INTERVAL, WriteKind};
 use crate::node::restarts::ScheduledRestart;
@@ -157,6 +158,11 @@ impl Node {
             },
             store: self.store_status(lease, &view, now),
             replication: ReplicationStatus {
+                commits_alone: cluster.synchronous.mode != SynchronousMode::Off
+                    && server_status
+                        .as_ref()
+                        .is_some_and(|(_, status)| !status.in_recovery && status.standby_names.is_empty()),
+                replay: self.replay_status(),
                 sync_standby: sync_mode == SynchronousMode::On,
                 quorum_standby: sync_mode == SynchronousMode::Quorum,
                 copying: self.jobs.progress().to_string(),
@@ -375,6 +381,7 @@ impl Node {
         record.checkpoint_pending = epoch.is_some()
             && matches!(status.postgres.role, PostgresRole::Primary | PostgresRole::Promoted)
             && self.decisions.memory.leader.checkpoint_epoch != epoch;
+        record.wal.leader_port_closed = self.members.leader_port.closed();
         if let Some(server) = &status.postgres.server {
             record.wal.timeline = server.timeline;
             record.wal.replication_state.clone_from(&server.replication_state);
@@ -390,6 +397,15 @@ impl Node {
         record
     }
 
+    /// Returns what other members must know about the replay of this server.
+    fn replay_status(&self) -> PeerReplay {
+        let instance = &self.postgres.instance;
+        let delayed = instance
+            .last_status()
+            .is_some_and(|(_, status)| status.in_recovery && status.standby.replay_delayed);
+        PeerReplay { delayed, has_more_wal: instance.may_have_more_wal() }
+    }
+
     /// Writes the leader's position and slots. Replicas calculate their lag from it.
     fn write_status(&mut self) {
         let now = Moment::now();
@@ -402,7 +418,7 @@ impl Node {
             return;
         }
         let view = self.store.watched.borrow().view.clone().unwrap_or_default();
-        let status = leader_status(
+        let mut status = leader_status(
             server_status,
             &view,
             &self.config.settings.node.name,
@@ -410,6 +426,7 @@ impl Node {
             now,
             &self.config.settings.cluster,
         );
+        status.confirmed = confirmed_position(server_status, &view, &self.config.settings);
         if let Some((before, at)) = &self.publisher.writes.status
             && !self.changes_to_write(now.since(*at)).must_write_status(before, &status)
         {

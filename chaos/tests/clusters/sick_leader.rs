@@ -1,0 +1,183 @@
+//! A leader whose host is alive, but whose Postgres has crashed, cannot commit or does not end.
+
+use std::os::unix::fs::FileExt;
+use std::time::Duration;
+
+use matriarch_chaos::cluster::hosts::{HostKind, netns};
+use matriarch_chaos::cluster::{disk, process};
+use matriarch_chaos::fault::{
+    self, Fault, FaultRepair, FaultTarget, FaultedCluster, InjectedFault, Partition, ScheduledFault,
+};
+use matriarch_chaos::workload::verified::{CommitSafety, nothing_is_lost, under_writes};
+use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
+use matriarch_dcs::Moment;
+use rustix::process::Signal;
+use serde_json::json;
+
+use crate::requirements::require;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Starts three nodes. In a synchronous mode, waits until a standby may lead.
+async fn start(spec: Spec, mode: &str) -> FaultedCluster {
+    let cluster = Cluster::healthy(spec.dcs(&json!({"synchronous_mode": mode}))).await.unwrap();
+    let ready = until(TIMEOUT, "a standby in the sync record", async || {
+        let record = cluster.store.get(&cluster.key("sync")).await?;
+        Ok((mode == "off" || record.is_some_and(|it| it.value.contains("\"sync_standby\":\"n")))
+            .then_some(()))
+    });
+    cluster.explain(ready.await).unwrap();
+    FaultedCluster::new(cluster)
+}
+
+async fn in_namespaces() -> Spec {
+    require("namespaces", netns::works().await);
+    Spec::matriarch(3).with_hosts(HostKind::Namespaces)
+}
+
+async fn hit_leader(faulted: &FaultedCluster, fault: Fault) -> FaultRepair {
+    let scheduled = ScheduledFault { at_ms: 0, for_ms: 0, on: FaultTarget::Leader, fault };
+    match fault::inject(faulted, &scheduled).await.unwrap() {
+        InjectedFault::Hit { undo, .. } => undo,
+        InjectedFault::Missed(why) => panic!("{why}"),
+    }
+}
+
+/// Writes three segments of WAL that no standby gets.
+async fn write_unsent_wal(faulted: &FaultedCluster, leader: &ClusterNode) -> FaultRepair {
+    let cut = hit_leader(faulted, Fault::Partition(Partition::ReplicationOnly)).await;
+    let rows = "create table unsent as select repeat('x', 1000) from generate_series(1, 40000)";
+    leader.sql(&format!("set synchronous_commit = local; {rows}")).await.unwrap();
+    cut
+}
+
+#[tokio::test]
+#[cfg_attr(skip = "namespaces", ignore = "MATRIARCH_SKIP")]
+async fn a_standby_leads_with_the_last_wal_of_a_crashed_leader() {
+    let faulted = start(in_namespaces().await.dcs(&json!({"primary_start_timeout": 0})), "off").await;
+    let cluster = &faulted.cluster;
+    let leader = cluster.roles().await.unwrap().0;
+    let cut = write_unsent_wal(&faulted, leader).await;
+    leader.kill_postmaster();
+    let next = cluster.explain(cluster.wait_leader(&[&leader.name], TIMEOUT).await).unwrap();
+    assert_eq!(next.cell("select count(*) from unsent").await.unwrap(), "40000", "{}", cluster.report());
+    fault::undo(&faulted, cut).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
+    assert!(!leader.whole_log().contains("running pg_rewind"), "{}", leader.log());
+}
+
+#[tokio::test]
+#[cfg_attr(skip = "namespaces", ignore = "MATRIARCH_SKIP")]
+async fn a_damaged_last_wal_is_not_used() {
+    let settings = json!({"primary_start_timeout": 0, "synchronous_mode_strict": true});
+    let faulted = start(in_namespaces().await.dcs(&settings), "quorum").await;
+    let cluster = &faulted.cluster;
+    let leader = cluster.roles().await.unwrap().0;
+    leader.sql("create table confirmed as select 1").await.unwrap();
+    let segment = leader.cell("select pg_walfile_name(pg_current_wal_lsn() + 16777216)").await.unwrap();
+    // Stop the WAL senders, so that the port stays open.
+    let senders = leader.sql("select pid from pg_stat_replication").await.unwrap();
+    senders.iter().flatten().for_each(|pid| process::signal(pid.parse().unwrap(), Signal::STOP));
+    let rows = "create table unsent as select repeat('x', 1000) from generate_series(1, 40000)";
+    leader.sql(&format!("set synchronous_commit = local; {rows}; checkpoint")).await.unwrap();
+    let file = std::fs::OpenOptions::new().write(true).open(leader.data().join("pg_wal").join(segment));
+    file.unwrap().write_all_at(&[0x55; 64], 5_000_000).unwrap();
+    leader.kill_postmaster();
+    let next = cluster.explain(cluster.wait_leader(&[&leader.name], TIMEOUT).await).unwrap();
+    assert!(leader.whole_log().contains("its last WAL is not used (it is damaged"), "{}", leader.log());
+    assert_eq!(next.cell("select count(*) from confirmed").await.unwrap(), "1");
+}
+
+/// Another member must take writes while the fault lasts, and no confirmed row may be lost.
+async fn is_replaced(faulted: &FaultedCluster, fault: Fault, why: &str) {
+    let cluster = &faulted.cluster;
+    let workload = under_writes(cluster, CommitSafety::Wait).await.unwrap();
+    let (leader, began) = (cluster.roles().await.unwrap().0, Moment::now());
+    let repair = hit_leader(faulted, fault).await;
+    let next = cluster.wait_leader(&[&leader.name], TIMEOUT).await;
+    println!("another member led after {:?}", Moment::now().since(began));
+    fault::undo(faulted, repair).await.unwrap();
+    cluster.explain(next).unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
+    assert!(leader.whole_log().contains(why), "{}", leader.log());
+    cluster.explain(nothing_is_lost(cluster, workload).await).unwrap();
+}
+
+#[tokio::test]
+#[cfg_attr(skip = "volumes", ignore = "MATRIARCH_SKIP")]
+async fn a_leader_whose_disk_hangs_is_replaced() {
+    require("volumes", disk::works());
+    let faulted = start(Spec { volumes: Some(disk::FileSystem::Ext4), ..Spec::matriarch(3) }, "quorum").await;
+    is_replaced(&faulted, Fault::DiskStalls, "the disk does not answer, so no commit returns").await;
+}
+
+#[tokio::test]
+#[cfg_attr(skip = "namespaces", ignore = "MATRIARCH_SKIP")]
+async fn a_leader_whose_port_is_blocked_is_replaced() {
+    let faulted = start(in_namespaces().await, "quorum").await;
+    is_replaced(&faulted, Fault::Partition(Partition::PostgresPort), "no standby reaches the port").await;
+}
+
+#[tokio::test]
+async fn a_standby_that_confirms_nothing_is_replaced() {
+    let faulted = start(Spec::matriarch(3), "on").await;
+    let cluster = &faulted.cluster;
+    let (leader, standbys) = cluster.roles().await.unwrap();
+    let synchronous = "select application_name from pg_stat_replication where sync_state = 'sync'";
+    let name = leader.cell(synchronous).await.unwrap();
+    let standby = standbys.iter().find(|node| node.name == name).unwrap();
+    let receiver = standby.cell("select pid from pg_stat_wal_receiver").await.unwrap().parse().unwrap();
+    process::signal(receiver, Signal::STOP);
+    let commits = until(TIMEOUT / 2, "a commit", async || {
+        Ok(leader.sql("select txid_current(), pg_logical_emit_message(true, '', '')").await.ok())
+    });
+    cluster.explain(commits.await).unwrap();
+    assert_ne!(leader.cell(synchronous).await.unwrap(), name);
+    process::signal(receiver, Signal::CONT);
+}
+
+#[tokio::test]
+async fn a_switchover_does_not_wait_for_the_archive_and_no_segment_is_missing() {
+    let archive = "while [ -e ../../hang ]; do sleep 0.1; done; cp %p ../%f";
+    let parameters =
+        json!({"postgresql": {"parameters": {"archive_mode": "on", "archive_command": archive}}});
+    let faulted = start(Spec::matriarch(3).dcs(&parameters), "quorum").await;
+    let cluster = &faulted.cluster;
+    let (leader, standbys) = cluster.roles().await.unwrap();
+    std::fs::write(cluster.dir().join("hang"), "").unwrap();
+    let mut segments = Vec::new();
+    for number in 0..3 {
+        leader.sql(&format!("create table t{number} ()")).await.unwrap();
+        segments.push(leader.cell("select pg_walfile_name(pg_switch_wal() - 1)").await.unwrap());
+    }
+    let request = json!({"leader": leader.name, "candidate": standbys[0].name});
+    cluster.explain(cluster.switch_over(leader, &request).await).unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
+    std::fs::remove_file(cluster.dir().join("hang")).unwrap();
+    let is_archived = |name: &String| cluster.nodes.iter().any(|node| node.dir.join(name).exists());
+    let archived =
+        until(TIMEOUT, "every segment", async || Ok(segments.iter().all(is_archived).then_some(())));
+    cluster.explain(archived.await).unwrap();
+}
+
+#[tokio::test]
+async fn a_leader_from_a_snapshot_does_not_lead() {
+    let faulted = start(Spec::matriarch(3), "quorum").await;
+    let cluster = &faulted.cluster;
+    let leader = cluster.roles().await.unwrap().0;
+    let (data, snapshot) = (leader.data(), leader.dir.join("snapshot"));
+    leader.checkpoint().await.unwrap();
+    let mut copy = std::process::Command::new("cp");
+    copy.arg("-a").args([&data, &snapshot]);
+    process::run(copy, TIMEOUT).await.unwrap();
+    leader.sql("create table confirmed as select generate_series(1, 1000)").await.unwrap();
+    cluster.nodes.iter().for_each(ClusterNode::kill);
+    for (from, to) in [(&data, &leader.dir.join("lost")), (&snapshot, &data)] {
+        let mut rename = std::process::Command::new("mv");
+        rename.args([from, to]);
+        process::run(rename, TIMEOUT).await.unwrap();
+    }
+    faulted.start(&faulted.all()).unwrap();
+    let next = cluster.wait_healthy(TIMEOUT).await.unwrap();
+    assert_eq!(next.cell("select count(*) from confirmed").await.unwrap(), "1000", "{}", cluster.report());
+}

@@ -1,0 +1,134 @@
+//! Fails over after a crash of Postgres, without the loss of a byte: the leader sends the WAL that a standby
+//! lacks, and releases the lease when that standby has replayed it. The old primary then follows without
+//! `pg_rewind` (docs/src/decisions/0153-last-wal.md).
+
+use alloc::string::{String, ToString};
+use core::time::Duration;
+
+use matriarch_api::peer::PeerAnswer;
+use matriarch_config::{NodeName, SynchronousMode};
+use matriarch_dcs::{ClusterView, Lsn, SyncState, Timeline};
+
+use crate::decision::Decision;
+use crate::election::candidates;
+use crate::leader::crash;
+use crate::memory::Memory;
+use crate::observation::Observation;
+use crate::peers;
+use crate::postgres::{ControlData, ControlState};
+use crate::reason::Reason;
+use crate::step::Step;
+use crate::step_down::give_up;
+use crate::sync::primary;
+use crate::task::Task;
+
+/// How long a failover takes without the replay of WAL.
+const FAILOVER_TIME: Duration = Duration::from_millis(500);
+/// How long to wait for the end of the local WAL. The daemon reads it when the last process has ended.
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
+/// The same if a failover without that WAL would lose commits.
+const PATIENT_READ_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long to wait for other members when one can take over. Their host may be dead.
+const LATE_ANSWER_TIMEOUT: Duration = Duration::from_millis(200);
+/// The most WAL that is sent, in bytes.
+const MAX_SIZE: u64 = 256 << 20;
+
+/// Takes the next step of the failover. Returns `None` if Postgres is restarted in place, or the ordinary rules
+/// decide. With `must_leave`, a restart is no choice however short it is.
+pub fn fail_over(
+    seen: &Observation,
+    memory: &Memory,
+    control: &ControlData,
+    must_leave: bool,
+) -> Option<Decision> {
+    let restart_time = if must_leave { Duration::MAX } else { crash::estimated_recovery_time(control) };
+    let has_crashed = matches!(control.state, ControlState::InProduction | ControlState::InCrashRecovery);
+    if !has_crashed || restart_time <= FAILOVER_TIME || !seen.store.reachable || peers::no_member_to_ask(seen)
+    {
+        return None;
+    }
+    let sent = memory.leader.sent_wal.as_ref();
+    let since = peers::stopped_at(seen).max(sent.map(|sent| sent.at).unwrap_or_default());
+    let successor = control.end.and_then(|end| Some((end, successor(seen, control.timeline, end)?)));
+    let unasked = peers::without_recent_answer(seen, &seen.view(), since);
+    let is_reading = control.end.is_none() && sent.is_none();
+    // Only a synchronous standby has every confirmed commit without the last WAL.
+    let is_lossless = primary::mode(seen) != SynchronousMode::Off;
+    let until = match &successor {
+        _ if is_reading && !is_lossless => Some(since + PATIENT_READ_TIMEOUT.min(restart_time)),
+        _ if is_reading => Some(since + READ_TIMEOUT),
+        _ if unasked.is_empty() => None,
+        Some((end, (_, answer))) if sent.is_none() || answer.position >= Some(*end) => {
+            Some(since + LATE_ANSWER_TIMEOUT)
+        }
+        _ => Some(since + READ_TIMEOUT),
+    };
+    if let Some(until) = until.filter(|until| seen.now < *until) {
+        let decision =
+            Decision::act(seen, memory.clone(), Reason::ChooseSuccessor, peers::ask(seen, unasked));
+        return Some(decision.wake_by(until));
+    }
+    let why = match (successor, sent) {
+        (Some((end, (_, answer))), None) if is_slower(control, end, answer, restart_time) => return None,
+        (Some((end, (name, answer))), _) if answer.position >= Some(end) => {
+            return Some(release_for(seen, memory, name));
+        }
+        (Some((end, (to, answer))), None) => {
+            let task = Task::SendWal { to: to.clone(), start: answer.position.unwrap_or_default(), end };
+            return Some(Decision::act(seen, memory.clone(), Reason::SendLastWal(to), [Step::Begin(task)]));
+        }
+        // It is not sent to a second standby, because it may be what crashes a server.
+        (_, Some(sent)) => {
+            sent.failure.clone().unwrap_or_else(|| String::from("the standby that got it is gone"))
+        }
+        (None, None) if is_reading => String::from("its end was not found in time, so it may be damaged"),
+        (None, None) => String::from("no standby can take it"),
+    };
+    let leaves = must_leave || (is_lossless && restart_time > crash::MAX_RESTART_TIME);
+    (leaves && candidates::has_candidate(seen))
+        .then(|| give_up(seen, memory.clone(), Reason::WithoutLastWal(why)))
+}
+
+/// Returns the member that is to lead with the WAL up to `end`, and its answer. One that has it already comes
+/// first, unless it is delayed.
+pub fn successor(seen: &Observation, timeline: Timeline, end: Lsn) -> Option<(NodeName, &PeerAnswer)> {
+    let mut view = ClusterView::clone(&seen.view());
+    if leads_alone(seen, &view) {
+        view.sync = None;
+    }
+    let can_take_it = |(name, answer): &(NodeName, &PeerAnswer)| {
+        let missing = end.ahead_of(answer.position.unwrap_or_default());
+        let can_receive = answer.matriarch && !answer.limits.disk_full && !answer.replay.delayed;
+        peers::answered_recently(seen, name) && (missing == 0 || (can_receive && missing <= MAX_SIZE))
+    };
+    let successors = candidates::successors(seen, &view, timeline, end).into_iter().filter(can_take_it);
+    successors.min_by_key(|(_, answer)| (answer.replay.delayed, answer.position < Some(end)))
+}
+
+/// True if the sync record lets only this node lead.
+fn leads_alone(seen: &Observation, view: &ClusterView) -> bool {
+    let is_certain = seen.store.restored.is_none()
+        && !primary::is_view_stale(seen, view)
+        && !primary::is_write_pending(seen, view);
+    let is_alone = primary::own_record(seen, view).is_some_and(|record| record.value.standbys.is_empty());
+    primary::mode(seen) != SynchronousMode::Off && is_certain && is_alone
+}
+
+/// True if the standby needs longer to replay the WAL up to `end` than this server needs to restart.
+fn is_slower(control: &ControlData, end: Lsn, answer: &PeerAnswer, restart_time: Duration) -> bool {
+    let to_recover = end.ahead_of(answer.replayed.or(answer.position).unwrap_or_default());
+    crash::estimated_recovery_time(&ControlData { to_recover, ..*control }) + FAILOVER_TIME >= restart_time
+}
+
+/// Releases the lease for a member that has all WAL. If this leader went on alone, it names that member in the
+/// sync record first.
+fn release_for(seen: &Observation, memory: &Memory, name: NodeName) -> Decision {
+    let view = seen.view();
+    let write_sync = primary::own_record(seen, &view).filter(|_| leads_alone(seen, &view)).map(|record| {
+        let sync = SyncState { standbys: [name.to_string()].into(), quorum: 0, ..record.value.clone() };
+        Step::WriteSync { sync, guard: Some(record.revision) }
+    });
+    let mut decision = give_up(seen, memory.clone(), Reason::CandidateReady(name));
+    decision.steps.splice(0..0, write_sync);
+    decision
+}

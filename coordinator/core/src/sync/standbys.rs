@@ -1,0 +1,159 @@
+//! Finds the standbys that can acknowledge commits: they stream, and their confirmations advance. If there is
+//! none, a leader without strict mode gives them a moment to connect before it goes on alone
+//! (docs/src/decisions/0150-no-moment-without-a-second-copy.md).
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use matriarch_config::NodeName;
+use matriarch_dcs::{ClusterView, Lsn, Member, Moment};
+use serde_json::Value;
+
+use crate::memory::SyncMemory;
+use crate::observation::{Observation, PeerReply};
+use crate::peers;
+use crate::postgres::{RunningPostgres, WalSender};
+use crate::sync::primary::is_members_walsender;
+use crate::tags::{forbids_leading, is_true};
+
+/// How long commits wait for a standby that confirms nothing, or that may connect.
+pub const STANDBY_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A standby that can acknowledge commits.
+#[derive(Debug)]
+pub(super) struct EligibleStandby {
+    pub name: String,
+    pub flushed: Lsn,
+    /// Position that commits wait for. It can stand still while WAL is still written to disk.
+    awaited: Lsn,
+    rank: (bool, i64, bool),
+}
+
+impl EligibleStandby {
+    pub fn never_leads(&self) -> bool {
+        self.rank.0
+    }
+}
+
+/// Returns the standbys that can acknowledge commits, the preferred first, and the connected
+/// standbys that must not (as in Patroni). Order: `nofailover`, `sync_priority`, already chosen,
+/// position, name.
+pub(super) fn usable(
+    seen: &Observation,
+    memory: &SyncMemory,
+    view: &ClusterView,
+    running: &RunningPostgres,
+    present: &BTreeSet<String>,
+) -> (Vec<EligibleStandby>, BTreeSet<String>) {
+    let (mut able, mut barred) = (Vec::new(), BTreeSet::new());
+    for (name, member) in view.members.iter().filter(|(name, _)| **name != seen.me.name) {
+        let name = name.to_string();
+        let alike = view.members.keys().filter(|other| other.as_str().eq_ignore_ascii_case(&name)).count();
+        let priority = priority(&member.tags);
+        let senders = || running.senders.iter().filter(|sender| sender.is_for(&name));
+        // A foreign server that uses a member's name will be disconnected. Meanwhile the member
+        // itself keeps its place.
+        let foreign = senders().any(|sender| !is_members_walsender(seen, &name, sender))
+            && !senders().any(|sender| is_members_walsender(seen, &name, sender));
+        if alike > 1 || priority <= 0 || foreign {
+            barred.insert(name);
+            continue;
+        }
+        let behind_another = member.tags.get("replicatefrom").and_then(Value::as_str).is_some_and(|from| {
+            from != seen.me.name.as_str() && running.senders.iter().any(|sender| sender.is_for(from))
+        });
+        let mut streaming =
+            senders().filter(|sender| sender.streaming && is_members_walsender(seen, &name, sender));
+        let (Some(sender), None) = (streaming.next(), streaming.next()) else { continue };
+        let works = member.state == "running" && !behind_another && !is_stalled(memory, running, sender);
+        let Some(flushed) = sender.flushed.filter(|_| works) else { continue };
+        let rank = (forbids_leading(&member.tags), -priority, !present.contains(&name));
+        able.push(EligibleStandby { name, flushed, awaited: sender.awaited.unwrap_or(flushed), rank });
+    }
+    if let Some(limit) = seen.settings.synchronous.maximum_lag {
+        // A single standby is compared with the leader.
+        let best = match able.as_slice() {
+            [_] => running.position,
+            _ => able.iter().map(|able| able.awaited).max().unwrap_or_default(),
+        };
+        let behind = |able: &EligibleStandby| best.ahead_of(able.awaited) > limit;
+        // In strict mode a slow standby is better than none.
+        let keep_all = seen.settings.synchronous.strict && able.iter().all(behind);
+        let lags = |able: &EligibleStandby| !keep_all && behind(able);
+        barred.extend(able.iter().filter(|able| lags(able)).map(|able| able.name.clone()));
+        able.retain(|able| !lags(able));
+    }
+    able.sort_by(|one, other| {
+        let by_rank = one.rank.cmp(&other.rank);
+        by_rank.then(other.awaited.cmp(&one.awaited)).then_with(|| one.name.cmp(&other.name))
+    });
+    (able, barred)
+}
+
+/// Returns the published `sync_priority`: 1 by default; 0 or less means that the member must not
+/// acknowledge commits. An explicit `nosync` takes precedence.
+fn priority(tags: &BTreeMap<String, Value>) -> i64 {
+    let written = match tags.get("sync_priority") {
+        Some(Value::String(text)) => text.trim().parse().ok(),
+        Some(other) => other.as_i64(),
+        None => None,
+    };
+    match tags.get("nosync") {
+        None | Some(Value::Null) => written.unwrap_or(1),
+        tag if is_true(tag) => 0,
+        _ => written.unwrap_or(1).max(1),
+    }
+}
+
+/// Notes since when each standby has owed a confirmation without sending one. A standby that has stalled
+/// stays so until it confirms more, even if commits no longer wait for it.
+pub(super) fn track_confirmations(seen: &Observation, memory: &mut SyncMemory, running: &RunningPostgres) {
+    // Without a login, the positions are those of an earlier query.
+    let senders = running.senders.iter().filter(|_| seen.postgres.locked_out.is_none());
+    let progress = running.progress;
+    let owed = senders.filter_map(|sender| {
+        let (flushed, confirmed) = (sender.flushed?, sender.awaited.or(sender.flushed)?);
+        // An idle standby cannot replay a record of which only the first part is flushed.
+        let owes = flushed < progress.flushed || (progress.waits_for_standby && confirmed < progress.flushed);
+        let known = memory.unconfirmed.get(&sender.pid).copied().filter(|(before, _)| *before == confirmed);
+        let is_open = owes || (known.is_some() && is_stalled(memory, running, sender));
+        is_open.then(|| (sender.pid, known.unwrap_or((confirmed, running.at))))
+    });
+    memory.unconfirmed = owed.collect();
+}
+
+fn is_stalled(memory: &SyncMemory, running: &RunningPostgres, sender: &WalSender) -> bool {
+    memory.unconfirmed.get(&sender.pid).is_some_and(|(_, since)| running.at.since(*since) >= STANDBY_TIMEOUT)
+}
+
+/// True if a standby may still connect, and has had less than [`STANDBY_TIMEOUT`] for that since `since`.
+pub(super) fn is_one_expected(
+    seen: &Observation,
+    memory: &SyncMemory,
+    view: &ClusterView,
+    running: &RunningPostgres,
+    since: Moment,
+) -> bool {
+    let is_expected = |(name, member): (&NodeName, &Member)| {
+        let is_silent = seen.peers.get(name).is_some_and(|peer| peer.answer == PeerReply::Nothing)
+            && peers::has_recent_answer(seen, name, Moment::default());
+        let has_failed = running
+            .senders
+            .iter()
+            .any(|sender| sender.is_for(name.as_str()) && is_stalled(memory, running, sender));
+        let has_data = matches!(
+            member.state.as_str(),
+            "running" | "starting" | "restarting" | "stopping" | "stopped" | "crashed"
+        );
+        let is_wanted = priority(&member.tags) > 0 && !is_true(member.tags.get("nostream"));
+        *name != seen.me.name
+            && member.role != "uninitialized"
+            && has_data
+            && is_wanted
+            && !is_silent
+            && !has_failed
+    };
+    seen.now.since(since) < STANDBY_TIMEOUT && view.members.iter().any(is_expected)
+}

@@ -1,0 +1,68 @@
+//! Keeps WAL senders from delaying a shutdown. Postgres writes its shutdown checkpoint only when each of them
+//! has sent its WAL, and each logical reader has confirmed it. Otherwise it waits for `wal_sender_timeout`.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use matriarch_dcs::Moment;
+use matriarch_postgres::status_query::ServerStatus;
+use matriarch_postgres::{PostgresSession, Postmaster};
+use rustix::process::Signal;
+
+/// How long readers may catch up before the stop, while clients still work.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
+/// A reader that takes no WAL for this time is stuck. After the clients are gone, a logical reader has this
+/// time for the rest.
+const STALL_TIMEOUT: Duration = Duration::from_secs(1);
+/// Pause between two looks at the readers.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Waits until each reader has been sent the present WAL. Ends the WAL senders of those that take nothing.
+pub(super) async fn wait_for_readers(session: &PostgresSession, postmaster: &Postmaster) {
+    let (began, mut target) = (Moment::now(), None);
+    let mut advanced: BTreeMap<i32, (u64, Moment)> = BTreeMap::new();
+    while let Some(status) = session.status().await.ok().filter(|status| !status.in_recovery) {
+        let (now, target) = (Moment::now(), *target.get_or_insert(status.flush.0));
+        let mut is_behind = false;
+        for sender in status.senders.iter().filter(|sender| sender.state.as_deref() != Some("backup")) {
+            // A logical WAL sender stops before a record that is not flushed as a whole.
+            let Some(sent) = sender.sent.filter(|sent| sent + PAGE < target) else { continue };
+            let since =
+                advanced.get(&sender.pid).filter(|(before, _)| *before == sent).map_or(now, |(_, at)| *at);
+            advanced.insert(sender.pid, (sent, since));
+            if now.since(since) < STALL_TIMEOUT {
+                is_behind = true;
+            } else {
+                end(postmaster, sender.pid, &sender.application_name);
+            }
+        }
+        if !is_behind || now.since(began) >= CATCH_UP_TIMEOUT {
+            return;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// A WAL sender that lacks fewer bytes has caught up.
+const PAGE: u64 = 8192;
+
+/// Ends the WAL senders of logical readers that are still there a moment after the shutdown has begun. Their
+/// slots keep their positions. `status` is from just before the shutdown. Never returns.
+pub(super) async fn end_logical_senders(status: Option<ServerStatus>, postmaster: &Postmaster) {
+    let slots = status.iter().flat_map(|status| &status.slots).filter(|slot| slot.kind == "logical");
+    let readers: Vec<(i32, &str)> =
+        slots.filter_map(|slot| Some((slot.active_pid?, slot.name.as_str()))).collect();
+    loop {
+        // Repeat it, because a sender may block again while it tells its reader.
+        tokio::time::sleep(STALL_TIMEOUT).await;
+        readers.iter().for_each(|(pid, slot)| end(postmaster, *pid, slot));
+    }
+}
+
+fn end(postmaster: &Postmaster, pid: i32, reader: &str) {
+    if postmaster.signal_child(pid.unsigned_abs(), Signal::TERM) {
+        tracing::warn!(
+            "ended the WAL sender of {reader}: it does not keep up, and the shutdown would wait for it"
+        );
+    }
+}
