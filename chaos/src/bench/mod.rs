@@ -10,6 +10,7 @@ use crate::fault::{Fault, FaultTarget, NodeProcess, OperatorAction, Partition, S
 use crate::run::environment::MachineFeatures;
 use crate::scenarios::schedule::CommitMode;
 
+mod busy;
 pub mod load;
 mod round;
 pub mod table;
@@ -52,6 +53,8 @@ pub struct BenchArgs {
     /// The kind of hosts [default: namespaces, if this machine supports them]
     #[arg(long, value_enum)]
     hosts: Option<HostKind>,
+    #[command(flatten)]
+    sizes: busy::BusyArgs,
 }
 
 /// A fault that is measured.
@@ -77,11 +80,17 @@ pub enum BenchCase {
     DaemonStopped,
     /// The store loses its quorum.
     StoreOutage,
+    /// The replication between the leader and its standbys stalls.
+    ReplicationStalls,
+    /// No other host reaches the leader's Postgres port.
+    PortBlocked,
+    /// After a switchover, the new leader's host dies within 5 s. It stays away until another member leads.
+    NewLeaderKilled,
 }
 
 impl BenchCase {
     /// All cases, in the order in which they run.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 13] = [
         Self::Switchover,
         Self::PostmasterKilled,
         Self::HostKilled,
@@ -92,13 +101,22 @@ impl BenchCase {
         Self::DaemonAndFencerFrozen,
         Self::DaemonStopped,
         Self::StoreOutage,
+        Self::ReplicationStalls,
+        Self::PortBlocked,
+        Self::NewLeaderKilled,
     ];
 
     /// The fault, its target and its duration in milliseconds. `None` for a stopped daemon.
     fn fault(self) -> Option<(Fault, FaultTarget, u64)> {
         Some(match self {
             Self::DaemonStopped => return None,
-            Self::Switchover => (Fault::Operator(OperatorAction::Switchover), FaultTarget::Leader, 0),
+            Self::ReplicationStalls => {
+                (Fault::Partition(Partition::ReplicationOnly), FaultTarget::Leader, LONG_MS)
+            }
+            Self::PortBlocked => (Fault::Partition(Partition::PostgresPort), FaultTarget::Leader, LONG_MS),
+            Self::Switchover | Self::NewLeaderKilled => {
+                (Fault::Operator(OperatorAction::Switchover), FaultTarget::Leader, 0)
+            }
             Self::PostmasterKilled => (Fault::Kill(NodeProcess::Postmaster), FaultTarget::Leader, 0),
             Self::HostKilled => (Fault::HostDies, FaultTarget::Leader, LONG_MS),
             Self::PowerCut => (Fault::PowerCut, FaultTarget::Leader, LONG_MS),
@@ -125,6 +143,9 @@ impl BenchCase {
             Self::DaemonKilled => "the leader's daemon killed, back after 30 s",
             Self::DaemonAndFencerFrozen => "the leader's daemon and fencer frozen for 30 s",
             Self::DaemonStopped => "the leader's daemon stopped with SIGTERM, and started again",
+            Self::ReplicationStalls => "replication stalled for 30 s",
+            Self::PortBlocked => "the leader's Postgres port blocked for 30 s",
+            Self::NewLeaderKilled => "switchover, and the new leader's host killed within 5 s",
             Self::StoreOutage => "the store without quorum for 30 s",
         }
     }

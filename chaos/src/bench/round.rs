@@ -9,6 +9,7 @@ use matriarch_dcs::Moment;
 use rustix::process::Signal;
 use serde_json::json;
 
+use super::busy::BusyArgs;
 use super::load::LoadResult;
 use super::table::{ClientImpact, IdleMetric, Measurements, PgBouncerImpact};
 use super::{BenchArgs, BenchCase};
@@ -21,14 +22,14 @@ use crate::cluster::process;
 use crate::cluster::spec::{HaProgram, Spec, StoreSpec};
 use crate::cluster::store::ClusterStore;
 use crate::cluster::wait::until;
-use crate::fault::{self, FaultedCluster, InjectedFault, ScheduledFault};
+use crate::fault::{self, Fault, FaultTarget, FaultedCluster, InjectedFault, ScheduledFault};
 use crate::run::environment;
 use crate::workload::applications::Applications;
 use crate::workload::clients::{self, RunningClients};
 use crate::workload::history::{AttemptOutcome, ClientHistory, HistoryWriter, Insert};
 
 /// Time limit for the cluster to become healthy.
-const TIMEOUT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(300);
 /// Pause before each fault, and after the recovery.
 const PAUSE: Duration = Duration::from_secs(2);
 /// Pause before a cluster counts as idle.
@@ -66,6 +67,9 @@ pub async fn play(
         spec.dcs = json!({});
     }
     spec.etcd = if args.store == StoreSpec::Etcd { 3 } else { 0 };
+    if args.sizes.busy {
+        spec = spec.local(&args.sizes.settings());
+    }
     let (mode, strict) = environment::modes(args.commits);
     let spec = spec.dcs(&json!({
         "synchronous_mode": mode, "synchronous_mode_strict": strict,
@@ -75,19 +79,23 @@ pub async fn play(
     let started = Moment::now();
     faulted.start(&faulted.all())?;
     let cluster = &faulted.cluster;
-    cluster.wait_healthy(TIMEOUT).await?;
+    let leader = cluster.wait_healthy(TIMEOUT).await?;
     taken.add(IdleMetric::EmptyToHealthy, Moment::now().since(started).as_secs_f64());
-    idle(cluster, taken).await?;
-    let bouncer = match args.no_pgbouncer {
+    if args.sizes.busy {
+        args.sizes.fill(cluster, leader).await?;
+    } else {
+        idle(cluster, taken).await?;
+        primary_requests(cluster, taken).await?;
+    }
+    let bouncer = match args.no_pgbouncer || args.sizes.busy {
         true => None,
         false => Some(pgbouncer(program, cluster).await.context("PgBouncer")?),
     };
-    primary_requests(cluster, taken).await?;
     let cases = if args.case.is_empty() { &BenchCase::ALL } else { args.case.as_slice() };
     let applies =
         |case: &&BenchCase| program == HaProgram::Matriarch || **case != BenchCase::DaemonAndFencerFrozen;
     for case in cases.iter().filter(applies).flat_map(|case| std::iter::repeat_n(case, args.times)) {
-        let impact = inject(*case, &faulted, bouncer.as_ref())
+        let impact = inject(*case, &args.sizes, &faulted, bouncer.as_ref())
             .await
             .with_context(|| format!("{program}: {}", case.description()))?;
         println!("  {}: {impact}", case.description());
@@ -172,6 +180,7 @@ async fn primary_requests(cluster: &Cluster, taken: &mut Measurements) -> anyhow
 /// Injects one fault and measures its effect on the clients.
 async fn inject(
     case: BenchCase,
+    sizes: &BusyArgs,
     faulted: &FaultedCluster,
     bouncer: Option<&PgBouncer>,
 ) -> anyhow::Result<ClientImpact> {
@@ -179,6 +188,7 @@ async fn inject(
     let leader = cluster.wait_healthy(TIMEOUT).await?;
     leader.sql("drop table if exists writes, accounts, registers, lists").await?;
     clients::tables(leader).await?;
+    let _load = if sizes.busy { Some(sizes.load(cluster, leader).await?) } else { None };
     let history_writer = HistoryWriter::new(Moment::now());
     let routed = cluster.haproxy.as_ref().map(|proxy| proxy.write);
     let running_clients = RunningClients::inserting(routed, &cluster.servers(), &history_writer);
@@ -201,14 +211,27 @@ async fn inject(
         leader.wait_end(TIMEOUT).await?;
         faulted.start_node(leader)?;
     }
+    if case == BenchCase::NewLeaderKilled {
+        cluster.wait_leader(&[&leader.name], TIMEOUT).await?;
+        // The nanoseconds of the clock are random enough.
+        tokio::time::sleep(Duration::from_millis(Moment::now().0 % 5000)).await;
+        let dies = ScheduledFault { at_ms: 0, for_ms: 0, on: FaultTarget::Leader, fault: Fault::HostDies };
+        let InjectedFault::Hit { undo, .. } = fault::inject(faulted, &dies).await? else {
+            anyhow::bail!("there is no new leader")
+        };
+        cluster.explain(acknowledged(&running_clients, &history_writer).await)?;
+        fault::undo(faulted, undo).await?;
+    }
+    let ended = Moment::now();
     let leader = cluster.wait_healthy(TIMEOUT).await?;
+    let rejoin = Moment::now().since(ended);
     acknowledged(&running_clients, &history_writer).await?;
     if let Some(applications) = &applications {
         applications.work().await?;
     }
     tokio::time::sleep(PAUSE).await;
     let journal = running_clients.stop().await;
-    let mut impact = impact(&journal, from, &present(leader, "writes").await?);
+    let mut impact = ClientImpact { rejoin, ..impact(&journal, from, &present(leader, "writes").await?) };
     let Some(applications) = applications else { return Ok(impact) };
     let behind = applications.end().await;
     impact.lost += behind.acked.difference(&present(leader, "orders").await?).count();
@@ -257,6 +280,7 @@ fn impact(journal: &ClientHistory, from: u64, present: &BTreeSet<i64>) -> Client
         any_client: outage(journal, None, from),
         lost,
         overlap: Duration::from_micros(single_writer::overlap_of(&journal.inserts)),
+        rejoin: Duration::ZERO,
         pgbouncer: None,
     }
 }

@@ -23,6 +23,8 @@ pub struct ClientImpact {
     pub lost: usize,
     /// How long two servers accepted writes at the same time.
     pub overlap: Duration,
+    /// The time from the end of the fault until all members stream again.
+    pub rejoin: Duration,
     /// The effect on the applications behind PgBouncer. `None` if the run has no PgBouncer.
     pub pgbouncer: Option<PgBouncerImpact>,
 }
@@ -43,8 +45,9 @@ impl std::fmt::Display for ClientImpact {
         write!(
             f,
             "writes out {outage:.2} s (direct {direct:.2} s, any client {any_client:.2} s), {} rows lost, \
-             {overlap:.2} s of two writers",
+             {overlap:.2} s of two writers, all stream again after {:.1} s",
             self.lost,
+            self.rejoin.as_secs_f64(),
         )?;
         let Some(PgBouncerImpact { errors, wait }) = self.pgbouncer else { return Ok(()) };
         write!(f, "; behind PgBouncer {errors} errors, longest wait {:.2} s", wait.as_secs_f64())
@@ -157,11 +160,12 @@ fn faults(taken: &[(HaProgram, Measurements)]) -> String {
     for (program, _) in taken {
         let _infallible = write!(
             text,
-            " {program}: writes out, s | direct | any client | rows lost | two writers, s | PgBouncer: errors | wait, s |"
+            " {program}: writes out, s | direct | any client | rows lost | two writers, s | PgBouncer: errors | wait, s | \
+             all stream again, s |"
         );
     }
     text.push_str("\n|---|");
-    text.push_str(&"---|---|---|---|---|---|---|".repeat(taken.len()));
+    text.push_str(&"---|---|---|---|---|---|---|---|".repeat(taken.len()));
     text.push('\n');
     for case in BenchCase::ALL {
         let counts: Vec<usize> =
@@ -178,7 +182,7 @@ fn faults(taken: &[(HaProgram, Measurements)]) -> String {
 
 fn cells(impact: &[ClientImpact]) -> String {
     if impact.is_empty() {
-        return " – |".repeat(7);
+        return " – |".repeat(8);
     }
     let lost = impact.iter().map(|impact| impact.lost).max().unwrap_or_default();
     let overlap = impact.iter().map(|impact| impact.overlap).max().unwrap_or_default();
@@ -193,7 +197,8 @@ fn cells(impact: &[ClientImpact]) -> String {
         None => "– | –".to_owned(),
     };
     let any_client = outages(impact, |impact| impact.any_client);
-    format!(" {routed} | {direct} | {any_client} | {lost} | {overlap} | {pgbouncer} |")
+    let rejoin = outages(impact, |impact| impact.rejoin);
+    format!(" {routed} | {direct} | {any_client} | {lost} | {overlap} | {pgbouncer} | {rejoin} |")
 }
 
 /// The median, followed by the worst value in brackets.
@@ -217,6 +222,7 @@ mod tests {
             any_client: Duration::from_millis(outage / 100),
             lost,
             overlap: Duration::from_millis(overlap),
+            rejoin: Duration::from_millis(2 * outage),
             pgbouncer: Some(PgBouncerImpact { errors: lost, wait: Duration::from_millis(outage) }),
         };
         let mut one = Measurements::default();
@@ -231,9 +237,9 @@ mod tests {
         other.impact.insert(BenchCase::StoreOutage, vec![without_pgbouncer]);
         let taken = [(HaProgram::Matriarch, one), (HaProgram::Patroni, other)];
         let text = tables(&taken, "nothing");
-        let row = "| the leader's daemon frozen for 30 s (1) | 1.00 (5.00) | 0.10 (0.50) | 0.01 (0.05) | 3 | 0 | 3 | 1.00 (5.00) | 20.00 (20.00) | 2.00 (2.00) | 0.20 (0.20) | 7 | 12.50 | 7 | 20.00 (20.00) |";
+        let row = "| the leader's daemon frozen for 30 s (1) | 1.00 (5.00) | 0.10 (0.50) | 0.01 (0.05) | 3 | 0 | 3 | 1.00 (5.00) | 2.00 (10.00) | 20.00 (20.00) | 2.00 (2.00) | 0.20 (0.20) | 7 | 12.50 | 7 | 20.00 (20.00) | 40.00 (40.00) |";
         assert!(text.contains(row), "{text}");
-        assert!(text.contains("| 0.01 (0.01) | 0 | 0 | – | – |\n"), "{text}");
+        assert!(text.contains("| 0.01 (0.01) | 0 | 0 | – | – | 2.00 (2.00) |\n"), "{text}");
         assert!(text.contains("KiB per minute | 2 | – |"), "{text}");
         assert!(!text.contains("postmaster killed"), "{text}");
     }
