@@ -232,7 +232,7 @@ impl World {
         let request = self.nodes[name].question(terms);
         for who in self.names().iter() {
             let answers = &mut self.daemon(name).failsafe.promises;
-            if answers.get(who).and_then(|answer| answer.given).is_some_and(|given| given.epoch == held.epoch)
+            if answers.get(who).and_then(|answer| answer.given).is_some_and(|given| given.epoch <= held.epoch)
             {
                 answers.remove(who);
                 self.ask_voter(who, &request);

@@ -107,15 +107,11 @@ impl World {
             ("restore", ["from", source]) => {
                 let source = known(self, source)?;
                 let copy = self.dir(&source)?.clone();
+                if copy.replaces.is_some() {
+                    return Err("there is no backup of a restore that is not promoted yet".into());
+                }
                 let state = matriarch_core::ControlState::InProduction;
-                let copy = SimDataDir {
-                    state,
-                    signal: false,
-                    label: true,
-                    minimum_lsn: None,
-                    replaces: None,
-                    ..copy
-                };
+                let copy = SimDataDir { state, signal: false, label: true, minimum_lsn: None, ..copy };
                 self.node(name).server.dir = Some(copy);
                 self.loses_by_hand();
             }

@@ -126,7 +126,10 @@ impl World {
             Step::WriteSync { sync, guard } if found == *guard => {
                 let revision = self.store.commit();
                 self.store.records.sync = Some(Versioned { value: sync.clone(), revision });
-                self.store.sync_is_old = false;
+                // A record that is put back after a promotion that did not happen is no newer than that.
+                let replaced = self.daemon(name).memory.sync.replaced_record.as_ref();
+                let is_put_back = replaced.is_some_and(|before| before.record == *sync);
+                self.store.sync_is_old &= is_put_back;
                 self.daemon(name).store.sync =
                     SyncWrites { written: Some(revision), ..SyncWrites::default() };
             }

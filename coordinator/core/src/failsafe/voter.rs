@@ -344,6 +344,13 @@ impl Voter {
         if span.is_zero() {
             if let Some(released) = same {
                 (released.number, released.valid.until) = (number, now);
+            } else if let Some(earlier) = &mut self.promise
+                && earlier.leader == *leader
+                && earlier.epoch.is_some_and(|earlier| earlier < epoch)
+                && epoch == local.view.epoch()
+            {
+                // It took the lease again after an outage of the store, and has released that one.
+                earlier.valid.until = earlier.valid.until.min(now);
             }
             return Ok(());
         }

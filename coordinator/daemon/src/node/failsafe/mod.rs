@@ -426,9 +426,9 @@ impl FailsafeCalls {
         });
     }
 
-    /// The members that promised in this epoch, with the URL that was asked.
+    /// The members that promised in this epoch or an earlier one, with the URL that was asked.
     pub fn promised(&self, epoch: Epoch) -> Vec<(NodeName, String)> {
-        let in_epoch = |answer: &FailsafeAnswer| answer.given.is_some_and(|given| given.epoch == epoch);
+        let in_epoch = |answer: &FailsafeAnswer| answer.given.is_some_and(|given| given.epoch <= epoch);
         let promised = self.known.iter().filter(|(_, answer)| in_epoch(answer));
         promised.filter_map(|(name, _)| Some((name.clone(), self.asked_urls.get(name)?.clone()))).collect()
     }
