@@ -66,6 +66,10 @@ impl World {
             return Err(why);
         }
         self.fault_on("kill", name, &[]).transpose()?;
+        // A leader that went on alone has relied on this disk only.
+        if self.store.records.sync.as_ref().is_some_and(|sync| sync.value.standbys.is_empty()) {
+            self.checks.commits.promised.retain(|log| log.is_part_of(&dir.wal));
+        }
         let node = self.node(name);
         (node.server.dir, node.saved) = (Some(SimDataDir { reverted: true, ..dir }), saved);
         self.loses_by_hand();

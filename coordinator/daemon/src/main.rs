@@ -12,6 +12,7 @@ mod log;
 #[cfg(test)]
 #[path = "../../../packaging/manual.rs"]
 mod manual;
+mod member_url;
 mod node;
 mod pgbouncer;
 mod recorder;

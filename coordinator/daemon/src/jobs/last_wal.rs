@@ -14,7 +14,7 @@ use matriarch_postgres::{controldata, run_blocking};
 use serde_json::json;
 
 use crate::jobs::{JobContext, JobEffect};
-use crate::node::peers::call_url;
+use crate::member_url::call_url;
 use crate::settings::Settings;
 
 /// The most WAL in one request, in bytes. In Base64 it fits into the limit for a body.

@@ -72,7 +72,12 @@ impl Peers {
                 if let Some(detach_request) = detach_request {
                     // The status shows if the standby has detached.
                     let _ = client
-                        .ask("POST", &call_url(&url, "matriarch/detach"), Some(&detach_request), TIMEOUT)
+                        .ask(
+                            "POST",
+                            &crate::member_url::call_url(&url, "matriarch/detach"),
+                            Some(&detach_request),
+                            TIMEOUT,
+                        )
                         .await;
                 }
                 // Patroni ignores the query. Matriarch checks its Postgres before it answers.
@@ -137,11 +142,6 @@ impl Peers {
             Arc::make_mut(&mut self.answers).retain(|name, _| is_known(name));
         }
     }
-}
-
-/// The URL of a call to a member, from its `api_url`.
-pub fn call_url(api_url: &str, path: &str) -> String {
-    format!("{}/{path}", api_url.trim_end_matches('/').trim_end_matches("/patroni"))
 }
 
 /// Returns true if the answer is from this member, because another member may now use its address.
