@@ -1,7 +1,7 @@
 //! Adds restores of the cluster to random scripts.
 
 use super::random::RandomSequence;
-use super::random_script::{ALL_START, HEARS, NODES, is_calm};
+use super::random_script::{ALL_START, HEARS, NODES, after_pauses, is_calm};
 
 /// Restores the cluster or takes that back, often with a fault during one of its parts.
 fn restore(sequence: &mut RandomSequence) -> String {
@@ -32,12 +32,5 @@ pub(super) fn with_restores(script: &str, seed: u64) -> String {
     if is_calm(script) || sequence.roll(4) != 0 {
         return script.to_owned();
     }
-    let mut lines: Vec<String> = Vec::new();
-    for line in script.lines() {
-        lines.push(line.to_owned());
-        if line.starts_with("wait") && line.ends_with("ms") && sequence.roll(16) == 0 {
-            lines.push(restore(&mut sequence));
-        }
-    }
-    lines.join("\n")
+    after_pauses(script, &mut sequence, 16, restore)
 }

@@ -479,14 +479,7 @@ fn with_divided_voters(script: &str, seed: u64) -> String {
     if !script.contains("failsafe_mode=true") || is_calm(script) || sequence.roll(2) == 0 {
         return script.to_owned();
     }
-    let mut lines: Vec<String> = Vec::new();
-    for line in script.lines() {
-        lines.push(line.to_owned());
-        if line.starts_with("wait") && line.ends_with("ms") && sequence.roll(12) == 0 {
-            lines.push(divided_voters(&mut sequence));
-        }
-    }
-    lines.join("\n")
+    after_pauses(script, &mut sequence, 12, divided_voters)
 }
 
 /// Requests a rolling restart. Most often something happens in one of its phases.
@@ -511,11 +504,21 @@ fn with_rolling_restarts(script: &str, seed: u64) -> String {
     if is_calm(script) || sequence.roll(3) > 0 {
         return script.to_owned();
     }
+    after_pauses(script, &mut sequence, 8, rolling_restart)
+}
+
+/// Adds a `fault` after one in `one_in` of the pauses between two faults.
+pub(super) fn after_pauses(
+    script: &str,
+    sequence: &mut RandomSequence,
+    one_in: u64,
+    fault: fn(&mut RandomSequence) -> String,
+) -> String {
     let mut lines: Vec<String> = Vec::new();
     for line in script.lines() {
         lines.push(line.to_owned());
-        if line.starts_with("wait") && line.ends_with("ms") && sequence.roll(8) == 0 {
-            lines.push(rolling_restart(&mut sequence));
+        if line.starts_with("wait") && line.ends_with("ms") && sequence.roll(one_in) == 0 {
+            lines.push(fault(sequence));
         }
     }
     lines.join("\n")

@@ -1,7 +1,7 @@
 //! Adds sick hosts, and faults right after a failover, to random scripts.
 
 use super::random::RandomSequence;
-use super::random_script::{ALL_START, NODES, is_calm};
+use super::random_script::{ALL_START, NODES, after_pauses, is_calm};
 
 /// Makes a host sick for a while. Often a second fault follows.
 fn sickness(sequence: &mut RandomSequence) -> String {
@@ -42,12 +42,5 @@ pub(super) fn with_sickness(script: &str, seed: u64) -> String {
     if is_calm(script) || sequence.roll(3) != 0 {
         return script.to_owned();
     }
-    let mut lines: Vec<String> = Vec::new();
-    for line in script.lines() {
-        lines.push(line.to_owned());
-        if line.starts_with("wait") && line.ends_with("ms") && sequence.roll(4) == 0 {
-            lines.push(sickness(&mut sequence));
-        }
-    }
-    lines.join("\n")
+    after_pauses(script, &mut sequence, 4, sickness)
 }

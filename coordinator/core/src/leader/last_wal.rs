@@ -34,7 +34,7 @@ const LATE_ANSWER_TIMEOUT: Duration = Duration::from_millis(200);
 const MAX_SIZE: u64 = 256 << 20;
 
 /// Takes the next step of the failover. Returns `None` if Postgres is restarted in place, or the ordinary rules
-/// decide. With `must_leave`, a restart is no choice however short it is.
+/// decide. With `must_leave`, a standby is preferred even to a short restart.
 pub fn fail_over(
     seen: &Observation,
     memory: &Memory,

@@ -35,7 +35,8 @@ pub struct ReceivedWal {
     pub end: Lsn,
 }
 
-/// Returns the key for the pieces. Whoever has the password of the replication user may read all WAL anyway.
+/// Returns the key that encrypts the last WAL. It depends on the password of the replication user, because
+/// that user may read all WAL through replication too.
 pub fn key(settings: &Settings, view: &ClusterView) -> anyhow::Result<SealingKey> {
     let secret = view.protection.secret.as_ref().context("the store has no secret of the members")?;
     SealingKey::new(secret, settings.source("", 0).login.password.as_ref()).context("no key can be derived")

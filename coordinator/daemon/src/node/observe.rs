@@ -19,7 +19,8 @@ use crate::node::decisions::UNREADABLE;
 
 /// How long a cycle waits for the removal of a marker file.
 const MARKER_REMOVAL_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(500);
-/// Killed processes usually end within this time, and then nobody has to ask why they do not.
+/// Killed processes of Postgres usually end within this time. After it, the daemon checks if each one that is
+/// left has got `SIGKILL`.
 const SLOW_KILL: std::time::Duration = std::time::Duration::from_millis(200);
 
 impl Node {
