@@ -33,9 +33,9 @@ pub use operation::{
     RestoreSource, RollingRestart, TurnResult, Work,
 };
 pub use records::{
-    ClaimRecord, ClusterView, Epoch, Failover, FailsafeRecords, HistoryRow, Initialize, LastRestore, Leader,
-    Member, MemberDataDir, MemberRestart, MemberWal, ProtectionRecords, Revision, StatusRecord, SyncState,
-    Versioned,
+    ClaimRecord, ClusterView, Epoch, Failover, FailsafeRecords, FlushedWal, HistoryRow, Initialize,
+    LastRestore, Leader, Member, MemberDataDir, MemberRestart, MemberWal, ProtectionRecords, Revision,
+    StatusRecord, SyncState, Versioned,
 };
 pub use store::StoreError;
 pub use store::etcd::change_etcd;

@@ -410,6 +410,9 @@ pub struct StatusRecord {
     /// for standbys. Patroni does not write this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub confirmed: Option<Lsn>,
+    /// WAL that the primary has on its disk. Patroni does not write this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub flushed: Option<FlushedWal>,
     /// Slot name → position.
     pub slots: BTreeMap<String, Lsn>,
     /// Slots to keep for members that were active recently.
@@ -422,6 +425,17 @@ pub struct StatusRecord {
     /// Patroni does not write this.
     #[serde(default)]
     pub lost_slots: BTreeSet<String>,
+}
+
+/// WAL that a primary has flushed. A disk of that member with less WAL is an old copy.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FlushedWal {
+    /// The name of the primary.
+    pub member: String,
+    /// Its timeline.
+    pub timeline: Timeline,
+    /// The end of a record.
+    pub lsn: Lsn,
 }
 
 /// The `failover` key, if it contains a request.

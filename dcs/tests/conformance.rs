@@ -469,6 +469,7 @@ async fn records_round_trip(fixture: StoreFixture) {
     let status = StatusRecord {
         optime: Some(Lsn(9)),
         confirmed: Some(Lsn(8)),
+        flushed: Some(matriarch_dcs::FlushedWal { member: "n1".into(), timeline: Timeline(2), lsn: Lsn(9) }),
         slots,
         retain_slots: ["n1".to_owned()].into(),
         failover_slots: ["b".to_owned()].into(),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use matriarch_config::NodeName;
 use matriarch_core::HeldLease;
-use matriarch_dcs::{ETCD_CLOCK, Lsn, Moment, authority};
+use matriarch_dcs::{ETCD_CLOCK, FlushedWal, Lsn, Moment, authority};
 
 use super::injected::InjectedBug;
 use super::{WATCH_DELAY, World};
@@ -284,6 +284,8 @@ impl World {
         }
         let node = &self.nodes[name];
         let optime = node.server.dir.as_ref().map(|dir| Lsn(dir.wal.end));
+        let flushed = node.timeline().zip(optime).filter(|_| node.server.writable());
+        let flushed = flushed.map(|(timeline, lsn)| FlushedWal { member: name.to_string(), timeline, lsn });
         let follows = self.store.settings.standby_cluster.is_some() && node.server.answers();
         let told = leads && (node.server.writable() || follows);
         if told && self.publish_slots(name) {
@@ -300,6 +302,7 @@ impl World {
             {
                 daemon.store.position_published = Some(now);
                 (self.store.records.status.optime, self.store.records.status.confirmed) = (optime, confirmed);
+                self.store.records.status.flushed = flushed;
                 self.store.commit();
             }
         }

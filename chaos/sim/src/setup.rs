@@ -101,7 +101,7 @@ impl World {
             timestamp: None,
             leader: None,
         };
-        self.store.records.history = Some(switches.into_iter().map(row).collect());
+        self.store.records.history = (!switches.is_empty()).then(|| switches.into_iter().map(row).collect());
         let revision = self.store.commit();
         self.store.records.config = Some(revision);
         let timeline = self.nodes[leader].timeline().unwrap_or_default();

@@ -13,6 +13,7 @@ use crate::scenarios::schedule::CommitMode;
 mod busy;
 pub mod load;
 mod round;
+mod slow_faults;
 pub mod table;
 
 use table::Measurements;
@@ -47,7 +48,7 @@ pub struct BenchArgs {
     /// Run without PgBouncer and its twenty clients, which use most of two cores.
     #[arg(long)]
     no_pgbouncer: bool,
-    /// Only these [default: all]
+    /// Only these [default: all but disk-hangs and slow-faults]
     #[arg(long, value_enum, value_name = "CASE")]
     case: Vec<BenchCase>,
     /// The kind of hosts [default: namespaces, if this machine supports them]
@@ -86,10 +87,14 @@ pub enum BenchCase {
     PortBlocked,
     /// After a switchover, the new leader's host dies within 5 s. It stays away until another member leads.
     NewLeaderKilled,
+    /// The leader's disk hangs. All data directories are on loop devices then.
+    DiskHangs,
+    /// Five minutes of faults that only slow the cluster down. A failover is an error. Also on loop devices.
+    SlowFaults,
 }
 
 impl BenchCase {
-    /// All cases, in the order in which they run.
+    /// All cases that need no loop devices, in the order in which they run.
     pub const ALL: [Self; 13] = [
         Self::Switchover,
         Self::PostmasterKilled,
@@ -106,10 +111,11 @@ impl BenchCase {
         Self::NewLeaderKilled,
     ];
 
-    /// The fault, its target and its duration in milliseconds. `None` for a stopped daemon.
+    /// The fault, its target and its duration in milliseconds. `None` if the case is not one fault.
     fn fault(self) -> Option<(Fault, FaultTarget, u64)> {
         Some(match self {
-            Self::DaemonStopped => return None,
+            Self::DaemonStopped | Self::SlowFaults => return None,
+            Self::DiskHangs => (Fault::DiskStalls, FaultTarget::Leader, LONG_MS),
             Self::ReplicationStalls => {
                 (Fault::Partition(Partition::ReplicationOnly), FaultTarget::Leader, LONG_MS)
             }
@@ -146,6 +152,8 @@ impl BenchCase {
             Self::ReplicationStalls => "replication stalled for 30 s",
             Self::PortBlocked => "the leader's Postgres port blocked for 30 s",
             Self::NewLeaderKilled => "switchover, and the new leader's host killed within 5 s",
+            Self::DiskHangs => "the leader's disk hangs for 30 s",
+            Self::SlowFaults => "slow faults for 5 minutes",
             Self::StoreOutage => "the store without quorum for 30 s",
         }
     }

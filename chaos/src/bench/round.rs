@@ -12,9 +12,10 @@ use serde_json::json;
 use super::busy::BusyArgs;
 use super::load::LoadResult;
 use super::table::{ClientImpact, IdleMetric, Measurements, PgBouncerImpact};
-use super::{BenchArgs, BenchCase};
+use super::{BenchArgs, BenchCase, slow_faults};
 use crate::check::single_writer;
 use crate::cluster::Cluster;
+use crate::cluster::disk::FileSystem;
 use crate::cluster::hosts::HostKind;
 use crate::cluster::node::ClusterNode;
 use crate::cluster::pgbouncer::{self, PgBouncer};
@@ -36,6 +37,8 @@ const PAUSE: Duration = Duration::from_secs(2);
 const IDLE_DELAY: Duration = Duration::from_secs(5);
 /// How long the idle cluster is measured.
 const IDLE_DURATION: Duration = Duration::from_secs(30);
+/// Size of the sparse volumes for faults of the disk, in bytes.
+const VOLUME_SIZE: u64 = 64 << 30;
 /// Number of applications of each kind behind PgBouncer: 20 in all.
 const EACH: usize = 4;
 /// The role of these applications.
@@ -62,6 +65,8 @@ pub async fn play(
     let mut spec = Spec::on(args.store, program, 3).with_haproxy().with_hosts(hosts).with_remote_fencing();
     if program == HaProgram::Patroni {
         spec.haproxy = Some(args.patroni_haproxy);
+        // After a crash, its failover is faster than its restart in place.
+        spec = spec.dcs(&json!({"primary_start_timeout": 0}));
     }
     if args.defaults {
         spec.dcs = json!({});
@@ -69,6 +74,9 @@ pub async fn play(
     spec.etcd = if args.store == StoreSpec::Etcd { 3 } else { 0 };
     if args.sizes.busy {
         spec = spec.local(&args.sizes.settings());
+    }
+    if args.case.iter().any(|case| matches!(case, BenchCase::DiskHangs | BenchCase::SlowFaults)) {
+        (spec.volumes, spec.volume_size) = (Some(FileSystem::Ext4), VOLUME_SIZE);
     }
     let (mode, strict) = environment::modes(args.commits);
     let spec = spec.dcs(&json!({
@@ -200,12 +208,11 @@ async fn inject(
     };
     acknowledged(&running_clients, &history_writer).await?;
     tokio::time::sleep(PAUSE).await;
-    let (from, began) = (history_writer.now(), Moment::now());
+    let from = history_writer.now();
     if let Some((fault, on, for_ms)) = case.fault() {
-        let injected = fault::inject(faulted, &ScheduledFault { at_ms: 0, for_ms, on, fault }).await?;
-        let InjectedFault::Hit { undo, .. } = injected else { anyhow::bail!("the fault hit no node") };
-        tokio::time::sleep(Duration::from_millis(for_ms).saturating_sub(Moment::now().since(began))).await;
-        fault::undo(faulted, undo).await?;
+        fault::apply(faulted, &ScheduledFault { at_ms: 0, for_ms, on, fault }).await?;
+    } else if case == BenchCase::SlowFaults {
+        cluster.explain(slow_faults::play(faulted, leader).await)?;
     } else {
         leader.signal(Signal::TERM);
         leader.wait_end(TIMEOUT).await?;

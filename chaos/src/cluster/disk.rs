@@ -10,9 +10,8 @@ use anyhow::Context;
 use crate::cluster::user::RunAs;
 use crate::cluster::{packages, process};
 
-/// Size of each volume, in bytes. A rewind needs room for three times the WAL: two copies of its own, and that of
-/// the leader.
-const SIZE: u64 = 2 << 30;
+/// The usual size of a volume, in bytes.
+pub const SIZE: u64 = 2 << 30;
 /// [`fill`] writes this many bytes. It only reserves the rest, which takes no time and no memory.
 const WRITTEN: u64 = 64 << 20;
 
@@ -73,17 +72,17 @@ pub fn works() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Creates a volume and mounts it at `at`.
+/// Creates a volume of `size` bytes and mounts it at `at`.
 ///
 /// # Errors
 /// If a tool fails.
-pub async fn make(at: &Path, system: FileSystem, user: &RunAs) -> anyhow::Result<()> {
+pub async fn make(at: &Path, system: FileSystem, size: u64, user: &RunAs) -> anyhow::Result<()> {
     system.works()?;
     system.install()?;
     std::fs::create_dir_all(at)?;
     let image = image(at);
     let file = std::fs::File::create(&image).with_context(|| format!("make {}", image.display()))?;
-    file.set_len(SIZE)?;
+    file.set_len(size)?;
     let (image, at_text) = (image.display().to_string(), at.display().to_string());
     match system {
         FileSystem::Ext4 => tool("mkfs.ext4", &["-q", "-m", "0", "-E", "nodiscard", &image]).await?,

@@ -142,7 +142,7 @@ impl Cluster {
         for (index, program) in (0..count).zip(spec.nodes.iter().copied()) {
             let own = dir.path().join(format!("n{}", index + 1));
             if let Some(system) = spec.volumes {
-                crate::cluster::disk::make(&own.join("disk"), system, &user).await?;
+                crate::cluster::disk::make(&own.join("disk"), system, spec.volume_size, &user).await?;
             }
             let postgres = spec.postgres.as_ref().unwrap_or(&tools.postgres);
             let tree = spec.node(index, &net, &own, postgres);

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use serde_json::{Value, json};
 
 use crate::cluster::canary::Canary;
-use crate::cluster::disk::FileSystem;
+use crate::cluster::disk::{self, FileSystem};
 use crate::cluster::embedded::bind_address;
 use crate::cluster::haproxy::HaproxyTimes;
 use crate::cluster::hosts::{Host, HostKind};
@@ -130,6 +130,8 @@ pub struct Spec {
     pub hosts: HostKind,
     /// The file system of the data directories' own volumes. `None` for no such volumes.
     pub volumes: Option<FileSystem>,
+    /// The size of each of these volumes, in bytes.
+    pub volume_size: u64,
     /// True if the embedded store has its files on these volumes too.
     pub store_on_volume: bool,
     /// True if tests can change the wall clock of the hosts.
@@ -160,6 +162,7 @@ impl Spec {
             relay: false,
             hosts: HostKind::Plain,
             volumes: None,
+            volume_size: disk::SIZE,
             store_on_volume: false,
             clocks: false,
             canary: None,

@@ -176,6 +176,21 @@ pub enum FaultRepair {
     Operator(operator::OperatorCleanup),
 }
 
+/// Injects a fault, and ends it after its duration.
+///
+/// # Errors
+/// If it has no target or no effect, or cannot be ended.
+pub async fn apply(faulted: &FaultedCluster, scheduled: &ScheduledFault) -> anyhow::Result<()> {
+    let end = tokio::time::Instant::now() + scheduled.lasts();
+    match inject(faulted, scheduled).await? {
+        InjectedFault::Hit { undo: repair, .. } => {
+            tokio::time::sleep_until(end).await;
+            undo(faulted, repair).await.map(drop)
+        }
+        InjectedFault::Missed(why) => anyhow::bail!("the fault hit no node: {why}"),
+    }
+}
+
 /// Injects a fault and verifies that it took effect.
 ///
 /// # Errors

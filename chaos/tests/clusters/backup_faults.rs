@@ -108,7 +108,7 @@ async fn a_full_storage_loses_nothing() {
     require("volumes", disk::works());
     let cluster = Cluster::in_slot(Spec::tested(1)).await.unwrap();
     let volume = cluster.dir().join("volume");
-    disk::make(&volume, FileSystem::Ext4, &RunAs::choose().unwrap()).await.unwrap();
+    disk::make(&volume, FileSystem::Ext4, disk::SIZE, &RunAs::choose().unwrap()).await.unwrap();
     let repository = directory(&cluster, "volume/backups");
     let mut backup = in_directory(&repository);
     // A compressed segment would fit into the last free blocks.

@@ -90,7 +90,7 @@ async fn a_complete_replica_does_not_wait_for_a_slow_recovery() {
     let said = until(TIMEOUT, "why the lease was released", async || {
         let log = leader.log();
         let since = log.get(before..).unwrap_or_default();
-        let why = ["Postgres crashed here and n", " has all of its WAL: releasing the lease"];
+        let why = ["Postgres is down here and n", " has all of its WAL: releasing the lease"];
         Ok(why.iter().all(|words| since.contains(words)).then_some(()))
     });
     cluster.explain(said.await).unwrap();

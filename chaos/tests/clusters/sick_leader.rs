@@ -12,7 +12,7 @@ use matriarch_chaos::workload::verified::{CommitSafety, nothing_is_lost, under_w
 use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
 use matriarch_dcs::Moment;
 use rustix::process::Signal;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::requirements::require;
 
@@ -171,12 +171,21 @@ async fn a_leader_from_a_snapshot_does_not_lead() {
     copy.arg("-a").args([&data, &snapshot]);
     process::run(copy, TIMEOUT).await.unwrap();
     leader.sql("create table confirmed as select generate_series(1, 1000)").await.unwrap();
+    let end = leader.cell("select pg_current_wal_flush_lsn() - '0/0'").await.unwrap().parse::<u64>().unwrap();
+    let published = until(TIMEOUT, "the position in the store", async || {
+        let status = cluster.store.get(&cluster.key("status")).await?.map(|record| record.value);
+        let status: Value = serde_json::from_str(&status.unwrap_or_default())?;
+        Ok(status["matriarch_flushed"]["lsn"].as_u64().filter(|at| at + 1024 >= end))
+    });
+    cluster.explain(published.await).unwrap();
     cluster.nodes.iter().for_each(ClusterNode::kill);
     for (from, to) in [(&data, &leader.dir.join("lost")), (&snapshot, &data)] {
         let mut rename = std::process::Command::new("mv");
         rename.args([from, to]);
         process::run(rename, TIMEOUT).await.unwrap();
     }
+    faulted.start_node(leader).unwrap();
+    cluster.wait_log(leader, "its disk is an old copy", TIMEOUT).await.unwrap();
     faulted.start(&faulted.all()).unwrap();
     let next = cluster.wait_healthy(TIMEOUT).await.unwrap();
     assert_eq!(next.cell("select count(*) from confirmed").await.unwrap(), "1000", "{}", cluster.report());

@@ -97,7 +97,7 @@ async fn the_contents_of_a_mount_point_are_moved() {
             .unwrap();
     let user = RunAs::choose().unwrap();
     for node in &cluster.nodes {
-        disk::make(&node.data(), FileSystem::Ext4, &user).await.unwrap();
+        disk::make(&node.data(), FileSystem::Ext4, disk::SIZE, &user).await.unwrap();
         make_readable(&node.data());
     }
     let within = |node: &ClusterNode| node.data().join("pgsql_tmp/pgsql_tmp.quarantine");

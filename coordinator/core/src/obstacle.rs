@@ -52,6 +52,13 @@ pub enum Obstacle {
         /// How many bytes more.
         bytes: u64,
     },
+    /// It was the last primary, and lacks WAL that it has written itself.
+    OldCopy {
+        /// A member that has that WAL, or may have it.
+        member: NodeName,
+        /// Missing bytes.
+        bytes: u64,
+    },
     /// Another member has the same WAL position and a higher `failover_priority`.
     LowerPriority {
         /// Who.
@@ -131,6 +138,10 @@ impl fmt::Display for Obstacle {
             Self::Behind { member, bytes } => {
                 write!(f, "Wal position of {member} is ahead of my wal position ({bytes} bytes)")
             }
+            Self::OldCopy { member, bytes } => write!(
+                f,
+                "its disk is an old copy, such as a snapshot: it lacks {bytes} bytes of its own WAL, which {member} may have; start Postgres there, or name a member and accept the loss (matriarchctl failover)"
+            ),
             Self::LowerPriority { member, theirs, own } => write!(
                 f,
                 "{member} has equally tolerable WAL position and priority {theirs}, while this node has priority {own}"

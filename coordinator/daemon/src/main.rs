@@ -12,7 +12,6 @@ mod log;
 #[cfg(test)]
 #[path = "../../../packaging/manual.rs"]
 mod manual;
-mod member_url;
 mod node;
 mod pgbouncer;
 mod recorder;

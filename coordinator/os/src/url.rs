@@ -1,4 +1,9 @@
-//! Reads host and port from the URL of a REST API.
+//! The URL of a member's REST API.
+
+/// Returns the URL of a call to a member, from its `api_url`.
+pub fn call_url(api_url: &str, path: &str) -> String {
+    format!("{}/{path}", api_url.trim_end_matches('/').trim_end_matches("/patroni"))
+}
 
 /// Returns host and port of `http[s]://host:port/patroni`, without the brackets of an IPv6 address.
 pub fn rest_address(api_url: &str) -> Option<(String, u16)> {

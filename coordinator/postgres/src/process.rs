@@ -241,9 +241,12 @@ pub async fn kill_all(paths: &Paths, deadline: Duration) -> Result<Stopped, Proc
     });
     match killing.await {
         Ok(result) => result,
-        Err(_) => {
-            Err(ProcessError::Alive { pids: scan(paths, &BTreeSet::new())?.members.into_iter().collect() })
-        }
+        Err(_) => match scan(paths, &sessions)? {
+            last if last.members.is_empty() => {
+                Ok(Stopped { data_dir: paths.data_dir.clone(), seen: last.seen })
+            }
+            last => Err(ProcessError::Alive { pids: last.members.into_iter().collect() }),
+        },
     }
 }
 

@@ -1,14 +1,16 @@
 //! Reads the local WAL with `pg_waldump`, to find where it ends.
 
-use std::fs;
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::time::Duration;
 
 use matriarch_dcs::{Lsn, Timeline};
 use matriarch_os::program::{CommandError, Program};
 
-use crate::Paths;
 use crate::controldata::ControlFile;
+use crate::{Paths, run_blocking};
 
 /// Time limit for reading a few records with `pg_waldump`.
 pub const READ_TIMEOUT: Duration = Duration::from_secs(30);
@@ -88,8 +90,9 @@ async fn end_on_timeline(
         .run(READ_TIMEOUT)
         .await?;
     if output.code == Some(0) {
-        // All segments are valid, so the WAL ends there or just before.
-        return Ok(Some(last));
+        // All segments are valid, but their last record may go on in one that was never created.
+        let (paths, control) = (paths.clone(), control.clone());
+        return Ok(run_blocking(move || end_of_last_record(&paths, &control, last)).await.ok());
     }
     let errors = output.errors();
     let end = match last_before_unwritten_page(&errors) {
@@ -97,6 +100,40 @@ async fn end_on_timeline(
         None => read_unwritten(&errors),
     };
     Ok(end.filter(|end| *end >= written))
+}
+
+/// Returns the end of the last complete record in WAL that is valid up to `last`, the end of a segment.
+/// `pg_waldump` does not tell that, so this reads `XLogPageHeaderData` and `XLogRecord.xl_tot_len`.
+fn end_of_last_record(paths: &Paths, control: &ControlFile, last: Lsn) -> io::Result<Lsn> {
+    let (page_size, segment_size) = (control.wal_block_size.max(PAGE), control.wal_segment_size.max(1));
+    let number_at = |at: u64| {
+        let file =
+            File::open(paths.wal().join(segment_name(control.timeline, at / segment_size, segment_size)))?;
+        let mut bytes = [0; 4];
+        file.read_exact_at(&mut bytes, at % segment_size).map(|()| u64::from(u32::from_ne_bytes(bytes)))
+    };
+    // Go back to the last page on which a record begins.
+    for page in (0..last.0 / page_size).rev().map(|number| number * page_size) {
+        let (header, rest) = (header_size(page, segment_size), number_at(page + 16)?);
+        let mut start = (page + header + rest).next_multiple_of(8);
+        let mut end = if rest == 0 { page } else { start };
+        while start < page + page_size {
+            // After a switch of the segment, the rest of it is empty.
+            let length = number_at(start)?;
+            let next =
+                if length == 0 { last } else { add_length(Lsn(start), length, page_size, segment_size) };
+            if next >= last {
+                return Ok(if next == last { last } else { Lsn(end) });
+            }
+            (start, end) = (next.0, next.0);
+        }
+    }
+    Err(io::ErrorKind::NotFound.into())
+}
+
+/// Returns the size of the header of this page: `SizeOfXLogLongPHD` or `SizeOfXLogShortPHD`.
+fn header_size(page: u64, segment_size: u64) -> u64 {
+    if page.is_multiple_of(segment_size) { 40 } else { 24 }
 }
 
 /// Returns the start of the last complete record, if the WAL after it runs into a page that was never written.
@@ -136,8 +173,7 @@ fn add_length(start: Lsn, mut length: u64, page_size: u64, segment_size: u64) ->
     while length > page_size - at % page_size {
         length -= page_size - at % page_size;
         at = (at + 1).next_multiple_of(page_size);
-        // `SizeOfXLogLongPHD` and `SizeOfXLogShortPHD`.
-        at += if at.is_multiple_of(segment_size) { 40 } else { 24 };
+        at += header_size(at, segment_size);
     }
     Lsn((at + length).next_multiple_of(8))
 }

@@ -149,6 +149,7 @@ fn status(value: &str) -> StatusRecord {
     StatusRecord {
         optime: field(&record, "optime").and_then(whole).map(Lsn),
         confirmed: field(&record, "matriarch_confirmed").and_then(whole).map(Lsn),
+        flushed: field(&record, "matriarch_flushed").and_then(|wal| serde_json::from_value(wal.clone()).ok()),
         slots,
         retain_slots: names("retain_slots"),
         failover_slots: names("matriarch_failover_slots"),
@@ -344,6 +345,7 @@ mod tests {
             let status = StatusRecord {
                 optime: optime.map(Lsn),
                 confirmed: optime.map(|at| Lsn(at / 2)),
+                flushed: optime.map(|at| crate::FlushedWal { member: "n1".into(), timeline: Timeline(3), lsn: Lsn(at) }),
                 retain_slots: slots.keys().cloned().collect(),
                 failover_slots: slots.keys().take(1).cloned().collect(),
                 lost_slots: slots.keys().skip(1).cloned().collect(),

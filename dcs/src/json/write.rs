@@ -7,7 +7,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::Lsn;
-use crate::records::{Failover, HistoryRow, StatusRecord, SyncState};
+use crate::records::{Failover, FlushedWal, HistoryRow, StatusRecord, SyncState};
 
 /// Returns compact JSON. Our records can always be converted; `{}` is only a safe fallback.
 pub(super) fn compact(value: &impl Serialize) -> String {
@@ -27,6 +27,8 @@ pub(crate) fn status_text(status: &StatusRecord) -> String {
         // Our own fields: Patroni ignores them and writes the record without them.
         #[serde(skip_serializing_if = "Option::is_none")]
         matriarch_confirmed: Option<Lsn>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        matriarch_flushed: Option<&'a FlushedWal>,
         #[serde(skip_serializing_if = "BTreeSet::is_empty")]
         matriarch_failover_slots: &'a BTreeSet<String>,
         #[serde(skip_serializing_if = "BTreeSet::is_empty")]
@@ -37,6 +39,7 @@ pub(crate) fn status_text(status: &StatusRecord) -> String {
         slots: &status.slots,
         retain_slots: status.retain_slots.iter().map(String::as_str).collect(),
         matriarch_confirmed: status.confirmed,
+        matriarch_flushed: status.flushed.as_ref(),
         matriarch_failover_slots: &status.failover_slots,
         matriarch_lost_slots: &status.lost_slots,
     })

@@ -127,6 +127,9 @@ impl World {
                 }
             }
             InjectedBug::WaitsForLastProcess => seen.postgres.writes_ended = None,
+            InjectedBug::PublishedWalIgnored => {
+                seen.store.view.iter_mut().for_each(|view| Arc::make_mut(view).status.flushed = None);
+            }
             InjectedBug::UnconfirmedWalCounts => {
                 seen.store.view.iter_mut().for_each(|view| Arc::make_mut(view).status.confirmed = None);
             }
@@ -251,6 +254,7 @@ fn falsify_answers(fault: InjectedBug, seen: &mut Observation) {
         }
         InjectedBug::WalNotCompared if seen.standby().is_none() => {
             answers(seen).for_each(|answer| answer.position = None);
+            seen.store.view.iter_mut().for_each(|view| Arc::make_mut(view).status.flushed = None);
         }
         InjectedBug::DelayIgnored => answers(seen).for_each(|answer| answer.replay.delayed = false),
         InjectedBug::DataUnasked => answers(seen).for_each(|answer| answer.system_id = None),

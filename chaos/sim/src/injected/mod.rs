@@ -189,6 +189,8 @@ pub enum InjectedBug {
     UnconfirmedWalCounts,
     /// The last leader does not compare its WAL with that of the members.
     WalNotCompared,
+    /// The last leader does not compare its WAL with the position that it has published.
+    PublishedWalIgnored,
     /// A leader keeps the lease until its last process has ended.
     WaitsForLastProcess,
     /// A delayed standby is a candidate like any other.
@@ -222,7 +224,7 @@ pub const FOUND_AT_RANDOM: [InjectedBug; 22] = [
 ];
 
 /// Each fault, a script or scenario that shows it, and the expected message.
-pub const PLANTED: [(InjectedBug, &str, &str); 82] = [
+pub const PLANTED: [(InjectedBug, &str, &str); 83] = [
     (InjectedBug::HungDiskIgnored, "scenario sick-disk-hangs", "it is not so"),
     (InjectedBug::StalledStandbyKept, "scenario sick-standby-stalls", "it is not so"),
     (InjectedBug::ClosedPortIgnored, "scenario sick-port-closed", "it is not so"),
@@ -231,6 +233,7 @@ pub const PLANTED: [(InjectedBug, &str, &str); 82] = [
     (InjectedBug::QuorumNotCarried, "scenario synchronous-new-leader-dies", "it is not so"),
     (InjectedBug::UnconfirmedWalCounts, "scenario synchronous-bulk-load", "it is not so"),
     (InjectedBug::WalNotCompared, "scenario leader-from-a-snapshot", "lacks a commit"),
+    (InjectedBug::PublishedWalIgnored, "scenario leader-from-a-snapshot-returns-first", "it is not so"),
     (InjectedBug::WaitsForLastProcess, "scenario switchover-archive-hangs", "it is not so"),
     (InjectedBug::DelayIgnored, "scenario leader-dies-delayed-standby", "it is not so"),
     (InjectedBug::RestartOnlyWritten, "rolling-restart", "counts as restarted"),

@@ -192,7 +192,7 @@ pub const LEASE_CHECKS: &[LeaseCheck] = &[
     },
     LeaseCheck {
         run: rules::is_no_old_copy,
-        rule: "A primary, or a standby that was the last primary, has all WAL of its timeline that a member has. Members whose server is starting have had time to report their position.",
+        rule: "A primary, or a standby that was the last primary, has all WAL of its timeline that a member has. Members whose server is starting have had time to report their position. If it has less WAL than it has published, every member has reported its position.",
         skip: &[(&[NamedStandby, NamedPrimary], "The operator accepts the loss.")],
     },
     LeaseCheck {

@@ -1,18 +1,18 @@
 //! Notices that the disk of the last leader was put back from a snapshot. The last leader needs no votes,
-//! because it has all WAL. So before it takes writes again, it compares its WAL with that of the members: one
-//! that has more of its timeline proves that this is an old copy
+//! because it has all WAL. So before it takes writes again, it compares its WAL with that of the members, and with
+//! the position that it has published itself. More WAL of its timeline proves that this is an old copy
 //! (docs/src/decisions/0152-compare-wal-before-a-start.md).
 
 use core::time::Duration;
 
 use matriarch_api::peer::PeerAnswer;
 use matriarch_config::NodeName;
-use matriarch_dcs::{ClusterView, Lsn, Moment};
+use matriarch_dcs::{ClusterView, Lsn, Moment, Timeline};
 
 use crate::observation::Observation;
 use crate::obstacle::Obstacle;
 use crate::postgres::{ControlState, DataDirState};
-use crate::sync::candidate;
+use crate::sync::candidate::{self, published_by};
 use crate::tags::{forbids_leading, is_true};
 
 /// How long the daemon may need to read the end of the WAL, and a member to begin the start of its server.
@@ -44,12 +44,20 @@ pub fn compare(seen: &Observation, view: &ClusterView, since: Moment) -> WalComp
         let theirs = if seen.standby().is_some() { answer.replayed } else { answer.position }?;
         (!answer.primary && answer.timeline == Some(own) && theirs > end).then(|| (name.clone(), theirs))
     });
+    let published = published_by(view, &seen.me.name).filter(|wal| wal.timeline == own && wal.lsn > end);
+    let missing = ahead.or_else(|| published.and_then(|wal| Some((unknown_member(seen, view)?, wal.lsn))));
     let waited = seen.now.since(since);
-    match ahead {
+    match missing {
         Some((member, _)) if !is_exact && waited < READ_TIMEOUT => WalComparison::Waiting(member),
-        Some((member, at)) => WalComparison::Incomplete(Obstacle::Behind { member, bytes: at.ahead_of(end) }),
+        Some((member, at)) => {
+            WalComparison::Incomplete(Obstacle::OldCopy { member, bytes: at.ahead_of(end) })
+        }
         // `/primary` fails while a running primary waits.
         None if seen.is_primary() => WalComparison::Complete,
+        // Without a synchronous mode, a standby may lack the last commits anyway.
+        None if seen.standby().is_some() && !candidate::has_led(seen, view, &seen.me.name) => {
+            WalComparison::Complete
+        }
         None => answers()
             .find(|(name, answer)| waited < time_to_start(seen, view, name, answer))
             .map_or(WalComparison::Complete, |(name, _)| WalComparison::Waiting(name.clone())),
@@ -64,8 +72,10 @@ fn own_end(seen: &Observation, view: &ClusterView) -> Option<(Lsn, bool)> {
         (_, DataDirState::Present(control)) if control.replaces.is_some() => None,
         _ if seen.postgres.locked_out.is_some() || seen.settings.standby_cluster.is_some() => None,
         (Some(running), _) => {
-            let wrote_last =
-                candidate::has_led(seen, view, &seen.me.name) && view.timeline() >= view.claim.timeline;
+            // A cluster has no history on its first timeline.
+            let was_promoted = view.timeline().max(Timeline(1)) >= view.claim.timeline;
+            let wrote_last = published_by(view, &seen.me.name).is_some()
+                || (candidate::has_led(seen, view, &seen.me.name) && was_promoted);
             (running.standby.is_none() || wrote_last).then_some((running.position, true))
         }
         (None, DataDirState::Present(control))
@@ -79,18 +89,34 @@ fn own_end(seen: &Observation, view: &ClusterView) -> Option<(Lsn, bool)> {
     }
 }
 
+/// Returns a member that may have any WAL: it does not answer, or its server does not run. If there is none,
+/// no member has better data than an old copy.
+fn unknown_member(seen: &Observation, view: &ClusterView) -> Option<NodeName> {
+    let known = || seen.peers.keys().chain(view.members.keys());
+    let standbys = candidate::sync_record(seen, view).into_iter().flat_map(|record| &record.standbys);
+    let unlisted = standbys.filter(|name| !known().any(|known| known.as_str().eq_ignore_ascii_case(name)));
+    let mut names = known().cloned().chain(unlisted.filter_map(|name| NodeName::new(name).ok()));
+    let may_have_more = |answer: &PeerAnswer| answer.position.is_none() || is_starting(answer);
+    names.find(|name| *name != seen.me.name && candidate::answer(seen, name).is_none_or(may_have_more))
+}
+
+fn is_starting(answer: &PeerAnswer) -> bool {
+    answer.state == "starting" || (answer.replay.has_more_wal && !answer.replay.delayed)
+}
+
 /// Returns how long to wait for a member that cannot tell the end of its WAL yet. After a power cut, each
 /// standby replays its WAL first.
 fn time_to_start(seen: &Observation, view: &ClusterView, name: &NodeName, answer: &PeerAnswer) -> Duration {
-    let is_starting = answer.state == "starting" || (answer.replay.has_more_wal && !answer.replay.delayed);
-    // A rewound standby needs a primary to finish its start.
-    let is_rewound = forbids_leading(&answer.tags) && is_true(answer.tags.get("nosync"));
+    // A rewound standby needs a primary to finish its start. One whose fencer has not started yet has these tags too.
+    let is_rewound = forbids_leading(&answer.tags)
+        && is_true(answer.tags.get("nosync"))
+        && answer.limits.withheld.is_none();
     let settings = &seen.settings;
     match candidate::sync_record(seen, view) {
         _ if is_rewound || answer.system_id.is_none() => Duration::ZERO,
         Some(record) if !candidate::is_in_record(record, name.as_str()) => Duration::ZERO,
-        Some(_) if is_starting => settings.failover.primary_start_timeout.max(settings.ttl),
-        None if is_starting => settings.ttl,
+        Some(_) if is_starting(answer) => settings.failover.primary_start_timeout.max(settings.ttl),
+        None if is_starting(answer) => settings.ttl,
         _ if answer.state == "stopped" => READ_TIMEOUT,
         _ => Duration::ZERO,
     }

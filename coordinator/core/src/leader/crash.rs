@@ -48,9 +48,6 @@ pub fn handle_stopped_server(seen: &Observation, memory: Memory, epoch: Epoch) -
         return decision;
     }
     if let Some(failure) = failed {
-        if let Some(name) = candidates::candidate_with_all_wal(seen) {
-            return give_up(seen, memory, Reason::CandidateReady(name));
-        }
         let because = Reason::CannotStart(failure.what.clone());
         if candidates::has_candidate(seen) || failure.times >= 2 {
             return give_up(seen, memory, because);
@@ -77,9 +74,6 @@ pub fn handle_stopped_server(seen: &Observation, memory: Memory, epoch: Epoch) -
     }
     let ask_step = peers::poll_members(seen);
     if is_recovery_too_slow(seen, &memory, control) {
-        if let Some(name) = candidates::candidate_with_all_wal(seen) {
-            return give_up(seen, memory, Reason::CandidateReady(name));
-        }
         let because =
             Reason::CannotStart(String::from("recovery would take longer than primary_start_timeout"));
         if candidates::has_candidate(seen) {

@@ -3,7 +3,7 @@
 
 use matriarch_api::peer::PeerAnswer;
 use matriarch_config::{NodeName, SynchronousMode};
-use matriarch_dcs::{ClusterView, Failover, SyncState};
+use matriarch_dcs::{ClusterView, Failover, FlushedWal, SyncState};
 
 use crate::memory::{Memory, ReplacedSyncRecord};
 use crate::observation::{Observation, PeerReply};
@@ -124,8 +124,8 @@ pub fn has_led(seen: &Observation, view: &ClusterView, name: &NodeName) -> bool 
     sync_record(seen, view).is_some_and(|record| is_leader_in_record(record, name.as_str()))
 }
 
-/// True if this member is the last leader, and has less of its own WAL than the local standby has replayed.
-/// Its vote then proves nothing.
+/// True if this member is the last leader, and has less of its own WAL than the local standby has replayed,
+/// or than it has published. Its vote then proves nothing.
 #[must_use]
 pub fn is_old_copy(seen: &Observation, view: &ClusterView, name: &NodeName) -> bool {
     let (Some((running, standby)), Some(answer)) = (seen.standby(), answer(seen, name)) else {
@@ -135,7 +135,15 @@ pub fn is_old_copy(seen: &Observation, view: &ClusterView, name: &NodeName) -> b
     let reserved = timeline::highest_in_view(view, seen.lease.map(|held| held.epoch));
     let is_its_wal = has_led(seen, view, name) && running.timeline >= reserved;
     let theirs = answer.timeline.zip(answer.position).filter(|_| !answer.replay.has_more_wal);
-    is_its_wal && theirs.is_some_and(|theirs| theirs < (running.timeline, standby.replayed))
+    let replayed = is_its_wal.then_some((running.timeline, standby.replayed));
+    let written = replayed.max(published_by(view, name).map(|wal| (wal.timeline, wal.lsn)));
+    theirs.is_some() && theirs < written
+}
+
+/// Returns the WAL that this member has published as flushed, if it was the last primary.
+#[must_use]
+pub fn published_by<'a>(view: &'a ClusterView, name: &NodeName) -> Option<&'a FlushedWal> {
+    view.status.flushed.as_ref().filter(|wal| wal.member == name.as_str() && wal.timeline >= view.timeline())
 }
 
 /// Returns the last answer of this member.

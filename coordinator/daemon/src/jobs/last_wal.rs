@@ -14,8 +14,8 @@ use matriarch_postgres::{controldata, run_blocking};
 use serde_json::json;
 
 use crate::jobs::{JobContext, JobEffect};
-use crate::member_url::call_url;
 use crate::settings::Settings;
+use matriarch_os::url::call_url;
 
 /// The most WAL in one request, in bytes. In Base64 it fits into the limit for a body.
 const PIECE_SIZE: u64 = 512 << 10;

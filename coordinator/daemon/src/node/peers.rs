@@ -74,7 +74,7 @@ impl Peers {
                     let _ = client
                         .ask(
                             "POST",
-                            &crate::member_url::call_url(&url, "matriarch/detach"),
+                            &matriarch_os::url::call_url(&url, "matriarch/detach"),
                             Some(&detach_request),
                             TIMEOUT,
                         )

@@ -345,6 +345,29 @@ fn the_end_of_a_crashed_log_is_found() {
     });
 }
 
+/// The server has crashed before it created the segment in which its last record goes on.
+#[test]
+fn a_record_that_is_cut_off_with_its_segment_is_not_part_of_the_wal() {
+    real(async |bench: &TestDir| {
+        let (node, postmaster, session) = bench.primary("n1").await;
+        let message = |size| format!("SELECT pg_logical_emit_message(true, '', repeat('a', {size}))");
+        session.simple(&message(1)).await.unwrap();
+        let before = session.status().await.unwrap().flush;
+        session.simple(&message(50_000_000)).await.unwrap();
+        postmaster.signal(Signal::KILL).unwrap();
+        process::kill_all(&node.paths, LONG).await.unwrap();
+        let control = controldata::read(&node.paths).await.unwrap();
+        let size = control.wal_segment_size;
+        for later in [2, 1] {
+            let name = waldump::segment_name(control.timeline, before.0 / size + later, size);
+            matriarch_postgres::files::remove(&node.paths.wal().join(name)).unwrap();
+            let end = waldump::end_of_wal(&node.paths, &control, control.redo).await.unwrap().unwrap();
+            // The background writer may have added a record.
+            assert!(end >= before && end.ahead_of(before) < 1000, "{end} is not just after {before}");
+        }
+    });
+}
+
 /// Archives all files that wait for it. Returns those that the command has refused.
 async fn archive_all(node: &TestInstance, command: &str) -> Result<Vec<String>, rewind::RewindError> {
     let names = crate::jobs::archive::unarchived(&node.paths).unwrap();

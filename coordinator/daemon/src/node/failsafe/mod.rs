@@ -193,7 +193,7 @@ fn address(view: &ClusterView, name: &NodeName) -> Option<String> {
 
 /// The URL for the question, from the member's `api_url`.
 fn failsafe_url(api_url: &str) -> String {
-    crate::member_url::call_url(api_url, "failsafe")
+    matriarch_os::url::call_url(api_url, "failsafe")
 }
 
 /// The part of the question that only matriarch understands. A span of zero releases the promise.

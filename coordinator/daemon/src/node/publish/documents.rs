@@ -12,8 +12,9 @@ use matriarch_core::sync::resolver::RequiredAcks;
 use matriarch_core::sync::standby_names;
 use matriarch_core::tags::{is_true, slot_name};
 use matriarch_core::{DataDirState, Memory, Task};
-use matriarch_dcs::{ClusterView, Lsn, Member, MemberWal, Moment, StatusRecord};
+use matriarch_dcs::{ClusterView, FlushedWal, Lsn, Member, MemberWal, Moment, StatusRecord};
 use matriarch_postgres::status_query::{ServerStatus, SlotRow};
+use matriarch_postgres::waldump;
 use serde_json::Value;
 
 use crate::node::Node;
@@ -44,6 +45,7 @@ pub fn leader_status(
     let mut status = StatusRecord {
         optime,
         confirmed: None,
+        flushed: flushed_wal(server_status, me, &view.status),
         slots,
         retain_slots: BTreeSet::new(),
         failover_slots,
@@ -83,6 +85,17 @@ pub fn leader_status(
     retain.insert(own_slot);
     retain.retain(|name| !cluster.slots.permanent.contains_key(name));
     StatusRecord { retain_slots: retain, ..status }
+}
+
+/// Returns the end of a record that the primary has flushed. A flush that ends with a page may end within a
+/// record, which a crash cuts off. The published position stays then.
+fn flushed_wal(server_status: &ServerStatus, me: &NodeName, published: &StatusRecord) -> Option<FlushedWal> {
+    let (timeline, lsn) = (server_status.timeline, server_status.flush);
+    match lsn.0.is_multiple_of(waldump::PAGE) {
+        _ if server_status.in_recovery => None,
+        true => published.flushed.clone().filter(|before| before.timeline == timeline && before.lsn <= lsn),
+        false => Some(FlushedWal { member: me.to_string(), timeline, lsn }),
+    }
 }
 
 /// Returns the position up to which the synchronous standbys have confirmed WAL. While too few are connected,
@@ -214,9 +227,11 @@ impl PositionFilter {
             true => self.small(Some(before), Some(now)),
             false => before == now,
         };
+        let flushed = |status: &StatusRecord| status.flushed.as_ref().map(|wal| wal.lsn);
         let small = before.slots.len() == now.slots.len()
             && self.small(before.optime, now.optime)
             && self.small(before.confirmed, now.confirmed)
+            && self.small(flushed(before), flushed(now))
             && before
                 .slots
                 .iter()
