@@ -81,6 +81,8 @@ async fn end_on_timeline(
 ) -> Result<Option<Lsn>, WaldumpError> {
     // Set an end, because otherwise `pg_waldump` waits 5 s for the next segment.
     let Some(last) = end_of_segments(paths, control) else { return Ok(None) };
+    // A write that ends with a page may end within a record.
+    let written = complete_until(paths, control, written).await.unwrap_or(written);
     // Start at the beginning of a segment, where `pg_waldump` finds the first record itself. Start
     // one segment earlier, because the last one may be empty.
     let size = control.wal_segment_size.max(1);
@@ -91,8 +93,7 @@ async fn end_on_timeline(
         .await?;
     if output.code == Some(0) {
         // All segments are valid, but their last record may go on in one that was never created.
-        let (paths, control) = (paths.clone(), control.clone());
-        return Ok(run_blocking(move || end_of_last_record(&paths, &control, last)).await.ok());
+        return Ok(complete_until(paths, control, last).await);
     }
     let errors = output.errors();
     let end = match last_before_unwritten_page(&errors) {
@@ -102,8 +103,18 @@ async fn end_on_timeline(
     Ok(end.filter(|end| *end >= written))
 }
 
-/// Returns the end of the last complete record in WAL that is valid up to `last`, the end of a segment.
-/// `pg_waldump` does not tell that, so this reads `XLogPageHeaderData` and `XLogRecord.xl_tot_len`.
+/// Returns the end of the last record that is complete at the end of this page. `None` if no page ends at
+/// `last`, or the WAL cannot be read.
+async fn complete_until(paths: &Paths, control: &ControlFile, last: Lsn) -> Option<Lsn> {
+    if !last.0.is_multiple_of(control.wal_block_size) {
+        return None;
+    }
+    let (paths, control) = (paths.clone(), control.clone());
+    run_blocking(move || end_of_last_record(&paths, &control, last)).await.ok()
+}
+
+/// Reads `XLogPageHeaderData` and `XLogRecord.xl_tot_len`, because `pg_waldump` shows nothing of a record that
+/// is cut off. Does not check the WAL.
 fn end_of_last_record(paths: &Paths, control: &ControlFile, last: Lsn) -> io::Result<Lsn> {
     let (page_size, segment_size) = (control.wal_block_size.max(PAGE), control.wal_segment_size.max(1));
     let number_at = |at: u64| {

@@ -361,9 +361,12 @@ fn a_record_that_is_cut_off_with_its_segment_is_not_part_of_the_wal() {
         for later in [2, 1] {
             let name = waldump::segment_name(control.timeline, before.0 / size + later, size);
             matriarch_postgres::files::remove(&node.paths.wal().join(name)).unwrap();
-            let end = waldump::end_of_wal(&node.paths, &control, control.redo).await.unwrap().unwrap();
-            // The background writer may have added a record.
-            assert!(end >= before && end.ahead_of(before) < 1000, "{end} is not just after {before}");
+            // The last status may be from before the record, or from its middle.
+            for written in [before, Lsn((before.0 / size + later) * size - 8192)] {
+                let end = waldump::end_of_wal(&node.paths, &control, written).await.unwrap().unwrap();
+                // The background writer may have added a record.
+                assert!(end >= before && end.ahead_of(before) < 1000, "{end} is not just after {before}");
+            }
         }
     });
 }
