@@ -101,9 +101,10 @@ impl World {
             }
             Task::Clone { .. } => node.server.disk.vanished = false,
             Task::Stop(StopMode::Immediate) | Task::KillRemnants
-                if node.server.sickness.disk_hangs.is_some() =>
+                if node.server.sickness.disk_hangs.is_some()
+                    || node.server.process == ProcessState::Leftovers =>
             {
-                node.server.crash(ProcessState::Leftovers);
+                node.server.kill();
                 self.soon(name);
             }
             Task::Initdb => {
@@ -140,7 +141,7 @@ impl World {
         let server = &mut self.node(name).server;
         if server.sickness.disk_hangs.is_some() {
             if matches!(task, Task::Stop(_) | Task::KillRemnants) {
-                server.crash(ProcessState::Leftovers);
+                server.kill();
             }
             return Err("the disk does not answer".into());
         }

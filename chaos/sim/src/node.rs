@@ -360,14 +360,13 @@ impl SimNode {
         })
     }
 
-    /// Returns why a server that a job stops can write no more.
+    /// Returns why a server that has crashed, or that a job stops, can write no more.
     fn writes_ended(&self) -> Option<WritesEnded> {
-        let (job, _) = self.daemon.as_ref()?.job.as_ref()?;
-        let is_killed =
-            self.server.process == ProcessState::Leftovers && self.server.sickness.disk_hangs.is_some();
-        match job.task {
-            Task::Stop(_) | Task::KillRemnants if self.server.is_shut_down() => Some(WritesEnded::ShutDown),
-            Task::Stop(_) | Task::KillRemnants if is_killed => Some(WritesEnded::Killed),
+        let server = &self.server;
+        let is_killed = server.process == ProcessState::Leftovers && server.faults.killed;
+        match self.daemon.as_ref()?.job.as_ref().map(|(job, _)| &job.task) {
+            Some(Task::Stop(_) | Task::KillRemnants) if server.is_shut_down() => Some(WritesEnded::ShutDown),
+            Some(Task::Stop(_) | Task::KillRemnants) | None if is_killed => Some(WritesEnded::Killed),
             _ => None,
         }
     }

@@ -10,7 +10,8 @@ fn sickness(sequence: &mut RandomSequence) -> String {
     let (soon, later) = (sequence.roll(6000), sequence.roll(30));
     let second =
         sequence.pick(&["", "", "kill @leader", "kill-postmaster @leader", "switchover", "store down"]);
-    let crash = format!("redo @leader {:x}\nkill-postmaster @leader", 0x40 + sequence.roll(0x400));
+    let (redo, left) = (0x40 + sequence.roll(0x400), sequence.pick(&["", " leaving backends"]));
+    let crash = format!("redo @leader {redo:x}\nkill-postmaster @leader{left}");
     let first = match roll {
         0 | 1 => format!("hang-disk {host}"),
         2 => format!("stall {node}"),

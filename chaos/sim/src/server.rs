@@ -215,6 +215,8 @@ pub struct SimDisk {
 /// Faults of the running server.
 #[derive(Debug, Clone, Default)]
 pub struct ServerFaults {
+    /// True if the processes that are left have got `SIGKILL`.
+    pub killed: bool,
     /// True if a standby that does not answer is connected. A clean stop waits for it.
     pub silent_standby: bool,
     /// Since when SQL does not answer although the postmaster runs.
@@ -351,7 +353,13 @@ impl SimServer {
         self.commits.waiting.clear();
         self.standby.streaming = false;
         self.faults.hung = None;
-        self.faults.suspended = false;
+        (self.faults.suspended, self.faults.killed) = (false, false);
+    }
+
+    /// Sends `SIGKILL` to each process. They end later.
+    pub fn kill(&mut self) {
+        self.crash(ProcessState::Leftovers);
+        self.faults.killed = true;
     }
 
     /// Stops the server cleanly.

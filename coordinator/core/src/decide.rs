@@ -1,14 +1,16 @@
 //! Entry point: `decide` takes one observation and returns one decision. It does no I/O and never
 //! fails.
 
+use core::time::Duration;
+
 use crate::bootstrap::takeover;
 use crate::decision::Decision;
 use crate::election::{remote_fencing, silent_leader};
-use crate::leader::{data_dir_missing, promote, stale_key};
+use crate::leader::{data_dir_missing, last_wal, promote, stale_key};
 use crate::memory::Memory;
 use crate::observation::{LeaderKeyState, Observation};
 use crate::operator::{paused, requests, running_job};
-use crate::postgres::{DataDirState, ProcessState};
+use crate::postgres::{DataDirState, ProcessState, WritesEnded};
 use crate::reason::Reason;
 use crate::request::RequestedAction;
 use crate::step::Step;
@@ -41,9 +43,11 @@ type SpecialCase = fn(&Observation, &Memory) -> Option<Decision>;
 
 /// The special cases. They are checked in this order, and the first that applies decides. If none
 /// does, the leader key decides.
-const SPECIAL_CASES: [SpecialCase; 9] = [
+const SPECIAL_CASES: [SpecialCase; 10] = [
     // A running server that was not started by this cluster serves until it can be taken over.
     takeover::decide,
+    // The killed processes of a crashed leader are still ending.
+    fail_over_early,
     // A job runs: a start, a promotion, a copy.
     running_job::decide,
     // The lease ended during a promotion.
@@ -90,6 +94,23 @@ fn choose_rule(observation: &Observation, memory: Memory) -> Decision {
     }
 }
 
+/// Decides as if the killed processes were gone, and keeps the decision if it is a step of the failover. They
+/// can write no more, but need about 0.4 s per gigabyte of `shared_buffers` to end.
+fn fail_over_early(observation: &Observation, memory: &Memory) -> Option<Decision> {
+    let (postgres, job) = (&observation.postgres, observation.jobs.running.as_ref());
+    let is_killed =
+        postgres.process == ProcessState::Leftovers && postgres.writes_ended == Some(WritesEnded::Killed);
+    if !is_killed || !observation.holds_lease() || job.is_some_and(|job| job.task != Task::KillRemnants) {
+        return None;
+    }
+    let mut gone = observation.clone();
+    (gone.postgres.process, gone.jobs.running) = (ProcessState::Gone, None);
+    Some(choose_rule(&gone, memory.clone())).filter(|decision| last_wal::is_failover(&decision.because))
+}
+
+/// How long it takes to send `SIGKILL` to each process.
+const KILL_TIME: Duration = Duration::from_millis(20);
+
 fn leftover_processes(observation: &Observation, memory: &Memory) -> Option<Decision> {
     if observation.postgres.process != ProcessState::Leftovers || observation.settings.pause {
         return None;
@@ -100,12 +121,9 @@ fn leftover_processes(observation: &Observation, memory: &Memory) -> Option<Deci
         let again = failure.again;
         return Some(Decision::wait(observation, memory.clone(), Reason::LeftoverProcesses).wake_by(again));
     }
-    Some(Decision::act(
-        observation,
-        memory.clone(),
-        Reason::LeftoverProcesses,
-        [Step::Begin(Task::KillRemnants)],
-    ))
+    let kill = [Step::Begin(Task::KillRemnants)];
+    let decision = Decision::act(observation, memory.clone(), Reason::LeftoverProcesses, kill);
+    Some(decision.wake_by(observation.now + KILL_TIME))
 }
 
 /// Requests wait while a server takes writes without the lease, because it must stop first.

@@ -29,7 +29,7 @@ pub struct Postgres {
     /// answer.
     #[serde(default)]
     pub waits_for_standbys: bool,
-    /// Set while a job stops the server, if it can write no more although processes are left.
+    /// Set if the server is being stopped or has crashed, and can write no more although processes are left.
     #[serde(default)]
     pub writes_ended: Option<WritesEnded>,
     /// When the postmaster last ended without a request of this daemon.
@@ -45,7 +45,7 @@ pub struct Postgres {
 pub enum WritesEnded {
     /// The primary has written its shutdown checkpoint. Only its archiver and its WAL senders still work.
     ShutDown,
-    /// Each process has got `SIGKILL`. One that waits for a disk ends only when the disk answers.
+    /// Each process has got `SIGKILL` or is exiting. One that waits for a disk ends only when the disk answers.
     Killed,
 }
 

@@ -139,10 +139,8 @@ impl Postmaster {
     /// Returns true if it has begun to exit, or is gone: on a busy host it may be reaped before this is asked.
     fn is_exiting(&self) -> bool {
         let mut head = [0; 128];
-        match self.stat_file.read_at(&mut head, 0) {
-            Ok(length) => head.get(..length).is_some_and(is_exiting),
-            Err(error) => rustix::io::Errno::from_io_error(&error) == Some(rustix::io::Errno::SRCH),
-        }
+        let length = self.stat_file.read_at(&mut head, 0);
+        length.map_or_else(is_gone, |length| head.get(..length).is_some_and(is_exiting))
     }
 
     /// Returns a new pidfd for another process.
@@ -250,12 +248,23 @@ pub async fn kill_all(paths: &Paths, deadline: Duration) -> Result<Stopped, Proc
     }
 }
 
-/// Returns true if processes of the instance are left, and each has got `SIGKILL`. None of them runs another
-/// instruction of Postgres, but one that waits for a disk does not end.
+/// Returns true if processes of the instance are left, and each has got `SIGKILL` or is exiting. None of them runs
+/// another instruction of Postgres, but one that waits for a disk does not end.
 pub fn are_all_killed(paths: &Paths) -> bool {
-    let is_killed = |pid: &u32| Scheduling::read(*pid).is_some_and(|found| found.is_pending(Signal::KILL));
+    // The kernel drops a signal for a process that is exiting.
+    let is_killed = |pid: &u32| {
+        Scheduling::read(*pid).is_some_and(|found| found.is_pending(Signal::KILL))
+            || fs::read(format!("/proc/{pid}/stat")).map_or_else(is_gone, |line| is_exiting(&line))
+    };
     scan(paths, &BTreeSet::new())
         .is_ok_and(|scan| !scan.members.is_empty() && scan.members.iter().all(is_killed))
+}
+
+/// True if a file of `/proc` could not be read because its process has ended.
+#[allow(clippy::needless_pass_by_value, reason = "for map_or_else")]
+fn is_gone(error: io::Error) -> bool {
+    error.kind() == io::ErrorKind::NotFound
+        || rustix::io::Errno::from_io_error(&error) == Some(rustix::io::Errno::SRCH)
 }
 
 /// What the kernel's scheduler says about a process, from `/proc/PID/status`.

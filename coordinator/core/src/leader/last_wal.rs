@@ -89,6 +89,17 @@ pub fn fail_over(
         .then(|| give_up(seen, memory.clone(), Reason::WithoutLastWal(why)))
 }
 
+/// True for the reasons that [`fail_over`] gives. None of its steps needs the data directory for itself.
+pub const fn is_failover(because: &Reason) -> bool {
+    matches!(
+        because,
+        Reason::ChooseSuccessor
+            | Reason::SendLastWal(_)
+            | Reason::CandidateReady(_)
+            | Reason::WithoutLastWal(_)
+    )
+}
+
 /// Returns the member that is to lead with the WAL up to `end`, and its answer. One that has it already comes
 /// first, unless it is delayed.
 pub fn successor(seen: &Observation, timeline: Timeline, end: Lsn) -> Option<(NodeName, &PeerAnswer)> {

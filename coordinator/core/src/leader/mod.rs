@@ -6,7 +6,7 @@ pub(crate) mod crash;
 pub(crate) mod data_dir_missing;
 pub(crate) mod disk_full;
 pub(crate) mod handover;
-mod last_wal;
+pub(crate) mod last_wal;
 pub(crate) mod maintenance;
 mod may_promote;
 pub(crate) mod promote;

@@ -97,8 +97,8 @@ pub struct WalEnd {
 }
 
 impl WalEnd {
-    /// Returns the end of WAL of the stopped server, once it is known. Reading starts when all
-    /// Postgres processes have ended, because a backend can still commit without its postmaster.
+    /// Returns the end of WAL of the stopped server, once it is known. Reading starts when no
+    /// Postgres process can write, because a backend can still commit without its postmaster.
     /// `written` is the last observed write position.
     pub fn end(
         &mut self,

@@ -33,8 +33,9 @@ impl Node {
             self.members.peers.update_addresses(view, |name| memory.knows_member(name));
         }
         let lease = self.lease.state.borrow().clone();
-        let data = self.observe_data_dir(lease.leading().is_some());
-        let mut postgres = self.observe_postgres();
+        let writes_ended = self.writes_ended();
+        let data = self.observe_data_dir(lease.leading().is_some(), writes_ended);
+        let mut postgres = self.observe_postgres(writes_ended);
         self.watch_leader_port(seen.view.as_deref());
         let no_client_since =
             self.no_client_since(seen.view.as_deref(), lease.leading().map(|held| held.epoch)).await;
@@ -122,7 +123,7 @@ impl Node {
     }
 
     /// The data directory, with the end of WAL of a stopped primary.
-    fn observe_data_dir(&mut self, leads: bool) -> DataDirState {
+    fn observe_data_dir(&mut self, leads: bool, writes_ended: Option<WritesEnded>) -> DataDirState {
         let unfinished = self.unfinished_work();
         let data = self.postgres.instance.data(&self.config.settings, unfinished);
         let DataDirState::Present(mut control) = data else { return data };
@@ -132,6 +133,8 @@ impl Node {
             // After a clean stop, the WAL ends with the checkpoint in the control file.
             let is_clean = process == ProcessState::Gone && control.state == ControlState::ShutDown;
             let stop = self.postgres.instance.down_since().filter(|_| !is_clean).map(|down| (down, true));
+            let process =
+                if writes_ended == Some(WritesEnded::Killed) { ProcessState::Gone } else { process };
             control.end = stop.and_then(|stop| self.postgres.wal_end.end(stop, process, paths, written));
         } else if process == ProcessState::Gone
             && !control.standby_signal
@@ -230,7 +233,7 @@ impl Node {
         found.deletion_mark.as_ref().filter(|_| !is_restored).map(|mark| mark.what.clone())
     }
 
-    fn observe_postgres(&mut self) -> matriarch_core::Postgres {
+    fn observe_postgres(&mut self, writes_ended: Option<WritesEnded>) -> matriarch_core::Postgres {
         let commit = self.config.settings.postgres.parameters.get("synchronous_commit").map(String::as_str);
         let running = self
             .postgres
@@ -249,7 +252,7 @@ impl Node {
             locked_out: self.postgres.instance.locked_out(),
             frozen: self.postgres.instance.frozen(),
             waits_for_standbys: self.postgres.instance.waits_for_standbys(),
-            writes_ended: self.writes_ended(),
+            writes_ended,
             crashed: self.postgres.instance.crashed_at(),
             down: self.postgres.instance.down_since(),
             // `observe` sets it, because `note_role` may still clear it.
@@ -257,10 +260,16 @@ impl Node {
         }
     }
 
-    /// Returns why a server that is being stopped can write no more. No other job runs then, so none starts one.
+    /// Returns why a server that has crashed or is being stopped can write no more. No job that starts one may run.
     fn writes_ended(&self) -> Option<WritesEnded> {
-        let instance = &self.postgres.instance;
-        let job = self.jobs.running().filter(|job| matches!(job.task, Task::Stop(_) | Task::KillRemnants))?;
+        let (instance, job) = (&self.postgres.instance, self.jobs.running());
+        let are_killed =
+            || process::are_all_killed(&self.config.settings.paths).then_some(WritesEnded::Killed);
+        let is_stop = |job: &Job| matches!(job.task, Task::Stop(_) | Task::KillRemnants);
+        if instance.process() == ProcessState::Leftovers && job.as_ref().is_none_or(is_stop) {
+            return are_killed();
+        }
+        let job = job.filter(is_stop)?;
         if instance.process() == ProcessState::Gone || instance.last_status().is_some() {
             return None;
         }
@@ -268,8 +277,7 @@ impl Node {
         if instance.is_stopping() && head.is_some_and(|head| head.state == DbState::ShutDown) {
             return Some(WritesEnded::ShutDown);
         }
-        let is_slow = Moment::now().since(job.since) >= SLOW_KILL;
-        (is_slow && process::are_all_killed(&self.config.settings.paths)).then_some(WritesEnded::Killed)
+        (Moment::now().since(job.since) >= SLOW_KILL).then(are_killed).flatten()
     }
 
     /// The server that the configuration files name as upstream. `None` if there is none, or if it
