@@ -56,8 +56,19 @@ async fn write_unsent_wal(faulted: &FaultedCluster, leader: &ClusterNode) -> Fau
 async fn a_standby_leads_with_the_last_wal_of_a_crashed_leader() {
     let faulted = start(in_namespaces().await.dcs(&json!({"primary_start_timeout": 0})), "off").await;
     let cluster = &faulted.cluster;
-    let leader = cluster.roles().await.unwrap().0;
+    let (leader, standbys) = cluster.roles().await.unwrap();
     let cut = write_unsent_wal(&faulted, leader).await;
+    // New WAL receivers hang while they connect.
+    let receiver = "pg_stat_activity where backend_type = 'walreceiver'";
+    for standby in &standbys {
+        let pids = standby.sql(&format!("select pid from {receiver}")).await.unwrap();
+        pids.iter().flatten().for_each(|pid| process::signal(pid.parse().unwrap(), Signal::TERM));
+    }
+    let connects = format!("select count(*) > (select count(*) from pg_stat_wal_receiver) from {receiver}");
+    for standby in &standbys {
+        let hangs = async || Ok((standby.cell(&connects).await? == "t").then_some(()));
+        until(TIMEOUT, "a WAL receiver that connects", hangs).await.unwrap();
+    }
     leader.kill_postmaster();
     let next = cluster.explain(cluster.wait_leader(&[&leader.name], TIMEOUT).await).unwrap();
     assert_eq!(next.cell("select count(*) from unsent").await.unwrap(), "40000", "{}", cluster.report());

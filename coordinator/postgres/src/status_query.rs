@@ -47,6 +47,8 @@ pub struct ServerActivity {
     pub waits_for_wal: bool,
     /// Standby: PID of the process that replays WAL.
     pub startup: Option<u32>,
+    /// Standby: PID of the WAL receiver. `pg_stat_wal_receiver` does not show one that is still connecting.
+    pub receiver: Option<u32>,
     /// PID of the checkpointer, if it is idle or pauses.
     pub idle_checkpointer: Option<u32>,
     /// True if a commit waits for a synchronous standby.
@@ -195,6 +197,7 @@ pub(super) fn statement(version: u32) -> String {
            'waits_for_wal', count(*) FILTER (WHERE b.backend_type = 'startup' \
              AND b.wait_event IN ('RecoveryWalStream', 'RecoveryRetrieveRetryInterval')) > 0, \
            'startup', max(b.pid) FILTER (WHERE b.backend_type = 'startup'), \
+           'receiver', max(b.pid) FILTER (WHERE b.backend_type = 'walreceiver'), \
            'idle_checkpointer', max(b.pid) FILTER (WHERE b.wait_event IN ('CheckpointerMain', 'CheckpointWriteDelay')), \
            'commits_wait', count(*) FILTER (WHERE b.wait_event = 'SyncRep') > 0, \
            'writing_wal', coalesce((array_agg(b.pid) FILTER (WHERE lower(b.wait_event) IN \

@@ -46,9 +46,9 @@ impl Node {
         let bytes = bytes
             .context("it cannot be decrypted: the members need the same password of the replication user")?;
         let (replayed, startup) = (status.standby.replayed, status.activity.startup);
-        let is_last = !bytes.is_empty() && start.0.saturating_add(bytes.len() as u64) >= end.0;
+        let is_complete = start.0.saturating_add(bytes.len() as u64) >= end.0;
         // Replay waits for the WAL receiver, which may not notice for a minute that its server is gone.
-        let receiver = status.standby.receiver.as_ref().map(|receiver| receiver.pid).filter(|_| is_last);
+        let receiver = status.activity.receiver.filter(|_| is_complete && replayed < end);
         if !bytes.is_empty() {
             let earlier =
                 self.postgres.received_wal.filter(|known| (known.timeline, known.end) == (timeline, end));
