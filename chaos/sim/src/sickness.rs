@@ -58,12 +58,20 @@ impl World {
         Some(Ok(()))
     }
 
-    /// Kills a host and puts its snapshot back. Only members that answer can tell, so the cluster must be
+    /// Kills a host and puts its snapshot back. Another member must be able to lead, so the cluster must be
     /// healthy.
     fn revert(&mut self, name: &NodeName) -> CommandResult {
         let Snapshot(dir, saved) = *self.node(name).snapshot.take().ok_or("it has no snapshot")?;
         if let Some(why) = self.why_unhealthy() {
             return Err(why);
+        }
+        // Such a member may not lead either, so an operator would have to choose.
+        if self
+            .nodes
+            .values()
+            .any(|node| node.server.dir.as_ref().is_some_and(|dir| dir.minimum_lsn.is_some()))
+        {
+            return Err("a rewound member has not passed its old position".into());
         }
         self.fault_on("kill", name, &[]).transpose()?;
         // A leader that went on alone has relied on this disk only.
