@@ -276,7 +276,10 @@ async fn the_status_follows_the_log_and_replicas_follow_the_status() {
     let names = json!(["n1", "n2", "n3"]);
     assert_eq!(json!(status["slots"].as_object().unwrap().keys().collect::<Vec<_>>()), names, "{status}");
     assert_eq!(status["retain_slots"], names);
-    assert_eq!(kinds(&status).keys().collect::<Vec<_>>(), [&"optime", &"retain_slots", &"slots"]);
+    // Patroni ignores the first field.
+    let fields = [&"matriarch_flushed", &"optime", &"retain_slots", &"slots"];
+    assert_eq!(kinds(&status).keys().collect::<Vec<_>>(), fields);
+    assert_eq!(status["matriarch_flushed"]["member"], leader.name);
 
     // Older leaders write only a number (P026). The replica must accept it and notice its lag
     // (P037).
