@@ -8,6 +8,7 @@ use matriarch_api::command::peers::LastWalBody;
 use matriarch_api::sealing::SealingKey;
 use matriarch_config::NodeName;
 use matriarch_dcs::{ClusterView, Lsn, Moment, SystemId, Timeline};
+use matriarch_os::url::call_url;
 use matriarch_postgres::controldata::ControlFile;
 use matriarch_postgres::last_wal::WalFiles;
 use matriarch_postgres::{controldata, run_blocking};
@@ -15,7 +16,6 @@ use serde_json::json;
 
 use crate::jobs::{JobContext, JobEffect};
 use crate::settings::Settings;
-use matriarch_os::url::call_url;
 
 /// The most WAL in one request, in bytes. In Base64 it fits into the limit for a body.
 const PIECE_SIZE: u64 = 512 << 10;
