@@ -33,11 +33,9 @@ pub fn decide(seen: &Observation, memory: &Memory) -> Option<Decision> {
     if let Some(decision) = handover::while_stopping(seen, memory, job) {
         return Some(decision);
     }
-    if needs_lease(&job.task)
-        && !seen.settings.pause
-        && !seen.holds_lease()
-        && seen.postgres.writes_ended.is_none()
-    {
+    let has_stopped = seen.postgres.writes_ended.is_some()
+        || (matches!(job.task, Task::Stop(_)) && seen.postgres.process == ProcessState::Gone);
+    if needs_lease(&job.task) && !seen.settings.pause && !seen.holds_lease() && !has_stopped {
         let mut steps = alloc::vec![Step::Cancel];
         if matches!(job.task, Task::Promote { .. }) && seen.postgres.process != ProcessState::Gone {
             // The server may still complete the promotion after another member has become leader.

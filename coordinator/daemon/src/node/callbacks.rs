@@ -2,7 +2,7 @@
 //! its role.
 //!
 //! A new callback kills the previous one and its children, except for `on_reload` (as in Patroni).
-//! The node waits for a callback only before it releases the lease of a crashed primary.
+//! The node waits for a callback only before it releases the lease of a primary.
 
 use std::collections::BTreeMap;
 use std::os::fd::AsFd;
@@ -19,7 +19,7 @@ use crate::log::retries::Retries;
 use crate::node::Node;
 use crate::settings::Settings;
 
-/// How long the release of the lease waits for the callback of a crashed primary.
+/// How long the release of the lease waits for the callback of the old primary.
 const CALLBACK_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Events that call a callback.
@@ -87,10 +87,10 @@ impl CallbackState {
     }
 
     /// Returns the role to report for a server that was stopped. After a switchover it is `demoted`
-    /// (P273).
+    /// (P273). `None` if the end of this primary was reported already.
     fn stopped(&mut self, handed_over: bool) -> Option<&'static str> {
         self.up = false;
-        let role = self.role?;
+        let role = self.role.filter(|role| *role != DEMOTED)?;
         if role == PRIMARY {
             self.role = Some(DEMOTED);
         }
@@ -151,15 +151,11 @@ impl Callbacks {
         }
     }
 
-    /// Reports that a crashed primary is `demoted`. Returns true if a callback was due.
-    pub fn report_demoted(
-        &mut self,
-        config: &CallbackSettings<'_>,
-        process: ProcessState,
-        leads: bool,
-    ) -> bool {
-        let event = self.state.demoted_event(process, leads);
-        event.inspect(|event| self.call(config, *event)).is_some()
+    /// Reports that a crashed primary is `demoted`.
+    pub fn report_demoted(&mut self, config: &CallbackSettings<'_>, process: ProcessState, leads: bool) {
+        if let Some(event) = self.state.demoted_event(process, leads) {
+            self.call(config, event);
+        }
     }
 
     /// Waits until the last program has ended, at most [`CALLBACK_TIMEOUT`].
@@ -258,20 +254,27 @@ impl Node {
         self.notice(role, status.lease.is_some());
     }
 
-    /// Calls the callback of a crashed primary before the lease is released. It can then move the
-    /// IP address before another node becomes leader.
+    /// Calls the callback of a primary before the lease is released, also if its last processes have not ended.
+    /// It can then move the IP address before another node becomes leader.
     pub(crate) async fn call_back_release(&mut self) {
-        if self.notice(None, false) {
+        if self.hooks.callbacks.state.role != Some(PRIMARY) {
+            return;
+        }
+        if let Some(job) = self.jobs.running() {
+            self.call_back_end(&job.task);
+        }
+        self.notice(None, false);
+        if self.hooks.callbacks.state.role == Some(DEMOTED) {
             self.hooks.callbacks.wait_for_end().await;
         }
     }
 
-    fn notice(&mut self, role: Option<PostgresRole>, leads: bool) -> bool {
+    fn notice(&mut self, role: Option<PostgresRole>, leads: bool) {
         let job = self.jobs.running().map(|job| job.task);
         let config = callback_settings(&self.config.settings);
         let process = self.postgres.instance.process();
         self.hooks.callbacks.notice(&config, role, process, job.as_ref());
-        self.hooks.callbacks.report_demoted(&config, process, leads)
+        self.hooks.callbacks.report_demoted(&config, process, leads);
     }
 
     /// Calls `on_stop` if this task has stopped the server.
@@ -323,6 +326,7 @@ mod tests {
         let mut old = CallbackState::default();
         assert_eq!(old.event_for(Some(PostgresRole::Primary), PM, None), Some(CallbackEvent::Start));
         assert_eq!(old.stopped(true), Some("demoted"));
+        assert_eq!(old.stopped(true), None, "its last process ends after the release of the lease");
         assert_eq!(old.event_for(None, ProcessState::Gone, None), None);
         assert_eq!(old.event_for(Some(PostgresRole::Replica), PM, None), Some(CallbackEvent::RoleChange));
         assert_eq!(old.role, Some("replica"));
