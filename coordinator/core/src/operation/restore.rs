@@ -4,7 +4,7 @@
 use alloc::format;
 use core::time::Duration;
 
-use matriarch_dcs::{OperationResult, Restore, RestorePhase, Timeline, Work};
+use matriarch_dcs::{Operation, OperationResult, Restore, RestorePhase, Timeline, Work};
 
 use super::{Next, Turn};
 use crate::memory::TaskState;
@@ -34,6 +34,11 @@ fn begin(seen: &Observation, turn: &Turn<'_>, restore: &Restore) -> Next {
         return Next::WaitFor(view.leader.as_ref().map(|leader| leader.name.clone()));
     }
     match primary_timeline(seen) {
+        // The data were exchanged since the request, so this phase comes from a backup of the store.
+        _ if view.last_restore.as_ref().is_some_and(|last| last.replaced >= turn.operation.timeline) => {
+            turn.fail(Operation::FROM_BACKUP.into())
+        }
+        _ if seen.replaces().is_some() => turn.wait_until_ready(seen),
         _ if seen.me.name != restore.member || view.claim.timeline != turn.operation.timeline => {
             keep_data(turn, "there was a failover since the request")
         }
