@@ -120,6 +120,20 @@ async fn a_leader_whose_disk_hangs_is_replaced() {
     require("volumes", disk::works());
     let faulted = start(Spec { volumes: Some(disk::FileSystem::Ext4), ..Spec::matriarch(3) }, "quorum").await;
     is_replaced(&faulted, Fault::DiskStalls, "the disk does not answer, so no commit returns").await;
+
+    // Postgres has no wait event for the creation of a file, and no other client writes.
+    let cluster = &faulted.cluster;
+    let leader = cluster.roles().await.unwrap().0;
+    leader.sql("create table empty (id int); checkpoint").await.unwrap();
+    let repair = hit_leader(&faulted, Fault::DiskStalls).await;
+    let replaced = [leader.name.as_str()];
+    let next = tokio::select! {
+        next = cluster.wait_leader(&replaced, TIMEOUT) => next,
+        // The statement ends with an error, or not at all.
+        Ok(_) = leader.sql("insert into empty values (1)") => panic!("a commit returned"),
+    };
+    fault::undo(&faulted, repair).await.unwrap();
+    cluster.explain(next).unwrap();
 }
 
 #[tokio::test]

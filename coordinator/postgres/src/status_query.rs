@@ -57,6 +57,8 @@ pub struct ServerActivity {
     pub writing_wal: Vec<u32>,
     /// PIDs of some backends that read or write a data file. Other files may be on a volume that commits do not need.
     pub working: Vec<u32>,
+    /// PIDs of some backends that run, or are in a system call that has no wait event.
+    pub without_wait_event: Vec<u32>,
 }
 
 /// The values that only a standby has.
@@ -203,7 +205,9 @@ pub(super) fn statement(version: u32) -> String {
            'writing_wal', coalesce((array_agg(b.pid) FILTER (WHERE lower(b.wait_event) IN \
              ('walwrite', 'walsync', 'walinsert', 'walbufmapping', 'walinitwrite', 'walinitsync')))[1:8], '{{}}'), \
            'working', coalesce((array_agg(b.pid) FILTER (WHERE b.backend_type = 'client backend' AND b.state = 'active' \
-             AND b.wait_event_type = 'IO' AND b.wait_event ~* '^(DataFile|SLRU)'))[1:16], '{{}}'))::text \
+             AND b.wait_event_type = 'IO' AND b.wait_event ~* '^(DataFile|SLRU)'))[1:16], '{{}}'), \
+           'without_wait_event', coalesce((array_agg(b.pid) FILTER (WHERE b.backend_type = 'client backend' \
+             AND b.wait_event IS NULL AND b.pid <> pg_backend_pid()))[1:16], '{{}}'))::text \
            FROM pg_stat_get_activity(NULL) AS b) AS activity, \
          current_setting('recovery_min_apply_delay') <> '0' AS replay_delayed, \
          CASE WHEN pg_is_in_recovery() THEN 0 ELSE \

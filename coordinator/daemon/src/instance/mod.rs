@@ -496,10 +496,9 @@ impl Instance {
         self.health.last_asked = now;
         self.wal.timeline.correct(&settings.paths.wal(), &mut server_status).await;
         let streams = server_status.standby.is_streaming();
-        self.wal.blocked.update(&server_status, now);
-        self.wal.unchanged = self.status.is_some()
-            && self.wal.last_flush == server_status.position()
-            && self.wal.blocked.since().is_none();
+        let is_blocked = self.wal.blocked.update(&server_status, self.session.as_deref(), now).await;
+        self.wal.unchanged =
+            self.status.is_some() && self.wal.last_flush == server_status.position() && !is_blocked;
         self.wal.last_flush = server_status.position();
         self.wal.drained |= server_status.in_recovery && (server_status.activity.waits_for_wal || streams);
         if server_status.standby.replayed > self.wal.replayed.1 {
