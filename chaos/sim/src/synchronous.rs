@@ -191,7 +191,9 @@ impl World {
             || daemon.settings.standby_cluster.is_some();
         let has_placeholder = node.server.commits.names.wait == RequiredAcks::Forever;
         let is_planted = self.planted == Some(InjectedBug::WritesOnAlone);
-        if is_off == has_placeholder && (is_off || !node.server.primary) && !is_planted {
+        let (view, names) = (daemon.store.view.as_deref(), &node.server.commits.names.text);
+        let must_stay = node.server.primary && standby_names::must_stay(&daemon.settings, view, name, names);
+        if is_off == has_placeholder && (is_off || !node.server.primary) && !is_planted && !must_stay {
             self.set_names(name, standby_names::at_start(&daemon.settings).unwrap_or_default());
         }
     }

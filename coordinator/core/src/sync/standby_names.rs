@@ -5,7 +5,8 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use matriarch_config::{ClusterConfig, SynchronousMode};
+use matriarch_config::{ClusterConfig, NodeName, SynchronousMode};
+use matriarch_dcs::ClusterView;
 
 use crate::sync::resolver::RequiredAcks;
 
@@ -31,6 +32,14 @@ pub fn at_start(settings: &ClusterConfig) -> Option<String> {
         (SynchronousMode::Off, _) | (_, Some(_)) => None,
         (mode, None) => Some(text(&RequiredAcks::Forever, mode == SynchronousMode::Quorum)),
     }
+}
+
+/// Returns true if a primary must keep its list `names`, although the synchronous mode is off now. It has lost the
+/// leader key, so its waiting commits must not return: the next leader lacks them.
+#[must_use]
+pub fn must_stay(settings: &ClusterConfig, view: Option<&ClusterView>, me: &NodeName, names: &str) -> bool {
+    let has_lost_key = view.is_some_and(|view| view.leader.as_ref().is_none_or(|leader| leader.name != *me));
+    has_lost_key && !names.is_empty() && !settings.pause && at_start(settings).is_none()
 }
 
 /// Returns the value of the setting (as in Patroni); quorum mode uses `ANY`. So does a list from quorum

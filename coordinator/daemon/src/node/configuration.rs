@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use matriarch_config::{SettingsRole, StoreConfig};
 use matriarch_core::Task;
+use matriarch_core::sync::standby_names;
 use matriarch_dcs::Moment;
 use matriarch_os::systemd::{self, SystemdState};
 use matriarch_postgres::conninfo::write_pgpass;
@@ -199,6 +200,15 @@ impl Node {
             Some((_, server_status)) => server_status.in_recovery,
             None => self.config.settings.paths.standby_signal().exists(),
         };
+        let names = self.postgres.instance.last_status().map(|(_, status)| status.standby_names.as_str());
+        let (settings, view) = (&self.config.settings, self.store.watched.borrow().view.clone());
+        let me = &settings.node.name;
+        if !standby
+            && standby_names::must_stay(&settings.cluster, view.as_deref(), me, names.unwrap_or_default())
+        {
+            self.config.must_apply = true;
+            return;
+        }
         let written = if standby {
             let following = self.upstream();
             if let Some(upstream) = &following {
