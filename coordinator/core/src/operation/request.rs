@@ -48,8 +48,9 @@ pub fn cancel(view: &ClusterView, by: String) -> Option<Operation> {
     let open = view.open_operation()?;
     // A newer version may have written a phase that no member knows any more.
     let is_ignored = matches!(open.work, Work::Unknown(_)) && open.cancelled_by.is_some();
-    let runs =
-        !is_ignored && open.work.has_begun() && view.members.values().any(|member| member.knows(&open.work));
+    // Only the leader knows if it has exchanged its data: the store may have gone back to the request.
+    let may_have_begun = open.work.has_begun() || matches!(open.work, Work::Restore(_));
+    let runs = !is_ignored && may_have_begun && view.members.values().any(|member| member.knows(&open.work));
     let result = (!runs).then_some(OperationResult::Cancelled);
     Some(Operation { cancelled_by: Some(by), result, ..open.clone() })
 }

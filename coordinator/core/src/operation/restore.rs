@@ -39,6 +39,7 @@ fn begin(seen: &Observation, turn: &Turn<'_>, restore: &Restore) -> Next {
             turn.fail(Operation::FROM_BACKUP.into())
         }
         _ if seen.replaces().is_some() => turn.wait_until_ready(seen),
+        _ if turn.is_cancelled() => turn.end(OperationResult::Cancelled),
         _ if seen.me.name != restore.member || view.claim.timeline != turn.operation.timeline => {
             keep_data(turn, "there was a failover since the request")
         }
