@@ -37,6 +37,18 @@ pub struct BackupCatalog {
     /// Why the leader does not read the repository, if the settings are the cause.
     #[serde(default)]
     pub why_unread: Option<String>,
+    /// Which tables have damaged pages in the newest backup, and which members have a good copy.
+    #[serde(default)]
+    pub damaged_pages: Option<String>,
+    /// The backups, the verification and the drill of the second repository.
+    #[serde(default)]
+    pub second: Option<Box<BackupCatalog>>,
+    /// The last logical dump.
+    #[serde(default)]
+    pub dump: Option<DumpResult>,
+    /// The file on this host into which the last restore of one table has written it.
+    #[serde(default)]
+    pub table_dump: Option<String>,
     /// The last error; empty if the last action succeeded.
     pub error: String,
 }
@@ -47,15 +59,33 @@ const DRILL_LATE: u64 = 12 * 3600;
 /// The answer if the settings have no section `backup`.
 pub const NOT_SET_UP: &str = "there are no backups: set backup.repository with matriarchctl edit-config";
 
+/// The words for the second repository at the end of a sentence.
+pub const IN_SECOND: &str = " in the second repository";
+
 /// What to do after a verification has found a damage.
 pub const AFTER_DAMAGE: &str = "make a new backup (matriarchctl backup run), repair or expire each backup that is named, and run matriarchctl backup verify";
 
+/// What to do if a backup has damaged pages.
+pub const AFTER_DAMAGED_PAGES: &str = "switch over to a member with a good copy and reinitialize the damaged one, or restore the table; then run matriarchctl backup run. No backup expires until a full one is without damage";
+
 impl BackupCatalog {
+    /// Returns the state of each repository, with the words that name it at the end of a sentence.
+    pub fn repositories(&self) -> impl Iterator<Item = (&Self, &'static str)> {
+        std::iter::once((self, "")).chain(self.second.as_deref().map(|second| (second, IN_SECOND)))
+    }
+
     /// Says what the last verification has found, if anything.
     #[must_use]
     pub fn damage(&self) -> Option<String> {
         let problems = &self.verified.as_ref().filter(|found| !found.problems.is_empty())?.problems;
         Some(format!("the repository is damaged: {}", problems.join("; ")))
+    }
+
+    /// Returns the last error, unless it only repeats a damage.
+    #[must_use]
+    pub fn other_error(&self) -> Option<&str> {
+        let is_damage = self.damage().iter().chain(&self.damaged_pages).any(|damage| *damage == self.error);
+        Some(self.error.as_str()).filter(|error| !error.is_empty() && !is_damage)
     }
 
     /// Returns true if the last verification has found a damaged file of this backup.
@@ -136,7 +166,7 @@ pub struct BackupEntry {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "RunningBackup")]
 pub struct RunningBackupWork {
-    /// `full`, `incr`, `verify`, `check` or `drill`.
+    /// `full`, `incr`, `verify`, `check`, `drill` or `dump`.
     pub what: String,
     /// Since when.
     pub since: u64,
@@ -158,6 +188,18 @@ pub struct RestoredCopy {
     /// How much of the backup is restored, in percent, if it is known.
     #[serde(default)]
     pub percent: Option<f64>,
+    /// The size of the backup, in bytes.
+    #[serde(default)]
+    pub size: u64,
+    /// How far the WAL is replayed.
+    #[serde(default)]
+    pub replay: Option<ReplayProgress>,
+    /// Why the recovery does not advance.
+    #[serde(default)]
+    pub waits_for: Option<String>,
+    /// What `restore --accept` takes back besides the rows: roles, subscriptions and slots. One sentence each.
+    #[serde(default)]
+    pub goes_back: Vec<String>,
     /// When the work began, and later since when it can be read.
     pub since: u64,
     /// The directory of its socket, when it can be read.
@@ -173,8 +215,36 @@ pub struct RestoredCopy {
     pub is_left: bool,
 }
 
+/// The replay of WAL in a copy. The positions are LSNs, as numbers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+pub struct ReplayProgress {
+    /// Where it began.
+    pub start: u64,
+    /// The start of the segment that is replayed now.
+    pub position: u64,
+    /// Where it ends at the latest. A time or a restore point can come before.
+    pub end: u64,
+    /// When it began.
+    pub since: u64,
+}
+
+/// The result of a logical dump of all databases.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+pub struct DumpResult {
+    /// The member on whose host it was written.
+    pub member: String,
+    /// Its directory.
+    pub directory: String,
+    /// When it began.
+    pub began: u64,
+    /// Each database that was dumped and checked, with the member from which it was read.
+    pub databases: Vec<String>,
+    /// What is wrong; empty if the dump is complete.
+    pub problems: Vec<String>,
+}
+
 /// A verification of all files in the repository.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Verified")]
 pub struct BackupVerification {
     /// When it ended.
@@ -252,13 +322,15 @@ pub enum BackupWork {
     Check,
     /// Restore the newest backup as a test.
     Drill,
+    /// Dump all databases and the roles.
+    Dump,
 }
 
 impl BackupWork {
     /// Reads the name that the REST API uses.
     #[must_use]
     pub fn read(name: &str) -> Option<Self> {
-        [Self::Full, Self::Incremental, Self::Verify, Self::Check, Self::Drill]
+        [Self::Full, Self::Incremental, Self::Verify, Self::Check, Self::Drill, Self::Dump]
             .into_iter()
             .find(|work| work.name() == name)
     }
@@ -272,6 +344,7 @@ impl BackupWork {
             Self::Verify => "verify",
             Self::Check => "check",
             Self::Drill => "drill",
+            Self::Dump => "dump",
         }
     }
 }
@@ -297,6 +370,10 @@ pub struct RestoreRequest {
     pub backup: Option<String>,
     /// The directory for the copy, on the leader's host.
     pub into: Option<String>,
+    /// Dump only this table into a file, and remove the copy.
+    pub table: Option<String>,
+    /// The database of `table`. Without it, the only one that has such a table.
+    pub database: Option<String>,
     /// True if the present copy gets this target.
     pub reuse: bool,
 }

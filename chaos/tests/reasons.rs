@@ -43,6 +43,7 @@ fn samples() -> Vec<Reason> {
         Reason::WaitForBootstrap,
         Reason::MayNotBootstrap,
         Reason::DataElsewhere(n1()),
+        Reason::CustomBootstrapElsewhere(n1()),
         Reason::BootstrapFailed(why()),
         Reason::NoLeaderAndNoData,
         Reason::Leading,

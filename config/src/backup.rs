@@ -9,9 +9,10 @@ use croner::Cron;
 use jiff::ZonedDateTime;
 
 use crate::drill::DrillSettings;
+use crate::dump::DumpSettings;
 use crate::problem::Problem;
 use crate::tree::YamlNode;
-use crate::{quantity, read};
+use crate::{pgbackrest_options, quantity, read};
 
 /// When a full backup is made, if the settings do not say it: each night at 2 o'clock.
 const NIGHTLY: &str = "0 2 * * *";
@@ -33,6 +34,10 @@ pub const UNLESS_PROMOTING: &str = "unless_promoting";
 pub struct BackupConfig {
     /// The storage.
     pub repository: Repository,
+    /// Another storage, which gets the WAL and backups of its own.
+    pub second: Option<SecondRepository>,
+    /// The logical dumps.
+    pub dump: Option<DumpSettings>,
     /// The name of this cluster in the storage.
     pub stanza: String,
     /// The commands of another tool than pgBackRest.
@@ -56,6 +61,15 @@ pub struct BackupConfig {
     pub credentials_file: Option<PathBuf>,
     /// Additional options of pgBackRest.
     pub options: BTreeMap<String, String>,
+}
+
+/// The second storage of backups.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SecondRepository {
+    /// Its place.
+    pub repository: Repository,
+    /// How long a full backup is kept there.
+    pub retention: Duration,
 }
 
 /// Shell commands for a backup tool such as Barman or WAL-G.
@@ -143,7 +157,12 @@ impl std::fmt::Display for Repository {
 }
 
 impl Repository {
-    fn read(text: &str) -> Option<Self> {
+    /// Reads the path of a directory, or `s3://BUCKET/PATH`.
+    #[must_use]
+    pub fn read(text: &str) -> Option<Self> {
+        if text.contains(char::is_control) {
+            return None;
+        }
         if let Some(place) = text.strip_prefix("s3://") {
             let (bucket, path) = place.split_once('/').unwrap_or((place, ""));
             let path = format!("/{}", path.trim_matches('/'));
@@ -158,10 +177,22 @@ impl BackupConfig {
     pub(crate) fn read(document: &YamlNode, scope: &str) -> Option<Self> {
         let text = |key: &str| read::text(document, &format!("backup.{key}"));
         let schedule = |key: &str| text(key).and_then(|text| CronSchedule::read(&text));
+        let (repository, commands) =
+            (Repository::read(&text("repository")?)?, BackupCommands::read(document));
+        let retention = read::seconds(document, "backup.retention").unwrap_or(DAY * 14).max(DAY);
+        let second = text("second_repository").and_then(|text| Repository::read(&text));
+        let second = second.filter(|second| *second != repository && commands.is_none());
+        let second_retention = read::seconds(document, "backup.second_retention").unwrap_or(retention);
+        let all = read::texts(document, "backup.options");
+        let mut options = all.clone();
+        options.retain(|name, _| pgbackrest_options::refusal(name, &all, second.is_some()).is_none());
         Some(Self {
-            repository: Repository::read(&text("repository")?)?,
+            repository,
+            second: second
+                .map(|repository| SecondRepository { repository, retention: second_retention.max(DAY) }),
+            dump: DumpSettings::read(document),
             stanza: text("stanza").unwrap_or_else(|| scope.to_owned()),
-            commands: BackupCommands::read(document),
+            commands,
             from_replica: read::boolean(document, "backup.from_replica", false),
             nice: read::integer(document, "backup.nice")
                 .and_then(|nice| nice.try_into().ok())
@@ -170,9 +201,9 @@ impl BackupConfig {
             schedule: schedule("schedule").or_else(|| CronSchedule::read(NIGHTLY))?,
             incremental_schedule: schedule("incremental_schedule"),
             verify_schedule: schedule("verify_schedule").or_else(|| CronSchedule::read(VERIFY))?,
-            retention: read::seconds(document, "backup.retention").unwrap_or(DAY * 14).max(DAY),
+            retention,
             credentials_file: text("credentials_file").map(PathBuf::from),
-            options: read::texts(document, "backup.options").into_iter().collect(),
+            options,
         })
     }
 
@@ -209,7 +240,13 @@ impl BackupConfig {
                 format!("{prefix}{}", commands.fetch.trim()),
             );
         }
-        let file = quoted(&pgbackrest_file(data_dir).display().to_string());
+        self.pgbackrest_commands(&pgbackrest_file(data_dir))
+    }
+
+    /// Returns the values of `archive_command` and `restore_command` for pgBackRest with these settings.
+    #[must_use]
+    pub fn pgbackrest_commands(&self, file: &Path) -> (String, String) {
+        let file = quoted(&file.display().to_string());
         let tool = format!("pgbackrest --config={file} --stanza={}", quoted(&self.stanza)).replace('%', "%%");
         (format!("{tool} archive-push %p"), format!("{tool} archive-get %f \"%p\""))
     }
@@ -255,8 +292,13 @@ pub(crate) fn problems(document: &YamlNode) -> Vec<Problem> {
     let given =
         |key: &str| Some((document.at(key)?.place.clone(), read::text(document, key)?, key.to_owned()));
     let mut problems = Vec::new();
-    for key in ["backup.schedule", "backup.incremental_schedule", "backup.verify_schedule", "drill.schedule"]
-    {
+    for key in [
+        "backup.schedule",
+        "backup.incremental_schedule",
+        "backup.verify_schedule",
+        "drill.schedule",
+        "dump.schedule",
+    ] {
         if let Some((place, text, path)) = given(key)
             && CronSchedule::read(&text).is_none()
         {
@@ -270,21 +312,37 @@ pub(crate) fn problems(document: &YamlNode) -> Vec<Problem> {
             ));
         }
     }
-    if let Some((place, text, path)) = given("backup.repository")
-        && Repository::read(&text).is_none()
+    for (place, text, path) in ["backup.repository", "backup.second_repository"].into_iter().filter_map(given)
     {
-        let advice = "write the path of a directory, or s3://BUCKET/PATH";
-        problems.push(Problem::error(&place, &path, format!("is {text:?}, which is no storage"), advice));
+        if Repository::read(&text).is_none() {
+            let advice = "write the path of a directory, or s3://BUCKET/PATH";
+            problems.push(Problem::error(&place, &path, format!("is {text:?}, which is no storage"), advice));
+        }
     }
-    if let Some((place, text, path)) = given("drill.directory")
-        && !text.starts_with('/')
-    {
-        problems.push(Problem::error(
-            &place,
-            &path,
-            format!("is {text:?}"),
-            "write a path that begins with /",
-        ));
+    for (place, text, path) in ["drill.directory", "dump.directory"].into_iter().filter_map(given) {
+        if !text.starts_with('/') {
+            problems.push(Problem::error(
+                &place,
+                &path,
+                format!("is {text:?}"),
+                "write a path that begins with /",
+            ));
+        }
+    }
+    let first = given("backup.repository").and_then(|(_, text, _)| Repository::read(&text));
+    for (place, text, path) in ["backup.second_repository", "dump.directory"].into_iter().filter_map(given) {
+        if first.is_none() {
+            problems.push(Problem::error(&place, &path, "needs backups", "set backup.repository too"));
+        } else if first == Repository::read(&text) {
+            problems.push(Problem::error(&place, &path, "is backup.repository", "write another place"));
+        }
+    }
+    let (options, second) = (read::texts(document, "backup.options"), given("backup.second_repository"));
+    for name in options.keys() {
+        if let Some(advice) = pgbackrest_options::refusal(name, &options, second.is_some()) {
+            let path = format!("backup.options.{name}");
+            problems.push(Problem::error(&document.place_of(&path), &path, "cannot be used", advice));
+        }
     }
     if let Some((place, text, path)) = given("backup.stanza")
         && !text.chars().all(|letter| letter.is_ascii_alphanumeric() || "-_.".contains(letter))
@@ -309,6 +367,14 @@ pub(crate) fn problems(document: &YamlNode) -> Vec<Problem> {
     {
         let found = "is on, but it works only with pgBackRest";
         problems.push(Problem::error(&place, &path, found, "remove it, or backup.commands"));
+    }
+    if let Some((place, _, path)) = second.filter(|_| !set.is_empty()) {
+        problems.push(Problem::error(
+            &place,
+            &path,
+            "works only with pgBackRest",
+            "remove it, or backup.commands",
+        ));
     }
     let mode = document.at(ARCHIVE_MODE).and_then(|node| Some((&node.place, node.as_text()?)));
     if let Some((place, text)) = mode

@@ -77,6 +77,8 @@ fn is_privileged(path: &str) -> bool {
     match section {
         // Its options name programs, and where the WAL and its keys go.
         "backup" => true,
+        // All data go to its directory, and its retention removes dumps.
+        "dump" => true,
         // A superuser runs its queries.
         "drill" => ["queries", "directory"].contains(&key),
         "postgresql" => {

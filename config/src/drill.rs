@@ -18,7 +18,7 @@ pub struct DrillSettings {
     pub directory: Option<PathBuf>,
     /// The largest size of the copy, in bytes.
     pub max_size: Option<u64>,
-    /// A drill fails if the restore takes longer.
+    /// A drill is ended if its restore takes longer, or its checks do.
     pub max_duration: Duration,
     /// A drill fails if a write needs longer to reach the archive.
     pub max_loss: Duration,

@@ -12,6 +12,7 @@ pub mod command_settings;
 mod ctl;
 mod custom_methods;
 mod drill;
+mod dump;
 mod environment;
 pub mod hba;
 mod hooks;
@@ -28,6 +29,7 @@ mod new_cluster;
 mod node;
 mod password_file;
 mod passwordless_access;
+mod pgbackrest_options;
 mod pgbouncer;
 mod postgres;
 pub mod postgres_parameters;
@@ -61,8 +63,8 @@ mod yaml;
 pub use crate::ctl::{CtlConfig, NODE_FILE, SECRET_FILE, load_ctl};
 pub use address::{Address, Listen};
 pub use backup::{
-    BackupCommands, BackupConfig, CronSchedule, Repository, UNLESS_PROMOTING, backup_folder, pgbackrest_file,
-    promotion_file,
+    BackupCommands, BackupConfig, CronSchedule, Repository, SecondRepository, UNLESS_PROMOTING,
+    backup_folder, pgbackrest_file, promotion_file,
 };
 pub use bootstrap::{BootstrapConfig, BootstrapMethod};
 pub use cluster::{
@@ -70,6 +72,7 @@ pub use cluster::{
 };
 pub use custom_methods::{CustomMethod, ReplicaMethod};
 pub use drill::DrillSettings;
+pub use dump::DumpSettings;
 pub use environment::process_environment;
 pub use hooks::{Hooks, SmokeTestConfig};
 pub use load::{LoadedConfig, examine, load, merged, readable_files, unprotected_settings};
@@ -82,6 +85,7 @@ pub use new_cluster::{NewNode, PASSWORD_FILES, named_address};
 pub use node::{
     LeaseFirewall, MatriarchConfig, NodeConfig, RecorderConfig, RewindPolicy, WatchdogConfig, WatchdogMode,
 };
+pub use pgbackrest_options::repository_option;
 pub use pgbouncer::{NewAddress, PgBouncerConfig};
 pub use postgres::{Credentials, PostgresConfFiles, PostgresConfig, PostgresPrograms, PostgresRoles};
 pub use problem::{Problem, Problems, Severity, ValueOrigin};

@@ -5,8 +5,9 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use crate::environment::{self, Environment};
-use crate::problem::Problem;
+use crate::problem::{Problem, ValueOrigin};
 use crate::sample_config::{PLACEHOLDER, list, put, with_comments};
+use crate::tree::YamlNode;
 use crate::yaml::{self, YamlSource};
 
 /// The settings that are the same for every new cluster.
@@ -50,6 +51,8 @@ pub struct NewNode {
     pub passwords: Option<PathBuf>,
     /// The system's user `postgres` runs the server and may log in through the socket.
     pub peer: bool,
+    /// For a cluster that is restored from its backups: the section `bootstrap`, and changes of other sections.
+    pub restored: Option<serde_json::Value>,
 }
 
 /// The password files of a new cluster: the section that each one is for, and its name.
@@ -128,6 +131,10 @@ impl NewNode {
                 None => put(&mut tree, &format!("{section}.password"), PLACEHOLDER),
             }
         }
+        if let Some(restored) = &self.restored {
+            tree.take("bootstrap");
+            tree.merge(YamlNode::from_json(restored, &ValueOrigin::Document));
+        }
         tree.merge(given);
         Ok(with_comments(&tree, &COMMENTS))
     }
@@ -160,6 +167,7 @@ mod tests {
             own_dir: None,
             passwords: Some("/etc/matriarch/passwords".into()),
             peer: true,
+            restored: None,
         }
     }
 

@@ -281,6 +281,9 @@ pub struct Member {
     /// The kinds of operations that its daemon knows. Patroni does not write this.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub operations: Vec<Cow<'static, str>>,
+    /// The cluster does not exist yet, and this member would create it with `bootstrap.method`, not with initdb.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub custom_bootstrap: bool,
     /// The member has not yet finished a checkpoint on its new timeline.
     pub checkpoint_pending: bool,
     /// The member's tags.

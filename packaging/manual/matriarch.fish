@@ -1,6 +1,6 @@
 # Print an optspec for argparse to handle cmd's options that are independent of any subcommand.
 function __fish_matriarch_global_optspecs
-    string join \n version validate-config i/ignore-listen-port p/print generate-sample-config generate-config dsn= members= name= scope= h/help
+    string join \n version validate-config i/ignore-listen-port p/print generate-sample-config generate-config dsn= members= name= scope= restore-from= to= credentials-file= stanza= repository-time= h/help
 end
 
 function __fish_matriarch_needs_command
@@ -28,6 +28,11 @@ complete -c matriarch -n "__fish_matriarch_needs_command" -l dsn -d 'With --gene
 complete -c matriarch -n "__fish_matriarch_needs_command" -l members -d 'With --generate-config: all members of a new cluster, also this one, such as n1=10.0.0.1,n2=10.0.0.2,n3=10.0.0.3' -r
 complete -c matriarch -n "__fish_matriarch_needs_command" -l name -d 'With --members: the name of this node [default: the member that has an address of this host]' -r
 complete -c matriarch -n "__fish_matriarch_needs_command" -l scope -d 'With --members: the name of the cluster [default: main]' -r
+complete -c matriarch -n "__fish_matriarch_needs_command" -l restore-from -d 'With --generate-config: the new cluster gets the data and the settings of the backups in this directory or s3://BUCKET/PATH' -r
+complete -c matriarch -n "__fish_matriarch_needs_command" -l to -d 'With --restore-from: a time with its zone, an LSN or point:NAME [default: the end of the archive]' -r
+complete -c matriarch -n "__fish_matriarch_needs_command" -l credentials-file -d 'With --restore-from: a file with options of pgBackRest, such as the keys, the endpoint and the pass phrase' -r -F
+complete -c matriarch -n "__fish_matriarch_needs_command" -l stanza -d 'With --restore-from: the name of the cluster in the repository [default: --scope]' -r
+complete -c matriarch -n "__fish_matriarch_needs_command" -l repository-time -d 'With --restore-from: read a bucket with versions as it was at this time, such as "2026-12-24 17:45:00+00"' -r
 complete -c matriarch -n "__fish_matriarch_needs_command" -l version -d 'Print the version'
 complete -c matriarch -n "__fish_matriarch_needs_command" -l validate-config -d 'Check the configuration, print every problem, and exit'
 complete -c matriarch -n "__fish_matriarch_needs_command" -s i -l ignore-listen-port -d 'With --validate-config: ignore ports that are in use'

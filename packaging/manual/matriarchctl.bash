@@ -160,6 +160,9 @@ _matriarchctl() {
             matriarchctl__subcmd__backup,drill)
                 cmd="matriarchctl__subcmd__backup__subcmd__drill"
                 ;;
+            matriarchctl__subcmd__backup,dump)
+                cmd="matriarchctl__subcmd__backup__subcmd__dump"
+                ;;
             matriarchctl__subcmd__backup,help)
                 cmd="matriarchctl__subcmd__backup__subcmd__help"
                 ;;
@@ -180,6 +183,9 @@ _matriarchctl() {
                 ;;
             matriarchctl__subcmd__backup__subcmd__help,drill)
                 cmd="matriarchctl__subcmd__backup__subcmd__help__subcmd__drill"
+                ;;
+            matriarchctl__subcmd__backup__subcmd__help,dump)
+                cmd="matriarchctl__subcmd__backup__subcmd__help__subcmd__dump"
                 ;;
             matriarchctl__subcmd__backup__subcmd__help,help)
                 cmd="matriarchctl__subcmd__backup__subcmd__help__subcmd__help"
@@ -312,6 +318,9 @@ _matriarchctl() {
                 ;;
             matriarchctl__subcmd__help__subcmd__backup,drill)
                 cmd="matriarchctl__subcmd__help__subcmd__backup__subcmd__drill"
+                ;;
+            matriarchctl__subcmd__help__subcmd__backup,dump)
+                cmd="matriarchctl__subcmd__help__subcmd__backup__subcmd__dump"
                 ;;
             matriarchctl__subcmd__help__subcmd__backup,list)
                 cmd="matriarchctl__subcmd__help__subcmd__backup__subcmd__list"
@@ -717,7 +726,7 @@ _matriarchctl() {
             return 0
             ;;
         matriarchctl__subcmd__backup)
-            opts="-h --help list run verify drill discard check help"
+            opts="-h --help list run verify drill dump discard check help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -796,8 +805,30 @@ _matriarchctl() {
             COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
             return 0
             ;;
+        matriarchctl__subcmd__backup__subcmd__dump)
+            opts="-f -h --format --help"
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                --format)
+                    COMPREPLY=($(compgen -W "text json" -- "${cur}"))
+                    return 0
+                    ;;
+                -f)
+                    COMPREPLY=($(compgen -W "text json" -- "${cur}"))
+                    return 0
+                    ;;
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
         matriarchctl__subcmd__backup__subcmd__help)
-            opts="list run verify drill discard check help"
+            opts="list run verify drill dump discard check help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -839,6 +870,20 @@ _matriarchctl() {
             return 0
             ;;
         matriarchctl__subcmd__backup__subcmd__help__subcmd__drill)
+            opts=""
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 4 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarchctl__subcmd__backup__subcmd__help__subcmd__dump)
             opts=""
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 4 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
@@ -1379,7 +1424,7 @@ _matriarchctl() {
             return 0
             ;;
         matriarchctl__subcmd__help__subcmd__backup)
-            opts="list run verify drill discard check"
+            opts="list run verify drill dump discard check"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -1421,6 +1466,20 @@ _matriarchctl() {
             return 0
             ;;
         matriarchctl__subcmd__help__subcmd__backup__subcmd__drill)
+            opts=""
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 4 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarchctl__subcmd__help__subcmd__backup__subcmd__dump)
             opts=""
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 4 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
@@ -2543,7 +2602,7 @@ _matriarchctl() {
             return 0
             ;;
         matriarchctl__subcmd__restore)
-            opts="-f -h --to --backup --into --back --forward --accept --undo --yes --force --format --help"
+            opts="-f -h --to --backup --into --table --database --back --forward --accept --undo --yes --force --format --help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -2558,6 +2617,14 @@ _matriarchctl() {
                     return 0
                     ;;
                 --into)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --table)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --database)
                     COMPREPLY=($(compgen -f "${cur}"))
                     return 0
                     ;;

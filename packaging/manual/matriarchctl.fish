@@ -284,14 +284,15 @@ complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand store; and __f
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand store; and __fish_seen_subcommand_from help" -f -a "load" -d 'Replace the cluster\'s records in the store by those in a file from store dump; the cluster must have no leader'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand store; and __fish_seen_subcommand_from help" -f -a "new-secret" -d 'Replace the secret of the members: a removed host still knows the old one'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand store; and __fish_seen_subcommand_from help" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
-complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand backup; and not __fish_seen_subcommand_from list run verify drill discard check help" -s h -l help -d 'Print help'
-complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand backup; and not __fish_seen_subcommand_from list run verify drill discard check help" -f -a "list" -d 'Show the backups, and between which times one can restore'
-complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand backup; and not __fish_seen_subcommand_from list run verify drill discard check help" -f -a "run" -d 'Make a backup now, and wait until it is complete'
-complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand backup; and not __fish_seen_subcommand_from list run verify drill discard check help" -f -a "verify" -d 'Read all files of the repository, and name the damaged ones'
-complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand backup; and not __fish_seen_subcommand_from list run verify drill discard check help" -f -a "drill" -d 'Restore the newest backup as a test, check the copy, and remove it'
-complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand backup; and not __fish_seen_subcommand_from list run verify drill discard check help" -f -a "discard" -d 'Remove the copy that matriarchctl restore has made'
-complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand backup; and not __fish_seen_subcommand_from list run verify drill discard check help" -f -a "check" -d 'Archive a WAL segment, and look if it arrives in the repository'
-complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand backup; and not __fish_seen_subcommand_from list run verify drill discard check help" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand backup; and not __fish_seen_subcommand_from list run verify drill dump discard check help" -s h -l help -d 'Print help'
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand backup; and not __fish_seen_subcommand_from list run verify drill dump discard check help" -f -a "list" -d 'Show the backups, and between which times one can restore'
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand backup; and not __fish_seen_subcommand_from list run verify drill dump discard check help" -f -a "run" -d 'Make a backup now, and wait until it is complete'
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand backup; and not __fish_seen_subcommand_from list run verify drill dump discard check help" -f -a "verify" -d 'Read all files of the repository, and name the damaged ones'
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand backup; and not __fish_seen_subcommand_from list run verify drill dump discard check help" -f -a "drill" -d 'Restore the newest backup as a test, check the copy, and remove it'
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand backup; and not __fish_seen_subcommand_from list run verify drill dump discard check help" -f -a "dump" -d 'Dump all databases and the roles now, and wait until that is complete'
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand backup; and not __fish_seen_subcommand_from list run verify drill dump discard check help" -f -a "discard" -d 'Remove the copy that matriarchctl restore has made'
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand backup; and not __fish_seen_subcommand_from list run verify drill dump discard check help" -f -a "check" -d 'Archive a WAL segment, and look if it arrives in the repository'
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand backup; and not __fish_seen_subcommand_from list run verify drill dump discard check help" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand backup; and __fish_seen_subcommand_from list" -s f -l format -d 'Output format' -r -f -a "pretty\t'A table for people'
 tsv\t'Tab-separated values, with a line of column names'
 json\t'A JSON array of objects'
@@ -307,6 +308,9 @@ complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand backup; and __
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand backup; and __fish_seen_subcommand_from drill" -s f -l format -d 'Output format' -r -f -a "text\t''
 json\t''"
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand backup; and __fish_seen_subcommand_from drill" -s h -l help -d 'Print help'
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand backup; and __fish_seen_subcommand_from dump" -s f -l format -d 'Output format' -r -f -a "text\t''
+json\t''"
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand backup; and __fish_seen_subcommand_from dump" -s h -l help -d 'Print help'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand backup; and __fish_seen_subcommand_from discard" -s f -l format -d 'Output format' -r -f -a "text\t''
 json\t''"
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand backup; and __fish_seen_subcommand_from discard" -s h -l help -d 'Print help'
@@ -317,12 +321,15 @@ complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand backup; and __
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand backup; and __fish_seen_subcommand_from help" -f -a "run" -d 'Make a backup now, and wait until it is complete'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand backup; and __fish_seen_subcommand_from help" -f -a "verify" -d 'Read all files of the repository, and name the damaged ones'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand backup; and __fish_seen_subcommand_from help" -f -a "drill" -d 'Restore the newest backup as a test, check the copy, and remove it'
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand backup; and __fish_seen_subcommand_from help" -f -a "dump" -d 'Dump all databases and the roles now, and wait until that is complete'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand backup; and __fish_seen_subcommand_from help" -f -a "discard" -d 'Remove the copy that matriarchctl restore has made'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand backup; and __fish_seen_subcommand_from help" -f -a "check" -d 'Archive a WAL segment, and look if it arrives in the repository'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand backup; and __fish_seen_subcommand_from help" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand restore" -l to -d 'Make a copy of the cluster as it was at this time, and print how to look at it. The cluster is not changed. Write a time such as "2026-12-24 17:45" (local time, or add +01), 10min for ten minutes ago, an LSN, point:NAME for a restore point, or latest' -r
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand restore" -l backup -d 'Begin with this backup. Without --to, the copy is as at its end' -r
-complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand restore" -l into -d 'Make the copy in this directory of the leader\'s host. It can only be read, not accepted' -r
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand restore" -l into -d 'Make the copy in this directory of the leader\'s host' -r
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand restore" -l table -d 'Write only this table into a dump file on the leader\'s host, and remove the copy' -r
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand restore" -l database -d 'The database of --table [default: the one that has such a table]' -r
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand restore" -l back -d 'Move the copy to an earlier time, for example by 5min' -r
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand restore" -l forward -d 'Move the copy to a later time, for example by 30s' -r
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand restore" -s f -l format -d 'Output format' -r -f -a "text\t''
@@ -443,6 +450,7 @@ complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and __fi
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and __fish_seen_subcommand_from backup" -f -a "run" -d 'Make a backup now, and wait until it is complete'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and __fish_seen_subcommand_from backup" -f -a "verify" -d 'Read all files of the repository, and name the damaged ones'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and __fish_seen_subcommand_from backup" -f -a "drill" -d 'Restore the newest backup as a test, check the copy, and remove it'
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and __fish_seen_subcommand_from backup" -f -a "dump" -d 'Dump all databases and the roles now, and wait until that is complete'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and __fish_seen_subcommand_from backup" -f -a "discard" -d 'Remove the copy that matriarchctl restore has made'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and __fish_seen_subcommand_from backup" -f -a "check" -d 'Archive a WAL segment, and look if it arrives in the repository'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and __fish_seen_subcommand_from quarantine" -f -a "list" -d 'Show the entries of every member\'s quarantine'

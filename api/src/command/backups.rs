@@ -13,7 +13,7 @@ pub static BEGIN_WORK: RestCall<BackupBody, SentenceBody> = RestCall::command(
     Method::POST,
     "/backups",
     &[202, 400, 409, 411, 503],
-    "Begins work on the backups: full, incr, verify, check or drill (work); restore makes a copy \
+    "Begins work on the backups: full, incr, verify, check, drill or dump (work); restore makes a copy \
      of an earlier state beside the data directory, discard removes it. Ask the leader.",
     |_, BackupBody { work, restore }| {
         let request = match work.as_deref().unwrap_or("full") {
@@ -21,7 +21,7 @@ pub static BEGIN_WORK: RestCall<BackupBody, SentenceBody> = RestCall::command(
             "discard" => Some(BackupRequest::Discard),
             work => BackupWork::read(work).map(BackupRequest::Run),
         };
-        let unknown = "work should be full, incr, verify, check, drill, restore or discard";
+        let unknown = "work should be full, incr, verify, check, drill, dump, restore or discard";
         request.map(RestCommand::Backup).ok_or_else(|| CommandReply::text(400, unknown))
     },
 )
@@ -32,7 +32,7 @@ pub static BEGIN_WORK: RestCall<BackupBody, SentenceBody> = RestCall::command(
 #[serde(default)]
 #[schemars(rename = "BackupWork")]
 pub struct BackupBody {
-    /// full, incr, verify, check, drill, restore or discard. Default: full.
+    /// full, incr, verify, check, drill, dump, restore or discard. Default: full.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub work: Option<String>,
     /// The target for `restore`.

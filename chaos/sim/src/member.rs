@@ -77,6 +77,7 @@ impl SimNode {
             api_url: Some(format!("http://{}:8008/patroni", self.name)),
             state: self.state().to_owned(),
             role: self.role().to_owned(),
+            custom_bootstrap: self.config.bootstrap == matriarch_core::BootstrapPermission::Custom,
             checkpoint_pending: self.checkpoint_pending(),
             tags: self.published_tags(),
             operations: Work::KINDS

@@ -390,6 +390,7 @@ impl SimNode {
                 tags: self.config.tags.clone(),
                 leader_obstacles: self.config.withheld.clone(),
                 bootstrap: self.config.bootstrap,
+                partners: 0,
                 repair: self.config.repair,
                 restores: self.config.backup.is_some(),
             },

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 /// Reasons that random simulations cannot show: name, explanation, and the scenario that shows it.
-pub const ELSEWHERE: [(&str, &str, &str); 20] = [
+pub const ELSEWHERE: [(&str, &str, &str); 21] = [
     (
         "FailsafeForgotten",
         "nodes that forget what they promised, as Patroni does, are in scripts only",
@@ -17,6 +17,11 @@ pub const ELSEWHERE: [(&str, &str, &str); 20] = [
         "LoginRefusedOnPrimary",
         "random scripts do not change the password of the servers",
         "leader-locked-out",
+    ),
+    (
+        "CustomBootstrapElsewhere",
+        "random scripts create clusters with initdb",
+        "bootstrap-custom-method-first",
     ),
     ("CreateStandby", "random scripts have no standby cluster", "standby-cluster-bootstrap"),
     ("StandbyLeading", "random scripts have no standby cluster", "standby-cluster-bootstrap"),

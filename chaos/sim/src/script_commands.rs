@@ -211,6 +211,7 @@ impl World {
                     Err(why) => return Some(Err(why)),
                 }
             }
+            ("custom-bootstrap", []) => self.node(name).config.bootstrap = BootstrapPermission::Custom,
             ("no-bootstrap", []) => self.node(name).config.bootstrap = BootstrapPermission::Never,
             _ => return None,
         }

@@ -367,8 +367,8 @@ impl Cluster {
     }
 
     async fn all_stream_from(&self, leader: &ClusterNode) -> anyhow::Result<bool> {
-        let sql =
-            "select count(distinct application_name) from pg_stat_replication where state = 'streaming'";
+        let sql = "select count(distinct application_name) from pg_stat_replication where state = 'streaming' \
+            and not exists (select from pg_replication_slots where active_pid = pid and slot_type = 'logical')";
         let streaming: usize = leader.cell(sql).await?.parse()?;
         Ok(streaming + 1 == self.nodes.len())
     }

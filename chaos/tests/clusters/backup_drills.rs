@@ -8,8 +8,8 @@ use matriarch_chaos::{Cluster, ClusterNode, Spec, Workload, until};
 use serde_json::{Value, json};
 
 use crate::backups::{
-    TIMEOUT, directory, done, has_backup, in_copy, in_directory, moment, refused, shell, start_with,
-    two_nodes,
+    TIMEOUT, directory, done, has_backup, in_copy, in_directory, moment, refused, restored, shell,
+    start_with, two_nodes,
 };
 
 const DRILL: &[&str] = &["backup", "drill"];
@@ -275,7 +275,7 @@ async fn damaged_backups_are_found_and_named() {
 #[tokio::test]
 async fn a_copy_never_writes_into_the_files_of_the_primary() {
     let cluster = Cluster::in_slot(Spec::tested(1)).await.unwrap();
-    let [repository, space, wal] = ["backups", "space", "wal"].map(|name| directory(&cluster, name));
+    let [repository, _, space, wal] = ["backups", "volume", "volume/space", "volume/wal"].map(|name| directory(&cluster, name));
     let leader = &cluster.nodes[0];
     leader
         .edit(&json!({"bootstrap": {"initdb": [{"locale": "C"}, "data-checksums", {"waldir": wal}]}}))
@@ -294,8 +294,8 @@ async fn a_copy_never_writes_into_the_files_of_the_primary() {
     }
     let files = || shell(&space, "find . -type f -printf '%p %s %T@\\n' | sort");
     let unchanged = files();
-    refused(&cluster, &["restore", "--to", &before], "was created after the backup").await;
-    refused(&cluster, DRILL, "was created after the backup").await;
+    assert_eq!(restored(&cluster, &["--to", &before], "select min(id) from orders").await, "1");
+    done(&cluster, DRILL).await;
     assert_eq!(files(), unchanged);
 
     done(&cluster, &["backup", "run"]).await;
@@ -306,4 +306,11 @@ async fn a_copy_never_writes_into_the_files_of_the_primary() {
     let printed = done(&cluster, &["restore", "--to", "latest"]).await;
     assert_eq!(in_copy(&printed, "select min(id) from orders"), "-1000");
     assert_eq!(files(), unchanged);
+
+    // The tablespace goes back to its place, although it is dropped now.
+    leader.sql("drop table orders").await.unwrap();
+    leader.sql("drop tablespace fast").await.unwrap();
+    done(&cluster, &["restore", "--accept", "--force"]).await;
+    assert_eq!(leader.cell("select min(id) from orders").await.unwrap(), "-1000");
+    assert!(!files().is_empty() && leader.data().join("pg_wal").read_link().unwrap() == wal);
 }

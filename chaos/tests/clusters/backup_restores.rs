@@ -110,7 +110,6 @@ async fn a_dropped_table_is_read_from_a_copy() {
     assert_eq!(in_copy(&done(&cluster, &["restore", "--back", &gap]).await, ORDERS), "42");
     refused(&cluster, &["restore", "--back", "24h"], "the earliest time that works is").await;
     refused(&cluster, &["restore", "--to", "latest"], "there is a copy already").await;
-    refused(&cluster, &["restore", "--accept", "--force"], "only for reading").await;
 
     leader.kill_coordinator();
     leader.start().unwrap();
@@ -325,32 +324,11 @@ async fn a_restore_is_timed_and_a_lost_host_loses_less_than_a_minute() {
     }
     leader.kill();
     shell(&leader.dir, &format!("rm -rf {0} {0}.*", leader.data().display()));
-    let recovered = from_repository(&cluster, &repository).await;
+    let recovered = Cluster::prepare(Spec::tested(1)).await.unwrap();
+    crate::backup_repositories::start_from(&recovered, &repository, &[]).await;
     let missing =
         recovered.nodes[0].cell(&format!("select extract(epoch from '{last}' - max(at)) from beats")).await;
     let missing: f64 = missing.unwrap().parse().unwrap();
     println!("the last {missing:.1} s of writes are missing");
     assert!(missing <= 60.0, "{missing}");
-}
-
-/// Makes a new cluster from the repository, with the settings that the book shows.
-async fn from_repository(lost: &Cluster, repository: &std::path::Path) -> Cluster {
-    let page = include_str!("../../../docs/src/operate/restore.md");
-    let section = page.split("## All hosts are lost").nth(1).unwrap();
-    let text = section.split("```yaml\n").nth(1).unwrap().split("```").next().unwrap();
-    let cluster = Cluster::prepare(Spec::tested(1)).await.unwrap();
-    let node = &cluster.nodes[0];
-    let conf = lost.dir().join("restore.conf");
-    let lines = format!(
-        "[global]\nrepo1-path={}\nlog-level-file=off\nlock-path={}\n",
-        repository.display(),
-        node.dir.display()
-    );
-    std::fs::write(&conf, lines).unwrap();
-    let text = text.replace("/etc/matriarch/restore.conf", conf.to_str().unwrap()).replace("CLUSTER", "demo");
-    node.edit(&serde_saphyr::from_str(&text.replace("DATA_DIR", node.data().to_str().unwrap())).unwrap())
-        .unwrap();
-    node.start().unwrap();
-    cluster.wait_healthy(TIMEOUT * 10).await.unwrap();
-    cluster
 }

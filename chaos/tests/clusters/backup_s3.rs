@@ -187,8 +187,8 @@ async fn barman_works_through_commands() {
     // The drill passes its check, but its restore is too slow. The restore fails without its priority.
     let restore = settings["backup"]["commands"]["restore"].as_str().unwrap();
     let nice = (rustix::process::getpriority_process(None).unwrap() + 1).min(19);
-    let slow = format!("test $(nice) = {nice} || exit 1; sleep 1; {restore}");
-    let drill = json!({"amcheck": false, "checksums": "orders", "max_duration": 1});
+    let slow = format!("test $(nice) = {nice} || exit 1; {restore}");
+    let drill = json!({"amcheck": false, "checksums": "orders"});
     change_settings(
         &cluster,
         leader,
@@ -197,6 +197,8 @@ async fn barman_works_through_commands() {
     .await;
     leader.sql("alter system set archive_timeout = 2").await.unwrap();
     leader.sql("select pg_reload_conf()").await.unwrap();
-    let text = refused(&cluster, &["backup", "drill"], "drill.max_duration is 1 s").await;
-    assert!(text.contains("passed: ") && text.contains("42 rows as in the cluster") && !text.contains("; "));
+    assert!(done(&cluster, &["backup", "drill"]).await.contains("42 rows as in the cluster"));
+    let hangs = json!({"drill": {"max_duration": 1}, "backup": {"commands": {"restore": "sleep 600"}}});
+    change_settings(&cluster, leader, hangs).await;
+    refused(&cluster, &["backup", "drill"], "during the restore, because drill.max_duration is 1 s").await;
 }

@@ -5,7 +5,7 @@ import re
 
 from book import Page, play
 from hosts import until
-from steps import DATA, healthy, new_cluster, runbook, sql
+from steps import DATA, FILE, healthy, new_cluster, runbook, sql, start_service
 
 
 def run(machine):
@@ -26,12 +26,14 @@ def run(machine):
     time = {"2026-12-24 17:45": moment()}
     leader = healthy(members)[0]
     sql(leader, "select pg_sleep(1); drop table orders")
-    play(n1, restore.block("--to"), fill=time)
+    play(n1, restore.block("--table"), "pg_restore", fill=time)
+    copy = restore.command("restore --to '")
+    play(n1, copy, fill=time)
     printed = play(n1, restore.block("--back"), fill={"5min": "2s", "30s": "1s"})
     psql = re.search(r"\bpsql -.*?(?=\.?$)", printed, re.M)[0]
     assert leader.run(f"{psql} -Atc 'select count(*) from orders'", user="postgres").strip() == "1001"
     play(n1, restore.block("discard"))
-    play(n1, restore.block("--to"), fill=time)
+    play(n1, copy, fill=time)
     play(n1, restore.block("--accept"))
     assert sql(healthy(members)[0], "select count(*) from orders") == "1001"
     play(n1, restore.block("--undo"))
@@ -65,3 +67,20 @@ def run(machine):
     play(replica, runbook.block("pgbackrest"), user="postgres", fill=time)
     replica.run("systemctl start matriarch")
     healthy(members)
+
+    n1.run("install -d -o postgres /srv/backups/dumps")
+    n1.write("dump.yml", backups.file("dump:"))
+    n1.run("matriarchctl edit-config --apply dump.yml --force; sleep 2")
+    play(n1, backups.block("backup dump"), "shop (from")
+
+    # All hosts are lost.
+    sql(healthy(members)[0], "create table last ()")
+    play(n1, backups.command("backup check"))
+    for host in members:
+        host.run("systemctl stop matriarch")
+    for host in members:
+        host.run(f"rm -rf {DATA} {DATA}.* {FILE}")
+        play(host, restore.block("--restore-from"), "is written")
+    start_service(members)
+    assert sql(healthy(members)[0], "table last") == ""
+    play(n1, drills.command("backup run"))

@@ -35,6 +35,7 @@ fn generated() -> Value {
         own_dir: None,
         passwords: None,
         peer: false,
+        restored: None,
     };
     serde_saphyr::from_str(&node.write(std::iter::empty()).unwrap()).unwrap()
 }

@@ -177,6 +177,18 @@ pub(super) const KEYS: &[ConfigKey] = &[
     ),
     dynamic("backup.retention", ValueType::Seconds(86_400), "14d", "How long a full backup is kept."),
     dynamic(
+        "backup.second_repository",
+        ValueType::Text,
+        "",
+        "Another directory or s3://BUCKET/PATH, which gets the WAL and backups of its own. Its options begin with repo2-.",
+    ),
+    dynamic(
+        "backup.second_retention",
+        ValueType::Seconds(86_400),
+        "",
+        "How long a full backup is kept in the second repository. Without it, backup.retention.",
+    ),
+    dynamic(
         "backup.credentials_file",
         ValueType::Text,
         "",
@@ -233,7 +245,7 @@ pub(super) const KEYS: &[ConfigKey] = &[
         "drill.max_duration",
         ValueType::Seconds(1),
         "15min",
-        "A drill fails if the restore takes longer.",
+        "A drill is ended if its restore takes longer, or its checks do.",
     ),
     dynamic(
         "drill.max_loss",
@@ -265,6 +277,19 @@ pub(super) const KEYS: &[ConfigKey] = &[
         ValueType::Names,
         "",
         "Tables that must have the same content in the copy as in the cluster.",
+    ),
+    dynamic(
+        "dump.directory",
+        ValueType::Text,
+        "",
+        "Where the leader writes logical dumps of all databases and the roles.",
+    ),
+    dynamic("dump.schedule", ValueType::Text, "0 3 * * *", "When the dumps are made, in the syntax of cron."),
+    dynamic(
+        "dump.retention",
+        ValueType::Seconds(1),
+        "7d",
+        "How long a dump is kept. The newest one always stays.",
     ),
     dynamic("postgresql.use_slots", ValueType::Bool, "on", "Members stream through replication slots."),
     both("postgresql.parameters", ValueType::Texts, "", "Postgres's own parameters."),

@@ -69,6 +69,7 @@ pub fn standby(settings: ClusterConfig, view: ClusterView, slots: Vec<Replicatio
             tags: Tags::default(),
             leader_obstacles: Vec::new(),
             bootstrap: BootstrapPermission::Never,
+            partners: 0,
             repair: AllowedRepairs::default(),
             restores: false,
         },

@@ -173,6 +173,10 @@ fn is_still_known(store: &mut StoreMemory, seen: &Observation, view: &ClusterVie
 
 /// Notes when each member was last seen, because its slot is kept for `member_slots_ttl`.
 fn update_slots(slots: &mut SlotMemory, seen: &Observation, view: &ClusterView) {
+    // Restored data lack the slots, although no person has dropped them.
+    if seen.replaces().is_some() {
+        slots.existed.clear();
+    }
     // For slots that an earlier leader retained, the retention time starts now.
     for slot in &view.status.retain_slots {
         if !slots.members_last_seen.contains_key(slot) {

@@ -151,7 +151,7 @@ fn main() -> ExitCode {
         None if cli.generate_config => {
             let (file, dsn) = (cli.configfile.as_deref(), cli.dsn.as_deref());
             if cli.new_cluster.is_new() || !commands::generate_config::server_runs(dsn) {
-                commands::generate_config::of_new_cluster(file, &cli.new_cluster)
+                run(commands::generate_config::of_new_cluster(file, &cli.new_cluster))
             } else {
                 run(commands::generate_config::of_server(file, dsn))
             }

@@ -407,6 +407,7 @@ mod tests {
                 leader_obstacles: Vec::new(),
                 restores: false,
                 bootstrap: BootstrapPermission::Never,
+                partners: 0,
                 repair: AllowedRepairs::default(),
             },
             settings: Arc::new(settings),

@@ -1,14 +1,18 @@
-//! Lets the kernel forbid that a program changes files outside some directories (`landlock(7)`).
+//! Lets the kernel forbid that a program changes files outside some directories (`landlock(7)`), and
+//! shows it other directories in place of some (`mount_namespaces(7)`).
 
+use std::ffi::{CStr, CString};
 use std::io;
+use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::process::CommandExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use landlock::{
     ABI, AccessFs, CompatLevel, Compatible as _, Ruleset, RulesetAttr as _, RulesetCreated,
     RulesetCreatedAttr as _, RulesetError, path_beneath_rules,
 };
+use rustix::fs::{Mode, OFlags};
 
 /// Files that each program may write. A backend resets its `oom_score_adj` in `/proc`.
 const ALWAYS_WRITABLE: [&str; 3] = ["/dev/null", "/dev/zero", "/proc"];
@@ -34,6 +38,42 @@ pub(crate) fn confine(command: &mut Command, writable: &[PathBuf]) -> io::Result
         command.pre_exec(move || match rules.take().map(RulesetCreated::restrict_self) {
             Some(Ok(_)) => Ok(()),
             _ => Err(io::ErrorKind::PermissionDenied.into()),
+        });
+    }
+    Ok(())
+}
+
+/// Mounts the first directory of each pair over the second one, for the program and its children only. The
+/// program does not start if the kernel allows no user namespace.
+///
+/// # Errors
+/// If a path contains a zero byte.
+#[allow(unsafe_code, reason = "std has no way to give only the child a namespace")]
+pub(crate) fn mount_over(command: &mut Command, mounts: &[(PathBuf, PathBuf)]) -> io::Result<()> {
+    let text = |path: &Path| CString::new(path.as_os_str().as_bytes());
+    let pairs = mounts.iter().map(|(directory, place)| Ok((text(directory)?, text(place)?)));
+    let pairs: Vec<(CString, CString)> = pairs.collect::<io::Result<_>>()?;
+    let ids = [rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw()];
+    let [user, group] = ids.map(|id| format!("{id} {id} 1"));
+    let check = |status: libc::c_int| if status == 0 { Ok(()) } else { Err(io::Error::last_os_error()) };
+    let write = |file: &CStr, text: &str| {
+        let file = rustix::fs::open(file, OFlags::WRONLY | OFlags::CLOEXEC, Mode::empty())?;
+        rustix::io::write(file, text.as_bytes())
+    };
+    // SAFETY: the closure runs after fork, where only async-signal-safe calls are allowed. It only makes
+    // system calls, with strings that it owns.
+    unsafe {
+        command.pre_exec(move || {
+            // Otherwise root owns the files in /proc/self.
+            rustix::process::set_dumpable_behavior(rustix::process::DumpableBehavior::Dumpable)?;
+            check(libc::unshare(libc::CLONE_NEWUSER | libc::CLONE_NEWNS))?;
+            write(c"/proc/self/setgroups", "deny")?;
+            write(c"/proc/self/uid_map", &user)?;
+            write(c"/proc/self/gid_map", &group)?;
+            pairs.iter().try_for_each(|(directory, place)| {
+                let none = std::ptr::null();
+                check(libc::mount(directory.as_ptr(), place.as_ptr(), none, libc::MS_BIND, none.cast()))
+            })
         });
     }
     Ok(())

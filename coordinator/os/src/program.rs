@@ -18,7 +18,7 @@ use rustix::thread::{CapabilitySet, configure_capability_in_ambient_set};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::process::{Child, ChildStderr, ChildStdout};
 
-use crate::confinement::confine;
+use crate::confinement::{confine, mount_over};
 use crate::pidfd::Pidfd;
 
 /// Limit for standard output: the first bytes are kept.
@@ -112,6 +112,8 @@ pub struct Program {
     input: Option<Vec<u8>>,
     /// The only directories that it may change. `None` allows all.
     writable: Option<Vec<PathBuf>>,
+    /// Directories, each with the place at which the program sees it.
+    mounts: Vec<(PathBuf, PathBuf)>,
 }
 
 impl Program {
@@ -119,7 +121,17 @@ impl Program {
     pub fn new(path: impl Into<PathBuf>) -> Self {
         let (path, args, env) = (path.into(), Vec::new(), BTreeMap::new());
         let name = path.display().to_string();
-        Self { path, name, args, env, dir: None, keep_environment: false, input: None, writable: None }
+        Self {
+            path,
+            name,
+            args,
+            env,
+            dir: None,
+            keep_environment: false,
+            input: None,
+            writable: None,
+            mounts: Vec::new(),
+        }
     }
 
     /// Like [`Program::new`], but `nice -n niceness` starts the program. Errors name the program, not `nice`.
@@ -173,6 +185,13 @@ impl Program {
     /// Allows changes only below these directories, if the kernel [can enforce it](crate::confinement).
     pub fn writing_only_in(mut self, directories: impl IntoIterator<Item = PathBuf>) -> Self {
         self.writable = Some(directories.into_iter().collect());
+        self
+    }
+
+    /// Lets the program see and change `directory` at the path `place`, which must exist. That needs a user
+    /// namespace.
+    pub fn mounting(mut self, directory: PathBuf, place: PathBuf) -> Self {
+        self.mounts.push((directory, place));
         self
     }
 
@@ -289,9 +308,14 @@ impl Program {
         if !self.keep_environment {
             without_network_administration(&mut command);
         }
+        let start_error = |cause| CommandError::Start { program: self.name.clone(), cause };
+        if !self.mounts.is_empty() {
+            mount_over(&mut command, &self.mounts).map_err(start_error)?;
+        }
         if let Some(writable) = &self.writable {
-            confine(&mut command, writable)
-                .map_err(|cause| CommandError::Start { program: self.name.clone(), cause })?;
+            let mounted = self.mounts.iter().map(|(directory, _)| directory);
+            let writable: Vec<PathBuf> = writable.iter().chain(mounted).cloned().collect();
+            confine(&mut command, &writable).map_err(start_error)?;
         }
         Ok(command)
     }

@@ -26,6 +26,8 @@ struct MemberJson<'a> {
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
     matriarch_operations: &'a [Cow<'static, str>],
     #[serde(skip_serializing_if = "Option::is_none")]
+    matriarch_custom_bootstrap: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     proxy_url: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     checkpoint_after_promote: Option<bool>,
@@ -90,6 +92,7 @@ pub(crate) fn member_text(member: &Member) -> String {
         version: member.version.as_deref(),
         matriarch: member.matriarch.as_deref(),
         matriarch_operations: &member.operations,
+        matriarch_custom_bootstrap: member.custom_bootstrap.then_some(true),
         proxy_url: member.proxy_url.as_deref(),
         checkpoint_after_promote: member.checkpoint_pending.then_some(false),
         tags: &member.tags,
@@ -143,6 +146,7 @@ pub(super) fn member(value: &str, lease: i64) -> Member {
             Some(Value::Array(kinds)) => kinds.iter().filter_map(text).map(Cow::Owned).collect(),
             _ => Vec::new(),
         },
+        custom_bootstrap: field(&record, "matriarch_custom_bootstrap").is_some_and(is_true),
         checkpoint_pending: field(&record, "checkpoint_after_promote").is_some_and(|value| !is_true(value)),
         tags: match field(&record, "tags") {
             Some(Value::Object(tags)) => tags.iter().map(|(name, tag)| (name.clone(), tag.clone())).collect(),

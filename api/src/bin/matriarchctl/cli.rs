@@ -115,9 +115,15 @@ pub struct RestoreArgs {
     /// Begin with this backup. Without --to, the copy is as at its end
     #[arg(long, value_name = "ID")]
     pub backup: Option<String>,
-    /// Make the copy in this directory of the leader's host. It can only be read, not accepted
+    /// Make the copy in this directory of the leader's host
     #[arg(long, value_name = "DIRECTORY", conflicts_with_all = ["back", "forward", "accept", "undo"])]
     pub into: Option<String>,
+    /// Write only this table into a dump file on the leader's host, and remove the copy
+    #[arg(long, value_name = "TABLE", conflicts_with_all = ["back", "forward", "accept", "undo"])]
+    pub table: Option<String>,
+    /// The database of --table [default: the one that has such a table]
+    #[arg(long, value_name = "DATABASE", requires = "table")]
+    pub database: Option<String>,
     /// Move the copy to an earlier time, for example by 5min
     #[arg(long, value_name = "DURATION", conflicts_with_all = ["to", "backup", "forward", "accept", "undo"])]
     pub back: Option<String>,

@@ -25,6 +25,9 @@ use crate::task::{RemovalReason, StopMode, Task};
 /// the first try may have failed.
 const DELETE_RETRY_DELAY: Duration = Duration::from_secs(30);
 
+/// How long initdb waits for the record of a member that has started at the same time.
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// There is no leader and no local data: creates the cluster, restores a backup, or waits.
 pub fn without_leader(seen: &Observation, mut memory: Memory, view: &ClusterView) -> Decision {
     let failed = memory
@@ -50,12 +53,15 @@ pub fn without_leader(seen: &Observation, mut memory: Memory, view: &ClusterView
         Initialize::Absent if memory.bootstrap.cluster_exists => {
             Decision::wait(seen, memory, Reason::RecordsLost)
         }
-        Initialize::Absent if seen.me.may_lead() && seen.me.bootstrap == BootstrapPermission::Initdb => {
+        Initialize::Absent if seen.me.may_lead() && seen.me.bootstrap != BootstrapPermission::Never => {
             if let Some(member_with_data) = member_with_data(seen, &memory, view) {
                 let ask_step = ask(seen, without_recent_answer(seen, view, seen.now - MAX_ANSWER_AGE));
                 memory.bootstrap.member_with_data = Some(member_with_data.clone());
                 return Decision::act(seen, memory, Reason::DataElsewhere(member_with_data), ask_step)
                     .wake_by(seen.now + MAX_ANSWER_AGE);
+            }
+            if let Some(waits) = wait_for_custom_method(seen, &mut memory, view) {
+                return waits;
             }
             let (because, task) = match seen.settings.standby_cluster {
                 Some(_) => (Reason::CreateStandby, Task::CloneRemote),
@@ -68,6 +74,23 @@ pub fn without_leader(seen: &Observation, mut memory: Memory, view: &ClusterView
         }
         Initialize::Absent => Decision::wait(seen, memory, Reason::MayNotBootstrap),
     }
+}
+
+/// Keeps initdb from creating an empty cluster while another member would restore one. With the embedded store,
+/// the members reach the store at the same moment, so their records may not be there yet.
+fn wait_for_custom_method(seen: &Observation, memory: &mut Memory, view: &ClusterView) -> Option<Decision> {
+    if seen.me.bootstrap == BootstrapPermission::Custom || seen.settings.standby_cluster.is_some() {
+        return None;
+    }
+    let others = || view.members.iter().filter(|(name, _)| **name != seen.me.name);
+    let custom = others().find(|(_, member)| member.custom_bootstrap).map(|(name, _)| name.clone());
+    if let Some(name) = custom.or_else(|| memory.bootstrap.custom_member.clone()) {
+        memory.bootstrap.custom_member = Some(name.clone());
+        return Some(Decision::wait(seen, memory.clone(), Reason::CustomBootstrapElsewhere(name)));
+    }
+    let deadline = *memory.bootstrap.ready_since.get_or_insert(seen.now) + MEMBER_TIMEOUT;
+    (others().count() < seen.me.partners && seen.now < deadline)
+        .then(|| Decision::wait(seen, memory.clone(), Reason::WaitForBootstrap).wake_by(deadline))
 }
 
 /// Returns a member that already has data. The store may have lost the records of its cluster, so

@@ -18,4 +18,10 @@ pub struct BootstrapMemory {
     pub claim_deleted_at: Option<Moment>,
     /// A member that already had data when this node was about to create the cluster.
     pub member_with_data: Option<NodeName>,
+    /// A member that would create the cluster with the operator's method. It counts also after its daemon has ended.
+    #[serde(default)]
+    pub custom_member: Option<NodeName>,
+    /// Since when this node could run initdb, but has not heard of all members.
+    #[serde(default)]
+    pub ready_since: Option<Moment>,
 }

@@ -119,6 +119,9 @@ pub struct ThisNode {
     pub leader_obstacles: Vec<String>,
     /// Whether and how it may create a cluster.
     pub bootstrap: BootstrapPermission,
+    /// How many other members the configuration of the embedded store names. 0 with etcd.
+    #[serde(default)]
+    pub partners: usize,
     /// Which repairs the configuration allows.
     pub repair: AllowedRepairs,
     /// Whether a replica can be created without a leader (`no_leader` of a replica method).
@@ -148,8 +151,10 @@ impl ThisNode {
 /// Whether a node may create a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BootstrapPermission {
-    /// It may create one, with initdb or the configured method.
+    /// It may create one with initdb.
     Initdb,
+    /// It may create one with the operator's method, such as a restore.
+    Custom,
     /// The configuration has no `bootstrap` section.
     Never,
 }

@@ -83,6 +83,8 @@ pub enum Reason {
     /// A member has the data of a cluster that the store does not know, so no new cluster is
     /// created.
     DataElsewhere(NodeName),
+    /// This member creates the cluster with the operator's method, so this node does not run initdb.
+    CustomBootstrapElsewhere(NodeName),
     /// There is no cluster yet, and this node is not allowed to create it.
     MayNotBootstrap,
     /// The cluster could not be created.

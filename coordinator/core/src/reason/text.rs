@@ -59,6 +59,7 @@ impl fmt::Display for Reason {
             Self::DemoteCluster => f.write_str("demoting: standby_cluster is set, so this cluster takes no writes any more and follows the other one"),
             Self::CreatedCluster => f.write_str("initialized a new cluster"),
             Self::WaitForBootstrap => f.write_str("waiting for leader to bootstrap"),
+            Self::CustomBootstrapElsewhere(name) => write!(f, "not running initdb: {name} creates the cluster with its bootstrap.method; if that fails, read its log; for an empty cluster, remove the method and restart all daemons"),
             Self::DataElsewhere(name) => write!(f, "not creating a cluster: {name} has data of one, whose records the store may have lost; start the node that led last; if a new cluster is meant, move the data of {name} away and restart this daemon"),
             Self::MayNotBootstrap => f.write_str("the cluster is not initialized, and this node may not create it (no bootstrap section, or nofailover)"),
             Self::BootstrapFailed(why) => write!(f, "failed to bootstrap the cluster: {why}"),

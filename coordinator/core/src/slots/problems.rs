@@ -29,10 +29,12 @@ pub struct SlotProblem {
     /// True if the consumer cannot continue now or after a failover. False if the slot will only be
     /// dropped.
     pub stops: bool,
+    /// True if the problem cannot end by itself, so that it is shown at once.
+    pub is_alarm: bool,
 }
 
 fn problem(slot: &str, cause: String, way_out: String) -> SlotProblem {
-    SlotProblem { slot: String::from(slot), cause, way_out, stops: true }
+    SlotProblem { slot: String::from(slot), cause, way_out, stops: true, is_alarm: false }
 }
 
 /// Returns the slots that need the operator.
@@ -88,14 +90,15 @@ fn missing_slot(
                  would skip changes"
             }
             false => {
-                "the slot of the last leader was not copied to this server, and a new slot would skip changes"
+                "the slot of the last leader was not copied to this server, or the data were restored, and a new slot \
+                 would skip changes"
             }
         };
         let way_out = format!(
             "switch back to that member if it is there; or stop the reader, make the slot (SELECT \
              pg_create_logical_replication_slot('{name}', '{plugin}')), and copy the data again"
         );
-        problem(name, String::from(cause), way_out)
+        SlotProblem { is_alarm: true, ..problem(name, String::from(cause), way_out) }
     })
 }
 

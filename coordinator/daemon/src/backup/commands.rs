@@ -49,7 +49,7 @@ impl CommandTool {
         Self {
             commands: commands.clone(),
             prefix: backup.shell_prefix(),
-            repository: super::repository::place(settings, backup),
+            repository: super::repository::place(settings, backup, false),
             retention: backup.retention,
             data_dir: settings.paths.data_dir.clone(),
             server: settings.local(),
@@ -93,10 +93,11 @@ impl CommandTool {
 
     pub(super) async fn backup(&self, kind: &str) -> anyhow::Result<()> {
         ensure!(kind == "full", "backup.commands makes only full backups: run matriarchctl backup run");
-        require_success(
-            "backup",
-            self.shell(&self.commands.backup, self.background).run(LONG_TIMEOUT).await?,
-        )?;
+        require_success("backup", self.shell(&self.commands.backup, self.background).run(LONG_TIMEOUT).await?)
+            .map(drop)
+    }
+
+    pub(super) async fn expire(&self) -> anyhow::Result<()> {
         if let Some(expire) = &self.commands.expire {
             require_success("expire", self.shell(expire, self.background).run(LONG_TIMEOUT).await?)?;
         }

@@ -19,6 +19,7 @@ use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
 use matriarch_postgres::{ConnectTarget, files, run_blocking};
 
 use super::archiver::{self, query_value};
+use super::recovery;
 use super::scratch::{self, ScratchServer, SourceCluster};
 use super::target::{RecoveryTarget, RestorePlan};
 use super::tool::{BackupTool, CpuPriority, LONG_TIMEOUT};
@@ -98,30 +99,28 @@ impl RestoreDrill<'_> {
         let plan = RestorePlan { target: RecoveryTarget::Point(point), ..plan };
         let checked = async {
             let started_at = Moment::now();
-            let command = scratch::restore_command(settings, self.backup);
-            server.restore((self.tool, command), &plan, self.source, progress).await?;
-            let running = server.run(LONG_TIMEOUT);
-            tokio::pin!(running);
-            tokio::select! {
-                ended = &mut running => bail!(
-                    "the backup {} cannot be recovered up to now: {}",
-                    plan.backup.label,
-                    server.why_ended(&ended?.errors()).await
-                ),
-                _ = server.wait_for_target() => {}
-            }
-            let took = Moment::now().since(started_at);
-            result.restore_seconds = Some(took.as_secs_f64());
-            if took > drill.max_duration {
-                let (took, limit) = (took.as_secs_f64(), drill.max_duration.as_secs());
-                result
-                    .problems
-                    .push(format!("the restore took {took:.1} s, and drill.max_duration is {limit} s"));
-            }
+            let ended = |what: &str| {
+                anyhow!(
+                    "the drill was ended during {what}, because drill.max_duration is {} s",
+                    drill.max_duration.as_secs()
+                )
+            };
+            let restored = async {
+                server.restore((settings, self.backup, self.tool), &plan, self.source, progress).await?;
+                let recovered = recovery::recover(&server, |_, _| ()).await;
+                recovered.with_context(|| {
+                    format!("the backup {} cannot be recovered up to now", plan.backup.label)
+                })
+            };
+            let (mut running, _) = tokio::time::timeout(drill.max_duration, restored)
+                .await
+                .map_err(|_| ended("the restore"))??;
+            result.restore_seconds = Some(Moment::now().since(started_at).as_secs_f64());
             let (live, copy) = (self.in_database(settings.local()), self.in_database(server.address.clone()));
             tokio::select! {
                 ended = &mut running => bail!("the server of the copy has ended: {}", ended?.tail()),
                 checked = run_checks(&server, drill, (&live, &copy), samples, result) => checked?,
+                () = tokio::time::sleep(drill.max_duration) => return Err(ended("the checks")),
             }
             server.stop().await
         };

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use jiff::ZonedDateTime;
-use matriarch_api::backups::{AFTER_DAMAGE, BackupEntry, BackupVerification, RunningBackupWork};
+use matriarch_api::backups::{
+    AFTER_DAMAGE, AFTER_DAMAGED_PAGES, BackupEntry, BackupVerification, RunningBackupWork,
+};
 use matriarch_api::wall_clock::unix_time;
 use matriarch_config::BackupConfig;
 use matriarch_dcs::{Lsn, Timeline};
@@ -14,13 +16,14 @@ use tokio::sync::watch;
 
 use super::archive_gaps::ArchivedSegments;
 use super::drill::RestoreDrill;
-use super::pgbackrest::VerifyReport;
-use super::repository::{self, Repositories};
+use super::repository::{self, Repositories, RepositoryState};
+use super::saved_settings::SavedSettings;
 use super::scratch::SourceCluster;
 use super::target::{self, ClusterTimelines};
-use super::tool::BackupTool;
+use super::tool::{BackupTool, CpuPriority};
+use super::verify_report::VerifyReport;
 use super::{
-    BackupWork, SCHEDULE_INTERVAL, SharedBackups, archive_gaps, archiver, from_replica, schedule,
+    BackupWork, SCHEDULE_INTERVAL, archive_gaps, archiver, damaged_pages, dump, from_replica, schedule,
     update_state,
 };
 use crate::jobs::JobContext;
@@ -34,8 +37,11 @@ const ARCHIVE: &str = "archive the WAL";
 const GAPS: &str = "close the gaps in the archive after a promotion";
 const DRILL: &str = "pass the restore drill";
 const VERIFY: &str = "pass the verification of the backups";
+const PAGES: &str = "make a backup without damaged pages";
+const SAVE: &str = "save the settings of the cluster with the backups";
+const DUMP: &str = "dump the databases";
 /// All of them.
-pub(super) const RETRIED: [&str; 4] = [ARCHIVE, GAPS, DRILL, VERIFY];
+pub(super) const RETRIED: [&str; 7] = [ARCHIVE, GAPS, DRILL, VERIFY, PAGES, SAVE, DUMP];
 
 /// Time between two comparisons of the server's WAL with the archive.
 const COMPARE_SECONDS: u64 = 600;
@@ -43,10 +49,10 @@ const COMPARE_SECONDS: u64 = 600;
 /// The only obstacle that needs no action of an operator.
 const READ_ONLY: &str = "Postgres does not take writes yet: try again in a minute";
 
-/// A verification has found damage. It is reported until a later verification finds none.
+/// A failure that has its own entry in the list of retries, until later work of its kind succeeds.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub(super) struct DamagedRepository(String);
+pub(super) struct ReportedFailure(String);
 
 /// What the leader knows about the WAL archive, in addition to the catalogue.
 #[derive(Debug, Clone, Default)]
@@ -61,13 +67,17 @@ pub(super) struct ArchiveKnowledge {
     compared: Option<((Option<u32>, u32), u64)>,
     /// The repository and the stanza for which all this holds.
     place: Option<String>,
+    /// The backup whose damaged pages are in the published state.
+    examined: Option<String>,
+    /// The settings that were saved last, and with which backup.
+    saved: Option<(String, SavedSettings)>,
 }
 
-/// One run of the leader's work on the backups.
+/// One run of the leader's work on the backups, in one repository.
 pub(super) struct LeaderWork<'a> {
     pub context: &'a JobContext,
     pub backup: &'a BackupConfig,
-    pub state: &'a SharedBackups,
+    pub state: RepositoryState<'a>,
     pub archive_state: &'a watch::Sender<ArchiveKnowledge>,
     pub retries: &'a Retries,
 }
@@ -76,9 +86,9 @@ impl LeaderWork<'_> {
     /// Reads the catalogue, and does the requested work, or else what the schedule asks for. Returns
     /// the time until the next run.
     pub(super) async fn run(&self, requested: Option<BackupWork>) -> anyhow::Result<Duration> {
-        let tool = BackupTool::prepare(&self.context.settings, self.backup).await?;
+        let tool = BackupTool::prepare(&self.context.settings, self.backup, self.state.is_second).await?;
         let obstacle = obstacle(self.context).await?;
-        update_state(self.state, |state| {
+        self.state.update(|state| {
             state.why_unread = obstacle.filter(|why| *why != READ_ONLY).map(str::to_owned);
         });
         if let Some(why) = obstacle {
@@ -87,16 +97,53 @@ impl LeaderWork<'_> {
             return Ok(NOT_READY_DELAY);
         }
         let timelines = self.read(&tool).await?;
-        let known = self.state.borrow().clone();
-        let scheduled = || schedule::due(self.backup, &known, &ZonedDateTime::now());
-        let work = requested.or_else(|| self.needs_backup(&timelines.present).then_some(BackupWork::Full));
-        let Some(work) = work.or_else(scheduled) else { return Ok(SCHEDULE_INTERVAL) };
+        if self.state.is_second {
+            // Its stanza may be new. It must get the WAL before its first backup.
+            BackupTool::prepare(&self.context.settings, self.backup, false).await?;
+        }
+        let (known, now) = (self.state.get(), ZonedDateTime::now());
+        let work = requested
+            .or_else(|| self.needs_backup(&timelines.present).then_some(BackupWork::Full))
+            .or_else(|| schedule::due(self.backup, &known, &now))
+            .or_else(|| schedule::is_dump_due(self.backup, &known, &now).then_some(BackupWork::Dump));
+        let work = work.filter(|work| !(self.state.is_second && *work == BackupWork::Dump));
+        let Some(work) = work else { return Ok(SCHEDULE_INTERVAL) };
         let running = RunningBackupWork { what: work.name().to_owned(), since: unix_time(), percent: None };
-        update_state(self.state, |state| state.running = Some(running));
+        update_state(self.state.all, |state| state.running = Some(running));
         self.perform(&tool, work, &timelines).await?;
         self.read(&tool).await?;
-        let damage = self.state.borrow().damage().filter(|_| work == BackupWork::Verify);
-        damage.map_or(Ok(SCHEDULE_INTERVAL), |damage| Err(DamagedRepository(damage).into()))
+        let known = self.state.get();
+        let failure = match work {
+            BackupWork::Full | BackupWork::Incremental => known.damaged_pages,
+            BackupWork::Verify => known.damage().or(known.damaged_pages),
+            BackupWork::Dump => known.dump.map(|dump| dump.problems.join("; ")).filter(|why| !why.is_empty()),
+            BackupWork::Check | BackupWork::Drill => None,
+        };
+        failure.map_or(Ok(SCHEDULE_INTERVAL), |failure| Err(ReportedFailure(failure).into()))
+    }
+
+    /// Reads the manifest of a new backup, which counts as damaged if that fails. Then removes old backups, unless the
+    /// newest full one is damaged: they may be the last good ones.
+    async fn complete_backup(&self, tool: &BackupTool) -> anyhow::Result<()> {
+        let session = self.context.session.as_ref().context("Postgres does not answer")?;
+        let backups = tool.catalog(&Repositories::read(&self.context.dcs).await, session.system_id()).await?;
+        let newest = backups.last().context("the repository does not show the new backup")?;
+        if let Err(error) = tool.details(&newest.label).await {
+            self.state.update(|state| {
+                let BackupVerification { mut problems, gaps, .. } = state.verified.take().unwrap_or_default();
+                problems.push(format!("{error:#}"));
+                state.verified = Some(BackupVerification { at: unix_time(), problems, gaps });
+            });
+            return Err(error);
+        }
+        let full = backups.iter().rfind(|entry| entry.kind == "full");
+        let is_good = full.is_some_and(|full| !full.has_errors && !self.state.get().is_damaged(full));
+        let is_allowed = self
+            .backup
+            .options
+            .get("expire-auto")
+            .is_none_or(|value| !["n", "false"].contains(&value.as_str()));
+        if is_good && is_allowed { tool.expire().await } else { Ok(()) }
     }
 
     /// Does the work.
@@ -107,7 +154,7 @@ impl LeaderWork<'_> {
         timelines: &ClusterTimelines,
     ) -> anyhow::Result<()> {
         let progress = |percent| {
-            update_state(self.state, |state| {
+            update_state(self.state.all, |state| {
                 state.running.iter_mut().for_each(|running| running.percent = Some(percent));
             });
         };
@@ -119,13 +166,20 @@ impl LeaderWork<'_> {
                     }
                     _ => tool.backup(work.name(), progress).await.map(|()| None)?,
                 };
-                update_state(self.state, |state| state.source = source);
-                tracing::info!("a backup ({}) is complete", work.name());
+                self.state.update(|state| state.source = source);
+                self.complete_backup(tool).await?;
+                tracing::info!("a backup ({}) is complete{}", work.name(), self.state.named(""));
+            }
+            BackupWork::Dump => {
+                let settings =
+                    self.backup.dump.as_ref().context("set dump.directory with matriarchctl edit-config")?;
+                let result = dump::dump_all(self.context, settings, CpuPriority(self.backup.nice)).await;
+                self.state.update(|state| state.dump = Some(result));
             }
             BackupWork::Check => tool.check().await?,
             BackupWork::Verify => self.verify(tool, &timelines.present).await?,
             BackupWork::Drill => {
-                let backups = self.state.borrow().backups.clone();
+                let backups = self.state.get().backups;
                 let plan = target::plan((Some("latest"), None), &backups, timelines, unix_time());
                 let source = restore_source(self.context, &timelines.present)?;
                 let drill =
@@ -135,7 +189,7 @@ impl LeaderWork<'_> {
                     [] => tracing::info!("the restore drill has passed with the backup {}", result.backup),
                     problems => tracing::error!("the restore drill failed: {}", problems.join("; ")),
                 }
-                update_state(self.state, |state| {
+                self.state.update(|state| {
                     let good = result.problems.is_empty().then_some(result.ended);
                     (state.good_drill_at, state.drill) = (good.or(state.good_drill_at), Some(result));
                 });
@@ -146,7 +200,7 @@ impl LeaderWork<'_> {
 
     /// Reads all files of the repository, and looks for gaps in the archive.
     async fn verify(&self, tool: &BackupTool, present: &Ancestry) -> anyhow::Result<()> {
-        let (paths, backups) = (&self.context.settings.paths, self.state.borrow().backups.clone());
+        let (paths, backups) = (&self.context.settings.paths, self.state.get().backups);
         let VerifyReport { mut problems, damaged_segments } = tool.verify(&backups).await?;
         let mut gaps = Vec::new();
         if let Some(archived) = ArchivedSegments::list(paths, tool, Lsn(0), damaged_segments).await? {
@@ -157,7 +211,7 @@ impl LeaderWork<'_> {
         // An older gap cannot be closed any more, and the newest backup does not need its WAL.
         let newest = backups.last().map(|newest| &newest.label);
         problems.extend(gaps.iter().filter(|gap| Some(&gap.after) == newest).map(ToString::to_string));
-        update_state(self.state, |state| {
+        self.state.update(|state| {
             state.verified = Some(BackupVerification { at: unix_time(), problems, gaps });
         });
         Ok(())
@@ -190,7 +244,7 @@ impl LeaderWork<'_> {
         });
         if let Some(gap) = gap {
             tracing::warn!("{gap}, so a new backup is made");
-            update_state(self.state, |state| {
+            self.state.update(|state| {
                 let verified = state.verified.as_mut().filter(|verified| !verified.gaps.contains(&gap));
                 verified.into_iter().for_each(|verified| verified.gaps.push(gap.clone()));
             });
@@ -204,20 +258,15 @@ impl LeaderWork<'_> {
         let (context, state) = (self.context, self.state);
         // Errors of the store are only logged, so that backups go on. The next run tries again.
         let warn = |error: anyhow::Error| tracing::warn!("backups: {error:#}");
-        let place = repository::place(&context.settings, self.backup);
+        let place = repository::place(&context.settings, self.backup, state.is_second);
         if self.archive_state.borrow().place.as_ref().is_some_and(|before| *before != place) {
             self.archive_state.send_replace(ArchiveKnowledge::default());
-            update_state(state, |state| state.verified = None);
+            state.update(|state| (state.verified, state.damaged_pages) = (None, None));
         }
         self.archive_state.send_modify(|known| known.place = Some(place.clone()));
         schedule::synchronize_results(context, state, &place).await.unwrap_or_else(warn);
         self.show_next_drill();
-        let failed = state.borrow().drill.as_ref().map(|drill| drill.problems.join("; "));
-        let overdue = state.borrow().late_drill(unix_time());
-        let way_out =
-            "remove the cause, make a new backup if this one is damaged, and run matriarchctl backup drill";
-        self.retries.state(VERIFY, state.borrow().damage(), AFTER_DAMAGE);
-        self.retries.state(DRILL, failed.filter(|problems| !problems.is_empty()).or(overdue), way_out);
+        self.report_results();
 
         let session = PostgresSession::open(&context.settings.local(), archiver::LONG_TIMEOUTS).await?;
         let known = Repositories::read(&context.dcs).await;
@@ -241,15 +290,76 @@ impl LeaderWork<'_> {
             None => self.retries.succeeded(ARCHIVE),
         }
         self.archive_state.send_modify(|knowledge| knowledge.timelines = Some(timelines.clone()));
-        update_state(state, |state| {
+        state.update(|state| {
             (state.backups, state.archived_at, state.read_at) = (backups, archived_at, Some(unix_time()));
         });
         self.show_next_drill();
+        self.save_settings(tool, &session, &timelines).await;
+        self.examine_pages(tool).await;
         Ok(timelines)
     }
 
+    /// Reports the last verification, drill and dump, if they have failed.
+    fn report_results(&self) {
+        let (known, named) = (self.state.get(), |what| self.state.named(what));
+        let failure = |problems: &[String]| (!problems.is_empty()).then(|| problems.join("; "));
+        self.retries.state(&named(VERIFY), known.damage(), AFTER_DAMAGE);
+        let drill = known.drill.as_ref().and_then(|drill| failure(&drill.problems));
+        let way_out =
+            "remove the cause, make a new backup if this one is damaged, and run matriarchctl backup drill";
+        self.retries.state(&named(DRILL), drill.or_else(|| known.late_drill(unix_time())), way_out);
+        let dump = known.dump.filter(|_| self.backup.dump.is_some()).and_then(|dump| failure(&dump.problems));
+        self.retries.alarm(&named(DUMP), dump, "remove the cause, and run matriarchctl backup dump");
+    }
+
+    /// Saves the settings of the cluster with the newest backup, if one of the two has changed.
+    async fn save_settings(
+        &self,
+        tool: &BackupTool,
+        session: &PostgresSession,
+        timelines: &ClusterTimelines,
+    ) {
+        let (BackupTool::PgBackRest(tool), Some(newest)) = (tool, self.state.get().backups.pop()) else {
+            return;
+        };
+        let saved = async {
+            let present =
+                Some((newest.label, SavedSettings::read(&self.context.settings, session, timelines).await?));
+            if let Some((label, settings)) =
+                present.as_ref().filter(|_| self.archive_state.borrow().saved != present)
+            {
+                tool.annotate(label, &settings.clone().with_sizes(session).await).await?;
+            }
+            self.archive_state.send_modify(|known| known.saved = present);
+            anyhow::Ok(())
+        };
+        match saved.await {
+            Ok(()) => self.retries.succeeded(&self.state.named(SAVE)),
+            Err(error) => {
+                let way_out = "correct what it says; until then --restore-from brings back older settings";
+                self.retries.failed(self.state.named(SAVE), &format!("{error:#}"), way_out);
+            }
+        }
+    }
+
+    /// Names the tables with damaged pages in the newest backup, once for each backup.
+    async fn examine_pages(&self, tool: &BackupTool) {
+        let mut known = self.state.get();
+        let label = known.backups.pop().filter(|newest| newest.has_errors).map(|newest| newest.label);
+        if self.archive_state.borrow().examined != label {
+            let source = known.source.map(|source| source.member);
+            known.damaged_pages = match &label {
+                Some(label) => Some(damaged_pages::describe(self.context, tool, label, source).await),
+                None => None,
+            };
+            self.state.update(|state| state.damaged_pages.clone_from(&known.damaged_pages));
+            self.archive_state.send_modify(|known| known.examined = label);
+        }
+        self.retries.alarm(&self.state.named(PAGES), known.damaged_pages, AFTER_DAMAGED_PAGES);
+    }
+
     fn show_next_drill(&self) {
-        update_state(self.state, |state| {
+        self.state.update(|state| {
             state.next_drill_at = schedule::next_drill(self.backup, state, &ZonedDateTime::now());
         });
     }
@@ -288,7 +398,7 @@ impl LeaderWork<'_> {
     /// cluster has left, it is damaged, or the archive has a gap after it.
     fn needs_backup(&self, present: &Ancestry) -> bool {
         let gap_at = self.archive_state.borrow().gap_at;
-        let state = self.state.borrow();
+        let state = self.state.get();
         let Some(newest) = state.backups.last() else { return false };
         let mut gaps = state.verified.iter().flat_map(|verified| &verified.gaps);
         let has_gap = gap_at > Some(newest.stop) || gaps.any(|gap| gap.after == newest.label);

@@ -4,36 +4,47 @@
 mod archive_gaps;
 mod archiver;
 mod commands;
+mod damaged_pages;
 mod drill;
+mod dump;
 mod from_replica;
+mod goes_back;
 mod leader;
 mod pgbackrest;
+mod pgbackrest_conf;
+mod recovery;
 mod repository;
+mod restore_from;
 mod restored_copy;
+mod saved_settings;
 mod schedule;
 mod scratch;
 mod target;
 mod tool;
+mod verify_report;
+
+pub use restore_from::RestoreFromArgs;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use matriarch_api::backups::{
-    BackupCatalog, BackupWork, NOT_SET_UP, RestoreRequest, RestoredCopy, RunningBackupWork,
+    BackupCatalog, BackupWork, IN_SECOND, NOT_SET_UP, RestoreRequest, RestoredCopy, RunningBackupWork,
 };
 use matriarch_api::command::CommandReply;
 use matriarch_api::wall_clock::unix_time;
-use matriarch_config::BackupConfig;
+use matriarch_config::{BackupConfig, ClusterConfig};
 use matriarch_dcs::{Moment, Timeline};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::JoinSet;
 
-use self::leader::{ArchiveKnowledge, DamagedRepository, LeaderWork};
-use self::repository::WrongRepository;
-use self::restored_copy::{CopyOrder, CopyStopped, ServedCopy};
+use self::leader::{ArchiveKnowledge, LeaderWork, ReportedFailure};
+use self::repository::{OtherCluster, RepositoryState, WrongRepository};
+use self::restored_copy::{CopyOrder, ServedCopy, StopRequest};
 use self::target::ClusterTimelines;
 use self::tool::BackupTool;
 use crate::jobs::JobContext;
+use crate::jobs::point_in_time::ReleasedCopy;
 use crate::log::retries::Retries;
 use crate::settings::Settings;
 
@@ -60,10 +71,13 @@ pub struct BackupWorker {
     due: Moment,
     state: SharedBackups,
     changes: watch::Receiver<Arc<BackupCatalog>>,
-    archive_state: watch::Sender<ArchiveKnowledge>,
+    /// One for each repository.
+    archive_state: [watch::Sender<ArchiveKnowledge>; 2],
+    /// The last shared settings, and the signal that ends the pause between two runs when they change.
+    settings: (Option<Arc<ClusterConfig>>, Arc<Notify>),
     /// The task that serves a restored copy. It removes the copy when `stop_sender` is dropped.
     copy: JoinSet<()>,
-    stop_sender: Option<oneshot::Sender<CopyStopped>>,
+    stop_sender: Option<oneshot::Sender<StopRequest>>,
     /// True after the check for a copy that an earlier daemon has left.
     has_checked_copy: bool,
 }
@@ -77,7 +91,8 @@ impl Default for BackupWorker {
             due: Moment::now(),
             state,
             changes,
-            archive_state: watch::Sender::default(),
+            archive_state: Default::default(),
+            settings: Default::default(),
             copy: JoinSet::new(),
             stop_sender: None,
             has_checked_copy: false,
@@ -89,6 +104,16 @@ impl BackupWorker {
     /// Returns the catalogue and what runs now.
     pub fn state(&self) -> Arc<BackupCatalog> {
         self.state.borrow().clone()
+    }
+
+    /// Notes the shared settings. If they have changed, the next run begins at once, and saves them.
+    pub fn note_settings(&mut self, cluster: &Arc<ClusterConfig>) {
+        let (last, changed) = &mut self.settings;
+        let before = last.replace(Arc::clone(cluster));
+        if before.is_some_and(|before| !Arc::ptr_eq(&before, cluster) && before.document != cluster.document)
+        {
+            changed.notify_one();
+        }
     }
 
     /// Requests this work. It begins at once.
@@ -110,7 +135,7 @@ impl BackupWorker {
     /// Ends the work in progress, and reads the catalogue again at once.
     pub fn interrupt(&mut self) {
         self.working.abort_all();
-        self.archive_state.send_modify(|knowledge| knowledge.timelines = None);
+        self.archive_state.iter().for_each(|known| known.send_modify(|known| known.timelines = None));
         update_state(&self.state, |state| {
             (state.running, state.read_at, state.error) = (None, None, String::new());
         });
@@ -130,7 +155,8 @@ impl BackupWorker {
         request: RestoreRequest,
     ) -> Result<(), CommandReply> {
         let known = self.state();
-        let timelines = self.archive_state.borrow().timelines.clone();
+        let timelines = self.archive_state.iter().filter_map(|known| known.borrow().timelines.clone());
+        let timelines = timelines.max_by_key(|known| known.present.timeline);
         let is_present = |known: &ClusterTimelines| Some(Timeline(known.present.timeline)) == timeline;
         if timelines.as_ref().is_some_and(|known| !is_present(known)) && known.running.is_none() {
             self.interrupt();
@@ -156,16 +182,22 @@ impl BackupWorker {
             ));
         }
         let asked = (request.to.as_deref(), request.backup.as_deref());
-        // A damaged backup is used only if no other one leads to the target.
-        let undamaged: Vec<_> =
-            known.backups.iter().filter(|entry| !known.is_damaged(entry)).cloned().collect();
-        let plan = target::plan(asked, &undamaged, &timelines, unix_time())
-            .or_else(|_| target::plan(asked, &known.backups, &timelines, unix_time()))
-            .map_err(|why| CommandReply::text(400, why))?;
+        let (mut plans, mut refusal) = (Vec::new(), None);
+        for (repository, place) in known.repositories() {
+            match target::plan_without_damage(asked, repository, &timelines, unix_time()) {
+                Ok(plan) => plans.push((repository.is_damaged(&plan.backup), !place.is_empty(), plan)),
+                Err(why) => _ = refusal.get_or_insert(why),
+            }
+        }
+        plans.sort_by_key(|(is_damaged, ..)| *is_damaged);
+        let Some(label) = plans.first().map(|(.., plan)| plan.backup.label.clone()) else {
+            return Err(CommandReply::text(400, refusal.unwrap_or_default()));
+        };
+        let plans = plans.into_iter().map(|(_, is_second, plan)| (is_second, plan)).collect();
         let source = leader::restore_source(context, &timelines.present)
             .map_err(|why| CommandReply::text(503, why.to_string()))?;
         let (earlier, into) = if request.reuse {
-            let stopped = self.stop_copy().map_err(|why| CommandReply::text(409, why))?;
+            let stopped = self.stop_copy(false).map_err(|why| CommandReply::text(409, why))?;
             (Some(stopped), known.copy.as_ref().and_then(|copy| copy.into.clone()))
         } else if known.copy.as_ref().is_some_and(|copy| copy.is_left || copy.problem.is_empty()) {
             let why = "there is a copy already: change its time with matriarchctl restore --back or --forward, or run \
@@ -176,15 +208,15 @@ impl BackupWorker {
         } else {
             (None, request.into)
         };
-        let label = plan.backup.label.clone();
         let target = request.to.unwrap_or_else(|| format!("the end of the backup {label}"));
         let copy =
             RestoredCopy { target, backup: label, into, since: unix_time(), ..RestoredCopy::default() };
-        update_state(&self.state, |state| state.copy = Some(copy.clone()));
+        update_state(&self.state, |state| (state.copy, state.table_dump) = (Some(copy.clone()), None));
         let (sender, receiver) = oneshot::channel();
         self.stop_sender = Some(sender);
         let served = ServedCopy::new(context.settings.clone(), self.state.clone(), copy);
-        self.copy.spawn(served.run(CopyOrder { backup, plan, source, earlier }, receiver));
+        let table = request.table.map(|table| (table, request.database));
+        self.copy.spawn(served.run(CopyOrder { backup, plans, source, earlier, table }, receiver));
         Ok(())
     }
 
@@ -205,23 +237,19 @@ impl BackupWorker {
     /// channel that says when it has stopped.
     ///
     /// # Errors
-    /// If there is no copy that can be read, or it is in another directory.
-    pub fn release_copy(&mut self) -> Result<watch::Receiver<bool>, String> {
-        if self.state.borrow().copy.as_ref().is_some_and(|copy| copy.into.is_some()) {
-            let why = "a copy from --into is only for reading: run matriarchctl backup discard, and restore without --into";
-            return Err(why.to_owned());
-        }
-        let stopped = self.stop_copy()?;
+    /// If there is no copy that can be read.
+    pub fn release_copy(&mut self) -> Result<watch::Receiver<ReleasedCopy>, String> {
+        let stopped = self.stop_copy(true)?;
         update_state(&self.state, |state| state.copy = None);
         Ok(stopped)
     }
 
     /// Stops the server of the copy, and keeps its files.
-    fn stop_copy(&mut self) -> Result<watch::Receiver<bool>, String> {
+    fn stop_copy(&mut self, is_accepted: bool) -> Result<watch::Receiver<ReleasedCopy>, String> {
         let is_ready = self.state.borrow().copy.as_ref().is_some_and(|copy| copy.socket.is_some());
         let end = if is_ready { self.stop_sender.take() } else { None };
-        let (stopped, receiver) = watch::channel(false);
-        match end.map(|end| end.send(stopped)) {
+        let (reply, receiver) = watch::channel(None);
+        match end.map(|end| end.send(StopRequest { is_accepted, reply })) {
             Some(Ok(())) => Ok(receiver),
             _ => Err("there is no restored copy: run matriarchctl restore --to TIME".to_owned()),
         }
@@ -267,7 +295,8 @@ impl BackupWorker {
         }
         let backup = context.settings.postgres.backup.clone();
         let leads = context.lease.state.borrow().leading().is_some();
-        let (retries, requested) = (retries.clone(), self.requested.take());
+        let (retries, requested, changed) =
+            (retries.clone(), self.requested.take(), Arc::clone(&self.settings.1));
         let Some(backup) = backup.clone().filter(|_| leads) else {
             let replica_files = from_replica::published_location(&context.settings);
             let why_unread = backup.is_none().then(|| NOT_SET_UP.to_owned());
@@ -279,19 +308,36 @@ impl BackupWorker {
                     ..BackupCatalog::default()
                 }
             });
-            self.archive_state.send_replace(ArchiveKnowledge::default());
-            self.working.spawn(run_as_replica(context, backup, retries));
+            self.archive_state = Default::default();
+            self.working.spawn(run_as_replica(context, backup, retries, changed));
             return;
         };
         let (state, knowledge) = (self.state.clone(), self.archive_state.clone());
         self.working.spawn(async move {
             clean_up(&context.settings, &retries).await;
-            let (context, backup, state, knowledge, retries) =
-                (&context, &backup, &state, &knowledge, &retries);
-            run_as_leader(LeaderWork { context, backup, state, archive_state: knowledge, retries }, requested)
-                .await
+            let (context, backup, retries) = (&context, &backup, &retries);
+            let work = |is_second, archive_state| {
+                let state = RepositoryState { all: &state, is_second };
+                LeaderWork { context, backup, state, archive_state, retries }
+            };
+            let [first, second] = &knowledge;
+            let pause = run_as_leader(work(false, first), work(true, second), requested).await;
+            // Stop waiting if this node stops leading, because then the new leader reports the problems.
+            wait(context, true, pause, &changed).await
         });
     }
+}
+
+/// Waits until the next run is due, the settings have changed, or `leads` is not true of this node any more. So it
+/// always returns a delay of zero.
+async fn wait(context: &JobContext, leads: bool, pause: Duration, changed: &Notify) -> Duration {
+    let mut lease = context.lease.state.clone();
+    tokio::select! {
+        Ok(()) = async { lease.wait_for(|lease| lease.leading().is_some() != leads).await.map(drop) } => {}
+        () = changed.notified() => {}
+        () = tokio::time::sleep(pause) => {}
+    }
+    Duration::ZERO
 }
 
 /// Removes what an interrupted drill has left.
@@ -307,72 +353,89 @@ async fn clean_up(settings: &Settings, retries: &Retries) {
 }
 
 /// The work of a member that makes no backups. Returns the time until the next run.
-async fn run_as_replica(context: JobContext, backup: Option<BackupConfig>, retries: Retries) -> Duration {
+async fn run_as_replica(
+    context: JobContext,
+    backup: Option<BackupConfig>,
+    retries: Retries,
+    changed: Arc<Notify>,
+) -> Duration {
     clean_up(&context.settings, &retries).await;
     // The leader reports problems of the repository.
-    leader::RETRIED.iter().for_each(|what| retries.succeeded(what));
-    let Some(backup) = backup else {
-        clear_problems(&retries);
-        return SCHEDULE_INTERVAL;
-    };
+    ["", IN_SECOND].iter().for_each(|place| forget_problems(&retries, place));
+    let leads = backup.is_none() && context.lease.state.borrow().leading().is_some();
     // A replica fetches WAL from the archive. It may become the leader at any time.
-    match BackupTool::prepare(&context.settings, &backup).await {
-        Ok(_) => clear_problems(&retries),
+    let prepared = match &backup {
+        Some(backup) => BackupTool::prepare(&context.settings, backup, false).await.map(drop),
+        None => Ok(()),
+    };
+    match prepared {
+        Ok(()) => retries.succeeded(BACKUP),
         Err(error) => retries.failed(BACKUP, &format!("{error:#}"), "correct the section backup"),
     }
-    let mut lease = context.lease.state.clone();
-    let leads = lease.wait_for(|lease| lease.leading().is_some());
-    match tokio::time::timeout(SCHEDULE_INTERVAL, leads).await {
-        Ok(Ok(_)) => Duration::ZERO,
-        _ => SCHEDULE_INTERVAL,
-    }
+    wait(&context, leads, SCHEDULE_INTERVAL, &changed).await
 }
 
-/// Does the work of the leader, then waits until the next run is due or this node stops leading.
-/// So it always returns a delay of zero.
-async fn run_as_leader(work: LeaderWork<'_>, requested: Option<BackupWork>) -> Duration {
-    let (state, retries) = (work.state, work.retries);
-    let mut lease = work.context.lease.state.clone();
-    let done = tokio::select! {
-        done = work.run(requested) => done,
+/// Removes what a leader has reported about a repository from the list of retries.
+fn forget_problems(retries: &Retries, place: &str) {
+    leader::RETRIED.iter().chain([&REPOSITORY]).for_each(|what| retries.succeeded(&format!("{what}{place}")));
+    retries.succeeded(&format!("{BACKUP}{IN_SECOND}"));
+}
+
+/// Does the work of the leader in each repository. One that fails does not stop the other. Returns the time until the
+/// next run.
+async fn run_as_leader(
+    first: LeaderWork<'_>,
+    second: LeaderWork<'_>,
+    requested: Option<BackupWork>,
+) -> Duration {
+    let (state, mut lease) = (first.state.all, first.context.lease.state.clone());
+    let both = async {
+        let (pause, why) = report(&first, first.run(requested).await);
+        if first.backup.second.is_none() {
+            update_state(state, |state| state.second = None);
+            second.archive_state.send_replace(ArchiveKnowledge::default());
+            forget_problems(first.retries, IN_SECOND);
+            return (pause, why);
+        }
+        // An operator who has asked for a dump does not wait for scheduled backups.
+        if requested == Some(BackupWork::Dump) {
+            return (pause, why);
+        }
+        let (other_pause, other) = report(&second, second.run(requested).await);
+        second.state.update(|second| second.error = other.clone().unwrap_or_default());
+        (pause.min(other_pause), why.or(other.map(|why| format!("{}: {why}", IN_SECOND.trim_start()))))
+    };
+    let (pause, why) = tokio::select! {
+        done = both => done,
         // Dropping the work ends its programs.
         _ = lease.wait_for(|lease| lease.leading().is_none()) => {
             // Clear `read_at`, so that a waiting client sees that the work was interrupted.
             update_state(state, |state| state.read_at = None);
-            Ok(Duration::ZERO)
+            (Duration::ZERO, None)
         }
     };
-    let why = done.as_ref().err().map(|error| format!("{error:#}")).unwrap_or_default();
-    update_state(state, |state| (state.running, state.error) = (None, why.clone()));
-    let pause = match done {
-        Ok(pause) => {
-            clear_problems(retries);
-            pause
-        }
-        Err(error) => {
-            tracing::error!("backups: {why}");
-            let way_out = "run matriarchctl backup check after the repair";
-            if error.is::<DamagedRepository>() {
-                // The result of the verification has its own entry in the list.
-                clear_problems(retries);
-            } else if error.is::<WrongRepository>() {
-                // Report it as a lasting state, before the next try, because only an operator can end it.
-                retries.state(REPOSITORY, Some(why), way_out);
-            } else {
-                retries.failed(BACKUP, &why, way_out);
-            }
-            RETRY_DELAY
-        }
-    };
-    // Stop waiting if this node stops leading, because then the new leader reports the problems.
-    let _ = tokio::time::timeout(pause, lease.wait_for(|lease| lease.leading().is_none())).await;
-    Duration::ZERO
+    update_state(state, |state| (state.running, state.error) = (None, why.unwrap_or_default()));
+    pause
 }
 
-/// Removes the problems of the backups from the list of retries.
-fn clear_problems(retries: &Retries) {
-    retries.succeeded(BACKUP);
-    retries.succeeded(REPOSITORY);
+/// Puts the result of a run into the list of retries. Returns the time until the next run, and the error.
+fn report(work: &LeaderWork<'_>, done: anyhow::Result<Duration>) -> (Duration, Option<String>) {
+    let (retries, [backup, repository]) =
+        (work.retries, [BACKUP, REPOSITORY].map(|what| work.state.named(what)));
+    let why = done.as_ref().err().map(|error| format!("{error:#}"));
+    why.iter().for_each(|why| tracing::error!("{}: {why}", work.state.named("backups")));
+    let way_out = "run matriarchctl backup check after the repair";
+    match &done {
+        // Only an operator can end these.
+        Err(error) if error.is::<WrongRepository>() || error.is::<OtherCluster>() => {
+            retries.alarm(&repository, why.clone(), way_out);
+        }
+        Err(error) if !error.is::<ReportedFailure>() => {
+            retries.failed(backup, &format!("{error:#}"), way_out);
+        }
+        _ => [backup, repository].iter().for_each(|what| retries.succeeded(what)),
+    }
+    (done.unwrap_or(RETRY_DELAY), why)
 }
 
 /// Changes the state, and wakes the main loop to publish it.

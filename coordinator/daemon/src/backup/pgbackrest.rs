@@ -1,20 +1,22 @@
 //! Runs pgBackRest: writes its settings, reads its catalogue, starts its commands, reads their output.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use matriarch_api::backups::{BackupEntry, ReplicaFiles};
-use matriarch_config::{BackupConfig, Repository};
+use matriarch_config::BackupConfig;
 use matriarch_dcs::{Lsn, SystemId};
 use matriarch_os::program::{Output, Program, tail};
-use matriarch_postgres::{ConnectTarget, conninfo, files, run_blocking};
+use matriarch_postgres::{ConnectTarget, conninfo, controldata, files, run_blocking};
 use serde::Deserialize;
 
+use super::pgbackrest_conf;
 use super::repository::{Repositories, newest, other_cluster, place};
 use super::scratch::ScratchServer;
 use super::tool::{CpuPriority, LONG_TIMEOUT, SHORT_TIMEOUT};
+use super::verify_report::VerifyReport;
+use crate::jobs::archive;
 use crate::settings::Settings;
 
 /// Status of `info`: the stanza does not exist.
@@ -30,11 +32,22 @@ const IO_TIMEOUT: u32 = 20;
 const IGNORED_OPTION: &str = "configuration file contains ";
 /// The password file beside the settings. SSH does not pass `PGPASSWORD` to a replica.
 const PGPASS_FILE: &str = "pgpass";
+/// The file with the settings of the second repository alone.
+const SECOND_FILE: &str = "pgbackrest-second.conf";
+/// Like [`IO_TIMEOUT`], for the question if the second repository can take WAL. Other work waits meanwhile.
+const PROBE_TIMEOUT: u32 = 5;
+/// If this many WAL files wait for a second repository that fails, they go only to the first one. Otherwise a
+/// storage in another place could fill the disk of the primary.
+const MAX_BACKLOG: usize = 16;
+/// The name of the annotation with the settings of the cluster.
+const ANNOTATION: &str = "matriarch";
 
-/// pgBackRest with the settings of this cluster.
+/// pgBackRest with the settings of this cluster, for one repository.
 #[derive(Clone)]
 pub(super) struct PgBackRest {
-    file: PathBuf,
+    pub file: PathBuf,
+    /// The number of the repository: 1 or 2.
+    number: u32,
     stanza: String,
     password: Option<String>,
     /// The place of the backups.
@@ -64,6 +77,9 @@ struct StanzaCluster {
     id: u32,
     #[serde(rename = "system-id", default)]
     system_id: u64,
+    /// The major version.
+    #[serde(default)]
+    version: String,
 }
 
 /// The first and the last WAL segment or LSN of a backup.
@@ -97,6 +113,35 @@ struct StanzaBackup {
     lsn: Option<WalRange>,
     #[serde(default)]
     error: Option<bool>,
+    #[serde(flatten)]
+    details: BackupDetails,
+}
+
+/// What `info --set` adds for one backup. It reads the manifest for that.
+#[derive(Debug, Default, Deserialize)]
+pub(super) struct BackupDetails {
+    #[serde(default)]
+    pub tablespace: Option<Vec<BackupTablespace>>,
+    /// The files with a wrong page checksum, relative to the data directory.
+    #[serde(default, rename = "error-list")]
+    pub damaged_files: Vec<String>,
+    #[serde(default)]
+    annotation: BTreeMap<String, String>,
+}
+
+/// A tablespace in a backup.
+#[derive(Debug, Deserialize)]
+pub(super) struct BackupTablespace {
+    pub name: String,
+    pub destination: PathBuf,
+}
+
+impl BackupDetails {
+    /// Returns what [`PgBackRest::annotate`] has saved.
+    pub(super) fn annotation(&self) -> Option<Vec<u8>> {
+        let digits = self.annotation.get(ANNOTATION)?.as_bytes().chunks(2);
+        digits.map(|pair| u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok()).collect()
+    }
 }
 
 #[derive(Debug, Deserialize)]
@@ -125,61 +170,109 @@ struct ListedFile {
 }
 
 impl PgBackRest {
-    /// Writes the settings. Only the server's user can read them, because they may contain the keys
-    /// of the storage. New settings take effect only if pgBackRest knows all of them.
+    /// Writes the settings for the first repository, which `archive_command` and `restore_command` use too. They have
+    /// the second one while it can take WAL.
     ///
     /// # Errors
     /// If a file cannot be read or written, or a setting is wrong.
     pub(super) async fn prepare(settings: &Settings, backup: &BackupConfig) -> anyhow::Result<Self> {
-        let file = matriarch_config::pgbackrest_file(&settings.paths.data_dir);
-        let (text, credentials) = (settings_text(settings, backup, &file), backup.credentials_file.clone());
-        let (to, draft) = (file.clone(), file.with_extension("new"));
-        let draft_file = draft.clone();
-        let is_new = run_blocking(move || {
-            let secrets = credentials.map(|path| {
-                let with_path =
-                    |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
-                std::fs::read_to_string(&path).map_err(with_path)
-            });
-            let text = text.replace("{credentials}", &secrets.transpose()?.unwrap_or_default());
-            if std::fs::read_to_string(&to).is_ok_and(|before| before == text) {
-                return Ok(false);
-            }
-            files::write(&draft_file, text.as_bytes(), 0o600).map(|()| true)
-        })
-        .await
-        .context("writing the settings of pgBackRest")?;
+        let tool = Self::new(settings, backup, false);
+        let numbers: &[u32] = if tool.archives_to_second(settings, backup).await { &[1, 2] } else { &[1] };
+        tool.write_settings(settings, backup, numbers).await?;
         if backup.from_replica {
-            let (to, any_host) =
-                (file.with_file_name(PGPASS_FILE), ConnectTarget { host: String::new(), ..settings.local() });
+            let (to, any_host) = (
+                tool.file.with_file_name(PGPASS_FILE),
+                ConnectTarget { host: String::new(), ..settings.local() },
+            );
             run_blocking(move || conninfo::write_pgpass(&to, &[&any_host])).await?;
-        }
-        let password = settings.node.postgresql.roles.superuser.password.as_ref();
-        let password = password.map(|password| password.reveal().to_owned());
-        let ConnectTarget { login, database, .. } = settings.local();
-        let login = (login.user, database);
-        let tool = Self {
-            login,
-            file,
-            stanza: backup.stanza.clone(),
-            password,
-            repository: place(settings, backup),
-            background: CpuPriority(backup.nice),
-        };
-        if is_new {
-            let new = Self { file: draft, ..tool.clone() };
-            new.check_settings().await?;
-            let (from, to) = (new.file, tool.file.clone());
-            run_blocking(move || files::rename(&from, &to)).await.context("writing the settings")?;
         }
         Ok(tool)
     }
 
+    /// Like [`Self::prepare`], for the second repository alone.
+    pub(super) async fn prepare_second(settings: &Settings, backup: &BackupConfig) -> anyhow::Result<Self> {
+        let tool = Self::new(settings, backup, true);
+        tool.write_settings(settings, backup, &[2]).await?;
+        Ok(tool)
+    }
+
+    fn new(settings: &Settings, backup: &BackupConfig, is_second: bool) -> Self {
+        let first = matriarch_config::pgbackrest_file(&settings.paths.data_dir);
+        let (file, number) = if is_second { (first.with_file_name(SECOND_FILE), 2) } else { (first, 1) };
+        let ConnectTarget { login, database, .. } = settings.local();
+        Self {
+            number,
+            password: login.password.map(|password| password.reveal().to_owned()),
+            login: (login.user, database),
+            background: CpuPriority(backup.nice),
+            ..Self::for_reading(file, backup.stanza.clone(), place(settings, backup, is_second))
+        }
+    }
+
+    /// Returns the tool for a repository without a server. `repository` names it in messages.
+    pub(super) fn for_reading(file: PathBuf, stanza: String, repository: String) -> Self {
+        let (login, background) = (Default::default(), CpuPriority::NORMAL);
+        Self { file, number: 1, stanza, password: None, repository, login, background }
+    }
+
+    /// Returns true if the second repository has the stanza of this cluster, or has failed only for a short time.
+    async fn archives_to_second(&self, settings: &Settings, backup: &BackupConfig) -> bool {
+        let Some(second) = &backup.second else { return false };
+        let probe = async { Self::prepare_second(settings, backup).await?.info(PROBE_TIMEOUT, None).await };
+        let found = probe.await.ok().flatten().filter(|found| matches!(found.status.code, 0 | NO_BACKUP));
+        let (file, paths) = (self.file.clone(), settings.paths.clone());
+        let location = pgbackrest_conf::location(2, &second.repository);
+        let decided = run_blocking(move || {
+            if let Some(owner) = found.as_ref().and_then(Stanza::owner) {
+                return Ok(
+                    controldata::head(&paths.data_dir).is_none_or(|own| own.system_id.0 == owner.system_id)
+                );
+            }
+            let present = std::fs::read_to_string(file)?;
+            let is_used =
+                location.iter().all(|(name, value)| present.contains(&format!("\n{name}={value}\n")));
+            Ok(is_used && archive::unarchived(&paths)?.len() < MAX_BACKLOG)
+        });
+        decided.await.unwrap_or(false)
+    }
+
+    /// Writes the settings. Only the server's user can read them, because they may contain the keys of the storage.
+    /// New settings take effect only if pgBackRest knows all of them.
+    async fn write_settings(
+        &self,
+        settings: &Settings,
+        backup: &BackupConfig,
+        numbers: &[u32],
+    ) -> anyhow::Result<()> {
+        let credentials = read_credentials(backup.credentials_file.clone()).await?;
+        let text = pgbackrest_conf::text(settings, backup, &credentials, numbers);
+        let new = Self { file: self.file.with_extension("new"), ..self.clone() };
+        let (file, draft) = (self.file.clone(), new.file.clone());
+        // A restore and the scheduled work must not write the same draft at the same time.
+        static WRITING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+        let _writing = WRITING.lock().await;
+        let is_new = run_blocking(move || {
+            if std::fs::read_to_string(&file).is_ok_and(|before| before == text) {
+                return Ok(false);
+            }
+            files::write(&draft, text.as_bytes(), 0o600).map(|()| true)
+        });
+        if is_new.await.context("writing the settings of pgBackRest")? {
+            new.check_settings().await?;
+            let file = self.file.clone();
+            run_blocking(move || files::rename(&new.file, &file)).await.context("writing the settings")?;
+        }
+        Ok(())
+    }
+
     /// Lets pgBackRest read the settings, with an empty folder as the storage.
     async fn check_settings(&self) -> anyhow::Result<()> {
-        let empty_path = format!("--repo1-path={}", self.file.with_file_name("none").display());
-        let info = self.command("info").args(["--repo=1", "--repo1-type=posix", "--log-level-stderr=warn"]);
-        let output = info.arg(empty_path).run(SHORT_TIMEOUT).await?;
+        let (number, empty) = (self.number, self.file.with_file_name("none"));
+        let storage =
+            [format!("--repo{number}-type=posix"), format!("--repo{number}-path={}", empty.display())];
+        let info =
+            self.in_repository("info", CpuPriority::NORMAL).args(storage).arg("--log-level-stderr=warn");
+        let output = info.run(SHORT_TIMEOUT).await?;
         let ignored = ignored_settings(&format!("{}\n{}", output.text(), output.errors()));
         ensure!(
             ignored.is_empty(),
@@ -199,6 +292,11 @@ impl PgBackRest {
         self.command_with(command, CpuPriority::NORMAL)
     }
 
+    /// Returns a command that works on this repository only.
+    fn in_repository(&self, command: &str, priority: CpuPriority) -> Program {
+        self.command_with(command, priority).arg(format!("--repo={}", self.number))
+    }
+
     fn command_with(&self, command: &str, priority: CpuPriority) -> Program {
         let program = priority
             .program("pgbackrest")
@@ -213,11 +311,57 @@ impl PgBackRest {
 
     /// Reads the stanza.
     async fn read_stanza(&self) -> anyhow::Result<Option<Stanza>> {
-        let io_timeout = format!("--io-timeout={IO_TIMEOUT}");
-        let output = self.command("info").args(["--output=json", &io_timeout]).succeed(SHORT_TIMEOUT).await?;
+        self.info(IO_TIMEOUT, None).await
+    }
+
+    /// Runs `info`. With a label, it has only this backup, with its details.
+    async fn info(&self, io_timeout: u32, label: Option<&str>) -> anyhow::Result<Option<Stanza>> {
+        let info =
+            self.in_repository("info", CpuPriority::NORMAL).args(label.map(|label| format!("--set={label}")));
+        let output = info
+            .args(["--output=json", &format!("--io-timeout={io_timeout}")])
+            .succeed(SHORT_TIMEOUT)
+            .await?;
         let stanzas: Vec<Stanza> = serde_json::from_str(without_warnings(&output.text()))
             .context("the catalogue of pgBackRest cannot be read")?;
         Ok(stanzas.into_iter().next())
+    }
+
+    /// Reads the manifest of a backup.
+    pub(super) async fn details(&self, label: &str) -> anyhow::Result<BackupDetails> {
+        let found = self.info(IO_TIMEOUT, Some(label)).await?.context("its stanza is gone")?;
+        let why = found.why_unreadable();
+        let backup = found.backup.into_iter().next().filter(|_| why.is_none());
+        backup.map(|backup| backup.details).with_context(|| {
+            format!("the manifest of the backup {label} cannot be read ({})", why.unwrap_or_default())
+        })
+    }
+
+    /// Saves a text with a backup. pgBackRest has no other way to write into each kind of storage
+    /// (findings/pgbackrest-repo-put-is-gone.sh).
+    pub(super) async fn annotate(&self, label: &str, text: &[u8]) -> anyhow::Result<()> {
+        // The text may have secrets, so it is no argument. In a variable, `:` and `=` are separators.
+        let digits: String = text.iter().map(|byte| format!("{byte:02x}")).collect();
+        let program = self.in_repository("annotate", CpuPriority::NORMAL).arg(format!("--set={label}"));
+        let program = program.env("PGBACKREST_ANNOTATION", format!("{ANNOTATION}={digits}"));
+        require_success(&program.run(SHORT_TIMEOUT).await?, "pgbackrest annotate (2.41 or later)")
+    }
+
+    /// Returns the major version of Postgres that the stanza has now, and its backups, oldest first. `None` if there is
+    /// no such stanza.
+    pub(super) async fn existing_backups(&self) -> anyhow::Result<Option<(String, Vec<BackupEntry>)>> {
+        let found =
+            self.read_stanza().await?.filter(|found| ![NO_STANZA, NO_INFO_FILE].contains(&found.status.code));
+        found
+            .map(|found| {
+                Ok((found.owner().map(|owner| owner.version.clone()).unwrap_or_default(), found.backups()?))
+            })
+            .transpose()
+    }
+
+    /// Removes the backups that are too old, and their WAL.
+    pub(super) async fn expire(&self) -> anyhow::Result<()> {
+        require_success(&self.in_repository("expire", self.background).run(LONG_TIMEOUT).await?, "the expiry")
     }
 
     /// Returns the complete backups, oldest first. Creates the stanza if this cluster has never used
@@ -249,19 +393,10 @@ impl PgBackRest {
                 created.with_context(|| format!("pgBackRest does not show the stanza {}", self.stanza))?
             }
         };
-        if !matches!(found.status.code, 0 | NO_BACKUP) {
-            let of_storage = found.repo.iter().map(|storage| &storage.status).find(|status| status.code != 0);
-            let why = &of_storage.unwrap_or(&found.status).message;
-            bail!("the storage of the backups cannot be reached or read: {why}");
-        }
-        let owner = found.db.iter().max_by_key(|owner| owner.id);
-        if let Some(owner) = owner.filter(|owner| owner.system_id != cluster.0) {
+        if let Some(owner) = found.owner().filter(|owner| owner.system_id != cluster.0) {
             return Err(other_cluster(&self.repository, &owner.system_id.to_string(), cluster));
         }
-        // This version of Postgres cannot start a backup from before a major upgrade.
-        let is_own = |item: &StanzaBackup| owner.is_none_or(|owner| owner.id == item.database.id);
-        let backups: Vec<BackupEntry> =
-            found.backup.into_iter().filter(is_own).map(StanzaBackup::entry).collect();
+        let backups = found.backups()?;
         // While the store is down, the backups go on.
         if let Ok(known) = known
             && known.check(&self.repository, Some(newest(&backups))).is_err()
@@ -276,7 +411,8 @@ impl PgBackRest {
     /// pgBackRest keeps a copy of each manifest in `backup.history`.
     async fn history(&self) -> anyhow::Result<Vec<u64>> {
         let folder = format!("backup/{}/backup.history", self.stanza);
-        let list = self.command("repo-ls").args(["--repo=1", "--recurse", "--output=json", &folder]);
+        let list =
+            self.in_repository("repo-ls", CpuPriority::NORMAL).args(["--recurse", "--output=json", &folder]);
         let listed = list.succeed(SHORT_TIMEOUT).await.context("listing the history of the backups")?;
         let files: BTreeMap<String, ListedFile> = serde_json::from_str(without_warnings(&listed.text()))
             .context("the history of the backups cannot be read")?;
@@ -291,7 +427,9 @@ impl PgBackRest {
         replica: Option<(&str, &ReplicaFiles)>,
         progress: impl FnMut(f64),
     ) -> anyhow::Result<()> {
-        let mut program = self.command_with("backup", self.background).arg(format!("--type={kind}"));
+        let mut program = self
+            .in_repository("backup", self.background)
+            .args([&format!("--type={kind}"), "--no-expire-auto"]);
         if let Some((host, files)) = replica {
             let (user, database) = &self.login;
             let login = [format!("--pg2-user={user}"), format!("--pg2-database={database}")];
@@ -314,7 +452,7 @@ impl PgBackRest {
         progress: impl FnMut(f64),
     ) -> anyhow::Result<()> {
         let program = self
-            .command_with("restore", to.priority)
+            .in_repository("restore", to.priority)
             .args([format!("--set={label}"), format!("--pg1-path={}", to.paths.data_dir.display())])
             // The caller writes the settings of the recovery.
             .args(["--delta", "--target-timeline=current"])
@@ -327,7 +465,8 @@ impl PgBackRest {
     /// Returns the names of the WAL segments in the archive. It may leave out those before `from`.
     pub(super) async fn segments(&self, from: Lsn) -> anyhow::Result<BTreeSet<String>> {
         let list = async |path: &str| {
-            let listed = self.command("repo-ls").args(["--repo=1", path]).run(SHORT_TIMEOUT).await?;
+            let listed =
+                self.in_repository("repo-ls", CpuPriority::NORMAL).arg(path).run(SHORT_TIMEOUT).await?;
             require_success(&listed, "listing the archive")?;
             let is_name = |line: &&str| !line.contains(' ');
             anyhow::Ok(listed.text().lines().filter(is_name).map(str::to_owned).collect::<Vec<_>>())
@@ -354,7 +493,7 @@ impl PgBackRest {
 
     /// Reads all files of the repository, which must have these backups.
     pub(super) async fn verify(&self, backups: &[BackupEntry]) -> anyhow::Result<VerifyReport> {
-        let program = self.command_with("verify", self.background);
+        let program = self.in_repository("verify", self.background);
         let output = program
             .args(["--output=text", "--verbose", "--log-level-console=info"])
             .run(LONG_TIMEOUT)
@@ -365,6 +504,47 @@ impl PgBackRest {
         }
         Ok(report)
     }
+}
+
+impl Stanza {
+    /// Returns the cluster that uses the stanza now.
+    fn owner(&self) -> Option<&StanzaCluster> {
+        self.db.iter().max_by_key(|owner| owner.id)
+    }
+
+    /// Says why the repository cannot be read. With a wrong pass phrase, the message of pgBackRest has binary data.
+    fn why_unreadable(&self) -> Option<String> {
+        if matches!(self.status.code, 0 | NO_BACKUP) {
+            return None;
+        }
+        let of_storage = self.repo.iter().map(|storage| &storage.status).find(|status| status.code != 0);
+        let why = &of_storage.unwrap_or(&self.status).message;
+        Some(match why.split_once('\n') {
+            Some((first, _)) if why.contains("FormatError") || why.contains("CryptoError") => {
+                format!(
+                    "{first} the file is damaged, or the pass phrase (cipher-type, cipher-pass) is wrong or missing"
+                )
+            }
+            _ => why.clone(),
+        })
+    }
+
+    /// Returns the backups since the last major upgrade, oldest first. This version cannot start older ones.
+    fn backups(self) -> anyhow::Result<Vec<BackupEntry>> {
+        if let Some(why) = self.why_unreadable() {
+            bail!("the storage of the backups cannot be reached or read: {why}");
+        }
+        let owner = self.owner().map(|owner| owner.id);
+        let own = self.backup.into_iter().filter(|item| owner.is_none_or(|owner| owner == item.database.id));
+        Ok(own.map(StanzaBackup::entry).collect())
+    }
+}
+
+/// Reads `backup.credentials_file`. Without one, the text is empty.
+pub(super) async fn read_credentials(file: Option<PathBuf>) -> anyhow::Result<String> {
+    let Some(file) = file else { return Ok(String::new()) };
+    let name = file.display().to_string();
+    run_blocking(move || std::fs::read_to_string(file)).await.context(name)
 }
 
 impl StanzaBackup {
@@ -450,119 +630,6 @@ fn percent(text: &str) -> Option<f64> {
     before.rsplit([' ', '(']).next()?.parse().ok().map(f64::floor)
 }
 
-/// Returns the settings. The file of the operator with the keys of the storage is added later.
-fn settings_text(settings: &Settings, backup: &BackupConfig, file: &Path) -> String {
-    let folder = file.parent().unwrap_or(file).display();
-    let days = backup.retention.as_secs() / 86_400;
-    let mut lines =
-        vec!["# Written by matriarch. Use the section backup of the cluster's settings.".to_owned()];
-    lines.push("[global]".to_owned());
-    match &backup.repository {
-        Repository::Directory(path) => lines.push(format!("repo1-path={}", path.display())),
-        Repository::S3 { bucket, path } => {
-            lines.extend(["repo1-type=s3".to_owned(), format!("repo1-s3-bucket={bucket}")]);
-            lines.push(format!("repo1-path={path}"));
-        }
-    }
-    let options = [
-        ("repo1-retention-full-type", "time".to_owned()),
-        ("repo1-retention-full", days.to_string()),
-        ("start-fast", "y".to_owned()),
-        ("log-level-file", "off".to_owned()),
-        ("lock-path", format!("{folder}/lock")),
-        ("spool-path", format!("{folder}/spool")),
-    ];
-    let is_default = |(name, _): &(&str, String)| !backup.options.contains_key(*name);
-    lines.extend(options.into_iter().filter(is_default).map(|(name, value)| format!("{name}={value}")));
-    lines.extend(backup.options.iter().map(|(name, value)| format!("{name}={value}")));
-    lines.push("{credentials}".to_owned());
-    if !backup.options.contains_key("process-max") {
-        // One process is limited by its CPU. The other cores stay free for the clients.
-        let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        lines.push(format!("[global:restore]\nprocess-max={}", (cores / 2).clamp(2, 8)));
-    }
-    let postgresql = &settings.node.postgresql;
-    lines.push(format!("[{}]", backup.stanza));
-    lines.push(format!("pg1-path={}", settings.paths.data_dir.display()));
-    lines.push(format!("pg1-port={}", settings.server.port));
-    lines.push(format!("pg1-user={}", postgresql.roles.superuser.username));
-    lines.push(format!("pg1-database={}", postgresql.database));
-    if let Some(directory) = settings.socket_directory() {
-        lines.push(format!("pg1-socket-path={directory}"));
-    }
-    lines.join("\n") + "\n"
-}
-
-/// How many damaged files are named, at most.
-const MAX_NAMED: usize = 10;
-/// Words of the log lines about a bad file.
-const BAD_FILE: [&str; 6] = [
-    "invalid checksum",
-    "invalid size",
-    "invalid result",
-    "file missing",
-    "manifest missing",
-    "may not be recoverable",
-];
-
-/// What a verification has found.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct VerifyReport {
-    /// The damaged backups and their files.
-    pub problems: Vec<String>,
-    /// The damaged WAL segments. They are a problem only if a backup needs them.
-    pub damaged_segments: BTreeSet<String>,
-}
-
-impl VerifyReport {
-    /// Reads the output. Each of `backups` must be in it, because pgBackRest reports `status: ok` also if the
-    /// manifest or the folder of a backup is gone (findings/pgbackrest-verify-misses-gap.sh).
-    pub(super) fn parse(output: &str, backups: &[BackupEntry]) -> Self {
-        let lines: Vec<&str> = output.lines().map(str::trim).collect();
-        let logged =
-            lines.iter().filter_map(|line| Some(line.split_once("INFO: ").or(line.split_once("ERROR: "))?.1));
-        let (segments, files): (Vec<&str>, Vec<&str>) = logged
-            .filter(|text| BAD_FILE.iter().any(|word| text.contains(word)))
-            .partition(|text| archived_segment(text).is_some());
-        let damaged_segments: BTreeSet<String> =
-            segments.into_iter().filter_map(archived_segment).map(str::to_owned).collect();
-
-        let is_bad = |counts: &str| {
-            counts.split(", ").any(|count| count.rsplit_once(": ").is_some_and(|(_, number)| number != "0"))
-        };
-        // The log repeats the report, so a set is used.
-        let counted: BTreeSet<String> = lines
-            .windows(2)
-            .filter_map(|pair| <[&str; 2]>::try_from(pair).ok())
-            .filter(|[_, counts]| counts.starts_with("missing: ") && is_bad(counts))
-            .filter(|[heading, _]| damaged_segments.is_empty() || !heading.starts_with("archiveId: "))
-            .map(|[heading, counts]| format!("{} ({counts})", heading.split(", ").next().unwrap_or(heading)))
-            .collect();
-        let mut problems = Vec::from_iter(counted);
-        let has_report = lines.iter().any(|line| line.starts_with("stanza: "));
-        for BackupEntry { label, .. } in backups.iter().filter(|_| has_report) {
-            let prefix = format!("backup: {label}, status: ");
-            match lines.iter().find_map(|line| line.strip_prefix(&prefix)?.split(", ").next()) {
-                Some("valid" | "invalid") => {}
-                Some(status) => problems.push(format!("backup: {label} ({status})")),
-                None => problems.push(format!("backup: {label} (its folder is missing)")),
-            }
-        }
-        problems.extend(files.into_iter().take(MAX_NAMED).map(str::to_owned));
-        if problems.is_empty() && damaged_segments.is_empty() && lines.contains(&"status: error") {
-            problems.push(tail(output.as_bytes()));
-        }
-        Self { problems, damaged_segments }
-    }
-}
-
-/// Finds the segment in a path of the archive, such as
-/// `15-1/0000000100000000/000000010000000000000005-9f3c.lz4`.
-fn archived_segment(text: &str) -> Option<&str> {
-    let names = text.split('/').skip(1).filter_map(|part| Some(part.split_once('-')?.0));
-    names.into_iter().find(|name| name.len() == 24 && name.bytes().all(|digit| digit.is_ascii_hexdigit()))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -589,20 +656,5 @@ mod tests {
             "P00 DETAIL: backup file /d/base/1 (8KB, 12.5%) checksum a\nbackup file /d/base/2 (8KB, 99.01%)";
         assert_eq!(percent(text), Some(99.0));
         assert_eq!(percent("no number here %"), None);
-    }
-
-    /// Printed by pgBackRest 2.45 after one byte of a file was changed.
-    #[test]
-    fn a_damaged_backup_is_named() {
-        let report = "stanza: demo\nstatus: error\n  archiveId: 15-1, total WAL checked: 3, total valid WAL: 3\n    \
-            missing: 0, checksum invalid: 0, size invalid: 0, other: 0\n  backup: 20261224-134708F, status: invalid, total \
-            files checked: 964, total valid files: 963\n    missing: 0, checksum invalid: 1, size invalid: 0, other: 0\n";
-        let named = "backup: 20261224-134708F (missing: 0, checksum invalid: 1, size invalid: 0, other: 0)";
-        let backups = ["20261224-134708F", "20261225-020000F"]
-            .map(|label| BackupEntry { label: label.to_owned(), ..BackupEntry::default() });
-        assert_eq!(
-            VerifyReport::parse(report, &backups).problems,
-            [named, "backup: 20261225-020000F (its folder is missing)"]
-        );
     }
 }

@@ -4,15 +4,45 @@
 use std::collections::BTreeMap;
 
 use anyhow::Context as _;
-use matriarch_api::backups::BackupEntry;
+use matriarch_api::backups::{BackupCatalog, BackupEntry, IN_SECOND};
 use matriarch_config::BackupConfig;
 use matriarch_dcs::{Dcs, RecordKey, SystemId};
 
+use super::{SharedBackups, update_state};
 use crate::jobs::JobContext;
 use crate::settings::Settings;
 
 /// The longest time from the end of a backup until its manifest is written.
 const MANIFEST_SECONDS: u64 = 600;
+
+/// The part of the published state that is about one repository.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct RepositoryState<'a> {
+    pub all: &'a SharedBackups,
+    pub is_second: bool,
+}
+
+impl RepositoryState<'_> {
+    pub(super) fn get(self) -> BackupCatalog {
+        let all = self.all.borrow();
+        if self.is_second {
+            all.second.as_deref().cloned().unwrap_or_default()
+        } else {
+            BackupCatalog::clone(&all)
+        }
+    }
+
+    pub(super) fn update(self, change: impl FnOnce(&mut BackupCatalog)) {
+        update_state(self.all, |all| {
+            if self.is_second { change(all.second.get_or_insert_default()) } else { change(all) }
+        });
+    }
+
+    /// Adds the words for this repository to a text.
+    pub(super) fn named(self, text: &str) -> String {
+        format!("{text}{}", if self.is_second { IN_SECOND } else { "" })
+    }
+}
 
 /// The repositories in which this cluster has made backups. The value is the end of the newest
 /// backup, in seconds since 1970, or 0 if there was none yet.
@@ -96,10 +126,12 @@ impl Repositories {
 }
 
 /// Names the place of the backups: the repository, and the stanza unless it is the usual one.
-pub(super) fn place(settings: &Settings, backup: &BackupConfig) -> String {
+pub(super) fn place(settings: &Settings, backup: &BackupConfig, is_second: bool) -> String {
+    let second = backup.second.as_ref().filter(|_| is_second);
+    let repository = second.map_or(&backup.repository, |second| &second.repository);
     match &backup.stanza {
-        stanza if *stanza == settings.node.scope => backup.repository.to_string(),
-        stanza => format!("{} (stanza {stanza})", backup.repository),
+        stanza if *stanza == settings.node.scope => repository.to_string(),
+        stanza => format!("{repository} (stanza {stanza})"),
     }
 }
 
@@ -108,13 +140,22 @@ pub(super) fn newest(backups: &[BackupEntry]) -> u64 {
     backups.iter().map(|backup| backup.stop).max().unwrap_or_default()
 }
 
-/// Returns the error for a repository that has the backups of the cluster with the system identifier
-/// `theirs`.
+/// The repository has the backups of another cluster of this name.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "{repository} has the backups of another cluster (system identifier {theirs}, and this one has {ours}), so it is \
+     not used. This cluster does not have their data: to get them, make it with matriarch --generate-config \
+     --restore-from. Otherwise set backup.repository or backup.stanza to a new place"
+)]
+pub struct OtherCluster {
+    repository: String,
+    theirs: String,
+    ours: SystemId,
+}
+
+/// Returns the error for a repository that has the backups of the cluster with the system identifier `theirs`.
 pub(super) fn other_cluster(repository: &str, theirs: &str, ours: SystemId) -> anyhow::Error {
-    anyhow::anyhow!(
-        "{repository} has the backups of another cluster (system identifier {theirs}, and this one has {ours}), so it \
-         is not used: set backup.repository or backup.stanza to a new place"
-    )
+    OtherCluster { repository: repository.to_owned(), theirs: theirs.to_owned(), ours }.into()
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use matriarch_api::backups::RestoredCopy;
+use matriarch_api::backups::{ReplayProgress, RestoredCopy};
 use matriarch_api::wall_clock::unix_time;
 use matriarch_config::BackupConfig;
 use matriarch_dcs::Lsn;
@@ -16,12 +16,14 @@ use matriarch_postgres::{files, run_blocking};
 use tokio::sync::{oneshot, watch};
 
 use super::archiver::{LONG_TIMEOUTS, query_value};
+use super::dump::Dumper;
+use super::recovery::{self, RunningCopy};
 use super::repository::Repositories;
 use super::scratch::{self, ScratchServer, SourceCluster};
 use super::target::{RecoveryTarget, RestorePlan};
 use super::tool::{BackupTool, CpuPriority};
-use super::{SharedBackups, update_state};
-use crate::jobs::point_in_time::{copy_directory as usual_place, note_file};
+use super::{SharedBackups, goes_back, update_state};
+use crate::jobs::point_in_time::ReleasedCopy;
 use crate::settings::Settings;
 
 /// How long the server runs, at most. Then the copy is removed.
@@ -29,17 +31,32 @@ const MAX_LIFETIME: Duration = Duration::from_secs(12 * 3600);
 /// Port in the name of the socket.
 const PORT: u16 = 5432;
 
-/// The channel that says when the server of the copy has stopped, so that another part of the daemon
-/// can take the copy.
-pub(super) type CopyStopped = watch::Sender<bool>;
+/// How often the copy is compared with the cluster for `restore --accept`.
+const COMPARE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// A request to stop the server of the copy, and to keep its files.
+#[derive(Debug)]
+pub(super) struct StopRequest {
+    /// True if the copy will replace the data of the cluster.
+    pub is_accepted: bool,
+    pub reply: watch::Sender<ReleasedCopy>,
+}
 
 /// A restore that an operator has asked for.
 pub(super) struct CopyOrder {
     pub backup: BackupConfig,
-    pub plan: RestorePlan,
+    /// What to restore from each repository that can reach the target: true for the second one. The best comes first.
+    pub plans: Vec<(bool, RestorePlan)>,
     pub source: SourceCluster,
     /// If an earlier copy gets another target: says when its server has stopped.
-    pub earlier: Option<watch::Receiver<bool>>,
+    pub earlier: Option<watch::Receiver<ReleasedCopy>>,
+    /// The table to dump, and its database. The copy is then removed.
+    pub table: Option<(String, Option<String>)>,
+}
+
+/// The file that says what the copy is. It exists as long as the copy.
+fn note_file(settings: &Settings) -> PathBuf {
+    matriarch_config::backup_folder(&settings.paths.data_dir).join("copy.json")
 }
 
 /// The copy on this host.
@@ -56,7 +73,7 @@ impl ServedCopy {
             Some(directory) => {
                 PathBuf::from(directory).join(format!("matriarch-copy-{}", settings.node.name))
             }
-            None => usual_place(&settings).data_dir,
+            None => matriarch_config::backup_folder(&settings.paths.data_dir).join("copy"),
         };
         let server = ScratchServer::new(&settings, place, PORT, CpuPriority::NORMAL);
         Self { settings, state, server, copy }
@@ -74,16 +91,21 @@ impl ServedCopy {
     }
 
     /// Restores the copy, serves it until `end` or the time limit, and removes it.
-    pub(super) async fn run(self, order: CopyOrder, end: oneshot::Receiver<CopyStopped>) {
-        if order.earlier.is_none()
-            && let Err(error) = self.begin(&order).await
-        {
-            // The directory may contain other files, so nothing is removed.
-            return self.show_end(Err(error), false);
-        }
+    pub(super) async fn run(mut self, order: CopyOrder, end: oneshot::Receiver<StopRequest>) {
+        let (tool, plan) = match self.begin(&order).await {
+            Ok(chosen) => chosen,
+            // A new directory may contain other files, so nothing is removed.
+            Err(error) => return self.show_end(Err(error), order.earlier.is_some()),
+        };
+        (self.copy.backup, self.copy.size) = (plan.backup.label.clone(), plan.backup.size);
         let served = async {
-            self.restore(order).await?;
-            self.serve().await
+            let table = order.table.clone();
+            let replay = self.restore(order, &tool, plan).await?;
+            let (running, reached) = self.recover(replay).await?;
+            match table {
+                Some((table, database)) => self.dump_table(running, (&table, database.as_deref())).await,
+                None => self.serve(running, reached).await,
+            }
         };
         if let Some(ended) = self.serve_until_end(served, end).await {
             self.remove(ended).await;
@@ -94,19 +116,23 @@ impl ServedCopy {
     async fn serve_until_end(
         &self,
         served: impl Future<Output = anyhow::Result<()>>,
-        end: oneshot::Receiver<CopyStopped>,
+        end: oneshot::Receiver<StopRequest>,
     ) -> Option<anyhow::Result<()>> {
         tokio::pin!(served);
         tokio::select! {
             served = &mut served => Some(served),
-            notify = end => {
+            request = end => {
                 // `served` still holds the server, which is killed if this does not stop it.
-                let stopped = self.server.stop().await;
-                if let (Ok(notify), Ok(())) = (notify, &stopped) {
-                    notify.send_replace(true);
-                    return None;
+                let Ok(StopRequest { is_accepted, reply }) = request else { return Some(self.server.stop().await) };
+                let prepared =
+                    if is_accepted { goes_back::prepare_accept(&self.settings, &self.server.address).await } else { Ok(()) };
+                if let Err(error) = self.server.stop().await {
+                    return Some(Err(error));
                 }
-                Some(stopped)
+                let server = self.server.clone();
+                let data = async { prepared.and(run_blocking(move || Ok(server.restored_data())).await?) };
+                reply.send_replace(Some(data.await.map_err(|error| format!("{error:#}"))));
+                None
             }
         }
     }
@@ -115,7 +141,7 @@ impl ServedCopy {
     pub(super) async fn take_over(
         settings: Arc<Settings>,
         state: SharedBackups,
-        end: oneshot::Receiver<CopyStopped>,
+        end: oneshot::Receiver<StopRequest>,
     ) {
         let Some(existing) = Self::existing_copy(settings, state).await else { return };
         let show_problem = |problem: String| {
@@ -126,13 +152,19 @@ impl ServedCopy {
         if existing.copy.socket.is_none() {
             return show_problem("the daemon ended before this copy was complete".to_owned());
         }
+        // `restore --accept` moves this file first.
+        let version = existing.server.paths.data_dir.join("PG_VERSION");
+        if run_blocking(move || version.try_exists()).await.is_ok_and(|exists| !exists) {
+            return existing.remove(Ok(())).await;
+        }
         update_state(&existing.state, |state| {
             state.copy = Some(RestoredCopy { socket: None, ..existing.copy.clone() });
         });
         let served = async {
             // The server may have outlived its daemon.
             existing.server.stop().await?;
-            existing.serve().await
+            let (running, _) = existing.recover(None).await?;
+            existing.serve(running, existing.copy.reached.clone()).await
         };
         match existing.serve_until_end(served, end).await {
             Some(Err(error)) => {
@@ -187,37 +219,77 @@ impl ServedCopy {
         Ok(())
     }
 
-    /// Checks the repository and the free space, and creates the directory.
-    async fn begin(&self, order: &CopyOrder) -> anyhow::Result<()> {
-        let settings = &self.settings;
-        let tool = BackupTool::prepare(settings, &order.backup).await?;
-        // The catalogue that the plan has used can be a minute old.
-        let no_record: anyhow::Result<Repositories> = Err(anyhow::anyhow!("a restore creates no repository"));
-        let backups = tool.catalog(&no_record, order.source.system_id).await?;
-        let label = &order.plan.backup.label;
-        ensure!(backups.iter().any(|entry| entry.label == *label), "the backup {label} is gone: try again");
-        self.server.check_space(settings, scratch::expected_size(settings, &order.plan).await).await?;
-        if self.copy.into.is_none() {
-            // A daemon may have ended before it wrote its note.
-            self.server.remove().await?;
+    /// Chooses the first repository that still has its backup. The catalogues of the plans can be a minute old.
+    async fn choose(&self, order: &CopyOrder) -> anyhow::Result<(BackupTool, RestorePlan)> {
+        let mut first_error = None;
+        for (is_second, plan) in &order.plans {
+            let checked = async {
+                let tool = BackupTool::prepare(&self.settings, &order.backup, *is_second).await?;
+                let no_record: anyhow::Result<Repositories> =
+                    Err(anyhow::anyhow!("a restore creates no repository"));
+                let (backups, label) =
+                    (tool.catalog(&no_record, order.source.system_id).await?, &plan.backup.label);
+                ensure!(
+                    backups.iter().any(|entry| entry.label == *label),
+                    "the backup {label} is gone: try again"
+                );
+                Ok(tool)
+            };
+            match checked.await {
+                Ok(tool) => {
+                    first_error
+                        .iter()
+                        .for_each(|error| tracing::warn!("the restore uses the other repository: {error:#}"));
+                    return Ok((tool, plan.clone()));
+                }
+                Err(error) => _ = first_error.get_or_insert(error),
+            }
         }
-        self.server.create(settings).await
+        Err(first_error.unwrap_or_else(|| anyhow::anyhow!("there is no backup")))
     }
 
-    /// Restores the files, and writes the settings of the copy.
-    async fn restore(&self, order: CopyOrder) -> anyhow::Result<()> {
-        let CopyOrder { backup, mut plan, source, earlier } = order;
+    /// Checks the repository and the free space, and creates the directory of a new copy.
+    async fn begin(&self, order: &CopyOrder) -> anyhow::Result<(BackupTool, RestorePlan)> {
+        let (settings, (tool, plan)) = (&self.settings, self.choose(order).await?);
+        if order.earlier.is_none() {
+            self.server.check_space(settings, scratch::expected_size(settings, &plan).await).await?;
+            if self.copy.into.is_none() {
+                // A daemon may have ended before it wrote its note.
+                self.server.remove().await?;
+            }
+            self.server.create(settings).await?;
+        }
+        Ok((tool, plan))
+    }
+
+    fn update(&self, change: impl FnOnce(&mut RestoredCopy)) {
+        update_state(&self.state, |state| state.copy.as_mut().map_or((), change));
+    }
+
+    /// Restores the files, and writes the settings of the copy. Returns the WAL that it may have to replay.
+    async fn restore(
+        &self,
+        order: CopyOrder,
+        tool: &BackupTool,
+        mut plan: RestorePlan,
+    ) -> anyhow::Result<Option<ReplayProgress>> {
+        let CopyOrder { backup, source, earlier, .. } = order;
         self.publish(self.copy.clone()).await?;
-        let tool = BackupTool::prepare(&self.settings, &backup).await?;
         if let Some(mut stopped) = earlier {
             // The wait for the server has its own time limit.
-            stopped.wait_for(|stopped| *stopped).await.context("the earlier copy did not stop")?;
+            stopped.wait_for(Option::is_some).await.map(drop).context("the earlier copy did not stop")?;
             if !tool.reuses_files() {
                 self.server.remove().await?;
                 self.server.create(&self.settings).await?;
             }
         }
-        match (commit_empty_transaction(&self.settings).await, &plan.target) {
+        let latest = commit_empty_transaction(&self.settings).await;
+        let end = match plan.target {
+            RecoveryTarget::Lsn(lsn) => lsn.0,
+            RecoveryTarget::Backup => plan.backup.lsn,
+            _ => latest.as_ref().map_or(plan.backup.lsn, |latest| latest.0),
+        };
+        match (latest, &plan.target) {
             (Ok(end), RecoveryTarget::Lsn(lsn)) if *lsn > end => {
                 bail!("{lsn} is in the future: the latest LSN that works is {end}")
             }
@@ -226,48 +298,79 @@ impl ServedCopy {
             (Ok(_), _) => {}
             (Err(error), _) => tracing::warn!("the newest WAL may be missing in the copy: {error:#}"),
         }
-        let progress = |percent| {
-            update_state(&self.state, |state| {
-                state.copy.iter_mut().for_each(|copy| copy.percent = Some(percent));
-            });
-        };
-        let command = scratch::restore_command(&self.settings, &backup);
-        let (archived, restored) =
-            tokio::join!(tool.check(), self.server.restore((&tool, command), &plan, source, progress));
+        let progress = |percent| self.update(|copy| copy.percent = Some(percent));
+        let (archived, restored) = tokio::join!(
+            tool.check(),
+            self.server.restore((&self.settings, &backup, tool), &plan, source, progress)
+        );
         if let Err(error) = archived {
             tracing::warn!("the newest WAL is not in the archive: {error:#}");
         }
-        restored
+        let start = if plan.backup.start_lsn > 0 { plan.backup.start_lsn } else { plan.backup.lsn };
+        restored.map(|()| Some(ReplayProgress { start, position: start, end, since: unix_time() }))
     }
 
-    /// Runs the server of the copy until the time limit.
-    async fn serve(&self) -> anyhow::Result<()> {
+    /// Runs the server up to the target. Returns it, with the time of its last commit.
+    async fn recover(&self, replay: Option<ReplayProgress>) -> anyhow::Result<(RunningCopy, Option<String>)> {
+        let progress = |position: Option<Lsn>, waits_for| {
+            let replay = replay.map(|replay| ReplayProgress {
+                position: position.map_or(replay.start, |at| at.0),
+                ..replay
+            });
+            self.update(|copy| (copy.replay, copy.waits_for) = (replay, waits_for));
+        };
+        recovery::recover(&self.server, progress).await.map_err(|why| match &self.copy.target {
+            target if target.starts_with("point:") && why.to_string().starts_with(recovery::END_OF_ARCHIVE) => {
+                anyhow::anyhow!("the restore point {target} was not found: check its name. The search has ended, because {why}")
+            }
+            target => why.context(format!("the copy did not reach {target}")),
+        })
+    }
+
+    /// Writes one table of the copy into a file beside the data directory.
+    async fn dump_table(&self, running: RunningCopy, table: (&str, Option<&str>)) -> anyhow::Result<()> {
+        let dumper = Dumper { settings: &self.settings, priority: CpuPriority::NORMAL };
+        let usual = || matriarch_config::backup_folder(&self.settings.paths.data_dir).join("tables");
+        let folder =
+            self.copy.into.as_ref().map_or_else(usual, |into| PathBuf::from(into).join("matriarch-tables"));
+        let mut running = running;
+        let file = tokio::select! {
+            ended = &mut running => bail!("the server of the copy has ended: {}", ended?.tail()),
+            file = dumper.table(&self.server.address, table, folder) => file,
+        };
+        self.server.stop().await?;
+        let file = file?.display().to_string();
+        update_state(&self.state, |state| state.table_dump = Some(file));
+        Ok(())
+    }
+
+    /// Serves the copy until the time limit, and keeps up to date what `restore --accept` would take back.
+    async fn serve(&self, running: RunningCopy, reached: Option<String>) -> anyhow::Result<()> {
         // The time counts from the moment at which the copy could be read first.
         let since = if self.copy.socket.is_some() { self.copy.since } else { unix_time() };
-        let server = self
-            .server
-            .run(MAX_LIFETIME.saturating_sub(Duration::from_secs(unix_time().saturating_sub(since))));
-        tokio::pin!(server);
+        let lifetime = MAX_LIFETIME.saturating_sub(Duration::from_secs(unix_time().saturating_sub(since)));
         let address = &self.server.address;
+        let describe = async || {
+            let described = goes_back::describe(&self.settings, address).await;
+            described.unwrap_or_else(|error| {
+                vec![format!("It is not known which roles get back old passwords: {error:#}.")]
+            })
+        };
+        let compared = async {
+            let (user, socket, goes_back) =
+                (address.login.user.clone(), Some(address.host.clone()), describe().await);
+            tracing::info!("a copy of {} can be read: psql -h {} -U {user}", self.copy.target, address.host);
+            self.publish(RestoredCopy { socket, user, reached, since, goes_back, ..self.copy.clone() })
+                .await?;
+            loop {
+                tokio::time::sleep(COMPARE_INTERVAL).await;
+                let goes_back = describe().await;
+                self.update(|copy| copy.goes_back = goes_back);
+            }
+        };
         tokio::select! {
-            ended = &mut server => {
-                let (target, why) = (&self.copy.target, self.server.why_ended(&ended?.errors()).await);
-                if target.starts_with("point:") && why.starts_with(scratch::END_OF_ARCHIVE) {
-                    bail!("the restore point {target} was not found: check its name. The search has ended, because {why}")
-                }
-                bail!("the copy did not reach {target}: {why}")
-            }
-            reached = self.server.wait_for_target() => {
-                let (user, copy) = (address.login.user.clone(), self.copy.clone());
-                tracing::info!("a copy of {} can be read: psql -h {} -U {user}", copy.target, address.host);
-                let (socket, reached) = (Some(address.host.clone()), reached.or(copy.reached));
-                self.publish(RestoredCopy { socket, user, reached, since, ..copy }).await?;
-            }
-        }
-        match server.await {
-            Ok(ended) => bail!("the server of the copy has ended: {}", ended.tail()),
-            // The time is over.
-            Err(_) => Ok(()),
+            ended = running => bail!("the server of the copy has ended: {}", ended?.tail()),
+            compared = tokio::time::timeout(lifetime, compared) => compared.unwrap_or(Ok(())),
         }
     }
 }

@@ -5,12 +5,13 @@
 
 use anyhow::Context as _;
 use jiff::{Timestamp, ZonedDateTime};
-use matriarch_api::backups::{BackupCatalog, BackupVerification, DrillResult};
+use matriarch_api::backups::{BackupCatalog, BackupVerification, DrillResult, DumpResult};
 use matriarch_config::{BackupConfig, CronSchedule};
 use matriarch_dcs::RecordKey;
 use serde::{Deserialize, Serialize};
 
-use super::{BackupWork, SharedBackups, update_state};
+use super::BackupWork;
+use super::repository::RepositoryState;
 use crate::jobs::JobContext;
 
 /// Returns what the schedule asks for: a scheduled time has passed, and nothing was begun since.
@@ -19,10 +20,7 @@ pub(super) fn due(backup: &BackupConfig, known: &BackupCatalog, now: &ZonedDateT
     let last = |has_kind: fn(&str) -> bool| {
         known.backups.iter().filter(|entry| has_kind(&entry.kind)).map(|entry| entry.start).max()
     };
-    let passed = |schedule: &CronSchedule, since: u64| {
-        let at = schedule.last(now).map(|at| at.timestamp().as_second());
-        at.is_some_and(|at| at > i64::try_from(since).unwrap_or(i64::MAX))
-    };
+    let passed = |schedule: &CronSchedule, since: u64| has_passed(schedule, since, now);
     let Some(full) = last(|kind| kind == "full") else { return Some(BackupWork::Full) };
     if passed(&backup.schedule, full) {
         return Some(BackupWork::Full);
@@ -39,6 +37,21 @@ pub(super) fn due(backup: &BackupConfig, known: &BackupCatalog, now: &ZonedDateT
     }
     let seconds = u64::try_from(now.timestamp().as_second()).unwrap_or_default();
     next_drill(backup, known, now).filter(|at| *at <= seconds).map(|_| BackupWork::Drill)
+}
+
+/// Returns true if a scheduled time lies after `since`, which is in seconds since 1970.
+fn has_passed(schedule: &CronSchedule, since: u64, now: &ZonedDateTime) -> bool {
+    let at = schedule.last(now).map(|at| at.timestamp().as_second());
+    at.is_some_and(|at| at > i64::try_from(since).unwrap_or(i64::MAX))
+}
+
+/// Returns true if a dump is due. The first one is due at once, and one that has failed after an hour.
+pub(super) fn is_dump_due(backup: &BackupConfig, known: &BackupCatalog, now: &ZonedDateTime) -> bool {
+    let Some(dump) = &backup.dump else { return false };
+    known.dump.as_ref().is_none_or(|last| {
+        let is_old = now.timestamp().as_second() > last.began.cast_signed() + 3600;
+        has_passed(&dump.schedule, last.began, now) || (is_old && !last.problems.is_empty())
+    })
 }
 
 /// Returns when the next drill is due, in seconds since 1970. The first one is due after the
@@ -60,6 +73,10 @@ struct BackupResults {
     verified: Option<BackupVerification>,
     drill: Option<DrillResult>,
     good_drill_at: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    dump: Option<DumpResult>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    second: Option<Box<BackupResults>>,
 }
 
 /// Gives this node and the store the newer of each result. A verification counts only for its `place`.
@@ -68,26 +85,28 @@ struct BackupResults {
 /// If the store does not answer, or this node does not lead any more.
 pub(super) async fn synchronize_results(
     context: &JobContext,
-    state: &SharedBackups,
+    state: RepositoryState<'_>,
     place: &str,
 ) -> anyhow::Result<()> {
     let text = context.dcs.read_backup_record(&RecordKey::BackupResults).await;
     let text = text.context("reading the results of the last verification and drill")?;
     // Without a readable result, the verification and the drill are due again.
-    let stored: BackupResults = text.and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default();
-    let own = state.borrow().clone();
-    let stored_here = stored.verified.iter().filter(|_| stored.place.as_deref().is_none_or(|of| of == place));
-    let newest = BackupResults {
-        place: Some(place.to_owned()),
-        verified: stored_here.chain(&own.verified).max_by_key(|one| one.at).cloned(),
-        drill: stored.drill.iter().chain(&own.drill).max_by_key(|one| one.ended).cloned(),
-        good_drill_at: stored.good_drill_at.max(own.good_drill_at),
-    };
-    let BackupResults { verified, drill, good_drill_at, .. } = newest.clone();
-    update_state(state, |state| {
-        (state.verified, state.drill, state.good_drill_at) = (verified, drill, good_drill_at);
+    let before: BackupResults = text.and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default();
+    let (mut newest, own) = (before.clone(), state.get());
+    let stored = if state.is_second { newest.second.get_or_insert_default() } else { &mut newest };
+    if stored.place.replace(place.to_owned()).is_some_and(|of| of != place) {
+        stored.verified = None;
+    }
+    stored.verified = stored.verified.take().into_iter().chain(own.verified).max_by_key(|one| one.at);
+    stored.drill = stored.drill.take().into_iter().chain(own.drill).max_by_key(|one| one.ended);
+    stored.dump = stored.dump.take().into_iter().chain(own.dump).max_by_key(|one| one.began);
+    stored.good_drill_at = stored.good_drill_at.max(own.good_drill_at);
+    let BackupResults { verified, drill, good_drill_at, dump, .. } = stored.clone();
+    state.update(|state| {
+        (state.verified, state.drill, state.good_drill_at, state.dump) =
+            (verified, drill, good_drill_at, dump);
     });
-    if newest == stored {
+    if newest == before {
         return Ok(());
     }
     let written =

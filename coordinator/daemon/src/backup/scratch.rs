@@ -13,28 +13,37 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow, bail, ensure};
 use matriarch_config::BackupConfig;
 use matriarch_dcs::{SystemId, Timeline};
-use matriarch_os::confinement;
-use matriarch_os::program::{CommandError, Output, Program};
+use matriarch_os::program::Program;
 use matriarch_postgres::process::{self, FoundProcesses};
-use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
+use matriarch_postgres::query::PostgresSession;
 use matriarch_postgres::{ConnectTarget, Paths, controldata, files, paths, promote, run_blocking};
 use rustix::process::Signal;
+use serde::{Deserialize, Serialize};
 
 use super::archiver::{LONG_TIMEOUTS, query_value};
+use super::pgbackrest::BackupTablespace;
 use super::target::RestorePlan;
 use super::tool::{BackupTool, CpuPriority};
 use crate::data_dir::free_space;
+use crate::data_dir::restored_data::{OutsidePart, RestoredData};
 use crate::settings::{Settings, login};
 
-/// The start of the error text if a recovery has replayed all WAL, and has not reached its target.
-pub(super) const END_OF_ARCHIVE: &str = "the WAL in the archive ends";
 /// Time to wait for processes of the copy to end.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
-/// Time between two checks of the recovery.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// What helps if a tablespace is newer than the backup.
-const NEWER_BACKUP: &str = "restore on another host, or run matriarchctl backup run for later times";
-const CONF: &str = "matriarch.copy.conf";
+pub(super) const NEWER_BACKUP: &str =
+    "restore on another host, or run matriarchctl backup run for later times";
+/// The file that lists the tablespaces of the copy. No tablespace can have a name with this start.
+const PLACES: &str = "pg_places.json";
+/// The settings of the running server that the copy gets: those that its WAL needs, those that the replicas must
+/// find unchanged after `restore --accept`, and the libraries with their settings.
+const INHERITED: &str = "SELECT name, setting FROM pg_settings WHERE name IN ('max_connections', \
+    'max_prepared_transactions', 'max_locks_per_transaction', 'max_wal_senders', 'max_replication_slots', \
+    'max_active_replication_origins', 'wal_level', 'wal_log_hints', 'track_commit_timestamp', \
+    'shared_preload_libraries', 'dynamic_library_path', 'extension_control_path', 'TimeZone', \
+    'default_text_search_config', 'lc_monetary', 'password_encryption') \
+    OR (name LIKE '%.%' AND source IN ('configuration file', 'command line'))";
+pub(super) const CONF: &str = "matriarch.copy.conf";
 const HBA: &str = "matriarch.copy.hba.conf";
 
 /// A data directory for a restored backup, and the address of its server.
@@ -45,6 +54,17 @@ pub(super) struct ScratchServer {
     pub priority: CpuPriority,
     /// The data directory of the running server.
     live: PathBuf,
+}
+
+/// A tablespace of the copy.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct CopyTablespace {
+    /// Where the copy has it.
+    pub directory: PathBuf,
+    /// Where the cluster has or had it.
+    pub place: PathBuf,
+    /// True if it was created after the backup. The WAL then names `place`, so `directory` is mounted over that.
+    pub is_late: bool,
 }
 
 /// What a restore must know about the running cluster.
@@ -138,14 +158,17 @@ impl ScratchServer {
     /// part, in percent.
     pub(super) async fn restore(
         &self,
-        (tool, restore_command): (&BackupTool, String),
+        (settings, backup, tool): (&Settings, &BackupConfig, &BackupTool),
         plan: &RestorePlan,
         source: SourceCluster,
         progress: impl FnMut(f64),
     ) -> anyhow::Result<()> {
         let label = &plan.backup.label;
-        let restored = tool.restore(label, self, progress).await;
-        restored.with_context(|| format!("the backup {label} cannot be restored"))?;
+        let restored = async {
+            let tablespaces = tool.details(label).await?.tablespace.unwrap_or_default();
+            tool.restore(label, self, progress).await.map(|()| tablespaces)
+        };
+        let tablespaces = restored.await.with_context(|| format!("the backup {label} cannot be restored"))?;
         let control = controldata::read(&self.paths).await?;
         ensure!(
             control.system_id == source.system_id,
@@ -154,10 +177,12 @@ impl ScratchServer {
             source.system_id
         );
         let server = self.clone();
-        run_blocking(move || Ok(server.keep_apart(confinement::is_available()))).await??;
+        run_blocking(move || Ok(server.keep_apart(tablespaces))).await??;
+        let live = PostgresSession::open(&settings.local(), LONG_TIMEOUTS).await?.simple(INHERITED).await?;
         let mut parameters = plan.parameters();
-        parameters.push(("restore_command", restore_command));
-        parameters.extend(control.limits.iter().map(|(name, value)| (*name, value.to_string())));
+        parameters.push(("restore_command", tool.restore_command(settings, backup)));
+        parameters
+            .extend(live.iter().filter_map(|row| Some((row.first()?.as_deref()?, row.get(1)?.clone()?))));
         let (conf, paths, timeline) = (self.conf(&parameters), self.paths.clone(), Timeline(plan.timeline));
         run_blocking(move || {
             files::write(&paths.data_dir.join(CONF), conf.as_bytes(), 0o600)?;
@@ -175,50 +200,95 @@ impl ScratchServer {
         .context("writing the settings of the copy")
     }
 
-    /// Checks that the restored files do not lead into those of the running server. `is_confined` is
-    /// false if the kernel does not stop a write there.
-    fn keep_apart(&self, is_confined: bool) -> anyhow::Result<()> {
+    /// Checks that the restored files do not lead into those of the running server. Gives each tablespace that the
+    /// backup lacks a directory in the copy. Blocking.
+    fn keep_apart(&self, in_backup: Vec<BackupTablespace>) -> anyhow::Result<()> {
         // The copy gets its WAL from the archive.
         if self.paths.wal().is_symlink() {
             files::remove(&self.paths.wal())?;
         }
+        for earlier in self.tablespace_list()?.iter().filter(|earlier| earlier.is_late) {
+            remove_directory(&earlier.directory)?;
+        }
+        let own = |one: BackupTablespace| CopyTablespace {
+            directory: self.tablespaces().join(one.name),
+            place: one.destination,
+            is_late: false,
+        };
+        self.write_list(&in_backup.into_iter().map(own).collect::<Vec<_>>())?;
         if let Some(place) = self.foreign_tablespace()? {
             bail!("the backup tool has left a tablespace in {}: restore on another host", place.display());
         }
-        if is_confined {
-            return Ok(());
-        }
         for (link, place) in paths::links(&self.live)? {
             let in_copy = self.paths.data_dir.join(link.strip_prefix(&self.live)?);
-            ensure!(
-                in_copy == self.paths.wal() || in_copy.is_symlink(),
-                "{}, and this kernel has no Landlock to keep the copy out of it: {NEWER_BACKUP}",
-                newer_than_backup(&place)
-            );
+            if in_copy != self.paths.wal() && !in_copy.is_symlink() {
+                self.add_late_tablespace(&place)?;
+            }
         }
         Ok(())
     }
 
-    /// Returns the place of a tablespace of the copy that is not in its own directories.
-    fn foreign_tablespace(&self) -> io::Result<Option<PathBuf>> {
-        let mut places = paths::links(&self.paths.data_dir)?.into_iter().map(|(_, place)| place);
-        Ok(places.find(|place| !place.starts_with(self.tablespaces())))
-    }
-
-    /// Says why the recovery has ended. `log` is that of its server.
-    pub(super) async fn why_ended(&self, log: &str) -> String {
-        let server = self.clone();
-        // Replay of CREATE TABLESPACE makes a link to the place of the primary. The next write fails.
-        match run_blocking(move || server.foreign_tablespace()).await {
-            Ok(Some(place)) if log.contains("pg_tblspc") => {
-                format!("{}, and the copy must not write there: {NEWER_BACKUP}", newer_than_backup(&place))
-            }
-            _ => cause_in_log(log),
+    /// Returns the tablespaces of the copy. Blocking.
+    pub(super) fn tablespace_list(&self) -> io::Result<Vec<CopyTablespace>> {
+        match std::fs::read(self.tablespaces().join(PLACES)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+            read => Ok(serde_json::from_slice(&read?)?),
         }
     }
 
-    /// The settings of the copy. Those of the real server are not used.
-    fn conf(&self, recovery: &[(&'static str, String)]) -> String {
+    fn write_list(&self, list: &[CopyTablespace]) -> io::Result<()> {
+        files::write(&self.tablespaces().join(PLACES), &serde_json::to_vec(list)?, 0o600)
+    }
+
+    /// Gives a tablespace that was created after the backup a directory in the copy. Returns false if it has one.
+    /// Blocking.
+    pub(super) fn add_late_tablespace(&self, place: &Path) -> io::Result<bool> {
+        let mut list = self.tablespace_list()?;
+        if list.iter().any(|known| known.is_late && known.place == place) {
+            return Ok(false);
+        }
+        let directory = self.tablespaces().join(format!("pg_late_{}", list.len()));
+        private_directory(&directory)?;
+        list.push(CopyTablespace { directory, place: place.to_owned(), is_late: true });
+        self.write_list(&list).map(|()| true)
+    }
+
+    /// Returns the tablespace that a link of the copy leads to.
+    fn tablespace_at(list: &[CopyTablespace], target: &Path) -> Option<CopyTablespace> {
+        list.iter()
+            .find(|known| *target == *if known.is_late { &known.place } else { &known.directory })
+            .cloned()
+    }
+
+    /// Returns a place outside of the copy to which one of its links leads. Blocking.
+    pub(super) fn foreign_tablespace(&self) -> io::Result<Option<PathBuf>> {
+        let (list, links) = (self.tablespace_list()?, paths::links(&self.paths.data_dir)?);
+        Ok(links
+            .into_iter()
+            .map(|(_, target)| target)
+            .find(|target| Self::tablespace_at(&list, target).is_none()))
+    }
+
+    /// Describes the copy for `restore --accept`. Blocking.
+    pub(super) fn restored_data(&self) -> anyhow::Result<RestoredData> {
+        let (list, data_dir) = (self.tablespace_list()?, self.paths.data_dir.clone());
+        let mut tablespaces = Vec::new();
+        for (link, target) in paths::links(&data_dir)? {
+            let found = Self::tablespace_at(&list, &target);
+            let CopyTablespace { directory, place, .. } = found.with_context(|| {
+                format!("the copy lacks its tablespace {}: restore again", target.display())
+            })?;
+            tablespaces.push(OutsidePart {
+                link: link.strip_prefix(&data_dir)?.to_owned(),
+                directory,
+                place,
+            });
+        }
+        Ok(RestoredData { data_dir, tablespaces })
+    }
+
+    /// Returns the settings of the copy.
+    fn conf(&self, recovery: &[(&str, String)]) -> String {
         let texts = [
             ("listen_addresses", String::new()),
             ("port", self.address.port.to_string()),
@@ -233,10 +303,14 @@ impl ScratchServer {
             // Files that are not archived wait until the copy replaces the data of the cluster.
             "archive_mode = on",
             "archive_command = ''",
-            // A subscription of the copy would take changes away from that of the cluster.
+            // A subscription of the copy would take changes away from that of the cluster, and a scheduler would run
+            // its jobs twice.
             "max_logical_replication_workers = 0",
+            "max_worker_processes = 0",
             "autovacuum = off",
-            "hot_standby = on",
+            // A hot standby stops at WAL of a primary that had higher limits.
+            "hot_standby = off",
+            "log_min_messages = warning",
             // The default needs files in /dev/shm.
             "dynamic_shared_memory_type = mmap",
             "shared_buffers = 128MB",
@@ -249,33 +323,17 @@ impl ScratchServer {
         lines.join("\n") + "\n"
     }
 
-    /// Runs the server, for at most this time. Dropping the future kills it.
-    pub(super) async fn run(&self, limit: Duration) -> Result<Output, CommandError> {
+    /// Returns the program of the server. The WAL names the places of these tablespaces.
+    pub(super) fn server(&self, late: &[CopyTablespace]) -> Program {
         let paths = &self.paths;
-        self.confine(self.priority.program(paths.program("postgres")))
+        let program = self
+            .confine(self.priority.program(paths.program("postgres")))
             .args(paths.server_arguments(&paths.data_dir.join(CONF)))
             .in_dir(&paths.data_dir)
             // For restore_command: pgBackRest compares the working directory with this path.
             .env("PGBACKREST_PG1_PATH", paths.data_dir.clone())
-            .in_c_locale()
-            .run(limit)
-            .await
-    }
-
-    /// Waits until the server was promoted at the target. Returns the time of the last replayed
-    /// commit. The time limit of [`Self::run`] ends the wait.
-    pub(super) async fn wait_for_target(&self) -> Option<String> {
-        let sql = "SELECT NOT pg_is_in_recovery(), pg_last_xact_replay_timestamp()";
-        loop {
-            if let Ok(session) = PostgresSession::open(&self.address, SessionTimeouts::default()).await
-                && let Ok(rows) = session.simple(sql).await
-                && let Some([Some(promoted), at]) = rows.first().map(Vec::as_slice)
-                && promoted == "t"
-            {
-                return at.clone();
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+            .in_c_locale();
+        late.iter().fold(program, |program, one| program.mounting(one.directory.clone(), one.place.clone()))
     }
 
     /// Stops the server.
@@ -304,11 +362,6 @@ impl ScratchServer {
     }
 }
 
-/// Returns the `restore_command` of a copy.
-pub(super) fn restore_command(settings: &Settings, backup: &BackupConfig) -> String {
-    backup.archive_commands(&settings.paths.data_dir).1
-}
-
 /// Returns the expected size of a copy, in bytes. It grows while it replays the WAL since the backup,
 /// to about the present size of the databases.
 pub(super) async fn expected_size(settings: &Settings, plan: &RestorePlan) -> u64 {
@@ -327,35 +380,6 @@ pub(super) async fn expected_size(settings: &Settings, plan: &RestorePlan) -> u6
     plan.backup.size.max(present)
 }
 
-fn newer_than_backup(tablespace: &Path) -> String {
-    format!("the tablespace in {} was created after the backup", tablespace.display())
-}
-
-/// Says why a recovery has ended, from the log of its server.
-fn cause_in_log(log: &str) -> String {
-    let after = |words: &str| log.lines().rev().find_map(|line| Some(line.split_once(words)?.1.trim()));
-    let restored =
-        |line: &str| Some(line.split_once("restored log file \"")?.1.split_once('"')?.0.to_owned());
-    let last = log.lines().filter_map(restored).filter(|name| !name.contains('.')).max();
-    let is_refusal = |line: &&str| line.contains("the database system is");
-    let fatal =
-        |line: &str| Some(line.split_once("FATAL:").or(line.split_once("PANIC:"))?.1.trim().to_owned());
-    let fatal = log.lines().filter(|line| !is_refusal(line)).find_map(fatal);
-    let fatal = fatal.unwrap_or_else(|| matriarch_os::program::tail(log.as_bytes()));
-    match (after("ERROR:"), last) {
-        (Some(tool), _) => format!("{fatal} ({tool})"),
-        (None, Some(last))
-            if fatal.contains("recovery ended before") || fatal.contains("WAL ends before") =>
-        {
-            format!("{END_OF_ARCHIVE} in the segment {last}, or the next segment is missing ({fatal})")
-        }
-        (None, None) => format!(
-            "the archive lacks the first WAL segment of the backup, or Postgres cannot start ({fatal})"
-        ),
-        (None, Some(last)) => format!("{fatal}, in the segment {last}"),
-    }
-}
-
 /// Creates a directory that only this user can enter, if there is none.
 pub(super) fn private_directory(path: &Path) -> io::Result<()> {
     match DirBuilder::new().mode(0o700).create(path) {
@@ -366,9 +390,9 @@ pub(super) fn private_directory(path: &Path) -> io::Result<()> {
 
 #[allow(
     clippy::disallowed_methods,
-    reason = "a copy from the backup, in a folder that this module has created"
+    reason = "a copy from the backup or a dump, in a folder that this module has created"
 )]
-fn remove_directory(path: &Path) -> io::Result<()> {
+pub(super) fn remove_directory(path: &Path) -> io::Result<()> {
     match std::fs::remove_dir_all(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
@@ -382,7 +406,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn without_landlock_a_tablespace_that_the_backup_lacks_is_refused() {
+    fn each_tablespace_has_a_directory_in_the_copy() {
         let dir = tempfile::tempdir().unwrap();
         let [live, copy, place] = ["live", "copy", "place"].map(|name| dir.path().join(name));
         for data in [&live, &copy] {
@@ -393,15 +417,20 @@ mod tests {
         let login = matriarch_postgres::PostgresLogin::default();
         let address = ConnectTarget { host: String::new(), port: 1, database: String::new(), login };
         let server = ScratchServer { paths: Paths::new(&copy), address, priority: CpuPriority::NORMAL, live };
-        server.keep_apart(true).unwrap();
+        private_directory(&server.tablespaces()).unwrap();
+        server.keep_apart(Vec::new()).unwrap();
         assert!(!copy.join("pg_wal").is_symlink());
-        assert!(server.keep_apart(false).unwrap_err().to_string().contains("created after the backup"));
+        let late = server.tablespace_list().unwrap().remove(0);
+        assert!(late.is_late && late.place == place && late.directory.starts_with(server.tablespaces()));
 
         let link = copy.join("pg_tblspc/16384");
-        symlink(server.tablespaces().join("16384"), &link).unwrap();
-        server.keep_apart(false).unwrap();
+        let in_backup = || vec![BackupTablespace { name: "fast".to_owned(), destination: place.clone() }];
+        symlink(server.tablespaces().join("fast"), &link).unwrap();
+        server.keep_apart(in_backup()).unwrap();
+        assert!(!late.directory.exists());
+        assert_eq!(server.restored_data().unwrap().tablespaces[0].place, place);
         std::fs::remove_file(&link).unwrap();
         symlink(&place, &link).unwrap();
-        assert!(server.keep_apart(true).unwrap_err().to_string().contains("has left a tablespace"));
+        assert!(server.keep_apart(in_backup()).unwrap_err().to_string().contains("has left a tablespace"));
     }
 }

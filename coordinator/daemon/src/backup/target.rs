@@ -2,13 +2,14 @@
 //! tools choose the newest of each, which is wrong after the cluster was restored once.
 
 use jiff::Timestamp;
-use matriarch_api::backups::BackupEntry;
+use matriarch_api::backups::{BackupCatalog, BackupEntry};
 use matriarch_dcs::Lsn;
+use serde::{Deserialize, Serialize};
 
 use crate::jobs::point_in_time::{Ancestry, PastRestore};
 
 /// The timelines that the cluster has used.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ClusterTimelines {
     /// The timeline of the primary.
     pub present: Ancestry,
@@ -148,6 +149,22 @@ pub(super) fn plan(
     Ok(RestorePlan { backup: backup.clone(), timeline: ancestry.timeline, target })
 }
 
+/// Like [`plan`], but uses a damaged backup only if no other one leads to the target.
+pub(super) fn plan_without_damage(
+    asked: (Option<&str>, Option<&str>),
+    known: &BackupCatalog,
+    timelines: &ClusterTimelines,
+    now: u64,
+) -> Result<RestorePlan, String> {
+    let mut backups = known.backups.clone();
+    backups.retain(|entry| !known.is_damaged(entry));
+    let readable = backups.clone();
+    backups.retain(|entry| !entry.has_errors);
+    plan(asked, &backups, timelines, now)
+        .or_else(|_| plan(asked, &readable, timelines, now))
+        .or_else(|_| plan(asked, &known.backups, timelines, now))
+}
+
 /// Returns the timelines whose data the clients saw at this time, in seconds since 1970.
 fn in_use_at<'a>(timelines: &'a ClusterTimelines, seconds: u64, to: &str) -> Result<&'a Ancestry, String> {
     let Some(restores) = &timelines.restores else {
@@ -192,6 +209,7 @@ mod tests {
             restores: Some(vec![PastRestore {
                 member: String::new(),
                 entry: String::new(),
+                logins: String::new(),
                 before,
                 stopped: 300,
                 resumed: 310,

@@ -11,9 +11,10 @@ use matriarch_os::program::Program;
 use matriarch_postgres::run_blocking;
 
 use super::commands::CommandTool;
-use super::pgbackrest::{PgBackRest, VerifyReport};
+use super::pgbackrest::{BackupDetails, PgBackRest};
 use super::repository::Repositories;
 use super::scratch::ScratchServer;
+use super::verify_report::VerifyReport;
 use crate::settings::Settings;
 
 /// Time limit for reading the catalogue, and for one WAL segment.
@@ -47,14 +48,45 @@ impl BackupTool {
     ///
     /// # Errors
     /// If a file cannot be read or written, or a setting is wrong.
-    pub(super) async fn prepare(settings: &Settings, backup: &BackupConfig) -> anyhow::Result<Self> {
+    pub(super) async fn prepare(
+        settings: &Settings,
+        backup: &BackupConfig,
+        is_second: bool,
+    ) -> anyhow::Result<Self> {
         let folder = matriarch_config::backup_folder(&settings.paths.data_dir);
         let made = run_blocking(move || super::scratch::private_directory(&folder)).await;
         made.context("creating the folder for the settings of the backups")?;
         Ok(match &backup.commands {
             Some(commands) => Self::Commands(Box::new(CommandTool::new(settings, backup, commands))),
+            None if is_second => {
+                Self::PgBackRest(Box::new(PgBackRest::prepare_second(settings, backup).await?))
+            }
             None => Self::PgBackRest(Box::new(PgBackRest::prepare(settings, backup).await?)),
         })
+    }
+
+    /// Returns the `restore_command` of a copy from this repository.
+    pub(super) fn restore_command(&self, settings: &Settings, backup: &BackupConfig) -> String {
+        match self {
+            Self::PgBackRest(tool) => backup.pgbackrest_commands(&tool.file).1,
+            Self::Commands(_) => backup.archive_commands(&settings.paths.data_dir).1,
+        }
+    }
+
+    /// Reads the manifest of a backup, if the tool can.
+    pub(super) async fn details(&self, label: &str) -> anyhow::Result<BackupDetails> {
+        match self {
+            Self::PgBackRest(tool) => tool.details(label).await,
+            Self::Commands(_) => Ok(BackupDetails::default()),
+        }
+    }
+
+    /// Removes the backups that are too old.
+    pub(super) async fn expire(&self) -> anyhow::Result<()> {
+        match self {
+            Self::PgBackRest(tool) => tool.expire().await,
+            Self::Commands(tool) => tool.expire().await,
+        }
     }
 
     /// Returns the complete backups, oldest first. `known` is what the store says about the
@@ -73,8 +105,7 @@ impl BackupTool {
         }
     }
 
-    /// Makes a backup, and removes those that are too old. `progress` receives the finished part, in
-    /// percent.
+    /// Makes a backup. `progress` receives the finished part, in percent.
     pub(super) async fn backup(&self, kind: &str, progress: impl FnMut(f64)) -> anyhow::Result<()> {
         match self {
             Self::PgBackRest(tool) => tool.backup(kind, None, progress).await,

@@ -18,6 +18,8 @@ use matriarch_config::{NewNode, PASSWORD_FILES, Passwords, RunningServer, Sample
 use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
 use matriarch_postgres::{ConnectTarget, Conninfo, PostgresLogin, files};
 
+use crate::backup::RestoreFromArgs;
+
 /// libpq keywords that are copied to the configuration, with their environment variables.
 const COPIED_OPTIONS: [(&str, &str); 10] = [
     ("sslmode", "PGSSLMODE"),
@@ -292,6 +294,8 @@ pub struct NewClusterArgs {
     /// With --members: the name of the cluster [default: main]
     #[arg(long, requires = "members")]
     scope: Option<String>,
+    #[command(flatten)]
+    restore: RestoreFromArgs,
 }
 
 impl NewClusterArgs {
@@ -313,7 +317,7 @@ fn member(text: &str) -> Result<NewMember, String> {
 }
 
 /// Writes the configuration of this node. Without a file it is printed, without passwords.
-pub fn of_new_cluster(file: Option<&Path>, options: &NewClusterArgs) -> anyhow::Result<i32> {
+pub async fn of_new_cluster(file: Option<&Path>, options: &NewClusterArgs) -> anyhow::Result<i32> {
     for (index, member) in options.members.iter().enumerate() {
         let is_duplicate = |other: &NewMember| other.name == member.name || other.host == member.host;
         anyhow::ensure!(
@@ -332,7 +336,7 @@ pub fn of_new_cluster(file: Option<&Path>, options: &NewClusterArgs) -> anyhow::
     // Each cluster of a host has its own file, such as /etc/matriarch/orders.yml.
     let cluster = file.as_deref().and_then(Path::file_stem).unwrap_or("matriarch".as_ref());
     let home = HOMES.into_iter().find(|home| Path::new(home).is_dir()).unwrap_or(HOMES[0]);
-    let node = NewNode {
+    let mut node = NewNode {
         scope: options.scope.clone().unwrap_or_else(|| DEFAULT_SCOPE.to_owned()),
         name: own.name.clone(),
         host: own.host,
@@ -342,7 +346,11 @@ pub fn of_new_cluster(file: Option<&Path>, options: &NewClusterArgs) -> anyhow::
         own_dir: own_dir.clone(),
         passwords: dir.map(|dir| dir.join(PASSWORDS)),
         peer: own_dir.is_none() || own_user().as_deref() == Some("postgres"),
+        restored: None,
     };
+    if let (Some(file), Some(dir)) = (&file, dir) {
+        prepare_restore(file, &FileOwner::of(dir)?, &options.restore, &mut node).await?;
+    }
     let text = node
         .write(matriarch_config::process_environment())
         .map_err(|problem| anyhow::anyhow!("{problem}"))?;
@@ -372,6 +380,26 @@ pub fn of_new_cluster(file: Option<&Path>, options: &NewClusterArgs) -> anyhow::
     }
     eprintln!("next: matriarch doctor {}", file.display());
     Ok(0)
+}
+
+/// With `--restore-from`: writes the settings of pgBackRest beside `file`, and completes the node. After an error no
+/// file is left.
+async fn prepare_restore(
+    file: &Path,
+    owner: &FileOwner,
+    options: &RestoreFromArgs,
+    node: &mut NewNode,
+) -> anyhow::Result<()> {
+    let Some(repository) = &options.restore_from else { return Ok(()) };
+    ensure!(!file.try_exists()?, "{} is not written, name a new file", file.display());
+    if let Some(data_dir) = std::env::var_os("PATRONI_POSTGRESQL_DATA_DIR") {
+        node.data_dir = data_dir.into();
+    }
+    let conf = file.with_extension("restore.conf");
+    let text = options.conf(repository, &node.data_dir).await?;
+    files::remove(&conf)?;
+    owner.make(&conf, &text).with_context(|| format!("{} is not written", conf.display()))?;
+    options.complete(repository, &conf, node).await.inspect_err(|_| drop(files::remove(&conf)))
 }
 
 /// The member that is this host.

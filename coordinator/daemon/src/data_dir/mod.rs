@@ -18,6 +18,7 @@ mod rename;
 pub mod reserved_space;
 pub mod restore;
 mod restore_mark;
+pub mod restored_data;
 pub mod snapshot;
 mod test_hooks;
 mod wal_backup;
@@ -32,8 +33,8 @@ pub use permit::{
     RemovalRequest, RequiredSpace, check_without_stopping, may_repair, note_restored_backup,
     note_tested_backup, removal_permit, untested_backup,
 };
-pub use quarantine::{add_unused_copy, complete_interrupted, retire};
-pub use rename::{can_exchange, free_space, identity, same_file_system};
+pub use quarantine::{complete_interrupted, retire};
+pub use rename::{can_exchange, device_of, free_space, identity, same_file_system};
 pub use restore_mark::RestoreMark;
 pub use test_hooks::reached;
 pub use wal_backup::{WalBackup, out_of_reach, resume, save};

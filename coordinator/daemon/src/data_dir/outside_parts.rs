@@ -30,11 +30,10 @@ pub(super) fn is_used_by_others(paths: &Paths, place: &Path) -> bool {
 pub(super) fn movable_places(data_dir: &Path) -> Result<Vec<PathBuf>, DataDirError> {
     let places = outside_links(data_dir).map_err(files("reading the links of", data_dir))?;
     for place in &places {
-        let parent = place.parent().unwrap_or(place);
         let why = if is_mount_point(place) {
             "it is a mount point: use a directory below it".to_owned()
-        } else if access(parent, Access::WRITE_OK | Access::EXEC_OK).is_err() {
-            format!("this user cannot write in {}: make it the owner of that directory", parent.display())
+        } else if let Some(why) = why_not_beside(place) {
+            why
         } else if is_used_by_others(&Paths::new(data_dir), place) {
             "another data directory links to it: give each server a directory of its own".to_owned()
         } else if let Some(name) = other_major_version(data_dir, place).map_err(files("reading", place))? {
@@ -45,6 +44,13 @@ pub(super) fn movable_places(data_dir: &Path) -> Result<Vec<PathBuf>, DataDirErr
         return Err(DataDirError::NotMovable { path: place.clone(), why });
     }
     Ok(places)
+}
+
+/// Says why no directory can be created beside this one.
+pub(super) fn why_not_beside(place: &Path) -> Option<String> {
+    let parent = place.parent().unwrap_or(place);
+    access(parent, Access::WRITE_OK | Access::EXEC_OK).err()?;
+    Some(format!("this user cannot write in {}: make it the owner of that directory", parent.display()))
 }
 
 /// Returns a folder of another server in this tablespace. Each major version has its own, such as `PG_15_202209061`.

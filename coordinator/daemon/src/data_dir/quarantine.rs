@@ -22,9 +22,6 @@ use crate::data_dir::restore::PutBack;
 use crate::data_dir::snapshot::DataDirSnapshot;
 use crate::data_dir::{DataDirError, exchange, files, rename, restore, snapshot, test_hooks, wal_backup};
 
-/// Prefix of `Ticket::why` for an entry that comes from a backup, not from the data directory.
-pub const ADMITTED: &str = "restored from a backup";
-
 /// Proof that the path of the data directory is free, because the old one is in the quarantine.
 #[derive(Debug)]
 pub struct PlaceIsFree {
@@ -146,27 +143,6 @@ pub fn retire(removal_permit: RemovalPermit) -> Result<PlaceIsFree, DataDirError
     Ok(PlaceIsFree { entry })
 }
 
-/// Moves a data directory that never served clients into the quarantine, so that it can replace the
-/// one in use. Returns the new entry.
-pub fn add_unused_copy(quarantine: &Path, data: &Path, why: &str) -> Result<PathBuf, DataDirError> {
-    let now = jiff::Timestamp::now();
-    let label = format!("{}-pointintime", now.strftime("%Y%m%dT%H%M%S%.3fZ")).to_lowercase();
-    let entry = quarantine.join(label);
-    make_private(quarantine)?;
-    make_private(&entry)?;
-    let mut ticket = Ticket {
-        at: now.to_string(),
-        why: format!("{ADMITTED}: {why}"),
-        system_id: controldata::head(data).map(|head| head.system_id.to_string()),
-        moves: vec![plan_move(data, &entry.join("data"))?],
-        ..Ticket::default()
-    };
-    write_ticket(&entry, &ticket)?;
-    test_hooks::reached("admitted");
-    perform(&entry, &mut ticket, quarantine)?;
-    Ok(entry)
-}
-
 /// Completes moves that a crash interrupted. Returns the completed entries.
 pub fn complete_interrupted(quarantine: &Path, paths: &Paths) -> Result<Vec<PathBuf>, DataDirError> {
     let mut completed = Vec::new();
@@ -183,14 +159,6 @@ pub fn complete_interrupted(quarantine: &Path, paths: &Paths) -> Result<Vec<Path
         };
         let begun = ticket.moves.first().is_some_and(has_begun);
         let ours = ticket.moves.first().is_some_and(|first| first.from == paths.data_dir);
-        if !ours && !ticket.done && ticket.why.starts_with(ADMITTED) {
-            // A restored copy has either moved here, or it stays where it was.
-            match entry.path().join("data").exists() {
-                true => perform(&entry.path(), &mut ticket, quarantine)?,
-                false => remove_empty_entry(&entry.path())?,
-            }
-            continue;
-        }
         // If the first move did not happen, do not start it, because its evidence is outdated.
         if ticket.new_copy.is_some() || ticket.restoration.is_some() {
             if ours && !ticket.done && exchange::resume(&entry.path(), &mut ticket, paths)? {
@@ -267,12 +235,17 @@ pub(super) fn plan_move(from: &Path, to: &Path) -> Result<PlannedMove, DataDirEr
 pub(super) fn plan_moves_to_entry(data_dir: &Path, entry: &Path) -> Result<Vec<PlannedMove>, DataDirError> {
     let mut moves = vec![plan_move(data_dir, &entry.join("data"))?];
     for target in movable_places(data_dir)? {
-        let mut aside = target.clone().into_os_string();
-        aside.push(".retired-");
-        aside.push(entry.file_name().unwrap_or_default());
-        moves.push(plan_move(&target, Path::new(&aside))?);
+        moves.push(plan_move(&target, &retired_path(&target, entry))?);
     }
     Ok(moves)
+}
+
+/// Returns where this entry keeps the tablespace or the WAL whose place is `place`.
+fn retired_path(place: &Path, entry: &Path) -> PathBuf {
+    let mut aside = place.components().as_path().as_os_str().to_owned();
+    aside.push(".retired-");
+    aside.push(entry.file_name().unwrap_or_default());
+    aside.into()
 }
 
 pub(super) fn is_in_place(step: &PlannedMove) -> bool {
@@ -318,6 +291,8 @@ pub(super) struct UnfinishedEntry {
     entry: PathBuf,
     path: PathBuf,
     ticket: Ticket,
+    /// Its tablespaces and its WAL directory.
+    outside: Vec<PlannedMove>,
     /// Keeps other tasks from cleaning up this entry.
     _held: DirectoryLock,
 }
@@ -344,7 +319,23 @@ impl UnfinishedEntry {
             let _ = rename::remove_empty(&path).and_then(|()| rename::remove_empty(&entry));
             return Err(error);
         }
-        Ok(Self { entry, path, ticket, _held: held })
+        Ok(Self { entry, path, ticket, outside: Vec::new(), _held: held })
+    }
+
+    /// Creates an empty directory for the tablespace or the WAL whose place is `place`, beside that. Returns it.
+    pub(super) fn add_outside(&mut self, place: &Path) -> Result<PathBuf, DataDirError> {
+        let path = retired_path(place, &self.entry);
+        make_private(&path)?;
+        let (system, inode) = persistent_identity(&path).map_err(files("examining", &path))?;
+        self.ticket.to_delete.push(ToDelete { path: path.clone(), system, inode });
+        self.outside.push(PlannedMove {
+            from: place.to_owned(),
+            to: path.clone(),
+            system,
+            inode,
+            contents: false,
+        });
+        write_ticket(&self.entry, &self.ticket).map(|()| path)
     }
 
     /// The folder of the entry.
@@ -363,10 +354,12 @@ impl UnfinishedEntry {
         paths: &Paths,
         snapshot: Option<DataDirSnapshot>,
     ) -> Result<PathBuf, DataDirError> {
-        sync_file_systems(std::slice::from_ref(&self.path)).map_err(files("syncing", &self.path))?;
+        let parts: Vec<PathBuf> = self.ticket.to_delete.iter().map(|part| part.path.clone()).collect();
+        sync_file_systems(&parts).map_err(files("syncing", &self.path))?;
         let (system, inode) = persistent_identity(&self.path).map_err(files("examining", &self.path))?;
         let (from, to) = (paths.data_dir.clone(), self.path.clone());
         self.ticket.moves = vec![PlannedMove { from, to, system, inode, contents: false }];
+        self.ticket.moves.append(&mut self.outside);
         self.ticket.system_id = controldata::head(&self.path).map(|head| head.system_id.to_string());
         self.ticket.snapshot = snapshot;
         self.ticket.to_delete.clear();

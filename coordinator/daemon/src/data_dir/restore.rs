@@ -128,12 +128,18 @@ pub(super) fn plan(
     }
     let mut moves = vec![PlannedMove { contents: is_mount_point(data_dir), ..plan_move(&data, data_dir)? }];
     for part in ticket.moves.iter().skip(1) {
-        if !leaving.contains(&part.from) && persistent_identity(&part.from).is_ok() {
+        if !leaving.contains(&part.from) && !is_free(&part.from) {
             return Ok(None);
         }
         moves.push(plan_move(&part.to, &part.from)?);
     }
     Ok(Some(moves))
+}
+
+/// Returns true if a directory can be moved to this path. `DROP TABLESPACE` leaves an empty directory.
+pub(super) fn is_free(place: &Path) -> bool {
+    let is_empty = place.read_dir().is_ok_and(|mut entries| entries.next().is_none());
+    persistent_identity(place).is_err() || (is_empty && !place.is_symlink() && !is_mount_point(place))
 }
 
 impl PutBack {
@@ -176,6 +182,9 @@ pub(super) fn perform(
         write_ticket(new_entry, ticket)?;
     }
     reached("restore-emptied");
+    for step in back.moves.iter().skip(1).filter(|step| !is_back(step)) {
+        rename::remove_empty(&step.to).map_err(files("removing the empty", &step.to))?;
+    }
     do_pending_moves(&back.moves, quarantine)?;
     if let Some(lost) = back.moves.iter().find(|step| !is_back(step)) {
         return Err(DataDirError::NotOurs { path: lost.to.clone() });

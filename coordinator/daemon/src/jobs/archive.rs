@@ -578,7 +578,9 @@ pub fn shell(paths: &Paths, command: &str, segment: &str, path: &str) -> Program
             (other_char, false) => text.push(other_char),
         }
     }
-    Program::new("/bin/sh").args(["-c".to_owned(), text]).in_dir(&paths.data_dir)
+    // In its asynchronous mode, pgBackRest handles only the files that Postgres has asked for.
+    let program = Program::new("/bin/sh").env("PGBACKREST_ARCHIVE_ASYNC", "n");
+    program.args(["-c".to_owned(), text]).in_dir(&paths.data_dir)
 }
 
 #[cfg(test)]

@@ -21,7 +21,9 @@ use matriarch_postgres::{
 use crate::data_dir;
 use crate::jobs::initdb_clone::CloneSource;
 use crate::jobs::start_stop::start_primary;
-use crate::jobs::{JobContext, JobEffect, archive, bootstrap, initdb_clone, quarantine_worker, start_stop};
+use crate::jobs::{
+    JobContext, JobEffect, archive, bootstrap, initdb_clone, point_in_time, quarantine_worker, start_stop,
+};
 
 /// Time limit for creating a role.
 const CREATE_ROLE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -171,6 +173,7 @@ pub async fn recover(context: &JobContext, epoch: Epoch) -> anyhow::Result<()> {
             // Clients must not connect, because the server will be stopped again.
             ("listen_addresses".to_owned(), String::new()),
             ("unix_socket_permissions".to_owned(), "0700".to_owned()),
+            ("max_logical_replication_workers".to_owned(), "0".to_owned()),
         ];
         let mut sockets = ".".to_owned();
         if pauses {
@@ -200,6 +203,12 @@ pub async fn recover(context: &JobContext, epoch: Epoch) -> anyhow::Result<()> {
         context.progress.send_replace(CloneProgress::default());
         if ended {
             bootstrap::make_superuser(context, &target).await?;
+            if has_signal {
+                let timeouts =
+                    SessionTimeouts { statement_timeout: CREATE_ROLE_TIMEOUT, ..SessionTimeouts::default() };
+                point_in_time::disable_subscriptions(&PostgresSession::open(&target, timeouts).await?)
+                    .await?;
+            }
         }
         start_stop::stop_restored(context, &postmaster).await?;
         if ended {

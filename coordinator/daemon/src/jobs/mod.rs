@@ -69,7 +69,7 @@ pub struct JobContext {
     /// HTTP client for the other members.
     pub client: RestClient,
     /// For a restore from the copy: says when its server has stopped, or why the copy cannot be used.
-    pub released_copy: Option<Result<watch::Receiver<bool>, String>>,
+    pub released_copy: Option<Result<watch::Receiver<point_in_time::ReleasedCopy>, String>>,
     /// True if clients must wait for the test of this new primary.
     pub untested: bool,
     /// The list of failing work, which `matriarchctl why` shows.

@@ -6,17 +6,20 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail, ensure};
 use matriarch_api::audit::AuditEvent;
 use matriarch_api::backups::BackupEntry;
 use matriarch_api::wall_clock::unix_time;
 use matriarch_core::{RemovalReason, StopMode};
 use matriarch_dcs::{Dcs, Lsn, RecordKey, RestoreSource, Timeline, TimelineClaim};
 use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
-use matriarch_postgres::{Paths, controldata, files, paths, process, replication, run_blocking};
+use matriarch_postgres::{
+    Paths, controldata, files, initdb, operator_files, process, replication, run_blocking, subscriptions,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::data_dir;
+use crate::data_dir::restored_data::RestoredData;
 use crate::data_dir::{LockAttempt, RestoreMark, restore};
 use crate::jobs::initdb_clone::{
     KILL_TIMEOUT, LOCK_TIMEOUT, permit_request, verify_leader, wait_for_cluster_lock, with_cluster_lock,
@@ -77,6 +80,9 @@ pub struct PastRestore {
     /// The entry in the quarantine of `member` that has the replaced data.
     #[serde(default)]
     pub entry: String,
+    /// A digest of the passwords of matriarch's roles in the replaced data.
+    #[serde(default)]
+    pub logins: String,
 }
 
 /// Reads the restores of the cluster, oldest first.
@@ -110,15 +116,38 @@ pub async fn record(context: &JobContext) -> anyhow::Result<JobEffect> {
     written.context("noting the restore in the store").map(|()| JobEffect::Unchanged)
 }
 
-/// The directory of the copy that was restored from a backup.
-pub fn copy_directory(settings: &Settings) -> Paths {
-    let folder = matriarch_config::backup_folder(&settings.paths.data_dir).join("copy");
-    Paths { data_dir: folder, config_dir: None, ..settings.paths.clone() }
+/// The copy after its server has stopped, or why it cannot be used. `None` while the server runs.
+pub type ReleasedCopy = Option<Result<RestoredData, String>>;
+
+/// Disables the subscriptions in restored data, and says so.
+///
+/// # Errors
+/// If Postgres refuses.
+pub async fn disable_subscriptions(session: &PostgresSession) -> anyhow::Result<()> {
+    for name in subscriptions::disable(session).await.context("disabling the subscriptions")? {
+        tracing::warn!(
+            "the subscription {name} is disabled in the restored data, because its publisher does not send the later \
+             rows again: copy its tables again, or accept the gap with ALTER SUBSCRIPTION {name} ENABLE"
+        );
+    }
+    Ok(())
 }
 
-/// The file that says what the copy is. It exists as long as the copy.
-pub fn note_file(settings: &Settings) -> PathBuf {
-    matriarch_config::backup_folder(&settings.paths.data_dir).join("copy.json")
+/// Returns the names of the roles with which matriarch logs in, as an SQL list.
+pub fn own_roles(settings: &Settings) -> String {
+    let roles = &settings.node.postgresql.roles;
+    let all = [&roles.superuser, &roles.replication].into_iter().chain(&roles.rewind);
+    all.map(|role| initdb::literal(&role.username)).collect::<Vec<_>>().join(", ")
+}
+
+/// Returns a digest that changes with the passwords of matriarch's roles.
+async fn digest_of_logins(settings: &Settings, session: &PostgresSession) -> anyhow::Result<String> {
+    let sql = format!(
+        "SELECT sha256(convert_to(string_agg(concat(rolname, rolpassword), ',' ORDER BY rolname), 'UTF8')) \
+         FROM pg_authid WHERE rolname IN ({})",
+        own_roles(settings)
+    );
+    Ok(session.simple(&sql).await?.into_iter().flatten().flatten().collect())
 }
 
 /// Returns the newest quarantine entry with data from before a restore. The names begin with their time.
@@ -135,20 +164,31 @@ async fn newest_replaced_data(settings: &Settings) -> std::io::Result<Option<Str
 /// Returns the name of the quarantine entry with the data from before the last restore.
 ///
 /// # Errors
-/// If the last restore was on another member. An entry here is then from an earlier one.
+/// If the last restore was on another member: an entry here is then from an earlier one. If the old data would lock
+/// matriarch out, or their subscriptions would skip rows.
 async fn entry_to_undo(context: &JobContext) -> anyhow::Result<String> {
     let Some(last) = past_restores(&context.dcs).await?.pop() else {
         // The store may have lost its records.
         let newest = newest_replaced_data(&context.settings).await?;
         return newest.context("there is no restore to undo: this member has no data from before one");
     };
+    let time = jiff::Timestamp::from_second(last.stopped.cast_signed())?.strftime("%Y-%m-%d %H:%M:%S+00");
+    let instead = format!("run matriarchctl restore --to '{time}'");
     ensure!(
         last.member == context.settings.node.name.as_str(),
-        "the last restore was on {0}, so the data from before it are there: switch over to {0}, or run \
-         matriarchctl restore --to '{1}'",
-        last.member,
-        jiff::Timestamp::from_second(last.stopped.cast_signed())?.strftime("%Y-%m-%d %H:%M:%S+00")
+        "the last restore was on {0}, so the data from before it are there: switch over to {0}, or {instead}",
+        last.member
     );
+    let session = open_session(context).await?;
+    ensure!(
+        last.logins.is_empty() || last.logins == digest_of_logins(&context.settings, &session).await?,
+        "the passwords of matriarch's roles have changed since the last restore: {instead}"
+    );
+    if let Some(name) = subscriptions::enabled(&session).await?.first() {
+        bail!(
+            "the subscription {name} has gone on since the last restore, and would skip these rows: {instead}"
+        );
+    }
     Ok(last.entry)
 }
 
@@ -208,8 +248,12 @@ async fn exchange(
     let past = archive_last(context).await?;
     let mark =
         RestoreMark { replaces: Timeline(past.before.timeline), record: serde_json::to_string(&past)? };
-    let (paths, data) = (settings.paths.clone(), data_dir::purge::data_directory(&entry));
-    run_blocking(move || mark.write(&paths, &data)).await?;
+    let (present, data) = (settings.clone(), data_dir::purge::data_directory(&entry));
+    let prepared = run_blocking(move || {
+        operator_files::copy(&present.paths.data_dir, &data, &present.postgres.parameters)?;
+        mark.write(&present.paths, &data)
+    });
+    prepared.await.context("copying the configuration files")?;
     data_dir::reached("restore-checked");
     start_stop::checkpoint(context).await?;
     // The evidence must be fresh when the server has stopped.
@@ -232,10 +276,15 @@ async fn exchange(
     Ok(())
 }
 
+async fn open_session(context: &JobContext) -> anyhow::Result<PostgresSession> {
+    let timeouts = SessionTimeouts { deadline: STOP_TIMEOUT, statement_timeout: STOP_TIMEOUT };
+    Ok(PostgresSession::open(&context.settings.local(), timeouts).await?)
+}
+
 /// Archives the end of the present timeline, so that one can restore to each time before this.
 async fn archive_last(context: &JobContext) -> anyhow::Result<PastRestore> {
-    let timeouts = SessionTimeouts { deadline: STOP_TIMEOUT, statement_timeout: STOP_TIMEOUT };
-    let session = PostgresSession::open(&context.settings.local(), timeouts).await?;
+    let session = open_session(context).await?;
+    let logins = digest_of_logins(&context.settings, &session).await?;
     let before = Ancestry::of_primary(&context.settings.paths, &session).await?;
     let stopped = unix_time();
     // A recovery must see a commit after its target to stop there.
@@ -245,40 +294,29 @@ async fn archive_last(context: &JobContext) -> anyhow::Result<PastRestore> {
         }
     }
     let member = context.settings.node.name.to_string();
-    Ok(PastRestore { member, before, stopped, resumed: 0, entry: String::new() })
+    Ok(PastRestore { member, before, stopped, resumed: 0, entry: String::new(), logins })
 }
 
 /// Waits for the end of the copy's server, and moves the copy into the quarantine.
 async fn quarantine_copy(context: &JobContext) -> anyhow::Result<PathBuf> {
     let released = context.released_copy.clone().context("the server of the copy still runs")?;
-    let mut stopped = released.map_err(anyhow::Error::msg)?;
+    let mut released = released.map_err(anyhow::Error::msg)?;
+    let waited = tokio::time::timeout(STOP_TIMEOUT, released.wait_for(Option::is_some)).await;
+    let copy = waited.context("the server of the copy did not stop")?.ok().and_then(|copy| copy.clone());
+    let copy = copy.context("the copy is gone")?.map_err(anyhow::Error::msg)?;
     let settings = &context.settings;
-    let copy_paths = copy_directory(settings);
-    let waited = tokio::time::timeout(STOP_TIMEOUT, stopped.wait_for(|stopped| *stopped)).await;
-    waited.context("the server of the copy did not stop")?.context("the copy is gone")?;
-    let control = controldata::read(&copy_paths).await?;
+    let control = controldata::read_from(&settings.paths, &copy.data_dir).await?;
     let outdated = "the cluster has had a new leader since this copy was made: discard it, and restore again";
     ensure!(control.timeline > context.view.timeline().max(context.view.claim.timeline), outdated);
-    let data = copy_paths.data_dir.clone();
-    let links = run_blocking(move || paths::outside_links(&data)).await?;
-    ensure!(links.is_empty(), "a cluster with tablespaces cannot be restored this way: see the runbook");
+    let (checked, present) = (copy.clone(), settings.clone());
+    run_blocking(move || {
+        let reserve = present.postgres.matriarch.min_free_space;
+        Ok(checked.check(&present.paths, &present.node.matriarch.quarantine_dir, reserve))
+    })
+    .await??;
     // The copy has begun this timeline. If this daemon dies, the next leader must not use the number.
     let claim = TimelineClaim { after: context.view.claim.revision, timeline: control.timeline };
     ensure!(context.lease.claim(claim).await?, outdated);
-    let (data, quarantine) = (copy_paths.data_dir, settings.node.matriarch.quarantine_dir.clone());
-    let (live, note) = (settings.paths.data_dir.clone(), note_file(settings));
-    run_blocking(move || {
-        // The settings from ALTER SYSTEM stay as they are now, like all other settings.
-        let auto_conf = match std::fs::read(live.join("postgresql.auto.conf")) {
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),
-            read => read?,
-        };
-        files::write(&data.join("postgresql.auto.conf"), &auto_conf, files::mode_for(&live))?;
-        let entry = data_dir::add_unused_copy(&quarantine, &data, "it replaces the data of the cluster");
-        let entry = entry.map_err(std::io::Error::other)?;
-        files::remove(&note)?;
-        Ok(entry)
-    })
-    .await
-    .context("moving the copy into the quarantine")
+    let entry = copy.into_entry(&settings.paths, &settings.node.matriarch.quarantine_dir).await;
+    entry.context("moving the copy into the quarantine")
 }

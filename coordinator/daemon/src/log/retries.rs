@@ -48,6 +48,8 @@ struct FailingWork {
     tries: u32,
     cause: String,
     way_out: String,
+    /// True if it is reported at once.
+    is_alarm: bool,
 }
 
 impl FailingWork {
@@ -94,6 +96,13 @@ impl Retries {
         }
     }
 
+    /// Like [`Retries::state`], for a state that only an operator can end. It is reported at once. Returns true if it
+    /// has just begun.
+    pub fn alarm(&self, what: &str, cause: Option<String>, way_out: &str) -> bool {
+        self.state(what, cause, way_out);
+        self.list().get_mut(what).is_some_and(|failing| !std::mem::replace(&mut failing.is_alarm, true))
+    }
+
     /// Notes a bad state that has begun earlier, so that it is reported a minute after its beginning.
     pub fn state_since(&self, what: &str, cause: &str, way_out: &str, since: Moment) {
         self.note(what.to_owned(), cause, way_out, 0, since);
@@ -110,6 +119,7 @@ impl Retries {
             tries: 0,
             cause: String::new(),
             way_out: String::new(),
+            is_alarm: false,
         });
         known.interval = known.interval.max(now.since(known.last));
         (known.last, known.tries) = (now, known.tries.saturating_add(tries));
@@ -127,8 +137,9 @@ impl Retries {
     pub fn reported(&self, now: Moment) -> Vec<Retrying> {
         let mut list = self.list();
         list.retain(|_, failing| !failing.is_over(now));
-        let is_reported =
-            |failing: &FailingWork| failing.tries != 1 && now.since(failing.since) >= REPORT_DELAY;
+        let is_reported = |failing: &FailingWork| {
+            failing.is_alarm || (failing.tries != 1 && now.since(failing.since) >= REPORT_DELAY)
+        };
         let mut entries: Vec<(Moment, Retrying)> = list
             .iter()
             .filter(|(_, failing)| is_reported(failing))

@@ -61,7 +61,9 @@ impl Node {
             if !self.postgres.slot_problems.contains(problem) {
                 tracing::warn!("replication slot {}: {}; {}", problem.slot, problem.cause, problem.way_out);
             }
-            if problem.stops {
+            if problem.is_alarm {
+                self.retries.alarm(&work_name(problem), Some(problem.cause.clone()), &problem.way_out);
+            } else if problem.stops {
                 self.retries.state(&work_name(problem), Some(problem.cause.clone()), &problem.way_out);
             }
         }

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use matriarch_api::statistics::Statistics;
-use matriarch_config::{NodeConfig, StoreConfig};
+use matriarch_config::{NodeConfig, StoreConfig, SynchronousMode};
 use matriarch_dcs::Moment;
 use matriarch_postgres::query::{PostgresSession, QueryError, SessionTimeouts};
-use matriarch_postgres::{ConnectTarget, run_blocking};
+use matriarch_postgres::{ConnectTarget, run_blocking, subscriptions};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use tokio::task::JoinSet;
@@ -124,10 +124,23 @@ async fn read(context: &JobContext, last: &Statistics, counts_rows: bool) -> Sta
     if let Err(error) = read_server(session, &mut stats).await {
         tracing::debug!("statistics of Postgres were not read: {error}");
     }
+    check_subscriptions(context, session).await;
     if counts_rows {
         stats.rows = read_rows(session, &context.settings.local()).await.unwrap_or_default();
     }
     stats
+}
+
+/// On the leader, reports the subscriptions that the synchronous mode does not cover.
+async fn check_subscriptions(context: &JobContext, session: &PostgresSession) {
+    let leads = context.lease.state.borrow().leading().is_some();
+    let is_synchronous = context.settings.cluster.synchronous.mode != SynchronousMode::Off;
+    let found =
+        if leads && is_synchronous { subscriptions::without_standby(session).await } else { Ok(None) };
+    let Ok(cause) = found else { return };
+    if context.retries.alarm("protect the rows of subscriptions", cause.clone(), subscriptions::CURE) {
+        tracing::warn!("{}: {}", cause.unwrap_or_default(), subscriptions::CURE);
+    }
 }
 
 fn number(value: Option<&Option<String>>) -> u64 {

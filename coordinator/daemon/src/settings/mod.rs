@@ -11,8 +11,8 @@ use std::sync::Arc;
 
 use matriarch_config::hba::{RequiredLogin, rejects};
 use matriarch_config::{
-    Address, ClusterConfig, Credentials, Listen, MergedSettings, NodeConfig, NodeName, RestApiConfig,
-    SettingsRole,
+    Address, BootstrapMethod, ClusterConfig, Credentials, Listen, MergedSettings, NodeConfig, NodeName,
+    RestApiConfig, SettingsRole,
 };
 use matriarch_core::slots::STANDBY_SLOTS;
 use matriarch_core::{AllowedRepairs, BootstrapPermission, ThisNode, Upstream};
@@ -122,12 +122,22 @@ impl Settings {
 
     /// The properties of this node for decisions.
     pub fn myself(&self) -> ThisNode {
-        let may_bootstrap = self.node.bootstrap.dcs.is_some();
+        let partners = match &self.node.store {
+            Some(matriarch_config::StoreConfig::Raft(raft)) => {
+                raft.partner_addrs.iter().filter(|other| Some(*other) != raft.self_addr.as_ref()).count()
+            }
+            _ => 0,
+        };
         ThisNode {
             name: self.node.name.clone(),
             tags: self.node.tags.clone(),
             leader_obstacles: matriarch_config::leader_obstacles(&self.cluster),
-            bootstrap: if may_bootstrap { BootstrapPermission::Initdb } else { BootstrapPermission::Never },
+            bootstrap: match (&self.node.bootstrap.dcs, &self.node.bootstrap.method) {
+                (None, _) => BootstrapPermission::Never,
+                (_, BootstrapMethod::Initdb) => BootstrapPermission::Initdb,
+                (_, BootstrapMethod::Custom(_)) => BootstrapPermission::Custom,
+            },
+            partners,
             restores: self
                 .postgres
                 .cloning

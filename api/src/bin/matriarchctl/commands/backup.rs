@@ -5,7 +5,8 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use clap::Subcommand;
 use matriarch_api::backups::{
-    AFTER_DAMAGE, BackupCatalog, BackupEntry, BackupVerification, DrillResult, RestoreRequest, RestoredCopy,
+    AFTER_DAMAGE, AFTER_DAMAGED_PAGES, BackupCatalog, BackupEntry, BackupVerification, DrillResult,
+    DumpResult, RestoreRequest, RestoredCopy,
 };
 use matriarch_api::call::NoBody;
 use matriarch_api::command::backups::{BEGIN_WORK, BackupBody};
@@ -59,6 +60,11 @@ pub enum BackupCommand {
         #[command(flatten)]
         cluster: ClusterArg,
     },
+    /// Dump all databases and the roles now, and wait until that is complete
+    Dump {
+        #[command(flatten)]
+        cluster: ClusterArg,
+    },
     /// Remove the copy that matriarchctl restore has made
     Discard {
         #[command(flatten)]
@@ -77,6 +83,7 @@ impl BackupCommand {
         let (Self::List { cluster, .. }
         | Self::Run { cluster, .. }
         | Self::Drill { cluster }
+        | Self::Dump { cluster }
         | Self::Discard { cluster }
         | Self::Verify { cluster }
         | Self::Check { cluster }) = self;
@@ -93,9 +100,17 @@ pub async fn backup(access: &ClusterAccess, verb: &BackupCommand) -> anyhow::Res
     let leader = select::one(&seen.member_list, access.cluster(), None, None)?;
     match verb {
         BackupCommand::List { format, .. } => {
-            list(access, &catalog(access, leader).await?, *format)?;
+            let state = catalog(access, leader).await?;
+            list(access, &state, *format)?;
             if *format != OutputFormat::Pretty {
                 return Ok(());
+            }
+            if let Some(second) = &state.second {
+                say("The second repository:")?;
+                list(access, second, *format)?;
+            }
+            if let Some(dump) = &state.dump {
+                say(format!("The dump of {} {}.", at(dump.began), dump_outcome(dump)))?;
             }
             for (member, copy) in copies(access, &seen.member_list).await {
                 let (name, target) = (&member.name, &copy.target);
@@ -127,15 +142,23 @@ pub async fn backup(access: &ClusterAccess, verb: &BackupCommand) -> anyhow::Res
             report::result(|| json!(verified), text)
         }
         BackupCommand::Drill { .. } => {
-            let drill = run(access, leader, "drill").await?.drill.context("the leader shows no drill")?;
-            for check in &drill.passed {
-                say(format!("passed: {check}"))?;
+            let state = run(access, leader, "drill").await?;
+            let drill = state.drill.as_ref().context("the leader shows no drill")?;
+            report::note_result(|| json!(drill));
+            for (repository, place) in state.repositories() {
+                let Some(drill) = &repository.drill else { continue };
+                for check in &drill.passed {
+                    say(format!("passed{place}: {check}"))?;
+                }
+                if !drill.problems.is_empty() {
+                    bail!("the drill{place} failed: {}", drill.problems.join("; "));
+                }
             }
-            if !drill.problems.is_empty() {
-                report::note_result(|| json!(drill));
-                bail!("the drill failed: {}", drill.problems.join("; "));
-            }
-            report::result(|| json!(drill), format!("the drill has {}", outcome(&drill)))
+            report::result(|| json!(drill), format!("the drill has {}", outcome(drill)))
+        }
+        BackupCommand::Dump { .. } => {
+            let dump = run(access, leader, "dump").await?.dump.context("the leader shows no dump")?;
+            report::result(|| json!(dump), format!("the dump {}", dump_outcome(&dump)))
         }
         BackupCommand::Discard { .. } => {
             let copies = copies(access, &seen.member_list).await;
@@ -230,7 +253,7 @@ fn usage_text(copy: &RestoredCopy) -> String {
     match &copy.socket {
         _ if !copy.problem.is_empty() => copy.problem.clone(),
         Some(socket) => format!("psql -h {socket} -p 5432 -U {}", copy.user),
-        None => "it is being restored".to_owned(),
+        None => copy_progress(copy),
     }
 }
 
@@ -259,22 +282,55 @@ pub(super) struct PercentReport {
 }
 
 impl PercentReport {
-    /// `since` is the beginning of the work, in seconds since 1970.
-    pub(super) fn print_progress(&mut self, since: u64, percent: Option<f64>) {
+    /// Prints the text if the work has advanced by a step.
+    pub(super) fn print(&mut self, percent: Option<f64>, text: impl FnOnce() -> String) {
         if let Some(percent) = percent.filter(|percent| *percent >= self.last_percent + 10.0) {
             self.last_percent = percent;
-            note(progress(since, percent));
+            note(text());
         }
     }
 }
 
-fn progress(since: u64, percent: f64) -> String {
+/// Returns the end of a sentence with the time that is left. `since` is the beginning of the work, in seconds since
+/// 1970.
+fn time_left(since: u64, percent: f64) -> String {
     let took = matriarch_api::wall_clock::unix_time().saturating_sub(since);
     match Duration::try_from_secs_f64(Duration::from_secs(took).as_secs_f64() * (100.0 - percent) / percent) {
-        Ok(left) if percent < 100.0 => {
-            format!("{percent:.0} % are done, about {} left", time::age(left.as_secs().cast_signed()))
+        Ok(left) if percent < 100.0 => format!(", about {} left", time::age(left.as_secs().cast_signed())),
+        _ => String::new(),
+    }
+}
+
+fn progress(since: u64, percent: f64) -> String {
+    format!("{percent:.0} % are done{}", time_left(since, percent))
+}
+
+/// Says how far the restore of a copy is, and why it stands.
+#[allow(clippy::cast_precision_loss, reason = "a share needs no 53 bits")]
+pub(super) fn copy_progress(copy: &RestoredCopy) -> String {
+    let Some(replay) = copy.replay else {
+        return format!(
+            "restoring {}: {}",
+            size(copy.size),
+            progress(copy.since, copy.percent.unwrap_or_default())
+        );
+    };
+    let (done, left) =
+        (replay.position.saturating_sub(replay.start), replay.end.saturating_sub(replay.position));
+    let rest = match &copy.waits_for {
+        Some(why) => format!("; {why}"),
+        None => time_left(replay.since, 100.0 * done as f64 / done.saturating_add(left).max(1) as f64),
+    };
+    format!("replaying the WAL at {}: at most {} more{rest}", matriarch_dcs::Lsn(replay.position), size(left))
+}
+
+/// Describes the result of a dump, as the end of "the dump …".
+fn dump_outcome(dump: &DumpResult) -> String {
+    match dump.problems.as_slice() {
+        [] => {
+            format!("is in {} on {}: the roles, {}", dump.directory, dump.member, dump.databases.join(", "))
         }
-        _ => format!("{percent:.0} % are done"),
+        problems => format!("has failed: {}", problems.join("; ")),
     }
 }
 
@@ -304,7 +360,11 @@ async fn run(
             tokio::time::sleep(POLL_INTERVAL).await;
             let state = read(access, leader).await?;
             match &state.running {
-                Some(running) => report.print_progress(running.since, running.percent),
+                Some(running) => {
+                    report.print(running.percent, || {
+                        progress(running.since, running.percent.unwrap_or_default())
+                    });
+                }
                 None if state.error.is_empty() && state.read_at.is_none() => {
                     bail!("{} is not the leader any more: the work was ended", leader.name)
                 }
@@ -312,6 +372,9 @@ async fn run(
                 None if state.damage().as_ref() == Some(&state.error) => {
                     report::note_result(|| json!(state.verified));
                     bail!("{}: {AFTER_DAMAGE}", state.error)
+                }
+                None if state.damaged_pages.as_ref() == Some(&state.error) => {
+                    bail!("{}: {AFTER_DAMAGED_PAGES}", state.error)
                 }
                 None => bail!("{}", state.error),
             }
@@ -379,11 +442,14 @@ fn list(access: &ClusterAccess, state: &BackupCatalog, format: OutputFormat) -> 
     if let Some(drill) = &state.drill {
         say(format!("The drill of {} has {}.", at(drill.ended), outcome(drill)))?;
     }
+    if let Some(pages) = &state.damaged_pages {
+        say(format!("Alarm: {pages}. What to do: {AFTER_DAMAGED_PAGES}."))?;
+    }
     if state.damage().is_some() {
         say(format!("What to do: {AFTER_DAMAGE}."))?;
     }
-    if !state.error.is_empty() && state.damage().as_ref() != Some(&state.error) {
-        say(format!("The last work failed: {}", state.error))?;
+    if let Some(error) = state.other_error() {
+        say(format!("The last work failed: {error}"))?;
     }
     Ok(())
 }

@@ -1,13 +1,15 @@
 //! `restore`: restores the whole cluster to an earlier time. The members do the work, and this command
 //! watches it.
 
+use std::time::Duration;
+
 use anyhow::{Context, bail};
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 use matriarch_api::backups::RestoredCopy;
 use matriarch_api::command::operation::OperationRequest;
-use matriarch_dcs::{Restore, RestoreSource, Work};
+use matriarch_dcs::{Moment, Restore, RestoreSource, Work};
 use serde_json::json;
 
 use crate::cli::RestoreArgs;
@@ -29,6 +31,7 @@ pub async fn restore(access: &ClusterAccess, args: &RestoreArgs) -> anyhow::Resu
     }
     let since = if args.accept {
         let copy = readable_copy(access, leader).await?;
+        copy.goes_back.iter().try_for_each(say)?;
         copy.reached.unwrap_or(copy.target)
     } else {
         let last = access.view().await?.last_restore;
@@ -103,13 +106,19 @@ async fn make_copy(
         to,
         backup: args.backup.clone(),
         into: args.into.clone(),
+        table: args.table.clone(),
+        database: args.database.clone(),
         reuse: step.is_some(),
     };
     backup::begin(access, leader, "restore", request).await?;
     let ready = async {
-        let (mut report, mut is_announced) = (PercentReport::default(), false);
+        let (mut report, mut is_announced) = (CopyReport::default(), false);
         loop {
-            let copy = backup::read(access, leader).await?.copy.context("the copy was removed")?;
+            let state = backup::read(access, leader).await?;
+            if let Some(file) = state.table_dump.filter(|_| args.table.is_some() && state.copy.is_none()) {
+                return Ok(Err(file));
+            }
+            let copy = state.copy.context("the copy was removed")?;
             if !copy.problem.is_empty() {
                 bail!("{}", copy.problem);
             }
@@ -121,14 +130,22 @@ async fn make_copy(
                 ));
             }
             if copy.socket.is_some() {
-                return Ok(copy);
+                return Ok(Ok(copy));
             }
-            report.print_progress(copy.since, copy.percent);
+            report.print(&copy);
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
-    let copy =
-        tokio::time::timeout(WORK_TIMEOUT, ready).await.context("the restore takes more than a day")??;
+    let copy = match tokio::time::timeout(WORK_TIMEOUT, ready)
+        .await
+        .context("the restore takes more than a day")??
+    {
+        Ok(copy) => copy,
+        Err(file) => {
+            say(format!("The table is in {file} on {}, and the copy is removed. To load it:", leader.name))?;
+            return report::result(|| json!({"file": file}), format!("  pg_restore -d DATABASE {file}"));
+        }
+    };
     report::note_result(|| json!(copy));
     let socket = copy.socket.unwrap_or_default();
     say(format!("The copy can be read on {}, as the system user of Postgres:", leader.name))?;
@@ -141,10 +158,26 @@ async fn make_copy(
         ))?;
     }
     say("It is removed after 12 hours, or by: matriarchctl backup discard")?;
-    if copy.into.is_none() {
-        say("To put it in the place of the cluster's data: matriarchctl restore --accept")?;
+    say("To put it in the place of the cluster's data: matriarchctl restore --accept")
+}
+
+/// Prints the progress of a restore: every 10 % of the files, then the WAL every 10 s, and why it stands.
+#[derive(Default)]
+struct CopyReport {
+    files: PercentReport,
+    printed_at: Option<Moment>,
+}
+
+impl CopyReport {
+    fn print(&mut self, copy: &RestoredCopy) {
+        if copy.replay.is_none() {
+            return self.files.print(copy.percent, || backup::copy_progress(copy));
+        }
+        if self.printed_at.is_none_or(|at| Moment::now().since(at) >= Duration::from_secs(10)) {
+            self.printed_at = Some(Moment::now());
+            note(backup::copy_progress(copy));
+        }
     }
-    Ok(())
 }
 
 /// Writes a time in UTC, so that it means the same on the leader's host.

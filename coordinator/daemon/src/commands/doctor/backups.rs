@@ -4,7 +4,7 @@
 use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
 
-use matriarch_api::backups::{AFTER_DAMAGE, BackupCatalog};
+use matriarch_api::backups::{AFTER_DAMAGE, AFTER_DAMAGED_PAGES, BackupCatalog};
 use matriarch_api::client::{ClientSettings, RestClient};
 use matriarch_dcs::ClusterView;
 use matriarch_os::program::Program;
@@ -41,7 +41,13 @@ pub(super) async fn examine(settings: &Settings, view: Option<&ClusterView>) -> 
     }
     match catalog_of_leader(settings, view).await {
         Some(catalog) => {
-            findings.extend(evaluate(&catalog, matriarch_api::wall_clock::unix_time()));
+            for (repository, place) in catalog.repositories() {
+                let found = evaluate(repository, matriarch_api::wall_clock::unix_time()).into_iter();
+                findings.extend(found.map(|found| match place.trim_start() {
+                    "" => found,
+                    place => DoctorFinding { text: format!("{place}: {}", found.text), ..found },
+                }));
+            }
         }
         None => findings.push(warning("the state of the backups is not known, because no leader answers")),
     }
@@ -61,7 +67,7 @@ fn evaluate(catalog: &BackupCatalog, now: u64) -> Vec<DoctorFinding> {
     let hours = |since: u64| now.saturating_sub(since) / 3600;
     let damage = catalog.damage();
     let backup = match catalog.backups.last() {
-        _ if !catalog.error.is_empty() && Some(&catalog.error) != damage.as_ref() => problem(format!(
+        _ if catalog.other_error().is_some() => problem(format!(
             "the backups fail: {}. After the repair, run matriarchctl backup check",
             catalog.error
         )),
@@ -86,5 +92,13 @@ fn evaluate(catalog: &BackupCatalog, now: u64) -> Vec<DoctorFinding> {
         warning(format!("the last backup was {source}: repair that, and run matriarchctl backup run"))
     });
     let damage = damage.map(|damage| problem(format!("{damage}: {AFTER_DAMAGE}")));
-    [backup, drill].into_iter().chain(damage).chain(source).collect()
+    let pages = catalog.damaged_pages.iter().map(|pages| problem(format!("{pages}: {AFTER_DAMAGED_PAGES}")));
+    let dump = catalog.dump.iter().map(|dump| match dump.problems.as_slice() {
+        [] => fine(format!("the last dump is {} hours old", hours(dump.began))),
+        problems => problem(format!(
+            "the last dump failed: {}. After the repair, run matriarchctl backup dump",
+            problems.join("; ")
+        )),
+    });
+    [backup, drill].into_iter().chain(damage).chain(pages).chain(dump).chain(source).collect()
 }

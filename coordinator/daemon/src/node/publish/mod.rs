@@ -63,6 +63,7 @@ impl Node {
         self.pgbouncers.note(&self.config.settings, &status, self.postgres.instance.postmaster());
         self.publisher.events.note(&self.config.settings, &status);
         self.call_back(&status);
+        self.backups.note_settings(&self.config.settings.cluster);
         if self.requests.exit_code.is_some() {
             // Let an older write end first. Otherwise the last record is left out, and the store still says "running".
             self.publisher.writes.wait_for_writes(EXIT_TIMEOUT).await;
@@ -359,6 +360,8 @@ impl Node {
             version: Some(PATRONI_VERSION.to_owned()),
             matriarch: Some(MATRIARCH_VERSION.to_owned()),
             operations: matriarch_dcs::Work::KINDS.iter().map(|kind| (*kind).into()).collect(),
+            custom_bootstrap: node.bootstrap.method != matriarch_config::BootstrapMethod::Initdb
+                && !self.decisions.memory.bootstrap.cluster_exists,
             tags: status.settings.tags.published.clone(),
             restart: MemberRestart {
                 parameters: status.restart.parameters.clone(),

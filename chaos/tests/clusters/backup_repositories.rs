@@ -1,0 +1,199 @@
+//! Tests the second repository, the loss of all hosts, damaged pages, and logical dumps.
+
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
+use std::process::Command;
+
+use matriarch_chaos::cluster::user::RunAs;
+use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
+use serde_json::{Value, json};
+
+use crate::backup_drills::{change_settings, doctor};
+use crate::backups::{
+    TIMEOUT, directory, done, has_backup, in_directory, moment, refused, restored, shell, start_with,
+    with_backups,
+};
+
+const ORDERS: &str = "select count(*) from orders";
+
+/// Runs `matriarch --generate-config --restore-from` for this node. Returns the file, or the error.
+fn generate(
+    cluster: &Cluster,
+    node: &ClusterNode,
+    repository: &Path,
+    more: &[&str],
+) -> Result<Value, String> {
+    let own: Value = serde_saphyr::from_str(&std::fs::read_to_string(node.file()).unwrap()).unwrap();
+    let (file, mut command) = (node.dir.join("generated.yml"), Command::new(cluster.binary("matriarch")));
+    command
+        .args(["--generate-config", "--members", "n1=127.0.0.1", "--restore-from"])
+        .arg(repository)
+        .args(more);
+    command.env("PATRONI_POSTGRESQL_DATA_DIR", node.data()).arg(&file).current_dir(&node.dir);
+    RunAs::choose()
+        .unwrap()
+        .apply(command.env("PATRONI_POSTGRESQL_BIN_DIR", own["postgresql"]["bin_dir"].as_str().unwrap()));
+    let ended = command.output().unwrap();
+    let text =
+        std::fs::read_to_string(&file).map_err(|_| String::from_utf8_lossy(&ended.stderr).into_owned())?;
+    Ok(serde_saphyr::from_str(&text).unwrap())
+}
+
+/// Starts a cluster whose members have the section `bootstrap` of `--restore-from`.
+pub async fn start_from(cluster: &Cluster, repository: &Path, more: &[&str]) {
+    for node in &cluster.nodes {
+        let generated = generate(cluster, node, repository, &[&["--scope", "demo"], more].concat()).unwrap();
+        node.edit(&json!({"bootstrap": null})).unwrap();
+        node.edit(&json!({"bootstrap": generated["bootstrap"]})).unwrap();
+        node.start().unwrap();
+    }
+    cluster.explain(cluster.wait_healthy(TIMEOUT * 10).await).unwrap();
+}
+
+/// A second repository that cannot be used stops nothing. Then it gets backups and drills. The first one is lost, and
+/// later all hosts: the second one is enough each time.
+#[tokio::test]
+async fn a_second_repository_outlives_the_first_one_and_all_hosts() {
+    let cluster = Cluster::in_slot(Spec::tested(1)).await.unwrap();
+    let (first, second) = (directory(&cluster, "backups"), cluster.dir().join("far/backups"));
+    start_with(&cluster, &json!({"backup": in_directory(&first), "drill": {"amcheck": false}})).await;
+    let leader = &cluster.nodes[0];
+    has_backup(&cluster, leader).await;
+    refused(
+        &cluster,
+        &["edit-config", "--force", "-s", "backup.options.repo2-path=/b"],
+        "backup.second_repository",
+    )
+    .await;
+    shell(
+        cluster.dir(),
+        "touch far; printf 'repo2-cipher-type=aes-256-cbc\\nrepo2-cipher-pass=secret\\n' > keys",
+    );
+    let backup = json!({"second_repository": second, "second_retention": "30d", "credentials_file": cluster.dir().join("keys")});
+    change_settings(&cluster, leader, json!({"backup": backup})).await;
+    refused(&cluster, &["backup", "run"], "in the second repository: ").await;
+    assert_eq!(has_backup(&cluster, leader).await["backups"].as_array().unwrap().len(), 2);
+
+    shell(cluster.dir(), "rm far; mkdir far");
+    directory(&cluster, "far/backups");
+    done(&cluster, &["backup", "run", "--incremental"]).await;
+    leader.sql("create table orders as select generate_series(1, 42)").await.unwrap();
+    done(&cluster, &["backup", "drill"]).await;
+    assert_eq!(has_backup(&cluster, leader).await["second"]["drill"]["problems"], json!([]));
+    let file = shell(&second, "ls backup/demo/*F/pg_data/base/1/1259.lz4");
+    shell(&second, &format!("mv {file} ../saved"));
+    refused(&cluster, &["backup", "verify"], "in the second repository: the repository is damaged").await;
+    shell(&second, &format!("mv ../saved {file}"));
+    done(&cluster, &["backup", "verify"]).await;
+
+    let before = moment(leader).await;
+    leader.sql("insert into orders values (43)").await.unwrap();
+    change_settings(&cluster, leader, json!({"maximum_lag_on_failover": 4711})).await;
+    done(&cluster, &["backup", "check"]).await;
+    shell(&first, "rm -r ./*");
+    leader.sql("insert into orders values (44)").await.unwrap();
+    assert_eq!(restored(&cluster, &["--to", "latest"], ORDERS).await, "44");
+
+    leader.kill();
+    let new = Cluster::prepare(Spec::tested(2)).await.unwrap();
+    shell(cluster.dir(), "sed s/repo2/repo1/ keys > new-keys; sed s/secret/other/ new-keys > wrong-keys");
+    let [keys, wrong] = ["new-keys", "wrong-keys"]
+        .map(|name| format!("--credentials-file={}/{name}", cluster.dir().display()));
+    for (more, words) in [
+        (["--scope=demo", &wrong, "--to=latest"], "pass phrase"),
+        (["--scope=other", &keys, "--to=latest"], "no backup of a cluster other"),
+        (["--scope=demo", &keys, "--to=2020-01-01 00:00+00"], "the earliest time that works"),
+    ] {
+        let why = generate(&new, &new.nodes[0], &second, &more).unwrap_err();
+        assert!(why.contains(words) && !new.nodes[0].dir.join("generated.restore.conf").exists(), "{why}");
+    }
+    start_from(&new, &second, &[&keys, "--to", &before]).await;
+    let leader = new.leader().await.unwrap();
+    assert_eq!(leader.cell(ORDERS).await.unwrap(), "42");
+    assert_eq!(leader.get("/config").await.unwrap().json()["maximum_lag_on_failover"], 4711);
+    done(&new, &["backup", "run"]).await;
+}
+
+/// The alarm names the table and the member with a good copy. The last good backup stays, and a restore uses it.
+#[tokio::test]
+async fn a_damaged_page_is_an_alarm_and_the_last_good_backup_stays() {
+    let (cluster, repository) = with_backups().await;
+    let (leader, replicas) = cluster.roles().await.unwrap();
+    let good = has_backup(&cluster, leader).await["backups"][0]["label"].as_str().unwrap().to_owned();
+    change_settings(&cluster, leader, json!({"backup": {"options": {"repo1-retention-full": 1}}})).await;
+    for sql in [
+        "create table orders as select generate_series(1, 5000)",
+        "vacuum (freeze, analyze) orders",
+        "checkpoint",
+    ] {
+        leader.sql(sql).await.unwrap();
+    }
+    let file = leader.data().join(leader.cell("select pg_relation_filepath('orders')").await.unwrap());
+    std::fs::OpenOptions::new().write(true).open(file).unwrap().write_all_at(b"damaged!", 12_000).unwrap();
+    let words =
+        format!("the table public.orders of the database postgres ({} has a good copy)", replicas[0].name);
+    refused(&cluster, &["backup", "run"], &words).await;
+    assert!(doctor(&cluster, leader).contains(&words) && done(&cluster, &["why"]).await.contains(&words));
+    assert!(done(&cluster, &["restore", "--to", "latest"]).await.contains(&good));
+
+    leader.sql("drop table orders; checkpoint").await.unwrap();
+    done(&cluster, &["backup", "run"]).await;
+    assert_eq!(shell(&repository, "ls -d backup/demo/*F | wc -l"), "1", "the number counts backups");
+    assert!(!doctor(&cluster, leader).contains("damaged"));
+}
+
+/// A database with an unlogged table is dumped from the leader, the others from a replica. One table comes from a
+/// backup, although its tablespace was created after that and is dropped now.
+#[tokio::test]
+async fn dumps_are_made_on_a_schedule_and_of_one_table() {
+    let (cluster, _) = with_backups().await;
+    let (leader, replicas) = cluster.roles().await.unwrap();
+    has_backup(&cluster, leader).await;
+    leader.sql("create database \"a/b c=d\"").await.unwrap();
+    leader.sql("create unlogged table cache as select 4711 as id").await.unwrap();
+    cluster.wait_answer(replicas[0], "select to_regclass('cache')", "cache", TIMEOUT).await.unwrap();
+    let dumps = directory(&cluster, "dumps");
+    change_settings(&cluster, leader, json!({"dump": {"directory": dumps, "retention": 1}})).await;
+    let first = until(TIMEOUT, "the first dump", async || {
+        Ok(leader.get("/backups").await?.json()["dump"].as_object().cloned())
+    });
+    assert_eq!(cluster.explain(first.await).unwrap()["problems"], json!([]));
+    moment(leader).await;
+    let text = done(&cluster, &["backup", "dump"]).await;
+    assert!(
+        text.contains(&format!("a/b c=d (from {}), postgres (from {})", replicas[0].name, leader.name)),
+        "{text}"
+    );
+    assert_eq!(
+        shell(&dumps, "cd demo/*Z; echo *"),
+        "a%2Fb%20c%3Dd.dump complete postgres.dump roles.sql template1.dump"
+    );
+    let pg_restore = leader.cell("select setting from pg_config where name = 'BINDIR'").await.unwrap()
+        + "/pg_restore -f -";
+    assert!(shell(&dumps, &format!("{pg_restore} demo/*/postgres.dump")).contains("4711"));
+    change_settings(&cluster, leader, json!({"dump": {"directory": "/proc/none"}})).await;
+    refused(&cluster, &["backup", "dump"], "check dump.directory").await;
+    assert!(done(&cluster, &["why"]).await.contains("dump the databases"));
+
+    // Two servers on one machine cannot use the same tablespace.
+    replicas[0].kill();
+    leader
+        .sql(&format!("create tablespace gone location '{}'", directory(&cluster, "gone").display()))
+        .await
+        .unwrap();
+    leader.sql("create table \"Orders\" (id int) partition by list (id)").await.unwrap();
+    leader.sql("create table part partition of \"Orders\" default tablespace gone; insert into part values (4712)").await.unwrap();
+    let before = moment(leader).await;
+    leader.sql("drop table \"Orders\"").await.unwrap();
+    leader.sql("drop tablespace gone").await.unwrap();
+    let text = done(&cluster, &["restore", "--to", &before, "--table", "\"Orders\""]).await;
+    assert!(
+        shell(
+            &dumps,
+            &format!("{pg_restore} {}", text.split("DATABASE ").nth(1).unwrap().lines().next().unwrap())
+        )
+        .contains("4712")
+    );
+    assert_eq!(shell(cluster.dir(), "ls gone; find . -path '*.backup/*' -name PG_VERSION"), "");
+    refused(&cluster, &["restore", "--to", "latest", "--table", "part"], "there was no table part").await;
+}

@@ -1,0 +1,218 @@
+//! Logical dumps: of all databases and the roles on a schedule, and of one table from a restored copy.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context as _, bail, ensure};
+use matriarch_api::backups::DumpResult;
+use matriarch_api::wall_clock::unix_time;
+use matriarch_config::DumpSettings;
+use matriarch_postgres::query::PostgresSession;
+use matriarch_postgres::{ConnectTarget, Conninfo, files, initdb, run_blocking};
+
+use super::archiver::{LONG_TIMEOUTS, query_value};
+use super::scratch::{private_directory, remove_directory};
+use super::tool::{CpuPriority, LONG_TIMEOUT};
+use crate::jobs::JobContext;
+use crate::settings::Settings;
+
+/// The name of a dump: its time in UTC.
+const LABEL: &str = "%Y%m%dT%H%M%SZ";
+/// The file that a dump gets last.
+const COMPLETE: &str = "complete";
+/// A dump gives up if a table stays locked for this long.
+const LOCK_TIMEOUT: &str = "--lock-wait-timeout=10min";
+const DATABASES: &str =
+    "SELECT datname FROM pg_database WHERE datallowconn AND datconnlimit <> -2 ORDER BY 1";
+
+/// Dumps the roles and each database into a new folder. Then removes the dumps that are too old.
+pub(super) async fn dump_all(context: &JobContext, dump: &DumpSettings, priority: CpuPriority) -> DumpResult {
+    let settings = &context.settings;
+    let parent = dump.directory.join(&settings.node.scope);
+    let folder = parent.join(jiff::Timestamp::now().strftime(LABEL).to_string());
+    let (member, directory) = (settings.node.name.to_string(), folder.display().to_string());
+    let mut result = DumpResult { member, directory, began: unix_time(), ..DumpResult::default() };
+    let dumper = Dumper { settings, priority };
+    let dumped = async {
+        let (made, retention) = ([parent.clone(), folder.clone()], dump.retention);
+        let made = run_blocking(move || made.iter().try_for_each(|path| private_directory(path))).await;
+        made.with_context(|| format!("{} cannot be created: check dump.directory", folder.display()))?;
+        dumper
+            .run("pg_dumpall", &settings.local(), &["--globals-only".to_owned()], &folder.join("roles.sql"))
+            .await?;
+        for database in databases(&settings.local()).await? {
+            match dumper.database(context, &database, &folder.join(file_name(&database))).await {
+                Ok(member) => result.databases.push(format!("{database} (from {member})")),
+                Err(error) => result.problems.push(format!("the database {database}: {error:#}")),
+            }
+        }
+        let mark = result.problems.is_empty().then(|| folder.join(COMPLETE));
+        let (parent, folder) = (parent.clone(), folder.clone());
+        let ended = run_blocking(move || {
+            files::sync_file_systems(std::slice::from_ref(&folder))?;
+            mark.map_or(Ok(()), |mark| files::write(&mark, b"", 0o600))?;
+            expire(&parent, &folder, retention)
+        });
+        ended.await.context("removing old dumps")
+    };
+    if let Err(error) = dumped.await {
+        result.problems.push(format!("{error:#}"));
+    }
+    result
+}
+
+async fn databases(server: &ConnectTarget) -> anyhow::Result<Vec<String>> {
+    let rows = PostgresSession::open(server, LONG_TIMEOUTS).await?.simple(DATABASES).await?;
+    Ok(rows.into_iter().flatten().flatten().collect())
+}
+
+/// Returns the name of the dump of a database or a table. Other bytes than letters and digits are written as `%XX`.
+fn file_name(name: &str) -> String {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte);
+    let part = |byte| if is_plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") };
+    name.bytes().map(part).collect::<String>() + ".dump"
+}
+
+/// Removes the older dumps that are incomplete, and those that are too old if the `newest` one is complete.
+fn expire(parent: &Path, newest: &Path, retention: Duration) -> io::Result<()> {
+    let limit = jiff::Timestamp::now().checked_sub(retention).unwrap_or_default().strftime(LABEL).to_string();
+    let has_newer = newest.join(COMPLETE).try_exists()?;
+    for entry in std::fs::read_dir(parent)? {
+        let (path, name) =
+            entry.map(|entry| (entry.path(), entry.file_name().to_string_lossy().into_owned()))?;
+        let is_dump = jiff::civil::DateTime::strptime(LABEL, &name).is_ok() && path.as_path() < newest;
+        if is_dump && (!path.join(COMPLETE).try_exists()? || (has_newer && name < limit)) {
+            remove_directory(&path)?;
+        }
+    }
+    Ok(())
+}
+
+/// Runs the programs that dump.
+pub(super) struct Dumper<'a> {
+    pub settings: &'a Settings,
+    pub priority: CpuPriority,
+}
+
+impl Dumper<'_> {
+    /// Dumps a database from the first replica with which that succeeds, or else from the leader. Returns the member.
+    async fn database(&self, context: &JobContext, database: &str, file: &Path) -> anyhow::Result<String> {
+        let (me, local) = (
+            &self.settings.node.name,
+            ConnectTarget { database: database.to_owned(), ..self.settings.local() },
+        );
+        let session = PostgresSession::open(&local, LONG_TIMEOUTS).await?;
+        // On a standby, pg_dump leaves out the rows of unlogged tables.
+        let needs_primary =
+            query_value(&session, "SELECT EXISTS (SELECT FROM pg_class WHERE relpersistence = 'u')").await?
+                == "t";
+        let streaming = "SELECT application_name FROM pg_stat_replication WHERE state = 'streaming' \
+            AND coalesce(replay_lag, '0') < '1 min' ORDER BY replay_lsn DESC";
+        let replicas = if needs_primary { Vec::new() } else { session.simple(streaming).await? };
+        drop(session);
+        for name in replicas.into_iter().flatten().flatten() {
+            let member = context.view.members.iter().find(|(member, _)| member.as_str() == name);
+            let Some((host, port)) =
+                member.and_then(|(_, member)| matriarch_core::address(member.conn_url.as_deref()?))
+            else {
+                continue;
+            };
+            match self.checked(&ConnectTarget { host, port, ..local.clone() }, Vec::new(), file).await {
+                Ok(()) => return Ok(name),
+                Err(error) => {
+                    tracing::warn!("the database {database} cannot be dumped from {name}: {error:#}");
+                }
+            }
+        }
+        self.checked(&local, Vec::new(), file).await.map(|()| me.to_string())
+    }
+
+    /// Dumps a table with its partitions into `folder`, and returns the file. Without a database, exactly one must
+    /// have the table.
+    pub(super) async fn table(
+        &self,
+        server: &ConnectTarget,
+        (table, database): (&str, Option<&str>),
+        folder: PathBuf,
+    ) -> anyhow::Result<PathBuf> {
+        let sql = format!(
+            "SET search_path = pg_catalog, public; \
+             WITH RECURSIVE tree (oid) AS (SELECT to_regclass({})::oid UNION SELECT inhrelid FROM pg_inherits, tree WHERE inhparent = tree.oid) \
+             SELECT '--table=' || quote_ident(nspname) || '.' || quote_ident(relname) \
+             FROM tree JOIN pg_class USING (oid) JOIN pg_namespace AS n ON n.oid = relnamespace",
+            initdb::literal(table)
+        );
+        let mut found = Vec::new();
+        for name in
+            databases(server).await?.into_iter().filter(|name| database.is_none_or(|wanted| wanted == name))
+        {
+            let target = ConnectTarget { database: name, ..server.clone() };
+            let rows = PostgresSession::open(&target, LONG_TIMEOUTS).await?.simple(&sql).await?;
+            let options: Vec<String> = rows.into_iter().flatten().flatten().collect();
+            found.extend((!options.is_empty()).then_some((target, options)));
+        }
+        let names: Vec<String> = found.iter().map(|(target, _)| target.database.clone()).collect();
+        ensure!(names.len() < 2, "the databases {} have a table {table}: add --database", names.join(", "));
+        let Some((target, options)) = found.pop() else {
+            bail!("there was no table {table} at that time: check its schema, its database and the time");
+        };
+        let file = folder.join(file_name(&format!("{table}-{}", jiff::Timestamp::now().strftime(LABEL))));
+        run_blocking(move || private_directory(&folder)).await?;
+        self.checked(&target, options, &file).await.map(|()| file)
+    }
+
+    /// Runs `pg_dump`, and lets `pg_restore` read the contents of the file.
+    async fn checked(
+        &self,
+        server: &ConnectTarget,
+        mut options: Vec<String>,
+        file: &Path,
+    ) -> anyhow::Result<()> {
+        options.push("--format=custom".to_owned());
+        self.run("pg_dump", server, &options, file).await?;
+        let list = self.priority.program(self.settings.paths.program("pg_restore")).arg("--list").arg(file);
+        Ok(list.in_c_locale().succeed(LONG_TIMEOUT).await.map(drop)?)
+    }
+
+    async fn run(
+        &self,
+        name: &str,
+        server: &ConnectTarget,
+        options: &[String],
+        file: &Path,
+    ) -> anyhow::Result<()> {
+        let conninfo = Conninfo::to(server, None).with_long_timeouts().text(self.settings.version);
+        let mut program =
+            self.priority.program(self.settings.paths.program(name)).args(options).in_c_locale();
+        if let Some(password) = &server.login.password {
+            program = program.env("PGPASSWORD", password.reveal());
+        }
+        let program =
+            program.args(["--no-password", LOCK_TIMEOUT, "--dbname", &conninfo, "--file"]).arg(file);
+        Ok(program.succeed(LONG_TIMEOUT).await.map(drop)?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn old_dumps_go_only_after_a_complete_one() {
+        let dir = tempfile::tempdir().unwrap();
+        let [old, broken, newest, other] =
+            ["20200101T030000Z", "20200102T030000Z", "20200103T030000Z", "1-mine"]
+                .map(|name| dir.path().join(name));
+        [&old, &broken, &newest, &other].iter().for_each(|folder| private_directory(folder).unwrap());
+        let left = || {
+            expire(dir.path(), &newest, Duration::from_secs(60)).unwrap();
+            [&old, &broken, &newest, &other].map(|folder| folder.exists())
+        };
+        std::fs::write(old.join(COMPLETE), "").unwrap();
+        assert_eq!(left(), [true, false, true, true]);
+        std::fs::write(newest.join(COMPLETE), "").unwrap();
+        assert_eq!(left(), [false, false, true, true]);
+        assert_eq!(file_name("a/b c"), "a%2Fb%20c.dump");
+    }
+}

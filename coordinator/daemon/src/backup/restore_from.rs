@@ -1,0 +1,295 @@
+//! `--generate-config --restore-from`: makes the configuration of a new cluster that begins with the data and the
+//! settings in a repository. Each member gets the same bootstrap method, so none runs `initdb`.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, bail, ensure};
+use matriarch_api::backups::{BackupCatalog, BackupEntry};
+use matriarch_api::wall_clock::unix_time;
+use matriarch_config::{NewNode, Repository, repository_option};
+use matriarch_postgres::{Paths, parameters, paths};
+use serde_json::{Map, Value, json};
+
+use super::pgbackrest::{PgBackRest, read_credentials};
+use super::pgbackrest_conf;
+use super::saved_settings::SavedSettings;
+use super::target::{self, RecoveryTarget, RestorePlan};
+use crate::data_dir::{device_of, free_space, is_empty};
+
+/// The options of the command line.
+#[derive(Debug, Clone, Default, clap::Args)]
+pub struct RestoreFromArgs {
+    /// With --generate-config: the new cluster gets the data and the settings of the backups in this directory or
+    /// s3://BUCKET/PATH
+    #[arg(long, requires_all = ["members", "configfile"], value_name = "REPOSITORY", value_parser = repository)]
+    pub restore_from: Option<Repository>,
+    /// With --restore-from: a time with its zone, an LSN or point:NAME [default: the end of the archive]
+    #[arg(long, requires = "restore_from", value_name = "TARGET")]
+    to: Option<String>,
+    /// With --restore-from: a file with options of pgBackRest, such as the keys, the endpoint and the pass phrase
+    #[arg(long, requires = "restore_from", value_name = "FILE")]
+    credentials_file: Option<PathBuf>,
+    /// With --restore-from: the name of the cluster in the repository [default: --scope]
+    #[arg(long, requires = "restore_from")]
+    stanza: Option<String>,
+    /// With --restore-from: read a bucket with versions as it was at this time, such as "2026-12-24 17:45:00+00"
+    #[arg(long, requires = "restore_from", value_name = "TIME")]
+    repository_time: Option<String>,
+}
+
+fn repository(text: &str) -> Result<Repository, String> {
+    Repository::read(text)
+        .ok_or_else(|| "write the whole path of a directory, or s3://BUCKET/PATH".to_owned())
+}
+
+impl RestoreFromArgs {
+    /// Returns the settings of pgBackRest for the restore into `data_dir`.
+    ///
+    /// # Errors
+    /// If the file with the keys cannot be read.
+    pub async fn conf(&self, repository: &Repository, data_dir: &Path) -> anyhow::Result<String> {
+        let lock = matriarch_config::backup_folder(data_dir).join("lock").display().to_string();
+        let mut options = pgbackrest_conf::location(1, repository);
+        options.extend([("log-level-file".to_owned(), "off".to_owned()), ("lock-path".to_owned(), lock)]);
+        if let Some(time) = &self.repository_time {
+            options
+                .extend([("repo".to_owned(), "1".to_owned()), ("repo-target-time".to_owned(), time.clone())]);
+        }
+        Ok(pgbackrest_conf::global_section(
+            &read_credentials(self.credentials_file.clone()).await?,
+            options,
+            &[1],
+        ))
+    }
+
+    /// Reads the repository with the settings in `conf`, checks this host, and completes the node.
+    ///
+    /// # Errors
+    /// If the restore cannot succeed here. The text says what to do.
+    pub async fn complete(
+        &self,
+        repository: &Repository,
+        conf: &Path,
+        node: &mut NewNode,
+    ) -> anyhow::Result<()> {
+        let stanza = self.stanza.clone().unwrap_or_else(|| node.scope.clone());
+        let tool = PgBackRest::for_reading(conf.to_owned(), stanza.clone(), repository.to_string());
+        let found = tool.existing_backups().await?.filter(|(_, backups)| !backups.is_empty());
+        let Some((version, backups)) = found else {
+            bail!(
+                "{repository} has no backup of a cluster {stanza}: check the place, and name the cluster with --scope"
+            );
+        };
+        let paths = choose_programs(node, &version).await?;
+        ensure!(is_empty(&paths)?, "{} is not empty: move it away", paths.data_dir.display());
+        let saved = newest_settings(&tool, &backups).await?;
+        let asked = (Some(self.to.as_deref().unwrap_or("latest")), None);
+        let known = BackupCatalog { backups, ..BackupCatalog::default() };
+        let plan = target::plan_without_damage(asked, &known, &saved.timelines, unix_time())
+            .map_err(anyhow::Error::msg)?;
+        let tablespaces = tool.details(&plan.backup.label).await?.tablespace.unwrap_or_default();
+        let mut sizes: BTreeMap<PathBuf, u64> =
+            tablespaces.into_iter().map(|one| (one.destination, 0)).collect();
+        sizes.extend(saved.sizes.iter().map(|(place, size)| (paths.data_dir.join(place), *size)));
+        check_places(&sizes)?;
+        let wal_dir = saved.wal_dir.clone().filter(|place| {
+            let obstacle = check_places(&BTreeMap::from([(place.clone(), 0)])).err();
+            obstacle.inspect(|why| eprintln!("the WAL stays in the data directory, because {why}")).is_none()
+        });
+        let command = restore_command(conf, &stanza, &paths.data_dir, &plan, wal_dir.as_deref())?;
+        eprintln!(
+            "the cluster is restored from the backup {} to {}",
+            plan.backup.label,
+            asked.0.unwrap_or_default()
+        );
+
+        let mut dcs = self.shared_settings(&saved, repository, &stanza)?;
+        let mut postgresql = json!({"authentication": {
+            "superuser": {"username": saved.superuser}, "replication": {"username": saved.replication},
+        }});
+        let rules = Value::from(hba_rules(&saved, node));
+        let own_rules = match dcs.pointer_mut("/postgresql/pg_hba") {
+            Some(shared) => {
+                *shared = rules;
+                Value::Null
+            }
+            None => rules,
+        };
+        set(&mut postgresql, &["pg_hba"], own_rules);
+        if let Some(place) = wal_dir {
+            set(&mut postgresql, &["basebackup"], json!([{"waldir": place}]));
+        }
+        let method = json!({"command": command, "keep_existing_recovery_conf": true, "no_params": true});
+        let bootstrap = json!({"method": "pgbackrest", "pgbackrest": method, "dcs": dcs});
+        node.restored = Some(json!({"bootstrap": bootstrap, "postgresql": postgresql}));
+        Ok(())
+    }
+
+    /// Returns the shared settings of the new cluster. Its backups go on in this repository.
+    fn shared_settings(
+        &self,
+        saved: &SavedSettings,
+        repository: &Repository,
+        stanza: &str,
+    ) -> anyhow::Result<Value> {
+        let mut dcs = saved.document.clone();
+        let second =
+            dcs.pointer("/backup/second_repository").and_then(Value::as_str).and_then(Repository::read);
+        if second.as_ref() == Some(repository) {
+            eprintln!("the second repository is now the only one: set backup.second_repository again later");
+            let all = dcs.pointer("/backup/options").and_then(Value::as_object).cloned().unwrap_or_default();
+            let options = all.into_iter().filter_map(|(name, value)| match repository_option(&name) {
+                Some((2, option)) => Some((format!("repo1-{option}"), value)),
+                Some(_) => None,
+                None => Some((name, value)),
+            });
+            set(&mut dcs, &["backup", "options"], options.collect::<Map<_, _>>().into());
+            set(&mut dcs, &["backup", "second_repository"], Value::Null);
+        }
+        set(&mut dcs, &["backup", "repository"], repository.to_string().into());
+        set(&mut dcs, &["backup", "stanza"], stanza.into());
+        set(
+            &mut dcs,
+            &["backup", "credentials_file"],
+            json!(self.credentials_file.as_ref().map(std::path::absolute).transpose()?),
+        );
+        set(&mut dcs, &["pause"], Value::Null);
+        if !saved.libraries.is_empty() {
+            set(
+                &mut dcs,
+                &["postgresql", "parameters", "shared_preload_libraries"],
+                saved.libraries.clone().into(),
+            );
+        }
+        if let Some(slots) = dcs.get_mut("slots").and_then(Value::as_object_mut) {
+            slots.retain(|name, slot| {
+                let is_logical = slot.get("plugin").is_some();
+                if is_logical {
+                    eprintln!("the logical slot {name} is left out, because its reader would skip changes: add it to slots again, and copy the data again");
+                }
+                !is_logical
+            });
+        }
+        Ok(dcs)
+    }
+}
+
+/// Sets a value below these keys. Null removes it, except from `pg_hba`, where it removes the generated rules.
+fn set(document: &mut Value, keys: &[&str], value: Value) {
+    let Some((key, rest)) = keys.split_first() else { return *document = value };
+    if !document.is_object() {
+        *document = Map::new().into();
+    }
+    let Some(section) = document.as_object_mut() else { return };
+    if rest.is_empty() && value.is_null() && *key != "pg_hba" {
+        section.remove(*key);
+    } else {
+        set(section.entry(*key).or_insert(Value::Null), rest, value);
+    }
+}
+
+/// Chooses the programs of the major version of the backups, and returns the paths of the node.
+async fn choose_programs(node: &mut NewNode, version: &str) -> anyhow::Result<Paths> {
+    let usual = [format!("/usr/lib/postgresql/{version}/bin"), format!("/usr/pgsql-{version}/bin")];
+    let named = std::env::var_os("PATRONI_POSTGRESQL_BIN_DIR").map(|dir| vec![Some(PathBuf::from(dir))]);
+    let usual = || [node.bin_dir.clone()].into_iter().chain(usual.map(|dir| Some(dir.into()))).collect();
+    for bin_dir in named.unwrap_or_else(usual) {
+        let paths = Paths { bin_dir, ..Paths::new(&node.data_dir) };
+        if parameters::installed_version(&paths)
+            .await
+            .is_ok_and(|found| (found / 10_000).to_string() == version)
+        {
+            node.bin_dir.clone_from(&paths.bin_dir);
+            return Ok(paths);
+        }
+    }
+    bail!(
+        "the backups are of PostgreSQL {version}: install that version, or name it in PATRONI_POSTGRESQL_BIN_DIR"
+    )
+}
+
+/// Returns the settings that were saved last.
+async fn newest_settings(tool: &PgBackRest, backups: &[BackupEntry]) -> anyhow::Result<SavedSettings> {
+    for backup in backups.iter().rev() {
+        match tool.details(&backup.label).await.map(|details| details.annotation()) {
+            Ok(Some(text)) => return serde_json::from_slice(&text).context("reading the saved settings"),
+            Ok(None) => {}
+            Err(error) => eprintln!("{error:#}"),
+        }
+    }
+    bail!(
+        "no backup has the settings of the cluster, so matriarch has not made them: restore with bootstrap.method"
+    )
+}
+
+/// Checks that each directory is empty, can be written, and has room for this many bytes.
+fn check_places(sizes: &BTreeMap<PathBuf, u64>) -> anyhow::Result<()> {
+    let mut needed = BTreeMap::new();
+    for (place, size) in sizes {
+        if let Some(why) = paths::obstacle("a directory of the cluster", place) {
+            bail!(why);
+        }
+        ensure!(is_empty(&Paths::new(place))?, "{} is not empty: move it away", place.display());
+        let (bytes, free) = (needed.entry(device_of(place)?).or_insert(0_u64), free_space(place)?);
+        *bytes = bytes.saturating_add(*size);
+        ensure!(
+            *bytes <= free,
+            "{} needs {} MB, and {} MB are free: make room",
+            place.display(),
+            *bytes >> 20,
+            free >> 20
+        );
+    }
+    Ok(())
+}
+
+/// Returns the command of the bootstrap method.
+fn restore_command(
+    conf: &Path,
+    stanza: &str,
+    data_dir: &Path,
+    plan: &RestorePlan,
+    wal_dir: Option<&Path>,
+) -> anyhow::Result<String> {
+    let mut options = vec![
+        ("config", conf.display().to_string()),
+        ("stanza", stanza.to_owned()),
+        ("pg1-path", data_dir.display().to_string()),
+        ("set", plan.backup.label.clone()),
+    ];
+    options.extend(wal_dir.map(|place| ("link-map", format!("pg_wal={}", place.display()))));
+    // The end of the archive may be on a timeline that is newer than the saved settings.
+    for (name, value) in plan.parameters().into_iter().filter(|_| plan.target != RecoveryTarget::Latest) {
+        match name.trim_start_matches("recovery_target_") {
+            "timeline" => options.push(("target-timeline", value)),
+            kind => options.extend([
+                ("type", kind.to_owned()),
+                ("target", value),
+                ("target-action", "promote".to_owned()),
+            ]),
+        }
+    }
+    let words = options.iter().map(|(name, value)| Ok(format!("--{name}={}", shlex::try_quote(value)?)));
+    Ok(format!("pgbackrest {} restore", words.collect::<anyhow::Result<Vec<_>>>()?.join(" ")))
+}
+
+/// Returns the saved access rules, after those that let the new members in.
+fn hba_rules(saved: &SavedSettings, node: &NewNode) -> Vec<String> {
+    let SavedSettings { superuser, replication, password_encryption: method, .. } = saved;
+    let address = |host: &str| match host.trim_matches(['[', ']']).parse::<std::net::IpAddr>() {
+        Ok(ip) => format!("{ip}/{}", if ip.is_ipv4() { 32 } else { 128 }),
+        Err(_) => host.to_owned(),
+    };
+    let mut hosts: Vec<&str> = node.others.iter().chain([&node.host]).map(String::as_str).collect();
+    hosts.sort_unstable();
+    let of_members = ["127.0.0.1", "::1"].into_iter().chain(hosts).map(address).flat_map(|address| {
+        [
+            format!("host all \"{superuser}\" {address} {method}"),
+            format!("host replication \"{replication}\" {address} {method}"),
+        ]
+    });
+    let mut rules: Vec<String> = of_members.filter(|rule| !saved.hba.contains(rule)).collect();
+    rules.extend(saved.hba.iter().cloned());
+    rules
+}

@@ -1,0 +1,79 @@
+//! What a new cluster needs besides the data. The leader saves it with the newest backup, so that the repository is
+//! enough after the loss of all hosts.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use anyhow::Context as _;
+use matriarch_postgres::query::PostgresSession;
+use matriarch_postgres::{paths, run_blocking};
+use serde::{Deserialize, Serialize};
+
+use super::archiver::query_value;
+use super::target::ClusterTimelines;
+use crate::settings::Settings;
+
+/// The size of each tablespace with a place of its own, and with an empty place that of the data directory.
+const SIZES: &str =
+    "SELECT pg_tablespace_location(oid), sum(pg_tablespace_size(oid)) FROM pg_tablespace GROUP BY 1";
+
+/// The settings of a cluster, as they are saved.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(super) struct SavedSettings {
+    /// The shared settings.
+    pub document: serde_json::Value,
+    /// The rules in `pg_hba.conf` of the leader.
+    pub hba: Vec<String>,
+    pub superuser: String,
+    pub replication: String,
+    /// The value of `shared_preload_libraries`, which may be in the file of each node.
+    pub libraries: String,
+    /// The value of `password_encryption`.
+    pub password_encryption: String,
+    /// The directory of the WAL, if it is outside of the data directory.
+    pub wal_dir: Option<PathBuf>,
+    pub timelines: ClusterTimelines,
+    /// The bytes in each tablespace, by its place. The data directory has an empty place.
+    pub sizes: BTreeMap<String, u64>,
+}
+
+impl SavedSettings {
+    /// Reads them from the leader, without the sizes.
+    pub(super) async fn read(
+        settings: &Settings,
+        session: &PostgresSession,
+        timelines: &ClusterTimelines,
+    ) -> anyhow::Result<Self> {
+        let (hba_file, paths) = (query_value(session, "SHOW hba_file").await?, settings.paths.clone());
+        let read = run_blocking(move || {
+            let links = paths::links(&paths.data_dir)?;
+            Ok((std::fs::read(hba_file)?, links.into_iter().find(|(link, _)| *link == paths.wal())))
+        });
+        let (hba, wal) = read.await.context("reading pg_hba.conf")?;
+        let hba = matriarch_config::hba::join_continued(&String::from_utf8_lossy(&hba));
+        let rules = hba.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
+        let roles = &settings.node.postgresql.roles;
+        Ok(Self {
+            document: settings.cluster.document.clone(),
+            hba: rules.map(str::to_owned).collect(),
+            superuser: roles.superuser.username.clone(),
+            replication: roles.replication.username.clone(),
+            libraries: query_value(session, "SHOW shared_preload_libraries").await?,
+            password_encryption: query_value(session, "SHOW password_encryption").await?,
+            wal_dir: wal.map(|(_, place)| place),
+            timelines: timelines.clone(),
+            sizes: BTreeMap::new(),
+        })
+    }
+
+    /// Adds the sizes, if Postgres tells them in time, and returns all as JSON.
+    pub(super) async fn with_sizes(mut self, session: &PostgresSession) -> Vec<u8> {
+        for row in session.simple(SIZES).await.unwrap_or_default() {
+            if let [Some(place), Some(size)] = row.as_slice() {
+                self.sizes.insert(place.clone(), size.parse().unwrap_or_default());
+            }
+        }
+        // This cannot fail, unless a path is not UTF-8.
+        serde_json::to_vec(&self).unwrap_or_default()
+    }
+}

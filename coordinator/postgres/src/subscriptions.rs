@@ -1,0 +1,37 @@
+//! The subscriptions of logical replication. A publisher does not send again what a subscription has confirmed, so
+//! one that loses rows goes on without them.
+
+use crate::query::{PostgresSession, QueryError};
+
+/// What covers a subscription by the synchronous mode.
+pub const CURE: &str = "in its database, run ALTER SUBSCRIPTION name SET (synchronous_commit = on)";
+
+async fn names(session: &PostgresSession, sql: &str) -> Result<Vec<String>, QueryError> {
+    Ok(session.simple(sql).await?.into_iter().flatten().flatten().collect())
+}
+
+/// Returns the names of the enabled subscriptions of all databases.
+pub async fn enabled(session: &PostgresSession) -> Result<Vec<String>, QueryError> {
+    names(session, "SELECT subname FROM pg_catalog.pg_subscription WHERE subenabled ORDER BY 1").await
+}
+
+/// Disables the subscriptions of all databases in restored data, and returns their names. It changes the shared
+/// catalog, because `ALTER SUBSCRIPTION` needs a session in each database, and runs its event triggers.
+pub async fn disable(session: &PostgresSession) -> Result<Vec<String>, QueryError> {
+    let sql = "UPDATE pg_catalog.pg_subscription SET subenabled = false WHERE subenabled RETURNING subname";
+    names(session, sql).await
+}
+
+/// Says which subscriptions confirm rows that no standby has, if any. That is their default.
+pub async fn without_standby(session: &PostgresSession) -> Result<Option<String>, QueryError> {
+    let sql = "SELECT subname || ' in the database ' || datname \
+        FROM pg_catalog.pg_subscription JOIN pg_catalog.pg_database AS d ON d.oid = subdbid \
+        WHERE subenabled AND pg_catalog.lower(subsynccommit) IN ('off', 'local', 'false', 'no', '0') ORDER BY 1";
+    let names = names(session, sql).await?;
+    Ok((!names.is_empty()).then(|| {
+        format!(
+            "the synchronous mode does not cover the subscription {}, so a failover can lose its last rows",
+            names.join(", and ")
+        )
+    }))
+}
