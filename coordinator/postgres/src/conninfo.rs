@@ -175,6 +175,9 @@ impl Conninfo {
     }
 }
 
+/// The characters that end a value without quotes: those of `isspace`, which libpq uses.
+const SPACES: &str = " \t\n\x0B\x0C\r";
+
 /// Returns the first value, quoted or not, and the text after it.
 fn take_value(text: &str) -> Option<(String, &str)> {
     let (quoted, body) = match text.strip_prefix('\'') {
@@ -187,7 +190,7 @@ fn take_value(text: &str) -> Option<(String, &str)> {
         match char {
             '\\' => value.push(chars.next()?.1),
             '\'' if quoted => return Some((value, body.get(at + 1..)?)),
-            ' ' if !quoted => return Some((value, body.get(at..)?)),
+            _ if !quoted && SPACES.contains(char) => return Some((value, body.get(at..)?)),
             _ => value.push(char),
         }
     }
@@ -197,7 +200,7 @@ fn take_value(text: &str) -> Option<(String, &str)> {
 fn escape(value: &str) -> String {
     let mut escaped = String::with_capacity(value.len());
     for char in value.chars() {
-        if matches!(char, '\'' | '\\' | ' ') {
+        if matches!(char, '\'' | '\\') || SPACES.contains(char) {
             escaped.push('\\');
         }
         escaped.push(char);
@@ -293,6 +296,8 @@ mod tests {
         assert_eq!((quoted.get("host"), quoted.get("user")), (Some("a b"), Some("it's")));
         assert_eq!((quoted.get("port"), quoted.get("dbname")), (Some("5432"), Some("")));
         assert_eq!(Conninfo::parse("host='open"), None);
+        assert_eq!(escape("a\tb\nc\x0Bd"), "a\\\tb\\\nc\\\x0Bd");
+        assert_eq!(Conninfo::parse("host=a\tport=1").unwrap().get("host"), Some("a"));
     }
 
     /// P133.
