@@ -89,8 +89,8 @@ async fn a_start_logs_no_line_twice() {
     let unread = |node: &ClusterNode| node.whole_log().contains("nothing was ever read from it");
     assert!(cluster.nodes.iter().filter(|node| unread(node)).count() <= 1, "{}", cluster.report());
     for node in &cluster.nodes {
-        let log = node.whole_log();
-        assert!(log.contains("no action. I am"), "{log}");
+        let settled = async || Ok(Some(node.whole_log()).filter(|log| log.contains("no action. I am")));
+        let log = cluster.explain(until(TIMEOUT, "a settled member", settled).await).unwrap();
         assert!(log.matches("can end leases too early").count() <= 1, "{log}");
     }
 }
