@@ -275,7 +275,8 @@ async fn damaged_backups_are_found_and_named() {
 #[tokio::test]
 async fn a_copy_never_writes_into_the_files_of_the_primary() {
     let cluster = Cluster::in_slot(Spec::tested(1)).await.unwrap();
-    let [repository, _, space, wal] = ["backups", "volume", "volume/space", "volume/wal"].map(|name| directory(&cluster, name));
+    let [repository, _, space, wal] =
+        ["backups", "volume", "volume/space", "volume/wal"].map(|name| directory(&cluster, name));
     let leader = &cluster.nodes[0];
     leader
         .edit(&json!({"bootstrap": {"initdb": [{"locale": "C"}, "data-checksums", {"waldir": wal}]}}))

@@ -17,7 +17,7 @@ use crate::backups::{
 const ORDERS: &str = "select count(*) from orders";
 
 /// Runs `matriarch --generate-config --restore-from` for this node. Returns the file, or the error.
-fn generate(
+pub fn generate(
     cluster: &Cluster,
     node: &ClusterNode,
     repository: &Path,
@@ -87,7 +87,8 @@ async fn a_second_repository_outlives_the_first_one_and_all_hosts() {
     done(&cluster, &["backup", "verify"]).await;
 
     let before = moment(leader).await;
-    leader.sql("insert into orders values (43)").await.unwrap();
+    leader.sql("select pg_switch_wal(); insert into orders values (43)").await.unwrap();
+    let segment = leader.cell("select pg_walfile_name(pg_current_wal_lsn())").await.unwrap();
     change_settings(&cluster, leader, json!({"maximum_lag_on_failover": 4711})).await;
     done(&cluster, &["backup", "check"]).await;
     shell(&first, "rm -r ./*");
@@ -107,11 +108,43 @@ async fn a_second_repository_outlives_the_first_one_and_all_hosts() {
         let why = generate(&new, &new.nodes[0], &second, &more).unwrap_err();
         assert!(why.contains(words) && !new.nodes[0].dir.join("generated.restore.conf").exists(), "{why}");
     }
+    let refusal = |to| generate(&new, &new.nodes[0], &second, &["--scope=demo", &keys, to]).unwrap_err();
+    assert!(refusal("--to=FF/0").contains("the archive ends at"));
+    let file = shell(&second, &format!("ls archive/demo/*/*/{segment}-*"));
+    shell(&second, &format!("mv {file} ../saved"));
+    let why = refusal("--to=latest");
+    assert!(why.contains(&segment) && why.contains("--stop-at-gap"), "{why}");
+    shell(&second, &format!("mv ../saved {file}"));
     start_from(&new, &second, &[&keys, "--to", &before]).await;
+    assert!(new.nodes.iter().all(|node| !node.whole_log().contains("ended on its own")));
     let leader = new.leader().await.unwrap();
     assert_eq!(leader.cell(ORDERS).await.unwrap(), "42");
     assert_eq!(leader.get("/config").await.unwrap().json()["maximum_lag_on_failover"], 4711);
     done(&new, &["backup", "run"]).await;
+}
+
+/// After the loss of all hosts, a segment that cannot be read is not taken for the end of the archive.
+#[tokio::test]
+async fn a_new_cluster_waits_for_a_segment_that_cannot_be_read() {
+    let cluster = Cluster::in_slot(Spec::tested(1)).await.unwrap();
+    let repository = directory(&cluster, "backups");
+    start_with(&cluster, &json!({"backup": in_directory(&repository)})).await;
+    let leader = &cluster.nodes[0];
+    has_backup(&cluster, leader).await;
+    leader.sql("select pg_switch_wal(); create table orders as select generate_series(1, 42)").await.unwrap();
+    let segment = leader.cell("select pg_walfile_name(pg_current_wal_lsn())").await.unwrap();
+    done(&cluster, &["backup", "check"]).await;
+    leader.kill();
+    let file = shell(&repository, &format!("ls archive/demo/*/*/{segment}-*"));
+    shell(&repository, &format!("chmod 0 {file}"));
+
+    let new = Cluster::prepare(Spec::tested(1)).await.unwrap();
+    tokio::join!(start_from(&new, &repository, &[]), async {
+        let failed = async || Ok(new.nodes[0].whole_log().contains("will be tried again").then_some(()));
+        new.explain(until(TIMEOUT, "a failed recovery", failed).await).unwrap();
+        shell(&repository, &format!("chmod 600 {file}"));
+    });
+    assert_eq!(new.nodes[0].cell(ORDERS).await.unwrap(), "42");
 }
 
 /// The alarm names the table and the member with a good copy. The last good backup stays, and a restore uses it.
@@ -149,7 +182,8 @@ async fn dumps_are_made_on_a_schedule_and_of_one_table() {
     let (cluster, _) = with_backups().await;
     let (leader, replicas) = cluster.roles().await.unwrap();
     has_backup(&cluster, leader).await;
-    leader.sql("create database \"a/b c=d\"").await.unwrap();
+    leader.sql("create database \"a/b\tc=d\"").await.unwrap();
+    leader.sql("create role app; alter database template1 set role app").await.unwrap();
     leader.sql("create unlogged table cache as select 4711 as id").await.unwrap();
     cluster.wait_answer(replicas[0], "select to_regclass('cache')", "cache", TIMEOUT).await.unwrap();
     let dumps = directory(&cluster, "dumps");
@@ -161,12 +195,12 @@ async fn dumps_are_made_on_a_schedule_and_of_one_table() {
     moment(leader).await;
     let text = done(&cluster, &["backup", "dump"]).await;
     assert!(
-        text.contains(&format!("a/b c=d (from {}), postgres (from {})", replicas[0].name, leader.name)),
+        text.contains(&format!("a/b\tc=d (from {}), postgres (from {})", replicas[0].name, leader.name)),
         "{text}"
     );
     assert_eq!(
         shell(&dumps, "cd demo/*Z; echo *"),
-        "a%2Fb%20c%3Dd.dump complete postgres.dump roles.sql template1.dump"
+        "a%2Fb%09c%3Dd.dump complete postgres.dump roles.sql template1.dump"
     );
     let pg_restore = leader.cell("select setting from pg_config where name = 'BINDIR'").await.unwrap()
         + "/pg_restore -f -";
@@ -196,4 +230,5 @@ async fn dumps_are_made_on_a_schedule_and_of_one_table() {
     );
     assert_eq!(shell(cluster.dir(), "ls gone; find . -path '*.backup/*' -name PG_VERSION"), "");
     refused(&cluster, &["restore", "--to", "latest", "--table", "part"], "there was no table part").await;
+    refused(&cluster, &["restore", "--to", "latest", "--table", "cache"], "public.cache is unlogged").await;
 }

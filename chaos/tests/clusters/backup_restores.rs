@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use matriarch_chaos::cluster::spec::REPLICATION_PASSWORD;
 use matriarch_chaos::cluster::user::RunAs;
 use matriarch_chaos::{Cluster, ClusterNode, Spec, Workload, until};
 use matriarch_dcs::Moment;
@@ -266,7 +267,8 @@ pub fn pgbackrest(node: &ClusterNode, arguments: &[&str]) {
 
 /// Prints how long a restore takes, beside the time of pgBackRest alone. Then the only host is lost
 /// with its disk, and a new cluster is made from the repository. `MATRIARCH_BACKUP_MB` sets the size
-/// of the data, and `MATRIARCH_BACKUP_SECONDS` how long clients write before the loss.
+/// of the data, `MATRIARCH_BACKUP_SECONDS` how long clients write before the loss, and `MATRIARCH_BACKUP_MEMBERS` the
+/// size of the new cluster.
 #[tokio::test]
 async fn a_restore_is_timed_and_a_lost_host_loses_less_than_a_minute() {
     let cluster = Cluster::in_slot(Spec::tested(1)).await.unwrap();
@@ -324,10 +326,24 @@ async fn a_restore_is_timed_and_a_lost_host_loses_less_than_a_minute() {
     }
     leader.kill();
     shell(&leader.dir, &format!("rm -rf {0} {0}.*", leader.data().display()));
-    let recovered = Cluster::prepare(Spec::tested(1)).await.unwrap();
+    let members = size_of_run("MATRIARCH_BACKUP_MEMBERS", 1) as usize;
+    let (recovered, began) = (Cluster::prepare(Spec::tested(members)).await.unwrap(), Moment::now());
     crate::backup_repositories::start_from(&recovered, &repository, &[]).await;
-    let missing =
-        recovered.nodes[0].cell(&format!("select extract(epoch from '{last}' - max(at)) from beats")).await;
+    let (healthy, leader) = (Moment::now().since(began), recovered.leader().await.unwrap());
+    until(TIMEOUT * 10, "the end of the backup", async || {
+        Ok(leader.get("/backups").await?.json()["running"].is_null().then_some(()))
+    })
+    .await
+    .unwrap();
+    let (program, server) = (cluster.tools.postgres.join("pg_basebackup"), leader.postgres);
+    let source = format!("postgresql://replicator:{REPLICATION_PASSWORD}@{server}");
+    let began = Moment::now();
+    shell(cluster.dir(), &format!("{} -c fast -D alone -d {source}", program.display()));
+    println!(
+        "{members} members are healthy after {healthy:.1?}, pg_basebackup {:.1?}",
+        Moment::now().since(began)
+    );
+    let missing = leader.cell(&format!("select extract(epoch from '{last}' - max(at)) from beats")).await;
     let missing: f64 = missing.unwrap().parse().unwrap();
     println!("the last {missing:.1} s of writes are missing");
     assert!(missing <= 60.0, "{missing}");

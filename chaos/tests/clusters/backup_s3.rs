@@ -13,12 +13,14 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::backup_drills::change_settings;
+use crate::backup_repositories::{generate, start_from};
 use crate::backups::{
-    TIMEOUT, directory, done, has_backup, moment, refused, restored, size_of_run, start_with,
+    TIMEOUT, directory, done, has_backup, moment, refused, restored, shell, size_of_run, start_with,
 };
 use crate::requirements::require;
 
 const ORDERS: &str = "select count(*) from orders";
+const KEYS: &str = "repo1-s3-key=KEY\nrepo1-s3-key-secret=SECRET\n";
 
 /// SeaweedFS with the bucket `backups`, on an address of the cluster's network.
 struct S3Server {
@@ -89,6 +91,35 @@ impl S3Server {
         process::run(command, TIMEOUT).await.unwrap();
     }
 
+    /// Sends a request to the storage, as a client with the keys of the cluster.
+    fn request(&self, method: &str, path: &str, options: &str) -> String {
+        let login =
+            "--aws-sigv4 aws:amz:eu-central-1:s3 -u KEY:SECRET -H x-amz-content-sha256:UNSIGNED-PAYLOAD";
+        let url = format!("https://{}:{}/{path}", self.host, self.port);
+        shell(&self.dir, &format!("curl -sS --cacert cert.pem {login} -X {method} {options} '{url}'"))
+    }
+
+    /// Returns the options with which pgBackRest reaches the storage.
+    fn options(&self) -> [(&str, String); 4] {
+        [
+            ("repo1-s3-endpoint", format!("{}:{}", self.host, self.port)),
+            ("repo1-s3-region", "eu-central-1".to_owned()),
+            ("repo1-s3-uri-style", "path".to_owned()),
+            ("repo1-storage-ca-file", self.dir.join("cert.pem").display().to_string()),
+        ]
+    }
+
+    /// Returns the settings of the page about backups, for this storage.
+    fn settings(&self) -> Value {
+        let mut settings = from_book("## With S3");
+        settings["backup"]["credentials_file"] = json!(self.write("keys", KEYS));
+        settings["backup"]["options"]["compress-type"] = json!("lz4");
+        for (name, value) in self.options() {
+            settings["backup"]["options"][name] = json!(value);
+        }
+        settings
+    }
+
     fn signal(&self, signal: Signal) {
         process::signal(self.child.as_ref().unwrap().id().cast_signed(), signal);
     }
@@ -114,14 +145,7 @@ fn from_book(title: &str) -> Value {
 #[cfg_attr(skip = "weed", ignore = "MATRIARCH_SKIP")]
 async fn backups_in_s3_outlive_the_faults_of_the_storage() {
     let (cluster, mut storage) = S3Server::with_cluster().await;
-    let keys = "repo1-s3-key=KEY\nrepo1-s3-key-secret=SECRET\n";
-    let mut settings = from_book("## With S3");
-    settings["backup"]["credentials_file"] = json!(storage.write("keys", keys));
-    let options = &mut settings["backup"]["options"];
-    options["repo1-s3-endpoint"] = json!(format!("{}:{}", storage.host, storage.port));
-    options["compress-type"] = json!("lz4");
-    options["repo1-s3-uri-style"] = json!("path");
-    options["repo1-storage-ca-file"] = json!(storage.dir.join("cert.pem"));
+    let mut settings = storage.settings();
     settings["drill"] = json!({"amcheck": false, "checksums": ["orders"]});
     start_with(&cluster, &settings).await;
     let leader = &cluster.nodes[0];
@@ -132,12 +156,12 @@ async fn backups_in_s3_outlive_the_faults_of_the_storage() {
     done(&cluster, &["backup", "drill"]).await;
 
     let works = [&["backup", "run"][..], &["backup", "drill"], &["restore", "--to", "latest"]];
-    storage.write("keys", &keys.replace("=SECRET", "=WRONG"));
+    storage.write("keys", &KEYS.replace("=SECRET", "=WRONG"));
     for work in works {
         let text = refused(&cluster, work, "403").await;
         assert!(!text.contains("WRONG"), "{text}");
     }
-    storage.write("keys", keys);
+    storage.write("keys", KEYS);
     leader.sql("insert into orders values (2)").await.unwrap();
 
     // A slow storage: it does not answer for three seconds of each backup, drill and restore.
@@ -159,6 +183,66 @@ async fn backups_in_s3_outlive_the_faults_of_the_storage() {
     let _storage = storage.start().await;
     assert_eq!(restored(&cluster, &["--to", "latest"], ORDERS).await, "6");
     done(&cluster, &["backup", "verify"]).await;
+}
+
+/// Backups, expiry and restores work in a bucket that keeps each version for 7 days. Then someone with the keys
+/// overwrites and deletes the objects, and the hosts are lost.
+#[tokio::test]
+#[cfg_attr(skip = "weed", ignore = "MATRIARCH_SKIP")]
+async fn a_bucket_with_object_lock_outlives_its_deletion() {
+    let (cluster, storage) = S3Server::with_cluster().await;
+    storage.request("PUT", "locked", "-f -H x-amz-bucket-object-lock-enabled:true");
+    let rule = "<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled><Rule><DefaultRetention>\
+        <Mode>COMPLIANCE</Mode><Days>7</Days></DefaultRetention></Rule></ObjectLockConfiguration>";
+    storage.request("PUT", "locked?object-lock=", &format!("-f -H content-type:text/xml -d '{rule}'"));
+    let mut settings = storage.settings();
+    settings["backup"]["repository"] = json!("s3://locked/all");
+    settings["backup"]["options"]["repo1-retention-full"] = json!(1);
+    settings["backup"]["options"]["repo1-bundle"] = json!("y");
+    start_with(&cluster, &settings).await;
+    let leader = &cluster.nodes[0];
+    has_backup(&cluster, leader).await;
+    done(&cluster, &["backup", "run"]).await;
+    assert_eq!(has_backup(&cluster, leader).await["backups"].as_array().unwrap().len(), 1);
+    leader.sql("create table orders as select generate_series(1, 42)").await.unwrap();
+    assert_eq!(restored(&cluster, &["--to", "latest"], ORDERS).await, "42");
+    let now =
+        "select to_char(clock_timestamp() at time zone 'UTC', 'YYYY-MM-DD HH24:MI:SS+00') from pg_sleep(1)";
+    let before = leader.cell(now).await.unwrap();
+    leader.cell(now).await.unwrap();
+    leader.kill();
+
+    let text_of = |xml: &str, tag: &str| -> Vec<String> {
+        let parts = xml.split(&format!("<{tag}>")).map(str::to_owned).collect::<Vec<_>>();
+        parts[1..].iter().map(|part| part.split('<').next().unwrap().to_owned()).collect()
+    };
+    let version = &text_of(
+        &storage.request("GET", "locked?prefix=all%2Fbackup%2Fdemo%2Fbackup.info&versions=", ""),
+        "VersionId",
+    )[0];
+    let answer =
+        storage.request("DELETE", &format!("locked/all/backup/demo/backup.info?versionId={version}"), "");
+    assert!(answer.contains("AccessDenied"), "the lock holds: {answer}");
+    for key in text_of(&storage.request("GET", "locked?list-type=2", "-f"), "Key") {
+        storage.request("PUT", &format!("locked/{key}"), "-f -H content-type:text/plain -d ransom");
+        storage.request("DELETE", &format!("locked/{key}"), "-f");
+    }
+
+    let new = Cluster::prepare(Spec::tested(2)).await.unwrap();
+    let options = storage.options().map(|(name, value)| format!("{name}={value}\n")).concat();
+    let keys = format!("--credentials-file={}", storage.write("all", &(options + KEYS)).display());
+    let (repository, time) = ("s3://locked/all".as_ref(), format!("--repository-time={before}"));
+    let refusal = |more: &[&str]| generate(&new, &new.nodes[0], repository, more).unwrap_err();
+    let why = refusal(&["--scope=demo", &keys]);
+    assert!(why.contains("--repository-time"), "{why}");
+    if shell(cluster.dir(), "pgbackrest version").as_str() < "pgBackRest 2.54" {
+        let why = refusal(&["--scope=demo", &keys, &time]);
+        return assert!(why.contains("needs pgBackRest 2.54"), "{why}");
+    }
+    start_from(&new, repository, &[&keys, &time]).await;
+    assert_eq!(new.leader().await.unwrap().cell(ORDERS).await.unwrap(), "42");
+    done(&new, &["backup", "run"]).await;
+    assert_eq!(restored(&new, &["--to", "latest"], ORDERS).await, "42");
 }
 
 /// Barman works through the commands that the book shows.

@@ -210,7 +210,11 @@ impl DifficultCluster {
             let state = until(TIMEOUT, "an answer", async || Ok(Some(self.state(node).await?)));
             assert_eq!(state.await.unwrap(), self.expected, "{} after {after}", node.name);
         }
-        assert_eq!(leader.cell("select gid from pg_prepared_xacts").await.unwrap(), "undecided", "after {after}");
+        assert_eq!(
+            leader.cell("select gid from pg_prepared_xacts").await.unwrap(),
+            "undecided",
+            "after {after}"
+        );
         println!("nothing else has changed after {after}");
         leader
     }

@@ -89,6 +89,17 @@ impl ArchivedSegments {
         Ok(Some(Self { names: tool.segments(from).await?, damaged, size }))
     }
 
+    /// Returns these segments of `size` bytes, none of which is known to be damaged.
+    pub(super) fn new(names: BTreeSet<String>, size: u64) -> Self {
+        Self { names, damaged: BTreeSet::new(), size: size.max(1) }
+    }
+
+    /// Returns the position at which a recovery from this backup along these timelines finds no more WAL.
+    pub(super) fn reach(&self, present: &Ancestry, backup: &BackupEntry) -> Lsn {
+        let is_missing = |number: &u64| !self.names.contains(&segment_name(present, *number, self.size));
+        Lsn((backup.lsn / self.size..u64::MAX).find(is_missing).unwrap_or_default() * self.size)
+    }
+
     /// Returns the first missing or damaged segment after each backup. `pgbackrest verify` does not report
     /// a missing one (findings/pgbackrest-verify-misses-gap.sh).
     pub(super) fn gaps(&self, present: &Ancestry, backups: &[BackupEntry]) -> Vec<ArchiveGap> {

@@ -8,7 +8,7 @@ use anyhow::{Context as _, bail, ensure};
 use matriarch_api::backups::DumpResult;
 use matriarch_api::wall_clock::unix_time;
 use matriarch_config::DumpSettings;
-use matriarch_postgres::query::PostgresSession;
+use matriarch_postgres::query::{self, PostgresSession};
 use matriarch_postgres::{ConnectTarget, Conninfo, files, initdb, run_blocking};
 
 use super::archiver::{LONG_TIMEOUTS, query_value};
@@ -138,9 +138,10 @@ impl Dumper<'_> {
     ) -> anyhow::Result<PathBuf> {
         let sql = format!(
             "SET search_path = pg_catalog, public; \
-             WITH RECURSIVE tree (oid) AS (SELECT to_regclass({})::oid UNION SELECT inhrelid FROM pg_inherits, tree WHERE inhparent = tree.oid) \
-             SELECT '--table=' || quote_ident(nspname) || '.' || quote_ident(relname) \
-             FROM tree JOIN pg_class USING (oid) JOIN pg_namespace AS n ON n.oid = relnamespace",
+             WITH RECURSIVE tree (oid, depth) AS (SELECT to_regclass({})::oid, 0 \
+             UNION SELECT inhrelid, depth + 1 FROM pg_inherits, tree WHERE inhparent = tree.oid) \
+             SELECT quote_ident(nspname) || '.' || quote_ident(relname), relpersistence \
+             FROM tree JOIN pg_class USING (oid) JOIN pg_namespace AS n ON n.oid = relnamespace ORDER BY depth",
             initdb::literal(table)
         );
         let mut found = Vec::new();
@@ -149,15 +150,26 @@ impl Dumper<'_> {
         {
             let target = ConnectTarget { database: name, ..server.clone() };
             let rows = PostgresSession::open(&target, LONG_TIMEOUTS).await?.simple(&sql).await?;
-            let options: Vec<String> = rows.into_iter().flatten().flatten().collect();
-            found.extend((!options.is_empty()).then_some((target, options)));
+            found.extend((!rows.is_empty()).then_some((target, rows)));
         }
         let names: Vec<String> = found.iter().map(|(target, _)| target.database.clone()).collect();
         ensure!(names.len() < 2, "the databases {} have a table {table}: add --database", names.join(", "));
-        let Some((target, options)) = found.pop() else {
+        let Some((target, rows)) = found.pop() else {
             bail!("there was no table {table} at that time: check its schema, its database and the time");
         };
-        let file = folder.join(file_name(&format!("{table}-{}", jiff::Timestamp::now().strftime(LABEL))));
+        let mut tables = Vec::new();
+        for row in rows {
+            let [Some(name), Some(persistence)] = row.as_slice() else { continue };
+            ensure!(
+                persistence != "u",
+                "{name} is unlogged, so no backup has its rows: take them from a logical dump"
+            );
+            tables.push(name.clone());
+        }
+        // The name of the file says which table SQL has understood.
+        let (first, now) = (tables.first().map_or(table, String::as_str), jiff::Timestamp::now());
+        let file = folder.join(file_name(&format!("{first}-{}", now.strftime(LABEL))));
+        let options = tables.iter().map(|name| format!("--table={name}")).collect();
         run_blocking(move || private_directory(&folder)).await?;
         self.checked(&target, options, &file).await.map(|()| file)
     }
@@ -183,8 +195,9 @@ impl Dumper<'_> {
         file: &Path,
     ) -> anyhow::Result<()> {
         let conninfo = Conninfo::to(server, None).with_long_timeouts().text(self.settings.version);
-        let mut program =
-            self.priority.program(self.settings.paths.program(name)).args(options).in_c_locale();
+        let program = self.priority.program(self.settings.paths.program(name)).args(options).in_c_locale();
+        // The owner of a database can give it a role and timeouts.
+        let mut program = program.env("PGOPTIONS", query::options(0, true));
         if let Some(password) = &server.login.password {
             program = program.env("PGPASSWORD", password.reveal());
         }

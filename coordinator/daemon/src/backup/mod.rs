@@ -12,6 +12,7 @@ mod goes_back;
 mod leader;
 mod pgbackrest;
 mod pgbackrest_conf;
+mod pgbackrest_info;
 mod recovery;
 mod repository;
 mod restore_from;

@@ -12,6 +12,7 @@ use matriarch_postgres::{ConnectTarget, conninfo, controldata, files, run_blocki
 use serde::Deserialize;
 
 use super::pgbackrest_conf;
+use super::pgbackrest_info::{ANNOTATION, BackupDetails, NO_BACKUP, NO_INFO_FILE, NO_STANZA, Stanza};
 use super::repository::{Repositories, newest, other_cluster, place};
 use super::scratch::ScratchServer;
 use super::tool::{CpuPriority, LONG_TIMEOUT, SHORT_TIMEOUT};
@@ -19,12 +20,6 @@ use super::verify_report::VerifyReport;
 use crate::jobs::archive;
 use crate::settings::Settings;
 
-/// Status of `info`: the stanza does not exist.
-const NO_STANZA: u32 = 1;
-/// Status of `info`: the folder of the stanza has no `backup.info`.
-const NO_INFO_FILE: u32 = 3;
-/// Status of `info`: the stanza has no backup yet.
-const NO_BACKUP: u32 = 2;
 /// Time without an answer of the storage after which `info` tries again, in seconds. It tries four
 /// times, which must end within [`SHORT_TIMEOUT`].
 const IO_TIMEOUT: u32 = 20;
@@ -39,8 +34,6 @@ const PROBE_TIMEOUT: u32 = 5;
 /// If this many WAL files wait for a second repository that fails, they go only to the first one. Otherwise a
 /// storage in another place could fill the disk of the primary.
 const MAX_BACKLOG: usize = 16;
-/// The name of the annotation with the settings of the cluster.
-const ANNOTATION: &str = "matriarch";
 
 /// pgBackRest with the settings of this cluster, for one repository.
 #[derive(Clone)]
@@ -56,111 +49,6 @@ pub(super) struct PgBackRest {
     login: (String, String),
     /// The priority of backups and verifications.
     background: CpuPriority,
-}
-
-/// The part of `info --output=json` that we use.
-#[derive(Debug, Deserialize)]
-struct Stanza {
-    #[serde(default)]
-    backup: Vec<StanzaBackup>,
-    /// Each storage with its own status. That of the stanza only says "other" if it cannot be read.
-    #[serde(default)]
-    repo: Vec<StanzaRepository>,
-    /// The clusters that have used the stanza. Each major upgrade adds one.
-    #[serde(default)]
-    db: Vec<StanzaCluster>,
-    status: StanzaStatus,
-}
-
-#[derive(Debug, Deserialize)]
-struct StanzaCluster {
-    id: u32,
-    #[serde(rename = "system-id", default)]
-    system_id: u64,
-    /// The major version.
-    #[serde(default)]
-    version: String,
-}
-
-/// The first and the last WAL segment or LSN of a backup.
-#[derive(Debug, Deserialize)]
-struct WalRange {
-    start: Option<String>,
-    stop: Option<String>,
-}
-
-#[derive(Debug, Deserialize)]
-struct StanzaRepository {
-    status: StanzaStatus,
-}
-
-#[derive(Debug, Deserialize)]
-struct StanzaStatus {
-    code: u32,
-    message: String,
-}
-
-#[derive(Debug, Deserialize)]
-struct StanzaBackup {
-    label: String,
-    #[serde(rename = "type")]
-    kind: String,
-    timestamp: BackupTimes,
-    info: BackupSize,
-    database: StanzaCluster,
-    archive: WalRange,
-    #[serde(default)]
-    lsn: Option<WalRange>,
-    #[serde(default)]
-    error: Option<bool>,
-    #[serde(flatten)]
-    details: BackupDetails,
-}
-
-/// What `info --set` adds for one backup. It reads the manifest for that.
-#[derive(Debug, Default, Deserialize)]
-pub(super) struct BackupDetails {
-    #[serde(default)]
-    pub tablespace: Option<Vec<BackupTablespace>>,
-    /// The files with a wrong page checksum, relative to the data directory.
-    #[serde(default, rename = "error-list")]
-    pub damaged_files: Vec<String>,
-    #[serde(default)]
-    annotation: BTreeMap<String, String>,
-}
-
-/// A tablespace in a backup.
-#[derive(Debug, Deserialize)]
-pub(super) struct BackupTablespace {
-    pub name: String,
-    pub destination: PathBuf,
-}
-
-impl BackupDetails {
-    /// Returns what [`PgBackRest::annotate`] has saved.
-    pub(super) fn annotation(&self) -> Option<Vec<u8>> {
-        let digits = self.annotation.get(ANNOTATION)?.as_bytes().chunks(2);
-        digits.map(|pair| u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok()).collect()
-    }
-}
-
-#[derive(Debug, Deserialize)]
-struct BackupTimes {
-    start: u64,
-    stop: u64,
-}
-
-#[derive(Debug, Deserialize)]
-struct BackupSize {
-    size: u64,
-    repository: StoredSize,
-}
-
-#[derive(Debug, Deserialize)]
-struct StoredSize {
-    #[serde(default)]
-    size: Option<u64>,
-    delta: u64,
 }
 
 /// An entry in the output of `repo-ls`. A folder has no time.
@@ -322,8 +210,10 @@ impl PgBackRest {
             .args(["--output=json", &format!("--io-timeout={io_timeout}")])
             .succeed(SHORT_TIMEOUT)
             .await?;
-        let stanzas: Vec<Stanza> = serde_json::from_str(without_warnings(&output.text()))
-            .context("the catalogue of pgBackRest cannot be read")?;
+        // With a wrong pass phrase, pgBackRest 2.45 quotes random bytes, and does not escape control characters.
+        let text = without_warnings(&output.text()).replace(char::is_control, " ");
+        let stanzas: Vec<Stanza> =
+            serde_json::from_str(&text).context("the catalogue of pgBackRest cannot be read")?;
         Ok(stanzas.into_iter().next())
     }
 
@@ -506,65 +396,11 @@ impl PgBackRest {
     }
 }
 
-impl Stanza {
-    /// Returns the cluster that uses the stanza now.
-    fn owner(&self) -> Option<&StanzaCluster> {
-        self.db.iter().max_by_key(|owner| owner.id)
-    }
-
-    /// Says why the repository cannot be read. With a wrong pass phrase, the message of pgBackRest has binary data.
-    fn why_unreadable(&self) -> Option<String> {
-        if matches!(self.status.code, 0 | NO_BACKUP) {
-            return None;
-        }
-        let of_storage = self.repo.iter().map(|storage| &storage.status).find(|status| status.code != 0);
-        let why = &of_storage.unwrap_or(&self.status).message;
-        Some(match why.split_once('\n') {
-            Some((first, _)) if why.contains("FormatError") || why.contains("CryptoError") => {
-                format!(
-                    "{first} the file is damaged, or the pass phrase (cipher-type, cipher-pass) is wrong or missing"
-                )
-            }
-            _ => why.clone(),
-        })
-    }
-
-    /// Returns the backups since the last major upgrade, oldest first. This version cannot start older ones.
-    fn backups(self) -> anyhow::Result<Vec<BackupEntry>> {
-        if let Some(why) = self.why_unreadable() {
-            bail!("the storage of the backups cannot be reached or read: {why}");
-        }
-        let owner = self.owner().map(|owner| owner.id);
-        let own = self.backup.into_iter().filter(|item| owner.is_none_or(|owner| owner == item.database.id));
-        Ok(own.map(StanzaBackup::entry).collect())
-    }
-}
-
 /// Reads `backup.credentials_file`. Without one, the text is empty.
 pub(super) async fn read_credentials(file: Option<PathBuf>) -> anyhow::Result<String> {
     let Some(file) = file else { return Ok(String::new()) };
     let name = file.display().to_string();
     run_blocking(move || std::fs::read_to_string(file)).await.context(name)
-}
-
-impl StanzaBackup {
-    fn entry(self) -> BackupEntry {
-        let timeline = self.archive.stop.and_then(|segment| u32::from_str_radix(segment.get(..8)?, 16).ok());
-        let number = |lsn: Option<String>| lsn.and_then(|lsn| lsn.parse::<Lsn>().ok()).unwrap_or_default().0;
-        let (start, stop) = self.lsn.map(|range| (range.start, range.stop)).unwrap_or_default();
-        BackupEntry {
-            timeline: timeline.unwrap_or(1),
-            start_lsn: number(start),
-            lsn: number(stop),
-            label: self.label,
-            kind: self.kind,
-            start: self.timestamp.start,
-            stop: self.timestamp.stop,
-            size: self.info.size,
-            stored: self.info.repository.size.unwrap_or(self.info.repository.delta),
-            has_errors: self.error == Some(true),
-        }
-    }
 }
 
 /// Returns the options with which a backup reads the files of a replica over SSH.

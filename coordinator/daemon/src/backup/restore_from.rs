@@ -8,13 +8,17 @@ use anyhow::{Context as _, bail, ensure};
 use matriarch_api::backups::{BackupCatalog, BackupEntry};
 use matriarch_api::wall_clock::unix_time;
 use matriarch_config::{NewNode, Repository, repository_option};
+use matriarch_dcs::Lsn;
+use matriarch_os::program::Program;
 use matriarch_postgres::{Paths, parameters, paths};
 use serde_json::{Map, Value, json};
 
+use super::archive_gaps::ArchivedSegments;
 use super::pgbackrest::{PgBackRest, read_credentials};
 use super::pgbackrest_conf;
 use super::saved_settings::SavedSettings;
 use super::target::{self, RecoveryTarget, RestorePlan};
+use super::tool::SHORT_TIMEOUT;
 use crate::data_dir::{device_of, free_space, is_empty};
 
 /// The options of the command line.
@@ -27,6 +31,12 @@ pub struct RestoreFromArgs {
     /// With --restore-from: a time with its zone, an LSN or point:NAME [default: the end of the archive]
     #[arg(long, requires = "restore_from", value_name = "TARGET")]
     to: Option<String>,
+    /// With --restore-from: begin with this backup [default: the newest one before the target]
+    #[arg(long, requires = "restore_from", value_name = "ID")]
+    backup: Option<String>,
+    /// With --restore-from: end at a WAL segment that is missing in the archive, and lose the later ones
+    #[arg(long, requires = "restore_from", conflicts_with = "to")]
+    stop_at_gap: bool,
     /// With --restore-from: a file with options of pgBackRest, such as the keys, the endpoint and the pass phrase
     #[arg(long, requires = "restore_from", value_name = "FILE")]
     credentials_file: Option<PathBuf>,
@@ -47,14 +57,19 @@ impl RestoreFromArgs {
     /// Returns the settings of pgBackRest for the restore into `data_dir`.
     ///
     /// # Errors
-    /// If the file with the keys cannot be read.
+    /// If the file with the keys cannot be read, or pgBackRest is too old for the options.
     pub async fn conf(&self, repository: &Repository, data_dir: &Path) -> anyhow::Result<String> {
         let lock = matriarch_config::backup_folder(data_dir).join("lock").display().to_string();
         let mut options = pgbackrest_conf::location(1, repository);
         options.extend([("log-level-file".to_owned(), "off".to_owned()), ("lock-path".to_owned(), lock)]);
         if let Some(time) = &self.repository_time {
-            options
-                .extend([("repo".to_owned(), "1".to_owned()), ("repo-target-time".to_owned(), time.clone())]);
+            // An older version would only warn about the option in a file, and read the bucket as it is now.
+            let help = Program::new("pgbackrest").args(["help", "restore"]).succeed(SHORT_TIMEOUT).await?;
+            ensure!(
+                help.text().contains("repo-target-time"),
+                "--repository-time needs pgBackRest 2.54: upgrade it"
+            );
+            options.extend([("repo-target-time".to_owned(), time.clone())]);
         }
         Ok(pgbackrest_conf::global_section(
             &read_credentials(self.credentials_file.clone()).await?,
@@ -78,16 +93,19 @@ impl RestoreFromArgs {
         let found = tool.existing_backups().await?.filter(|(_, backups)| !backups.is_empty());
         let Some((version, backups)) = found else {
             bail!(
-                "{repository} has no backup of a cluster {stanza}: check the place, and name the cluster with --scope"
+                "{repository} has no backup of a cluster {stanza}: check the place, and name the cluster with --scope. \
+                 If objects were deleted in a bucket with versions, add --repository-time"
             );
         };
         let paths = choose_programs(node, &version).await?;
         ensure!(is_empty(&paths)?, "{} is not empty: move it away", paths.data_dir.display());
         let saved = newest_settings(&tool, &backups).await?;
-        let asked = (Some(self.to.as_deref().unwrap_or("latest")), None);
+        let asked = (Some(self.to.as_deref().unwrap_or("latest")), self.backup.as_deref());
         let known = BackupCatalog { backups, ..BackupCatalog::default() };
         let plan = target::plan_without_damage(asked, &known, &saved.timelines, unix_time())
             .map_err(anyhow::Error::msg)?;
+        self.check_archive(&tool, &saved, &plan).await?;
+        check_certificates(&saved.document)?;
         let tablespaces = tool.details(&plan.backup.label).await?.tablespace.unwrap_or_default();
         let mut sizes: BTreeMap<PathBuf, u64> =
             tablespaces.into_iter().map(|one| (one.destination, 0)).collect();
@@ -126,6 +144,34 @@ impl RestoreFromArgs {
         Ok(())
     }
 
+    /// Checks that the archive has the WAL of the plan. Without a target, Postgres would end at a gap and not say so.
+    async fn check_archive(
+        &self,
+        tool: &PgBackRest,
+        saved: &SavedSettings,
+        plan: &RestorePlan,
+    ) -> anyhow::Result<()> {
+        let (backup, present) = (&plan.backup, &saved.timelines.present);
+        let archived = ArchivedSegments::new(tool.segments(Lsn(backup.start_lsn)).await?, saved.segment_size);
+        if let Some(gap) = archived.gap_in(backup) {
+            bail!("{gap}, so the backup {} cannot be used: name another one with --backup", backup.label);
+        }
+        let reach = archived.reach(present, backup);
+        match (&plan.target, archived.gaps(present, std::slice::from_ref(backup)).first()) {
+            (RecoveryTarget::Lsn(lsn), _) if *lsn >= reach => {
+                bail!("the archive ends at {reach}: choose an earlier LSN")
+            }
+            (RecoveryTarget::Latest, Some(gap)) if !self.stop_at_gap => {
+                bail!(
+                    "{gap}: restore from the other repository, or give up all after {reach} with --stop-at-gap"
+                )
+            }
+            (_, Some(gap)) => eprintln!("{gap}"),
+            (_, None) => {}
+        }
+        Ok(())
+    }
+
     /// Returns the shared settings of the new cluster. Its backups go on in this repository.
     fn shared_settings(
         &self,
@@ -147,7 +193,17 @@ impl RestoreFromArgs {
             set(&mut dcs, &["backup", "options"], options.collect::<Map<_, _>>().into());
             set(&mut dcs, &["backup", "second_repository"], Value::Null);
         }
-        set(&mut dcs, &["backup", "repository"], repository.to_string().into());
+        let mut place = repository.to_string();
+        if let Some(time) = &self.repository_time {
+            // Nothing can be built on the objects as they are now.
+            place = format!(
+                "{}/after-{}",
+                place.trim_end_matches('/'),
+                time.replace(|letter: char| !letter.is_ascii_digit(), "")
+            );
+            eprintln!("new backups go to {place}");
+        }
+        set(&mut dcs, &["backup", "repository"], place.into());
         set(&mut dcs, &["backup", "stanza"], stanza.into());
         set(
             &mut dcs,
@@ -223,6 +279,18 @@ async fn newest_settings(tool: &PgBackRest, backups: &[BackupEntry]) -> anyhow::
     )
 }
 
+/// Checks that this host has the files for TLS that the shared settings name. Those in the data directory are restored.
+fn check_certificates(document: &Value) -> anyhow::Result<()> {
+    let parameters = document.pointer("/postgresql/parameters").and_then(Value::as_object);
+    for (name, value) in parameters.into_iter().flatten() {
+        let file = Path::new(value.as_str().unwrap_or_default());
+        if name.starts_with("ssl_") && name.ends_with("_file") && file.is_absolute() {
+            ensure!(file.try_exists()?, "{} is missing, and {name} needs it: create it", file.display());
+        }
+    }
+    Ok(())
+}
+
 /// Checks that each directory is empty, can be written, and has room for this many bytes.
 fn check_places(sizes: &BTreeMap<PathBuf, u64>) -> anyhow::Result<()> {
     let mut needed = BTreeMap::new();
@@ -256,8 +324,14 @@ fn restore_command(
         ("config", conf.display().to_string()),
         ("stanza", stanza.to_owned()),
         ("pg1-path", data_dir.display().to_string()),
-        ("set", plan.backup.label.clone()),
+        ("repo", "1".to_owned()),
     ];
+    // Postgres takes each exit code below 126 for the end of the archive, also that of a storage that is down.
+    let quoted: String =
+        options.iter().map(|(name, value)| [" --", name, "=\"", value, "\""].concat()).collect();
+    let get = format!("pgbackrest{} archive-get %f \"%p\"", quoted.replace('%', "%%"));
+    options.push(("recovery-option", format!("restore_command={get} || exit $(($? == 1 ? 1 : 126))")));
+    options.push(("set", plan.backup.label.clone()));
     options.extend(wal_dir.map(|place| ("link-map", format!("pg_wal={}", place.display()))));
     // The end of the archive may be on a timeline that is newer than the saved settings.
     for (name, value) in plan.parameters().into_iter().filter(|_| plan.target != RecoveryTarget::Latest) {

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use anyhow::Context as _;
 use matriarch_postgres::query::PostgresSession;
-use matriarch_postgres::{paths, run_blocking};
+use matriarch_postgres::{controldata, paths, run_blocking};
 use serde::{Deserialize, Serialize};
 
 use super::archiver::query_value;
@@ -32,6 +32,8 @@ pub(super) struct SavedSettings {
     pub password_encryption: String,
     /// The directory of the WAL, if it is outside of the data directory.
     pub wal_dir: Option<PathBuf>,
+    /// The size of a WAL segment, in bytes.
+    pub segment_size: u64,
     pub timelines: ClusterTimelines,
     /// The bytes in each tablespace, by its place. The data directory has an empty place.
     pub sizes: BTreeMap<String, u64>,
@@ -61,6 +63,7 @@ impl SavedSettings {
             libraries: query_value(session, "SHOW shared_preload_libraries").await?,
             password_encryption: query_value(session, "SHOW password_encryption").await?,
             wal_dir: wal.map(|(_, place)| place),
+            segment_size: controldata::read(&settings.paths).await?.wal_segment_size,
             timelines: timelines.clone(),
             sizes: BTreeMap::new(),
         })

@@ -21,7 +21,7 @@ use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
 
 use super::archiver::{LONG_TIMEOUTS, query_value};
-use super::pgbackrest::BackupTablespace;
+use super::pgbackrest_info::BackupTablespace;
 use super::target::RestorePlan;
 use super::tool::{BackupTool, CpuPriority};
 use crate::data_dir::free_space;

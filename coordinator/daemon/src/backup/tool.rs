@@ -11,7 +11,8 @@ use matriarch_os::program::Program;
 use matriarch_postgres::run_blocking;
 
 use super::commands::CommandTool;
-use super::pgbackrest::{BackupDetails, PgBackRest};
+use super::pgbackrest::PgBackRest;
+use super::pgbackrest_info::BackupDetails;
 use super::repository::Repositories;
 use super::scratch::ScratchServer;
 use super::verify_report::VerifyReport;

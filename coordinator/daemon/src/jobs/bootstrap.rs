@@ -190,9 +190,18 @@ pub async fn recover(context: &JobContext, epoch: Epoch) -> anyhow::Result<()> {
         // recovery.
         overrides.push(("hot_standby".to_owned(), if pauses { "on" } else { "off" }.to_owned()));
         let postmaster = start_stop::start_restored(context, &wanted, overrides, epoch).await?;
-        wait_ready(&settings.paths, &postmaster, operator_command::POST_BOOTSTRAP_TIMEOUT)
-            .await
-            .context("the restored server did not recover")?;
+        if let Err(error) =
+            wait_ready(&settings.paths, &postmaster, operator_command::POST_BOOTSTRAP_TIMEOUT).await
+        {
+            let why = match error.to_string().contains("recovery ended before configured recovery target") {
+                true => {
+                    "the archive ends before the target, or has no commit after it: to use all that it has, delete \
+                    the line with the target in postgresql.auto.conf"
+                }
+                false => "the restored server did not recover",
+            };
+            return Err(error).context(why);
+        }
         // The socket is in the data directory, whose path may be too long for a socket address.
         let target = ConnectTarget { host: format!("/proc/{}/cwd", postmaster.pid()), ..settings.local() };
         let ended = tokio::select! {

@@ -268,6 +268,7 @@ impl JobRunner {
                     | Task::ReplaceData { .. }
                     | Task::CopySlots { .. }
                     | Task::KillRemnants
+                    | Task::FirstStart { .. }
                     | Task::RestartInPlace { .. }
             )
         )

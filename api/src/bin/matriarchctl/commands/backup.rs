@@ -194,7 +194,9 @@ pub(super) async fn read(
 async fn catalog(access: &ClusterAccess, leader: &members::ListedMember) -> anyhow::Result<BackupCatalog> {
     for _ in 0..TRIES {
         let state = read(access, leader).await?;
-        if state.read_at.is_some() || state.why_unread.is_some() {
+        let has_only_second =
+            !state.error.is_empty() && state.repositories().any(|(one, _)| one.read_at.is_some());
+        if state.read_at.is_some() || state.why_unread.is_some() || has_only_second {
             return Ok(state);
         }
         if !state.error.is_empty() {
@@ -419,6 +421,7 @@ fn list(access: &ClusterAccess, state: &BackupCatalog, format: OutputFormat) -> 
             ))?;
         }
         (Some(_), None) => say("No WAL is archived since the last start of the leader.")?,
+        (None, _) if state.read_at.is_none() => say("The leader has not read this repository.")?,
         (None, _) => say("There is no backup yet. Run: matriarchctl backup run")?,
     }
     if let Some(source) = &state.source {

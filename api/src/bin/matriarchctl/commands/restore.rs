@@ -32,6 +32,7 @@ pub async fn restore(access: &ClusterAccess, args: &RestoreArgs) -> anyhow::Resu
     let since = if args.accept {
         let copy = readable_copy(access, leader).await?;
         copy.goes_back.iter().try_for_each(say)?;
+        say("Unlogged tables become empty, as in a failover. --undo does not bring their rows back.")?;
         copy.reached.unwrap_or(copy.target)
     } else {
         let last = access.view().await?.last_restore;
