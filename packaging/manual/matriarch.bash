@@ -71,7 +71,7 @@ _matriarch() {
 
     case "${cmd}" in
         matriarch)
-            opts="-i -p -h --version --validate-config --ignore-listen-port --print --generate-sample-config --generate-config --dsn --members --name --scope --restore-from --to --credentials-file --stanza --repository-time --help run witness check schema doctor guard shell help"
+            opts="-i -p -h --version --validate-config --ignore-listen-port --print --generate-sample-config --generate-config --dsn --members --name --scope --restore-from --to --backup --stop-at-gap --credentials-file --stanza --repository-time --help run witness check schema doctor guard shell help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 1 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -98,6 +98,10 @@ _matriarch() {
                     return 0
                     ;;
                 --to)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --backup)
                     COMPREPLY=($(compgen -f "${cur}"))
                     return 0
                     ;;
