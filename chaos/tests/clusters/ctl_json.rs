@@ -63,6 +63,7 @@ const COMMANDS: &[(&str, &str, i32)] = &[
     ("backup run", "", 1),
     ("backup verify", "", 1),
     ("backup drill", "", 1),
+    ("backup dump", "", 1),
     ("backup discard", "", 1),
     ("backup check", "", 1),
     ("restore", "--accept", 1),
