@@ -148,7 +148,10 @@ async fn dies_freeing(cluster: &Cluster, step: &str, begun: bool) -> anyhow::Res
     let replica = cluster.roles().await?.1[0];
     let (leader, entry) = entry_to_purge(cluster, replica, step).await?;
     let folder = replica.dir.join("data.quarantine").join(&entry);
-    let _killed = free(cluster, replica, &entry).await?;
+    // The lock of the daemon that was killed last stays until its lease ends.
+    let has_lock =
+        async || Ok((!free(cluster, replica, &entry).await?.err.contains("ask again")).then_some(()));
+    until(TIMEOUT, "the cluster lock", has_lock).await?;
     again(cluster, replica, leader).await?;
     if !begun {
         anyhow::ensure!(entries(replica, "retired").await? == [entry], "it is not whole any more");
