@@ -21,8 +21,8 @@ use crate::output::report;
 const DAEMON_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause between two checks of the leases.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Extra time for the leases: after a change of the Raft leader, their time may start again.
-const LEASE_MARGIN: Duration = Duration::from_secs(5);
+/// Extra time for the leases: a busy store ends them late, and a new Raft leader may start their time again.
+const LEASE_MARGIN: Duration = Duration::from_secs(15);
 /// The default ttl in seconds.
 const TTL: u64 = 30;
 
