@@ -34,12 +34,15 @@ pub fn at_start(settings: &ClusterConfig) -> Option<String> {
     }
 }
 
-/// Returns true if a primary must keep its list `names`, although the synchronous mode is off now. It has lost the
-/// leader key, so its waiting commits must not return: the next leader lacks them.
+/// Returns true if a primary must keep its list `names`, although the synchronous mode is off now. It may confirm
+/// commits alone only while it holds the leader key and after it has deleted the sync record. Otherwise the next
+/// leader lacks them, or the record says that a standby has them if the mode is switched on again.
 #[must_use]
 pub fn must_stay(settings: &ClusterConfig, view: Option<&ClusterView>, me: &NodeName, names: &str) -> bool {
-    let has_lost_key = view.is_some_and(|view| view.leader.as_ref().is_none_or(|leader| leader.name != *me));
-    has_lost_key && !names.is_empty() && !settings.pause && at_start(settings).is_none()
+    let is_bound = view.is_some_and(|view| {
+        view.sync.is_some() || view.leader.as_ref().is_none_or(|leader| leader.name != *me)
+    });
+    is_bound && !names.is_empty() && !settings.pause && at_start(settings).is_none()
 }
 
 /// Returns the value of the setting (as in Patroni); quorum mode uses `ANY`. So does a list from quorum
