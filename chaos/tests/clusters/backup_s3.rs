@@ -89,6 +89,8 @@ impl S3Server {
             .args([1, 2].map(|step| format!("{}:{}", self.host, self.port + step)))
             .env("HOME", &self.dir);
         process::run(command, TIMEOUT).await.unwrap();
+        // SeaweedFS listens before it can store an object, and pgBackRest waits a minute for each answer.
+        self.request("PUT", "backups/first", "-f -m 5 --retry 20 --retry-delay 1 --retry-all-errors -d 1");
     }
 
     /// Sends a request to the storage, as a client with the keys of the cluster.
@@ -114,6 +116,8 @@ impl S3Server {
         let mut settings = from_book("## With S3");
         settings["backup"]["credentials_file"] = json!(self.write("keys", KEYS));
         settings["backup"]["options"]["compress-type"] = json!("lz4");
+        // A few objects in place of a thousand, which take minutes beside the other tests.
+        settings["backup"]["options"]["repo1-bundle"] = json!("y");
         for (name, value) in self.options() {
             settings["backup"]["options"][name] = json!(value);
         }
@@ -198,7 +202,6 @@ async fn a_bucket_with_object_lock_outlives_its_deletion() {
     let mut settings = storage.settings();
     settings["backup"]["repository"] = json!("s3://locked/all");
     settings["backup"]["options"]["repo1-retention-full"] = json!(1);
-    settings["backup"]["options"]["repo1-bundle"] = json!("y");
     start_with(&cluster, &settings).await;
     let leader = &cluster.nodes[0];
     has_backup(&cluster, leader).await;

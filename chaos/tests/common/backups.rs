@@ -88,7 +88,8 @@ pub async fn has_backup(cluster: &Cluster, node: &ClusterNode) -> Value {
     let found = until(TIMEOUT, "a first backup", async || {
         let state: Value = node.get("/backups").await?.json();
         let has_one = state["backups"].as_array().is_some_and(|all| !all.is_empty());
-        Ok((has_one && state["running"].is_null()).then_some(state))
+        anyhow::ensure!(has_one && state["running"].is_null(), "/backups is {state}");
+        Ok(Some(state))
     });
     cluster.explain(found.await).unwrap()
 }
