@@ -417,6 +417,7 @@ impl SimNode {
             lease: daemon.lease.held,
             postgres: Postgres {
                 waits_for_standbys: self.server.waits_for_standbys(),
+                is_reloading: false,
                 writes_ended: self.writes_ended(),
                 process: self.server.process,
                 upstream: self.server.standby.upstream.clone().filter(|_| !self.server.primary),

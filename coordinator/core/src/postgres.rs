@@ -29,6 +29,9 @@ pub struct Postgres {
     /// answer.
     #[serde(default)]
     pub waits_for_standbys: bool,
+    /// The settings have just changed, so the member record may not show yet which of them wait for a restart.
+    #[serde(default)]
+    pub is_reloading: bool,
     /// Set if the server is being stopped or has crashed, and can write no more although processes are left.
     #[serde(default)]
     pub writes_ended: Option<WritesEnded>,

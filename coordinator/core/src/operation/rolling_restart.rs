@@ -47,6 +47,10 @@ pub(super) fn next(seen: &Observation, turn: &Turn<'_>, restart: &RollingRestart
         _ if seen.settings.pause => {
             turn.fail("the cluster was paused: resume it, and request this again".to_string())
         }
+        // The record of this member decides if it restarts, and that of the leader gives the order.
+        (RestartPhase::Requested | RestartPhase::Restart(_), _) if seen.postgres.is_reloading => {
+            turn.wait_until_ready(seen)
+        }
         (RestartPhase::Requested | RestartPhase::Finished, _) => begin(&view, turn, restart),
         (RestartPhase::CatchUp(_), _) => wait_for_catch_up(seen, turn, restart),
         (RestartPhase::Switchover(_), _) if seen.is_primary() && turn.is_idle(seen) => {
@@ -148,9 +152,13 @@ fn wait_for_catch_up(seen: &Observation, turn: &Turn<'_>, restart: &RollingResta
     turn.fail(format!("{} {what} after {} s: {}", seen.me.name, limit.as_secs(), turn.rules.because))
 }
 
-/// Lists the members that the filter matches now.
+/// Lists the members that the filter may match. One that runs may not have seen new settings yet, so it decides in its
+/// turn if a restart is pending.
 fn list_members(view: &ClusterView, restart: &RollingRestart) -> RollingRestart {
-    let wanted = view.members.iter().filter(|(name, member)| is_wanted(restart.filter, view, name, member));
+    let wanted = view.members.iter().filter(|(name, member)| {
+        let pending = restart.filter.pending && member.state != "running";
+        is_wanted(RestartFilter { pending, ..restart.filter }, view, name, member)
+    });
     RollingRestart { waiting: wanted.map(|(name, _)| name.clone()).collect(), ..restart.clone() }
 }
 

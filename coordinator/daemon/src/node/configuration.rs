@@ -303,6 +303,17 @@ impl Node {
         }
     }
 
+    /// Returns true from a change of the settings until the member record shows which of them wait for a restart.
+    pub(crate) fn is_reloading(&self) -> bool {
+        let (config, view) = (&self.config, self.store.watched.borrow().view.clone());
+        let record = view.as_ref().and_then(|view| view.members.get(&config.settings.node.name));
+        config.unchecked
+            || config.must_apply
+            || config.pending_check_at == config.reloaded_at + RELOAD_TIME
+            || record
+                .is_some_and(|record| !record.restart.parameters.keys().eq(config.pending_restart.keys()))
+    }
+
     /// Removes parameters that the installed server does not know or cannot read, and limits
     /// numbers to the valid range.
     pub(crate) async fn check_parameters(&mut self) {

@@ -41,7 +41,8 @@ pub async fn restart(access: &ClusterAccess, args: &RestartArgs) -> anyhow::Resu
         given => given.clone(),
     };
     let at = time::scheduled(scheduled.as_deref())?;
-    if args.pending && at.is_none() {
+    // A script may have changed the settings a moment ago. In a rolling restart, each member waits for them itself.
+    if args.pending && at.is_none() && !(force && is_rolling(&seen, args)) {
         members.retain(|member| member.restart.pending);
         if members.is_empty() {
             return say("No member waits for a restart");
