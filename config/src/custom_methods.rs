@@ -24,6 +24,8 @@ pub struct CustomMethod {
     pub recovery_conf: Option<BTreeMap<String, String>>,
     /// Keep the recovery settings that the command has written.
     pub keep_existing_recovery_conf: bool,
+    /// End the recovery at the end of the archive if no commit follows `recovery_target_time`. Postgres would fail.
+    pub stop_at_end_of_archive: bool,
 }
 
 /// How a replica is created.
@@ -69,6 +71,7 @@ impl ReplicaMethod {
             no_leader: read::boolean(merged, &format!("{path}.no_leader"), false),
             recovery_conf: None,
             keep_existing_recovery_conf: false,
+            stop_at_end_of_archive: false,
         })
     }
 }
@@ -92,7 +95,15 @@ impl CustomMethod {
             arguments: arguments(
                 tree,
                 &path,
-                &["command", "no_params", "keep_existing_recovery_conf", "recovery_conf", "scope", "datadir"],
+                &[
+                    "command",
+                    "no_params",
+                    "keep_existing_recovery_conf",
+                    "recovery_conf",
+                    "stop_at_end_of_archive",
+                    "scope",
+                    "datadir",
+                ],
             ),
             no_params: read::boolean(tree, &format!("{path}.no_params"), false),
             no_leader: true,
@@ -102,6 +113,7 @@ impl CustomMethod {
                 &format!("{path}.keep_existing_recovery_conf"),
                 false,
             ),
+            stop_at_end_of_archive: read::boolean(tree, &format!("{path}.stop_at_end_of_archive"), false),
             name,
         }
     }

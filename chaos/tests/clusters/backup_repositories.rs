@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::backup_drills::{change_settings, doctor};
 use crate::backups::{
-    TIMEOUT, directory, done, has_backup, in_directory, moment, refused, restored, shell, start_with,
+    TIMEOUT, ctl, directory, done, has_backup, in_directory, moment, refused, restored, shell, start_with,
     with_backups,
 };
 
@@ -91,8 +91,10 @@ async fn a_second_repository_outlives_the_first_one_and_all_hosts() {
     let segment = leader.cell("select pg_walfile_name(pg_current_wal_lsn())").await.unwrap();
     change_settings(&cluster, leader, json!({"maximum_lag_on_failover": 4711})).await;
     done(&cluster, &["backup", "check"]).await;
+    let label = shell(&second, "cd backup/demo; ls -d *F");
     shell(&first, "rm -r ./*");
     leader.sql("insert into orders values (44)").await.unwrap();
+    assert!(ctl(&cluster, &["backup", "list"]).await.1.contains(&label));
     assert_eq!(restored(&cluster, &["--to", "latest"], ORDERS).await, "44");
 
     leader.kill();

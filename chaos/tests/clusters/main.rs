@@ -26,6 +26,7 @@ mod backup_mount_point;
 mod backup_repositories;
 mod backup_restores;
 mod backup_s3;
+mod backup_settings;
 mod bootstrap;
 mod cgroup;
 #[path = "../common/mod.rs"]

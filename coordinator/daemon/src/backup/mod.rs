@@ -3,12 +3,12 @@
 
 mod archive_gaps;
 mod archiver;
+mod before_accept;
 mod commands;
 mod damaged_pages;
 mod drill;
 mod dump;
 mod from_replica;
-mod goes_back;
 mod leader;
 mod pgbackrest;
 mod pgbackrest_conf;

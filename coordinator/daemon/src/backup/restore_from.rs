@@ -104,7 +104,7 @@ impl RestoreFromArgs {
         let known = BackupCatalog { backups, ..BackupCatalog::default() };
         let plan = target::plan_without_damage(asked, &known, &saved.timelines, unix_time())
             .map_err(anyhow::Error::msg)?;
-        self.check_archive(&tool, &saved, &plan).await?;
+        let is_complete = self.check_archive(&tool, &saved, &plan).await?;
         check_certificates(&saved.document)?;
         let tablespaces = tool.details(&plan.backup.label).await?.tablespace.unwrap_or_default();
         let mut sizes: BTreeMap<PathBuf, u64> =
@@ -138,19 +138,23 @@ impl RestoreFromArgs {
         if let Some(place) = wal_dir {
             set(&mut postgresql, &["basebackup"], json!([{"waldir": place}]));
         }
-        let method = json!({"command": command, "keep_existing_recovery_conf": true, "no_params": true});
+        let mut method = json!({"command": command, "keep_existing_recovery_conf": true, "no_params": true});
+        if is_complete && matches!(plan.target, RecoveryTarget::Time(_)) {
+            set(&mut method, &["stop_at_end_of_archive"], true.into());
+        }
         let bootstrap = json!({"method": "pgbackrest", "pgbackrest": method, "dcs": dcs});
         node.restored = Some(json!({"bootstrap": bootstrap, "postgresql": postgresql}));
         Ok(())
     }
 
     /// Checks that the archive has the WAL of the plan. Without a target, Postgres would end at a gap and not say so.
+    /// Returns true if there is no gap after the backup.
     async fn check_archive(
         &self,
         tool: &PgBackRest,
         saved: &SavedSettings,
         plan: &RestorePlan,
-    ) -> anyhow::Result<()> {
+    ) -> anyhow::Result<bool> {
         let (backup, present) = (&plan.backup, &saved.timelines.present);
         let archived = ArchivedSegments::new(tool.segments(Lsn(backup.start_lsn)).await?, saved.segment_size);
         if let Some(gap) = archived.gap_in(backup) {
@@ -166,10 +170,8 @@ impl RestoreFromArgs {
                     "{gap}: restore from the other repository, or give up all after {reach} with --stop-at-gap"
                 )
             }
-            (_, Some(gap)) => eprintln!("{gap}"),
-            (_, None) => {}
+            (_, gap) => Ok(gap.inspect(|gap| eprintln!("{gap}")).is_none()),
         }
-        Ok(())
     }
 
     /// Returns the shared settings of the new cluster. Its backups go on in this repository.

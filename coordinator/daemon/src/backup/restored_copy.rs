@@ -22,7 +22,7 @@ use super::repository::Repositories;
 use super::scratch::{self, ScratchServer, SourceCluster};
 use super::target::{RecoveryTarget, RestorePlan};
 use super::tool::{BackupTool, CpuPriority};
-use super::{SharedBackups, goes_back, update_state};
+use super::{SharedBackups, before_accept, update_state};
 use crate::jobs::point_in_time::ReleasedCopy;
 use crate::settings::Settings;
 
@@ -125,7 +125,7 @@ impl ServedCopy {
                 // `served` still holds the server, which is killed if this does not stop it.
                 let Ok(StopRequest { is_accepted, reply }) = request else { return Some(self.server.stop().await) };
                 let prepared =
-                    if is_accepted { goes_back::prepare_accept(&self.settings, &self.server.address).await } else { Ok(()) };
+                    if is_accepted { before_accept::prepare_accept(&self.settings, &self.server.address).await } else { Ok(()) };
                 if let Err(error) = self.server.stop().await {
                     return Some(Err(error));
                 }
@@ -351,7 +351,7 @@ impl ServedCopy {
         let lifetime = MAX_LIFETIME.saturating_sub(Duration::from_secs(unix_time().saturating_sub(since)));
         let address = &self.server.address;
         let describe = async || {
-            let described = goes_back::describe(&self.settings, address).await;
+            let described = before_accept::describe(&self.settings, address).await;
             described.unwrap_or_else(|error| {
                 vec![format!("It is not known which roles get back old passwords: {error:#}.")]
             })

@@ -36,13 +36,16 @@ pub(super) const NEWER_BACKUP: &str =
 /// The file that lists the tablespaces of the copy. No tablespace can have a name with this start.
 const PLACES: &str = "pg_places.json";
 /// The settings of the running server that the copy gets: those that its WAL needs, those that the replicas must
-/// find unchanged after `restore --accept`, and the libraries with their settings.
+/// find unchanged after `restore --accept`, and the libraries with their settings. `pg_settings` hides the settings of
+/// applications, and of libraries that a session loads.
 const INHERITED: &str = "SELECT name, setting FROM pg_settings WHERE name IN ('max_connections', \
     'max_prepared_transactions', 'max_locks_per_transaction', 'max_wal_senders', 'max_replication_slots', \
     'max_active_replication_origins', 'wal_level', 'wal_log_hints', 'track_commit_timestamp', \
     'shared_preload_libraries', 'dynamic_library_path', 'extension_control_path', 'TimeZone', \
     'default_text_search_config', 'lc_monetary', 'password_encryption') \
-    OR (name LIKE '%.%' AND source IN ('configuration file', 'command line'))";
+    OR (name LIKE '%.%' AND source IN ('configuration file', 'command line')) \
+    UNION ALL SELECT name, setting FROM pg_file_settings \
+    WHERE applied AND name LIKE '%.%' AND lower(name) NOT IN (SELECT lower(name) FROM pg_settings)";
 pub(super) const CONF: &str = "matriarch.copy.conf";
 const HBA: &str = "matriarch.copy.hba.conf";
 

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use matriarch_config::CustomMethod;
+use matriarch_config::{BootstrapMethod, CustomMethod};
 use matriarch_core::RemovalReason;
 use matriarch_dcs::{Epoch, Initialize};
 use matriarch_os::operator_command;
@@ -30,8 +30,7 @@ const CREATE_ROLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Starts the new cluster as primary, while this node holds the leader lease.
 pub async fn first_start(context: &JobContext, epoch: Epoch) -> anyhow::Result<JobEffect> {
-    let custom =
-        matches!(context.settings.node.bootstrap.method, matriarch_config::BootstrapMethod::Custom(_));
+    let custom = matches!(context.settings.node.bootstrap.method, BootstrapMethod::Custom(_));
     if custom {
         recover(context, epoch).await?;
     }
@@ -166,6 +165,9 @@ pub async fn recover(context: &JobContext, epoch: Epoch) -> anyhow::Result<()> {
     run_blocking(move || files::write(&file, lines.as_bytes(), 0o600)).await?;
     conf::write_async(&settings.paths, &wanted).await?;
     let pauses = has_signal && pauses_at(&recovery_target(context).await);
+    let mut may_end_early = UnfinishedWork::Bootstrap.read(&settings.paths)?.is_some()
+        && matches!(&settings.node.bootstrap.method, BootstrapMethod::Custom(method) if method.stop_at_end_of_archive);
+    let mut without_target = None;
     loop {
         let mut wanted = wanted.clone();
         let mut overrides = vec![
@@ -175,6 +177,7 @@ pub async fn recover(context: &JobContext, epoch: Epoch) -> anyhow::Result<()> {
             ("unix_socket_permissions".to_owned(), "0700".to_owned()),
             ("max_logical_replication_workers".to_owned(), "0".to_owned()),
         ];
+        overrides.extend(without_target.clone());
         let mut sockets = ".".to_owned();
         if pauses {
             // A readable standby needs settings at least as large as the old primary's. Replace
@@ -194,6 +197,13 @@ pub async fn recover(context: &JobContext, epoch: Epoch) -> anyhow::Result<()> {
             wait_ready(&settings.paths, &postmaster, operator_command::POST_BOOTSTRAP_TIMEOUT).await
         {
             let why = match error.to_string().contains("recovery ended before configured recovery target") {
+                true if std::mem::take(&mut may_end_early) => {
+                    tracing::warn!(
+                        "the archive has no commit after the target time, so all of it is restored"
+                    );
+                    without_target = Some(("recovery_target_time".to_owned(), String::new()));
+                    continue;
+                }
                 true => {
                     "the archive ends before the target, or has no commit after it: to use all that it has, delete \
                     the line with the target in postgresql.auto.conf"
