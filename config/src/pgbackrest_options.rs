@@ -49,6 +49,9 @@ pub(crate) fn refusal(
         }
         _ if is_of_server => "remove it: matriarch takes it from the section postgresql of each member",
         None if name == "backup-standby" && (is_on || value == "prefer") => "set backup.from_replica instead",
+        None if name == "resume" && is_on => {
+            "remove it: an earlier leader may still write into its interrupted backup"
+        }
         Some((1, "path" | "s3-bucket")) => "write the place into backup.repository",
         Some((2, "path" | "s3-bucket")) => "write the place into backup.second_repository",
         Some((2, _)) if !has_second => "set backup.second_repository too",
@@ -88,7 +91,7 @@ mod tests {
     #[test]
     fn options_that_cannot_work_are_refused() {
         let wrong = "backup-standby=y db-include=shop pg1-path=/a pg-port=1 repo-path=/b repo1-host=b repo2-path=/c \
-            repo3-type=s3 repo1-retention-full-type=count target-timeline=1 type=diff [x]=y";
+            repo3-type=s3 repo1-retention-full-type=count target-timeline=1 type=diff resume=y [x]=y";
         assert_eq!(refused(wrong, true).len(), wrong.split_whitespace().count());
     }
 }

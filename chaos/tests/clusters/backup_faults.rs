@@ -95,6 +95,13 @@ async fn work_that_is_killed_loses_nothing_and_succeeds_the_next_time() {
             _ => drop(done(&cluster, &["backup", "drill"]).await),
         }
     }
+    // A backup without its manifest was interrupted. Its workers may still write, so the next one takes a new folder.
+    let newest = || shell(&repository, "ls -d backup/demo/*F | tail -1");
+    done(&cluster, &["backup", "run"]).await;
+    let interrupted = newest();
+    shell(&repository, &format!("rm {interrupted}/backup.manifest"));
+    done(&cluster, &["backup", "run"]).await;
+    assert_ne!(newest(), interrupted);
     done(&cluster, &["backup", "verify"]).await;
     let left = shell(cluster.dir(), "find . -path '*.backup/*' -name PG_VERSION");
     assert_eq!(left, "", "copies are left");

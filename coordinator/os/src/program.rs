@@ -1,7 +1,8 @@
 //! Starts all programs that the daemon runs.
 //!
 //! Each program gets a deadline, its own process group, a clean environment and limited output. The
-//! group is killed at the deadline, on cancellation, and when the program or the daemon ends.
+//! group is killed at the deadline, on cancellation, and when the program ends. If the daemon dies, the kernel kills
+//! only the program, so its child processes may run on for a while.
 //! No shell is used. Secrets are passed in the environment or in files, never as arguments.
 
 use std::collections::{BTreeMap, VecDeque};

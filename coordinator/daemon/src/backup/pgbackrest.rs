@@ -317,9 +317,12 @@ impl PgBackRest {
         replica: Option<(&str, &ReplicaFiles)>,
         progress: impl FnMut(f64),
     ) -> anyhow::Result<()> {
-        let mut program = self
-            .in_repository("backup", self.background)
-            .args([&format!("--type={kind}"), "--no-expire-auto"]);
+        // Begin in a new folder. A worker of an earlier leader may still write into that of its interrupted backup.
+        let mut program = self.in_repository("backup", self.background).args([
+            &format!("--type={kind}"),
+            "--no-expire-auto",
+            "--no-resume",
+        ]);
         if let Some((host, files)) = replica {
             let (user, database) = &self.login;
             let login = [format!("--pg2-user={user}"), format!("--pg2-database={database}")];
