@@ -350,9 +350,19 @@ impl MemberRestart {
     /// True if a restart lowers a parameter that a replica must not have below the primary's value.
     #[must_use]
     pub fn lowers_a_limit(&self) -> bool {
+        self.changes_a_limit(|old, new| new < old)
+    }
+
+    /// True if a restart raises such a parameter.
+    #[must_use]
+    pub fn raises_a_limit(&self) -> bool {
+        self.changes_a_limit(|old, new| new > old)
+    }
+
+    fn changes_a_limit(&self, is_change: fn(u64, u64) -> bool) -> bool {
         let number = |text: &str| text.parse::<u64>().ok();
         let mut changes = LIMITS.iter().filter_map(|name| self.parameters.get(*name));
-        changes.any(|(old, new)| number(new).zip(number(old)).is_some_and(|(new, old)| new < old))
+        changes.any(|(old, new)| number(new).zip(number(old)).is_some_and(|(new, old)| is_change(old, new)))
     }
 }
 

@@ -35,7 +35,12 @@ async fn a_copy_gets_the_limits_and_libraries_that_it_needs() {
     let leader = restart_with(3, 500).await;
     leader.sql("begin; create table orders as select 1; prepare transaction 'a'").await.unwrap();
     leader.sql("commit prepared 'a'").await.unwrap();
-    let leader = restart_with(0, 64).await;
+    // One limit is raised, and two are lowered. A replica that found a higher one in the WAL would stop replaying.
+    let leader = restart_with(0, 600).await;
+    assert!(cluster.nodes.iter().all(|node| {
+        !shell(&node.dir, &format!("cat {}", node.postgres_log().display()))
+            .contains("insufficient parameter")
+    }));
     has_backup(&cluster, leader).await;
     assert_eq!(restored(&cluster, &["--to", "latest"], ORDERS).await, "1");
     let queries = json!({"show shop.region": "north", "show auto_explain.log_min_duration": "-1"});

@@ -6,6 +6,7 @@
 
 use alloc::format;
 use alloc::string::ToString;
+use core::cmp::Ordering;
 use core::time::Duration;
 
 use matriarch_config::NodeName;
@@ -162,11 +163,23 @@ fn list_members(view: &ClusterView, restart: &RollingRestart) -> RollingRestart 
     RollingRestart { waiting: wanted.map(|(name, _)| name.clone()).collect(), ..restart.clone() }
 }
 
-/// Gives the turn to the next member, or ends the operation. The leader is first if its restart lowers
-/// a limit, because the replicas can use the new value only after it.
+/// Gives the turn to the next member, or ends the operation. A replica must not have a lower limit than the leader. So
+/// the replicas follow the leader if its restart lowers a limit, and restart before it too if it raises another one.
 fn next_turn(view: &ClusterView, turn: &Turn<'_>, mut restart: RollingRestart) -> Next {
-    let leader_first = view.leader_member().is_some_and(|leader| leader.restart.lowers_a_limit());
-    restart.waiting.sort_by_key(|name| is_leader(view, name) != leader_first);
+    let leader = view.leader_member().filter(|_| restart.waiting.iter().any(|name| is_leader(view, name)));
+    let (lowers, raises) = leader
+        .map_or((false, false), |leader| (leader.restart.lowers_a_limit(), leader.restart.raises_a_limit()));
+    let has_had_turn = |name: &NodeName| restart.finished.iter().any(|turn| turn.member == *name);
+    if let Some(last) =
+        restart.finished.last().filter(|last| lowers && !restart.waiting.contains(&last.member))
+    {
+        restart.waiting.push(last.member.clone());
+    }
+    restart.waiting.sort_by_key(|name| match is_leader(view, name) {
+        true => Ordering::Equal,
+        false if lowers && (!raises || has_had_turn(name)) => Ordering::Greater,
+        false => Ordering::Less,
+    });
     if restart.waiting.is_empty() || turn.is_cancelled() {
         let result =
             if restart.waiting.is_empty() { OperationResult::Done } else { OperationResult::Cancelled };
