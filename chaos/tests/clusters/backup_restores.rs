@@ -177,7 +177,8 @@ async fn the_timeline_of_a_copy_is_not_used_again() {
 }
 
 /// The daemon dies right after it has exchanged the data directory, in `--accept` and in `--undo`. The
-/// next daemon completes the work, although the archive has a newer timeline than the data.
+/// next daemon completes the work, although the archive has a newer timeline than the data. Then it dies before it has
+/// touched the copy, which the next daemon must serve again first.
 #[tokio::test]
 async fn a_restore_and_its_undo_outlive_the_daemon() {
     let cluster = Cluster::in_slot(Spec::tested(1)).await.unwrap();
@@ -186,9 +187,11 @@ async fn a_restore_and_its_undo_outlive_the_daemon() {
     let leader = &cluster.nodes[0];
     has_backup(&cluster, leader).await;
     leader.sql("create table orders as select 1 as id").await.unwrap();
-    for (work, rows) in [("copy", "1"), ("undo", "2")] {
+    for (work, step, rows) in
+        [("copy", "exchanged", "1"), ("undo", "exchanged", "2"), ("copy", "restore-begun", "2")]
+    {
         leader.kill_coordinator();
-        let dies = [("MATRIARCH_TEST_DIES_AT".to_owned(), "exchanged".to_owned())];
+        let dies = [("MATRIARCH_TEST_DIES_AT".to_owned(), step.to_owned())];
         leader.start_with(&[leader.file().display().to_string()], &dies).unwrap();
         cluster.wait_healthy(TIMEOUT).await.unwrap();
         has_backup(&cluster, leader).await;

@@ -239,16 +239,29 @@ impl BackupWorker {
     ///
     /// # Errors
     /// If there is no copy that can be read.
-    pub fn release_copy(&mut self) -> Result<watch::Receiver<ReleasedCopy>, String> {
-        let stopped = self.stop_copy(true)?;
-        update_state(&self.state, |state| state.copy = None);
-        Ok(stopped)
+    pub fn release_copy(
+        &mut self,
+        settings: &Arc<Settings>,
+    ) -> Result<watch::Receiver<ReleasedCopy>, String> {
+        self.take_over_copy(settings);
+        self.stop_copy(true)
+    }
+
+    /// Serves the copy that an earlier daemon has left, if that was not tried yet.
+    fn take_over_copy(&mut self, settings: &Arc<Settings>) {
+        if !self.has_checked_copy && !self.has_copy() {
+            self.has_checked_copy = true;
+            let (sender, receiver) = oneshot::channel();
+            self.stop_sender = Some(sender);
+            self.copy.spawn(ServedCopy::take_over(settings.clone(), self.state.clone(), receiver));
+        }
     }
 
     /// Stops the server of the copy, and keeps its files.
     fn stop_copy(&mut self, is_accepted: bool) -> Result<watch::Receiver<ReleasedCopy>, String> {
         let is_ready = self.state.borrow().copy.as_ref().is_some_and(|copy| copy.socket.is_some());
-        let end = if is_ready { self.stop_sender.take() } else { None };
+        // A restore that was accepted before this daemon started waits until the copy is served again.
+        let end = if is_ready || is_accepted { self.stop_sender.take() } else { None };
         let (reply, receiver) = watch::channel(None);
         match end.map(|end| end.send(StopRequest { is_accepted, reply })) {
             Some(Ok(())) => Ok(receiver),
@@ -288,12 +301,7 @@ impl BackupWorker {
     /// Begins what is due. Ends it if this node stops being the leader.
     pub fn begin(&mut self, context: JobContext, retries: &Retries) {
         self.due = Moment::now() + SCHEDULE_INTERVAL;
-        if !self.has_checked_copy && !self.has_copy() {
-            self.has_checked_copy = true;
-            let (sender, receiver) = oneshot::channel();
-            self.stop_sender = Some(sender);
-            self.copy.spawn(ServedCopy::take_over(context.settings.clone(), self.state.clone(), receiver));
-        }
+        self.take_over_copy(&context.settings);
         let backup = context.settings.postgres.backup.clone();
         let leads = context.lease.state.borrow().leading().is_some();
         let (retries, requested, changed) =

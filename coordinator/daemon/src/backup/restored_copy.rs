@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use matriarch_api::backups::{ReplayProgress, RestoredCopy};
+use matriarch_api::backups::{BackupCatalog, ReplayProgress, RestoredCopy};
 use matriarch_api::wall_clock::unix_time;
 use matriarch_config::BackupConfig;
 use matriarch_dcs::Lsn;
@@ -119,6 +119,16 @@ impl ServedCopy {
         end: oneshot::Receiver<StopRequest>,
     ) -> Option<anyhow::Result<()>> {
         tokio::pin!(served);
+        let end = async {
+            let request = end.await;
+            if request.as_ref().is_ok_and(|request| request.is_accepted) {
+                let is_served =
+                    |state: &Arc<BackupCatalog>| state.copy.iter().any(|copy| copy.socket.is_some());
+                _ = self.state.subscribe().wait_for(is_served).await;
+                update_state(&self.state, |state| state.copy = None);
+            }
+            request
+        };
         tokio::select! {
             served = &mut served => Some(served),
             request = end => {

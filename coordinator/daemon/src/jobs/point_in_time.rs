@@ -226,6 +226,7 @@ async fn exchange(
 ) -> anyhow::Result<()> {
     let settings = &context.settings;
     let me = &settings.node.name;
+    data_dir::reached("restore-begun");
     let new_request = async || {
         let mut request =
             permit_request(context, RemovalReason::PointInTime, Some(verify_leader(context, me).await?))?;

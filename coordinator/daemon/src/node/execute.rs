@@ -281,7 +281,8 @@ impl Node {
         let mut released_copy = None;
         if let Task::ReplaceData { source } = task {
             self.backups.interrupt();
-            released_copy = (source == RestoreSource::Copy).then(|| self.backups.release_copy());
+            released_copy =
+                (source == RestoreSource::Copy).then(|| self.backups.release_copy(&self.config.settings));
         }
         let context = JobContext { refusable, released_copy, ..self.context() };
         self.jobs.begin(task, context);
