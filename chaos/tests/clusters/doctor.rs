@@ -96,6 +96,14 @@ async fn each_fault_of_a_host_has_its_line() {
     std::fs::write(node.data().join("PG_VERSION"), "9.6\n").unwrap();
     finds(&cluster, &json!({}), &json!({}), "are of PostgreSQL 9.6").await;
     std::fs::remove_file(node.data().join("PG_VERSION")).unwrap();
+    std::os::unix::fs::symlink("/usr/share", node.data().join("pg_wal")).unwrap();
+    let said = doctor(&matriarch, node).await;
+    assert!(
+        said.out.contains("/usr/share cannot be moved aside, because this user cannot write"),
+        "{}",
+        said.out
+    );
+    std::fs::remove_file(node.data().join("pg_wal")).unwrap();
 
     let alone = cluster.dir().join("alone");
     std::fs::create_dir(&alone).unwrap();

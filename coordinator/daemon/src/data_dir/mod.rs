@@ -28,7 +28,7 @@ pub use exchange::{
     PendingCopy, cannot_be_exchanged, end_earlier_attempts, exchange, mark_as_replaced, prepare,
 };
 pub use new_copy::{NewDataDir, create_empty, discard_leftovers, install, is_empty};
-pub use outside_parts::free_places;
+pub use outside_parts::{free_places, movable_places};
 pub use permit::{
     RemovalRequest, RequiredSpace, check_without_stopping, may_repair, note_restored_backup,
     note_tested_backup, removal_permit, untested_backup,

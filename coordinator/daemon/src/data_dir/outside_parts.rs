@@ -27,7 +27,7 @@ pub(super) fn is_used_by_others(paths: &Paths, place: &Path) -> bool {
 ///
 /// # Errors
 /// If one of them cannot be renamed, or has files of another server.
-pub(super) fn movable_places(data_dir: &Path) -> Result<Vec<PathBuf>, DataDirError> {
+pub fn movable_places(data_dir: &Path) -> Result<Vec<PathBuf>, DataDirError> {
     let places = outside_links(data_dir).map_err(files("reading the links of", data_dir))?;
     for place in &places {
         let why = if is_mount_point(place) {

@@ -330,6 +330,10 @@ fn check_directories(settings: &Settings) -> Vec<DoctorFinding> {
     {
         findings.push(problem(RunError::Log { file: log.clone(), cause: error.into() }.to_string()));
     }
+    if let Err(data_dir::DataDirError::NotMovable { path, why }) = data_dir::movable_places(data) {
+        let refused = "reinit and restore --accept will be refused";
+        findings.push(warning(format!("{refused}: {} cannot be moved aside, because {why}", path.display())));
+    }
     if !data_dir::same_file_system(&own.quarantine_dir.join("entry"), data) {
         findings.push(warning(format!(
             "the quarantine {} is on another file system than the data directory, so that nothing can be moved into it: {}",
