@@ -185,6 +185,29 @@ async fn a_switchover_does_not_wait_for_the_archive_and_no_segment_is_missing() 
     cluster.explain(archived.await).unwrap();
 }
 
+/// Postgres would wait for a minute each time: for a candidate that takes no WAL, and for a session that does not end.
+#[tokio::test]
+async fn a_switchover_that_is_stuck_is_abandoned() {
+    let patient = json!({"postgresql": {"parameters": {"wal_sender_timeout": "10min"}}});
+    let spec = Spec::matriarch(3).dcs(&patient).local(&json!({"postgresql": {"pg_ctl_timeout": 600}}));
+    let faulted = start(spec, "off").await;
+    let cluster = &faulted.cluster;
+    let (leader, standbys) = cluster.roles().await.unwrap();
+    let request = json!({"leader": leader.name, "candidate": standbys[0].name});
+    let is_abandoned = async |stuck: String, why: &str| {
+        process::signal(stuck.parse().unwrap(), Signal::STOP);
+        _ = leader.send("POST", "/switchover", &request).await;
+        cluster.wait_log(leader, why, TIMEOUT).await.unwrap();
+        process::signal(stuck.parse().unwrap(), Signal::CONT);
+        assert_eq!(cluster.wait_healthy(TIMEOUT).await.unwrap().name, leader.name);
+    };
+    let receiver = standbys[0].cell("select pid from pg_stat_wal_receiver").await.unwrap();
+    is_abandoned(receiver, "no candidate has the last checkpoint").await;
+    let worker = "select pid from pg_stat_activity where backend_type = 'logical replication launcher'";
+    is_abandoned(leader.cell(worker).await.unwrap(), "Postgres did not shut down cleanly").await;
+    cluster.explain(cluster.switch_over(leader, &request).await).unwrap();
+}
+
 #[tokio::test]
 async fn a_leader_from_a_snapshot_does_not_lead() {
     let faulted = start(Spec::matriarch(3), "quorum").await;

@@ -177,6 +177,8 @@ const MIN_CPU_TICKS: u64 = 5;
 /// A client process that exists longer than this is a real session. A new client only gets an error
 /// and ends.
 const MIN_SESSION_AGE: Duration = Duration::from_millis(200);
+/// In a handover, the sessions are stuck if none of them ends for this time.
+const SESSION_END_TIMEOUT: Duration = Duration::from_secs(5);
 /// Titles of processes that remain after the clients are gone.
 const LAST_PROCESSES: [&str; 6] =
     ["checkpointer", "archiver", "walsender", "logger", "stats collector", "io worker"];
@@ -189,6 +191,9 @@ pub enum ShutdownTimeout {
     /// A time limit for clients, and again for the last steps. The checkpoint may take longer if it
     /// makes progress.
     Checkpoint(Duration),
+    /// Like `Checkpoint`, while another member waits to take over. It also ends when no session has ended for 5 s,
+    /// because Postgres writes its last checkpoint only after all of them.
+    Handover(Duration),
 }
 
 impl From<Duration> for ShutdownTimeout {
@@ -214,18 +219,57 @@ impl ShutdownTimeout {
     pub async fn end(self, paths: &Paths) {
         let span = match self {
             Self::Limit(limit) => return tokio::time::sleep(limit).await,
-            Self::Checkpoint(span) => span,
+            Self::Checkpoint(span) | Self::Handover(span) => span,
         };
-        let mut before = ShutdownPhase::Clients;
-        loop {
-            tokio::time::sleep(span).await;
-            let now = stage(paths).await;
-            if !has_progressed(before, now) {
-                return;
-            }
-            before = now;
+        tokio::select! {
+            () = wait_until_stalled(paths, span) => {}
+            () = wait_for_stuck_session(paths), if matches!(self, Self::Handover(_)) => {}
         }
     }
+}
+
+/// Returns when the shutdown has made no progress for this time.
+async fn wait_until_stalled(paths: &Paths, span: Duration) {
+    let mut before = ShutdownPhase::Clients;
+    loop {
+        tokio::time::sleep(span).await;
+        let now = stage(paths).await;
+        if !has_progressed(before, now) {
+            return;
+        }
+        before = now;
+    }
+}
+
+/// Returns when sessions are left, and none of them has ended for `SESSION_END_TIMEOUT`.
+async fn wait_for_stuck_session(paths: &Paths) {
+    let (mut before, mut since) = (Vec::new(), Moment::now());
+    while Moment::now().since(since) < SESSION_END_TIMEOUT {
+        tokio::time::sleep(MIN_SESSION_AGE).await;
+        let left = lasting_sessions(paths).await;
+        if left.is_empty() || left != before {
+            (before, since) = (left, Moment::now());
+        }
+    }
+}
+
+/// Returns the processes that the last checkpoint waits for. It looks twice: a process that ends quickly is a new
+/// client that was refused.
+async fn lasting_sessions(paths: &Paths) -> Vec<u32> {
+    let sessions = || {
+        let paths = paths.clone();
+        run_blocking(move || {
+            let pids = if last_stage(&paths).0 { Vec::new() } else { children(&paths)? };
+            Ok(pids.into_iter().filter(|pid| !is_last(*pid)).collect::<Vec<_>>())
+        })
+    };
+    let mut first = sessions().await.unwrap_or_default();
+    if !first.is_empty() {
+        tokio::time::sleep(MIN_SESSION_AGE).await;
+        let second = sessions().await.unwrap_or_default();
+        first.retain(|pid| second.contains(pid));
+    }
+    first
 }
 
 /// Returns true if the shutdown made progress between two checks.
@@ -238,29 +282,11 @@ fn has_progressed(before: ShutdownPhase, now: ShutdownPhase) -> bool {
 }
 
 async fn stage(paths: &Paths) -> ShutdownPhase {
-    let read_stage = || {
-        let paths = paths.clone();
-        run_blocking(move || Ok(last_stage(&paths)))
-    };
-    // Check twice: a process that ends quickly is a new client that was refused.
-    if let Ok((true, stage)) = read_stage().await {
-        return stage;
+    if !lasting_sessions(paths).await.is_empty() {
+        return ShutdownPhase::Clients;
     }
-    let others = || {
-        let paths = paths.clone();
-        run_blocking(move || {
-            children(&paths).map(|pids| pids.into_iter().filter(|pid| !is_last(*pid)).collect())
-        })
-    };
-    let first: Vec<u32> = others().await.unwrap_or_default();
-    if !first.is_empty() {
-        tokio::time::sleep(MIN_SESSION_AGE).await;
-        let second: Vec<u32> = others().await.unwrap_or_default();
-        if first.iter().any(|pid| second.contains(pid)) {
-            return ShutdownPhase::Clients;
-        }
-    }
-    read_stage().await.map_or(ShutdownPhase::Rest, |(_, stage)| stage)
+    let paths = paths.clone();
+    run_blocking(move || Ok(last_stage(&paths).1)).await.unwrap_or(ShutdownPhase::Rest)
 }
 
 /// Returns the stage after the clients have gone, and whether the control file proves that they

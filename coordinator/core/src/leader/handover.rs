@@ -12,6 +12,7 @@ use matriarch_dcs::{Lsn, Moment, Revision};
 
 use crate::decision::Decision;
 use crate::election::candidates::members_with_wal;
+use crate::leader::stall;
 use crate::memory::{Memory, StopIntent};
 use crate::observation::{Job, Observation};
 use crate::peers::{ask, ask_again, no_member_to_ask, without_recent_answer};
@@ -131,12 +132,25 @@ pub fn while_stopping(seen: &Observation, memory: &Memory, job: &Job) -> Option<
         Some(to) => {
             step_down::release(seen, memory.clone(), Reason::HandOverLease { to }, Some(control.checkpoint))
         }
+        None if is_switchover_stuck(seen, memory, job) => {
+            let steps = [Step::Cancel, Step::Begin(Task::KillRemnants)];
+            Decision::act(seen, memory.clone(), Reason::WaitForCandidate, steps)
+        }
         None => {
             let pause = (seen.now.since(job.since) / 100).max(POLL_INTERVAL);
             Decision::act(seen, memory.clone(), Reason::WaitForCandidate, ask_again(seen, pause))
                 .wake_by(seen.now + pause)
         }
     })
+}
+
+/// True if the shutdown for a switchover waits for a standby that takes nothing. Postgres would wait for
+/// `wal_sender_timeout`, and it cannot start here again before its last process has ended.
+fn is_switchover_stuck(seen: &Observation, memory: &Memory, job: &Job) -> bool {
+    matches!(memory.intent, Some(StopIntent::HandOver { revision: Some(_), .. }))
+        && job.task != Task::KillRemnants
+        && seen.postgres.waits_for_standbys
+        && seen.postgres.silent_since.is_some_and(|since| seen.now.since(since) >= stall::timeout(seen))
 }
 
 /// Postgres did not stop cleanly. Abandons a switchover; a shutdown continues.

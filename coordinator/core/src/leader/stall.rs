@@ -68,9 +68,14 @@ pub fn watch(
     decision.wake_by(if seen.now < deadline { deadline } else { seen.now + POLL_INTERVAL })
 }
 
-/// Returns when a disk that does not answer counts as failed: after half of `ttl`, and at least 3 s.
+/// Returns how long a disk may give no answer: half of `ttl`, and at least 3 s.
+pub(super) fn timeout(seen: &Observation) -> Duration {
+    (seen.settings.ttl / 2).max(STANDBY_TIMEOUT)
+}
+
+/// Returns when a disk that does not answer counts as failed.
 fn disk_deadline(seen: &Observation, running: &RunningPostgres) -> Option<Moment> {
-    Some(running.progress.blocked_since? + (seen.settings.ttl / 2).max(STANDBY_TIMEOUT))
+    Some(running.progress.blocked_since? + timeout(seen))
 }
 
 /// Returns when a port that no standby reaches counts as closed for all. A leader that clients reach goes on

@@ -54,7 +54,7 @@ async fn wait_for_successor(context: &JobContext) {
 }
 
 /// Returns the other members that run and can lead. It uses the newest view, because they may be stopped too.
-fn possible_successors(context: &JobContext) -> Vec<String> {
+pub(super) fn possible_successors(context: &JobContext) -> Vec<String> {
     let view = context.dcs.newest_view().unwrap_or_default();
     let can_lead = view.members.iter().filter(|(name, member)| {
         **name != context.settings.node.name

@@ -377,8 +377,14 @@ async fn shut_down_with(context: &JobContext, mode: StopMode, how: ShutdownMode)
             let limit = settings.cluster.failover.primary_stop_timeout;
             let time_limit = match how {
                 ShutdownMode::Immediate => ShutdownTimeout::Limit(IMMEDIATE_STOP_TIMEOUT),
-                _ if limit.is_zero() => ShutdownTimeout::Checkpoint(settings.postgres.pg_ctl_timeout),
-                _ => ShutdownTimeout::Limit(limit),
+                _ if !limit.is_zero() => ShutdownTimeout::Limit(limit),
+                ShutdownMode::Fast
+                    if mode == StopMode::Handover
+                        && !before_handover::possible_successors(context).is_empty() =>
+                {
+                    ShutdownTimeout::Handover(settings.postgres.pg_ctl_timeout)
+                }
+                _ => ShutdownTimeout::Checkpoint(settings.postgres.pg_ctl_timeout),
             };
             if mode != StopMode::Immediate {
                 operator_command::before_stop(

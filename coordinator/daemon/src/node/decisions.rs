@@ -461,7 +461,7 @@ impl Node {
 fn advice_for_wait(reason: &Reason) -> &'static str {
     match reason {
         Reason::Promoting => {
-            "look at restore_command and pre_promote on this host, because one of them may hang; matriarchctl failover --candidate NAME lets another member lead"
+            "look at the disk, restore_command and pre_promote on this host, because one of them may hang; matriarchctl failover --candidate NAME lets another member lead"
         }
         Reason::StartingHere => {
             "look at Postgres's log and at restore_command on this host, because it may hang; after a change run matriarchctl restart"
