@@ -89,12 +89,12 @@ async fn a_replay_that_stands_still_blocks_nothing() {
 }
 
 /// A host that cannot take the cluster is refused. Then the restore goes to a time that no commit follows. The old
-/// cluster has options of Pigsty, a subscription and a logical slot.
+/// cluster has options of Pigsty, a subscription, a logical slot, and a tablespace that is newer than the backup.
 #[tokio::test]
 #[cfg_attr(skip = "second-postgres", ignore = "MATRIARCH_SKIP")]
 async fn a_new_cluster_checks_its_host_and_leaves_logical_replication_off() {
     let cluster = Cluster::in_slot(Spec::tested(1)).await.unwrap();
-    let [repository, space] = ["backups", "space"].map(|name| directory(&cluster, name));
+    let [repository, _, space] = ["backups", "volume", "volume/space"].map(|name| directory(&cluster, name));
     let options = json!({
         "compress-type": "zst", "process-max": 2, "delta": "y", "start-fast": "y", "archive-async": "y",
         "repo1-bundle": "y", "repo1-retention-full": 14, "repo1-retention-full-type": "time",
@@ -120,7 +120,7 @@ async fn a_new_cluster_checks_its_host_and_leaves_logical_replication_off() {
         leader.sql(&format!("alter subscription prices set (synchronous_commit = {value})")).await.unwrap();
         assert_ne!(doctor(&cluster, leader).contains("does not cover the subscription prices"), is_covered);
     }
-    done(&cluster, &["backup", "run"]).await;
+    done(&cluster, &["backup", "check"]).await;
 
     let new = Cluster::prepare(Spec::tested(1)).await.unwrap();
     let node = &new.nodes[0];
@@ -150,8 +150,8 @@ async fn a_new_cluster_checks_its_host_and_leaves_logical_replication_off() {
         }
     }
     leader.kill();
-    shell(&space, "rm -r PG_*");
-    start_from(&new, &repository, &["--to", &shell(&space, "sleep 2; date -u '+%F %T+00'")]).await;
+    shell(cluster.dir(), "rm -r volume/space");
+    start_from(&new, &repository, &["--to", &shell(&repository, "sleep 2; date -u '+%F %T+00'")]).await;
     assert!(node.whole_log().contains("no commit after the target time"), "{}", node.log());
     assert_eq!(node.cell(ORDERS).await.unwrap(), "42");
     let goes_on =

@@ -2,6 +2,7 @@
 //! settings in a repository. Each member gets the same bootstrap method, so none runs `initdb`.
 
 use std::collections::BTreeMap;
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
@@ -116,6 +117,11 @@ impl RestoreFromArgs {
             obstacle.inspect(|why| eprintln!("the WAL stays in the data directory, because {why}")).is_none()
         });
         let command = restore_command(conf, &stanza, &paths.data_dir, &plan, wal_dir.as_deref())?;
+        // Postgres needs the directory of a tablespace that is newer than the backup.
+        for place in sizes.keys().filter(|place| !place.starts_with(&paths.data_dir)) {
+            let created = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(place);
+            created.with_context(|| format!("creating {}", place.display()))?;
+        }
         eprintln!(
             "the cluster is restored from the backup {} to {}",
             plan.backup.label,

@@ -40,7 +40,7 @@ pub(super) struct SavedSettings {
 }
 
 impl SavedSettings {
-    /// Reads them from the leader, without the sizes.
+    /// Reads them from the leader. The sizes are 0, so that only a new tablespace is a change.
     pub(super) async fn read(
         settings: &Settings,
         session: &PostgresSession,
@@ -49,9 +49,12 @@ impl SavedSettings {
         let (hba_file, paths) = (query_value(session, "SHOW hba_file").await?, settings.paths.clone());
         let read = run_blocking(move || {
             let links = paths::links(&paths.data_dir)?;
-            Ok((std::fs::read(hba_file)?, links.into_iter().find(|(link, _)| *link == paths.wal())))
+            Ok((
+                std::fs::read(hba_file)?,
+                links.into_iter().partition::<Vec<_>, _>(|(link, _)| *link == paths.wal()),
+            ))
         });
-        let (hba, wal) = read.await.context("reading pg_hba.conf")?;
+        let (hba, (mut wal, tablespaces)) = read.await.context("reading pg_hba.conf")?;
         let hba = matriarch_config::hba::join_continued(&String::from_utf8_lossy(&hba));
         let rules = hba.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
         let roles = &settings.node.postgresql.roles;
@@ -62,10 +65,10 @@ impl SavedSettings {
             replication: roles.replication.username.clone(),
             libraries: query_value(session, "SHOW shared_preload_libraries").await?,
             password_encryption: query_value(session, "SHOW password_encryption").await?,
-            wal_dir: wal.map(|(_, place)| place),
+            wal_dir: wal.pop().map(|(_, place)| place),
             segment_size: controldata::read(&settings.paths).await?.wal_segment_size,
             timelines: timelines.clone(),
-            sizes: BTreeMap::new(),
+            sizes: tablespaces.iter().map(|(_, place)| (place.display().to_string(), 0)).collect(),
         })
     }
 
