@@ -86,9 +86,10 @@ impl LeaderSlot {
         Some(part(0..8)? * self.per_4gb + part(8..16)?)
     }
 
-    /// Returns the segments that the slot needs up to this position.
+    /// Returns the segments that the slot needs before this position. After a WAL switch it is the start of a segment
+    /// that an idle leader has not created yet.
     fn needed_segments(&self, to: Lsn) -> Option<impl Iterator<Item = u64> + use<>> {
-        Some(self.number(&self.segment)?..=to.0 / ((1 << 32) / self.per_4gb.max(1)))
+        Some(self.number(&self.segment)?..to.0.div_ceil((1 << 32) / self.per_4gb.max(1)))
     }
 }
 
@@ -340,7 +341,7 @@ mod tests {
         let paths = Paths::new(dir.path());
         fs::create_dir(paths.wal()).unwrap();
         let put = |name: &str| fs::write(paths.wal().join(name), "").unwrap();
-        let is_complete = |segment: &str| {
+        let has_up_to = |segment: &str, replayed: u64| {
             let original = LeaderSlot {
                 name: "s".to_owned(),
                 database: "postgres".to_owned(),
@@ -351,8 +352,9 @@ mod tests {
                 failover: false,
                 state: Vec::new(),
             };
-            has_wal(&paths, &original, Lsn((1 << 32) + 1)).unwrap()
+            has_wal(&paths, &original, Lsn(replayed)).unwrap()
         };
+        let is_complete = |segment: &str| has_up_to(segment, (1 << 32) + 1);
         // The segment after 0/FF is 1/0.
         put("0000000100000000000000FE");
         put("000000010000000100000000");
@@ -364,6 +366,7 @@ mod tests {
         assert!(is_complete("00000000000000FE"), "the timeline does not matter");
         assert!(!is_complete("00000000000000FD"), "the first one was removed");
         assert!(!is_complete("unknown"));
+        assert!(has_up_to("00000000000000FE", (1 << 32) + (16 << 20)), "1/1 is not written yet");
     }
 
     #[test]
