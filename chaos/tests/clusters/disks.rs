@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use matriarch_chaos::cluster::disk;
+use matriarch_chaos::cluster::{disk, process};
 use matriarch_chaos::{Cluster, Spec, Workload, until};
 use matriarch_dcs::Moment;
+use rustix::process::Signal;
 
 use crate::quarantine;
 use crate::requirements::require;
@@ -22,6 +23,10 @@ async fn a_leader_with_a_full_disk_hands_over() {
     let workload = Workload::everywhere(&cluster.servers()).await.unwrap();
     let leader = cluster.roles().await.unwrap().0;
     let volume = leader.dir.join("disk");
+    // A checkpoint on a full disk crashes Postgres. The standby must lack commits at that time.
+    let sender = leader.cell("select pid from pg_stat_replication").await.unwrap();
+    process::signal(sender.parse().unwrap(), Signal::STOP);
+    workload.wait_acks_after(Moment::now(), LONG).await.unwrap();
     disk::fill(&volume).unwrap();
     let full = Moment::now();
     while leader.code("/primary").await == 200 {

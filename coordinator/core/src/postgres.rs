@@ -316,8 +316,8 @@ pub enum ControlState {
     ShutDownInRecovery,
     /// `in archive recovery`: a standby that runs, or crashed.
     InArchiveRecovery,
-    /// `in production`: a primary that runs, or crashed.
+    /// `in production` or `shutting down`: a primary that runs, or crashed.
     InProduction,
-    /// Any other state, such as an interrupted shutdown.
+    /// `starting up`: `initdb` has not finished.
     Other,
 }

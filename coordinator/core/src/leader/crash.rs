@@ -41,10 +41,7 @@ pub fn handle_stopped_server(seen: &Observation, memory: Memory, epoch: Epoch) -
         matches!(task, Task::RestartInPlace { .. } | Task::StartStandby { .. } | Task::FirstStart { .. })
     });
     let must_leave = failed.is_some() || is_recovery_too_slow(seen, &memory, control);
-    if !control.standby_signal
-        && !control.backup_label
-        && let Some(decision) = last_wal::fail_over(seen, &memory, control, must_leave)
-    {
+    if let Some(decision) = last_wal::fail_over(seen, &memory, control, must_leave) {
         return decision;
     }
     if let Some(failure) = failed {
@@ -153,6 +150,11 @@ pub fn handle_silent_server(seen: &Observation, memory: Memory) -> Decision {
     };
     let timed_out = seen.now.since(since) >= timeout;
     if timed_out && candidates::has_candidate(seen) {
+        if frozen && primary {
+            // Its sessions still commit, so the next leader needs the last WAL.
+            let memory = Memory { intent: Some(StopIntent::FailOver), ..memory };
+            return step_down::stop(seen, memory, Reason::PostmasterFrozen, StopMode::Immediate);
+        }
         return give_up(seen, memory, if frozen { Reason::PostmasterFrozen } else { Reason::PrimarySilent });
     }
     // A standby may need a primary to become consistent, and other members may wait for this

@@ -12,7 +12,7 @@ use matriarch_dcs::{Lsn, Moment, Revision};
 
 use crate::decision::Decision;
 use crate::election::candidates::members_with_wal;
-use crate::leader::stall;
+use crate::leader::{last_wal, stall};
 use crate::memory::{Memory, StopIntent};
 use crate::observation::{Job, Observation};
 use crate::peers::{ask, ask_again, no_member_to_ask, without_recent_answer};
@@ -79,7 +79,7 @@ pub fn next_step(
         _ => return step_down::release(seen, memory, because, None),
     };
     if control.state != ControlState::ShutDown {
-        return after_unclean_stop(seen, memory, revision, because);
+        return after_unclean_stop(seen, memory, control, revision, because);
     }
     if let Some(to) = successor(seen, control, candidate) {
         return step_down::release(seen, memory, Reason::HandOverLease { to }, Some(control.checkpoint));
@@ -153,15 +153,18 @@ fn is_switchover_stuck(seen: &Observation, memory: &Memory, job: &Job) -> bool {
         && seen.postgres.silent_since.is_some_and(|since| seen.now.since(since) >= stall::timeout(seen))
 }
 
-/// Postgres did not stop cleanly. Abandons a switchover; a shutdown continues.
+/// Postgres did not stop cleanly: on a full disk, its checkpoint crashes it. Abandons a switchover. Any other
+/// handover goes on as a failover with the last WAL.
 fn after_unclean_stop(
     seen: &Observation,
     memory: Memory,
+    control: &ControlData,
     revision: Option<Revision>,
     because: Reason,
 ) -> Decision {
     match revision {
-        None => step_down::release_unpromoted(seen, memory, because),
+        None => last_wal::fail_over(seen, &memory, control, true)
+            .unwrap_or_else(|| step_down::release_unpromoted(seen, memory, because)),
         Some(revision) => abandon(seen, memory, revision, "Postgres did not shut down cleanly"),
     }
 }

@@ -331,9 +331,9 @@ fn state(state: DbState) -> ControlState {
         DbState::ShutDown => ControlState::ShutDown,
         DbState::ShutDownInRecovery => ControlState::ShutDownInRecovery,
         DbState::InArchiveRecovery => ControlState::InArchiveRecovery,
-        DbState::InProduction => ControlState::InProduction,
+        DbState::InProduction | DbState::ShuttingDown => ControlState::InProduction,
         DbState::InCrashRecovery => ControlState::InCrashRecovery,
-        _ => ControlState::Other,
+        DbState::StartingUp => ControlState::Other,
     }
 }
 #[cfg(test)]

@@ -157,7 +157,7 @@ async fn read(paths: &Paths, written: Lsn, leads: bool) -> Option<Lsn> {
         return end.inspect_err(|error| tracing::warn!("{NOT_KNOWN}: {}", error_chain(error))).ok();
     }
     // If the server is already starting, it writes no new WAL before recovery ends.
-    if !matches!(control.state, DbState::InProduction | DbState::InCrashRecovery) {
+    if !matches!(control.state, DbState::InProduction | DbState::ShuttingDown | DbState::InCrashRecovery) {
         return None;
     }
     let end = match waldump::end_of_wal(paths, &control, written).await {
