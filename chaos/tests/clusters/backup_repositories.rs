@@ -39,7 +39,7 @@ pub fn generate(
     Ok(serde_saphyr::from_str(&text).unwrap())
 }
 
-/// Starts a cluster whose members have the section `bootstrap` of `--restore-from`.
+/// Starts a cluster whose members have the section `bootstrap` of `--restore-from`. Returns when it is healthy.
 pub async fn start_from(cluster: &Cluster, repository: &Path, more: &[&str]) {
     for node in &cluster.nodes {
         let generated = generate(cluster, node, repository, &[&["--scope", "demo"], more].concat()).unwrap();
@@ -48,6 +48,20 @@ pub async fn start_from(cluster: &Cluster, repository: &Path, more: &[&str]) {
         node.start().unwrap();
     }
     cluster.explain(cluster.wait_healthy(TIMEOUT * 10).await).unwrap();
+}
+
+/// Waits until the leader has made a backup on its timeline. Returns the number of backups.
+pub async fn has_own_backup(cluster: &Cluster) -> usize {
+    let leader = cluster.leader().await.unwrap();
+    let timeline = leader.timeline().await.unwrap();
+    let made = until(TIMEOUT * 10, "a backup of the new cluster", async || {
+        let state = leader.get("/backups").await?.json();
+        let all = state["backups"].as_array().cloned().unwrap_or_default();
+        let is_made = all.last().is_some_and(|newest| newest["timeline"] == timeline);
+        anyhow::ensure!(is_made && state["running"].is_null(), "/backups is {state}");
+        Ok(Some(all.len()))
+    });
+    cluster.explain(made.await).unwrap()
 }
 
 /// A second repository that cannot be used stops nothing. Then it gets backups and drills. The first one is lost, and
@@ -122,15 +136,18 @@ async fn a_second_repository_outlives_the_first_one_and_all_hosts() {
     let leader = new.leader().await.unwrap();
     assert_eq!(leader.cell(ORDERS).await.unwrap(), "42");
     assert_eq!(leader.get("/config").await.unwrap().json()["maximum_lag_on_failover"], 4711);
-    done(&new, &["backup", "run"]).await;
+    has_own_backup(&new).await;
 }
 
-/// After the loss of all hosts, a segment that cannot be read is not taken for the end of the archive.
+/// After the loss of all hosts, a segment that cannot be read is not taken for the end of the archive. The new cluster
+/// makes a backup, and keeps the old one.
 #[tokio::test]
 async fn a_new_cluster_waits_for_a_segment_that_cannot_be_read() {
     let cluster = Cluster::in_slot(Spec::tested(1)).await.unwrap();
     let repository = directory(&cluster, "backups");
-    start_with(&cluster, &json!({"backup": in_directory(&repository)})).await;
+    let mut backup = in_directory(&repository);
+    backup["options"]["repo1-retention-full"] = json!(1);
+    start_with(&cluster, &json!({"backup": backup})).await;
     let leader = &cluster.nodes[0];
     has_backup(&cluster, leader).await;
     leader.sql("select pg_switch_wal(); create table orders as select generate_series(1, 42)").await.unwrap();
@@ -147,6 +164,7 @@ async fn a_new_cluster_waits_for_a_segment_that_cannot_be_read() {
         shell(&repository, &format!("chmod 600 {file}"));
     });
     assert_eq!(new.nodes[0].cell(ORDERS).await.unwrap(), "42");
+    assert_eq!(has_own_backup(&new).await, 2);
 }
 
 /// The alarm names the table and the member with a good copy. The last good backup stays, and a restore uses it.

@@ -333,11 +333,14 @@ async fn a_restore_is_timed_and_a_lost_host_loses_less_than_a_minute() {
     let (recovered, began) = (Cluster::prepare(Spec::tested(members)).await.unwrap(), Moment::now());
     crate::backup_repositories::start_from(&recovered, &repository, &[]).await;
     let (healthy, leader) = (Moment::now().since(began), recovered.leader().await.unwrap());
-    until(TIMEOUT * 10, "the end of the backup", async || {
-        Ok(leader.get("/backups").await?.json()["running"].is_null().then_some(()))
-    })
-    .await
-    .unwrap();
+    crate::backup_repositories::has_own_backup(&recovered).await;
+    let backed_up = Moment::now().since(began);
+    let began = Moment::now();
+    done(&recovered, &["backup", "run"]).await;
+    println!(
+        "a new backup is there after {backed_up:.1?}, a backup alone {:.1?}",
+        Moment::now().since(began)
+    );
     let (program, server) = (cluster.tools.postgres.join("pg_basebackup"), leader.postgres);
     let source = format!("postgresql://replicator:{REPLICATION_PASSWORD}@{server}");
     let began = Moment::now();

@@ -13,7 +13,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::backup_drills::change_settings;
-use crate::backup_repositories::{generate, start_from};
+use crate::backup_repositories::{generate, has_own_backup, start_from};
 use crate::backups::{
     TIMEOUT, directory, done, has_backup, moment, refused, restored, shell, size_of_run, start_with,
 };
@@ -244,7 +244,7 @@ async fn a_bucket_with_object_lock_outlives_its_deletion() {
     }
     start_from(&new, repository, &[&keys, &time]).await;
     assert_eq!(new.leader().await.unwrap().cell(ORDERS).await.unwrap(), "42");
-    done(&new, &["backup", "run"]).await;
+    has_own_backup(&new).await;
     assert_eq!(restored(&new, &["--to", "latest"], ORDERS).await, "42");
 }
 

@@ -67,6 +67,8 @@ pub(super) struct ArchiveKnowledge {
     compared: Option<((Option<u32>, u32), u64)>,
     /// The repository and the stanza for which all this holds.
     place: Option<String>,
+    /// True if the backups are from before the loss of all hosts: the store knows none, and the timeline is new.
+    is_inherited: bool,
     /// The backup whose damaged pages are in the published state.
     examined: Option<String>,
     /// The settings that were saved last, and with which backup.
@@ -123,7 +125,8 @@ impl LeaderWork<'_> {
     }
 
     /// Reads the manifest of a new backup, which counts as damaged if that fails. Then removes old backups, unless the
-    /// newest full one is damaged: they may be the last good ones.
+    /// newest full one is damaged: they may be the last good ones. Inherited backups stay too, because the operator
+    /// may restore once more, to another time.
     async fn complete_backup(&self, tool: &BackupTool) -> anyhow::Result<()> {
         let session = self.context.session.as_ref().context("Postgres does not answer")?;
         let backups = tool.catalog(&Repositories::read(&self.context.dcs).await, session.system_id()).await?;
@@ -143,7 +146,8 @@ impl LeaderWork<'_> {
             .options
             .get("expire-auto")
             .is_none_or(|value| !["n", "false"].contains(&value.as_str()));
-        if is_good && is_allowed { tool.expire().await } else { Ok(()) }
+        let is_first = self.archive_state.borrow().is_inherited;
+        if is_good && is_allowed && !is_first { tool.expire().await } else { Ok(()) }
     }
 
     /// Does the work.
@@ -271,12 +275,15 @@ impl LeaderWork<'_> {
         let session = PostgresSession::open(&context.settings.local(), archiver::LONG_TIMEOUTS).await?;
         let known = Repositories::read(&context.dcs).await;
         let backups = tool.catalog(&known, session.system_id()).await?;
-        let newest = repository::newest(&backups);
+        let present = Ancestry::of_primary(&context.settings.paths, &session).await?;
+        let is_inherited = known.as_ref().is_ok_and(|known| !known.has_backup_in(&place))
+            && backups.last().is_some_and(|newest| (1..present.timeline).contains(&newest.timeline));
+        self.archive_state.send_modify(|known| known.is_inherited = is_inherited);
+        let newest = if is_inherited { 0 } else { repository::newest(&backups) };
         async { known?.record_newest(context, &place, newest).await }.await.unwrap_or_else(warn);
 
         let restores = point_in_time::past_restores(&context.dcs).await.map_err(warn).ok();
         let restores = restores.or_else(|| self.archive_state.borrow().timelines.as_ref()?.restores.clone());
-        let present = Ancestry::of_primary(&context.settings.paths, &session).await?;
         self.close_gaps(&present, &backups).await;
         self.find_skipped_wal(tool, &session, &present, &backups).await.unwrap_or_else(warn);
         let timelines = ClusterTimelines { present, restores };
@@ -395,14 +402,15 @@ impl LeaderWork<'_> {
     }
 
     /// Returns true if the newest backup cannot be recovered up to now: it is on a timeline that the
-    /// cluster has left, it is damaged, or the archive has a gap after it.
+    /// cluster has left, it is damaged, or the archive has a gap after it. A cluster that was restored from the
+    /// repository makes its own backup too, which shows that backups work on the new hosts.
     fn needs_backup(&self, present: &Ancestry) -> bool {
-        let gap_at = self.archive_state.borrow().gap_at;
+        let ArchiveKnowledge { gap_at, is_inherited, .. } = *self.archive_state.borrow();
         let state = self.state.get();
         let Some(newest) = state.backups.last() else { return false };
         let mut gaps = state.verified.iter().flat_map(|verified| &verified.gaps);
         let has_gap = gap_at > Some(newest.stop) || gaps.any(|gap| gap.after == newest.label);
-        !present.contains(newest) || has_gap || state.is_damaged(newest)
+        !present.contains(newest) || has_gap || state.is_damaged(newest) || is_inherited
     }
 }
 

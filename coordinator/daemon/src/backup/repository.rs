@@ -79,6 +79,11 @@ impl Repositories {
             .context("the record matriarch/repositories in the store is damaged")
     }
 
+    /// Returns true if this cluster has made a backup in this repository.
+    pub fn has_backup_in(&self, repository: &str) -> bool {
+        self.0.get(repository).is_some_and(|newest| *newest > 0)
+    }
+
     /// Checks that the newest backup of this cluster is in this repository. `newest` is the end of
     /// the newest one there. `None` if pgBackRest has never used the folder.
     ///
