@@ -66,7 +66,8 @@ pub(crate) static CALLS: &[&dyn AnyCall] = &[
          `replicates_from_epoch`, the epoch of the only leader that it replicates from (the leader \
          key's create revision; 0 while there may be another), `silent_leader_epoch`, the epoch of \
          the leader whose host does not answer to this node (0 if it does), `no_room` if nothing more \
-         fits where Postgres writes, `low_settings` if Postgres would end at a promotion because its \
+         fits where Postgres writes, `disk_hangs` if that disk did not answer during a failover, \
+         `low_settings` if Postgres would end at a promotion because its \
          settings are lower than the primary's, `restored_backup` if its data directory was restored \
          by a backup tool and has not recovered yet, `withheld` why this node may only follow, \
          `untested` why clients must not use this new primary yet, and while a copy is made \

@@ -70,6 +70,9 @@ pub struct PeerLimits {
     /// True if the disk of its PostgreSQL is full. Only with matriarch.
     #[serde(rename = "no_room", default)]
     pub disk_full: bool,
+    /// True if that disk does not answer. Only with matriarch.
+    #[serde(default)]
+    pub disk_hangs: bool,
     /// True if its settings are lower than the primary's. PostgreSQL would stop when promoted. Only
     /// with matriarch.
     #[serde(default)]
@@ -141,6 +144,7 @@ impl PeerAnswer {
             limits: PeerLimits {
                 watchdog_failed: body.get("watchdog_failed").and_then(Value::as_bool).unwrap_or(false),
                 disk_full: flag("no_room"),
+                disk_hangs: flag("disk_hangs"),
                 low_settings: flag("low_settings"),
                 restored_backup: flag("restored_backup"),
                 withheld: ours

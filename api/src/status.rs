@@ -192,6 +192,8 @@ pub struct PostgresStatus {
     pub system_id: Option<SystemId>,
     /// True if the disk of PostgreSQL is full.
     pub disk_full: bool,
+    /// True if that disk did not answer during a failover, and still does not.
+    pub disk_hangs: bool,
     /// Why clients must not use this primary yet. Empty if they may.
     pub untested: String,
     /// Unknown clients that used a member's name for replication.
@@ -325,6 +327,7 @@ impl NodeStatus {
                 writable: false,
                 system_id: None,
                 disk_full: false,
+                disk_hangs: false,
                 untested: String::new(),
                 foreign_senders: ForeignWalSenders::default(),
                 statistics: Arc::default(),

@@ -92,6 +92,7 @@ fn samples() -> Vec<Reason> {
         Reason::SendLastWal(n1()),
         Reason::WithoutLastWal(why()),
         Reason::DiskHangs,
+        Reason::StandbyDiskHangs,
         Reason::DiskHangsNoCandidate { obstacles: why() },
         Reason::PortClosed,
         Reason::CompareWal(n1()),

@@ -214,6 +214,9 @@ pub struct LeadershipLimitFields {
     /// The disk of PostgreSQL is full.
     #[serde(skip_serializing_if = "is_false")]
     pub no_room: bool,
+    /// That disk does not answer.
+    #[serde(skip_serializing_if = "is_false")]
+    pub disk_hangs: bool,
     /// Its settings are lower than those of the primary.
     #[serde(skip_serializing_if = "is_false")]
     pub low_settings: bool,
@@ -306,6 +309,7 @@ fn daemon(status: &NodeStatus) -> DaemonDocument {
         waits_for_store: status.store.never_answered,
         limits: LeadershipLimitFields {
             no_room: status.postgres.disk_full,
+            disk_hangs: status.postgres.disk_hangs,
             low_settings: status.failover.low_settings,
             restored_backup: status.failover.restored_backup,
             withheld: status.failover.withheld.clone(),

@@ -132,7 +132,7 @@ fn full(mut status: NodeStatus) -> NodeStatus {
         s.restart.parameters = [("max_connections".to_owned(), (text(), text()))].into();
         s.restart.scheduled = Some(json!({"postgres_version": "16.1", "schedule": "x", "role": "replica",
             "restart_pending": true, "timeout": 5, "postmaster_start_time": "x"}));
-        s.postgres.disk_full = true;
+        (s.postgres.disk_full, s.postgres.disk_hangs) = (true, true);
         s.postgres.untested = text();
         s.retrying = vec![retrying];
     })

@@ -92,7 +92,11 @@ impl World {
             self.begin_to_linger(name);
             self.soon(name);
         }
+        let now = self.clock(name);
         let node = self.node(name);
+        if matches!(task, Task::Promote { .. }) && node.server.sickness.probe(now) {
+            return;
+        }
         match task {
             Task::Rewind { .. } if !node.faults.refused => {
                 if let Some(dir) = &mut node.server.dir {

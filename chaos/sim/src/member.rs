@@ -97,7 +97,8 @@ impl SimNode {
 
     /// Returns the answer to another member, with times of this host's clock.
     pub fn answer(&self, now: Moment) -> PeerAnswer {
-        let dir = self.server.dir.as_ref().filter(|_| self.server.answers());
+        let dir =
+            self.server.dir.as_ref().filter(|_| self.server.answers() || self.server.sickness.votes_killed);
         PeerAnswer {
             role: if self.server.writable() { "primary" } else { "replica" }.to_owned(),
             state: self.state().to_owned(),
@@ -111,6 +112,7 @@ impl SimNode {
             limits: PeerLimits {
                 watchdog_failed: false,
                 disk_full: self.server.disk.full,
+                disk_hangs: self.knows_hung_disk(now),
                 low_settings: self.server.standby.insufficient,
                 restored_backup: self.server.dir.as_ref().is_some_and(|dir| dir.recovers && !dir.signal),
                 withheld: self.config.withheld.first().cloned(),
@@ -163,6 +165,7 @@ impl SimNode {
         // A member checks its server before it answers.
         let is_standby = self.server.answers() && !self.server.primary;
         let source = is_standby.then_some(WalSource { at: now, receiver, upstream: Some(upstream) });
+        let source = source.or(self.server.sickness.votes_killed.then_some(WalSource::KILLED));
         let request = daemon.members.detach_request.as_ref();
         detach::replicates_from_epoch(source, request, view, daemon.settings.ttl, now)
     }

@@ -291,6 +291,7 @@ impl SimNode {
 
     /// Ends the daemon and saves its memory.
     pub fn daemon_ends(&mut self) {
+        (self.server.sickness.probed, self.server.sickness.votes_killed) = (None, false);
         if let Some(daemon) = self.daemon.take() {
             self.saved.memory = daemon.memory.persistent();
         }
@@ -441,6 +442,7 @@ impl SimNode {
                 disk: DiskState {
                     deleted: self.server.disk.vanished.then(|| "the data directory".to_owned()),
                     full: self.server.disk.full,
+                    hangs: self.knows_hung_disk(now),
                 },
                 timelines: Timelines {
                     leader: daemon.members.history.clone(),

@@ -13,7 +13,8 @@ fn sickness(sequence: &mut RandomSequence) -> String {
     let (redo, left) = (0x40 + sequence.roll(0x400), sequence.pick(&["", " leaving backends"]));
     let crash = format!("redo @leader {redo:x}\nkill-postmaster @leader{left}");
     let first = match roll {
-        0 | 1 => format!("hang-disk {host}"),
+        0 => format!("hang-disk {host}"),
+        1 => format!("hang-disk {node}\n{}", sequence.pick(&["", "kill @leader", &crash])),
         2 => format!("stall {node}"),
         3 => NODES.map(|node| format!("stall {node}")).join("\n"),
         4 => format!("block-port {host}"),

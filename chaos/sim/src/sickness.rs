@@ -2,12 +2,12 @@
 //! that stalls, a closed port, a stopped checkpointer.
 
 use matriarch_config::NodeName;
-use matriarch_core::{CommitProgress, ProcessState};
+use matriarch_core::{CommitProgress, ProcessState, disk_timeout};
 use matriarch_dcs::{Epoch, Lsn, Moment};
 
 use super::World;
 use super::network::Traffic;
-use super::node::SavedFiles;
+use super::node::{SavedFiles, SimNode};
 use super::script_commands::CommandResult;
 use super::server::SimDataDir;
 
@@ -16,6 +16,10 @@ use super::server::SimDataDir;
 pub struct Sickness {
     /// Since when the disk has not answered.
     pub disk_hangs: Option<Moment>,
+    /// Since when a probe of the daemon has waited for that disk.
+    pub probed: Option<Moment>,
+    /// True if the standby was killed because of that disk, and votes with its final position.
+    pub votes_killed: bool,
     /// Since when other hosts have not reached the port of Postgres.
     pub port_blocked: Option<Moment>,
     /// True if the connection of this standby stays open, but no WAL arrives.
@@ -26,6 +30,22 @@ pub struct Sickness {
     pub archive_hangs: bool,
     /// True if the last WAL of a crashed primary cannot be read.
     pub wal_damaged: bool,
+}
+
+impl Sickness {
+    /// Begins a probe. Returns true if the disk does not answer.
+    pub fn probe(&mut self, now: Moment) -> bool {
+        self.probed = self.disk_hangs.and(self.probed.or(Some(now)));
+        self.probed.is_some()
+    }
+}
+
+impl SimNode {
+    /// True if the daemon knows that its disk hangs.
+    pub fn knows_hung_disk(&self, now: Moment) -> bool {
+        let probe = self.server.sickness.probed.zip(self.daemon.as_ref());
+        probe.is_some_and(|(since, daemon)| now.since(since) >= disk_timeout(daemon.settings.ttl))
+    }
 }
 
 /// A copy of all files of a host.

@@ -174,6 +174,9 @@ impl World {
             }
             Step::Follow(upstream) => {
                 let local = self.clock(name);
+                if self.node(name).server.sickness.probe(local) {
+                    return Err("the disk does not answer".into());
+                }
                 self.node(name).server.standby.upstream.clone_from(upstream);
                 if let Some(called) = &mut self.daemon(name).members.detach_request {
                     called.detached_at = upstream.is_none().then_some(local);
@@ -186,6 +189,10 @@ impl World {
                 let job = Job { task: task.clone(), since: self.clock(name) };
                 self.daemon(name).job = Some((job, ends));
                 self.job_begins(name, task);
+            }
+            Step::NoteFinalPosition => {
+                let server = &mut self.node(name).server;
+                server.sickness.votes_killed = server.answers() && !server.primary;
             }
             Step::Cancel => {
                 self.daemon(name).job = None;

@@ -36,7 +36,11 @@ async fn in_namespaces() -> Spec {
 }
 
 async fn hit_leader(faulted: &FaultedCluster, fault: Fault) -> FaultRepair {
-    let scheduled = ScheduledFault { at_ms: 0, for_ms: 0, on: FaultTarget::Leader, fault };
+    hit(faulted, FaultTarget::Leader, fault).await
+}
+
+async fn hit(faulted: &FaultedCluster, on: FaultTarget, fault: Fault) -> FaultRepair {
+    let scheduled = ScheduledFault { at_ms: 0, for_ms: 0, on, fault };
     match fault::inject(faulted, &scheduled).await.unwrap() {
         InjectedFault::Hit { undo, .. } => undo,
         InjectedFault::Missed(why) => panic!("{why}"),
@@ -134,6 +138,43 @@ async fn a_leader_whose_disk_hangs_is_replaced() {
     };
     fault::undo(&faulted, repair).await.unwrap();
     cluster.explain(next).unwrap();
+}
+
+/// The standby with the hung disk has the higher priority, so it takes the lease first. Its vote is needed.
+#[tokio::test]
+#[cfg_attr(skip = "volumes", ignore = "MATRIARCH_SKIP")]
+async fn a_standby_whose_disk_hangs_holds_up_no_failover() {
+    require("volumes", disk::works());
+    let faulted = start(Spec { volumes: Some(disk::FileSystem::Ext4), ..Spec::matriarch(3) }, "quorum").await;
+    let cluster = &faulted.cluster;
+    let (leader, standbys) = cluster.roles().await.unwrap();
+    let (hung, healthy) = (standbys[0], standbys[1]);
+    hung.edit(&json!({"tags": {"failover_priority": 2}})).unwrap();
+    hung.signal(Signal::HUP);
+    leader.sql("create table confirmed as select 1").await.unwrap();
+    let is_ready = until(TIMEOUT, "the priority, and both standbys in the quorum", async || {
+        let listed = healthy.get("/cluster").await?.json().to_string();
+        Ok((listed.contains("failover_priority") && listed.matches("quorum_standby").count() == 2)
+            .then_some(()))
+    });
+    cluster.explain(is_ready.await).unwrap();
+    let table = "select count(*) from confirmed";
+    cluster.wait_answer(healthy, table, "1", TIMEOUT).await.unwrap();
+    let repair = hit(&faulted, FaultTarget::Replica, Fault::DiskStalls).await;
+    // The healthy standby must have all WAL that the other one has.
+    let end = hung.cell("select pg_last_wal_receive_lsn()").await.unwrap();
+    cluster
+        .wait_answer(healthy, &format!("select pg_last_wal_receive_lsn() >= '{end}'"), "t", TIMEOUT)
+        .await
+        .unwrap();
+    leader.kill();
+    let next =
+        until(TIMEOUT, "a primary", async || Ok((healthy.code("/primary").await == 200).then_some(()))).await;
+    fault::undo(&faulted, repair).await.unwrap();
+    cluster.explain(next).unwrap();
+    assert!(hung.whole_log().contains("the disk of this standby does not answer"), "{}", hung.log());
+    cluster.wait_answer(healthy, "select count(*) from pg_stat_replication", "1", TIMEOUT).await.unwrap();
+    assert_eq!(healthy.cell(table).await.unwrap(), "1");
 }
 
 #[tokio::test]

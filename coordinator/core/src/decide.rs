@@ -16,7 +16,10 @@ use crate::request::RequestedAction;
 use crate::step::Step;
 use crate::sync::detach;
 use crate::task::Task;
-use crate::{election, failsafe, leader, operation, replica, store_rollback, update_memory, without_store};
+use crate::{
+    election, failsafe, hung_standby, leader, operation, replica, store_rollback, update_memory,
+    without_store,
+};
 
 /// Decides what this node does next.
 #[must_use]
@@ -43,11 +46,13 @@ type SpecialCase = fn(&Observation, &Memory) -> Option<Decision>;
 
 /// The special cases. They are checked in this order, and the first that applies decides. If none
 /// does, the leader key decides.
-const SPECIAL_CASES: [SpecialCase; 10] = [
+const SPECIAL_CASES: [SpecialCase; 11] = [
     // A running server that was not started by this cluster serves until it can be taken over.
     takeover::decide,
     // The killed processes of a crashed leader are still ending.
     fail_over_early,
+    // The disk of a standby hangs during a failover.
+    hung_standby::decide,
     // A job runs: a start, a promotion, a copy.
     running_job::decide,
     // The lease ended during a promotion.

@@ -14,6 +14,7 @@ mod decision;
 mod election;
 mod failsafe;
 mod failure;
+mod hung_standby;
 mod leader;
 mod memory;
 mod observation;
@@ -48,6 +49,7 @@ pub use election::remote_fencing::fencer_permission;
 pub use election::silent_leader::is_replaceable;
 pub use failsafe::voter;
 pub use failure::{Failure, is_rejoin};
+pub use leader::stall::disk_timeout;
 pub use memory::{
     ActiveNames, BootstrapMemory, ClosedServer, ElectionMemory, KnownStore, LeaderMemory, LeaseMemory,
     LeavingStandby, Memory, OperationMemory, PhaseMemory, PossibleLeaders, ReplacedSyncRecord, ReplicaMemory,

@@ -105,6 +105,8 @@ pub enum Obstacle {
     NoData,
     /// Its disk is full.
     DiskFull,
+    /// Its disk does not answer.
+    DiskHangs,
     /// Its watchdog or its lease firewall is required and does not work.
     Watchdog,
     /// Its last promotion failed lately.
@@ -175,6 +177,7 @@ impl fmt::Display for Obstacle {
             Self::CatchingUp(to) => write!(f, "it was repaired and has not passed its old position {to} yet"),
             Self::NoData => f.write_str("it has no usable data directory"),
             Self::DiskFull => f.write_str("no room is left where its Postgres writes"),
+            Self::DiskHangs => f.write_str("its disk does not answer"),
             Self::Watchdog => f.write_str("its watchdog or lease firewall is required and does not work"),
             Self::PromotionFailed(why) => write!(f, "its last promotion failed: {why}"),
         }

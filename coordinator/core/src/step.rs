@@ -117,6 +117,8 @@ pub enum Step {
     },
     /// Terminate these walsenders: their clients use a member's name but are not that member.
     TerminateWalSenders(Vec<i32>),
+    /// Make the standby unable to receive WAL, and read its position. It must be killed next.
+    NoteFinalPosition,
     /// Start a job.
     Begin(Task),
     /// End the running job at once.
@@ -184,6 +186,7 @@ impl fmt::Display for Step {
             }
             Self::DeleteSync { .. } => f.write_str("delete sync"),
             Self::SetStandbyNames(names) => write!(f, "synchronous_standby_names '{names}'"),
+            Self::NoteFinalPosition => f.write_str("note the final position"),
             Self::TerminateWalSenders(pids) => {
                 f.write_str("end WAL senders of unknown standbys")?;
                 pids.iter().try_for_each(|pid| write!(f, " {pid}"))

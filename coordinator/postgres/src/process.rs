@@ -248,6 +248,16 @@ pub async fn kill_all(paths: &Paths, deadline: Duration) -> Result<Stopped, Proc
     }
 }
 
+/// Suspends the postmaster, and kills all other processes but the backend `kept`. That one still answers, and no
+/// WAL receiver runs or starts any more. The caller must kill the rest.
+pub fn kill_all_but(paths: &Paths, postmaster: &Postmaster, kept: u32) -> Result<(), ProcessError> {
+    // The kernel completes no `fork` of a process that has a signal pending.
+    postmaster.signal(Signal::STOP).map_err(|cause| ProcessError::Kill { pid: postmaster.pid, cause })?;
+    let scan = scan(paths, &BTreeSet::new())?;
+    let mut others = scan.members.iter().filter(|pid| ![postmaster.pid, kept].contains(pid));
+    others.try_for_each(|pid| kill(&scan, *pid).map(drop))
+}
+
 /// Returns true if processes of the instance are left, and each has got `SIGKILL` or is exiting. None of them runs
 /// another instruction of Postgres, but one that waits for a disk does not end.
 pub fn are_all_killed(paths: &Paths) -> bool {

@@ -54,6 +54,7 @@ impl World {
                         .retain(|voter| voter == name || answered.contains(voter));
                 }
             }
+            InjectedBug::HungStandbyIgnored => seen.storage.disk.hangs = false,
             InjectedBug::RecordUnseen => seen.failsafe.unconfirmed.clear(),
             // Without voters, the rule of Patroni applies: a candidate needs no votes.
             InjectedBug::VotesUnneeded if seen.lease.is_none() => {

@@ -175,6 +175,8 @@ pub enum InjectedBug {
     SlowDaemonFenced,
     /// A leader does not notice that its disk hangs.
     HungDiskIgnored,
+    /// A standby does not notice that its disk hangs.
+    HungStandbyIgnored,
     /// A standby that confirms nothing stays synchronous.
     StalledStandbyKept,
     /// A leader does not notice that no other host reaches its port.
@@ -224,8 +226,10 @@ pub const FOUND_AT_RANDOM: [InjectedBug; 22] = [
 ];
 
 /// Each fault, a script or scenario that shows it, and the expected message.
-pub const PLANTED: [(InjectedBug, &str, &str); 83] = [
+pub const PLANTED: [(InjectedBug, &str, &str); 85] = [
     (InjectedBug::HungDiskIgnored, "scenario sick-disk-hangs", "it is not so"),
+    (InjectedBug::HungStandbyIgnored, "scenario sick-voter-disk-hangs", "it is not so"),
+    (InjectedBug::HungStandbyIgnored, "scenario sick-candidate-disk-hangs", "it is not so"),
     (InjectedBug::StalledStandbyKept, "scenario sick-standby-stalls", "it is not so"),
     (InjectedBug::ClosedPortIgnored, "scenario sick-port-closed", "it is not so"),
     (InjectedBug::CheckpointerAssumed, "scenario sick-checkpointer-stopped", "it is not so"),

@@ -95,6 +95,7 @@ fn keeps_server_running(step: &Step) -> bool {
             | Step::Slots(_)
             | Step::SetStandbyNames(_)
             | Step::TerminateWalSenders(_)
+            | Step::NoteFinalPosition
             | Step::CheckReinit(_)
     )
 }

@@ -129,6 +129,9 @@ fn obstacle_in_answer(
     if let Some(why) = &answer.limits.withheld {
         return Some(Obstacle::UnsafeToLead(why.clone()));
     }
+    if answer.limits.disk_hangs {
+        return Some(Obstacle::DiskHangs);
+    }
     if answer.state != "running" {
         return Some(Obstacle::NotRunning(answer.state.clone()));
     }
@@ -182,7 +185,8 @@ pub fn better_candidate(seen: &Observation, view: &ClusterView) -> Option<Obstac
         if !candidate::must_compare_with(seen, view, name) {
             continue;
         }
-        if forbids_leading(&member.tags) || forbids_leading(&answer.tags) || answer.limits.watchdog_failed {
+        let is_broken = answer.limits.watchdog_failed || answer.limits.disk_hangs;
+        if forbids_leading(&member.tags) || forbids_leading(&answer.tags) || is_broken {
             continue;
         }
         let theirs = answer.position.unwrap_or_default();

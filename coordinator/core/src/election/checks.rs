@@ -75,7 +75,7 @@ pub const LEASE_CHECKS: &[LeaseCheck] = &[
     },
     LeaseCheck {
         run: rules::standby_is_ready,
-        rule: "A standby runs, its settings are not lower than the primary's, and it has caught up after a rewind.",
+        rule: "A standby runs, its disk answers, its settings are not lower than the primary's, and it has caught up after a rewind.",
         skip: &[],
     },
     LeaseCheck {

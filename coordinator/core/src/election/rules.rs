@@ -123,6 +123,7 @@ pub fn is_in_sync_record(&Candidate { seen, view, .. }: &Candidate) -> Verdict {
 pub fn standby_is_ready(&Candidate { seen, candidacy, .. }: &Candidate) -> Verdict {
     refuse(match &seen.postgres.running {
         _ if !candidacy.is_standby() => None,
+        _ if seen.storage.disk.hangs => Some(Obstacle::DiskHangs),
         _ if !matches!(seen.storage.data, DataDirState::Present(_)) => Some(Obstacle::NoData),
         None => Some(Obstacle::NotRunning(String::from("not running"))),
         Some(running) if running.settings_too_low => Some(Obstacle::LowSettings),

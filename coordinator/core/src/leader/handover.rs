@@ -120,7 +120,10 @@ pub fn while_stopping(seen: &Observation, memory: &Memory, job: &Job) -> Option<
             .then(|| Decision::act(seen, memory.clone(), Reason::EndLastProcesses, steps));
     }
     let candidate = match (memory.intent.as_ref()?, ended) {
-        (StopIntent::GiveUp(because), WritesEnded::Killed) if memory.sync.replaced_record.is_none() => {
+        // The old sync record is restored when the last process has ended. On a hung disk it does not end.
+        (StopIntent::GiveUp(because), WritesEnded::Killed)
+            if memory.sync.replaced_record.is_none() || seen.storage.disk.hangs =>
+        {
             return Some(step_down::release(seen, memory.clone(), because.clone(), None));
         }
         (StopIntent::GiveUp(_), WritesEnded::ShutDown) => None,
@@ -150,7 +153,10 @@ fn is_switchover_stuck(seen: &Observation, memory: &Memory, job: &Job) -> bool {
     matches!(memory.intent, Some(StopIntent::HandOver { revision: Some(_), .. }))
         && job.task != Task::KillRemnants
         && seen.postgres.waits_for_standbys
-        && seen.postgres.silent_since.is_some_and(|since| seen.now.since(since) >= stall::timeout(seen))
+        && seen
+            .postgres
+            .silent_since
+            .is_some_and(|since| seen.now.since(since) >= stall::disk_timeout(seen.settings.ttl))
 }
 
 /// Postgres did not stop cleanly: on a full disk, its checkpoint crashes it. Abandons a switchover. Any other

@@ -11,7 +11,7 @@ pub(crate) mod maintenance;
 mod may_promote;
 pub(crate) mod promote;
 pub(crate) mod stale_key;
-mod stall;
+pub(crate) mod stall;
 pub(crate) mod standby_cluster;
 pub(crate) mod switchover;
 

@@ -69,13 +69,14 @@ pub fn watch(
 }
 
 /// Returns how long a disk may give no answer: half of `ttl`, and at least 3 s.
-pub(super) fn timeout(seen: &Observation) -> Duration {
-    (seen.settings.ttl / 2).max(STANDBY_TIMEOUT)
+#[must_use]
+pub fn disk_timeout(ttl: Duration) -> Duration {
+    (ttl / 2).max(STANDBY_TIMEOUT)
 }
 
 /// Returns when a disk that does not answer counts as failed.
 fn disk_deadline(seen: &Observation, running: &RunningPostgres) -> Option<Moment> {
-    Some(running.progress.blocked_since? + timeout(seen))
+    Some(running.progress.blocked_since? + disk_timeout(seen.settings.ttl))
 }
 
 /// Returns when a port that no standby reaches counts as closed for all. A leader that clients reach goes on

@@ -75,6 +75,9 @@ pub struct DiskState {
     pub deleted: Option<String>,
     /// The disk is full: clients get errors if Postgres needs more space.
     pub full: bool,
+    /// A step or a promotion waited, and the disk has not answered since for [`crate::disk_timeout`].
+    #[serde(default)]
+    pub hangs: bool,
 }
 
 /// Timeline histories of the leader's server and of the local one.

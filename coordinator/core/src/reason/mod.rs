@@ -175,6 +175,8 @@ pub enum Reason {
         /// The obstacle of each other member.
         obstacles: String,
     },
+    /// The disk of this standby does not answer during a failover.
+    StandbyDiskHangs,
     /// No other host reaches the Postgres port of this leader.
     PortClosed,
     /// This node was the last primary. It compares its WAL with that of a member before it takes writes

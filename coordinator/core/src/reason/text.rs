@@ -104,6 +104,7 @@ impl fmt::Display for Reason {
             Self::SendLastWal(to) => write!(f, "Postgres is down here: sending its last WAL to {to}, which can take writes sooner"),
             Self::WithoutLastWal(why) => write!(f, "Postgres is down here, and its last WAL is not used ({why}): releasing the lease; only a synchronous standby is sure to have every confirmed commit"),
             Self::DiskHangs => f.write_str("the disk does not answer, so no commit returns: killing Postgres, another member is to lead"),
+            Self::StandbyDiskHangs => f.write_str("the disk of this standby does not answer: Postgres is killed so that other members do not wait for it, and starts when the disk answers"),
             Self::DiskHangsNoCandidate { obstacles } => write!(f, "leading, but the disk does not answer, so no commit returns, and no other member can lead ({obstacles}): check the disk"),
             Self::PortClosed => f.write_str("no standby reaches the port of Postgres, and no client can commit: stopping Postgres, another member is to lead"),
             Self::CompareWal(member) => write!(f, "this node was the last primary, and its disk may be an old copy: comparing its WAL with that of {member} first"),

@@ -39,6 +39,11 @@ pub struct WalSource<'a> {
     pub upstream: Option<Option<&'a Upstream>>,
 }
 
+impl WalSource<'_> {
+    /// A standby that was killed. Its next start follows the leader in the store.
+    pub const KILLED: Self = Self { at: Moment(0), receiver: WalReceiverState::Absent, upstream: Some(None) };
+}
+
 /// What `pg_stat_wal_receiver` shows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WalReceiverState<'a> {

@@ -2,6 +2,8 @@
 
 mod blocked;
 pub(crate) mod data_dir;
+pub(crate) mod disk_probe;
+mod final_status;
 mod standby_timeline;
 
 use std::sync::Arc;

@@ -33,6 +33,7 @@ use matriarch_postgres::{PostgresSession, Postmaster};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 
+use crate::instance::disk_probe::DiskProbe;
 use crate::lease::LeaseHandle;
 use crate::log::retries::Retries;
 use crate::pgbouncer::{OpenTransactions, PgBouncers};
@@ -74,6 +75,8 @@ pub struct JobContext {
     pub untested: bool,
     /// The list of failing work, which `matriarchctl why` shows.
     pub retries: Retries,
+    /// Notices a disk that hangs.
+    pub disk_probe: DiskProbe,
     /// Starts a cycle of the main loop, before the job has ended.
     pub refresh: Arc<Notify>,
 }
@@ -148,7 +151,18 @@ async fn perform(task: &Task, context: &JobContext) -> anyhow::Result<JobEffect>
         Task::FirstStart { epoch } => bootstrap::first_start(context, *epoch).await,
         Task::StartStandby { upstream } => start_stop::start_standby(context, upstream.as_ref()).await,
         Task::RestartInPlace { epoch, closed } => bootstrap::start_in_place(context, *epoch, *closed).await,
-        Task::Promote { epoch, above } => start_stop::promote(context, *epoch, *above).await,
+        Task::Promote { epoch, above } => {
+            let probe = async {
+                loop {
+                    context.disk_probe.until_hung(&context.settings).await;
+                    context.refresh.notify_one();
+                }
+            };
+            tokio::select! {
+                promoted = start_stop::promote(context, *epoch, *above) => promoted,
+                never = probe => never,
+            }
+        }
         Task::Stop(mode) => start_stop::stop(context, *mode).await,
         Task::KillRemnants => start_stop::kill(context).await,
         Task::SendWal { to, start, end } => last_wal::send(context, to, *start, *end).await,

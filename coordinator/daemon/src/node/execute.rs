@@ -54,14 +54,16 @@ impl Node {
         self.retries.succeeded(STEPS);
     }
 
-    /// Returns when the current step must be interrupted: the lease expired, Postgres ended, or the
-    /// step takes too long. Health checks read the last cycle, so a slow step would make the leader
+    /// Returns when the current step must be interrupted: the lease expired, Postgres ended, the disk hangs, or
+    /// the step takes too long. Health checks read the last cycle, so a slow step would make the leader
     /// look dead.
     fn interruption(&self, step: &Step) -> impl Future<Output = &'static str> + use<> {
         let mut lease = self.lease.state.clone();
         // Releasing the lease is not a loss of the lease.
         let leads = lease.borrow().leading().is_some() && !matches!(step, Step::Release { .. });
         let postmaster = self.postgres.instance.postmaster().filter(|_| !self.jobs.expects_end());
+        let (probe, settings) = (self.postgres.disk_probe.clone(), Arc::clone(&self.config.settings));
+        let needs_disk = matches!(step, Step::Follow(_) | Step::SetStandbyNames(_) | Step::Slots(_));
         async move {
             let expired = async {
                 while let Some(held) = { lease.borrow_and_update().leading() } {
@@ -82,6 +84,7 @@ impl Node {
             tokio::select! {
                 () = expired, if leads => "the leader lease has run out",
                 () = tokio::time::sleep(STEP_TIMEOUT), if leads => "it takes too long",
+                () = probe.until_hung(&settings), if needs_disk && !leads => "the disk does not answer",
                 () = ended => "Postgres has ended",
             }
         }
@@ -213,6 +216,11 @@ impl Node {
             Step::DeleteSync { guard } => self.write_sync(None, Some(*guard)).await?,
             Step::SetStandbyNames(names) => self.set_standby_names(names).await?,
             Step::TerminateWalSenders(pids) => self.terminate_walsenders(pids).await?,
+            Step::NoteFinalPosition => {
+                let status = self.postgres.instance.final_status(&self.config.settings).await;
+                let log = |error: &anyhow::Error| tracing::warn!("this standby cannot vote: {error:#}");
+                self.postgres.final_status = status.inspect_err(log).ok();
+            }
             Step::Begin(task) => self.begin(task.clone()),
             Step::Cancel => self.cancel(),
             Step::CheckReinit(id) => self.begin_reinit_check(*id),
@@ -264,6 +272,7 @@ impl Node {
             released_copy: None,
             untested: self.hooks.smoke_test.holds_clients(),
             retries: self.retries.clone(),
+            disk_probe: self.postgres.disk_probe.clone(),
             refresh: Arc::clone(&self.wakeup.refresh),
         }
     }

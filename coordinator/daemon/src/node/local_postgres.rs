@@ -5,11 +5,13 @@ use matriarch_core::slots::SlotProblem;
 use matriarch_core::{LeaderHistory, ProcessState};
 use matriarch_dcs::{Lsn, Moment};
 use matriarch_postgres::controldata::DbState;
+use matriarch_postgres::status_query::ServerStatus;
 use matriarch_postgres::{Paths, controldata, waldump};
 use tokio::task::JoinSet;
 
 use crate::data_dir::deletion_watch::DeletionWatch;
 use crate::instance::Instance;
+use crate::instance::disk_probe::DiskProbe;
 use crate::jobs::last_wal::ReceivedWal;
 use crate::lease::error_chain;
 use crate::node::replication_slots::{LogicalSlots, SlotSyncAttempts};
@@ -25,6 +27,10 @@ pub struct LocalPostgres {
     pub wal_end: WalEnd,
     /// The last WAL of a crashed leader, until it is replayed.
     pub received_wal: Option<ReceivedWal>,
+    /// Notices a disk that hangs.
+    pub disk_probe: DiskProbe,
+    /// The status of a standby that was killed because its disk hangs. It is dropped when the disk answers.
+    pub final_status: Option<ServerStatus>,
     /// Since when this standby has not streamed from a leader that runs, and when it was last woken.
     pub reconnecting: Option<(Moment, Moment)>,
     /// WAL position that a rewound server must reach before it may lead.
@@ -63,6 +69,8 @@ impl LocalPostgres {
             instance: Instance::default(),
             wal_end: WalEnd::default(),
             received_wal: None,
+            disk_probe: DiskProbe::default(),
+            final_status: None,
             reconnecting: None,
             minimum_position: None,
             leader_history: None,
@@ -77,6 +85,11 @@ impl LocalPostgres {
             takeover: Takeover::new(is_new),
             statistics: StatisticsReader::default(),
         }
+    }
+
+    /// Returns the status with which a killed standby votes.
+    pub fn killed_standby(&self) -> Option<&ServerStatus> {
+        self.final_status.as_ref().filter(|_| self.instance.last_status().is_none())
     }
 }
 

@@ -34,6 +34,8 @@ impl Node {
         }
         let lease = self.lease.state.borrow().clone();
         let writes_ended = self.writes_ended();
+        let hangs = self.postgres.disk_probe.hangs(&self.config.settings);
+        self.postgres.final_status.take_if(|_| !hangs);
         let data = self.observe_data_dir(lease.leading().is_some(), writes_ended);
         let mut postgres = self.observe_postgres(writes_ended);
         self.watch_leader_port(seen.view.as_deref());
@@ -92,6 +94,7 @@ impl Node {
                 disk: DiskState {
                     deleted: self.deleted_files(),
                     full: self.postgres.instance.disk().is_full(),
+                    hangs,
                 },
                 timelines: Timelines { leader: self.postgres.leader_history.clone(), own: own_history },
             },

@@ -48,6 +48,7 @@ impl Node {
                 .map_or(WalReceiverState::Absent, receiver_state),
             upstream: upstream.as_ref().map(Option::as_ref),
         });
+        let source = source.or(self.postgres.killed_standby().map(|_| WalSource::KILLED));
         let (request, ttl) = (self.members.peers.detach_request.as_ref(), self.config.settings.cluster.ttl);
         detach::replicates_from_epoch(source, request, view, ttl, Moment::now())
     }

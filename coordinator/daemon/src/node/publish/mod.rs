@@ -126,7 +126,9 @@ impl Node {
                     }),
                 server: server_status
                     .as_ref()
-                    .map(|(_, server_status)| postgres_status(server_status))
+                    .map(|(_, server_status)| server_status)
+                    .or(self.postgres.killed_standby())
+                    .map(postgres_status)
                     .or(unobserved.map(|(_, server)| server)),
                 system_id: match (&server_status, &data) {
                     (Some((_, server_status)), _) => Some(server_status.system_id),
@@ -134,6 +136,7 @@ impl Node {
                     _ => None,
                 },
                 disk_full: self.postgres.instance.disk().is_full(),
+                disk_hangs: self.postgres.disk_probe.hangs(&self.config.settings),
                 untested: self.hooks.smoke_test.untested(),
                 foreign_senders: self.postgres.foreign_senders,
                 statistics: self.postgres.statistics.last(),

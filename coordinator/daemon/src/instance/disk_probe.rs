@@ -1,0 +1,70 @@
+//! Tells a disk that hangs from one that is slow, while a step or a promotion waits. An idle node is not probed,
+//! because it must write nothing.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Read as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use matriarch_dcs::Moment;
+use rustix::fs::OFlags;
+use tokio::sync::watch;
+
+use crate::settings::Settings;
+
+/// Pause before each probe. Most steps and promotions have ended by then.
+const INTERVAL: Duration = Duration::from_millis(250);
+
+/// Since when the running probe has waited.
+#[derive(Debug, Clone, Default)]
+pub struct DiskProbe(Arc<watch::Sender<Option<Moment>>>);
+
+impl DiskProbe {
+    /// Returns true if a probe has got no answer in time, and still waits.
+    pub fn hangs(&self, settings: &Settings) -> bool {
+        let timeout = matriarch_core::disk_timeout(settings.cluster.ttl);
+        self.0.borrow().is_some_and(|since| Moment::now().since(since) >= timeout)
+    }
+
+    /// Probes the data directory and `pg_wal` again and again. Returns when their disk hangs.
+    pub async fn until_hung(&self, settings: &Settings) {
+        loop {
+            tokio::time::sleep(INTERVAL).await;
+            if self.hangs(settings) {
+                return;
+            }
+            // Only one probe at a time, because probes that hang would use up all threads.
+            if self.0.borrow().is_none() {
+                self.0.send_replace(Some(Moment::now()));
+                let (since, folders) =
+                    (self.clone(), [settings.paths.data_dir.clone(), settings.paths.wal()]);
+                tokio::task::spawn_blocking(move || {
+                    // An error is an answer too.
+                    folders.iter().for_each(|folder| drop(probe(folder)));
+                    since.0.send_replace(None);
+                });
+            }
+        }
+    }
+}
+
+/// Changes the time of a directory, which waits for a frozen file system. Then reads one block past the cache,
+/// which waits for the device. `fsync` would also wait for the writes of others on a busy disk.
+fn probe(folder: &Path) -> io::Result<()> {
+    #[repr(align(4096))]
+    struct Block([u8; 4096]);
+
+    File::open(folder)?.set_modified(SystemTime::now())?;
+    let has_data =
+        |entry: &fs::DirEntry| entry.metadata().is_ok_and(|found| found.is_file() && found.len() > 0);
+    let Some(entry) = fs::read_dir(folder)?.flatten().find(has_data) else { return Ok(()) };
+    let flags = (OFlags::DIRECT | OFlags::NONBLOCK).bits().cast_signed();
+    OpenOptions::new()
+        .read(true)
+        .custom_flags(flags)
+        .open(entry.path())?
+        .read(&mut Block([0; 4096]).0)
+        .map(drop)
+}

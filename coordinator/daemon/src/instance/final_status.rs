@@ -1,0 +1,30 @@
+//! Reads the position of a standby that is about to be killed, so that it can still vote.
+
+use anyhow::{Context as _, ensure};
+use matriarch_postgres::process;
+use matriarch_postgres::status_query::ServerStatus;
+
+use crate::instance::Instance;
+use crate::settings::Settings;
+
+impl Instance {
+    /// Makes the standby unable to receive WAL, and returns its status. It has confirmed no later position.
+    ///
+    /// # Errors
+    /// If the server does not answer, is no standby, or may have confirmed more.
+    pub async fn final_status(&mut self, settings: &Settings) -> anyhow::Result<ServerStatus> {
+        let commit = settings.postgres.parameters.get("synchronous_commit");
+        ensure!(commit.is_none_or(|level| level != "remote_write"), "remote_write confirms unflushed WAL");
+        ensure!(!self.may_have_more_wal(), "it may have more WAL than it reports");
+        let (postmaster, session) =
+            self.postmaster().zip(self.session()).context("Postgres does not answer")?;
+        let rows = session.simple("SELECT pg_backend_pid()").await?;
+        let backend = rows.into_iter().flatten().flatten().next().context("the session has no PID")?;
+        process::kill_all_but(&settings.paths, &postmaster, backend.parse()?)?;
+        let mut status = session.status().await?;
+        ensure!(status.in_recovery, "it was promoted");
+        self.wal.timeline.correct(&settings.paths.wal(), &mut status).await;
+        status.standby.receiver = None;
+        Ok(status)
+    }
+}
