@@ -81,7 +81,7 @@ impl Node {
         )
         .await;
         let output = log_tail.ok().and_then(Result::ok).unwrap_or_default();
-        let why = summary(&format!("Postgres's log says:\n{output}"));
+        let why = cause_in_log(&output);
         // Another cause is logged at once. Positions and process IDs do not make it another one.
         let cause: String = why.chars().filter(char::is_ascii_lowercase).collect();
         if self.decisions.log_limit.allows_rarely(&format!("this standby receives nothing: {cause}"), now) {
@@ -98,7 +98,29 @@ impl Node {
     }
 }
 
+/// Returns the line of the Postgres log that says why no WAL arrives. An `ERROR` is that of a client's statement,
+/// because the errors of the WAL receiver and of the startup process are `FATAL`.
+fn cause_in_log(log: &str) -> String {
+    let is_of_client =
+        |line: &&str| line.contains("STATEMENT:") || (line.contains("ERROR:") && !line.contains("FATAL:"));
+    let lines: Vec<&str> = log.lines().filter(|line| !is_of_client(line)).collect();
+    summary(&format!("Postgres's log says:\n{}", lines.join("\n")))
+}
+
 /// The position of a standby that does not stream.
 fn position_without_stream(server_status: &ServerStatus) -> Option<Lsn> {
     (server_status.in_recovery && !server_status.standby.is_streaming()).then(|| server_status.position())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_error_of_a_client_is_no_cause() {
+        let client = "ERROR:  cannot execute INSERT in a read-only transaction\nSTATEMENT:  insert into t";
+        for cause in ["LOG:  waiting for WAL", "FATAL:  could not start WAL streaming: ERROR:  no slot"] {
+            assert_eq!(cause_in_log(&format!("{cause}\n{client}")), format!("Postgres's log says: {cause}"));
+        }
+    }
 }
