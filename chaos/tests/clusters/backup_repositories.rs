@@ -4,6 +4,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::process::Command;
 
+use matriarch_chaos::cluster::spec::SUPERUSER_PASSWORD;
 use matriarch_chaos::cluster::user::RunAs;
 use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
 use serde_json::{Value, json};
@@ -11,7 +12,7 @@ use serde_json::{Value, json};
 use crate::backup_drills::{change_settings, doctor};
 use crate::backups::{
     TIMEOUT, ctl, directory, done, has_backup, in_directory, moment, refused, restored, shell, start_with,
-    with_backups,
+    two_nodes, with_backups,
 };
 
 const ORDERS: &str = "select count(*) from orders";
@@ -167,6 +168,43 @@ async fn a_new_cluster_waits_for_a_segment_that_cannot_be_read() {
     assert_eq!(has_own_backup(&new).await, 2);
 }
 
+/// The first restore goes back too far, and the second one gets the later rows. The backups have a standby's delay.
+#[tokio::test]
+async fn all_hosts_are_restored_twice() {
+    let cluster = Cluster::in_slot(Spec::tested(1)).await.unwrap();
+    let (first, second) = (directory(&cluster, "backups"), directory(&cluster, "far"));
+    let mut backup = in_directory(&first);
+    backup["second_repository"] = json!(second);
+    start_with(&cluster, &json!({"backup": backup})).await;
+    let leader = &cluster.nodes[0];
+    let has_both = until(TIMEOUT, "a backup in the second repository", async || {
+        let state = leader.get("/backups").await?.json();
+        Ok((state["second"]["backups"][0].is_object() && state["running"].is_null()).then_some(()))
+    });
+    cluster.explain(has_both.await).unwrap();
+    leader.sql("alter system set recovery_min_apply_delay = '1h'").await.unwrap();
+    done(&cluster, &["backup", "run"]).await;
+    leader.sql("create table orders ()").await.unwrap();
+    let mut times = Vec::new();
+    for _ in 0..2 {
+        times.push(moment(leader).await);
+        leader.sql("insert into orders default values").await.unwrap();
+    }
+    done(&cluster, &["backup", "check"]).await;
+    leader.kill();
+
+    for (rows, time) in times.iter().enumerate() {
+        let new = Cluster::prepare(Spec::tested(1)).await.unwrap();
+        start_from(&new, &second, &["--to", time]).await;
+        assert_eq!(new.nodes[0].cell(ORDERS).await.unwrap(), rows.to_string());
+        has_own_backup(&new).await;
+        new.nodes[0].kill();
+    }
+    let new = Cluster::prepare(Spec::tested(1)).await.unwrap();
+    let generated = generate(&new, &new.nodes[0], &first, &["--scope", "demo"]).unwrap();
+    assert_eq!(generated["bootstrap"]["dcs"]["backup"].get("second_repository"), None, "it has timeline 2");
+}
+
 /// The alarm names the table and the member with a good copy. The last good backup stays, and a restore uses it.
 #[tokio::test]
 async fn a_damaged_page_is_an_alarm_and_the_last_good_backup_stays() {
@@ -199,7 +237,10 @@ async fn a_damaged_page_is_an_alarm_and_the_last_good_backup_stays() {
 /// backup, although its tablespace was created after that and is dropped now.
 #[tokio::test]
 async fn dumps_are_made_on_a_schedule_and_of_one_table() {
-    let (cluster, _) = with_backups().await;
+    let cluster = Cluster::in_slot(two_nodes()).await.unwrap();
+    let backup = in_directory(&directory(&cluster, "backups"));
+    let postgresql = json!({"parameters": {"max_prepared_transactions": 1}});
+    start_with(&cluster, &json!({"backup": backup, "postgresql": postgresql})).await;
     let (leader, replicas) = cluster.roles().await.unwrap();
     has_backup(&cluster, leader).await;
     leader.sql("create database \"a/b\tc=d\"").await.unwrap();
@@ -237,7 +278,25 @@ async fn dumps_are_made_on_a_schedule_and_of_one_table() {
         .unwrap();
     leader.sql("create table \"Orders\" (id int) partition by list (id)").await.unwrap();
     leader.sql("create table part partition of \"Orders\" default tablespace gone; insert into part values (4712)").await.unwrap();
+    // The database has a client encoding that lacks a character, and a prepared transaction holds a lock.
+    for sql in [
+        "create database latin encoding 'LATIN1' locale 'C' template template0",
+        "alter database latin set client_encoding = 'WIN1251'",
+    ] {
+        leader.sql(sql).await.unwrap();
+    }
+    let in_latin = |sql: &str| {
+        let (psql, server) = (cluster.tools.postgres.join("psql"), leader.postgres);
+        let url = format!("postgresql://postgres:{SUPERUSER_PASSWORD}@{server}/latin?client_encoding=UTF8");
+        shell(&dumps, &format!("{} -X '{url}' -c \"{sql}\"", psql.display()));
+    };
+    in_latin("create table größe as select 'é'");
+    in_latin("begin; lock größe; prepare transaction 'held'");
     let before = moment(leader).await;
+    in_latin("rollback prepared 'held'");
+    change_settings(&cluster, leader, json!({"dump": {"directory": dumps}})).await;
+    done(&cluster, &["backup", "dump"]).await;
+    done(&cluster, &["restore", "--to", &before, "--table", "größe"]).await;
     leader.sql("drop table \"Orders\"").await.unwrap();
     leader.sql("drop tablespace gone").await.unwrap();
     let text = done(&cluster, &["restore", "--to", &before, "--table", "\"Orders\""]).await;

@@ -170,6 +170,13 @@ impl Dumper<'_> {
         let (first, now) = (tables.first().map_or(table, String::as_str), jiff::Timestamp::now());
         let file = folder.join(file_name(&format!("{first}-{}", now.strftime(LABEL))));
         let options = tables.iter().map(|name| format!("--table={name}")).collect();
+        // A prepared transaction was not committed at that time, and nobody ends it in the copy.
+        let session = PostgresSession::open(&target, LONG_TIMEOUTS).await?;
+        let prepared =
+            session.simple("SELECT gid FROM pg_prepared_xacts WHERE database = current_database()").await?;
+        for name in prepared.into_iter().flatten().flatten() {
+            session.simple(&format!("ROLLBACK PREPARED {}", initdb::literal(&name))).await?;
+        }
         run_blocking(move || private_directory(&folder)).await?;
         self.checked(&target, options, &file).await.map(|()| file)
     }
@@ -196,8 +203,13 @@ impl Dumper<'_> {
     ) -> anyhow::Result<()> {
         let conninfo = Conninfo::to(server, None).with_long_timeouts().text(self.settings.version);
         let program = self.priority.program(self.settings.paths.program(name)).args(options).in_c_locale();
-        // The owner of a database can give it a role and timeouts.
-        let mut program = program.env("PGOPTIONS", query::options(0, true));
+        // The encoding of the database needs no conversion. But `pg_dump` reads the names of tables in it too.
+        let own =
+            query_value(&PostgresSession::open(server, LONG_TIMEOUTS).await?, "SHOW server_encoding").await?;
+        let is_plain = own == "SQL_ASCII" || options.iter().all(|option| option.is_ascii());
+        let encoding = if is_plain { own.as_str() } else { "UTF8" };
+        // The owner of a database can give it a role, timeouts and a client encoding.
+        let mut program = program.env("PGOPTIONS", query::options(0, true)).env("PGCLIENTENCODING", encoding);
         if let Some(password) = &server.login.password {
             program = program.env("PGPASSWORD", password.reveal());
         }

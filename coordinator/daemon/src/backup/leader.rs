@@ -1,7 +1,8 @@
 //! The work of the leader on the backups: reads the catalogue, closes gaps in the archive, and does
 //! what was requested or is due.
 
-use std::time::Duration;
+use std::collections::BTreeMap;
+use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context as _, ensure};
 use jiff::ZonedDateTime;
@@ -12,6 +13,7 @@ use matriarch_api::wall_clock::unix_time;
 use matriarch_config::BackupConfig;
 use matriarch_dcs::{Lsn, Timeline};
 use matriarch_postgres::query::PostgresSession;
+use matriarch_postgres::run_blocking;
 use tokio::sync::watch;
 
 use super::archive_gaps::ArchivedSegments;
@@ -27,7 +29,7 @@ use super::{
     update_state,
 };
 use crate::jobs::JobContext;
-use crate::jobs::point_in_time::{self, Ancestry};
+use crate::jobs::point_in_time::{self, Ancestry, PastRestore};
 use crate::log::retries::Retries;
 
 /// Time until the next run, if Postgres cannot be backed up yet.
@@ -69,6 +71,8 @@ pub(super) struct ArchiveKnowledge {
     place: Option<String>,
     /// True if the backups are from before the loss of all hosts: the store knows none, and the timeline is new.
     is_inherited: bool,
+    /// The restores that the repository knows. A new store has none of them.
+    saved_restores: Option<Vec<PastRestore>>,
     /// The backup whose damaged pages are in the published state.
     examined: Option<String>,
     /// The settings that were saved last, and with which backup.
@@ -125,9 +129,9 @@ impl LeaderWork<'_> {
     }
 
     /// Reads the manifest of a new backup, which counts as damaged if that fails. Then removes old backups, unless the
-    /// newest full one is damaged: they may be the last good ones. Inherited backups stay too, because the operator
-    /// may restore once more, to another time.
-    async fn complete_backup(&self, tool: &BackupTool) -> anyhow::Result<()> {
+    /// newest full one is damaged: they may be the last good ones. The first backup after a restore removes none
+    /// either, because the operator may restore once more, to another time.
+    async fn complete_backup(&self, tool: &BackupTool, present: &Ancestry) -> anyhow::Result<()> {
         let session = self.context.session.as_ref().context("Postgres does not answer")?;
         let backups = tool.catalog(&Repositories::read(&self.context.dcs).await, session.system_id()).await?;
         let newest = backups.last().context("the repository does not show the new backup")?;
@@ -146,8 +150,7 @@ impl LeaderWork<'_> {
             .options
             .get("expire-auto")
             .is_none_or(|value| !["n", "false"].contains(&value.as_str()));
-        let is_first = self.archive_state.borrow().is_inherited;
-        if is_good && is_allowed && !is_first { tool.expire().await } else { Ok(()) }
+        if is_good && is_allowed && !self.was_restored(present) { tool.expire().await } else { Ok(()) }
     }
 
     /// Does the work.
@@ -171,7 +174,7 @@ impl LeaderWork<'_> {
                     _ => tool.backup(work.name(), progress).await.map(|()| None)?,
                 };
                 self.state.update(|state| state.source = source);
-                self.complete_backup(tool).await?;
+                self.complete_backup(tool, &timelines.present).await?;
                 tracing::info!("a backup ({}) is complete{}", work.name(), self.state.named(""));
             }
             BackupWork::Dump => {
@@ -276,13 +279,15 @@ impl LeaderWork<'_> {
         let known = Repositories::read(&context.dcs).await;
         let backups = tool.catalog(&known, session.system_id()).await?;
         let present = Ancestry::of_primary(&context.settings.paths, &session).await?;
+        let is_known = known.is_ok();
         let is_inherited = known.as_ref().is_ok_and(|known| !known.has_backup_in(&place))
             && backups.last().is_some_and(|newest| (1..present.timeline).contains(&newest.timeline));
         self.archive_state.send_modify(|known| known.is_inherited = is_inherited);
         let newest = if is_inherited { 0 } else { repository::newest(&backups) };
         async { known?.record_newest(context, &place, newest).await }.await.unwrap_or_else(warn);
 
-        let restores = point_in_time::past_restores(&context.dcs).await.map_err(warn).ok();
+        let restores =
+            if is_known { self.restores(tool, &backups, &present).await.map_err(warn).ok() } else { None };
         let restores = restores.or_else(|| self.archive_state.borrow().timelines.as_ref()?.restores.clone());
         self.close_gaps(&present, &backups).await;
         self.find_skipped_wal(tool, &session, &present, &backups).await.unwrap_or_else(warn);
@@ -306,6 +311,36 @@ impl LeaderWork<'_> {
         Ok(timelines)
     }
 
+    /// Returns the restores of the cluster, oldest first: those in the store, and those that were saved in the
+    /// repository. `--restore-from` is one too, because the lost cluster may have had later data.
+    async fn restores(
+        &self,
+        tool: &BackupTool,
+        backups: &[BackupEntry],
+        present: &Ancestry,
+    ) -> anyhow::Result<Vec<PastRestore>> {
+        let ArchiveKnowledge { saved_restores, is_inherited, .. } = self.archive_state.borrow().clone();
+        let mut saved = saved_restores.clone().unwrap_or_default();
+        let warn = |error: anyhow::Error| tracing::warn!("backups: {error:#}");
+        if let (None, BackupTool::PgBackRest(tool)) = (saved_restores, tool)
+            && let Some(last) = SavedSettings::newest(tool, backups, warn).await.map_err(warn).ok().flatten()
+        {
+            let ClusterTimelines { present: before, restores } = last.timelines;
+            saved = restores.unwrap_or_default();
+            if is_inherited && before != *present {
+                let history =
+                    self.context.settings.paths.wal().join(format!("{:08X}.history", present.timeline));
+                let promoted = run_blocking(move || history.metadata()?.modified()).await?;
+                let resumed = promoted.duration_since(UNIX_EPOCH)?.as_secs();
+                saved.push(PastRestore { before, stopped: resumed - 1, resumed, ..PastRestore::default() });
+            }
+        }
+        self.archive_state.send_modify(|known| known.saved_restores = Some(saved.clone()));
+        let stored = point_in_time::past_restores(&self.context.dcs).await?;
+        let by_time: BTreeMap<_, _> = saved.into_iter().chain(stored).map(|one| (one.stopped, one)).collect();
+        Ok(by_time.into_values().rev().take(point_in_time::MAX_RESTORES).rev().collect())
+    }
+
     /// Reports the last verification, drill and dump, if they have failed.
     fn report_results(&self) {
         let (known, named) = (self.state.get(), |what| self.state.named(what));
@@ -326,7 +361,9 @@ impl LeaderWork<'_> {
         session: &PostgresSession,
         timelines: &ClusterTimelines,
     ) {
-        let (BackupTool::PgBackRest(tool), Some(newest)) = (tool, self.state.get().backups.pop()) else {
+        // Without the restores, the new settings would replace more than they say.
+        let newest = self.state.get().backups.pop().filter(|_| timelines.restores.is_some());
+        let (BackupTool::PgBackRest(tool), Some(newest)) = (tool, newest) else {
             return;
         };
         let saved = async {
@@ -401,16 +438,21 @@ impl LeaderWork<'_> {
         }
     }
 
-    /// Returns true if the newest backup cannot be recovered up to now: it is on a timeline that the
-    /// cluster has left, it is damaged, or the archive has a gap after it. A cluster that was restored from the
-    /// repository makes its own backup too, which shows that backups work on the new hosts.
+    /// Returns true if the newest known backup is from before a restore: it is on a timeline that the cluster has
+    /// left, or other hosts have made it.
+    fn was_restored(&self, present: &Ancestry) -> bool {
+        let is_left = self.state.get().backups.last().is_some_and(|newest| !present.contains(newest));
+        is_left || self.archive_state.borrow().is_inherited
+    }
+
+    /// Returns true if the newest backup is from before a restore, is damaged, or has a gap in the archive after it.
     fn needs_backup(&self, present: &Ancestry) -> bool {
-        let ArchiveKnowledge { gap_at, is_inherited, .. } = *self.archive_state.borrow();
+        let gap_at = self.archive_state.borrow().gap_at;
         let state = self.state.get();
         let Some(newest) = state.backups.last() else { return false };
         let mut gaps = state.verified.iter().flat_map(|verified| &verified.gaps);
         let has_gap = gap_at > Some(newest.stop) || gaps.any(|gap| gap.after == newest.label);
-        !present.contains(newest) || has_gap || state.is_damaged(newest) || is_inherited
+        self.was_restored(present) || has_gap || state.is_damaged(newest)
     }
 }
 

@@ -103,6 +103,11 @@ impl PgBackRest {
         Self { file, number: 1, stanza, password: None, repository, login, background }
     }
 
+    /// Returns the same tool for settings whose options begin with `repo2-`.
+    pub(super) fn into_second(self) -> Self {
+        Self { number: 2, ..self }
+    }
+
     /// Returns true if the second repository has the stanza of this cluster, or has failed only for a short time.
     async fn archives_to_second(&self, settings: &Settings, backup: &BackupConfig) -> bool {
         let Some(second) = &backup.second else { return false };
@@ -382,6 +387,13 @@ impl PgBackRest {
             segments.extend(files.iter().filter_map(|file| Some(file.split_once('-')?.0.to_owned())));
         }
         Ok(segments)
+    }
+
+    /// Returns the highest timeline that has WAL in the archive.
+    pub(super) async fn last_timeline(&self) -> anyhow::Result<Option<u32>> {
+        let found = self.info(PROBE_TIMEOUT, None).await?;
+        let last = found.and_then(|mut found| found.archive.pop()?.max);
+        Ok(last.and_then(|segment| u32::from_str_radix(segment.get(..8)?, 16).ok()))
     }
 
     /// Reads all files of the repository, which must have these backups.

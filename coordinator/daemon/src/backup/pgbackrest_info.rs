@@ -28,7 +28,16 @@ pub(super) struct Stanza {
     /// The clusters that have used the stanza. Each major upgrade adds one.
     #[serde(default)]
     db: Vec<StanzaCluster>,
+    /// The archive of each of them.
+    #[serde(default)]
+    pub archive: Vec<StanzaArchive>,
     pub status: StanzaStatus,
+}
+
+#[derive(Debug, Deserialize)]
+pub(super) struct StanzaArchive {
+    /// The last WAL segment.
+    pub max: Option<String>,
 }
 
 #[derive(Debug, Deserialize)]

@@ -6,12 +6,12 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
-use matriarch_api::backups::{BackupCatalog, BackupEntry};
+use matriarch_api::backups::BackupCatalog;
 use matriarch_api::wall_clock::unix_time;
 use matriarch_config::{NewNode, Repository, repository_option};
 use matriarch_dcs::Lsn;
 use matriarch_os::program::Program;
-use matriarch_postgres::{Paths, parameters, paths};
+use matriarch_postgres::{Paths, files, parameters, paths};
 use serde_json::{Map, Value, json};
 
 use super::archive_gaps::ArchivedSegments;
@@ -100,7 +100,9 @@ impl RestoreFromArgs {
         };
         let paths = choose_programs(node, &version).await?;
         ensure!(is_empty(&paths)?, "{} is not empty: move it away", paths.data_dir.display());
-        let saved = newest_settings(&tool, &backups).await?;
+        let saved = SavedSettings::newest(&tool, &backups, |error| eprintln!("{error:#}")).await?.context(
+            "no backup has the settings of the cluster, so matriarch has not made them: restore with bootstrap.method",
+        )?;
         let asked = (Some(self.to.as_deref().unwrap_or("latest")), self.backup.as_deref());
         let known = BackupCatalog { backups, ..BackupCatalog::default() };
         let plan = target::plan_without_damage(asked, &known, &saved.timelines, unix_time())
@@ -129,6 +131,17 @@ impl RestoreFromArgs {
         );
 
         let mut dcs = self.shared_settings(&saved, repository, &stanza)?;
+        // The second repository may be gone too. The leader then says so.
+        if let Ok(Some(second)) = self.later_second_repository(&dcs, (&tool, conf), &stanza).await {
+            eprintln!(
+                "the second repository {second} has a later timeline, so it is left out: if you want its data, restore \
+                 from it. Otherwise set backup.second_repository to a new place"
+            );
+            set(&mut dcs, &["backup", "second_repository"], Value::Null);
+            if let Some(options) = dcs.pointer_mut("/backup/options").and_then(Value::as_object_mut) {
+                options.retain(|name, _| repository_option(name).is_none_or(|(number, _)| number == 1));
+            }
+        }
         let mut postgresql = json!({"authentication": {
             "superuser": {"username": saved.superuser}, "replication": {"username": saved.replication},
         }});
@@ -161,7 +174,7 @@ impl RestoreFromArgs {
         saved: &SavedSettings,
         plan: &RestorePlan,
     ) -> anyhow::Result<bool> {
-        let (backup, present) = (&plan.backup, &saved.timelines.present);
+        let (backup, present) = (&plan.backup, saved.timelines.of(plan.timeline));
         let archived = ArchivedSegments::new(tool.segments(Lsn(backup.start_lsn)).await?, saved.segment_size);
         if let Some(gap) = archived.gap_in(backup) {
             bail!("{gap}, so the backup {} cannot be used: name another one with --backup", backup.label);
@@ -178,6 +191,29 @@ impl RestoreFromArgs {
             }
             (_, gap) => Ok(gap.inspect(|gap| eprintln!("{gap}")).is_none()),
         }
+    }
+
+    /// Returns the second repository, if another cluster was restored from it. Postgres would give the new timeline
+    /// a number that this archive has already.
+    async fn later_second_repository(
+        &self,
+        dcs: &Value,
+        (first, conf): (&PgBackRest, &Path),
+        stanza: &str,
+    ) -> anyhow::Result<Option<Repository>> {
+        let second = dcs.pointer("/backup/second_repository").and_then(Value::as_str);
+        let Some(second) = second.and_then(Repository::read) else { return Ok(None) };
+        let mut options = pgbackrest_conf::location(2, &second);
+        let given = dcs.pointer("/backup/options").and_then(Value::as_object).into_iter().flatten();
+        let text_of = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+        options.extend(given.map(|(name, value)| (name.clone(), text_of(value))));
+        let credentials = read_credentials(self.credentials_file.clone()).await?;
+        let file = conf.with_extension("second");
+        files::write(&file, pgbackrest_conf::global_section(&credentials, options, &[2]).as_bytes(), 0o600)?;
+        let tool = PgBackRest::for_reading(file.clone(), stanza.to_owned(), second.to_string()).into_second();
+        let theirs = tool.last_timeline().await;
+        files::remove(&file)?;
+        Ok((theirs? > first.last_timeline().await?).then_some(second))
     }
 
     /// Returns the shared settings of the new cluster. Its backups go on in this repository.
@@ -270,20 +306,6 @@ async fn choose_programs(node: &mut NewNode, version: &str) -> anyhow::Result<Pa
     }
     bail!(
         "the backups are of PostgreSQL {version}: install that version, or name it in PATRONI_POSTGRESQL_BIN_DIR"
-    )
-}
-
-/// Returns the settings that were saved last.
-async fn newest_settings(tool: &PgBackRest, backups: &[BackupEntry]) -> anyhow::Result<SavedSettings> {
-    for backup in backups.iter().rev() {
-        match tool.details(&backup.label).await.map(|details| details.annotation()) {
-            Ok(Some(text)) => return serde_json::from_slice(&text).context("reading the saved settings"),
-            Ok(None) => {}
-            Err(error) => eprintln!("{error:#}"),
-        }
-    }
-    bail!(
-        "no backup has the settings of the cluster, so matriarch has not made them: restore with bootstrap.method"
     )
 }
 

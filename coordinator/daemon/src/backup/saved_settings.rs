@@ -5,11 +5,13 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use anyhow::Context as _;
+use matriarch_api::backups::BackupEntry;
 use matriarch_postgres::query::PostgresSession;
 use matriarch_postgres::{controldata, paths, run_blocking};
 use serde::{Deserialize, Serialize};
 
 use super::archiver::query_value;
+use super::pgbackrest::PgBackRest;
 use super::target::ClusterTimelines;
 use crate::settings::Settings;
 
@@ -40,6 +42,22 @@ pub(super) struct SavedSettings {
 }
 
 impl SavedSettings {
+    /// Returns the settings that were saved last. A backup whose manifest cannot be read is passed to `skipped`.
+    pub(super) async fn newest(
+        tool: &PgBackRest,
+        backups: &[BackupEntry],
+        mut skipped: impl FnMut(anyhow::Error),
+    ) -> anyhow::Result<Option<Self>> {
+        for backup in backups.iter().rev() {
+            match tool.details(&backup.label).await.map(|details| details.annotation()) {
+                Ok(Some(text)) => return serde_json::from_slice(&text).context("reading the saved settings"),
+                Ok(None) => {}
+                Err(error) => skipped(error),
+            }
+        }
+        Ok(None)
+    }
+
     /// Reads them from the leader. The sizes are 0, so that only a new tablespace is a change.
     pub(super) async fn read(
         settings: &Settings,

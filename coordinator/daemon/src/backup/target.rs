@@ -17,6 +17,14 @@ pub(super) struct ClusterTimelines {
     pub restores: Option<Vec<PastRestore>>,
 }
 
+impl ClusterTimelines {
+    /// Returns the history of a timeline that clients have used.
+    pub(super) fn of(&self, timeline: u32) -> &Ancestry {
+        let mut earlier = self.restores.iter().flatten().map(|restore| &restore.before);
+        earlier.find(|before| before.timeline == timeline).unwrap_or(&self.present)
+    }
+}
+
 /// Where a recovery ends.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum RecoveryTarget {

@@ -176,6 +176,8 @@ pub async fn recover(context: &JobContext, epoch: Epoch) -> anyhow::Result<()> {
             ("listen_addresses".to_owned(), String::new()),
             ("unix_socket_permissions".to_owned(), "0700".to_owned()),
             ("max_logical_replication_workers".to_owned(), "0".to_owned()),
+            // The backup may have the delay of a standby.
+            ("recovery_min_apply_delay".to_owned(), "0".to_owned()),
         ];
         overrides.extend(without_target.clone());
         let mut sockets = ".".to_owned();

@@ -32,10 +32,10 @@ use crate::settings::Settings;
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How many restores the store remembers.
-const MAX_RESTORES: usize = 20;
+pub const MAX_RESTORES: usize = 20;
 
 /// A timeline and the timelines before it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ancestry {
     /// The number of the timeline.
     pub timeline: u32,
@@ -66,7 +66,7 @@ impl Ancestry {
 }
 
 /// A restore of the cluster. The archive alone does not say which timeline was in use at a time.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PastRestore {
     /// The leader at that time.
     #[serde(default)]
