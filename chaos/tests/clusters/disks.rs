@@ -6,6 +6,7 @@ use matriarch_chaos::cluster::{disk, process};
 use matriarch_chaos::{Cluster, Spec, Workload, until};
 use matriarch_dcs::Moment;
 use rustix::process::Signal;
+use serde_json::json;
 
 use crate::quarantine;
 use crate::requirements::require;
@@ -42,6 +43,26 @@ async fn a_leader_with_a_full_disk_hands_over() {
     cluster.explain(cluster.wait_healthy(LONG).await).unwrap();
     let verdict = workload.verdict(next.postgres).await.unwrap();
     assert!(verdict.lost.is_empty() && verdict.phantom.is_empty(), "{verdict:?}");
+}
+
+/// The vote of a standby with a full disk is needed. It must leave the old leader, and not lead itself.
+#[tokio::test]
+#[cfg_attr(skip = "volumes", ignore = "MATRIARCH_SKIP")]
+async fn a_standby_with_a_full_disk_votes() {
+    require("volumes", disk::works());
+    let spec = Spec { volumes: Some(disk::FileSystem::Ext4), ..Spec::matriarch(3) };
+    let cluster = Cluster::healthy(spec.dcs(&json!({"synchronous_mode": "quorum"}))).await.unwrap();
+    let (leader, replicas) = cluster.roles().await.unwrap();
+    let both = until(LONG, "both standbys in the quorum", async || {
+        let listed = leader.get("/cluster").await?.json().to_string();
+        Ok((listed.matches("quorum_standby").count() == 2).then_some(()))
+    });
+    cluster.explain(both.await).unwrap();
+    disk::fill(&replicas[0].dir.join("disk")).unwrap();
+    cluster.wait_log(replicas[0], "no room is left where Postgres writes", LONG).await.unwrap();
+    leader.kill();
+    let next = cluster.explain(cluster.wait_leader(&[&leader.name], LONG).await).unwrap();
+    assert_eq!(next.name, replicas[1].name);
 }
 
 /// An old data directory is the first thing to delete from a full disk. The request, its approval and the audit log

@@ -140,12 +140,15 @@ async fn a_leader_whose_disk_hangs_is_replaced() {
     cluster.explain(next).unwrap();
 }
 
-/// The standby with the hung disk has the higher priority, so it takes the lease first. Its vote is needed.
+/// The standby with the hung disk has the higher priority, so it takes the lease first. Its vote is needed,
+/// and `pg_stat_statements` makes each new statement wait for the disk.
 #[tokio::test]
 #[cfg_attr(skip = "volumes", ignore = "MATRIARCH_SKIP")]
 async fn a_standby_whose_disk_hangs_holds_up_no_failover() {
     require("volumes", disk::works());
-    let faulted = start(Spec { volumes: Some(disk::FileSystem::Ext4), ..Spec::matriarch(3) }, "quorum").await;
+    let library = json!({"postgresql": {"parameters": {"shared_preload_libraries": "pg_stat_statements"}}});
+    let spec = Spec { volumes: Some(disk::FileSystem::Ext4), ..Spec::matriarch(3) };
+    let faulted = start(spec.dcs(&library), "quorum").await;
     let cluster = &faulted.cluster;
     let (leader, standbys) = cluster.roles().await.unwrap();
     let (hung, healthy) = (standbys[0], standbys[1]);
@@ -162,7 +165,7 @@ async fn a_standby_whose_disk_hangs_holds_up_no_failover() {
     cluster.wait_answer(healthy, table, "1", TIMEOUT).await.unwrap();
     let repair = hit(&faulted, FaultTarget::Replica, Fault::DiskStalls).await;
     // The healthy standby must have all WAL that the other one has.
-    let end = hung.cell("select pg_last_wal_receive_lsn()").await.unwrap();
+    let end = leader.cell("select pg_current_wal_flush_lsn()").await.unwrap();
     cluster
         .wait_answer(healthy, &format!("select pg_last_wal_receive_lsn() >= '{end}'"), "t", TIMEOUT)
         .await

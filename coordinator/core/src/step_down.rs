@@ -30,6 +30,16 @@ pub fn stop(seen: &Observation, memory: Memory, because: Reason, mode: StopMode)
     Decision::act(seen, memory, because, [Step::Begin(Task::Stop(mode))])
 }
 
+/// How long to wait for a postmaster that was stopped by a signal (`SIGSTOP`): it may be continued
+/// soon.
+pub const FROZEN_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// True if a signal has stopped the postmaster, and it was not continued in time.
+pub fn is_frozen_too_long(seen: &Observation) -> bool {
+    let since = seen.postgres.silent_since.filter(|_| seen.postgres.frozen);
+    since.is_some_and(|since| seen.now.since(since) >= FROZEN_TIMEOUT)
+}
+
 /// Stops Postgres, then releases the lease. The order matters because the next leader may promote
 /// at once.
 pub fn give_up(seen: &Observation, mut memory: Memory, because: Reason) -> Decision {

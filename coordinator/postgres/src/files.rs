@@ -43,14 +43,32 @@ pub fn write_if_changed(path: &Path, content: &[u8], mode: u32) -> io::Result<bo
 
 /// Replaces a file without a sync, if its content differs. After a crash of the host the file may
 /// be old, new or empty. Use it for files that are written again before each use, because a sync
-/// would make a failover longer.
+/// would make a failover longer. On a full disk the file is overwritten, so that a standby can still
+/// leave the old leader.
 pub fn replace_if_changed(path: &Path, content: &[u8], mode: u32) -> io::Result<bool> {
     let differs = differs(path, content)?;
     if differs {
-        let (_, temp) = put_beside(path, content, mode)?;
-        rustix::fs::rename(&temp, path).inspect_err(|_| drop(fs::remove_file(&temp)))?;
+        match put_beside(path, content, mode) {
+            Ok((_, temp)) => rustix::fs::rename(&temp, path).inspect_err(|_| drop(fs::remove_file(&temp)))?,
+            Err(full) if full.kind() == io::ErrorKind::StorageFull => {
+                overwrite(path, content).or(Err(full))?;
+            }
+            Err(error) => return Err(error),
+        }
     }
     Ok(differs)
+}
+
+/// Overwrites a file of this user. Fails without a change if the content does not fit into its blocks.
+fn overwrite(path: &Path, content: &[u8]) -> io::Result<()> {
+    let flags = (rustix::fs::OFlags::NOFOLLOW | rustix::fs::OFlags::NONBLOCK).bits().cast_signed();
+    let mut file = OpenOptions::new().write(true).custom_flags(flags).open(path)?;
+    let (found, length) = (file.metadata()?, content.len() as u64);
+    if !found.is_file() || found.uid() != rustix::process::geteuid().as_raw() || length > found.blocks() * 512
+    {
+        return Err(io::ErrorKind::StorageFull.into());
+    }
+    file.write_all(content).and_then(|()| file.set_len(length))
 }
 
 fn differs(path: &Path, content: &[u8]) -> io::Result<bool> {

@@ -373,8 +373,10 @@ const NEEDED: [(&str, &str); 13] = [
     ("synchronous_commit", "local"),
 ];
 
-/// Parameters that only a superuser may set. A missing library would end each session.
-const SUPERUSERS: [(&str, &str); 1] = [("session_preload_libraries", "")];
+/// Parameters that only a superuser may set. A missing library would end each session. `pg_stat_statements` writes
+/// each new statement to a file, so it would wait for a disk that hangs.
+const SUPERUSERS: [(&str, &str); 2] =
+    [("session_preload_libraries", ""), ("pg_stat_statements.track", "none")];
 
 /// Timeouts that not all supported versions have, as an SQL list. They are switched off after the
 /// login.

@@ -174,7 +174,8 @@ pub fn better_candidate(seen: &Observation, view: &ClusterView) -> Option<Obstac
     let timeline = running.map(|running| running.timeline).unwrap_or_default();
     let replayed = running.and_then(|running| running.standby.as_ref()).map(|standby| standby.replayed);
     let is_delayed = seen.standby().is_some_and(|(_, standby)| standby.paused || standby.delayed);
-    let own_time = (is_delayed, replay_time(own, replayed));
+    let is_full = seen.storage.disk.full;
+    let own_time = (is_full, is_delayed, replay_time(own, replayed));
     for (name, member) in view.members.iter().filter(|(name, _)| **name != seen.me.name) {
         let Some(PeerReply::Answered(_, answer)) = seen.peers.get(name).map(|peer| &peer.answer) else {
             continue;
@@ -205,8 +206,11 @@ pub fn better_candidate(seen: &Observation, view: &ClusterView) -> Option<Obstac
         if theirs > own {
             return Some(Obstacle::Behind { member: name.clone(), bytes: theirs.ahead_of(own) });
         }
-        let time = (answer.replay.delayed, replay_time(theirs, answer.replayed));
+        let time = (answer.limits.disk_full, answer.replay.delayed, replay_time(theirs, answer.replayed));
         if theirs == own && time < own_time {
+            if is_full {
+                return Some(Obstacle::DiskFull);
+            }
             let bytes = own.ahead_of(replayed.unwrap_or(own));
             return Some(Obstacle::SlowerReplay { member: name.clone(), bytes });
         }
@@ -274,6 +278,7 @@ pub fn successors<'a>(
         let lacks_slots = !slots::left_behind(seen, view, name).is_empty();
         let missing = end.ahead_of(answer.position.unwrap_or_default());
         (
+            answer.limits.disk_full,
             answer.replay.delayed,
             lacks_slots,
             replay_time(end, answer.replayed),

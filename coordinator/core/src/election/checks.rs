@@ -184,7 +184,7 @@ pub const LEASE_CHECKS: &[LeaseCheck] = &[
     },
     LeaseCheck {
         run: rules::no_member_is_ahead,
-        rule: "No member has better data. For a standby, that is more WAL, a shorter replay or a higher priority. For a primary, a later timeline. For a backup, a running server or a later position in the store. For a new cluster, any data.",
+        rule: "No member has better data. For a standby, that is more WAL, free disk space, a shorter replay or a higher priority. For a primary, a later timeline. For a backup, a running server or a later position in the store. For a new cluster, any data.",
         skip: &[
             (&[NamedStandby, NamedPrimary, NamedBackup], "The operator accepts the loss."),
             (&[SwitchoverTarget], "The leader releases the lease only when a standby has all of its WAL."),

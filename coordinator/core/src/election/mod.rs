@@ -26,7 +26,7 @@ use crate::postgres::{DataDirState, ProcessState, Unfinished};
 use crate::reason::Reason;
 use crate::step::Step;
 use crate::sync::candidate;
-use crate::task::Task;
+use crate::task::{StopMode, Task};
 use crate::{bootstrap, replica, step_down, store_rollback};
 
 /// Decides while the leader lease is free.
@@ -57,6 +57,10 @@ pub fn decide(seen: &Observation, memory: Memory) -> Decision {
         // This server was a primary and does not answer, so its state is unknown. Stop it. One that
         // rejects only the login of this daemon still serves clients, and is handled above.
         _ if seen.may_write() => step_down::step_down(seen, memory, Reason::LeaseLost),
+        // Its vote may be needed, and it gives none until it has started again.
+        _ if step_down::is_frozen_too_long(seen) => {
+            step_down::stop(seen, memory, Reason::PostmasterFrozen, StopMode::Immediate)
+        }
         _ if seen.postgres.running.is_none() => Decision::wait(seen, memory, Reason::StartingHere),
         _ => compete_for_lease(seen, memory, &view),
     }

@@ -126,10 +126,6 @@ fn is_recovery_too_slow(seen: &Observation, memory: &Memory, control: &ControlDa
         || estimated_recovery_time(control) > budget
 }
 
-/// How long to wait for a postmaster that was stopped by a signal (`SIGSTOP`): it may be continued
-/// soon.
-const FROZEN_TIMEOUT: Duration = Duration::from_secs(1);
-
 /// The postmaster runs, but SQL does not answer. Waits `primary_start_timeout` during crash
 /// recovery, otherwise that or `ttl`, whichever is shorter (at least 1 s). Waits 1 s if a signal
 /// stopped the postmaster.
@@ -144,7 +140,7 @@ pub fn handle_silent_server(seen: &Observation, memory: Memory) -> Decision {
     let since = seen.postgres.down.filter(|_| recovers).or(seen.postgres.silent_since).unwrap_or(seen.now);
     let time_limit = seen.settings.failover.primary_start_timeout.max(Duration::from_secs(1));
     let timeout = match frozen {
-        true => FROZEN_TIMEOUT,
+        true => step_down::FROZEN_TIMEOUT,
         false if recovers && primary => time_limit,
         false => time_limit.min(seen.settings.ttl),
     };

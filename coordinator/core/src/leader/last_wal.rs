@@ -103,7 +103,7 @@ pub const fn is_failover(because: &Reason) -> bool {
 }
 
 /// Returns the member that is to lead with the WAL up to `end`, and its answer. One that has it already comes
-/// first, unless it is delayed.
+/// first, unless its disk is full or it is delayed.
 pub fn successor(seen: &Observation, timeline: Timeline, end: Lsn) -> Option<(NodeName, &PeerAnswer)> {
     let mut view = ClusterView::clone(&seen.view());
     if leads_alone(seen, &view) {
@@ -115,7 +115,9 @@ pub fn successor(seen: &Observation, timeline: Timeline, end: Lsn) -> Option<(No
         peers::answered_recently(seen, name) && (missing == 0 || (can_receive && missing <= MAX_SIZE))
     };
     let successors = candidates::successors(seen, &view, timeline, end).into_iter().filter(can_take_it);
-    successors.min_by_key(|(_, answer)| (answer.replay.delayed, answer.position < Some(end)))
+    successors.min_by_key(|(_, answer)| {
+        (answer.limits.disk_full, answer.replay.delayed, answer.position < Some(end))
+    })
 }
 
 /// True if the sync record lets only this node lead.

@@ -6,7 +6,7 @@ use std::io::{self, Read as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use matriarch_dcs::Moment;
 use rustix::fs::OFlags;
@@ -50,13 +50,13 @@ impl DiskProbe {
     }
 }
 
-/// Changes the time of a directory, which waits for a frozen file system. Then reads one block past the cache,
+/// Sets the time of a directory again, which waits for a frozen file system. Then reads one block past the cache,
 /// which waits for the device. `fsync` would also wait for the writes of others on a busy disk.
 fn probe(folder: &Path) -> io::Result<()> {
     #[repr(align(4096))]
     struct Block([u8; 4096]);
 
-    File::open(folder)?.set_modified(SystemTime::now())?;
+    File::open(folder)?.set_modified(folder.metadata()?.modified()?)?;
     let has_data =
         |entry: &fs::DirEntry| entry.metadata().is_ok_and(|found| found.is_file() && found.len() > 0);
     let Some(entry) = fs::read_dir(folder)?.flatten().find(has_data) else { return Ok(()) };

@@ -37,7 +37,8 @@ impl Node {
             let done = tokio::select! {
                 biased;
                 done = self.step(step) => done,
-                why = interrupted => Err(anyhow::anyhow!("{why}; whether it was done is not known yet")),
+                // That step has its own time limit, and the kill after it must follow.
+                why = interrupted, if *step != Step::NoteFinalPosition => Err(anyhow::anyhow!("{why}; whether it was done is not known yet")),
             };
             if let Err(error) = done {
                 // The next cycle observes the new state and decides again.
@@ -217,7 +218,9 @@ impl Node {
             Step::SetStandbyNames(names) => self.set_standby_names(names).await?,
             Step::TerminateWalSenders(pids) => self.terminate_walsenders(pids).await?,
             Step::NoteFinalPosition => {
-                let status = self.postgres.instance.final_status(&self.config.settings).await;
+                let status = self.postgres.instance.final_status(&self.config.settings);
+                let status = tokio::time::timeout(STEP_TIMEOUT, status).await;
+                let status = status.context("Postgres does not answer").flatten();
                 let log = |error: &anyhow::Error| tracing::warn!("this standby cannot vote: {error:#}");
                 self.postgres.final_status = status.inspect_err(log).ok();
             }
