@@ -26,6 +26,8 @@ const STEPS: &str = "do what it decided";
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// How long a leader waits for one step. A write to the store may still succeed after that.
 const STEP_TIMEOUT: Duration = Duration::from_millis(700);
+/// Time limit for reading the position of a standby before it is killed.
+const FINAL_STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time limit for the read that shows that the store works.
 const STORE_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -219,7 +221,7 @@ impl Node {
             Step::TerminateWalSenders(pids) => self.terminate_walsenders(pids).await?,
             Step::NoteFinalPosition => {
                 let status = self.postgres.instance.final_status(&self.config.settings);
-                let status = tokio::time::timeout(STEP_TIMEOUT, status).await;
+                let status = tokio::time::timeout(FINAL_STATUS_TIMEOUT, status).await;
                 let status = status.context("Postgres does not answer").flatten();
                 let log = |error: &anyhow::Error| tracing::warn!("this standby cannot vote: {error:#}");
                 self.postgres.final_status = status.inspect_err(log).ok();
