@@ -299,6 +299,20 @@ impl World {
         }
     }
 
+    /// The same check for the other order: an operator turns failsafe mode off while a manual failover waits.
+    pub(super) fn confirm_mode_off(&self) -> Result<(), String> {
+        let records = &self.store.records;
+        let is_named = records
+            .failover
+            .as_ref()
+            .is_some_and(|request| request.value.leader.is_none() && request.value.candidate.is_some());
+        let writer = self.nodes.values().find(|node| !node.outside && node.server.writable());
+        match writer.filter(|_| is_named && records.leader.is_none()) {
+            Some(writer) => Err(format!("a person sees that {} still takes writes", writer.name)),
+            None => Ok(()),
+        }
+    }
+
     /// Applies an injected fault that forgets a promise.
     pub(super) fn break_promise(&self, seen: &mut matriarch_core::Observation) {
         if self.planted == Some(InjectedBug::PromiseForgotten) {
