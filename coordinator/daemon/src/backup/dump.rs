@@ -170,7 +170,8 @@ impl Dumper<'_> {
         let (first, now) = (tables.first().map_or(table, String::as_str), jiff::Timestamp::now());
         let file = folder.join(file_name(&format!("{first}-{}", now.strftime(LABEL))));
         let options = tables.iter().map(|name| format!("--table={name}")).collect();
-        // A prepared transaction was not committed at that time, and nobody ends it in the copy.
+        // Roll back the prepared transactions in the restored copy, because `pg_dump` would wait for their locks. They
+        // were not committed at the target time.
         let session = PostgresSession::open(&target, LONG_TIMEOUTS).await?;
         let prepared =
             session.simple("SELECT gid FROM pg_prepared_xacts WHERE database = current_database()").await?;
@@ -203,7 +204,8 @@ impl Dumper<'_> {
     ) -> anyhow::Result<()> {
         let conninfo = Conninfo::to(server, None).with_long_timeouts().text(self.settings.version);
         let program = self.priority.program(self.settings.paths.program(name)).args(options).in_c_locale();
-        // The encoding of the database needs no conversion. But `pg_dump` reads the names of tables in it too.
+        // Dump in the encoding of the database, which needs no conversion. Use UTF-8 if the name of a table is not
+        // ASCII, because `pg_dump` reads its arguments in the client encoding.
         let own =
             query_value(&PostgresSession::open(server, LONG_TIMEOUTS).await?, "SHOW server_encoding").await?;
         let is_plain = own == "SQL_ASCII" || options.iter().all(|option| option.is_ascii());

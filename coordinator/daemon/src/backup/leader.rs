@@ -361,7 +361,7 @@ impl LeaderWork<'_> {
         session: &PostgresSession,
         timelines: &ClusterTimelines,
     ) {
-        // Without the restores, the new settings would replace more than they say.
+        // Save nothing while the past restores are unknown, because that would erase them in the repository.
         let newest = self.state.get().backups.pop().filter(|_| timelines.restores.is_some());
         let (BackupTool::PgBackRest(tool), Some(newest)) = (tool, newest) else {
             return;

@@ -39,7 +39,7 @@ impl Node {
             let done = tokio::select! {
                 biased;
                 done = self.step(step) => done,
-                // That step has its own time limit, and the kill after it must follow.
+                // `NoteFinalPosition` has its own time limit, and the standby must be killed after it.
                 why = interrupted, if *step != Step::NoteFinalPosition => Err(anyhow::anyhow!("{why}; whether it was done is not known yet")),
             };
             if let Err(error) = done {
