@@ -41,6 +41,15 @@ impl SimNode {
         }
     }
 
+    /// Saves that a promise or a vote has ended, as each cycle of the daemon does.
+    pub fn save_ended_promises(&mut self, now: Moment) {
+        if let Some(voter) = self.daemon.as_mut().and_then(|daemon| daemon.failsafe.voter.as_mut())
+            && voter.mark_ended(now)
+        {
+            self.saved.voter = Some(voter.clone());
+        }
+    }
+
     fn server_state(&self, state: PostgresState) -> LastServerState {
         let has_deadline = self.fencer.as_ref().is_some_and(|fencer| fencer.fires.is_some());
         LastServerState {
@@ -296,20 +305,6 @@ impl World {
         match record.clone().find(unaware) {
             Some(writer) if !asked => Err(format!("a person sees that {writer} still takes writes")),
             _ => Ok(()),
-        }
-    }
-
-    /// The same check for the other order: an operator turns failsafe mode off while a manual failover waits.
-    pub(super) fn confirm_mode_off(&self) -> Result<(), String> {
-        let records = &self.store.records;
-        let is_named = records
-            .failover
-            .as_ref()
-            .is_some_and(|request| request.value.leader.is_none() && request.value.candidate.is_some());
-        let writer = self.nodes.values().find(|node| !node.outside && node.server.writable());
-        match writer.filter(|_| is_named && records.leader.is_none()) {
-            Some(writer) => Err(format!("a person sees that {} still takes writes", writer.name)),
-            None => Ok(()),
         }
     }
 

@@ -40,9 +40,6 @@ impl World {
                 self.remote_fencing = true;
                 Ok(())
             }
-            ["set", pair @ "failsafe_mode=false"] => {
-                self.confirm_mode_off().and_then(|()| self.setting(pair))
-            }
             ["set", pair] => self.setting(pair),
             ["pause"] => self.setting("pause=true"),
             ["resume"] => {

@@ -28,6 +28,7 @@ impl World {
         let local = self.clock(name);
         self.node(name).keep_detach_request(local);
         self.node(name).note_server_state();
+        self.node(name).save_ended_promises(local);
         self.reload_names(name);
         self.daemon(name).members.leader_port_closed = self.closed_leader_port(name);
         let Some(mut seen) = self.nodes[name].observe(local) else { return };

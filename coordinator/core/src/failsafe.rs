@@ -212,12 +212,11 @@ pub fn keep_promise(seen: &Observation, decision: Decision) -> Decision {
 /// Returns the decision to ask for votes, if this node needs more of them to lead.
 pub fn ask_for_votes(seen: &Observation, memory: &Memory) -> Option<Decision> {
     let view = seen.view();
-    let voters = FailsafeVoters::of(&view)
-        .filter(|voters| voters.majority && !is_named_candidate(seen, memory, &view))?;
+    let voters = FailsafeVoters::of(&view).filter(|voters| voters.majority)?;
     let epoch = view.epoch();
     let votes = &seen.failsafe.votes;
     let open: Vec<&NodeName> = voters.names.iter().filter(|name| !votes_for(seen, name, epoch)).collect();
-    if voters.names.len() - open.len() >= voters.votes_needed() {
+    if voters.names.len() - open.len() >= voters.votes_needed() || operator_vouches_for(seen, memory, &open) {
         return None;
     }
     let due = open.iter().filter(|name| is_due(seen, votes.get(**name)));
@@ -248,14 +247,23 @@ fn votes_for(seen: &Observation, name: &NodeName, epoch: Epoch) -> bool {
     })
 }
 
-/// True if failsafe mode was turned off and an operator named this node. The operator knows that the
-/// last leader is stopped.
-fn is_named_candidate(seen: &Observation, memory: &Memory, view: &ClusterView) -> bool {
-    let named =
-        other_primary::immediate_request(seen, view).and_then(|failover| failover.candidate.as_deref());
-    let free =
-        memory.election.lease_free_since.is_some_and(|since| seen.now.since(since) >= seen.settings.ttl);
-    !seen.settings.failsafe_mode && free && named == Some(seen.me.name.as_str())
+/// True if failsafe mode was turned off and a manual failover names this node. The operator then says
+/// that the last leader is stopped. A switchover says nothing of the kind.
+pub fn is_named_with_mode_off(seen: &Observation) -> bool {
+    let view = seen.view();
+    let failover = other_primary::immediate_request(seen, &view).filter(|request| request.leader.is_none());
+    !seen.settings.failsafe_mode
+        && failover.is_some_and(|request| request.candidate.as_deref() == Some(seen.me.name.as_str()))
+}
+
+/// True if the word of an operator replaces the votes of these members. They were asked for one `ttl`
+/// since, and none refuses: a refusal can mean that the last leader still runs.
+fn operator_vouches_for(seen: &Observation, memory: &Memory, members: &[&NodeName]) -> bool {
+    let refuses = |name: &&NodeName| {
+        seen.failsafe.votes.get(*name).is_some_and(|vote| matches!(vote.reply, FailsafeReply::Refused(_)))
+    };
+    memory.election.named_since.is_some_and(|since| seen.now.since(since) >= seen.settings.ttl)
+        && !members.iter().any(refuses)
 }
 
 /// Returns true if all members of the `failsafe` record must agree, and it names other members but
@@ -272,12 +280,7 @@ pub fn obstacle(seen: &Observation, view: &ClusterView, name: &NodeName) -> Opti
 /// Returns until when a member outside the old record must not take the free lease, after
 /// `failsafe_mode` was turned off. The old leader may continue, so an operator must name the next one.
 /// A record with several members that Patroni left blocks for one `ttl` only.
-pub fn outsider_wait(
-    seen: &Observation,
-    memory: &Memory,
-    view: &ClusterView,
-    named: bool,
-) -> Option<(Moment, Reason)> {
+pub fn outsider_wait(seen: &Observation, memory: &Memory, view: &ClusterView) -> Option<(Moment, Reason)> {
     if seen.settings.failsafe_mode || !is_outside_record(view, &seen.me.name) {
         return None;
     }
@@ -285,7 +288,7 @@ pub fn outsider_wait(
     // A leader that is alone in the record needs no promise, so it may continue without an end.
     let has_one_member = view.failsafe.members.as_ref().is_some_and(|record| record.len() == 1);
     let written_in_epoch = view.epoch.is_some_and(|epoch| !epoch.began_after(view.failsafe.revision));
-    if !named && (has_one_member || written_in_epoch) {
+    if !is_named_with_mode_off(seen) && (has_one_member || written_in_epoch) {
         return Some((seen.now + seen.settings.loop_wait, because));
     }
     let until = memory.election.lease_free_since.unwrap_or(seen.now) + seen.settings.ttl;

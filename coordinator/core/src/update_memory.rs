@@ -7,6 +7,7 @@ use matriarch_config::NodeName;
 use matriarch_dcs::{ClusterView, Initialize, Lsn, Moment};
 
 use crate::election::silent_leader;
+use crate::failsafe;
 use crate::failure::Failure;
 use crate::leader::switchover;
 use crate::memory::{
@@ -71,6 +72,8 @@ fn update_election(memory: &mut Memory, seen: &Observation) {
         LeaderKeyState::Free => election.lease_free_since.or(Some(seen.now)),
         _ => None,
     };
+    let is_named = election.lease_free_since.is_some() && failsafe::is_named_with_mode_off(seen);
+    election.named_since = election.named_since.or(Some(seen.now)).filter(|_| is_named);
     if election.lease_free_since.is_none() {
         (election.why_not_taken, election.free_in_pause) = (None, None);
     } else if seen.settings.pause {

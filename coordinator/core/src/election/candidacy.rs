@@ -87,7 +87,7 @@ impl Candidacy {
 }
 
 /// True if a switchover or failover that is due names this node.
-pub(super) fn is_named(seen: &Observation, view: &ClusterView) -> bool {
+fn is_named(seen: &Observation, view: &ClusterView) -> bool {
     immediate_request(seen, view).and_then(|request| request.candidate.as_deref())
         == Some(seen.me.name.as_str())
 }

@@ -10,7 +10,7 @@ use matriarch_config::NodeName;
 use matriarch_dcs::{ClusterView, Lsn, Member, Moment, Timeline};
 
 use crate::decision::Decision;
-use crate::election::candidacy::{Candidacy, is_named};
+use crate::election::candidacy::Candidacy;
 use crate::election::candidates::{self, obstacle_of_peer};
 use crate::election::old_copy::{self, WalComparison};
 use crate::election::other_primary::{self, immediate_request};
@@ -180,7 +180,7 @@ pub fn has_made_no_promise(&Candidate { seen, .. }: &Candidate) -> Verdict {
 }
 
 pub fn failsafe_leader_has_stopped(&Candidate { seen, memory, view, .. }: &Candidate) -> Verdict {
-    failsafe::outsider_wait(seen, memory, view, is_named(seen, view))
+    failsafe::outsider_wait(seen, memory, view)
         .map_or(Verdict::Pass, |(until, because)| Verdict::WaitUntil(until, because))
 }
 

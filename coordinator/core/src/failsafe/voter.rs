@@ -39,7 +39,7 @@ pub struct Voter {
 /// How long a promise, a vote or a silence lasts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Validity {
-    /// Its whole length. It begins again after a reboot.
+    /// Its whole length, which begins again after a reboot. Zero once it is known to have ended.
     pub span: Duration,
     /// Its end, on the clock of this boot.
     pub until: Moment,
@@ -225,14 +225,28 @@ impl Voter {
     #[must_use]
     pub fn after_restart(mut self, is_same_boot: bool, now: Moment) -> Self {
         if !is_same_boot {
-            let promise = self.promise.as_mut().map(|promise| &mut promise.valid);
-            let vote = self.vote.as_mut().map(|vote| &mut vote.valid);
-            for valid in [promise, vote, self.silence.as_mut()].into_iter().flatten() {
+            for valid in self.validities() {
                 *valid = Validity::starting(now, valid.span.min(MAX_PROMISE));
             }
         }
         self.silence.take_if(|silence| !silence.includes(now));
         self
+    }
+
+    /// Marks a promise or a vote that has ended, so that it does not begin again after a reboot. Returns
+    /// true if the caller must save `self`.
+    pub fn mark_ended(&mut self, now: Moment) -> bool {
+        let mut has_changed = false;
+        for valid in self.validities().filter(|valid| !valid.includes(now) && !valid.span.is_zero()) {
+            (valid.span, has_changed) = (Duration::ZERO, true);
+        }
+        has_changed
+    }
+
+    fn validities(&mut self) -> impl Iterator<Item = &mut Validity> {
+        let promise = self.promise.as_mut().map(|promise| &mut promise.valid);
+        let vote = self.vote.as_mut().map(|vote| &mut vote.valid);
+        [promise, vote, self.silence.as_mut()].into_iter().flatten()
     }
 
     /// Returns the promise of this member, if it has not ended.

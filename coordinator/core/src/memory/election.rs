@@ -13,6 +13,8 @@ use crate::reason::Reason;
 pub struct ElectionMemory {
     /// Since when the leader lease has been free.
     pub lease_free_since: Option<Moment>,
+    /// Since when a manual failover has named this node for the free lease, with failsafe mode turned off.
+    pub named_since: Option<Moment>,
     /// Why this node did not take the free lease after the last answers of the other members.
     pub why_not_taken: Option<Reason>,
     /// WAL position of this standby, and when it last advanced.

@@ -254,6 +254,7 @@ impl Node {
         }
         self.check_pending_restart().await;
         self.begin_due_restart();
+        self.failsafe.save_ended_promises();
         let observation = self.observe().await;
         self.let_fencer_answer(&observation);
         self.members.cut_off.update(&observation, self.postgres.instance.session());

@@ -57,6 +57,11 @@ impl Failsafe {
         }
     }
 
+    /// Saves that a promise or a vote of this node has ended.
+    pub fn save_ended_promises(&self) {
+        self.promises.save_ended();
+    }
+
     /// Why the record of members was not written, if the last write failed.
     pub fn write_error(&self) -> Option<String> {
         self.record.failed.clone()
