@@ -322,8 +322,14 @@ impl LeaderWork<'_> {
         let ArchiveKnowledge { saved_restores, is_inherited, .. } = self.archive_state.borrow().clone();
         let mut saved = saved_restores.clone().unwrap_or_default();
         let warn = |error: anyhow::Error| tracing::warn!("backups: {error:#}");
+        let mut unreadable = 0;
+        let skipped = |error| {
+            unreadable += 1;
+            warn(error);
+        };
         if let (None, BackupTool::PgBackRest(tool)) = (saved_restores, tool)
-            && let Some(last) = SavedSettings::newest(tool, backups, warn).await.map_err(warn).ok().flatten()
+            && let Some(last) =
+                SavedSettings::newest(tool, backups, skipped).await.map_err(warn).ok().flatten()
         {
             let ClusterTimelines { present: before, restores } = last.timelines;
             saved = restores.unwrap_or_default();
@@ -335,6 +341,10 @@ impl LeaderWork<'_> {
                 saved.push(PastRestore { before, stopped: resumed - 1, resumed, ..PastRestore::default() });
             }
         }
+        anyhow::ensure!(
+            backups.is_empty() || unreadable < backups.len(),
+            "the past restores are unknown, because no manifest can be read"
+        );
         self.archive_state.send_modify(|known| known.saved_restores = Some(saved.clone()));
         let stored = point_in_time::past_restores(&self.context.dcs).await?;
         let by_time: BTreeMap<_, _> = saved.into_iter().chain(stored).map(|one| (one.stopped, one)).collect();
