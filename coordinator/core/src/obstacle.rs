@@ -98,6 +98,9 @@ pub enum Obstacle {
         votes: u32,
         /// Number of required confirmations.
         quorum: u32,
+        /// The members of the `sync` record that have not confirmed it, separated by commas.
+        #[serde(default)]
+        missing: String,
     },
     /// After a rewind the server has not reached its old WAL position yet.
     CatchingUp(Lsn),
@@ -170,9 +173,9 @@ impl fmt::Display for Obstacle {
                 f,
                 "the store has lost its records, and {member} may have led after this node and have commits that are not here: start {member}, or if it is gone name a member and accept the loss (matriarchctl failover)"
             ),
-            Self::TooFewVotes { votes, quorum } => write!(
+            Self::TooFewVotes { votes, quorum, missing } => write!(
                 f,
-                "only {votes} of the synchronous standbys say that they have nothing more, and {quorum} must (quorum)"
+                "only {votes} of the synchronous standbys say that they have nothing more, and {quorum} must (quorum): waiting for {missing}; if none of them returns, name a member and accept the loss (matriarchctl failover)"
             ),
             Self::CatchingUp(to) => write!(f, "it was repaired and has not passed its old position {to} yet"),
             Self::NoData => f.write_str("it has no usable data directory"),

@@ -16,7 +16,7 @@ use crate::step::Step;
 use crate::store_rollback;
 use crate::sync::candidate::{
     answer, is_in_record, is_leader_in_record, is_old_copy, is_only_candidate, loss_accepted,
-    membership_obstacle, quorum_obstacle, sync_record, voters, votes_needed,
+    membership_obstacle, quorum_obstacle, sync_record, too_few_votes, voters, votes_needed,
 };
 use crate::sync::primary;
 
@@ -109,9 +109,8 @@ pub fn check(seen: &Observation, memory: &Memory, view: &ClusterView) -> Promoti
         }
         // Time does not prove that the old leader has stopped. In pause the operator decides.
         if !seen.settings.pause {
-            let switched = voters(seen, view).filter(|name| !on_old_leader.contains(*name)).count();
-            let (votes, quorum) = (u32::try_from(switched).unwrap_or(u32::MAX), votes_needed(seen, view));
-            return PromotionCheck::Refused(Obstacle::TooFewVotes { votes, quorum });
+            let switched = voters(seen, view).filter(|name| !on_old_leader.contains(*name));
+            return PromotionCheck::Refused(too_few_votes(seen, view, switched));
         }
     }
     let whole = first_lossless_timeline(seen, view, record);

@@ -22,9 +22,9 @@ pub fn begin(
     now: u64,
 ) -> Result<Operation, String> {
     if let Some(open) = view.open_operation() {
-        return Err(format!(
-            "another operation is open ({open}): wait for it, or run matriarchctl operation --cancel"
-        ));
+        let cancel =
+            if why_too_late(view).is_none() { ", or run matriarchctl operation --cancel" } else { "" };
+        return Err(format!("another operation is open ({open}): wait for it{cancel}"));
     }
     if is_paused {
         return Err("the cluster is paused: run matriarchctl resume first".to_string());

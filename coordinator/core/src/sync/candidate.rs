@@ -1,6 +1,9 @@
 //! Decides if this node may lead according to the sync record of the last leader. A candidate that
 //! breaks these rules may lack acknowledged commits (see `resolver.rs`).
 
+use alloc::string::String;
+use alloc::vec::Vec;
+
 use matriarch_api::peer::PeerAnswer;
 use matriarch_config::{NodeName, SynchronousMode};
 use matriarch_dcs::{ClusterView, Failover, FlushedWal, SyncState};
@@ -91,8 +94,24 @@ pub fn must_compare_with(seen: &Observation, view: &ClusterView, name: &NodeName
 #[must_use]
 pub fn quorum_obstacle(seen: &Observation, view: &ClusterView) -> Option<Obstacle> {
     let quorum = votes_needed(seen, view);
-    let votes = u32::try_from(voters(seen, view).count()).unwrap_or(u32::MAX);
-    (votes < quorum).then_some(Obstacle::TooFewVotes { votes, quorum })
+    (voters(seen, view).count() < quorum as usize).then(|| too_few_votes(seen, view, voters(seen, view)))
+}
+
+/// Returns the obstacle of a node that has only the votes of these members.
+pub fn too_few_votes<'a>(
+    seen: &Observation,
+    view: &ClusterView,
+    voters: impl Iterator<Item = &'a NodeName>,
+) -> Obstacle {
+    let voters: Vec<&NodeName> = voters.collect();
+    let has_voted = |name: &str| {
+        voters.iter().copied().chain([&seen.me.name]).any(|voter| voter.as_str().eq_ignore_ascii_case(name))
+    };
+    let members =
+        sync_record(seen, view).into_iter().flat_map(|sync| sync.leader.iter().chain(&sync.standbys));
+    let missing: Vec<&str> = members.map(String::as_str).filter(|name| !has_voted(name)).collect();
+    let votes = u32::try_from(voters.len()).unwrap_or(u32::MAX);
+    Obstacle::TooFewVotes { votes, quorum: votes_needed(seen, view), missing: missing.join(", ") }
 }
 
 /// Number of other members that must confirm this before the node may lead.

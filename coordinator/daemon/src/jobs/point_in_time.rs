@@ -304,7 +304,8 @@ async fn quarantine_copy(context: &JobContext) -> anyhow::Result<PathBuf> {
     let mut released = released.map_err(anyhow::Error::msg)?;
     let waited = tokio::time::timeout(STOP_TIMEOUT, released.wait_for(Option::is_some)).await;
     let copy = waited.context("the server of the copy did not stop")?.ok().and_then(|copy| copy.clone());
-    let copy = copy.context("the copy is gone")?.map_err(anyhow::Error::msg)?;
+    let gone = "the copy is gone, for example after a restart of the daemon: run restore --to again";
+    let copy = copy.context(gone)?.map_err(anyhow::Error::msg)?;
     let settings = &context.settings;
     let control = controldata::read_from(&settings.paths, &copy.data_dir).await?;
     let outdated = "the cluster has had a new leader since this copy was made: discard it, and restore again";

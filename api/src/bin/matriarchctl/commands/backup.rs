@@ -368,7 +368,7 @@ async fn run(
                     });
                 }
                 None if state.error.is_empty() && state.read_at.is_none() => {
-                    bail!("{} is not the leader any more: the work was ended", leader.name)
+                    bail!("the work was ended, because {} has stopped its primary: try again", leader.name)
                 }
                 None if state.error.is_empty() => return Ok(state),
                 None if state.damage().as_ref() == Some(&state.error) => {
