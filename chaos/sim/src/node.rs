@@ -418,6 +418,7 @@ impl SimNode {
             lease: daemon.lease.held,
             postgres: Postgres {
                 waits_for_standbys: self.server.waits_for_standbys(),
+                is_reading_wal: false,
                 is_reloading: false,
                 writes_ended: self.writes_ended(),
                 process: self.server.process,

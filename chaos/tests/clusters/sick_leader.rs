@@ -103,6 +103,44 @@ async fn a_damaged_last_wal_is_not_used() {
     assert_eq!(next.cell("select count(*) from confirmed").await.unwrap(), "1");
 }
 
+/// Crash recovery would end at the damage, without the confirmed commits after it.
+#[tokio::test]
+async fn a_leader_does_not_restart_on_damaged_wal() {
+    for segments_after_damage in [0, 3] {
+        let faulted = start(Spec::matriarch(3), "quorum").await;
+        let cluster = &faulted.cluster;
+        let (leader, standbys) = cluster.roles().await.unwrap();
+        // Without a candidate, the leader prefers a restart however long it takes.
+        let set_nofailover = async |value: bool| {
+            for standby in standbys.iter().filter(|_| segments_after_damage > 0) {
+                standby.edit(&json!({"tags": {"nofailover": value}})).unwrap();
+                standby.signal(Signal::HUP);
+                let is_set = async || {
+                    Ok((standby.get("/patroni").await?.body.contains("nofailover") == value).then_some(()))
+                };
+                cluster.explain(until(TIMEOUT, "the tag", is_set).await).unwrap();
+            }
+        };
+        leader.sql("create table t (id int); checkpoint").await.unwrap();
+        let place =
+            leader.sql("select * from pg_walfile_name_offset(pg_current_wal_insert_lsn())").await.unwrap();
+        leader.sql("insert into t select generate_series(1, 1000)").await.unwrap();
+        for _ in 0..segments_after_damage {
+            leader.sql("insert into t values (null); select pg_switch_wal()").await.unwrap();
+        }
+        set_nofailover(true).await;
+        let file = leader.data().join("pg_wal").join(&place[0][0]);
+        let file = std::fs::OpenOptions::new().write(true).open(file).unwrap();
+        file.write_all_at(&[0x55; 64], place[0][1].parse::<u64>().unwrap() + 1000).unwrap();
+        leader.kill_postmaster();
+        let says_so = async || Ok(leader.whole_log().contains("damaged").then_some(()));
+        cluster.explain(until(TIMEOUT, "a message about the damage", says_so).await).unwrap();
+        set_nofailover(false).await;
+        let next = cluster.explain(cluster.wait_leader(&[&leader.name], TIMEOUT).await).unwrap();
+        assert_eq!(next.cell("select count(id) from t").await.unwrap(), "1000", "{}", cluster.report());
+    }
+}
+
 /// Another member must take writes while the fault lasts, and no confirmed row may be lost.
 async fn is_replaced(faulted: &FaultedCluster, fault: Fault, why: &str) {
     let cluster = &faulted.cluster;
@@ -206,7 +244,7 @@ async fn a_standby_that_confirms_nothing_is_replaced() {
 }
 
 #[tokio::test]
-async fn a_switchover_does_not_wait_for_the_archive_and_no_segment_is_missing() {
+async fn a_restart_or_switchover_does_not_wait_for_the_archive_and_no_segment_is_missing() {
     let archive = "while [ -e ../../hang ]; do sleep 0.1; done; cp %p ../%f";
     let parameters =
         json!({"postgresql": {"parameters": {"archive_mode": "on", "archive_command": archive}}});
@@ -219,6 +257,9 @@ async fn a_switchover_does_not_wait_for_the_archive_and_no_segment_is_missing() 
         leader.sql(&format!("create table t{number} ()")).await.unwrap();
         segments.push(leader.cell("select pg_walfile_name(pg_switch_wal() - 1)").await.unwrap());
     }
+    let restart = tokio::time::timeout(TIMEOUT / 2, leader.send("POST", "/restart", &json!({}))).await;
+    assert_eq!(restart.expect("the restart waits for the archive").unwrap().status, 200);
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
     let request = json!({"leader": leader.name, "candidate": standbys[0].name});
     cluster.explain(cluster.switch_over(leader, &request).await).unwrap();
     cluster.wait_healthy(TIMEOUT).await.unwrap();

@@ -145,7 +145,7 @@ impl fmt::Display for Obstacle {
             }
             Self::OldCopy { member, bytes } => write!(
                 f,
-                "its disk is an old copy, such as a snapshot: it lacks {bytes} bytes of its own WAL, which {member} may have; start Postgres there, or name a member and accept the loss (matriarchctl failover)"
+                "its disk is an old copy, such as a snapshot, or is damaged: it lacks {bytes} bytes of its own WAL, which {member} may have; start Postgres there, or name a member and accept the loss (matriarchctl failover)"
             ),
             Self::LowerPriority { member, theirs, own } => write!(
                 f,

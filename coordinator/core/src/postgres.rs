@@ -29,6 +29,9 @@ pub struct Postgres {
     /// answer.
     #[serde(default)]
     pub waits_for_standbys: bool,
+    /// The end of the WAL of the stopped server is being read. Otherwise an unknown end stays unknown.
+    #[serde(default)]
+    pub is_reading_wal: bool,
     /// The settings have just changed, so the member record may not show yet which of them wait for a restart.
     #[serde(default)]
     pub is_reloading: bool,

@@ -95,6 +95,7 @@ pub fn standby(settings: ClusterConfig, view: ClusterView, slots: Vec<Replicatio
             locked_out: None,
             frozen: false,
             waits_for_standbys: false,
+            is_reading_wal: false,
             is_reloading: false,
             writes_ended: None,
             crashed: None,

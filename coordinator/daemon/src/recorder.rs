@@ -428,6 +428,7 @@ mod tests {
             postgres: Postgres {
                 writes_ended: None,
                 waits_for_standbys: false,
+                is_reading_wal: false,
                 is_reloading: false,
                 process: ProcessState::Gone,
                 running: None,

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 
 use crate::controldata::DbState;
 use crate::process::PidFile;
-use crate::start_stop::STANDBY_WAIT_TIMEOUT;
+use crate::start_stop::{ARCHIVE_WAIT_TIMEOUT, STANDBY_WAIT_TIMEOUT};
 use crate::{Paths, controldata, run_blocking};
 
 /// Progress of a clone or a rewind.
@@ -358,6 +358,12 @@ pub async fn wait_for_shutdown_checkpoint(paths: &Paths) {
 /// cannot be read, returns true.
 fn is_archiver_running(paths: &Paths) -> bool {
     children(paths).map_or(true, |children| children.into_iter().any(|pid| has_title(pid, "archiver")))
+}
+
+/// Returns when a primary has waited for its archiver for `ARCHIVE_WAIT_TIMEOUT` after its shutdown checkpoint.
+pub(super) async fn wait_for_archive_timeout(paths: &Paths) {
+    wait_for_shutdown_checkpoint(paths).await;
+    tokio::time::sleep(ARCHIVE_WAIT_TIMEOUT).await;
 }
 
 /// Returns when the server has only waited for its standbys for the time `STANDBY_WAIT_TIMEOUT`.

@@ -18,7 +18,7 @@ use rustix::process::Signal;
 
 use crate::paths::{note_places, remove_stale_locks};
 use crate::process::{PidFile, ProcessError};
-use crate::progress::{ShutdownTimeout, wait_for_standby_timeout};
+use crate::progress::{ShutdownTimeout, wait_for_archive_timeout, wait_for_standby_timeout};
 use crate::{Paths, Postmaster, Stopped, files, process, promote, run_blocking};
 
 /// Pause between two checks of a starting or stopping server.
@@ -29,6 +29,8 @@ const CGROUP_TIMEOUT: Duration = Duration::from_millis(20);
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a server that will be restarted waits for standbys that do not answer.
 pub const STANDBY_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a primary that will be restarted waits for its archiver.
+pub const ARCHIVE_WAIT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// With these words Postgres names the folder of its logging collector.
 const COLLECTOR: &str = "Future log output will appear in directory \"";
@@ -210,8 +212,8 @@ pub async fn wait_ready(paths: &Paths, postmaster: &Postmaster, deadline: Durati
 pub enum ShutdownMode {
     /// Fast: ends sessions, writes a checkpoint, and sends all WAL to connected standbys.
     Fast,
-    /// Like `Fast`, but does not wait for standbys that do not answer. They get the missing WAL
-    /// after the restart.
+    /// Like `Fast`, but does not wait for standbys that do not answer, or long for the archive. Both get
+    /// the missing WAL after the restart.
     ForRestart,
     /// Immediate: no checkpoint, so crash recovery is needed.
     Immediate,
@@ -255,6 +257,7 @@ pub async fn stop(
         () = ignores_shutdown(paths, postmaster, stop) => Some("its postmaster does not react"),
         // The last checkpoint is written, so crash recovery is not needed.
         () = wait_for_standby_timeout(paths), if stop == ShutdownMode::ForRestart => None,
+        () = wait_for_archive_timeout(paths), if stop == ShutdownMode::ForRestart => None,
     };
     let proof = process::kill_all(paths, KILL_TIMEOUT).await?;
     Ok(ShutdownResult { proof, killed })

@@ -83,10 +83,7 @@ async fn end_on_timeline(
     let Some(last) = end_of_segments(paths, control) else { return Ok(None) };
     // A write that ends with a page may end within a record.
     let written = complete_until(paths, control, written).await.unwrap_or(written);
-    // Start at the beginning of a segment, where `pg_waldump` finds the first record itself. Start
-    // one segment earlier, because the last one may be empty.
-    let size = control.wal_segment_size.max(1);
-    let from = control.redo.max(Lsn((written.0 / size).saturating_sub(1) * size));
+    let from = start_of_tail(control, written);
     let output = waldump(paths, control.timeline)
         .args(["--quiet".to_owned(), format!("--start={from}"), format!("--end={last}")])
         .run(READ_TIMEOUT)
@@ -101,6 +98,27 @@ async fn end_on_timeline(
         None => read_unwritten(&errors),
     };
     Ok(end.filter(|end| *end >= written))
+}
+
+/// Returns from where [`end_of_wal`] reads. That is the beginning of a segment, where `pg_waldump` finds the first
+/// record itself. It is one segment before `written`, because the last one may be empty.
+fn start_of_tail(control: &ControlFile, written: Lsn) -> Lsn {
+    let size = control.wal_segment_size.max(1);
+    control.redo.max(Lsn((written.0 / size).saturating_sub(1) * size))
+}
+
+/// Checks the WAL that crash recovery needs and [`end_of_wal`] does not read. Returns the error of `pg_waldump` if
+/// it is damaged, and `None` if it is intact or cannot be checked.
+pub async fn damage_before_tail(paths: &Paths, control: &ControlFile, written: Lsn) -> Option<String> {
+    let tail = start_of_tail(control, written);
+    if tail == control.redo || newer_history(&paths.wal(), control.timeline) {
+        return None;
+    }
+    // Read into the tail, so that a record across its start is checked too.
+    let end = Lsn(tail.0 + control.wal_segment_size);
+    let range = ["--quiet".to_owned(), format!("--start={}", control.redo), format!("--end={end}")];
+    let output = waldump(paths, control.timeline).args(range).run(READ_TIMEOUT).await.ok()?;
+    output.code.is_some_and(|code| code != 0).then(|| output.errors().trim().to_owned())
 }
 
 /// Returns the end of the last record that is complete at the end of this page. `None` if no page ends at

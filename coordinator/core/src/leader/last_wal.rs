@@ -11,11 +11,13 @@ use matriarch_dcs::{ClusterView, Lsn, SyncState, Timeline};
 
 use crate::decision::Decision;
 use crate::election::candidates;
+use crate::election::old_copy::{self, WalComparison};
 use crate::leader::crash;
 use crate::memory::Memory;
 use crate::observation::Observation;
+use crate::obstacle::Obstacle;
 use crate::peers;
-use crate::postgres::{ControlData, ControlState};
+use crate::postgres::{ControlData, ControlState, DataDirState};
 use crate::reason::Reason;
 use crate::step::Step;
 use crate::step_down::give_up;
@@ -32,6 +34,7 @@ const PATIENT_READ_TIMEOUT: Duration = Duration::from_secs(15);
 const LATE_ANSWER_TIMEOUT: Duration = Duration::from_millis(200);
 /// The most WAL that is sent, in bytes.
 const MAX_SIZE: u64 = 256 << 20;
+const END_UNKNOWN: &str = "its end was not found, so it may be damaged";
 
 /// Takes the next step of the failover. Returns `None` if Postgres is restarted in place, or the ordinary rules
 /// decide. With `must_leave`, a standby is preferred even to a short restart.
@@ -53,7 +56,7 @@ pub fn fail_over(
     let since = peers::stopped_at(seen).max(sent.map(|sent| sent.at).unwrap_or_default());
     let successor = control.end.and_then(|end| Some((end, successor(seen, control.timeline, end)?)));
     let unasked = peers::without_recent_answer(seen, &seen.view(), since);
-    let is_reading = control.end.is_none() && sent.is_none();
+    let is_reading = control.end.is_none() && sent.is_none() && seen.postgres.is_reading_wal;
     // Only a synchronous standby has every confirmed commit without the last WAL.
     let is_lossless = primary::mode(seen) != SynchronousMode::Off;
     let until = match &successor {
@@ -83,12 +86,44 @@ pub fn fail_over(
         (_, Some(sent)) => {
             sent.failure.clone().unwrap_or_else(|| String::from("the standby that got it is gone"))
         }
-        (None, None) if is_reading => String::from("its end was not found in time, so it may be damaged"),
+        (None, None) if control.end.is_none() => String::from(END_UNKNOWN),
         (None, None) => String::from("no standby can take it"),
     };
     let leaves = must_leave || (is_lossless && restart_time > crash::MAX_RESTART_TIME);
     (leaves && candidates::has_candidate(seen))
         .then(|| give_up(seen, memory.clone(), Reason::WithoutLastWal(why)))
+}
+
+/// Returns what comes before a restart in place, if anything. Crash recovery ends in silence where the WAL is
+/// damaged or cut off, so the server starts only if no member has more of its WAL.
+pub fn compare_before_restart(seen: &Observation, memory: &Memory) -> Option<Decision> {
+    let DataDirState::Present(control) = &seen.storage.data else { return None };
+    // The WAL is not read across a promotion that has no checkpoint yet.
+    if control.end.is_none() && control.timeline < seen.timeline() {
+        return None;
+    }
+    let (view, since) = (seen.view(), peers::stopped_at(seen));
+    let unasked = peers::without_recent_answer(seen, &view, since);
+    let is_reading = seen.postgres.is_reading_wal;
+    let until = since + if is_reading { PATIENT_READ_TIMEOUT } else { READ_TIMEOUT };
+    let member = match old_copy::compare(seen, &view, since) {
+        WalComparison::Incomplete(Obstacle::OldCopy { member, .. }) if is_reading && seen.now < until => {
+            member
+        }
+        WalComparison::Incomplete(obstacle) => {
+            let because = match control.end.is_some() || control.state == ControlState::ShutDown {
+                true => Reason::LeaseWithoutRight(obstacle),
+                false => Reason::WithoutLastWal(String::from(END_UNKNOWN)),
+            };
+            return Some(give_up(seen, memory.clone(), because));
+        }
+        WalComparison::Waiting(member) => member,
+        WalComparison::Complete => unasked.first()?.clone(),
+    };
+    (seen.now < until).then(|| {
+        Decision::act(seen, memory.clone(), Reason::CompareWal(member), peers::ask(seen, unasked))
+            .wake_by(until)
+    })
 }
 
 /// True for the reasons that [`fail_over`] gives. None of its steps needs the data directory for itself.

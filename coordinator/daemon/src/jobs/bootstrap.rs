@@ -16,6 +16,7 @@ use matriarch_postgres::start_stop::wait_ready;
 use matriarch_postgres::unfinished::{UnfinishedMark, UnfinishedWork};
 use matriarch_postgres::{
     ConnectTarget, Postmaster, conf, conninfo, controldata, files, initdb, parameters, paths, run_blocking,
+    waldump,
 };
 
 use crate::data_dir;
@@ -50,6 +51,11 @@ pub async fn start_in_place(context: &JobContext, epoch: Epoch, closed: bool) ->
         (paths.recovery_signal().exists(), UnfinishedWork::Bootstrap.read(paths)?.is_some());
     if restored {
         recover(context, epoch).await?;
+    } else if let Ok(control) = controldata::read(paths).await
+        && control.state == controldata::DbState::InProduction
+        && let Some(damage) = waldump::damage_before_tail(paths, &control, context.flushed).await
+    {
+        anyhow::bail!("its WAL is damaged, so crash recovery would lose commits: {damage}");
     }
     let effect = start_primary(context, epoch, closed).await?;
     if restored || is_unfinished {

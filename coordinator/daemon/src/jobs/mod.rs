@@ -65,6 +65,8 @@ pub struct JobContext {
     pub refusable: bool,
     /// The WAL segment that this standby needs to go on to the next timeline. A restart creates it.
     pub missing_segment: Option<MissingSegment>,
+    /// The last WAL position that the server has reported. Zero if it has not answered this daemon yet.
+    pub flushed: matriarch_dcs::Lsn,
     /// The last WAL of the leader, if this standby crashed before it had replayed that.
     pub received_wal: Option<last_wal::ReceivedWal>,
     /// HTTP client for the other members.

@@ -269,6 +269,7 @@ impl Node {
             pgbouncers: self.pgbouncers.clone(),
             refusable: false,
             missing_segment: self.postgres.instance.missing_segment(),
+            flushed: self.postgres.instance.last_position(),
             received_wal: self
                 .postgres
                 .received_wal

@@ -255,6 +255,7 @@ impl Node {
             locked_out: self.postgres.instance.locked_out(),
             frozen: self.postgres.instance.frozen(),
             waits_for_standbys: self.postgres.instance.waits_for_standbys(),
+            is_reading_wal: self.postgres.wal_end.is_reading(),
             is_reloading: self.is_reloading(),
             writes_ended,
             crashed: self.postgres.instance.crashed_at(),
