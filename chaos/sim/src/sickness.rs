@@ -62,7 +62,12 @@ impl World {
             "hang-disk" => sickness.disk_hangs = sickness.disk_hangs.or(Some(now)),
             "block-port" => sickness.port_blocked = sickness.port_blocked.or(Some(now)),
             "stall" => sickness.stream_stalls = true,
-            "stop-checkpointer" => sickness.checkpointer_stopped = true,
+            "stop-checkpointer" if sickness.checkpointer_stopped => {}
+            "stop-checkpointer" => {
+                sickness.checkpointer_stopped = true;
+                // It has loaded the lists that were set long enough before.
+                node.server.commits.older_names.retain(|(until, _)| *until > now);
+            }
             "hang-archive" => sickness.archive_hangs = true,
             "damage-wal" => sickness.wal_damaged = true,
             "cure" => *sickness = Sickness::default(),
