@@ -30,6 +30,8 @@ const MEMBER_CLOCK: u64 = matriarch_dcs::ETCD_CLOCK;
 /// The state of failsafe mode on this node.
 pub struct Failsafe {
     promises: Arc<Promises>,
+    /// Writes the end of a promise or a vote.
+    saving: JoinSet<()>,
     answers_to_leader: FailsafeCalls,
     /// The answers to this candidate.
     votes: FailsafeCalls,
@@ -42,7 +44,14 @@ impl Failsafe {
     /// Starts with no answers. Promises may come from an earlier run of the daemon.
     pub fn new(promises: Arc<Promises>, client: RestClient) -> Self {
         let (answers_to_leader, votes) = (FailsafeCalls::new(client.clone()), FailsafeCalls::new(client));
-        Self { promises, answers_to_leader, votes, record: FailsafeRecord::default(), active: None }
+        Self {
+            promises,
+            saving: JoinSet::new(),
+            answers_to_leader,
+            votes,
+            record: FailsafeRecord::default(),
+            active: None,
+        }
     }
 
     /// Returns the known promises. Read the lease first: a node that promises checks its lease
@@ -57,9 +66,11 @@ impl Failsafe {
         }
     }
 
-    /// Saves that a promise or a vote of this node has ended.
-    pub fn save_ended_promises(&self) {
-        self.promises.save_ended();
+    /// Saves that a promise or a vote of this node has ended. The main loop does not wait, because the disk may hang.
+    pub fn save_ended_promises(&mut self) {
+        if let Some(save) = self.promises.mark_ended() {
+            self.saving.spawn(save);
+        }
     }
 
     /// Why the record of members was not written, if the last write failed.
@@ -81,6 +92,7 @@ impl Failsafe {
             () = self.answers_to_leader.next() => {}
             () = self.votes.next() => {}
             () = self.record.written() => {}
+            Some(_) = self.saving.join_next() => {}
         }
     }
 }

@@ -183,16 +183,14 @@ impl Promises {
         Ok(given.map(|terms| promise_text(terms.epoch, terms.number.1.0, terms.span)))
     }
 
-    /// Saves that a promise or a vote has ended. It writes in the background, because the disk may hang.
-    pub fn save_ended(self: &Arc<Self>) {
-        if self.voter().mark_ended(Moment::now()) {
-            let promises = Arc::clone(self);
-            tokio::spawn(async move {
-                if let Err(error) = promises.write().await {
-                    tracing::warn!("{} cannot be written: {error}", promises.file.display());
-                }
-            });
-        }
+    /// Marks a promise or a vote that has ended. Returns the work that saves this, if there is any.
+    pub fn mark_ended(self: &Arc<Self>) -> Option<impl Future<Output = ()> + use<>> {
+        let promises = Arc::clone(self);
+        self.voter().mark_ended(Moment::now()).then_some(async move {
+            if let Err(error) = promises.write().await {
+                tracing::warn!("{} cannot be written: {error}", promises.file.display());
+            }
+        })
     }
 
     /// Writes the current promise and vote to disk. This works on a full disk too.
@@ -325,16 +323,9 @@ mod tests {
         assert_eq!(give(&promises, &request("n1", 7, 6, 0), &view()).await, Ok(None));
         assert_eq!((promises.valid_promise(), open(dir.path()).valid_promise()), (None, None));
         // Once its end is saved, it does not begin again after a reboot.
-        Arc::new(promises).save_ended();
-        let is_valid_after_reboot = || {
-            let voter = read(&std::fs::read(&file).unwrap(), "another", Moment(1));
-            voter.is_none_or(|voter| voter.valid_promise(Moment(1)).is_some())
-        };
-        let deadline = Moment::now() + TTL;
-        while is_valid_after_reboot() {
-            assert!(Moment::now() < deadline, "the end was not saved");
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
+        Arc::new(promises).mark_ended().unwrap().await;
+        let rebooted = read(&std::fs::read(&file).unwrap(), "another", Moment(1)).unwrap();
+        assert_eq!(rebooted.valid_promise(Moment(1)), None);
     }
 
     /// F171: repeated questions and questions of an earlier epoch do not extend a promise.
