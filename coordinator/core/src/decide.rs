@@ -70,7 +70,19 @@ const SPECIAL_CASES: [SpecialCase; 11] = [
     silent_leader::stop_if_commits_do_not_wait,
 ];
 
+/// Returns the decision of the first rule that applies. If it restarts the primary in place, the comparison of the
+/// WAL comes first.
 fn choose_rule(observation: &Observation, memory: Memory) -> Decision {
+    let before = (observation.postgres.process == ProcessState::Gone).then(|| memory.clone());
+    let decision = first_rule(observation, memory);
+    let restarts = decision.steps.iter().any(|step| matches!(step, Step::Begin(Task::RestartInPlace { .. })));
+    before
+        .filter(|_| restarts)
+        .and_then(|memory| last_wal::compare_before_restart(observation, &memory))
+        .unwrap_or(decision)
+}
+
+fn first_rule(observation: &Observation, memory: Memory) -> Decision {
     if let Some(decision) = SPECIAL_CASES.iter().find_map(|rule| rule(observation, &memory)) {
         return decision;
     }

@@ -34,17 +34,7 @@ use crate::task::{StopMode, Task};
 use crate::{failsafe, peers, step_down, system_id};
 
 /// Entry point while this node holds the lease.
-pub fn decide(seen: &Observation, memory: Memory) -> Decision {
-    let before = (seen.postgres.process == ProcessState::Gone).then(|| memory.clone());
-    let decision = choose_rule(seen, memory);
-    let restarts = decision.steps.iter().any(|step| matches!(step, Step::Begin(Task::RestartInPlace { .. })));
-    before
-        .filter(|_| restarts)
-        .and_then(|memory| last_wal::compare_before_restart(seen, &memory))
-        .unwrap_or(decision)
-}
-
-fn choose_rule(seen: &Observation, mut memory: Memory) -> Decision {
+pub fn decide(seen: &Observation, mut memory: Memory) -> Decision {
     let Some(epoch) = seen.lease.map(|held| held.epoch) else {
         return Decision::wait(seen, memory, Reason::LeaseLost);
     };
