@@ -24,7 +24,7 @@ pub use cluster::watched_view::WatchedView;
 pub use cluster::{Dcs, GuardedWrite};
 pub use keys::{ClusterKeys, RecordKey};
 pub use lease::{AdoptResult, Leadership, LeaseProof, RenewError, StoreSession};
-pub use lease_time::{ETCD_CLOCK, WriteAuthority, authority};
+pub use lease_time::{ETCD_CLOCK, WriteAuthority, authority, grace};
 pub use log_limit::LogLimit;
 pub use lsn::{BadLsn, Lsn, SystemId, Timeline};
 pub use moment::{Moment, format_duration};

@@ -43,6 +43,7 @@ impl World {
         let unslowed = now + node.clock.true_span(hard.since(sent).saturating_sub(past));
         if let Some(fencer) = &mut node.fencer {
             fencer.fires = Some(by_clock.min(unslowed) + late);
+            node.saved_deadline = Some(hard);
         }
         self.set_firewall(name);
     }
@@ -61,7 +62,9 @@ impl World {
     /// Shortens the fencer's deadline to `hard` at the latest, counted from `sent`.
     pub(super) fn shorten_deadline(&mut self, name: &NodeName, sent: Moment, hard: Moment) {
         let before = self.nodes[name].fencer.as_ref().and_then(|fencer| fencer.fires);
+        let saved = self.nodes[name].saved_deadline;
         self.send_deadline(name, sent, hard);
+        self.node(name).saved_deadline = saved.min(Some(hard));
         if let Some(fencer) = &mut self.node(name).fencer {
             fencer.fires = fencer.fires.min(before);
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use matriarch_config::NodeName;
 use matriarch_core::HeldLease;
-use matriarch_dcs::{ETCD_CLOCK, FlushedWal, Lsn, Moment, authority};
+use matriarch_dcs::{ETCD_CLOCK, FlushedWal, Lsn, Moment, authority, grace};
 
 use super::injected::InjectedBug;
 use super::{WATCH_DELAY, World};
@@ -230,15 +230,17 @@ impl World {
     fn deadline(&mut self, name: &NodeName) -> bool {
         let local = self.clock(name);
         let spared = matches!(self.planted, Some(InjectedBug::LeaseForEver | InjectedBug::NoDeadline));
-        let writable = self.nodes[name].server.writable();
+        let (writable, saved) = (self.nodes[name].server.writable(), self.nodes[name].saved_deadline);
         let daemon = self.daemon(name);
         let (paused, ttl) = (daemon.settings.pause, daemon.settings.ttl);
         let end = match daemon.lease.held {
             Some(held) => held.hard,
-            // A server without a lease must get one within `ttl`, or it is stopped.
-            None if writable && !paused => *daemon.lease.unleased_since.get_or_insert(local) + ttl,
+            // A server without a lease must get one in time, or it is stopped.
+            None if writable && !paused => {
+                *daemon.lease.grace_end.get_or_insert(local + grace(ttl, saved, local))
+            }
             None => {
-                daemon.lease.unleased_since = None;
+                daemon.lease.grace_end = None;
                 return false;
             }
         };
@@ -246,7 +248,7 @@ impl World {
             return false;
         }
         let missed = daemon.lease.held.is_some_and(|held| daemon.lease.given_up != Some(held.epoch));
-        (daemon.lease.held, daemon.lease.unleased_since) = (None, None);
+        (daemon.lease.held, daemon.lease.grace_end) = (None, None);
         // Let the session expire, like the daemon. A suspended host passes both deadlines at once.
         if missed && self.planted != Some(InjectedBug::RenewsForEver) {
             self.forget_session(name, local);

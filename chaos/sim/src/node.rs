@@ -34,6 +34,8 @@ pub struct SimNode {
     /// Faults that a script has set for this host.
     pub faults: HostFaults,
     pub fencer: Option<SimFencer>,
+    /// The copy of the fencer's deadline that the next daemon reads, on the host's clock.
+    pub saved_deadline: Option<Moment>,
     /// When the kernel closes the port of Postgres, as true time. The fencer has set this.
     pub port_closes: Option<Moment>,
     /// True for a server of another cluster, which a standby cluster may replicate from. It has no
@@ -148,8 +150,8 @@ pub struct SimLease {
     pub unguarded: Option<Moment>,
     /// The epoch whose lease it no longer renews.
     pub given_up: Option<Epoch>,
-    /// Since when its server has taken writes without a lease.
-    pub unleased_since: Option<Moment>,
+    /// When its server is killed if it still takes writes without a lease.
+    pub grace_end: Option<Moment>,
 }
 
 /// The state of its main loop.
@@ -268,6 +270,7 @@ impl SimNode {
                 slow_jobs: BTreeMap::new(),
             },
             fencer: Some(SimFencer::default()),
+            saved_deadline: None,
             port_closes: None,
             outside: false,
             stopped: SuspendedParts::default(),

@@ -141,6 +141,7 @@ impl World {
                 // The operator started this server, so it has no epoch and no fencer deadline.
                 let node = self.node(name);
                 (node.server.writes.started_by_operator, node.server.writes.epoch) = (true, None);
+                node.saved_deadline = None;
                 if let Some(fencer) = &mut node.fencer {
                     fencer.fires = None;
                 }

@@ -59,6 +59,13 @@ async fn a_daemon_frozen_after_the_ttl_was_lowered_is_fenced_in_time() {
 async fn a_killed_daemon_leaves_no_primary_beyond_the_lease() {
     let (cluster, workload) = start().await;
     let old = cluster.roles().await.unwrap().0;
+    // A next daemon would enforce this deadline if the fencer were killed too.
+    let is_saved = async || {
+        let bytes = std::fs::read(old.data().with_extension("fence").join("deadline"))?;
+        let left = Moment::now().until(Moment(u64::from_le_bytes(bytes.as_slice().try_into()?)));
+        Ok((!left.is_zero() && left < cluster.ttl()).then_some(()))
+    };
+    cluster.explain(until(LONG, "the saved deadline", is_saved).await).unwrap();
     old.kill_coordinator();
     wait_succeeded(&cluster, old, &workload).await;
     let ended = until(LONG, "the end of the fencer", async || Ok(old.fencer().is_none().then_some(())));

@@ -134,34 +134,29 @@ impl LeaseFlags {
 const KILL_ATTEMPT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Enforces the hard deadline until the lease thread ends. If a server may accept writes without a
-/// lease, it gets `grace`: in this time the main loop must prove a lease or stop it.
-pub async fn enforce(
-    state: Arc<watch::Sender<LeaseState>>,
-    flags: Arc<LeaseFlags>,
-    paths: Paths,
-    grace: watch::Receiver<Duration>,
-) {
+/// lease, it gets a grace period: in this time the main loop must prove a lease or stop it.
+pub async fn enforce(state: Arc<watch::Sender<LeaseState>>, flags: Arc<LeaseFlags>, paths: Paths) {
     let mut changed = state.subscribe();
     let timer = SuspendTimer::new();
     let fallback_dir = DataDirIdentity::of(&paths.data_dir, paths.server_name());
-    let mut unleased_since: Option<Moment> = None;
+    let mut grace_end: Option<Moment> = None;
     loop {
         let held = changed.borrow_and_update().held;
         let now = Moment::now();
         let end = match held {
             _ if !flags.is_enforced() => None,
             Some(held) => Some(held.hard),
-            None => Some(*unleased_since.get_or_insert(now) + *grace.borrow()),
+            None => Some(*grace_end.get_or_insert_with(|| now + flags.fencer.grace(now))),
         };
         if end.is_none() || held.is_some() {
-            unleased_since = None;
+            grace_end = None;
         }
         if end.is_some_and(|end| now >= end) {
             let data_dir = flags.data_dir();
             kill_instance(&state, &flags, data_dir.as_deref().unwrap_or(&fallback_dir));
             // Let other tasks of this thread run before the next attempt.
             tokio::task::yield_now().await;
-            unleased_since = None;
+            grace_end = None;
             continue;
         }
         tokio::select! {

@@ -21,7 +21,7 @@ use matriarch_postgres::Paths;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::lease::fencer::supervisor::supervise;
-use crate::lease::fencer::{FencerLaunch, Unguarded};
+use crate::lease::fencer::{FencerLaunch, Unguarded, saved_deadline};
 use crate::store::StoreConnection;
 
 /// The current state of the lease.
@@ -126,7 +126,8 @@ impl LeaseHandle {
         let (publish, flags) = (Arc::new(publish), Arc::new(LeaseFlags::default()));
         let weak_sender = Arc::downgrade(&publish);
         let state_sender = publish;
-        flags.fencer.set_grace(settings.ttl);
+        flags.fencer.set_ttl(settings.ttl);
+        flags.fencer.set_former_deadline(saved_deadline::read(&settings.fencer));
         let thread_flags = Arc::clone(&flags);
         std::thread::Builder::new()
             .name("lease".into())
@@ -137,18 +138,20 @@ impl LeaseHandle {
                     // not delay the kill.
                     Ok(runtime) => runtime.block_on(async {
                         let publish = state_sender;
-                        let (grace, grace_receiver) = watch::channel(settings.ttl);
                         let mut tasks = tokio::task::JoinSet::new();
                         let paths = settings.paths.clone();
                         tasks.spawn(hard_deadline::enforce(
                             Arc::clone(&publish),
                             Arc::clone(&thread_flags),
                             paths,
-                            grace_receiver,
                         ));
                         let launch = settings.fencer.clone();
+                        tasks.spawn(saved_deadline::keep_saved(
+                            Arc::clone(&thread_flags),
+                            launch.folder.clone(),
+                        ));
                         tasks.spawn(supervise(Arc::clone(&thread_flags), Arc::clone(&publish), launch));
-                        tasks.spawn(renew::Renewer::new(settings, publish, thread_flags, grace).run(inbox));
+                        tasks.spawn(renew::Renewer::new(settings, publish, thread_flags).run(inbox));
                         // If one task ends, stop the others. The main loop notices because the
                         // channel closes.
                         tasks.join_next().await;

@@ -45,8 +45,6 @@ pub struct Renewer {
     /// True if the leader key was moved to a lease with the new `ttl`, but the answer was lost. So
     /// either lease can hold the key.
     moving: bool,
-    /// How long a server may run without a lease. It equals `ttl`.
-    grace: watch::Sender<Duration>,
 }
 
 impl Renewer {
@@ -55,7 +53,6 @@ impl Renewer {
         settings: LeaseSettings,
         publish: Arc<watch::Sender<LeaseState>>,
         flags: Arc<LeaseFlags>,
-        grace: watch::Sender<Duration>,
     ) -> Self {
         Self {
             settings,
@@ -68,7 +65,6 @@ impl Renewer {
             hangs: false,
             pending_ttl: None,
             moving: false,
-            grace,
         }
     }
 
@@ -418,8 +414,7 @@ impl Renewer {
             }
         }
         self.moving = false;
-        self.flags.fencer.set_grace(ttl);
-        self.grace.send_replace(ttl);
+        self.flags.fencer.set_ttl(ttl);
         self.due = Moment::now();
     }
 }
@@ -455,7 +450,7 @@ mod tests {
             fencer: FencerLaunch { program: PathBuf::new(), folder: PathBuf::new() },
         };
         let publish = Arc::new(watch::Sender::new(LeaseState::default()));
-        let mut renewer = Renewer::new(terms, publish, Arc::default(), watch::Sender::new(Duration::ZERO));
+        let mut renewer = Renewer::new(terms, publish, Arc::default());
         renewer.dcs = Some(Dcs::in_faulty_memory(MemoryStore::new(), keys, time_limit, faults.clone()));
         assert!(
             renewer
@@ -501,7 +496,7 @@ mod tests {
             fencer: FencerLaunch { program: PathBuf::new(), folder: PathBuf::new() },
         };
         let publish = Arc::new(watch::Sender::new(LeaseState::default()));
-        let renewer = Renewer::new(terms, publish, Arc::default(), watch::Sender::new(Duration::ZERO));
+        let renewer = Renewer::new(terms, publish, Arc::default());
         let ((orders, inbox), (answer, reply)) = (mpsc::channel(4), tokio::sync::oneshot::channel());
         orders.send(LeaseCommand::Release(None, answer)).await.unwrap();
         tokio::select! {

@@ -18,7 +18,7 @@ use matriarch_api::recording::{FORMAT, RecentDecisions, RecordingHeader};
 use matriarch_api::server::{RestServer, ServerInputs};
 use matriarch_api::status::NodeStatus;
 use matriarch_config::{ClusterConfig, LoadedConfig, NodeConfig};
-use matriarch_dcs::{ClusterKeys, ClusterView, Dcs, Timeline, WatchedView};
+use matriarch_dcs::{ClusterKeys, ClusterView, Dcs, Moment, Timeline, WatchedView, grace};
 use matriarch_fencing::test_faults;
 use matriarch_os::systemd::Signal;
 use matriarch_os::{malloc, systemd};
@@ -28,7 +28,7 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::JoinSet;
 
 use crate::jobs::quarantine_worker::QuarantineWorker;
-use crate::lease::fencer::{FencerLaunch, firewall, inherited_rest_port};
+use crate::lease::fencer::{FencerLaunch, firewall, inherited_rest_port, saved_deadline};
 use crate::lease::{LeaseFlags, LeaseHandle, LeaseSettings};
 use crate::log::retries::Retries;
 use crate::node::configuration::Configuration;
@@ -105,6 +105,7 @@ async fn run_daemon(loaded: LoadedConfig, source: ConfigSource) -> anyhow::Resul
     )
     .await
     .unzip();
+    let former_deadline = saved_deadline::read(&launch);
     // Ask the fencer in any case, because it must know that the next daemon is there.
     let rest_port = run_blocking(move || Ok(inherited_rest_port(&launch))).await?.or(kept_port);
 
@@ -113,12 +114,14 @@ async fn run_daemon(loaded: LoadedConfig, source: ConfigSource) -> anyhow::Resul
     if is_new {
         tracing::info!("Postgres runs here already: it goes on as it is until this node can lead with it");
     }
-    let grace = (!cached.pause && !is_new).then(|| cached.ttl.min(FIRST_ANSWER_TIMEOUT));
+    let now = Moment::now();
+    let grace = grace(cached.ttl.min(FIRST_ANSWER_TIMEOUT), former_deadline, now);
+    let grace_end = (!cached.pause && !is_new).then(|| now + grace);
     let retries = Retries::default();
     let connection = match StoreConnection::open(&node, &paths) {
         Ok(connection) => connection,
         Err(error) => {
-            if grace.is_some() {
+            if grace_end.is_some() {
                 wait_for_store::stop_primary(
                     &paths,
                     &node.scope,
@@ -136,7 +139,7 @@ async fn run_daemon(loaded: LoadedConfig, source: ConfigSource) -> anyhow::Resul
         paths,
         version,
         catalog,
-        grace,
+        grace_end,
         is_new,
         rest_port,
         health_checks: health_checks.map(Arc::new),
@@ -155,7 +158,8 @@ struct StartupChecks {
     paths: Paths,
     version: u32,
     catalog: ParameterCatalog,
-    grace: Option<Duration>,
+    /// When a running primary is stopped if the store has not answered. `None` if it may go on.
+    grace_end: Option<Moment>,
     is_new: bool,
     /// The open port of the daemon before, if one ran here a moment ago.
     rest_port: Option<TcpListener>,

@@ -42,7 +42,7 @@ const PRIMARY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const STOP: &str = "stop Postgres, which takes writes without a lease";
 
 /// Waits for the store. `None` if the daemon is stopped meanwhile. A running primary is stopped
-/// after `checks.grace`, because the end of its lease is unknown.
+/// at `checks.grace_end`.
 ///
 /// # Errors
 /// If the store refuses this node permanently.
@@ -50,16 +50,16 @@ pub(super) async fn wait(
     checks: &mut super::StartupChecks,
     retries: &Retries,
 ) -> anyhow::Result<Option<(Dcs, ClusterView)>> {
-    let (paths, scope, grace) = (checks.paths.clone(), checks.node.scope.clone(), checks.grace);
+    let (paths, scope, grace_end) = (checks.paths.clone(), checks.node.scope.clone(), checks.grace_end);
     let (rest, mut inbox) = EarlyRest::new(checks, retries);
     let keys = ClusterKeys::new(&checks.node.namespace, &checks.node.scope);
     let mut trying = std::pin::pin!(keep_trying(&keys, checks.connection.clone(), &rest));
     let mut serving = std::pin::pin!(rest.serve());
-    let mut demoting = std::pin::pin!(stop_primaries(&paths, &scope, grace, retries));
+    let mut demoting = std::pin::pin!(stop_primaries(&paths, &scope, grace_end, retries));
     loop {
         let reply = tokio::select! {
             reached = &mut trying => {
-                if reached.is_err() && grace.is_some() {
+                if reached.is_err() && grace_end.is_some() {
                     stop_primary(&paths, &scope, "the daemon ends and cannot lead", retries).await;
                 }
                 return reached.map(Some);
@@ -77,7 +77,7 @@ pub(super) async fn wait(
             }
             signal = checks.signals.recv() => {
                 if signal != Some(Signal::Reload) {
-                    if grace.is_some() {
+                    if grace_end.is_some() {
                         stop_primary(&paths, &scope, "the daemon ends and cannot hand over", retries).await;
                     }
                     return Ok(None);
@@ -96,15 +96,15 @@ pub(super) async fn wait(
     }
 }
 
-/// Stops a primary after `grace`, and then each one that another program starts. Does nothing without `grace`.
+/// Stops a primary at `grace_end`, and then each one that another program starts. Does nothing without it.
 async fn stop_primaries(
     paths: &Paths,
     scope: &str,
-    grace: Option<Duration>,
+    grace_end: Option<Moment>,
     retries: &Retries,
 ) -> std::convert::Infallible {
-    let Some(grace) = grace else { return std::future::pending().await };
-    tokio::time::sleep(grace).await;
+    let Some(grace_end) = grace_end else { return std::future::pending().await };
+    tokio::time::sleep(Moment::now().until(grace_end)).await;
     loop {
         stop_primary(paths, scope, "the store cannot be reached, and the leader is not known", retries).await;
         tokio::time::sleep(PRIMARY_CHECK_INTERVAL).await;

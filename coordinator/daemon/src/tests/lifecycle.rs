@@ -424,10 +424,10 @@ fn a_writable_server_does_not_outlive_its_lease() {
         let (state, mut told) = tokio::sync::watch::channel(LeaseState::default());
         let state = Arc::new(state);
         let flags = Arc::new(LeaseFlags::default());
-        let (_grace, given) = tokio::sync::watch::channel(Duration::from_millis(300));
+        flags.fencer.set_ttl(Duration::from_millis(300));
         let mut enforcing = tokio::task::JoinSet::new();
         let paths = node.paths.clone();
-        enforcing.spawn(hard_deadline::enforce(Arc::clone(&state), Arc::clone(&flags), paths, given));
+        enforcing.spawn(hard_deadline::enforce(Arc::clone(&state), Arc::clone(&flags), paths));
         let held = |left: Duration| matriarch_core::HeldLease {
             epoch: matriarch_dcs::Epoch(1),
             revision: matriarch_dcs::Revision(1),

@@ -4,6 +4,7 @@
 
 pub mod firewall;
 pub mod remote;
+pub mod saved_deadline;
 pub mod supervisor;
 pub mod watchdog;
 
@@ -17,7 +18,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use matriarch_api::status::{FencerKill, FencerStatus};
-use matriarch_dcs::{Epoch, Moment};
+use matriarch_dcs::{Epoch, Moment, grace};
 use matriarch_fencing::deadline::{Deadline, Now};
 use matriarch_fencing::last_kill::LastKill;
 use matriarch_fencing::process_table::DataDirIdentity;
@@ -57,7 +58,10 @@ struct FencerClientState {
     /// Number of the last order that shortened a deadline. The fencer answers it even if a previous
     /// daemon armed it.
     bounded: u64,
-    grace: Duration,
+    /// The `ttl` of the lease.
+    ttl: Duration,
+    /// The last deadline of the daemon before.
+    former_deadline: Option<Moment>,
     postmaster: Option<(u32, OwnedFd)>,
     /// The port of the REST server, which the fencer keeps for the next daemon.
     rest_port: Option<OwnedFd>,
@@ -159,9 +163,19 @@ impl FencerClient {
         settled.map_err(|_| Unguarded::NotShortened)?.map_err(|_| Unguarded::NotShortened).map(drop)
     }
 
-    /// Sets how long a server may run without a lease.
-    pub fn set_grace(&self, grace: Duration) {
-        self.state().grace = grace;
+    /// Sets the `ttl` of the lease.
+    pub fn set_ttl(&self, ttl: Duration) {
+        self.state().ttl = ttl;
+    }
+
+    /// Sets the last deadline of the daemon before. It counts until this daemon has a lease.
+    pub fn set_former_deadline(&self, deadline: Option<Moment>) {
+        self.state().former_deadline = deadline;
+    }
+
+    /// Returns how long a server without a lease may run from `now` on.
+    pub fn grace(&self, now: Moment) -> Duration {
+        self.state().grace(now)
     }
 
     /// Sets the postmaster of the instance. `handle` creates a pidfd if the process is a new one.
@@ -314,10 +328,14 @@ impl FencerClientState {
         }
     }
 
+    fn grace(&self, now: Moment) -> Duration {
+        grace(self.ttl, self.former_deadline.filter(|_| self.latest.is_none()), now)
+    }
+
     fn arm_command(&self, data_dir: &DataDirIdentity) -> FencerCommand {
         let now = Now::read();
         let deadline = self.latest.filter(|latest| !latest.has_passed(now));
-        let deadline = deadline.unwrap_or_else(|| Deadline::grace(self.grace, now));
+        let deadline = deadline.unwrap_or_else(|| Deadline::grace(self.grace(now.boot), now));
         FencerCommand::Arm { number: self.number, deadline, home: data_dir.clone() }
     }
 
