@@ -135,7 +135,6 @@ impl SimDataDir {
 
     pub fn control(&self) -> ControlData {
         // Until its first checkpoint, the control file of a promoted server shows the old timeline.
-        // It then does not show where the WAL ends.
         let before = self.wal.switches().last().map(|(timeline, _)| *timeline);
         let lags = before.filter(|_| self.state == ControlState::InProduction && !self.settled);
         ControlData {
@@ -143,7 +142,7 @@ impl SimDataDir {
             state: self.state,
             timeline: lags.unwrap_or(self.wal.timeline()),
             checkpoint: Lsn(self.checkpoint),
-            end: (!self.label && lags.is_none()).then_some(Lsn(self.wal.end)),
+            end: (!self.label).then_some(Lsn(self.wal.end)),
             minimum_recovery: Some((self.wal.timeline(), Lsn(self.wal.end))),
             standby_signal: self.signal,
             recovery_signal: self.recovers && !self.signal,

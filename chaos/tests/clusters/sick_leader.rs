@@ -91,8 +91,7 @@ async fn a_damaged_last_wal_is_not_used() {
     leader.sql("create table confirmed as select 1").await.unwrap();
     let segment = leader.cell("select pg_walfile_name(pg_current_wal_lsn() + 16777216)").await.unwrap();
     // Stop the WAL senders, so that the port stays open.
-    let senders = leader.sql("select pid from pg_stat_replication").await.unwrap();
-    senders.iter().flatten().for_each(|pid| process::signal(pid.parse().unwrap(), Signal::STOP));
+    suspend(leader, "walsender").await;
     let rows = "create table unsent as select repeat('x', 1000) from generate_series(1, 40000)";
     leader.sql(&format!("set synchronous_commit = local; {rows}; checkpoint")).await.unwrap();
     let file = std::fs::OpenOptions::new().write(true).open(leader.data().join("pg_wal").join(segment));
@@ -103,13 +102,58 @@ async fn a_damaged_last_wal_is_not_used() {
     assert_eq!(next.cell("select count(*) from confirmed").await.unwrap(), "1");
 }
 
+/// Stops the server processes of this type with a signal.
+async fn suspend(node: &ClusterNode, backend_type: &str) {
+    let pids = format!("select pid from pg_stat_activity where backend_type = '{backend_type}'");
+    let pids = node.sql(&pids).await.unwrap();
+    pids.iter().flatten().for_each(|pid| process::signal(pid.parse().unwrap(), Signal::STOP));
+}
+
+/// Switches over to a standby whose checkpointer is suspended, so its control file keeps the old timeline.
+async fn switch_over_without_checkpoint<'a>(cluster: &'a Cluster, old: &ClusterNode) -> &'a ClusterNode {
+    let next = cluster.others(old)[0];
+    suspend(next, "checkpointer").await;
+    cluster.switch_over(old, &json!({"leader": old.name, "candidate": next.name})).await.unwrap();
+    let streaming = "select count(*) from pg_stat_replication where replay_lsn = pg_current_wal_flush_lsn()";
+    let both_stream = async || Ok((next.cell(streaming).await? == "2").then_some(()));
+    cluster.explain(until(TIMEOUT, "both standbys", both_stream).await).unwrap();
+    assert_eq!(next.cell("select timeline_id from pg_control_checkpoint()").await.unwrap(), "1");
+    next
+}
+
+/// On a busy server, the first checkpoint after a promotion takes minutes.
+#[tokio::test]
+async fn the_last_wal_is_sent_before_the_first_checkpoint_of_a_new_leader() {
+    let faulted = start(Spec::matriarch(3).dcs(&json!({"primary_start_timeout": 0})), "off").await;
+    let cluster = &faulted.cluster;
+    let leader = switch_over_without_checkpoint(cluster, cluster.roles().await.unwrap().0).await;
+    suspend(leader, "walsender").await;
+    leader.sql("create table unsent as select generate_series(1, 1000)").await.unwrap();
+    leader.kill_postmaster();
+    let next = cluster.explain(cluster.wait_leader(&[&leader.name], TIMEOUT).await).unwrap();
+    assert_eq!(next.cell("select count(*) from unsent").await.unwrap(), "1000", "{}", cluster.report());
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
+    assert!(!leader.whole_log().contains("running pg_rewind"), "{}", leader.log());
+}
+
 /// Crash recovery would end at the damage, without the confirmed commits after it.
 #[tokio::test]
 async fn a_leader_does_not_restart_on_damaged_wal() {
-    for segments_after_damage in [0, 3] {
+    for (segments_after_damage, is_promoted) in [(0, false), (3, false), (1, true)] {
         let faulted = start(Spec::matriarch(3), "quorum").await;
         let cluster = &faulted.cluster;
-        let (leader, standbys) = cluster.roles().await.unwrap();
+        let mut leader = cluster.roles().await.unwrap().0;
+        leader.sql("create table t (id int); checkpoint").await.unwrap();
+        let place =
+            leader.sql("select * from pg_walfile_name_offset(pg_current_wal_insert_lsn())").await.unwrap();
+        leader.sql("insert into t select generate_series(1, 1000)").await.unwrap();
+        for _ in 0..segments_after_damage {
+            leader.sql("insert into t values (null); select pg_switch_wal()").await.unwrap();
+        }
+        if is_promoted {
+            leader = switch_over_without_checkpoint(cluster, leader).await;
+        }
+        let standbys = cluster.others(leader);
         // Without a candidate, the leader prefers a restart however long it takes.
         let set_nofailover = async |value: bool| {
             for standby in standbys.iter().filter(|_| segments_after_damage > 0) {
@@ -121,13 +165,6 @@ async fn a_leader_does_not_restart_on_damaged_wal() {
                 cluster.explain(until(TIMEOUT, "the tag", is_set).await).unwrap();
             }
         };
-        leader.sql("create table t (id int); checkpoint").await.unwrap();
-        let place =
-            leader.sql("select * from pg_walfile_name_offset(pg_current_wal_insert_lsn())").await.unwrap();
-        leader.sql("insert into t select generate_series(1, 1000)").await.unwrap();
-        for _ in 0..segments_after_damage {
-            leader.sql("insert into t values (null); select pg_switch_wal()").await.unwrap();
-        }
         set_nofailover(true).await;
         let file = leader.data().join("pg_wal").join(&place[0][0]);
         let file = std::fs::OpenOptions::new().write(true).open(file).unwrap();

@@ -110,6 +110,18 @@ impl ControlFile {
         self.wal_log_hints || self.checksums
     }
 
+    /// Returns the control file of a primary as if its last checkpoint were on the timeline that it writes. Until the
+    /// first checkpoint after a promotion, only `min_recovery` shows that timeline (`CreateEndOfRecoveryRecord`).
+    /// The redo point is then the start of its first segment.
+    #[must_use]
+    pub fn on_last_timeline(&self) -> Self {
+        if self.min_recovery_timeline <= self.timeline {
+            return self.clone();
+        }
+        let redo = Lsn(self.min_recovery.0 - self.min_recovery.0 % self.wal_segment_size.max(1));
+        Self { timeline: self.min_recovery_timeline, redo, ..self.clone() }
+    }
+
     /// Returns the minimum position up to which WAL must be replayed, and its timeline.
     pub fn minimum_replay_end(&self) -> (Timeline, Lsn) {
         match self.min_recovery {

@@ -10,7 +10,7 @@ use matriarch_dcs::{Lsn, Timeline};
 use matriarch_os::program::{CommandError, Program};
 
 use crate::controldata::ControlFile;
-use crate::{Paths, run_blocking};
+use crate::{Paths, replication, run_blocking};
 
 /// Time limit for reading a few records with `pg_waldump`.
 pub const READ_TIMEOUT: Duration = Duration::from_secs(30);
@@ -110,15 +110,34 @@ fn start_of_tail(control: &ControlFile, written: Lsn) -> Lsn {
 /// Checks the WAL that crash recovery needs and [`end_of_wal`] does not read. Returns the error of `pg_waldump` if
 /// it is damaged, and `None` if it is intact or cannot be checked.
 pub async fn damage_before_tail(paths: &Paths, control: &ControlFile, written: Lsn) -> Option<String> {
-    let tail = start_of_tail(control, written);
-    if tail == control.redo || newer_history(&paths.wal(), control.timeline) {
+    let last = control.on_last_timeline();
+    if newer_history(&paths.wal(), last.timeline) {
         return None;
     }
-    // Read into the tail, so that a record across its start is checked too.
-    let end = Lsn(tail.0 + control.wal_segment_size);
-    let range = ["--quiet".to_owned(), format!("--start={}", control.redo), format!("--end={end}")];
-    let output = waldump(paths, control.timeline).args(range).run(READ_TIMEOUT).await.ok()?;
-    output.code.is_some_and(|code| code != 0).then(|| output.errors().trim().to_owned())
+    let size = control.wal_segment_size.max(1);
+    let segment_start = |at: Lsn| Lsn(at.0 - at.0 % size);
+    let mut ranges = Vec::new();
+    if last.timeline > control.timeline {
+        // Recovery reads the segment with a switch from the later timeline.
+        let mut start = segment_start(control.redo);
+        for switch in replication::local_history(&paths.wal(), last.timeline).ok()?? {
+            let end = segment_start(switch.at).max(start);
+            ranges.push((switch.timeline, std::mem::replace(&mut start, end), end));
+        }
+    }
+    let tail = start_of_tail(&last, written);
+    if tail > last.redo {
+        // Read into the tail, so that a record across its start is checked too.
+        ranges.push((last.timeline, last.redo, Lsn(tail.0 + size)));
+    }
+    for (timeline, start, end) in ranges.into_iter().filter(|(_, start, end)| start < end) {
+        let range = ["--quiet".to_owned(), format!("--start={start}"), format!("--end={end}")];
+        let output = waldump(paths, timeline).args(range).run(READ_TIMEOUT).await.ok()?;
+        if output.code.is_some_and(|code| code != 0) {
+            return Some(output.errors().trim().to_owned());
+        }
+    }
+    None
 }
 
 /// Returns the end of the last record that is complete at the end of this page. `None` if no page ends at

@@ -293,7 +293,7 @@ pub fn successors<'a>(
 /// server.
 pub fn candidate_with_all_wal(seen: &Observation) -> Option<NodeName> {
     let DataDirState::Present(control) = &seen.storage.data else { return None };
-    members_with_wal(seen, control.timeline, control.end?)
+    members_with_wal(seen, control.wal_end_timeline(), control.end?)
         .into_iter()
         .find(|name| answered_recently(seen, name))
 }

@@ -54,7 +54,8 @@ pub fn fail_over(
     }
     let sent = memory.leader.sent_wal.as_ref();
     let since = peers::stopped_at(seen).max(sent.map(|sent| sent.at).unwrap_or_default());
-    let successor = control.end.and_then(|end| Some((end, successor(seen, control.timeline, end)?)));
+    let successor =
+        control.end.and_then(|end| Some((end, successor(seen, control.wal_end_timeline(), end)?)));
     let unasked = peers::without_recent_answer(seen, &seen.view(), since);
     let is_reading = control.end.is_none() && sent.is_none() && seen.postgres.is_reading_wal;
     // Only a synchronous standby has every confirmed commit without the last WAL.
@@ -98,10 +99,6 @@ pub fn fail_over(
 /// damaged or cut off, so the server starts only if no member has more of its WAL.
 pub fn compare_before_restart(seen: &Observation, memory: &Memory) -> Option<Decision> {
     let DataDirState::Present(control) = &seen.storage.data else { return None };
-    // The WAL is not read across a promotion that has no checkpoint yet.
-    if control.end.is_none() && control.timeline < seen.timeline() {
-        return None;
-    }
     let (view, since) = (seen.view(), peers::stopped_at(seen));
     let unasked = peers::without_recent_answer(seen, &view, since);
     let is_reading = seen.postgres.is_reading_wal;

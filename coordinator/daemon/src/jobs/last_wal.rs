@@ -50,7 +50,7 @@ pub fn binding(system_id: SystemId, to: &NodeName, body: &LastWalBody) -> String
 /// Checks the WAL from `start` to `end`, sends it, and waits until the standby has replayed it.
 pub async fn send(context: &JobContext, to: &NodeName, start: Lsn, end: Lsn) -> anyhow::Result<JobEffect> {
     let paths = &context.settings.paths;
-    let control = controldata::read(paths).await?;
+    let control = controldata::read(paths).await?.on_last_timeline();
     let files = WalFiles::new(paths, &control, control.timeline);
     if let Some(damage) = files.find_damage(start, end).await? {
         bail!("it is damaged: {damage}");

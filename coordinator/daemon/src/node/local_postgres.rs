@@ -173,7 +173,7 @@ async fn read(paths: &Paths, written: Lsn, leads: bool) -> Option<Lsn> {
     if !matches!(control.state, DbState::InProduction | DbState::ShuttingDown | DbState::InCrashRecovery) {
         return None;
     }
-    let end = match waldump::end_of_wal(paths, &control, written).await {
+    let end = match waldump::end_of_wal(paths, &control.on_last_timeline(), written).await {
         Ok(end) => end?,
         Err(error) => {
             tracing::info!("{NOT_KNOWN}: {}", error_chain(&error));
