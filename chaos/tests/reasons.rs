@@ -126,6 +126,7 @@ fn samples() -> Vec<Reason> {
         Reason::ReadLeaderHistory(n1()),
         Reason::WaitForLeaderCheckpoint(n1()),
         Reason::LeaderMayLackCommits(n1()),
+        Reason::RestoreTakenBack(n1()),
         Reason::Diverged { fork: Lsn(0x0300_0000), timeline: Timeline(1) },
         Reason::RestoredCopy(n1()),
         Reason::RecoverBackup,

@@ -156,6 +156,10 @@ impl World {
         if (offline || starts) && runs {
             self.broken(format!("{name} begins {task} under a running server"));
         }
+        let is_restored = self.nodes[name].server.dir.as_ref().is_some_and(|dir| dir.replaces.is_some());
+        if is_restored && matches!(task, Task::Rewind { .. }) {
+            self.broken(format!("{name} rewinds restored data that were never promoted"));
+        }
         if matches!(task, Task::Initdb) && matches!(self.store.records.initialize, Initialize::Done(_)) {
             self.broken(format!("{name} creates a cluster that exists"));
         }

@@ -434,6 +434,9 @@ impl World {
     ) -> Result<(), String> {
         self.source(name, from)?;
         self.retire(name, removal_reason, Some(leader))?;
+        if removal_reason == RemovalReason::FailedRestore && self.take_back_restore(name) {
+            return Ok(());
+        }
         self.copy_from(name, from, plain)
     }
 }

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 /// Reasons that random simulations cannot show: name, explanation, and the scenario that shows it.
-pub const ELSEWHERE: [(&str, &str, &str); 21] = [
+pub const ELSEWHERE: [(&str, &str, &str); 22] = [
     (
         "FailsafeForgotten",
         "nodes that forget what they promised, as Patroni does, are in scripts only",
@@ -53,6 +53,11 @@ pub const ELSEWHERE: [(&str, &str, &str); 21] = [
     ("RecoverBackup", "random scripts restore no backup of Postgres", "backup-restored-by-hand"),
     ("RecoveryFailed", "random scripts restore no backup of Postgres", "backup-restored-recovery-fails"),
     ("RestoredBackupWaits", "random scripts restore no backup of Postgres", "backup-restored-too-old"),
+    (
+        "RestoreTakenBack",
+        "few random scripts end a leader at that moment",
+        "restore-leader-dies-before-the-record",
+    ),
     (
         "LeaderMayLackCommits",
         "a million random scripts hardly ever reach it",

@@ -165,6 +165,13 @@ impl World {
         Ok(())
     }
 
+    /// Puts the data from before a failed restore back. Returns false if this host does not have them.
+    pub(super) fn take_back_restore(&mut self, name: &NodeName) -> bool {
+        let server = &mut self.node(name).server;
+        server.dir = server.restore.replaced.take();
+        server.dir.is_some()
+    }
+
     /// Returns false if the store has the record already.
     pub(super) fn record_restore(&mut self, name: &NodeName) -> Result<bool, String> {
         let replaced = self.replaces(name).ok_or("the data directory is not from a restore")?;

@@ -176,6 +176,47 @@ async fn the_timeline_of_a_copy_is_not_used_again() {
     assert_eq!(restored(&cluster, &["--to", "latest"], "select id from later").await, "7");
 }
 
+/// The daemon dies after the exchange, in `--accept` and in `--undo`, and another member takes over. The old leader
+/// takes the exchange back, and loses neither directory.
+#[tokio::test]
+async fn a_restore_that_a_failover_has_ended_is_taken_back() {
+    let (cluster, _) = with_backups().await;
+    let leader = cluster.leader().await.unwrap();
+    has_backup(&cluster, leader).await;
+    change_settings(&cluster, leader, json!({"synchronous_mode": true})).await;
+    let fail = async |work: &str| {
+        leader.kill_coordinator();
+        let dies = [("MATRIARCH_TEST_DIES_AT".to_owned(), "exchanged".to_owned())];
+        leader.start_with(&[leader.file().display().to_string()], &dies).unwrap();
+        assert_eq!(cluster.wait_healthy(TIMEOUT).await.unwrap().name, leader.name);
+        has_backup(&cluster, leader).await;
+        if work == "copy" {
+            done(&cluster, &["restore", "--to", "latest"]).await;
+        }
+        let second = cluster.others(leader)[0];
+        let may_lead = async || Ok((second.code("/synchronous").await == 200).then_some(()));
+        cluster.explain(until(TIMEOUT, "a synchronous standby", may_lead).await).unwrap();
+        request_restore(leader, work).await;
+        cluster.wait_leader(&[&leader.name], TIMEOUT).await.unwrap();
+        leader.start().unwrap();
+        cluster.explain(cluster.wait_healthy(TIMEOUT).await).unwrap();
+        assert!(!leader.whole_log().contains("running pg_rewind"), "{}", leader.log());
+        let back = json!({"leader": second.name});
+        until(TIMEOUT, "the switchover", async || cluster.switch_over(second, &back).await.map(Some))
+            .await
+            .unwrap();
+        has_backup(&cluster, cluster.wait_healthy(TIMEOUT).await.unwrap()).await;
+    };
+    fail("copy").await;
+    done(&cluster, &["restore", "--to", "latest"]).await;
+    leader.sql("create table later as select 7 as id").await.unwrap();
+    done(&cluster, &["restore", "--accept", "--force"]).await;
+    fail("undo").await;
+    assert_eq!(leader.cell("select to_regclass('later') is null").await.unwrap(), "t");
+    done(&cluster, &["restore", "--undo", "--force"]).await;
+    assert_eq!(leader.cell("select id from later").await.unwrap(), "7");
+}
+
 /// The daemon dies right after it has exchanged the data directory, in `--accept` and in `--undo`. The
 /// next daemon completes the work, although the archive has a newer timeline than the data. Then it dies before it has
 /// touched the copy, which the next daemon must serve again first.

@@ -170,6 +170,9 @@ pub enum RemovalReason {
     Reinitialize,
     /// An operator restores the cluster to another time. Then the other members follow this one.
     PointInTime,
+    /// A restore has put these data in place, and another member was promoted without them. The data from before
+    /// the restore come back, and these return to the quarantine.
+    FailedRestore,
 }
 
 impl fmt::Display for Task {
@@ -197,6 +200,9 @@ impl fmt::Display for Task {
             Self::RecoverCrash => f.write_str("crash recovery"),
             Self::Rewind { from } => write!(f, "running pg_rewind from {from}"),
             Self::Reclone { entry: Some(entry), .. } => write!(f, "putting {entry} back from the quarantine"),
+            Self::Reclone { removal_reason: RemovalReason::FailedRestore, .. } => {
+                f.write_str("putting the data from before the restore back")
+            }
             Self::Reclone { from, .. } => write!(f, "cloning {from} again, beside the data directory"),
             Self::Retire { .. } => f.write_str("moving the data directory aside"),
             Self::Restart { .. } => f.write_str("restart"),

@@ -54,7 +54,10 @@ pub fn check_removal(evidence: &Evidence) -> Result<(), RemovalRefusal> {
     }
     check_other_leader(evidence)?;
     check_new_copy(evidence)?;
-    unreplicated::check_no_commit_lost(evidence)?;
+    // Restored data that were never promoted have confirmed nothing since they left the quarantine.
+    if evidence.permission.removal_reason != RemovalReason::FailedRestore {
+        unreplicated::check_no_commit_lost(evidence)?;
+    }
     free_space::check_space(evidence)?;
     check_cluster_lock(evidence.cluster_lock.as_ref(), evidence.now)
 }

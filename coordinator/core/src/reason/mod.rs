@@ -316,6 +316,8 @@ pub enum Reason {
     WaitForLeaderCheckpoint(NodeName),
     /// The sync record names this node and another leader, so a rewind could remove confirmed commits.
     LeaderMayLackCommits(NodeName),
+    /// A restore has replaced the data of this node, and the leader was promoted without the restored data.
+    RestoreTakenBack(NodeName),
     /// The history of this node differs from that of the leader.
     Diverged {
         /// The last common position known.

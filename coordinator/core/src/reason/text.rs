@@ -169,6 +169,7 @@ impl fmt::Display for Reason {
             Self::ReadLeaderHistory(leader) => write!(f, "comparing histories with the leader ({leader})"),
             Self::LeaderMayLackCommits(leader) => write!(f, "not rewinding: this node may have confirmed commits that the leader ({leader}) lacks; if the leader key was written by hand, delete it; if the data of {leader} is to stay, clone this node again (matriarchctl reinit)"),
             Self::WaitForLeaderCheckpoint(leader) => write!(f, "waiting for a checkpoint of the leader ({leader}) on its timeline before rewinding"),
+            Self::RestoreTakenBack(leader) => write!(f, "the leader ({leader}) was promoted without the restored data: they return to the quarantine"),
             Self::Diverged { fork, timeline } => write!(f, "running pg_rewind: my history left the leader's at {fork} of timeline {timeline}"),
             Self::RestoredCopy(leader) => write!(f, "there is a backup_label, so this is a copy that has not recovered yet: starting it as a standby, following the leader ({leader})"),
             Self::RecoverBackup => f.write_str("a restored backup is here (recovery.signal): it recovers from its archive up to its target, and leads after that"),

@@ -72,7 +72,9 @@ pub fn start(seen: &Observation, mut memory: Memory, leader: &NodeName) -> Decis
         return Decision { because, ..start_standby(seen, memory, &view, leader) };
     }
     let has_failed_to_follow = failed_to_follow(&memory, epoch.map(|epoch| (leader.clone(), epoch)).as_ref());
-    if control.ran_as_standby() && diverged.is_none() && !has_failed_to_follow {
+    // Restored data lose their mark when they follow a leader, so their history is compared first.
+    let is_restored = control.replaces.is_some();
+    if control.ran_as_standby() && diverged.is_none() && !has_failed_to_follow && !is_restored {
         return start_standby(seen, memory, &view, leader);
     }
     if !leader_serves(&view, leader) {
@@ -91,7 +93,7 @@ pub fn start(seen: &Observation, mut memory: Memory, leader: &NodeName) -> Decis
         return handle_divergence(seen, memory, leader, control, history, fork);
     }
     if control.ran_as_standby() {
-        return handle_failed_start(seen, memory, leader, control, history);
+        return compare_standby(seen, memory, leader, control, history);
     }
     let clean = control.state == ControlState::ShutDown;
     // Only standbys of the leader can be on its timeline, and this server was a primary (F103).
@@ -140,9 +142,9 @@ fn failed_to_follow(memory: &Memory, epoch: Option<&(NodeName, Epoch)>) -> bool 
     hung || memory.last_failure(|task| matches!(task, Task::StartStandby { .. })).is_some()
 }
 
-/// A standby failed to start or to become consistent. Checks if the WAL that it must replay goes
-/// past the position where the leader left its timeline.
-fn handle_failed_start(
+/// A standby has restored data, or failed to start or to become consistent. Checks if the WAL that it must replay
+/// goes past the position where the leader left its timeline.
+fn compare_standby(
     seen: &Observation,
     memory: Memory,
     leader: &NodeName,
@@ -154,7 +156,9 @@ fn handle_failed_start(
     match compare_histories(timeline, min_lsn, false, own, history) {
         // `pg_rewind` needs a server that was stopped cleanly.
         HistoryComparison::Diverged { .. }
-            if control.state == ControlState::InArchiveRecovery && can_rewind(seen, control) =>
+            if control.state == ControlState::InArchiveRecovery
+                && can_rewind(seen, control)
+                && control.replaces.is_none() =>
         {
             Decision::act(seen, memory, Reason::RecoverFirst, [Step::Begin(Task::RecoverCrash)])
         }
@@ -211,6 +215,11 @@ fn handle_divergence(
     let because = Reason::Diverged { fork, timeline: control.wal_end_timeline() };
     if !history.settled {
         return read_leader_history(seen, memory, leader, Reason::WaitForLeaderCheckpoint(leader.clone()));
+    }
+    // A rewind would destroy the restored data. After an undo, no other copy of them exists.
+    if control.replaces.is_some() {
+        let because = Reason::RestoreTakenBack(leader.clone());
+        return bootstrap::reclone(seen, memory, leader, RemovalReason::FailedRestore, because);
     }
     // `pg_rewind` compares timeline numbers. If they are equal, it changes nothing and reports
     // success.

@@ -20,7 +20,7 @@ use crate::data_dir::quarantine::{
 };
 use crate::data_dir::rename::{identity, is_mount_point, persistent_identity};
 use crate::data_dir::test_hooks::reached;
-use crate::data_dir::{DataDirError, exchange, files, purge, rename};
+use crate::data_dir::{DataDirError, RestoreMark, exchange, files, purge, rename};
 
 /// The end of the name of an entry with the data from before a restore of the cluster.
 pub const BEFORE_RESTORE: &str = "-before-restore";
@@ -63,9 +63,7 @@ pub fn restore(
     removal_permit.check_again()?;
     let (data, now) = (purge::data_directory(entry), jiff::Timestamp::now());
     let (data_dir, quarantine) = (&removal_permit.paths.data_dir, &removal_permit.request.quarantine);
-    let is_point_in_time = removal_permit.evidence.permission.removal_reason == RemovalReason::PointInTime;
-    let suffix = if is_point_in_time { BEFORE_RESTORE } else { "-restored" };
-    let new_entry = quarantine.join(format!("{}{suffix}", now.strftime("%Y%m%dT%H%M%S%.3fZ")).to_lowercase());
+    let new_entry = new_entry(&removal_permit, now);
     let mut ticket = Ticket {
         at: now.to_string(),
         why: format!("{} was put back", entry.display()),
@@ -95,6 +93,23 @@ pub fn restore(
         None => exchange::perform(&new_entry, &mut ticket, &removal_permit.paths)?,
     }
     Ok(new_entry)
+}
+
+/// Returns the entry for the present data directory. The data of a failed restore get their old entry back, because
+/// `restore --undo` knows it by name.
+fn new_entry(removal_permit: &RemovalPermit, now: jiff::Timestamp) -> PathBuf {
+    let quarantine = &removal_permit.request.quarantine;
+    let named =
+        |suffix| quarantine.join(format!("{}{suffix}", now.strftime("%Y%m%dT%H%M%S%.3fZ")).to_lowercase());
+    let former = match removal_permit.evidence.permission.removal_reason {
+        RemovalReason::PointInTime => return named(BEFORE_RESTORE),
+        RemovalReason::FailedRestore => RestoreMark::read(&removal_permit.paths).ok().flatten(),
+        _ => None,
+    };
+    let former = former.map(|mark| quarantine.join(mark.entry));
+    former
+        .filter(|entry| entry.parent() == Some(quarantine) && !entry.exists())
+        .unwrap_or_else(|| named("-restored"))
 }
 
 /// The second half of the restore: the moves back.

@@ -18,6 +18,8 @@ pub struct RestoreMark {
     pub replaces: Timeline,
     /// The restore as JSON, for the record `matriarch/restores`.
     pub record: String,
+    /// The quarantine entry from which the data came.
+    pub entry: String,
 }
 
 impl RestoreMark {
@@ -33,13 +35,14 @@ impl RestoreMark {
     }
 
     fn parse(text: &str) -> Option<Self> {
-        let (timeline, record) = text.strip_prefix(HEADING)?.split_once('\n')?;
-        Some(Self { replaces: Timeline(timeline.parse().ok()?), record: record.to_owned() })
+        let mut lines = text.strip_prefix(HEADING)?.lines().map(str::to_owned);
+        let replaces = Timeline(lines.next()?.parse().ok()?);
+        Some(Self { replaces, record: lines.next()?, entry: lines.next().unwrap_or_default() })
     }
 
     /// Marks the directory `data`, which will replace the data directory.
     pub fn write(&self, paths: &Paths, data: &Path) -> io::Result<()> {
-        let text = format!("{HEADING}{}\n{}", self.replaces.0, self.record);
+        let text = format!("{HEADING}{}\n{}\n{}", self.replaces.0, self.record, self.entry);
         files::write(&data.join("standby.signal"), text.as_bytes(), files::mode_for(&paths.data_dir))
             .map(drop)
     }

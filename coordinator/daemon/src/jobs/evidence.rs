@@ -198,9 +198,10 @@ pub fn audit_event(context: &JobContext, what: &str, removal_reason: RemovalReas
         RemovalReason::Reinitialize | RemovalReason::PointInTime => {
             "an operator, by request for this node".to_owned()
         }
-        RemovalReason::UnfinishedBootstrap | RemovalReason::FailedRewind | RemovalReason::Diverged => {
-            event.who.clone()
-        }
+        RemovalReason::UnfinishedBootstrap
+        | RemovalReason::FailedRewind
+        | RemovalReason::Diverged
+        | RemovalReason::FailedRestore => event.who.clone(),
     };
     AuditEvent {
         who,

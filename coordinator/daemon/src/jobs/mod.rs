@@ -25,7 +25,7 @@ pub use skip_restore_command::SkippedArchive;
 use std::sync::Arc;
 
 use matriarch_api::client::RestClient;
-use matriarch_core::{Job, JobOutcome, Task, Upstream};
+use matriarch_core::{Job, JobOutcome, RemovalReason, Task, Upstream};
 use matriarch_dcs::{ClusterView, Dcs, Moment, RecordKey};
 use matriarch_postgres::progress::CloneProgress;
 use matriarch_postgres::timeline_switch::MissingSegment;
@@ -177,9 +177,15 @@ async fn perform(task: &Task, context: &JobContext) -> anyhow::Result<JobEffect>
         }
         Task::RecoverCrash => rewind::recover_crash(context).await,
         Task::Rewind { from } => rewind::rewind(context, from).await,
-        Task::Reclone { leader, entry: Some(entry), .. } => reclone::restore(context, leader, entry).await,
-        Task::Reclone { removal_reason, leader, from, plain, entry: None } => {
-            reclone::reclone(context, *removal_reason, leader, from, *plain).await
+        Task::Reclone { removal_reason, leader, from, plain, entry } => {
+            let entry = match removal_reason {
+                RemovalReason::FailedRestore => point_in_time::entry_before_restore(context).await?,
+                _ => entry.clone(),
+            };
+            match entry {
+                Some(entry) => reclone::restore(context, *removal_reason, leader, &entry).await,
+                None => reclone::reclone(context, *removal_reason, leader, from, *plain).await,
+            }
         }
         Task::Retire { removal_reason, leader } => {
             initdb_clone::retire(context, *removal_reason, leader.as_ref()).await

@@ -101,9 +101,7 @@ pub async fn past_restores(dcs: &Dcs) -> anyhow::Result<Vec<PastRestore>> {
 /// # Errors
 /// If the data directory has no mark of a restore, the store does not answer, or another node leads.
 pub async fn record(context: &JobContext) -> anyhow::Result<JobEffect> {
-    let paths = context.settings.paths.clone();
-    let mark = run_blocking(move || RestoreMark::read(&paths)).await?;
-    let mark = mark.context("the data directory is not from a restore")?;
+    let mark = read_mark(context).await?;
     let restore: PastRestore = serde_json::from_str(&mark.record).context("reading standby.signal")?;
     let mut restores = past_restores(&context.dcs).await?;
     if restores.last().is_some_and(|last| last.before == restore.before) {
@@ -159,6 +157,24 @@ async fn newest_replaced_data(settings: &Settings) -> std::io::Result<Option<Str
         Ok(names.filter(|name| name.ends_with(restore::BEFORE_RESTORE)).max())
     })
     .await
+}
+
+/// Returns the quarantine entry with the data that the restored data directory has replaced. `None` if it was purged.
+///
+/// # Errors
+/// If the data directory has no mark of a restore, or the quarantine cannot be read.
+pub async fn entry_before_restore(context: &JobContext) -> anyhow::Result<Option<String>> {
+    let replaced = read_mark(context).await?.replaces;
+    let Some(entry) = newest_replaced_data(&context.settings).await? else { return Ok(None) };
+    let data = data_dir::purge::data_directory(&folder(context, &entry)?);
+    let control = controldata::read_from(&context.settings.paths, &data).await?;
+    Ok((control.timeline == replaced).then_some(entry))
+}
+
+async fn read_mark(context: &JobContext) -> anyhow::Result<RestoreMark> {
+    let paths = context.settings.paths.clone();
+    let mark = run_blocking(move || RestoreMark::read(&paths)).await?;
+    mark.context("the data directory is not from a restore")
 }
 
 /// Returns the name of the quarantine entry with the data from before the last restore.
@@ -247,8 +263,11 @@ async fn exchange(
     let (paths, there) = (settings.paths.clone(), entry.clone());
     run_blocking(move || restore::check(&paths, &there, cluster).map_err(std::io::Error::other)).await?;
     let past = archive_last(context).await?;
-    let mark =
-        RestoreMark { replaces: Timeline(past.before.timeline), record: serde_json::to_string(&past)? };
+    let mark = RestoreMark {
+        replaces: Timeline(past.before.timeline),
+        record: serde_json::to_string(&past)?,
+        entry: entry.file_name().unwrap_or_default().to_string_lossy().into_owned(),
+    };
     let (present, data) = (settings.clone(), data_dir::purge::data_directory(&entry));
     let prepared = run_blocking(move || {
         operator_files::copy(&present.paths.data_dir, &data, &present.postgres.parameters)?;

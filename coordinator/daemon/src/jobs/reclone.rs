@@ -226,7 +226,12 @@ pub async fn check_restore(context: &JobContext, leader: &NodeName, entry: &str)
 
 /// Exchanges the data directory and an entry, if the safety checks pass. After that, the node
 /// compares the restored data with the leader, as after any start.
-pub async fn restore(context: &JobContext, leader: &NodeName, entry: &str) -> anyhow::Result<JobEffect> {
+pub async fn restore(
+    context: &JobContext,
+    removal_reason: RemovalReason,
+    leader: &NodeName,
+    entry: &str,
+) -> anyhow::Result<JobEffect> {
     let cluster_lock =
         wait_for_cluster_lock(context, "putting back what the quarantine holds", RESTORE_LOCK_TIMEOUT)
             .await?;
@@ -234,14 +239,11 @@ pub async fn restore(context: &JobContext, leader: &NodeName, entry: &str) -> an
         let folder = folder(context, entry)?;
         let stopped = process::kill_all(&context.settings.paths, KILL_TIMEOUT).await?;
         let minimum_lsn = minimum_position(context, leader).await?;
-        let mut request = permit_request(
-            context,
-            RemovalReason::Reinitialize,
-            Some(verify_leader(context, leader).await?),
-        )?;
+        let mut request =
+            permit_request(context, removal_reason, Some(verify_leader(context, leader).await?))?;
         request.cluster_lock = Some(cluster_lock.clone());
         evidence::complete(context, &mut request, leader, Some(evidence::space_without_copy(context))).await;
-        let event = evidence::audit_event(context, data_dir::audit::RESTORE, RemovalReason::Reinitialize);
+        let event = evidence::audit_event(context, data_dir::audit::RESTORE, removal_reason);
         let event = AuditEvent { why: format!("{} takes its place", folder.display()), ..event };
         let paths = context.settings.paths.clone();
         let restored = run_blocking(move || {
