@@ -48,13 +48,16 @@ pub fn authority(ttl: Duration, sent: Moment, store_clock: u64) -> WriteAuthorit
     WriteAuthority { soft: sent + hard.saturating_sub(stop_time), hard: sent + hard }
 }
 
+/// How long a deadline of the daemon before still counts after it has passed. Later, the server may be one that an
+/// operator or Patroni has started since.
+const OVERDUE: Duration = Duration::from_secs(5);
+
 /// Returns how long a primary may run from `now` on, if its daemon has started and has no lease yet: `limit`, but not
-/// beyond the hard deadline of the daemon before. A deadline that has passed does not count, because it may have ended
-/// an earlier server.
+/// beyond the hard deadline of the daemon before.
 #[must_use]
 pub fn grace(limit: Duration, former_deadline: Option<Moment>, now: Moment) -> Duration {
     former_deadline
-        .filter(|deadline| *deadline > now)
+        .filter(|deadline| *deadline + OVERDUE > now)
         .map_or(limit, |deadline| limit.min(deadline.since(now)))
 }
 
