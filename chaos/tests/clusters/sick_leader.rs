@@ -100,6 +100,13 @@ async fn a_damaged_last_wal_is_not_used() {
     let next = cluster.explain(cluster.wait_leader(&[&leader.name], TIMEOUT).await).unwrap();
     assert!(leader.whole_log().contains("its last WAL is not used (it is damaged"), "{}", leader.log());
     assert_eq!(next.cell("select count(*) from confirmed").await.unwrap(), "1");
+    // An armed fencer would kill the recovery or the rewind at the old deadline.
+    let is_disarmed = async || {
+        let saved = std::fs::read(leader.data().with_extension("fence").join("deadline"))?;
+        Ok((saved == [0; 8]).then_some(()))
+    };
+    cluster.explain(until(TIMEOUT, "a disarmed fencer", is_disarmed).await).unwrap();
+    assert!(!leader.whole_log().contains("the fencer killed"), "{}", leader.log());
 }
 
 /// Stops the server processes of this type with a signal.

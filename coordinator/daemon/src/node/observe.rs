@@ -341,7 +341,9 @@ impl Node {
                 }
                 self.lease.flags.arm(&self.config.settings.paths);
             }
-            Some(_) if self.jobs.running().is_none() && !self.lease.flags.fencer.is_inherited() => {
+            // A leader stays armed without a server, so that its fencer answers the standbys.
+            None if leading || postgres.process != ProcessState::Gone => {}
+            _ if self.jobs.running().is_none() && !self.lease.flags.fencer.is_inherited() => {
                 self.lease.flags.disarm();
             }
             _ => {}
