@@ -1,11 +1,13 @@
-//! The first WAL segment of a later timeline on a standby.
+//! Standbys that need help to go on to a later timeline.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use matriarch_chaos::cluster::process;
 use matriarch_chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
 use matriarch_dcs::Lsn;
+use rustix::process::Signal;
 use serde_json::json;
 
 use crate::backups::shell;
@@ -51,6 +53,26 @@ async fn replicate(leader: &ClusterNode, standby: &ClusterNode, table: &str) -> 
     until(TIMEOUT, "the rows on the standby", async || Ok((standby.cell(&sql).await? == "t").then_some(())))
         .await?;
     Ok(end.parse()?)
+}
+
+/// A standby has read the history of a leader that died at once. The next leader continues the timeline before it.
+#[tokio::test]
+async fn a_standby_that_is_aimed_at_an_abandoned_timeline_is_restarted() {
+    let cluster = Cluster::healthy(Spec::matriarch(3)).await.unwrap();
+    let (first, replicas) = cluster.roles().await.unwrap();
+    let (next, misled) = (replicas[0], replicas[1]);
+    shell(&misled.data(), r"printf '1\t0/F000000\tno recovery target specified\n' > pg_wal/00000002.history");
+    // Postgres looks for new timelines when its stream ends.
+    let receiver = misled.cell("select pid from pg_stat_wal_receiver").await.unwrap();
+    process::signal(receiver.parse().unwrap(), Signal::TERM);
+    let log = || std::fs::read_to_string(misled.postgres_log());
+    let is_aimed = async || Ok(log()?.contains("new target timeline is 2").then_some(()));
+    cluster.explain(until(TIMEOUT, "the new target", is_aimed).await).unwrap();
+    cluster.store.put(&cluster.key("matriarch/claim"), "2 n9").await.unwrap();
+    cluster.switch_over(first, &json!({"leader": first.name, "candidate": next.name})).await.unwrap();
+    cluster.wait_leader(&[&first.name], TIMEOUT).await.unwrap();
+    cluster.explain(replicate(next, misled, "later").await).unwrap();
+    assert!(misled.whole_log().contains("cannot go on to timeline 3"), "{}", cluster.report());
 }
 
 /// The daemon completes such a segment before a promotion, and before a start.

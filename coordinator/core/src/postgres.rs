@@ -99,7 +99,7 @@ pub struct RunningPostgres {
     /// Replay is paused, because the primary has larger settings than this standby.
     #[serde(default)]
     pub settings_too_low: bool,
-    /// This standby has replayed everything before this timeline, but cannot go on to it without a restart.
+    /// This standby cannot go on to this timeline without a restart.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stuck_before: Option<Timeline>,
     /// The checkpointer was idle, so it has read the latest settings.

@@ -76,6 +76,23 @@ pub fn find(wal: &Path, replayed: Lsn) -> io::Result<Option<MissingSegment>> {
     Ok(found.filter(|missing| !names.contains(&missing.name_on(timeline))))
 }
 
+/// Returns true if a standby on the timeline `own` has the history of `leader`, and of a timeline between them that is
+/// not part of it. If Postgres has chosen that one as its target, it accepts only its children until a restart
+/// (`rescanLatestTimeLine`).
+///
+/// # Errors
+/// If a history file cannot be read.
+pub fn knows_abandoned_timeline(wal: &Path, own: Timeline, leader: Timeline) -> io::Result<bool> {
+    let Some(history) = replication::local_history(wal, leader)? else { return Ok(false) };
+    for timeline in (own.0 + 1..leader.0).map(Timeline) {
+        let is_abandoned = history.iter().all(|switch| switch.timeline != timeline);
+        if is_abandoned && replication::local_history(wal, timeline)?.is_some() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 /// Returns where a timeline begins, and the timelines that end there, the newest first. There are several
 /// if a standby was promoted before it had replayed a record of its target timeline.
 fn origin(wal: &Path, timeline: Timeline) -> io::Result<Option<(Lsn, Vec<Timeline>)>> {

@@ -291,7 +291,7 @@ pub enum Reason {
     /// Postgres paused the replay because its settings are lower than those of the primary.
     SettingsTooLow,
     /// This standby asks for WAL that the leader does not have. It lacks the first segment of the leader's
-    /// timeline.
+    /// timeline, or is aimed at an abandoned one.
     StuckBeforeTimeline(Timeline),
     /// Logical replication slots of the leader are missing on this standby.
     CopySlots(NodeName),

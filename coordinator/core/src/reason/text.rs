@@ -156,7 +156,7 @@ impl fmt::Display for Reason {
             Self::Following(leader) => write!(f, "no action. I am a secondary following the leader ({leader})"),
             Self::LoginRefusedOnStandby(why) => write!(f, "Postgres runs here and does not let matriarch in: {why}; correct postgresql.authentication.superuser or the server, and reload"),
             Self::AskRelease => f.write_str("about to stop Postgres: waiting for the leader to release this synchronous standby first, so that no commit waits for it"),
-            Self::StuckBeforeTimeline(timeline) => write!(f, "Postgres cannot go on to timeline {timeline}: restarting it with the first WAL segment of that timeline"),
+            Self::StuckBeforeTimeline(timeline) => write!(f, "Postgres cannot go on to timeline {timeline}: restarting it"),
             Self::SettingsTooLow => f.write_str("Postgres has paused replay, since its settings are lower than the primary's: restarting it with those of the cluster"),
             Self::CopySlots(leader) => write!(f, "restarting Postgres to take over logical slots of the leader ({leader}), so that they outlive it"),
             Self::Follow(leader) => write!(f, "following the leader ({leader})"),

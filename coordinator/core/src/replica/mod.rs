@@ -156,7 +156,7 @@ fn follow(
 
 /// Restarts a standby whose replay cannot go on otherwise. Either the primary has larger settings, and the
 /// restart applies those of the cluster (P241). Or the standby lacks the first segment of one of the
-/// leader's timelines, and the restart creates it.
+/// leader's timelines, and the restart creates it. Or its recovery target is a timeline that was abandoned.
 fn restart_if_stuck(
     seen: &Observation,
     memory: &Memory,

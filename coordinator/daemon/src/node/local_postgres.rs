@@ -3,7 +3,7 @@
 use matriarch_api::status::ForeignWalSenders;
 use matriarch_core::slots::SlotProblem;
 use matriarch_core::{LeaderHistory, ProcessState};
-use matriarch_dcs::{Lsn, Moment};
+use matriarch_dcs::{Lsn, Moment, Timeline};
 use matriarch_postgres::controldata::DbState;
 use matriarch_postgres::status_query::ServerStatus;
 use matriarch_postgres::{Paths, controldata, waldump};
@@ -43,6 +43,9 @@ pub struct LocalPostgres {
     pub own_history: LocalHistory,
     /// Start time and position of a standby that receives no WAL.
     pub no_wal_since: Option<(Moment, Lsn)>,
+    /// The leader's timeline that an abandoned one has kept this standby from, and the postmaster of that time. So
+    /// there is one restart for each timeline.
+    pub misled: Option<(Timeline, u32)>,
     /// Changes of logical slots in progress.
     pub logical_slots: LogicalSlots,
     /// Slots that need the operator.
@@ -77,6 +80,7 @@ impl LocalPostgres {
             history_reader: HistoryReader::default(),
             own_history: LocalHistory::default(),
             no_wal_since: None,
+            misled: None,
             logical_slots: LogicalSlots::default(),
             slot_problems: Vec::new(),
             slot_reminders: SlotSyncAttempts::default(),
@@ -85,6 +89,13 @@ impl LocalPostgres {
             takeover: Takeover::new(is_new),
             statistics: StatisticsReader::default(),
         }
+    }
+
+    /// Returns the timeline to which this standby cannot go on without a restart.
+    pub fn stuck_before(&self) -> Option<Timeline> {
+        let pid = self.instance.postmaster().filter(|_| self.no_wal_since.is_some()).map(|found| found.pid());
+        let misled = self.misled.filter(|(_, then)| Some(*then) == pid).map(|(timeline, _)| timeline);
+        self.instance.missing_segment().map(|missing| missing.timeline).or(misled)
     }
 
     /// Returns the status with which a killed standby votes.

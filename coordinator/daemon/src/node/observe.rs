@@ -45,7 +45,7 @@ impl Node {
             running.progress.blocked_since = self.postgres.instance.blocked_since();
             running.progress.no_client_since = no_client_since;
             running.settings_too_low = self.are_settings_too_low().await;
-            running.stuck_before = self.postgres.instance.missing_segment().map(|missing| missing.timeline);
+            running.stuck_before = self.postgres.stuck_before();
         }
         let timeline = match (&postgres.running, &data) {
             (Some(running), _) => running.timeline,

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use matriarch_core::Reason;
-use matriarch_dcs::{Lsn, Moment};
+use matriarch_dcs::{Lsn, Moment, Timeline};
 use matriarch_postgres::status_query::ServerStatus;
-use matriarch_postgres::{run_blocking, start_stop};
+use matriarch_postgres::{run_blocking, start_stop, timeline_switch};
 use rustix::process::Signal;
 
 use crate::log::retries::summary;
@@ -19,8 +19,8 @@ const NO_WAL_WARNING_DELAY: Duration = Duration::from_secs(15);
 const FIRST_RECONNECT_PAUSE: Duration = Duration::from_millis(40);
 /// After this time Postgres tries again by itself (`wal_retrieve_retry_interval`).
 const RECONNECT_TIME: Duration = Duration::from_secs(5);
-/// Timeout for reading the end of the Postgres log.
-const LOG_READ_TIMEOUT: Duration = Duration::from_millis(300);
+/// Timeout for reading history files, or the end of the Postgres log.
+const READ_TIMEOUT: Duration = Duration::from_millis(300);
 
 impl Node {
     /// Wakes a standby that has no WAL receiver, because synchronous commits may wait for it. After a failed
@@ -55,6 +55,20 @@ impl Node {
         self.postgres.reconnecting = Some((since, woken));
     }
 
+    /// Returns the leader's timeline and the postmaster, if this standby may be aimed at an abandoned timeline. That
+    /// happens if a leader archives its history file, and dies before a standby streams from it.
+    async fn find_abandoned_timeline(&self) -> Option<(Timeline, u32)> {
+        let leader = self.store.watched.borrow().view.as_ref()?.leader_member()?.wal.timeline?;
+        let instance = &self.postgres.instance;
+        let (own, pid) = (instance.last_status()?.1.timeline, instance.postmaster()?.pid());
+        if leader.0 <= own.0 + 1 || self.postgres.misled.is_some_and(|(known, _)| known == leader) {
+            return None;
+        }
+        let wal = self.config.settings.paths.wal();
+        let search = run_blocking(move || timeline_switch::knows_abandoned_timeline(&wal, own, leader));
+        tokio::time::timeout(READ_TIMEOUT, search).await.ok()?.ok()?.then_some((leader, pid))
+    }
+
     /// Warns if this standby receives no WAL from its upstream server.
     pub(crate) async fn watch_stream(&mut self, because: &Reason) {
         let now = Moment::now();
@@ -67,6 +81,9 @@ impl Node {
             .and_then(|(_, server_status)| position_without_stream(server_status));
         self.postgres.no_wal_since = position
             .map(|at| self.postgres.no_wal_since.filter(|(_, before)| *before == at).unwrap_or((now, at)));
+        if self.postgres.no_wal_since.is_some_and(|(since, _)| now.since(since) >= RECONNECT_TIME) {
+            self.postgres.misled = self.find_abandoned_timeline().await.or(self.postgres.misled);
+        }
         let Some((since, _)) =
             self.postgres.no_wal_since.filter(|(since, _)| now.since(*since) >= NO_WAL_WARNING_DELAY)
         else {
@@ -75,11 +92,9 @@ impl Node {
         };
         let Some(postmaster) = self.postgres.instance.postmaster() else { return };
         let (paths, from) = (self.config.settings.paths.clone(), postmaster.log_from());
-        let log_tail = tokio::time::timeout(
-            LOG_READ_TIMEOUT,
-            run_blocking(move || Ok(start_stop::log_tail(&paths, from))),
-        )
-        .await;
+        let log_tail =
+            tokio::time::timeout(READ_TIMEOUT, run_blocking(move || Ok(start_stop::log_tail(&paths, from))))
+                .await;
         let output = log_tail.ok().and_then(Result::ok).unwrap_or_default();
         let why = cause_in_log(&output);
         // Another cause is logged at once. Positions and process IDs do not make it another one.
