@@ -220,6 +220,7 @@ pub fn reap(dir: &Path) {
     crate::cluster::disk::thaw(dir);
     kill_within(dir);
     made.remove_unused();
+    crate::cluster::shared_memory::remove_saved_deadlines(dir);
     crate::cluster::disk::release(dir);
     if let Some(number) = crate::cluster::hosts::netns::number_in(dir) {
         crate::cluster::hosts::netns::remove(number);

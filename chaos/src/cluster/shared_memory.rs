@@ -99,6 +99,21 @@ impl SegmentFilter {
     }
 }
 
+/// Returns the file in which the daemon of this data directory saves its deadline while the fencer is armed.
+#[must_use]
+pub fn saved_deadline(data_dir: &Path) -> PathBuf {
+    Path::new(MEMORY).join(format!("matriarch.deadline{}", data_dir.to_string_lossy().replace('/', "%")))
+}
+
+/// Removes the deadlines that killed daemons of a cluster have left.
+pub fn remove_saved_deadlines(dir: &Path) {
+    let prefix = format!("{}%", saved_deadline(dir).display());
+    let files = fs::read_dir(MEMORY).into_iter().flatten().flatten().map(|entry| entry.path());
+    for file in files.filter(|file| file.to_string_lossy().starts_with(&prefix)) {
+        let _best_effort = fs::remove_file(file);
+    }
+}
+
 /// The files of the POSIX segments that the servers in a directory use.
 #[must_use]
 pub fn of(dir: &Path) -> Vec<PathBuf> {

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use matriarch_chaos::cluster::shared_memory::saved_deadline;
 use matriarch_chaos::workload::verified::one_writer;
 use matriarch_chaos::{BorrowedCluster, Cluster, ClusterNode, Spec, Workload, until};
 use matriarch_dcs::Moment;
@@ -61,7 +62,7 @@ async fn a_killed_daemon_leaves_no_primary_beyond_the_lease() {
     let old = cluster.roles().await.unwrap().0;
     // A next daemon would enforce this deadline if the fencer were killed too.
     let is_saved = async || {
-        let bytes = std::fs::read(old.data().with_extension("fence").join("deadline"))?;
+        let bytes = std::fs::read(saved_deadline(&old.data()))?;
         let left = Moment::now().until(Moment(u64::from_le_bytes(bytes.as_slice().try_into()?)));
         Ok((!left.is_zero() && left < cluster.ttl()).then_some(()))
     };

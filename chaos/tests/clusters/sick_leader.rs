@@ -4,6 +4,7 @@ use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
 use matriarch_chaos::cluster::hosts::{HostKind, netns};
+use matriarch_chaos::cluster::shared_memory::saved_deadline;
 use matriarch_chaos::cluster::{disk, process};
 use matriarch_chaos::fault::{
     self, Fault, FaultRepair, FaultTarget, FaultedCluster, InjectedFault, Partition, ScheduledFault,
@@ -101,10 +102,7 @@ async fn a_damaged_last_wal_is_not_used() {
     assert!(leader.whole_log().contains("its last WAL is not used (it is damaged"), "{}", leader.log());
     assert_eq!(next.cell("select count(*) from confirmed").await.unwrap(), "1");
     // An armed fencer would kill the recovery or the rewind at the old deadline.
-    let is_disarmed = async || {
-        let saved = std::fs::read(leader.data().with_extension("fence").join("deadline"))?;
-        Ok((saved == [0; 8]).then_some(()))
-    };
+    let is_disarmed = async || Ok((!saved_deadline(&leader.data()).exists()).then_some(()));
     cluster.explain(until(TIMEOUT, "a disarmed fencer", is_disarmed).await).unwrap();
     assert!(!leader.whole_log().contains("the fencer killed"), "{}", leader.log());
 }

@@ -127,7 +127,7 @@ impl LeaseHandle {
         let weak_sender = Arc::downgrade(&publish);
         let state_sender = publish;
         flags.fencer.set_ttl(settings.ttl);
-        flags.fencer.set_former_deadline(saved_deadline::read(&settings.fencer));
+        flags.fencer.set_former_deadline(saved_deadline::read(&settings.paths));
         let thread_flags = Arc::clone(&flags);
         std::thread::Builder::new()
             .name("lease".into())
@@ -148,7 +148,7 @@ impl LeaseHandle {
                         let launch = settings.fencer.clone();
                         tasks.spawn(saved_deadline::keep_saved(
                             Arc::clone(&thread_flags),
-                            launch.folder.clone(),
+                            settings.paths.clone(),
                         ));
                         tasks.spawn(supervise(Arc::clone(&thread_flags), Arc::clone(&publish), launch));
                         tasks.spawn(renew::Renewer::new(settings, publish, thread_flags).run(inbox));

@@ -105,7 +105,7 @@ async fn run_daemon(loaded: LoadedConfig, source: ConfigSource) -> anyhow::Resul
     )
     .await
     .unzip();
-    let former_deadline = saved_deadline::read(&launch);
+    let former_deadline = saved_deadline::read(&paths);
     // Ask the fencer in any case, because it must know that the next daemon is there.
     let rest_port = run_blocking(move || Ok(inherited_rest_port(&launch))).await?.or(kept_port);
 

@@ -1,46 +1,55 @@
-//! Keeps a copy of the fencer's deadline in a file. If the daemon and the fencer are killed together, the next
-//! daemon enforces that deadline. The file is not synced, because a reboot ends Postgres too.
+//! Keeps a copy of the fencer's deadline in shared memory. If the daemon and the fencer are killed together, the next
+//! daemon enforces that deadline. It is not on disk, because a disk may hang, and a reboot ends Postgres too.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use matriarch_dcs::Moment;
+use matriarch_postgres::Paths;
+use rustix::fs::{Mode, OFlags};
 
 use crate::lease::LeaseFlags;
-use crate::lease::fencer::FencerLaunch;
 
-/// Name of the file. It has a [`Moment`] as 8 bytes, and 0 while the fencer is not armed.
-const FILE: &str = "deadline";
+/// Returns the file for this data directory. It has a [`Moment`] as 8 bytes, and exists while the fencer is armed.
+fn file(paths: &Paths) -> PathBuf {
+    format!("/dev/shm/matriarch.deadline{}", paths.data_dir.to_string_lossy().replace('/', "%")).into()
+}
+
+/// Opens the file, unless another user has put it there. Every user can write to its directory.
+fn open(path: &Path, flags: OFlags) -> io::Result<File> {
+    let flags = flags | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    let file = File::from(rustix::fs::open(path, flags, Mode::RUSR | Mode::WUSR)?);
+    let found = file.metadata()?;
+    let is_own = found.uid() == rustix::process::geteuid().as_raw() && found.nlink() == 1;
+    if is_own { Ok(file) } else { Err(io::Error::other("it belongs to another user")) }
+}
 
 /// Returns the last deadline that a daemon has saved. It may have passed.
-pub fn read(launch: &FencerLaunch) -> Option<Moment> {
-    let bytes = fs::read(launch.folder.join(FILE)).ok()?;
-    Some(Moment(u64::from_le_bytes(bytes.try_into().ok()?)))
+pub fn read(paths: &Paths) -> Option<Moment> {
+    let mut bytes = [0; 8];
+    open(&file(paths), OFlags::RDONLY).ok()?.read_exact_at(&mut bytes, 0).ok()?;
+    Some(Moment(u64::from_le_bytes(bytes)))
 }
 
-/// Saves each deadline that the fencer confirms. Nothing waits for this, because the disk may hang.
-pub async fn keep_saved(flags: Arc<LeaseFlags>, folder: PathBuf) {
-    let mut reports = flags.fencer.reports.subscribe();
-    let mut saved = None;
+/// Saves each deadline that the fencer confirms, until the lease thread ends.
+pub async fn keep_saved(flags: Arc<LeaseFlags>, paths: Paths) {
+    let (mut reports, file) = (flags.fencer.reports.subscribe(), file(&paths));
+    let mut is_logged = false;
     while reports.changed().await.is_ok() {
-        let until = reports.borrow_and_update().map(|report| report.until);
-        let Some(until) = until.filter(|until| saved != Some(*until)) else { continue };
-        let file = folder.join(FILE);
-        let written = tokio::task::spawn_blocking(move || write(&file, until)).await;
-        // After a failure, the next report brings another try.
-        saved = matches!(written, Ok(Ok(()))).then_some(until);
+        let Some(report) = *reports.borrow_and_update() else { continue };
+        let saved = match report.armed {
+            true => open(&file, OFlags::WRONLY | OFlags::CREATE)
+                .and_then(|file| file.write_all_at(&report.until.0.to_le_bytes(), 0)),
+            false => std::fs::remove_file(&file),
+        };
+        if let Err(error) = saved
+            && report.armed
+            && !std::mem::replace(&mut is_logged, true)
+        {
+            tracing::warn!("the deadline of the lease is not saved in {}: {error}", file.display());
+        }
     }
-}
-
-/// Overwrites the file in place, so that it is never empty and needs no new disk space.
-fn write(file: &Path, until: Moment) -> io::Result<()> {
-    File::options()
-        .write(true)
-        .create(true)
-        .truncate(false)
-        .open(file)?
-        .write_all_at(&until.0.to_le_bytes(), 0)
 }
