@@ -26,10 +26,11 @@ async fn a_waiting_commit_returns_when_another_standby_becomes_synchronous() {
         Ok(replicas.iter().find(|replica| record.contains(&replica.name)))
     });
     let synchronous = cluster.explain(synchronous.await).unwrap();
-    // The background writer would write a WAL record within 15 s.
+    // The background writer would write a WAL record within 15 s. The WAL writer pauses for `wal_writer_delay`.
+    let wal_writer = "select pid from pg_stat_activity where backend_type = 'walwriter'";
     let writer = "select pid from pg_stat_activity where backend_type = 'background writer'";
     let receiver = "select pid from pg_stat_wal_receiver";
-    for (node, sql) in [(leader, writer), (synchronous, receiver)] {
+    for (node, sql) in [(leader, writer), (leader, wal_writer), (synchronous, receiver)] {
         process::signal(node.cell(sql).await.unwrap().parse().unwrap(), Signal::STOP);
     }
     let session = SqlSession::open(leader.postgres, TIMEOUT).await.unwrap();
