@@ -2,7 +2,12 @@
 
 use std::time::Duration;
 
+use matriarch_chaos::cluster::process;
+use matriarch_chaos::cluster::shared_memory::saved_deadline;
 use matriarch_chaos::{Cluster, HaProgram, Spec, until};
+use matriarch_dcs::Moment;
+use rustix::process::Signal;
+use serde_json::json;
 
 use crate::custom_methods::as_operator;
 
@@ -45,4 +50,35 @@ async fn a_server_that_was_never_in_a_cluster_is_not_stopped() {
     // A daemon that ends without the store checks for a primary once more.
     node.stop(TIMEOUT).await.unwrap();
     assert!(postmaster.is_some() && node.postmaster() == postmaster, "{}", node.log());
+}
+
+/// The daemon and its fencer are killed together. The next daemon has a fencer before it reaches the store, so the
+/// primary ends even if that daemon is killed too.
+#[tokio::test]
+async fn a_killed_fencer_is_replaced_before_the_store_answers() {
+    let spec = Spec::new(HaProgram::Matriarch, 1).dcs(&json!({"ttl": 10}));
+    let cluster = Cluster::healthy(spec).await.unwrap();
+    let node = &cluster.nodes[0];
+    let replace_both = async || {
+        let killed = node.fencer().unwrap();
+        node.kill_coordinator();
+        process::signal(killed, Signal::KILL);
+        node.start().unwrap();
+        let next = until(TIMEOUT, "a fencer", async || Ok(node.fencer().filter(|pid| *pid != killed)));
+        cluster.explain(next.await).unwrap()
+    };
+    let is_saved = async || Ok(saved_deadline(&node.data()).exists().then_some(()));
+    until(TIMEOUT, "the saved deadline", is_saved).await.unwrap();
+
+    // With the store, that fencer gets the new lease and kills nothing.
+    let (postmaster, end) = (node.postmaster(), Moment::now() + cluster.ttl());
+    let fencer = replace_both().await;
+    until(TIMEOUT, "the old deadline", async || Ok((Moment::now() > end).then_some(()))).await.unwrap();
+    assert_eq!((node.postmaster(), node.fencer()), (postmaster, Some(fencer)), "{}", node.log());
+
+    cluster.store.freeze().unwrap();
+    replace_both().await;
+    node.kill_coordinator();
+    let ended = until(TIMEOUT, "the end of Postgres", async || Ok(node.postmaster().is_none().then_some(())));
+    cluster.explain(ended.await).unwrap();
 }

@@ -20,7 +20,7 @@ use matriarch_dcs::{
 use matriarch_postgres::Paths;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use crate::lease::fencer::supervisor::supervise;
+use crate::lease::fencer::supervisor::{FencerLink, supervise};
 use crate::lease::fencer::{FencerLaunch, Unguarded, saved_deadline};
 use crate::store::StoreConnection;
 
@@ -115,11 +115,11 @@ pub struct LeaseSettings {
 }
 
 impl LeaseHandle {
-    /// Starts the lease thread.
+    /// Starts the lease thread. It takes over `fencer`, if this daemon has started one already.
     ///
     /// # Errors
     /// Fails if the thread cannot be started.
-    pub fn start(settings: LeaseSettings) -> anyhow::Result<Self> {
+    pub fn start(settings: LeaseSettings, fencer: Option<FencerLink>) -> anyhow::Result<Self> {
         let (commands, inbox) = mpsc::channel(8);
         let no_fencer = Some("matriarch-fencer has not been started yet".to_owned());
         let (publish, state) = watch::channel(LeaseState { no_fencer, ..LeaseState::default() });
@@ -150,7 +150,12 @@ impl LeaseHandle {
                             Arc::clone(&thread_flags),
                             settings.paths.clone(),
                         ));
-                        tasks.spawn(supervise(Arc::clone(&thread_flags), Arc::clone(&publish), launch));
+                        tasks.spawn(supervise(
+                            Arc::clone(&thread_flags),
+                            Arc::clone(&publish),
+                            launch,
+                            fencer,
+                        ));
                         tasks.spawn(renew::Renewer::new(settings, publish, thread_flags).run(inbox));
                         // If one task ends, stop the others. The main loop notices because the
                         // channel closes.

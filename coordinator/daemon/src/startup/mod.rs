@@ -28,6 +28,7 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::JoinSet;
 
 use crate::jobs::quarantine_worker::QuarantineWorker;
+use crate::lease::fencer::supervisor::FencerLink;
 use crate::lease::fencer::{FencerLaunch, firewall, inherited_rest_port, saved_deadline};
 use crate::lease::{LeaseFlags, LeaseHandle, LeaseSettings};
 use crate::log::retries::Retries;
@@ -107,7 +108,8 @@ async fn run_daemon(loaded: LoadedConfig, source: ConfigSource) -> anyhow::Resul
     .unzip();
     let former_deadline = saved_deadline::read(&paths);
     // Ask the fencer in any case, because it must know that the next daemon is there.
-    let rest_port = run_blocking(move || Ok(inherited_rest_port(&launch))).await?.or(kept_port);
+    let asked = launch.clone();
+    let rest_port = run_blocking(move || Ok(inherited_rest_port(&asked))).await?.or(kept_port);
 
     let (cached, _) = ClusterConfig::from_document(&source::cached_document(&paths).unwrap_or_default());
     let is_new = crate::node::takeover::is_new(&paths, &node.scope);
@@ -117,6 +119,8 @@ async fn run_daemon(loaded: LoadedConfig, source: ConfigSource) -> anyhow::Resul
     let now = Moment::now();
     let grace = grace(cached.ttl.min(FIRST_ANSWER_TIMEOUT), former_deadline, now);
     let grace_end = (!cached.pause && !is_new).then(|| now + grace);
+    let fencer =
+        replace_fencer(launch, paths.clone(), former_deadline.filter(|_| grace_end.is_some())).await?;
     let retries = Retries::default();
     let connection = match StoreConnection::open(&node, &paths) {
         Ok(connection) => connection,
@@ -140,6 +144,7 @@ async fn run_daemon(loaded: LoadedConfig, source: ConfigSource) -> anyhow::Resul
         version,
         catalog,
         grace_end,
+        fencer,
         is_new,
         rest_port,
         health_checks: health_checks.map(Arc::new),
@@ -151,6 +156,16 @@ async fn run_daemon(loaded: LoadedConfig, source: ConfigSource) -> anyhow::Resul
     ended
 }
 
+/// Replaces the fencer of the daemon before. If that fails, the lease thread tries again.
+async fn replace_fencer(
+    launch: FencerLaunch,
+    paths: Paths,
+    deadline: Option<Moment>,
+) -> io::Result<Option<FencerLink>> {
+    let started = run_blocking(move || Ok(saved_deadline::replace_fencer(&launch, &paths, deadline))).await?;
+    Ok(started.inspect_err(|error| tracing::warn!("{error}")).unwrap_or_default())
+}
+
 /// The results of the checks before the store is used.
 struct StartupChecks {
     node: Arc<NodeConfig>,
@@ -160,6 +175,8 @@ struct StartupChecks {
     catalog: ParameterCatalog,
     /// When a running primary is stopped if the store has not answered. `None` if it may go on.
     grace_end: Option<Moment>,
+    /// Enforces the deadline of the daemon before, if its own fencer has ended.
+    fencer: Option<FencerLink>,
     is_new: bool,
     /// The open port of the daemon before, if one ran here a moment ago.
     rest_port: Option<TcpListener>,
@@ -202,7 +219,7 @@ async fn with_store(mut checks: StartupChecks, retries: Retries) -> anyhow::Resu
     background.spawn(follow);
     background.spawn(malloc::trim_regularly());
     background.spawn(store::record(connection.clone(), node.name.clone(), settings.paths.clone()));
-    let lease = start_lease_thread(&node, &settings, &connection).await?;
+    let lease = start_lease_thread(&node, &settings, &connection, checks.fencer).await?;
     let (recorder, recent_decisions) = recorder(&node, &retries)?;
     let (saved_memory, promises) =
         (SavedMemory::load(&settings.paths, &node.scope), promises(&settings, &view));
@@ -291,8 +308,9 @@ async fn start_lease_thread(
     node: &NodeConfig,
     settings: &Settings,
     connection: &StoreConnection,
+    fencer: Option<FencerLink>,
 ) -> anyhow::Result<LeaseHandle> {
-    let lease = LeaseHandle::start(LeaseSettings {
+    let terms = LeaseSettings {
         me: node.name.clone(),
         connection: connection.clone(),
         keys: ClusterKeys::new(&node.namespace, &node.scope),
@@ -300,7 +318,8 @@ async fn start_lease_thread(
         time_limit: settings.cluster.retry_timeout,
         paths: settings.paths.clone(),
         fencer: FencerLaunch::new(&settings.paths).context("finding the folder of this program")?,
-    })?;
+    };
+    let lease = LeaseHandle::start(terms, fencer)?;
     lease.wait_for_fencer(FENCER_TIMEOUT).await;
     // The first decision must know if a required firewall can be used.
     lease.flags.fencer.set_firewall(firewall::wanted(settings));

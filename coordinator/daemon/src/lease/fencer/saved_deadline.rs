@@ -8,10 +8,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use matriarch_dcs::Moment;
+use matriarch_fencing::deadline::{Deadline, Now};
+use matriarch_fencing::process_table::DataDirIdentity;
+use matriarch_fencing::protocol::FencerCommand;
 use matriarch_postgres::Paths;
 use rustix::fs::{Mode, OFlags};
 
 use crate::lease::LeaseFlags;
+use crate::lease::fencer::supervisor::{self, FencerLink, FencerStartError};
+use crate::lease::fencer::{FencerLaunch, send_without_blocking};
 
 /// Returns the file for this data directory. It has a [`Moment`] as 8 bytes, and exists while the fencer is armed.
 fn file(paths: &Paths) -> PathBuf {
@@ -32,6 +37,27 @@ pub fn read(paths: &Paths) -> Option<Moment> {
     let mut bytes = [0; 8];
     open(&file(paths), OFlags::RDONLY).ok()?.read_exact_at(&mut bytes, 0).ok()?;
     Some(Moment(u64::from_le_bytes(bytes)))
+}
+
+/// Starts a fencer with the deadline of the daemon before, if its fencer has ended. The lease thread starts only after
+/// the store has answered, and this daemon may be killed before. Returns `None` if no fencer is needed.
+///
+/// # Errors
+/// If the fencer cannot be started.
+pub fn replace_fencer(
+    launch: &FencerLaunch,
+    paths: &Paths,
+    deadline: Option<Moment>,
+) -> Result<Option<FencerLink>, FencerStartError> {
+    let Some(deadline) = deadline.filter(|deadline| *deadline > Moment::now()) else { return Ok(None) };
+    if supervisor::connect_to_former(launch).map_err(FencerStartError::Start)?.is_some() {
+        return Ok(None);
+    }
+    supervisor::create_folder(launch)?;
+    let (home, now) = (DataDirIdentity::of(&paths.data_dir, paths.server_name()), Now::read());
+    let arm =
+        FencerCommand::Arm { number: 0, deadline: Deadline::grace(deadline.since(now.boot), now), home };
+    supervisor::start(launch, |link| send_without_blocking(link, &arm, None)).map(Some)
 }
 
 /// Saves each deadline that the fencer confirms, until the lease thread ends.

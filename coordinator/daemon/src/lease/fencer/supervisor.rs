@@ -56,9 +56,14 @@ struct ConnectedFencer {
     report: FencerReport,
 }
 
-/// Keeps a fencer running until the lease thread ends. First tries to connect to that of a previous
+/// Keeps a fencer running until the lease thread ends. The first one is `started`, or that of a previous
 /// daemon.
-pub async fn supervise(flags: Arc<LeaseFlags>, state: Arc<watch::Sender<LeaseState>>, launch: FencerLaunch) {
+pub async fn supervise(
+    flags: Arc<LeaseFlags>,
+    state: Arc<watch::Sender<LeaseState>>,
+    launch: FencerLaunch,
+    mut started: Option<FencerLink>,
+) {
     let fencer = &flags.fencer;
     if let Some(kill) = last_kill(&launch).await {
         if is_unlogged(&launch, &kill).await {
@@ -71,7 +76,12 @@ pub async fn supervise(flags: Arc<LeaseFlags>, state: Arc<watch::Sender<LeaseSta
         let lost_at = Moment::now();
         let mut time_limit = FIRST_MESSAGE_TIMEOUT;
         let connected = loop {
-            match adopt_or_start(&flags, &launch, std::mem::take(&mut inherits), time_limit).await {
+            let inherits = std::mem::take(&mut inherits);
+            let connected = match started.take() {
+                Some(link) => wait_for_first_report(link, time_limit).await.map_err(FencerStartError::Start),
+                None => adopt_or_start(&flags, &launch, inherits, time_limit).await,
+            };
+            match connected {
                 Ok(connected) => break connected,
                 Err(error) => {
                     let known = state.borrow().no_fencer.is_some();
