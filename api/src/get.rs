@@ -204,6 +204,7 @@ async fn health(context: CallContext) -> TypedResponse<NodeDocument> {
     }
     let check = |status: &NodeStatus| health::check(path, context.query(), status, Moment::now());
     node.wait_for_start(|status| check(status) == health::OK).await;
+    node.wait_for_promotion(path, context.query()).await;
     node.refresh_if_primary().await;
     let (status, now) = (node.status.borrow().clone(), Moment::now());
     let code = check(&status);

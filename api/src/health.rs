@@ -66,6 +66,18 @@ pub fn check(path: &str, query: &str, status: &NodeStatus, now: Moment) -> u16 {
     code(is_ok && tags_match(query, status))
 }
 
+/// True if this check fails only because the leader's PostgreSQL is still starting or being promoted.
+#[must_use]
+pub fn succeeds_soon(path: &str, query: &str, status: &NodeStatus, now: Moment) -> bool {
+    let is_coming_up = matches!(status.postgres.state, PostgresState::Starting | PostgresState::Running);
+    if status.lease.is_none() || status.postgres.writable || status.settings.pause || !is_coming_up {
+        return false;
+    }
+    let mut next = status.clone();
+    next.postgres.writable = true;
+    check(path, query, status, now) != OK && check(path, query, &next, now) == OK
+}
+
 /// `/liveness`: succeeds if the node's main loop is running, or if the cluster is paused.
 #[must_use]
 pub fn liveness(status: &NodeStatus, now: Moment) -> u16 {

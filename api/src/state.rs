@@ -25,6 +25,8 @@ use crate::{cluster_settings, documents, health};
 const ELECTION_REFRESH_TIMEOUT: Duration = Duration::from_millis(300);
 /// How long all others wait for it. Then they get the last known status, and the check goes on.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(1);
+/// How long a health check waits for a leader's PostgreSQL to take writes.
+const PROMOTION_WAIT: Duration = Duration::from_millis(500);
 /// A check of PostgreSQL that is not older than this counts as new.
 const MAX_STATUS_AGE: Duration = Duration::from_millis(20);
 
@@ -162,6 +164,14 @@ impl ApiState {
             follows || succeeds(status) || health::check("/primary", "", status, Moment::now()) == health::OK
         });
         let _ = tokio::time::timeout(Moment::now().until(until), succeeded).await;
+    }
+
+    /// Delays a health check that is about to succeed, at most for [`PROMOTION_WAIT`]. Otherwise HAProxy finds the new
+    /// primary only with its next check.
+    pub(crate) async fn wait_for_promotion(&self, path: &str, query: &str) {
+        let mut status = self.status.clone();
+        let decided = status.wait_for(|status| !health::succeeds_soon(path, query, status, Moment::now()));
+        let _ = tokio::time::timeout(PROMOTION_WAIT, decided).await;
     }
 
     pub(crate) fn view(&self) -> Option<Arc<ClusterView>> {

@@ -1,14 +1,15 @@
 //! Tests the health checks: the codes captured from Patroni, and the rules behind them (P049–P066,
 //! P070, P071).
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use matriarch_api::health::{check, liveness, readiness};
+use matriarch_api::health::{check, liveness, readiness, succeeds_soon};
 use matriarch_api::status::{NodeStatus, PostgresRole, PostgresState};
 use matriarch_dcs::Moment;
 use serde_json::json;
 
-use crate::fixture::{behind, changed, primary, replica, standby_leader};
+use crate::fixture::{RestFixture, behind, changed, later, primary, replica, standby_leader};
 
 const NOW: Moment = Moment(1_000_000_000_000);
 
@@ -286,4 +287,36 @@ fn readiness_needs_streaming_and_little_lag() {
     all(&blind, &[("/readiness", 503)]);
     blind.failover.failsafe_until = Some(NOW + Duration::from_secs(5));
     all(&blind, &[("/readiness", 200)]);
+}
+
+/// Returns a standby that has just taken the lease.
+fn promoting(now: Moment) -> NodeStatus {
+    changed(replica(now), |status| status.lease = primary(now).lease)
+}
+
+#[test]
+fn only_the_checks_of_a_leader_that_will_take_writes_succeed_soon() {
+    let soon = |path, status: &NodeStatus| succeeds_soon(path, "", status, NOW);
+    let in_state = |state| changed(promoting(NOW), |status| status.postgres.state = state);
+    assert!(soon("/primary", &promoting(NOW)) && soon("/read-write", &in_state(PostgresState::Starting)));
+    assert!(!soon("/leader", &promoting(NOW)) && !soon("/replica", &in_state(PostgresState::Starting)));
+    let paused = changed(promoting(NOW), |status| status.settings.pause = true);
+    for status in [primary(NOW), replica(NOW), standby_leader(NOW), in_state(PostgresState::Stopping), paused]
+    {
+        assert!(!soon("/primary", &status), "{status:?}");
+    }
+}
+
+#[test]
+fn a_health_check_waits_for_the_promotion_but_not_forever() {
+    let rest = RestFixture::plain();
+    rest.status.send_replace(Arc::new(promoting(later())));
+    assert_eq!(rest.get("/primary").0, 503);
+    let status = rest.status.clone();
+    let promotion = std::thread::spawn(move || {
+        std::thread::sleep(Duration::from_millis(50));
+        status.send_replace(Arc::new(primary(later())));
+    });
+    assert_eq!(rest.get("/primary").0, 200);
+    promotion.join().unwrap();
 }
