@@ -88,6 +88,27 @@ async fn the_cluster_is_restored_and_the_later_data_come_back() {
     assert_eq!(restored(&cluster, &["--to", "latest"], "select count(*) from writes").await, written);
 }
 
+/// The target is before a switchover. The replica must follow the restored data, and again after `--undo`.
+#[tokio::test]
+async fn a_restore_to_before_a_switchover_is_undone() {
+    let cluster = Cluster::in_slot(Spec::tested(2)).await.unwrap();
+    let repository = directory(&cluster, "backups");
+    start_with(&cluster, &json!({"backup": in_directory(&repository)})).await;
+    let first = cluster.leader().await.unwrap();
+    has_backup(&cluster, first).await;
+    first.sql("create table orders as select 1 as id").await.unwrap();
+    first.sql("select pg_create_restore_point('early')").await.unwrap();
+    first.sql("insert into orders values (2); select pg_switch_wal()").await.unwrap();
+    done(&cluster, &["switchover", "--force"]).await;
+    has_backup(&cluster, cluster.wait_healthy(TIMEOUT).await.unwrap()).await;
+    done(&cluster, &["restore", "--to", "point:early"]).await;
+    for (option, rows) in [("--accept", "1"), ("--undo", "2")] {
+        done(&cluster, &["restore", option, "--force"]).await;
+        cluster.explain(cluster.wait_healthy(TIMEOUT).await).unwrap();
+        cluster.wait_answer(first, ORDERS, rows, TIMEOUT).await.unwrap();
+    }
+}
+
 /// A copy has each kind of target, moves, lies in another directory, and outlives its daemon. Targets
 /// that cannot be reached are refused.
 #[tokio::test]

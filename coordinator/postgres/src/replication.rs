@@ -11,7 +11,7 @@ use matriarch_dcs::{Lsn, SystemId, Timeline};
 use crate::conf::{Conf, ConfError};
 use crate::query::{PostgresSession, QueryError};
 use crate::start_stop::RunError;
-use crate::{Paths, Postmaster, conf, start_stop, waldump};
+use crate::{Paths, Postmaster, conf, files, start_stop, waldump};
 
 /// One line of a history file: a timeline that ended, and its end.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -83,6 +83,27 @@ pub fn local_history(wal: &Path, timeline: Timeline) -> io::Result<Option<Vec<Ti
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error),
     }
+}
+
+/// Repairs the history file of a timeline that a recovery has begun. If the target was on an ancestor of
+/// `recovery_target_timeline`, Postgres also lists the switches after the target. `pg_rewind` then misses where two
+/// servers have diverged (findings/postgres-history-runs-backwards.sh). No other server may have the file yet.
+///
+/// # Errors
+/// If the file cannot be read or written.
+pub fn repair_history(wal: &Path, timeline: Timeline, mode: u32) -> io::Result<()> {
+    let history = local_history(wal, timeline)?.unwrap_or_default();
+    let Some(last) = history.last() else { return Ok(()) };
+    let mut text = String::new();
+    for switch in &history {
+        let is_unreached = switch.at > last.at;
+        let end = if is_unreached { last } else { switch };
+        text.extend([format!("{}\t{}\t{}\n", switch.timeline, end.at, end.reason)]);
+        if is_unreached {
+            return files::write(&wal.join(format!("{:08X}.history", timeline.0)), text.as_bytes(), mode);
+        }
+    }
+    Ok(())
 }
 
 /// Returns the timeline of a standby whose WAL ends at `position`, if it is later than `known`. That is the
@@ -295,6 +316,21 @@ mod tests {
         let last = switches.last().unwrap();
         assert_eq!((last.timeline, last.at), (Timeline(2), Lsn((1 << 32) + 0xA0)));
         assert_eq!(last.reason, "before 2000-01-01 00:00:00+00");
+    }
+
+    #[test]
+    fn switches_after_the_target_are_removed_from_a_history() {
+        let wal = tempfile::tempdir().unwrap();
+        let repaired = |text: &str| {
+            let file = wal.path().join("00000005.history");
+            fs::write(&file, text).unwrap();
+            repair_history(wal.path(), Timeline(5), 0o600).unwrap();
+            fs::read_to_string(file).unwrap()
+        };
+        let backwards = "1\t0/10\ta\n\n2\t0/30\tb\n\n3\t0/40\tc\n\n4\t0/20\ttarget\n";
+        assert_eq!(repaired(backwards), "1\t0/10\ta\n2\t0/20\ttarget\n");
+        let right = "1\t0/10\ta\n\n2\t0/10\ttarget\n";
+        assert_eq!(repaired(right), right);
     }
 
     #[test]

@@ -331,6 +331,8 @@ async fn quarantine_copy(context: &JobContext) -> anyhow::Result<PathBuf> {
     ensure!(control.timeline > context.view.timeline().max(context.view.claim.timeline), outdated);
     let (checked, present) = (copy.clone(), settings.clone());
     run_blocking(move || {
+        let (wal, mode) = (checked.data_dir.join("pg_wal"), files::mode_for(&checked.data_dir));
+        replication::repair_history(&wal, control.timeline, mode)?;
         let reserve = present.postgres.matriarch.min_free_space;
         Ok(checked.check(&present.paths, &present.node.matriarch.quarantine_dir, reserve))
     })
