@@ -118,6 +118,7 @@ async fn rolling_restart(
             bail!("{why}; the scheduled restart stays");
         }
         operation::request_cancel(access, seen).await?;
+        note("this replaces the restart that was scheduled before");
     }
     let begun = operation::begin(access, seen, &OperationRequest::RollingRestart(request)).await?;
     if begun.scheduled_at.is_some() {
