@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use matriarch_chaos::{SharedCluster, Spec, until};
+use matriarch_chaos::{Cluster, HaProgram, SharedCluster, Spec, until};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -280,6 +280,23 @@ async fn an_alter_system_is_found_out_after_a_reload() {
     });
     cluster.explain(done.await).unwrap();
     node.sql("alter system reset max_files_per_process").await.unwrap();
+}
+
+/// An operator reloads Postgres without the daemon. `restart --pending` must not skip that member.
+#[tokio::test]
+async fn a_reload_by_sql_is_found_before_a_rolling_restart() {
+    let cluster = Cluster::healthy(Spec::new(HaProgram::Matriarch, 2)).await.unwrap();
+    let node = cluster.roles().await.unwrap().1[0];
+    // The checks after the daemon's own reload become rarer.
+    node.sql("select pg_sleep(5)").await.unwrap();
+    node.sql("alter system set max_files_per_process = 777").await.unwrap();
+    node.sql("select pg_reload_conf()").await.unwrap();
+    cluster
+        .wait_answer(node, "select count(*) from pg_settings where pending_restart", "1", TIMEOUT)
+        .await
+        .unwrap();
+    crate::backups::done(&cluster, &["restart", &cluster.spec.scope, "--pending", "--force"]).await;
+    assert_eq!(node.cell("show max_files_per_process").await.unwrap(), "777");
 }
 
 /// The leader restores the `config` key if an operator deletes it (P023) or writes an invalid value

@@ -24,6 +24,8 @@ pub struct ServerStatus {
     pub checkpoint_timeline: Timeline,
     /// The value of `synchronous_standby_names` in this session.
     pub standby_names: String,
+    /// When this session last loaded the configuration files. Only a change of this text matters.
+    pub conf_load_time: String,
     /// What its processes wait for.
     pub activity: ServerActivity,
     /// The standbys and backups that stream from this server.
@@ -223,6 +225,7 @@ pub(super) fn statement(version: u32) -> String {
            'timeline', r.received_tli, 'latest_end', {latest_end}, 'conninfo', r.conninfo)::text END AS receiver, \
          current_setting('restore_command') <> '' AS restores, \
          current_setting('synchronous_standby_names') AS standby_names, \
+         pg_conf_load_time()::text AS conf_load_time, \
          coalesce(current_setting('sync_replication_slots', true)::bool, false) AS syncs_slots, \
          c.timeline_id AS checkpoint_timeline, \
          greatest(c.timeline_id, (SELECT min_recovery_end_timeline FROM pg_control_recovery())) AS replayed_timeline, \
@@ -292,6 +295,9 @@ impl PostgresSession {
             standby_names: row
                 .try_get("standby_names")
                 .map_err(|_| QueryError::Answer("synchronous_standby_names"))?,
+            conf_load_time: row
+                .try_get("conf_load_time")
+                .map_err(|_| QueryError::Answer("conf_load_time"))?,
             activity: read(json("activity")?, "activity")?.unwrap_or_default(),
             checkpoint_timeline,
             senders: read(json("senders")?, "senders")?.unwrap_or_default(),

@@ -50,6 +50,8 @@ pub struct Configuration {
     pub pending_restart: BTreeMap<String, PendingParameter>,
     /// When these parameters are read again.
     pub pending_check_at: Moment,
+    /// The last load of the configuration files that this check has seen.
+    conf_load_time: String,
     /// When Postgres was last told to reload.
     pub reloaded_at: Moment,
     /// Parameters that the installed server knows.
@@ -83,6 +85,7 @@ impl Configuration {
             must_reload: false,
             pending_restart: BTreeMap::new(),
             pending_check_at: Moment::default(),
+            conf_load_time: String::new(),
             reloaded_at: Moment::default(),
             catalog,
             unchecked: true,
@@ -265,15 +268,19 @@ impl Node {
         }
     }
 
-    /// Checks which parameters need a restart: after each start, each change, and regularly,
-    /// because operators edit files.
+    /// Checks which parameters need a restart: after each start and each reload, also one by an operator, and
+    /// regularly.
     pub(crate) async fn check_pending_restart(&mut self) {
         let now = Moment::now();
-        let Some(session) = self.postgres.instance.session().filter(|_| {
-            now >= self.config.pending_check_at && self.postgres.instance.last_status().is_some()
-        }) else {
+        let instance = &self.postgres.instance;
+        let Some((session, (_, status))) = instance.session().zip(instance.last_status()) else { return };
+        // During a reload of this daemon, the session may still show an earlier one.
+        let has_reloaded = status.conf_load_time != self.config.conf_load_time
+            && now >= self.config.reloaded_at + RELOAD_TIME;
+        if !has_reloaded && now < self.config.pending_check_at {
             return;
-        };
+        }
+        self.config.conf_load_time.clone_from(&status.conf_load_time);
         let role = self.role_of_settings();
         let wanted = self.config.settings.parameters(role);
         match parameters::pending_restart(&session, &wanted).await {
