@@ -1,6 +1,7 @@
 //! Tests the health checks: the codes captured from Patroni, and the rules behind them (P049–P066,
 //! P070, P071).
 
+use std::io::{Read as _, Write as _};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -312,11 +313,12 @@ fn a_health_check_waits_for_the_promotion_but_not_forever() {
     let rest = RestFixture::plain();
     rest.status.send_replace(Arc::new(promoting(later())));
     assert_eq!(rest.get("/primary").0, 503);
-    let status = rest.status.clone();
-    let promotion = std::thread::spawn(move || {
-        std::thread::sleep(Duration::from_millis(50));
-        status.send_replace(Arc::new(primary(later())));
-    });
-    assert_eq!(rest.get("/primary").0, 200);
-    promotion.join().unwrap();
+    let (mut client, mut answer) = (rest.connect(), [0; 12]);
+    client.write_all(b"GET /primary HTTP/1.0\r\n\r\n").unwrap();
+    client.set_read_timeout(Some(Duration::from_millis(50))).unwrap();
+    assert!(client.read_exact(&mut answer).is_err(), "{answer:?}");
+    rest.status.send_replace(Arc::new(primary(later())));
+    client.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+    client.read_exact(&mut answer).unwrap();
+    assert!(answer.ends_with(b" 200"), "{answer:?}");
 }
