@@ -19,7 +19,7 @@ use crate::slots;
 use crate::step::Step;
 use crate::task::{StopMode, Task};
 
-/// How long to wait for a candidate that is changing to the leader's timeline, or was too busy to
+/// How long to wait for a candidate that is changing to the leader's timeline, lags, or was too busy to
 /// answer.
 const CANDIDATE_READY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait for a candidate that does not stream. A standby reconnects within 5 s
@@ -251,13 +251,14 @@ fn candidate_is_not_synchronous(seen: &Observation, request: &Failover) -> bool 
 }
 
 /// True if a candidate may be ready soon. It is not yet on the leader's timeline, as after a leader
-/// change, or it did not answer once.
+/// change, or it did not answer once. Or it lags, which may only mean that its answer is older than the position in the
+/// store.
 fn candidate_is_ready_soon(seen: &Observation, request: &Failover) -> bool {
     let view = seen.view();
     candidates(seen, &view, request).any(|name| match obstacle_of_peer(seen, &view, name, false) {
         None => timeline_obstacle(seen, name).is_some(),
         Some(Obstacle::NotRunning(state)) => state == "unknown",
-        Some(obstacle) => obstacle == Obstacle::Unreachable,
+        Some(obstacle) => matches!(obstacle, Obstacle::Unreachable | Obstacle::Lag { .. }),
     })
 }
 
