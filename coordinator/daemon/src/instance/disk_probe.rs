@@ -1,5 +1,5 @@
-//! Tells a disk that hangs from one that is slow, while a step or a promotion waits. An idle node is not probed,
-//! because it must write nothing.
+//! Tells a disk that hangs from one that is slow, while a step, a promotion or a change of upstream waits. An idle
+//! node is not probed, because it must write nothing.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read as _};
@@ -35,18 +35,22 @@ impl DiskProbe {
             if self.hangs(settings) {
                 return;
             }
-            // Only one probe at a time, because probes that hang would use up all threads.
-            if self.0.borrow().is_none() {
-                self.0.send_replace(Some(Moment::now()));
-                let (since, folders) =
-                    (self.clone(), [settings.paths.data_dir.clone(), settings.paths.wal()]);
-                tokio::task::spawn_blocking(move || {
-                    // An error is an answer too.
-                    folders.iter().for_each(|folder| drop(probe(folder)));
-                    since.0.send_replace(None);
-                });
-            }
+            self.begin(settings);
         }
+    }
+
+    /// Begins a probe, unless one runs: probes that hang would use up all threads.
+    pub fn begin(&self, settings: &Settings) {
+        if self.0.borrow().is_some() {
+            return;
+        }
+        self.0.send_replace(Some(Moment::now()));
+        let (since, folders) = (self.clone(), [settings.paths.data_dir.clone(), settings.paths.wal()]);
+        tokio::task::spawn_blocking(move || {
+            // An error is an answer too.
+            folders.iter().for_each(|folder| drop(probe(folder)));
+            since.0.send_replace(None);
+        });
     }
 }
 

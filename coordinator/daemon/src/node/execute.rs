@@ -392,6 +392,9 @@ impl Node {
         }
         let limits = self.limits().await;
         let conf = standby_conf(&settings, upstream, &limits).await;
+        if self.known_upstream().is_none_or(|before| before.as_ref() != upstream) {
+            self.note_former_receiver();
+        }
         let followed = replication::follow(&settings.paths, &conf, &postmaster, settings.version).await?;
         self.postgres.instance.set_upstream(upstream.cloned());
         if let Some(detach_request) = &mut self.members.peers.detach_request {

@@ -33,6 +33,8 @@ pub struct LocalPostgres {
     pub final_status: Option<ServerStatus>,
     /// Since when this standby has not streamed from a leader that runs, and when it was last woken.
     pub reconnecting: Option<(Moment, Moment)>,
+    /// The PID of the WAL receiver that ran when the upstream was changed, and the time of that change.
+    pub former_receiver: Option<(u32, Moment)>,
     /// WAL position that a rewound server must reach before it may lead.
     pub minimum_position: Option<Lsn>,
     /// The timeline history of the leader that it follows.
@@ -75,6 +77,7 @@ impl LocalPostgres {
             disk_probe: DiskProbe::default(),
             final_status: None,
             reconnecting: None,
+            former_receiver: None,
             minimum_position: None,
             leader_history: None,
             history_reader: HistoryReader::default(),

@@ -268,6 +268,7 @@ impl Node {
         self.wakeup.at = decision.wake;
         self.log_decision(&decision, observation.now);
         self.note_progress(&decision);
+        self.end_former_receiver();
         self.wake_standby_without_receiver();
         self.watch_stream(&decision.because).await;
         self.publisher.writes.note_admission(observation.store.view.is_some(), &decision);
