@@ -1,5 +1,6 @@
 //! Starts, stops, restarts and promotes the local server.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -394,10 +395,11 @@ async fn shut_down_with(context: &JobContext, mode: StopMode, how: ShutdownMode)
                 .await;
             }
             let session = context.session.as_deref().filter(|_| mode != StopMode::Immediate);
+            let stuck = match session.filter(|_| mode == StopMode::Handover) {
+                Some(session) => wal_senders::wait_for_readers(session, postmaster).await,
+                None => BTreeMap::new(),
+            };
             if mode == StopMode::Handover {
-                if let Some(session) = session {
-                    wal_senders::wait_for_readers(session, postmaster).await;
-                }
                 context.pgbouncers.pause(context.refusable, session).await?;
             }
             let status = match session {
@@ -412,7 +414,7 @@ async fn shut_down_with(context: &JobContext, mode: StopMode, how: ShutdownMode)
             let shutdown = tokio::select! {
                 shutdown = start_stop::stop(&settings.paths, postmaster, how, time_limit) => shutdown?,
                 never = async {
-                    tokio::join!(announce, wal_senders::end_logical_senders(status, postmaster));
+                    tokio::join!(announce, wal_senders::end_remaining(stuck, status, postmaster));
                     std::future::pending().await
                 } => never,
             };

@@ -17,9 +17,13 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause between two looks at the readers.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Waits until each reader has been sent the present WAL. Ends the WAL senders of those that take nothing.
-pub(super) async fn wait_for_readers(session: &PostgresSession, postmaster: &Postmaster) {
-    let (began, mut target) = (Moment::now(), None);
+/// Waits until each reader has been sent the present WAL. Ends the WAL senders of those that take nothing, and
+/// returns their PIDs and names.
+pub(super) async fn wait_for_readers(
+    session: &PostgresSession,
+    postmaster: &Postmaster,
+) -> BTreeMap<i32, String> {
+    let (began, mut target, mut stuck) = (Moment::now(), None, BTreeMap::new());
     let mut advanced: BTreeMap<i32, (u64, Moment)> = BTreeMap::new();
     while let Some(status) = session.status().await.ok().filter(|status| !status.in_recovery) {
         let (now, target) = (Moment::now(), *target.get_or_insert(status.flush.0));
@@ -34,28 +38,34 @@ pub(super) async fn wait_for_readers(session: &PostgresSession, postmaster: &Pos
                 is_behind = true;
             } else {
                 end(postmaster, sender.pid, &sender.application_name);
+                stuck.insert(sender.pid, sender.application_name.clone());
             }
         }
         if !is_behind || now.since(began) >= CATCH_UP_TIMEOUT {
-            return;
+            break;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+    stuck
 }
 
 /// A WAL sender that lacks fewer bytes has caught up.
 const PAGE: u64 = 8192;
 
-/// Ends the WAL senders of logical readers that are still there a moment after the shutdown has begun. Their
-/// slots keep their positions. `status` is from just before the shutdown. Never returns.
-pub(super) async fn end_logical_senders(status: Option<ServerStatus>, postmaster: &Postmaster) {
+/// Ends the WAL senders of `stuck` and logical readers that are still there a moment after the shutdown has begun.
+/// Their slots keep their positions. `status` is from just before the shutdown. Never returns.
+pub(super) async fn end_remaining(
+    stuck: BTreeMap<i32, String>,
+    status: Option<ServerStatus>,
+    postmaster: &Postmaster,
+) {
     let slots = status.iter().flat_map(|status| &status.slots).filter(|slot| slot.kind == "logical");
-    let readers: Vec<(i32, &str)> =
-        slots.filter_map(|slot| Some((slot.active_pid?, slot.name.as_str()))).collect();
+    let mut readers = stuck;
+    readers.extend(slots.filter_map(|slot| Some((slot.active_pid?, slot.name.clone()))));
     loop {
         // Repeat it, because a sender may block again while it tells its reader.
         tokio::time::sleep(STALL_TIMEOUT).await;
-        readers.iter().for_each(|(pid, slot)| end(postmaster, *pid, slot));
+        readers.iter().for_each(|(pid, reader)| end(postmaster, *pid, reader));
     }
 }
 
