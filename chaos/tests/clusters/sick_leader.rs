@@ -1,10 +1,13 @@
 //! A leader whose host is alive, but whose Postgres has crashed, cannot commit or does not end.
 
 use std::os::unix::fs::FileExt;
+use std::process::Command;
 use std::time::Duration;
 
 use matriarch_chaos::cluster::hosts::{HostKind, netns};
 use matriarch_chaos::cluster::shared_memory::saved_deadline;
+use matriarch_chaos::cluster::spec::REPLICATION_PASSWORD;
+use matriarch_chaos::cluster::user::RunAs;
 use matriarch_chaos::cluster::{disk, process};
 use matriarch_chaos::fault::{
     self, Fault, FaultRepair, FaultTarget, FaultedCluster, InjectedFault, Partition, ScheduledFault,
@@ -265,6 +268,92 @@ async fn a_standby_whose_disk_hangs_holds_up_no_failover() {
 async fn a_leader_whose_port_is_blocked_is_replaced() {
     let faulted = start(in_namespaces().await, "quorum").await;
     is_replaced(&faulted, Fault::Partition(Partition::PostgresPort), "no standby reaches the port").await;
+}
+
+/// Its timeline is in no history of the cluster, like that of a server that was promoted by hand.
+#[tokio::test]
+async fn a_leader_that_no_standby_followed_rejoins_without_an_operator() {
+    let faulted = start(Spec::matriarch(3).dcs(&json!({"synchronous_mode_strict": true})), "quorum").await;
+    let cluster = &faulted.cluster;
+    let workload = under_writes(cluster, CommitSafety::Wait).await.unwrap();
+    let (old, standbys) = cluster.roles().await.unwrap();
+    let next = standbys[0];
+    let rules = ["local all all trust", "host replication all all reject", "host all all all scram-sha-256"];
+    next.edit(&json!({"postgresql": {"pg_hba": rules}})).unwrap();
+    next.signal(Signal::HUP);
+    let rejects = "select count(*) from pg_hba_file_rules where auth_method = 'reject'";
+    cluster.wait_answer(next, rejects, "1", TIMEOUT).await.unwrap();
+    cluster.switch_over(old, &json!({"leader": old.name, "candidate": next.name})).await.unwrap();
+    cluster.wait_answer(next, "select pg_is_in_recovery()", "f", TIMEOUT).await.unwrap();
+    next.kill();
+    cluster.explain(cluster.wait_leader(&[&next.name], TIMEOUT).await).unwrap();
+    next.start().unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
+    assert!(next.whole_log().contains("running pg_rewind"), "{}", next.log());
+    cluster.explain(nothing_is_lost(cluster, workload).await).unwrap();
+}
+
+/// The daemon can change the upstream, but the WAL receiver hangs and stays with the old leader.
+#[tokio::test]
+#[cfg_attr(skip = "volumes", ignore = "MATRIARCH_SKIP")]
+async fn a_standby_whose_wal_volume_hangs_holds_up_no_failover() {
+    require("volumes", disk::works());
+    let faulted = start(Spec::matriarch(3), "quorum").await;
+    let cluster = &faulted.cluster;
+    let (leader, standbys) = cluster.roles().await.unwrap();
+    let (hung, healthy) = (standbys[0], standbys[1]);
+    hung.stop(TIMEOUT).await.unwrap();
+    let (volume, wal) = (hung.dir.join("wal"), hung.data().join("pg_wal"));
+    disk::make(&volume, disk::FileSystem::Ext4, 256 << 20, &RunAs::choose().unwrap()).await.unwrap();
+    disk::tool("mv", &[wal.to_str().unwrap(), volume.to_str().unwrap()]).await.unwrap();
+    std::os::unix::fs::symlink(volume.join("pg_wal"), wal).unwrap();
+    hung.start().unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
+    let are_listed = async || {
+        let listed = healthy.get("/cluster").await?.json().to_string();
+        let names =
+            leader.cell("select count(*) from pg_stat_replication where sync_state = 'quorum'").await?;
+        Ok((names == "2" && listed.matches("quorum_standby").count() == 2).then_some(()))
+    };
+    cluster.explain(until(TIMEOUT, "both standbys in the quorum", are_listed).await).unwrap();
+    disk::tool("fsfreeze", &["--freeze", volume.to_str().unwrap()]).await.unwrap();
+    leader.sql("create table confirmed as select 1").await.unwrap();
+    leader.kill();
+    let leads = async || Ok((healthy.code("/primary").await == 200).then_some(()));
+    let next = until(TIMEOUT, "a primary", leads).await;
+    disk::thaw(&hung.dir);
+    cluster.explain(next).unwrap();
+    cluster.wait_answer(healthy, "select count(*) from pg_stat_replication", "1", TIMEOUT).await.unwrap();
+    assert_eq!(healthy.cell("select count(*) from confirmed").await.unwrap(), "1");
+}
+
+/// Its WAL sender blocks when it reports the first SIGTERM to the reader, and no timeout ends it then.
+#[tokio::test]
+async fn a_stuck_pg_receivewal_holds_up_no_switchover() {
+    let spec = Spec::matriarch(3).local(&json!({"postgresql": {"pg_ctl_timeout": 600}}));
+    let faulted = start(spec, "quorum").await;
+    let cluster = &faulted.cluster;
+    let (leader, standbys) = cluster.roles().await.unwrap();
+    let received = tempfile::tempdir().unwrap();
+    let mut reader = Command::new(cluster.tools.postgres.join("pg_receivewal"))
+        .args(["-h", &leader.postgres.ip().to_string(), "-p", &leader.postgres.port().to_string()])
+        .args(["-U", "replicator", "--no-loop", "-D"])
+        .arg(received.path())
+        .env("PGPASSWORD", REPLICATION_PASSWORD)
+        .spawn()
+        .unwrap();
+    let streaming = "select count(*) from pg_stat_replication where state = 'streaming'";
+    cluster.wait_answer(leader, streaming, "3", TIMEOUT).await.unwrap();
+    process::signal(reader.id().cast_signed(), Signal::STOP);
+    leader
+        .sql("create table unsent as select repeat('x', 1000) from generate_series(1, 60000)")
+        .await
+        .unwrap();
+    let request = json!({"leader": leader.name, "candidate": standbys[0].name});
+    let _answer = leader.send("POST", "/switchover", &request).await;
+    let next = cluster.wait_leader(&[&leader.name], TIMEOUT / 2).await;
+    reader.kill().and_then(|()| reader.wait()).unwrap();
+    cluster.explain(next).unwrap();
 }
 
 #[tokio::test]

@@ -4,12 +4,14 @@
 use std::fs;
 use std::fs::OpenOptions;
 use std::io;
+use std::ops::RangeInclusive;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::time::Duration;
 
 use matriarch_dcs::{Lsn, Timeline};
 use rustix::process::Signal;
+use serde::{Deserialize, Serialize};
 
 use crate::controldata::DbState;
 use crate::replication::parse_history;
@@ -131,6 +133,36 @@ async fn request_promotion(
         return Err(RunError::TooLate);
     }
     postmaster.signal(Signal::USR1).map_err(RunError::Signal)
+}
+
+/// The last promotion that the daemon began. It is kept in `<data_dir>.promoted`, because a history file does not
+/// say who asked for its timeline.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Promotion {
+    /// The timeline of the standby.
+    pub from: Timeline,
+    /// Where the new timeline can begin: from the replayed position to the received one.
+    pub at: RangeInclusive<Lsn>,
+}
+
+impl Promotion {
+    const SUFFIX: &str = ".promoted";
+
+    /// Writes the file. Only the first call needs disk space.
+    ///
+    /// # Errors
+    /// If the file cannot be written.
+    pub fn save(&self, paths: &Paths) -> io::Result<()> {
+        files::write_in_place(&paths.beside(Self::SUFFIX), &serde_json::to_vec(self)?, 0o600)
+    }
+
+    /// True if the saved promotion made this timeline switch. False if the file is missing or unreadable.
+    #[must_use]
+    pub fn has_made(paths: &Paths, timeline: Timeline, at: Lsn) -> bool {
+        let text = fs::read(&paths.beside(Self::SUFFIX)).unwrap_or_default();
+        serde_json::from_slice(&text)
+            .is_ok_and(|saved: Self| saved.from == timeline && saved.at.contains(&at))
+    }
 }
 
 /// Content of a history file that only reserves a number. Postgres does not follow it, because it

@@ -213,6 +213,8 @@ pub struct WalEvidence {
     pub end: Option<Lsn>,
     /// True if the server last ran as a primary.
     pub was_primary: bool,
+    /// True if this node's daemon began that timeline, as the leader. False after a promotion by hand.
+    pub began_as_leader: bool,
     /// Its earlier timelines and the positions where it left them, ascending.
     pub switches: Vec<(Timeline, Lsn)>,
     /// The leader's history. `None` if it was not read.

@@ -78,6 +78,7 @@ fn standby() -> WalEvidence {
         timeline: Timeline(4),
         end: Some(Lsn(900)),
         was_primary: false,
+        began_as_leader: false,
         switches: vec![(Timeline(1), Lsn(300)), (Timeline(3), Lsn(500))],
         leaders: Some(LeaderTimelines {
             member: name("n2"),
@@ -257,7 +258,11 @@ fn unreplicated_wal_is_removed_only_if_it_was_not_acknowledged() {
         switches: vec![(Timeline(1), Lsn(300)), (Timeline(3), Lsn(600))],
         ..former(None)
     };
-    assert!(matches!(since(1, own), Err(RemovalRefusal::AtRisk { .. })));
+    assert!(matches!(since(1, own.clone()), Err(RemovalRefusal::AtRisk { .. })));
+    // As the leader, it has acknowledged only what the next leader had.
+    let led = WalEvidence { began_as_leader: true, ..own };
+    assert_eq!(since(3, led.clone()), Ok(()));
+    assert_eq!(since(4, led), risk(500, Some(700)));
     // A timeline with the same number from another server, and WAL past the leader's end.
     let twin = WalEvidence { switches: vec![(Timeline(1), Lsn(300)), (Timeline(3), Lsn(450))], ..standby() };
     assert!(matches!(since(1, twin), Err(RemovalRefusal::AtRisk { .. })));

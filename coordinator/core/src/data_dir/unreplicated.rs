@@ -20,8 +20,8 @@ pub enum UnreplicatedWal {
     Beyond {
         /// Position where it left the leader's history.
         fork: Lsn,
-        /// The timeline, if the leader left it at the same position. The server then only continued
-        /// their common timeline.
+        /// Their last common timeline, if a leader of the cluster wrote this WAL: the server only continued
+        /// that timeline, or its daemon promoted it. A server that was promoted by hand waits for no standby.
         on: Option<Timeline>,
     },
 }
@@ -49,7 +49,9 @@ impl WalEvidence {
                 UnreplicatedWal::Nothing
             }
             HistoryComparison::Diverged { fork } => {
-                let on = left.filter(|(_, at)| *at == fork).map(|(timeline, _)| *timeline);
+                let continued = left.filter(|(_, at)| *at == fork);
+                let promoted = self.switches.iter().find(|(_, at)| self.began_as_leader && *at >= fork);
+                let on = continued.or(promoted).map(|(timeline, _)| *timeline);
                 UnreplicatedWal::Beyond { fork, on }
             }
             HistoryComparison::Agrees

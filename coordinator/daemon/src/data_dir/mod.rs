@@ -239,6 +239,7 @@ pub(crate) mod tests {
             timeline: Timeline(1),
             end: Some(Lsn(100)),
             was_primary: false,
+            began_as_leader: false,
             switches: Vec::new(),
             leaders: Some(LeaderTimelines {
                 member: name("n2"),

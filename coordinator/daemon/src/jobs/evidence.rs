@@ -12,6 +12,7 @@ use matriarch_core::RemovalReason;
 use matriarch_core::data_dir::{CommitGuarantee, LeaderTimelines, RegisteredCluster, WalEvidence};
 use matriarch_dcs::{Dcs, Lsn, Moment, Timeline};
 use matriarch_postgres::controldata::{ControlFile, DbState};
+use matriarch_postgres::promote::Promotion;
 use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
 use matriarch_postgres::unfinished::UnfinishedWork;
 use matriarch_postgres::{Paths, controldata, replication, run_blocking, waldump};
@@ -76,9 +77,11 @@ pub(super) async fn content(
         None => wal_of_stopped_server(paths).await?,
     };
     let (wal_paths, timeline) = (paths.clone(), local_wal.timeline);
-    let (mark, switches) = run_blocking(move || {
+    let (mark, switches, began_as_leader) = run_blocking(move || {
         let switches = replication::local_history(&wal_paths.wal(), timeline)?.unwrap_or_default();
-        Ok((UnfinishedWork::Rewind.read(&wal_paths)?, switches))
+        let is_own =
+            switches.last().is_some_and(|last| Promotion::has_made(&wal_paths, last.timeline, last.at));
+        Ok((UnfinishedWork::Rewind.read(&wal_paths)?, switches, is_own))
     })
     .await?;
     let (leaders, promise) =
@@ -90,6 +93,7 @@ pub(super) async fn content(
         timeline: local_wal.timeline,
         end: local_wal.end,
         was_primary: local_wal.was_primary,
+        began_as_leader,
         switches: switches.iter().map(|switch| (switch.timeline, switch.at)).collect(),
         leaders: Some(leaders),
         promise,

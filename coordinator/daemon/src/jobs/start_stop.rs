@@ -9,6 +9,7 @@ use matriarch_core::{StopMode, Upstream};
 use matriarch_dcs::{Epoch, Lsn, Timeline};
 use matriarch_os::operator_command;
 use matriarch_postgres::progress::{RecoveryProgress, ShutdownTimeout};
+use matriarch_postgres::promote::Promotion;
 use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
 use matriarch_postgres::start_stop::{RunError, ShutdownMode, StartRole};
 use matriarch_postgres::{
@@ -317,6 +318,7 @@ pub async fn promote(context: &JobContext, epoch: Epoch, above: Timeline) -> any
             PostgresSession::open(&settings.local(), SessionTimeouts::default()).await?.status().await?
         }
     };
+    let begun = Promotion { from: status.timeline, at: status.standby.replayed..=status.position() };
     let paths = settings.paths.clone();
     run_blocking(move || {
         complete_first_segments(&paths, status.standby.control_timeline)?;
@@ -324,6 +326,11 @@ pub async fn promote(context: &JobContext, epoch: Epoch, above: Timeline) -> any
     })
     .await
     .context("preparing pg_wal for the promotion")?;
+    // The promotion does not wait for this file. Without it, a rewind may need an operator.
+    let paths = settings.paths.clone();
+    drop(tokio::task::spawn_blocking(move || {
+        begun.save(&paths).inspect_err(|error| tracing::warn!("the promotion could not be noted: {error}"))
+    }));
     let still_leader = || context.lease.leads_in(epoch);
     let promotion = promote::promote(&settings.paths, postmaster, session, PROMOTION_TIMEOUT, still_leader);
     let promoted = skip_restore_command::run_promotion(skipped, &settings.paths, promotion).await;

@@ -61,6 +61,7 @@ fn in_order(node: &TestInstance, control: &ControlFile) -> RemovalRequest {
         timeline: control.timeline,
         end: Some(control.min_recovery),
         was_primary: false,
+        began_as_leader: false,
         switches: Vec::new(),
         leaders: Some(leaders),
         promise: CommitGuarantee::Synchronous { whole: None },

@@ -56,6 +56,7 @@ fn covered() -> PurgeEvidence {
             timeline: Timeline(3),
             end: Some(Lsn(800)),
             was_primary: false,
+            began_as_leader: false,
             switches: vec![(Timeline(1), Lsn(500))],
             leaders: Some(LeaderTimelines {
                 member: name("n2"),
