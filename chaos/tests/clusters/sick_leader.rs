@@ -293,30 +293,36 @@ async fn a_leader_that_no_standby_followed_rejoins_without_an_operator() {
     cluster.explain(nothing_is_lost(cluster, workload).await).unwrap();
 }
 
-/// The daemon can change the upstream, but the WAL receiver hangs and stays with the old leader.
-#[tokio::test]
-#[cfg_attr(skip = "volumes", ignore = "MATRIARCH_SKIP")]
-async fn a_standby_whose_wal_volume_hangs_holds_up_no_failover() {
+/// Moves a directory of a standby to a volume of its own, and freezes that when the standby may lead again.
+async fn freeze_directory(cluster: &Cluster, standby: &ClusterNode, directory: &str) {
     require("volumes", disk::works());
-    let faulted = start(Spec::matriarch(3), "quorum").await;
-    let cluster = &faulted.cluster;
-    let (leader, standbys) = cluster.roles().await.unwrap();
-    let (hung, healthy) = (standbys[0], standbys[1]);
-    hung.stop(TIMEOUT).await.unwrap();
-    let (volume, wal) = (hung.dir.join("wal"), hung.data().join("pg_wal"));
+    standby.stop(TIMEOUT).await.unwrap();
+    let (volume, link) = (standby.dir.join("volume"), standby.data().join(directory));
+    let moved = volume.join("moved");
     disk::make(&volume, disk::FileSystem::Ext4, 256 << 20, &RunAs::choose().unwrap()).await.unwrap();
-    disk::tool("mv", &[wal.to_str().unwrap(), volume.to_str().unwrap()]).await.unwrap();
-    std::os::unix::fs::symlink(volume.join("pg_wal"), wal).unwrap();
-    hung.start().unwrap();
-    cluster.wait_healthy(TIMEOUT).await.unwrap();
+    disk::tool("mv", &[link.to_str().unwrap(), moved.to_str().unwrap()]).await.unwrap();
+    std::os::unix::fs::symlink(moved, link).unwrap();
+    standby.start().unwrap();
+    let leader = cluster.wait_healthy(TIMEOUT).await.unwrap();
     let are_listed = async || {
-        let listed = healthy.get("/cluster").await?.json().to_string();
+        let listed = leader.get("/cluster").await?.json().to_string();
         let names =
             leader.cell("select count(*) from pg_stat_replication where sync_state = 'quorum'").await?;
         Ok((names == "2" && listed.matches("quorum_standby").count() == 2).then_some(()))
     };
     cluster.explain(until(TIMEOUT, "both standbys in the quorum", are_listed).await).unwrap();
     disk::tool("fsfreeze", &["--freeze", volume.to_str().unwrap()]).await.unwrap();
+}
+
+/// The daemon can change the upstream, but the WAL receiver hangs and stays with the old leader.
+#[tokio::test]
+#[cfg_attr(skip = "volumes", ignore = "MATRIARCH_SKIP")]
+async fn a_standby_whose_wal_volume_hangs_holds_up_no_failover() {
+    let faulted = start(Spec::matriarch(3), "quorum").await;
+    let cluster = &faulted.cluster;
+    let (leader, standbys) = cluster.roles().await.unwrap();
+    let (hung, healthy) = (standbys[0], standbys[1]);
+    freeze_directory(cluster, hung, "pg_wal").await;
     leader.sql("create table confirmed as select 1").await.unwrap();
     leader.kill();
     let leads = async || Ok((healthy.code("/primary").await == 200).then_some(()));
@@ -325,6 +331,29 @@ async fn a_standby_whose_wal_volume_hangs_holds_up_no_failover() {
     cluster.explain(next).unwrap();
     cluster.wait_answer(healthy, "select count(*) from pg_stat_replication", "1", TIMEOUT).await.unwrap();
     assert_eq!(healthy.cell("select count(*) from confirmed").await.unwrap(), "1");
+}
+
+/// It receives all WAL, but cannot replay it.
+#[tokio::test]
+#[cfg_attr(skip = "volumes", ignore = "MATRIARCH_SKIP")]
+async fn a_candidate_whose_tablespace_hangs_gives_the_lease_back() {
+    let in_place = json!({"postgresql": {"parameters": {"allow_in_place_tablespaces": "on"}}});
+    let faulted = start(Spec::matriarch(3).dcs(&in_place), "quorum").await;
+    let cluster = &faulted.cluster;
+    let (leader, standbys) = cluster.roles().await.unwrap();
+    let hung = standbys[0];
+    leader.sql("create tablespace apart location ''").await.unwrap();
+    let oid = leader.cell("select oid from pg_tablespace where spcname = 'apart'").await.unwrap();
+    cluster.wait_answer(hung, "select count(*) from pg_tablespace", "3", TIMEOUT).await.unwrap();
+    freeze_directory(cluster, hung, &format!("pg_tblspc/{oid}")).await;
+    leader.sql("create table confirmed tablespace apart as select 1").await.unwrap();
+    let request = json!({"leader": leader.name, "candidate": hung.name});
+    leader.send("POST", "/switchover", &request).await.unwrap();
+    let next = cluster.wait_leader(&[&hung.name], TIMEOUT).await;
+    disk::thaw(&hung.dir);
+    assert_eq!(cluster.explain(next).unwrap().cell("select count(*) from confirmed").await.unwrap(), "1");
+    assert!(hung.whole_log().contains("the disk of this standby does not answer"), "{}", hung.log());
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
 }
 
 /// Its WAL sender blocks when it reports the first SIGTERM to the reader, and no timeout ends it then.

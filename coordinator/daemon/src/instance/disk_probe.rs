@@ -4,7 +4,7 @@
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read as _};
 use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ impl DiskProbe {
         self.0.borrow().is_some_and(|since| Moment::now().since(since) >= timeout)
     }
 
-    /// Probes the data directory and `pg_wal` again and again. Returns when their disk hangs.
+    /// Probes the data directory, `pg_wal` and the tablespaces again and again. Returns when one of them hangs.
     pub async fn until_hung(&self, settings: &Settings) {
         loop {
             tokio::time::sleep(INTERVAL).await;
@@ -45,10 +45,13 @@ impl DiskProbe {
             return;
         }
         self.0.send_replace(Some(Moment::now()));
-        let (since, folders) = (self.clone(), [settings.paths.data_dir.clone(), settings.paths.wal()]);
+        let (since, paths) = (self.clone(), settings.paths.clone());
         tokio::task::spawn_blocking(move || {
+            let tablespaces = fs::read_dir(paths.data_dir.join("pg_tblspc")).into_iter().flatten().flatten();
+            let folders =
+                [paths.wal(), paths.data_dir].into_iter().chain(tablespaces.map(|link| link.path()));
             // An error is an answer too.
-            folders.iter().for_each(|folder| drop(probe(folder)));
+            folders.for_each(|folder| drop(probe(&folder)));
             since.0.send_replace(None);
         });
     }
@@ -61,14 +64,17 @@ fn probe(folder: &Path) -> io::Result<()> {
     struct Block([u8; 4096]);
 
     File::open(folder)?.set_modified(folder.metadata()?.modified()?)?;
-    let has_data =
-        |entry: &fs::DirEntry| entry.metadata().is_ok_and(|found| found.is_file() && found.len() > 0);
-    let Some(entry) = fs::read_dir(folder)?.flatten().find(has_data) else { return Ok(()) };
+    let Some(file) = file_with_data(folder) else { return Ok(()) };
     let flags = (OFlags::DIRECT | OFlags::NONBLOCK).bits().cast_signed();
-    OpenOptions::new()
-        .read(true)
-        .custom_flags(flags)
-        .open(entry.path())?
-        .read(&mut Block([0; 4096]).0)
-        .map(drop)
+    OpenOptions::new().read(true).custom_flags(flags).open(file)?.read(&mut Block([0; 4096]).0).map(drop)
+}
+
+/// Returns a file that is not empty. If there is none at the top, as in a tablespace, it searches the subdirectories.
+fn file_with_data(folder: &Path) -> Option<PathBuf> {
+    let entries = || {
+        let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+        entries.filter_map(|entry| Some((entry.path(), entry.metadata().ok()?)))
+    };
+    let below = || entries().filter(|(_, found)| found.is_dir()).find_map(|(path, _)| file_with_data(&path));
+    entries().find(|(_, found)| found.is_file() && found.len() > 0).map(|(path, _)| path).or_else(below)
 }
