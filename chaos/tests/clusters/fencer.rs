@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use matriarch_chaos::cluster::process;
 use matriarch_chaos::cluster::shared_memory::saved_deadline;
 use matriarch_chaos::workload::verified::one_writer;
 use matriarch_chaos::{BorrowedCluster, Cluster, ClusterNode, Spec, Workload, until};
@@ -78,6 +79,34 @@ async fn a_killed_daemon_leaves_no_primary_beyond_the_lease() {
     let records = workload.stop().await;
     ended_before_another_began(&records, old);
     one_writer(&records).unwrap();
+}
+
+/// A host can be back before the end of its lease, if the standbys have not waited for that.
+#[tokio::test]
+async fn the_deadline_of_the_daemon_before_does_not_end_a_crash_recovery() {
+    let archive = "while [ -e ../../hang ]; do sleep 0.1; done";
+    let parameters =
+        json!({"postgresql": {"parameters": {"archive_mode": "on", "archive_command": archive}}});
+    let cluster = Cluster::healthy(Spec::matriarch(2).dcs(&parameters)).await.unwrap();
+    let old = cluster.roles().await.unwrap().0;
+    // The repair waits for the archive.
+    std::fs::write(cluster.dir().join("hang"), "").unwrap();
+    old.sql("create table unarchived (); select pg_switch_wal()").await.unwrap();
+    process::signal(
+        old.cell("select pid from pg_stat_replication").await.unwrap().parse().unwrap(),
+        Signal::STOP,
+    );
+    old.sql("create table dropped as select generate_series(1, 10000)").await.unwrap();
+    old.kill();
+    cluster.explain(cluster.wait_leader(&[&old.name], LONG).await).unwrap();
+    let file = saved_deadline(&old.data());
+    std::fs::write(&file, (Moment::now() + LONG).0.to_le_bytes()).unwrap();
+    old.start().unwrap();
+    cluster.wait_log(old, "the WAL that a repair could lose was copied", LONG).await.unwrap();
+    assert!(!file.exists(), "the fencer is armed: {}", old.log());
+    std::fs::remove_file(cluster.dir().join("hang")).unwrap();
+    cluster.wait_healthy(LONG).await.unwrap();
+    assert!(!old.log().contains("the fencer killed"), "{}", old.log());
 }
 
 /// A daemon that restarts in time takes over the fencer and the running server. Writes continue.

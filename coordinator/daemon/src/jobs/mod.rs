@@ -166,7 +166,7 @@ async fn perform(task: &Task, context: &JobContext) -> anyhow::Result<JobEffect>
             }
         }
         Task::Stop(mode) => start_stop::stop(context, *mode).await,
-        Task::KillRemnants => start_stop::kill(context).await,
+        Task::KillRemnants => start_stop::kill(context).await.map(|_| JobEffect::Stopped),
         Task::SendWal { to, start, end } => last_wal::send(context, to, *start, *end).await,
         Task::Checkpoint => start_stop::checkpoint(context).await,
         Task::CloneRemote => initdb_clone::clone_remote(context).await,

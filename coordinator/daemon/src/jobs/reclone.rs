@@ -14,16 +14,16 @@ use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
 use matriarch_postgres::replication::TimelineHistory;
 use matriarch_postgres::unfinished::UnfinishedWork;
 use matriarch_postgres::{
-    CompleteDataDir, Paths, clone as tool, conf, controldata, process, replication, run_blocking,
+    CompleteDataDir, Paths, clone as tool, conf, controldata, replication, run_blocking,
 };
 
 use crate::data_dir;
 use crate::data_dir::{LockAttempt, PendingCopy, restore};
 use crate::jobs::initdb_clone::{
-    KILL_TIMEOUT, address, clone, permit_request, retire, verify_leader, wait_for_cluster_lock,
-    with_cluster_lock,
+    address, clone, permit_request, retire, verify_leader, wait_for_cluster_lock, with_cluster_lock,
 };
 use crate::jobs::purge::folder;
+use crate::jobs::start_stop::kill;
 use crate::jobs::{JobContext, JobEffect, archive, evidence, rewind};
 
 /// Time to wait for the cluster-wide lock. It is long, because otherwise the finished copy would be
@@ -153,10 +153,10 @@ async fn exchange(
 ) -> anyhow::Result<JobEffect> {
     let settings = &context.settings;
     let copy_control = controldata::read_from(&settings.paths, new_copy.path()).await?;
-    process::kill_all(&settings.paths, KILL_TIMEOUT).await?;
+    kill(context).await?;
     archive::archive_before_replacement(context).await;
     // The archive can be slow, and all evidence must be fresh.
-    let stopped = process::kill_all(&settings.paths, KILL_TIMEOUT).await?;
+    let stopped = kill(context).await?;
     let history = leader_history(context, leader).await?;
     let minimum_lsn = minimum_position(context, leader).await?;
     let mut request = permit_request(context, removal_reason, Some(verify_leader(context, leader).await?))?;
@@ -237,7 +237,7 @@ pub async fn restore(
             .await?;
     let work = async {
         let folder = folder(context, entry)?;
-        let stopped = process::kill_all(&context.settings.paths, KILL_TIMEOUT).await?;
+        let stopped = kill(context).await?;
         let minimum_lsn = minimum_position(context, leader).await?;
         let mut request =
             permit_request(context, removal_reason, Some(verify_leader(context, leader).await?))?;

@@ -18,8 +18,8 @@ use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
 use matriarch_postgres::unfinished::{UnfinishedMark, UnfinishedWork};
 use matriarch_postgres::waldump::READ_TIMEOUT;
 use matriarch_postgres::{
-    ConnectTarget, Conninfo, Paths, Stopped, conf, controldata, files, process, query, replication,
-    run_blocking, start_stop, waldump,
+    ConnectTarget, Conninfo, Paths, Stopped, conf, controldata, files, query, replication, run_blocking,
+    start_stop, waldump,
 };
 use tokio::sync::watch;
 
@@ -28,9 +28,9 @@ use crate::data_dir::snapshot::{SnapshotError, SnapshotSource};
 use crate::data_dir::{LockAttempt, WalBackup, snapshot};
 use crate::jobs::archive::{COMMAND_TIMEOUT, command_for_wal_file};
 use crate::jobs::initdb_clone::{
-    KILL_TIMEOUT, RECOVERY_TIMEOUT, address, permit_request, verify_leader, wait_for_cluster_lock,
-    with_cluster_lock,
+    RECOVERY_TIMEOUT, address, permit_request, verify_leader, wait_for_cluster_lock, with_cluster_lock,
 };
+use crate::jobs::start_stop::kill;
 use crate::jobs::{JobContext, JobEffect, archive, evidence};
 
 /// Time to wait while other members do the same repair.
@@ -39,7 +39,7 @@ const LOCK_WAIT: Duration = Duration::from_secs(300);
 /// Runs crash recovery on a stopped primary, after copying the WAL that the leader does not have.
 pub async fn recover_crash(context: &JobContext) -> anyhow::Result<JobEffect> {
     let settings = &context.settings;
-    let stopped = process::kill_all(&settings.paths, KILL_TIMEOUT).await?;
+    let stopped = kill(context).await?;
     let control = controldata::read(&settings.paths).await?;
     // The leader has the WAL before the fork. A rewind that follows uses the same copy.
     let timeline = control.timeline.max(control.min_recovery_timeline);
@@ -82,7 +82,7 @@ async fn rewind_with_lock(
     let settings = &context.settings;
     data_dir::out_of_reach(&settings.paths, &settings.node.matriarch.quarantine_dir)?;
     let (host, port) = address(context, from)?;
-    let stopped = process::kill_all(&settings.paths, KILL_TIMEOUT).await?;
+    let stopped = kill(context).await?;
     let mut request =
         permit_request(context, RemovalReason::Diverged, Some(verify_leader(context, from).await?))?;
     request.cluster_lock = Some(cluster_lock.clone());

@@ -440,11 +440,12 @@ fn stop_timeout(context: &JobContext) -> Duration {
     if limit.is_zero() { context.settings.postgres.pg_ctl_timeout } else { limit }
 }
 
-/// Kills all remaining processes of the instance.
-pub async fn kill(context: &JobContext) -> anyhow::Result<JobEffect> {
-    process::kill_all(&context.settings.paths, KILL_TIMEOUT).await?;
+/// Kills all remaining processes of the instance, and disarms the fencer. It may still have the deadline of the daemon
+/// before, and would then kill a crash recovery or `pg_rewind`.
+pub async fn kill(context: &JobContext) -> anyhow::Result<Stopped> {
+    let stopped = process::kill_all(&context.settings.paths, KILL_TIMEOUT).await?;
     context.lease.flags.disarm();
-    Ok(JobEffect::Stopped)
+    Ok(stopped)
 }
 
 /// Runs a checkpoint while the server is in use.
