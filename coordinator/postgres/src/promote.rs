@@ -159,7 +159,7 @@ impl Promotion {
     /// True if the saved promotion made this timeline switch. False if the file is missing or unreadable.
     #[must_use]
     pub fn has_made(paths: &Paths, timeline: Timeline, at: Lsn) -> bool {
-        let text = fs::read(&paths.beside(Self::SUFFIX)).unwrap_or_default();
+        let text = fs::read(paths.beside(Self::SUFFIX)).unwrap_or_default();
         serde_json::from_slice(&text)
             .is_ok_and(|saved: Self| saved.from == timeline && saved.at.contains(&at))
     }
