@@ -91,9 +91,13 @@ fn wal_space_mb(paths: &Paths, reserve: u64) -> std::io::Result<Option<u64>> {
     if unarchived(paths)?.is_empty() {
         return Ok(None);
     }
-    let wal = paths.wal();
-    let room = (free_space(&wal)? + list::size(&wal)?.0).saturating_sub(reserve) >> 20;
+    let room = (free_space(&paths.wal())? + wal_size(paths)?).saturating_sub(reserve) >> 20;
     Ok(Some(if room > 2048 { room & !1023 } else { room }))
+}
+
+/// Returns the size of `pg_wal` in bytes, also if it is a link to another volume.
+fn wal_size(paths: &Paths) -> io::Result<u64> {
+    Ok(list::size(&paths.wal().canonicalize()?)?.0)
 }
 
 /// WAL files that a demoted server still had to archive at the last check.
@@ -639,6 +643,16 @@ mod tests {
             UnfinishedWork::Rewind.mark(&paths, &mark).unwrap();
             assert_eq!(unarchived(&paths).unwrap().len(), files);
         }
+    }
+
+    #[test]
+    fn the_size_of_pg_wal_is_measured_behind_its_link() {
+        let dir = tempfile::tempdir().unwrap();
+        let (paths, volume) = (Paths::new(dir.path()), dir.path().join("volume"));
+        fs::create_dir_all(&volume).unwrap();
+        std::os::unix::fs::symlink(&volume, paths.wal()).unwrap();
+        fs::write(volume.join("1"), "1").unwrap();
+        assert!(wal_size(&paths).unwrap() > 0);
     }
 
     #[test]
