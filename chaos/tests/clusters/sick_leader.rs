@@ -1,5 +1,6 @@
 //! A leader whose host is alive, but whose Postgres has crashed, cannot commit or does not end.
 
+use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::process::Command;
 use std::time::Duration;
@@ -88,6 +89,27 @@ async fn a_standby_leads_with_the_last_wal_of_a_crashed_leader() {
 #[tokio::test]
 #[cfg_attr(skip = "namespaces", ignore = "MATRIARCH_SKIP")]
 async fn a_damaged_last_wal_is_not_used() {
+    fails_over_without_last_wal(|segment| segment.write_all_at(&[0x55; 64], 5_000_000)).await;
+}
+
+#[tokio::test]
+#[cfg_attr(skip = "namespaces", ignore = "MATRIARCH_SKIP")]
+async fn a_last_wal_that_is_cut_off_is_not_used() {
+    fails_over_without_last_wal(|segment| segment.set_len(5_000_000)).await;
+}
+
+#[tokio::test]
+#[cfg_attr(skip = "namespaces", ignore = "MATRIARCH_SKIP")]
+async fn a_last_wal_of_another_timeline_is_not_used() {
+    // `xlp_tli` is at byte 4 of each page.
+    let relabel = |segment: File| {
+        (0..2048).try_for_each(|page| segment.write_all_at(&7_u32.to_ne_bytes(), page * 8192 + 4))
+    };
+    fails_over_without_last_wal(relabel).await;
+}
+
+/// Changes a segment that no standby has, and kills the postmaster.
+async fn fails_over_without_last_wal(change: fn(File) -> std::io::Result<()>) {
     let settings = json!({"primary_start_timeout": 0, "synchronous_mode_strict": true});
     let faulted = start(in_namespaces().await.dcs(&settings), "quorum").await;
     let cluster = &faulted.cluster;
@@ -99,7 +121,7 @@ async fn a_damaged_last_wal_is_not_used() {
     let rows = "create table unsent as select repeat('x', 1000) from generate_series(1, 40000)";
     leader.sql(&format!("set synchronous_commit = local; {rows}; checkpoint")).await.unwrap();
     let file = std::fs::OpenOptions::new().write(true).open(leader.data().join("pg_wal").join(segment));
-    file.unwrap().write_all_at(&[0x55; 64], 5_000_000).unwrap();
+    file.and_then(change).unwrap();
     leader.kill_postmaster();
     let next = cluster.explain(cluster.wait_leader(&[&leader.name], TIMEOUT).await).unwrap();
     assert!(leader.whole_log().contains("its last WAL is not used (it is damaged"), "{}", leader.log());
