@@ -216,6 +216,9 @@ pub fn find(paths: &Paths) -> Result<FoundProcesses, ProcessError> {
     Ok(FoundProcesses::Leftovers)
 }
 
+/// Longest pause between two searches of [`kill_all`].
+const SEARCH_INTERVAL: Duration = Duration::from_millis(250);
+
 /// Kills all processes of the instance and waits until they have ended. Searches again until it
 /// finds none, because a process may fork before the signal arrives. `deadline` limits the whole
 /// time.
@@ -232,9 +235,13 @@ pub async fn kill_all(paths: &Paths, deadline: Duration) -> Result<Stopped, Proc
             for pid in scan.members.iter().copied() {
                 pidfds.extend(kill(&scan, pid)?);
             }
-            for pidfd in pidfds {
-                pidfd.exited().await;
-            }
+            let exits = async {
+                for pidfd in pidfds {
+                    pidfd.exited().await;
+                }
+            };
+            // A process that waits for a disk does not end, and a new one must still get its signal.
+            let _ = tokio::time::timeout(SEARCH_INTERVAL, exits).await;
         }
     });
     match killing.await {

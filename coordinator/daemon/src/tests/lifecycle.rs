@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
 use matriarch_dcs::{Moment, Timeline};
@@ -15,6 +16,8 @@ use matriarch_postgres::progress::ShutdownTimeout;
 use matriarch_postgres::promote::promote;
 use matriarch_postgres::start_stop::{self, RunError, ShutdownMode, StartRole};
 use matriarch_postgres::{FoundProcesses, conf, process, promote, replication};
+use nix::sys::ptrace;
+use nix::unistd::Pid;
 use rustix::process::Signal;
 
 use super::{LONG, TestInstance, install, until, working_in};
@@ -137,6 +140,31 @@ fn a_killed_postmaster_leaves_nothing_and_restarts_in_place() {
             session.simple("SELECT count(*) FROM public.t").await.unwrap(),
             [[Some("1001".to_owned())]]
         );
+    });
+}
+
+/// The postmaster of a busy server may fork before its signal arrives, while another process waits for a disk.
+#[test]
+fn a_process_that_cannot_end_does_not_keep_a_new_one_alive() {
+    real(async |bench: &TestDir| {
+        let (node, _postmaster, _session) = bench.primary("n1").await;
+        let program = node.paths.beside(".bin").join("postgres");
+        std::fs::create_dir(node.paths.beside(".bin")).unwrap();
+        std::fs::copy("/bin/sleep", &program).unwrap();
+        let start = || Command::new(&program).arg("600").current_dir(&node.paths.data_dir).spawn().unwrap();
+        let mut stuck = start();
+        let pid = Pid::from_raw(stuck.id().cast_signed());
+        // A traced process stops when it begins to exit.
+        ptrace::seize(pid, ptrace::Options::PTRACE_O_TRACEEXIT).unwrap();
+        let late = async {
+            until("the first search", async || working_in(&node.paths.data_dir) == [stuck.id()]).await;
+            let mut late = start();
+            until("the end of the new process", async || late.try_wait().unwrap().is_some()).await;
+            ptrace::detach(pid, None).unwrap();
+        };
+        let (killed, ()) = tokio::join!(process::kill_all(&node.paths, LONG), late);
+        killed.unwrap();
+        stuck.wait().unwrap();
     });
 }
 
