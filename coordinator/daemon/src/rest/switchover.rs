@@ -90,7 +90,7 @@ impl CommandRunner {
         }
         let unknown = "Switchover status unknown: the smoke test of the new leader has not ended yet, and the old \
                        leader may lead again. Run matriarchctl why";
-        let tested = tokio::time::timeout_at(end, self.wait_for_smoke_test()).await;
+        let tested = tokio::time::timeout_at(end, self.wait_for_smoke_test(&view)).await;
         tested.unwrap_or_else(|_| CommandReply::text(503, unknown))
     }
 
@@ -110,8 +110,35 @@ impl CommandRunner {
         shared.into_iter().chain(own).any(|hooks| hooks.smoke_test.is_some())
     }
 
-    /// Waits until the new leader has passed or failed its smoke test.
-    async fn wait_for_smoke_test(&self) -> CommandReply {
+    /// Waits until the new leader has passed or failed its smoke test. After a failure, the old one may lead again
+    /// within a fraction of a second, so each view is checked.
+    async fn wait_for_smoke_test(&self, before: &ClusterView) -> CommandReply {
+        let (mut seen, former) =
+            (self.seen.clone(), before.leader.as_ref().map(|leader| leader.name.as_str()));
+        let failure = |view: &ClusterView| {
+            let request = view.failover.as_ref().map(|request| &request.value);
+            let back = request.filter(|request| request.candidate.as_deref() == former);
+            back.and_then(|request| request.reason.clone()).or_else(|| {
+                let leader = view.leader.as_ref().filter(|leader| Some(leader.name.as_str()) == former)?;
+                Some(format!("{} leads again: see matriarchctl history", leader.name))
+            })
+        };
+        // The watched view may still show the time before the switchover.
+        let _ =
+            seen.wait_for(|seen| seen.view.as_ref().is_some_and(|view| view.epoch() > before.epoch())).await;
+        let failed = async {
+            let seen = seen.wait_for(|seen| seen.view.as_deref().and_then(failure).is_some()).await.ok()?;
+            failure(seen.view.as_deref()?)
+        };
+        tokio::select! {
+            biased;
+            Some(why) = failed => CommandReply::text(503, format!("Switchover failed: {why}")),
+            passed = self.wait_until_tested() => passed,
+        }
+    }
+
+    /// Waits until the leader lets clients in.
+    async fn wait_until_tested(&self) -> CommandReply {
         loop {
             let view = self.seen.borrow().view.clone().unwrap_or_default();
             let url = view.leader_member().and_then(|member| member.api_url.as_deref());
@@ -121,17 +148,12 @@ impl CommandRunner {
                 None => None,
             };
             if let Some(document) = answer.and_then(|answer| answer.json()) {
-                let untested = document.pointer("/patroni/untested").and_then(serde_json::Value::as_str);
                 // No test runs on the leader of a standby cluster.
                 let role = document.get("role").and_then(serde_json::Value::as_str);
-                match untested {
-                    Some(why) if why.contains("failed") => {
-                        return CommandReply::text(503, format!("Switchover failed: on {name} {why}"));
-                    }
-                    None if matches!(role, Some("primary" | "standby_leader")) => {
-                        return CommandReply::text(200, format!("Successfully switched over to \"{name}\""));
-                    }
-                    _ => {}
+                if document.pointer("/patroni/untested").is_none()
+                    && matches!(role, Some("primary" | "standby_leader"))
+                {
+                    return CommandReply::text(200, format!("Successfully switched over to \"{name}\""));
                 }
             }
             tokio::time::sleep(POLL_INTERVAL).await;
