@@ -1,28 +1,20 @@
 //! Decides who may make protected REST calls. Checks the allowlist, then the client certificate,
-//! then the password or the members' secret. Reading the same data as in Patroni needs no login.
+//! then the password or the members' signature. Reading the same data as in Patroni needs no login.
 
 use std::net::{IpAddr, Ipv4Addr, ToSocketAddrs};
-use std::sync::{Arc, OnceLock, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Extension;
-use axum::extract::{Request, State};
-use axum::middleware::Next;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use http::header::AUTHORIZATION;
-use http::{HeaderMap, Method};
 use matriarch_config::{RestUser, UserRight, VerifyClient};
 use matriarch_dcs::{ClusterView, Moment};
 
-use crate::MEMBER_SECRET;
-use crate::failed_logins::FailedLogins;
 use crate::identity::{self, CallerIdentity, is_equal};
 use crate::password_queue::PasswordQueue;
-use crate::response::HttpResponse;
 use crate::routes::AllowedCallers;
-use crate::server::ServerSettings;
-use crate::state::{ApiState, Caller};
+use crate::server::{PlainHttp, ServerSettings};
+use crate::state::Caller;
 
 /// Timeout for resolving host names.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -42,7 +34,7 @@ pub enum AccessDenied {
     /// 401: the password is wrong.
     #[error("not authenticated")]
     WrongPassword,
-    /// 403: no login is configured, and the client did not send the members' secret.
+    /// 403: no login is configured, and the client did not sign with the members' secret.
     #[error(
         "this call needs a login, and none is configured: set restapi.authentication on every member, or run \
          matriarchctl on the host of a member"
@@ -63,6 +55,12 @@ pub enum AccessDenied {
     /// 403: the user may only read.
     #[error("this user may only look: its role is read")]
     MayOnlyLook,
+    /// 403: the call is not signed by a member.
+    #[error("only the members of the cluster make this call")]
+    OnlyMembers,
+    /// 403: another host sent a password without TLS, although the cluster uses TLS.
+    #[error("this cluster uses TLS, and this password was sent in clear text: use https://")]
+    ClearText,
 }
 
 /// A range of addresses.
@@ -117,8 +115,8 @@ fn netmask_bits(mask: &str) -> Option<u32> {
 pub(crate) struct CallCredentials<'a> {
     /// The `Authorization` header.
     pub(crate) authorization: Option<&'a [u8]>,
-    /// The header [`MEMBER_SECRET`].
-    pub(crate) secret: Option<&'a [u8]>,
+    /// True if it is signed with the secret of the members.
+    pub(crate) is_signed: bool,
 }
 
 /// A client that may make the call.
@@ -129,17 +127,14 @@ pub(crate) struct AllowedCaller {
     pub(crate) how: &'static str,
 }
 
-/// The settings that a call changes, for the log. The handler of the call writes them before it
-/// changes anything.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct ChangedSettings(pub(crate) Arc<OnceLock<String>>);
-
 /// The access rules.
 #[derive(Debug, Clone)]
 pub(crate) struct AccessRules {
     allowed: Vec<IpNetwork>,
     include_members: bool,
     needs_certificate: bool,
+    /// A password from another host is refused without TLS.
+    needs_tls: bool,
     /// The expected text after `Basic ` in the `Authorization` header.
     password: Option<String>,
     /// If neither a password nor a certificate is configured, everyone may make protected calls.
@@ -179,6 +174,7 @@ impl AccessRules {
             allowed,
             include_members: settings.allowlist_include_members,
             needs_certificate: tls.is_some_and(|tls| tls.verify_client != VerifyClient::None),
+            needs_tls: settings.plain_http == PlainHttp::WithoutPasswords,
             password,
             without_login: *without_login,
             users: users.as_slice().into(),
@@ -197,8 +193,7 @@ impl AccessRules {
         view: Option<&ClusterView>,
     ) -> Result<AllowedCaller, AccessDenied> {
         let address = caller.address.to_canonical();
-        let restricted =
-            !self.allowed.is_empty() || (self.include_members && callers != AllowedCallers::Members);
+        let restricted = !self.allowed.is_empty() || (self.include_members && !callers.is_for_members());
         let listed = self.allowed.iter().any(|network| network.contains(address));
         if restricted && !listed && !(self.include_members && is_member(address, view).await) {
             return Err(AccessDenied::Address);
@@ -207,6 +202,16 @@ impl AccessRules {
             return Err(AccessDenied::Certificate);
         }
         let shared = |how| Ok(AllowedCaller { identity: CallerIdentity::anonymous(), how });
+        if credentials.is_signed && callers.is_for_members() {
+            return shared("with the secret of the members");
+        }
+        if self.needs_tls
+            && credentials.authorization.is_some()
+            && !caller.is_encrypted
+            && !address.is_loopback()
+        {
+            return Err(AccessDenied::ClearText);
+        }
         let given =
             credentials.authorization.map(|header| header.strip_prefix(b"Basic ").unwrap_or_default());
         if self.password.as_ref().zip(given).is_some_and(|(known, given)| is_equal(known.as_bytes(), given)) {
@@ -233,7 +238,7 @@ impl AccessRules {
                 how: "as a user of matriarch.users",
             });
         }
-        if has_secret(credentials, view) {
+        if credentials.is_signed {
             return shared("with the secret of the members");
         }
         let runs_patroni = view.is_some_and(|view| view.patroni_members().next().is_some());
@@ -279,127 +284,8 @@ fn resolving(name: String) -> std::sync::mpsc::Receiver<std::io::Result<Vec<IpNe
     answered
 }
 
-/// Checks a protected call before it is executed. Refused calls are logged, and calls that change
-/// something, with client, address and status code.
-///
-/// # Errors
-/// Why the call was refused.
-pub(crate) async fn guard(
-    State((node, callers)): State<(Arc<ApiState>, AllowedCallers)>,
-    Extension(caller): Extension<Caller>,
-    mut request: Request,
-    next: Next,
-) -> Result<HttpResponse, AccessDenied> {
-    let what = format!("{} {}", request.method(), request.uri().path());
-    let (address, only_reads) = (caller.address.to_canonical(), is_read_only(request.method()));
-    let passed = admit(&node, callers, caller, request.headers(), only_reads).await;
-    let AllowedCaller { identity, how } = passed.inspect_err(|why| {
-        let mut refusals = node.refusals.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(line) = refusals.line_to_log(&format!("a REST call was refused: {why}"), Moment::now()) {
-            tracing::warn!("{line}. It was {what} from {address}");
-        }
-    })?;
-    let name = identity.name.clone();
-    request.extensions_mut().insert(identity);
-    if only_reads || callers == AllowedCallers::Members {
-        return Ok(next.run(request).await);
-    }
-    let who = name.map(|name| format!("{name}, ")).unwrap_or_default();
-    let changed = ChangedSettings::default();
-    request.extensions_mut().insert(changed.clone());
-    let mut call = LoggedCall { what, who: format!("{who}{address} {how}"), changed, answered: None };
-    let answer = next.run(request).await;
-    call.answered = Some(answer.status().as_u16());
-    Ok(answer)
-}
-
-async fn admit(
-    node: &ApiState,
-    callers: AllowedCallers,
-    caller: Caller,
-    headers: &HeaderMap,
-    only_reads: bool,
-) -> Result<AllowedCaller, AccessDenied> {
-    let (policy, view) = (node.policy.load_full(), node.view());
-    if !only_reads && is_of_another_site(headers) {
-        return Err(AccessDenied::OtherSite);
-    }
-    let header = |name: &str| headers.get(name).map(http::HeaderValue::as_bytes);
-    let credentials =
-        CallCredentials { authorization: header(AUTHORIZATION.as_str()), secret: header(MEMBER_SECRET) };
-    // Count only passwords. The secret is too long to be guessed, and members must always get through.
-    let failed_logins = Some(&node.failed_logins)
-        .filter(|_| credentials.authorization.is_some() && !has_secret(credentials, view.as_deref()));
-    let is_blocked = |failed_logins: &std::sync::Mutex<FailedLogins>| {
-        failed_logins
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .are_too_many(caller.address, Moment::now())
-    };
-    // A member that runs Patroni has only the password, and needs this answer to stay the leader.
-    if failed_logins.is_some_and(is_blocked)
-        && !(callers == AllowedCallers::Members
-            && is_member(caller.address.to_canonical(), view.as_deref()).await)
-    {
-        return Err(AccessDenied::Guessing);
-    }
-    let passed = policy.access.check(callers, caller, credentials, view.as_deref()).await;
-    if let (Some(failed_logins), Err(AccessDenied::WrongPassword)) = (failed_logins, &passed) {
-        failed_logins.lock().unwrap_or_else(PoisonError::into_inner).add(caller.address, Moment::now());
-    }
-    let passed = passed?;
-    if !only_reads && passed.identity.right < UserRight::Operate {
-        return Err(AccessDenied::MayOnlyLook);
-    }
-    Ok(passed)
-}
-
-/// True if the call has the secret of the members.
-fn has_secret(credentials: CallCredentials<'_>, view: Option<&ClusterView>) -> bool {
-    let secret = view.and_then(|view| view.protection.secret.as_ref());
-    secret.zip(credentials.secret).is_some_and(|(known, given)| is_equal(known.reveal().as_bytes(), given))
-}
-
-fn is_read_only(method: &Method) -> bool {
-    matches!(*method, Method::GET | Method::HEAD | Method::OPTIONS)
-}
-
-/// A call that changes something. It is logged when this is dropped: also if the client closes the
-/// connection before the answer.
-struct LoggedCall {
-    what: String,
-    who: String,
-    changed: ChangedSettings,
-    /// The status code, if there was an answer.
-    answered: Option<u16>,
-}
-
-impl Drop for LoggedCall {
-    fn drop(&mut self) {
-        let Self { what, who, changed, answered } = self;
-        let changed = changed.0.get().map(|keys| format!(" ({keys})")).unwrap_or_default();
-        let answer = match answered {
-            Some(code) => format!("answered {code}"),
-            None => "the client left before the answer, and it may be done".to_owned(),
-        };
-        tracing::info!("{what}{changed} was requested by {who}: {answer}");
-    }
-}
-
-/// True if a browser sent the call for a page of another site. Other programs do not send these
-/// headers.
-fn is_of_another_site(headers: &HeaderMap) -> bool {
-    let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
-    // The browser itself compares the sites. A proxy may have changed `Host`, so `Origin` counts only for
-    // browsers that do not say it.
-    if let Some(site) = header("sec-fetch-site") {
-        return !matches!(site, "same-origin" | "none");
-    }
-    let origin = header("origin").map(|origin| origin.split_once("://").map_or(origin, |(_, host)| host));
-    origin.is_some_and(|origin| Some(origin) != header("host"))
-}
-
-async fn is_member(caller: IpAddr, view: Option<&ClusterView>) -> bool {
+/// Returns true if a member has published this address.
+pub(crate) async fn is_member(caller: IpAddr, view: Option<&ClusterView>) -> bool {
     let Some(view) = view else { return false };
     for url in view.members.values().filter_map(|member| member.api_url.as_deref()) {
         let Some((host, port)) = crate::documents::host_and_port(url) else { continue };

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use axum::body::Body;
+use axum::body::{Body, Bytes};
 use http::HeaderMap;
 use http::header::{CONTENT_LENGTH, TRANSFER_ENCODING};
 use serde_json::{Map, Value};
@@ -15,6 +15,12 @@ use crate::routes::{BodyRule, Route};
 const LIMIT: usize = 1024 * 1024;
 /// Timeout for receiving a body.
 const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Receives a body within the limits.
+pub(crate) async fn bytes(body: Body) -> Result<Bytes, CommandReply> {
+    let read = tokio::time::timeout(TIMEOUT, axum::body::to_bytes(body, LIMIT)).await;
+    read.map_err(|_| CommandReply::text(408, ""))?.map_err(|_| CommandReply::text(400, ""))
+}
 
 /// Reads a JSON object with Patroni's status codes: 411 if the length is missing, 400 if the body
 /// is invalid or empty. Unlike Patroni, the answer explains what to send. The object is empty if
@@ -42,13 +48,7 @@ pub(crate) async fn read(
         Some(_) => {}
     }
     let wanted = route.hint;
-    let reading = axum::body::to_bytes(body, LIMIT);
-    let bytes = match tokio::time::timeout(TIMEOUT, reading).await {
-        Err(_) => return refuse(408),
-        Ok(Err(_)) => return refuse(400),
-        Ok(Ok(bytes)) => bytes,
-    };
-    match serde_json::from_slice(&bytes) {
+    match serde_json::from_slice(&bytes(body).await?) {
         Ok(Value::Object(object)) if optional || !object.is_empty() => Ok(object),
         Ok(Value::Object(_)) => Err(CommandReply::text(400, format!("the body is empty: {wanted}"))),
         Ok(_) => Err(CommandReply::text(400, format!("the body is no JSON object: {wanted}"))),

@@ -9,6 +9,7 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use http::Method;
 use http::request::Parts;
+use matriarch_config::UserRight;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -166,9 +167,21 @@ pub(crate) struct CallContext {
 impl CallContext {
     /// Returns the client of a protected call. Other calls have no known client, so it may only read.
     pub(crate) fn caller(&self) -> CallerIdentity {
-        let unknown =
-            || CallerIdentity { right: matriarch_config::UserRight::Read, ..CallerIdentity::anonymous() };
+        let unknown = || CallerIdentity { right: UserRight::Read, ..CallerIdentity::anonymous() };
         self.head.extensions.get().cloned().unwrap_or_else(unknown)
+    }
+
+    /// Refuses `what` unless the client has the role `approve`, or no user has it.
+    pub(crate) fn require_approver(&self, what: &str) -> Result<(), CommandReply> {
+        if self.caller().right == UserRight::Approve || !self.node.policy.load().access.has_approvers() {
+            return Ok(());
+        }
+        Err(CommandReply::text(
+            403,
+            format!(
+                "{what} needs more than the role operate: ask a user of matriarch.users with the role approve"
+            ),
+        ))
     }
 
     /// Returns the part of the URL after the `?`.

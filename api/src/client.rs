@@ -1,28 +1,35 @@
 //! HTTP client for calls between nodes and from the command line. Supports HTTP/1.1 with
-//! keep-alive, TLS and basic authentication. Every call has a timeout.
+//! keep-alive, TLS, basic authentication and signatures. Every call has a timeout.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST, HeaderValue, USER_AGENT};
+use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST, HeaderName, HeaderValue, USER_AGENT};
+use http::request::Parts;
+use http::uri::PathAndQuery;
 use http::{HeaderMap, Method, Request, Uri};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::Bytes;
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
 use matriarch_config::{CtlSection, Secret};
+use matriarch_dcs::ClusterView;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
-use crate::tls::{self, ClientFiles, TlsError, VerifyServer};
-use crate::{MATRIARCH_VERSION, MEMBER_SECRET, routes};
+use crate::admission::WITHHELD;
+use crate::identity::is_equal;
+use crate::routes::AllowedCallers;
+use crate::signature::{self, CHALLENGE, SIGNATURE};
+use crate::tls::{self, ClientFiles, TlsError};
+use crate::{MATRIARCH_VERSION, get, routes};
 
 /// Maximum size of an answer, in bytes.
 const ANSWER_LIMIT: usize = 16 * 1024 * 1024;
@@ -37,8 +44,22 @@ pub struct ClientSettings {
     /// User and password for protected calls (`ctl.authentication`, otherwise
     /// `restapi.authentication`).
     pub authentication: Option<(String, Secret)>,
+    /// Who gets that login.
+    pub login_use: LoginUse,
     /// TLS.
     pub tls: ClientFiles,
+}
+
+/// Who gets the password of a client.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum LoginUse {
+    /// Every receiver of a protected call. It is the login of a person.
+    #[default]
+    Always,
+    /// The same, unless it would be in clear text and a signature does as well.
+    UnlessSigned,
+    /// Only members that run Patroni, which cannot check a signature.
+    OnlyPatroni,
 }
 
 impl ClientSettings {
@@ -46,14 +67,11 @@ impl ClientSettings {
     /// client certificate. The host name is not checked (as in Patroni).
     #[must_use]
     pub fn for_peers(ctl: &CtlSection) -> Self {
-        Self::with(ctl, ClientFiles::from(ctl).verify)
-    }
-
-    fn with(ctl: &CtlSection, verify: VerifyServer) -> Self {
         let login = ctl.authentication.clone();
         Self {
             authentication: login.map(|login| (login.username, login.password)),
-            tls: ClientFiles { verify, ..ClientFiles::from(ctl) },
+            login_use: LoginUse::OnlyPatroni,
+            tls: ClientFiles::from(ctl),
         }
     }
 }
@@ -97,6 +115,14 @@ pub enum CallError {
         /// The cause.
         cause: std::io::Error,
     },
+    /// The certificate of the server was refused.
+    #[error("cannot connect to {url}: {why}")]
+    Certificate {
+        /// The URL of the call.
+        url: String,
+        /// The cause, and what to do.
+        why: String,
+    },
     /// The connection failed during the call. The request may have been executed.
     #[error("{url} did not answer properly: {cause:#}")]
     Exchange {
@@ -119,12 +145,21 @@ pub enum CallError {
 #[derive(Clone)]
 pub struct RestClient {
     shared: Arc<Mutex<Arc<ClientPool>>>,
-    secret: Arc<Mutex<Option<HeaderValue>>>,
+    members: Arc<Mutex<Members>>,
+}
+
+/// What the client knows about the cluster.
+#[derive(Default)]
+struct Members {
+    secret: Option<Secret>,
+    /// The addresses of the members that ran Patroni when they were last listed.
+    patroni: BTreeSet<String>,
 }
 
 struct ClientPool {
     tls: Arc<ClientConfig>,
     authorization: Option<HeaderValue>,
+    login_use: LoginUse,
     idle: Mutex<BTreeMap<String, Vec<HttpConnection>>>,
 }
 
@@ -134,6 +169,17 @@ struct HttpConnection {
     io_task: Pin<Box<dyn Future<Output = ()> + Send>>,
 }
 
+/// A call before it has credentials.
+struct Call<'a> {
+    url: &'a str,
+    method: Method,
+    uri: Uri,
+    /// `host:port`.
+    authority: &'a str,
+    is_secure: bool,
+    body: Option<Bytes>,
+}
+
 impl RestClient {
     /// Creates a client and reads its TLS files.
     ///
@@ -141,16 +187,25 @@ impl RestClient {
     /// [`TlsError`] with the file that cannot be used.
     pub fn new(settings: &ClientSettings) -> Result<Self, TlsError> {
         let shared = Arc::new(Mutex::new(ClientPool::new(settings)?));
-        Ok(Self { shared, secret: Arc::default() })
+        Ok(Self { shared, members: Arc::default() })
     }
 
-    /// Sends the members' secret with all protected calls from now on, also from clones.
+    /// Signs all protected calls with the members' secret from now on, also those of clones.
     pub fn set_secret(&self, secret: &Secret) {
-        let value = HeaderValue::from_str(secret.reveal()).ok().map(|mut value| {
-            value.set_sensitive(true);
-            value
-        });
-        *self.secret.lock().unwrap_or_else(PoisonError::into_inner) = value;
+        self.members.lock().unwrap_or_else(PoisonError::into_inner).secret = Some(secret.clone());
+    }
+
+    /// Takes the members' secret from the view, and notes which members run Patroni.
+    pub fn set_members(&self, view: &ClusterView) {
+        let mut members = self.members.lock().unwrap_or_else(PoisonError::into_inner);
+        members.secret = view.protection.secret.clone().or(members.secret.take());
+        for member in view.members.values() {
+            let Some(address) = member.api_url.as_deref().and_then(authority) else { continue };
+            match member.matriarch {
+                None => members.patroni.insert(address.to_owned()),
+                Some(_) => members.patroni.remove(address),
+            };
+        }
     }
 
     /// Changes the settings of this client and its clones.
@@ -175,12 +230,80 @@ impl RestClient {
         body: Option<&Value>,
         deadline: Duration,
     ) -> Result<RestResponse, CallError> {
-        let shared = Arc::clone(&self.shared.lock().unwrap_or_else(PoisonError::into_inner));
-        let secret = self.secret.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        match tokio::time::timeout(deadline, shared.call(method, url, body, secret.as_ref())).await {
-            Ok(answer) => answer,
-            Err(_) => Err(CallError::Deadline { url: url.to_owned(), deadline }),
+        let pool = Arc::clone(&self.shared.lock().unwrap_or_else(PoisonError::into_inner));
+        let call = Call::new(method, url, body).ok_or_else(|| CallError::Url(url.to_owned()))?;
+        let (secret, is_patroni) = {
+            let members = self.members.lock().unwrap_or_else(PoisonError::into_inner);
+            (members.secret.clone(), members.patroni.contains(call.authority))
+        };
+        let sends_login = match pool.login_use {
+            LoginUse::Always => true,
+            LoginUse::UnlessSigned => is_patroni || secret.is_none() || call.is_secure,
+            LoginUse::OnlyPatroni => is_patroni,
+        };
+        let (login, secret) =
+            (pool.authorization.as_ref().filter(|_| sends_login), secret.filter(|_| !is_patroni));
+        let answer = async {
+            let callers = routes::find(&call.method, call.uri.path()).map(|route| route.callers);
+            if call.method == Method::GET && callers.is_none_or(|callers| callers == AllowedCallers::Anyone) {
+                // Send credentials only if the answer has more for them.
+                let answer = pool.send(&call, None, None).await?;
+                if !answer.headers.contains_key(WITHHELD) || (login.is_none() && secret.is_none()) {
+                    return Ok(answer);
+                }
+            }
+            match &secret {
+                Some(secret) => {
+                    pool.send_signed(
+                        &call,
+                        login,
+                        secret,
+                        callers.is_some_and(AllowedCallers::is_for_members),
+                    )
+                    .await
+                }
+                None => pool.send(&call, login, None).await,
+            }
+        };
+        let answer = tokio::time::timeout(deadline, answer).await;
+        answer.unwrap_or_else(|_| Err(CallError::Deadline { url: url.to_owned(), deadline }))
+    }
+}
+
+/// Returns `host:port` of a URL.
+pub(crate) fn authority(url: &str) -> Option<&str> {
+    let authority = url.split_once("://")?.1.split(['/', '?']).next()?;
+    Some(authority.rsplit_once('@').map_or(authority, |(_, host)| host))
+}
+
+impl<'a> Call<'a> {
+    fn new(method: &str, url: &'a str, body: Option<&Value>) -> Option<Self> {
+        let uri: Uri = url.parse().ok()?;
+        let is_secure = ["http", "https"].iter().position(|scheme| uri.scheme_str() == Some(scheme))? == 1;
+        let (method, body) =
+            (Method::from_bytes(method.as_bytes()).ok()?, body.map(|body| body.to_string().into()));
+        Some(Self { url, method, uri, authority: authority(url)?, is_secure, body })
+    }
+
+    fn head(&self) -> Result<Parts, CallError> {
+        let mut request = Request::builder()
+            .method(self.method.clone())
+            .uri(self.uri.path_and_query().map_or("/", |path| path.as_str()))
+            .header(HOST, self.authority)
+            .header(USER_AGENT, format!("matriarch/{MATRIARCH_VERSION}"));
+        if self.body.is_some() {
+            request = request.header(CONTENT_TYPE, "application/json");
         }
+        Ok(request.body(()).map_err(|_| CallError::Url(self.url.to_owned()))?.into_parts().0)
+    }
+
+    /// The key of its connections in the pool.
+    fn origin(&self) -> String {
+        format!("{}{}", if self.is_secure { "s:" } else { "p:" }, self.authority)
+    }
+
+    fn failed(&self, cause: anyhow::Error) -> CallError {
+        CallError::Exchange { url: self.url.to_owned(), cause }
     }
 }
 
@@ -193,79 +316,71 @@ impl ClientPool {
             Some(value)
         });
         let tls = Arc::new(tls::client(&settings.tls)?);
-        Ok(Arc::new(Self { tls, authorization, idle: Mutex::default() }))
+        Ok(Arc::new(Self { tls, authorization, login_use: settings.login_use, idle: Mutex::default() }))
     }
 
-    async fn call(
+    /// Fetches a challenge, and sends the call with its signature. A success must be signed too if the call is one
+    /// between members, because a leader may go on without the store for it.
+    async fn send_signed(
         &self,
-        method: &str,
-        url: &str,
-        body: Option<&Value>,
-        secret: Option<&HeaderValue>,
+        call: &Call<'_>,
+        login: Option<&HeaderValue>,
+        secret: &Secret,
+        is_for_members: bool,
     ) -> Result<RestResponse, CallError> {
-        let bad = || CallError::Url(url.to_owned());
-        let method = Method::from_bytes(method.as_bytes()).map_err(|_| bad())?;
-        let uri: Uri = url.parse().map_err(|_| bad())?;
-        let secure = match uri.scheme_str() {
-            Some("https") => true,
-            Some("http") => false,
-            _ => return Err(bad()),
-        };
-        let (host, authority) = (uri.host().ok_or_else(bad)?, uri.authority().ok_or_else(bad)?.as_str());
-        let host = host.trim_matches(['[', ']']);
-        let port = uri.port_u16().unwrap_or(if secure { 443 } else { 80 });
-        let request = || self.request(&uri, authority, &method, body, secret).map_err(|_| bad());
-        let origin = format!("{}{authority}", if secure { "s:" } else { "p:" });
-        if method == Method::GET
-            && let Some(connection) = self.idle_connection(&origin)
-            && let Ok(answer) = self.exchange(&origin, connection, request()?).await
-        {
-            return Ok(answer);
+        let mut uri = call.uri.clone().into_parts();
+        uri.path_and_query = Some(PathAndQuery::from_static(get::CHALLENGE.route.path));
+        let uri = Uri::from_parts(uri).map_err(|_| CallError::Url(call.url.to_owned()))?;
+        let answer = self.send(&Call { method: Method::GET, uri, body: None, ..*call }, None, None).await?;
+        let challenge = answer.headers.get(CHALLENGE).and_then(|challenge| challenge.to_str().ok());
+        let (head, body) = (call.head()?, call.body.as_deref().unwrap_or_default());
+        let signature = challenge.and_then(|challenge| signature::sign_call(secret, challenge, &head, body));
+        let answer = self.send(call, login, signature.as_ref()).await?;
+        let is_signed = signature.zip(answer.headers.get(SIGNATURE)).is_some_and(|(call, given)| {
+            let expected = signature::sign_answer(secret, &call, answer.code, &answer.headers, &answer.body);
+            is_equal(expected.as_bytes(), given.as_bytes())
+        });
+        if is_for_members && answer.code < 400 && !is_signed {
+            return Err(call.failed(anyhow::anyhow!("its answer is not signed by a member of this cluster")));
         }
-        let connection = self
-            .connect(host, port, secure)
-            .await
-            .map_err(|cause| CallError::Connect { url: url.to_owned(), cause })?;
-        self.exchange(&origin, connection, request()?).await.map_err(|cause| CallError::Exchange {
-            url: url.to_owned(),
-            cause: anyhow::Error::from_boxed(cause),
-        })
+        Ok(answer)
     }
 
-    fn request(
+    /// Sends the call. A signed one uses the connection on which its challenge has just arrived.
+    async fn send(
         &self,
-        uri: &Uri,
-        authority: &str,
-        method: &Method,
-        body: Option<&Value>,
-        secret: Option<&HeaderValue>,
-    ) -> Result<Request<Full<Bytes>>, http::Error> {
-        let path = uri.path_and_query().map_or("/", |path| path.as_str());
-        let mut request = Request::builder()
-            .method(method.clone())
-            .uri(path)
-            .header(HOST, authority.rsplit_once('@').map_or(authority, |(_, host)| host))
-            .header(USER_AGENT, format!("matriarch/{MATRIARCH_VERSION}"));
-        // Do not send credentials with calls that need no login.
-        if method != Method::GET || routes::find(method, uri.path()).is_some_and(routes::Route::is_protected)
+        call: &Call<'_>,
+        login: Option<&HeaderValue>,
+        signature: Option<&HeaderValue>,
+    ) -> Result<RestResponse, CallError> {
+        let mut head = call.head()?;
+        for (name, value) in [(AUTHORIZATION, login), (HeaderName::from_static(SIGNATURE), signature)] {
+            head.headers.extend(value.map(|value| (name, value.clone())));
+        }
+        let request = || Request::from_parts(head.clone(), Full::new(call.body.clone().unwrap_or_default()));
+        let (origin, failed) = (call.origin(), |cause| call.failed(anyhow::Error::from_boxed(cause)));
+        if (call.method == Method::GET || signature.is_some())
+            && let Some(connection) = self.idle_connection(&origin)
         {
-            let login = self.authorization.iter().map(|login| (AUTHORIZATION.as_str(), login));
-            let secret = secret.iter().map(|secret| (MEMBER_SECRET, *secret));
-            for (name, value) in login.chain(secret) {
-                request = request.header(name, value);
+            let answer = self.exchange(&origin, connection, request()).await;
+            if answer.is_ok() || signature.is_some() {
+                return answer.map_err(failed);
             }
         }
-        let body = body.map(ToString::to_string);
-        if body.is_some() {
-            request = request.header(CONTENT_TYPE, "application/json");
-        }
-        request.body(Full::new(Bytes::from(body.unwrap_or_default())))
+        let connection =
+            self.connect(call).await.map_err(|cause| match tls::refused_certificate(&cause) {
+                Some(why) => CallError::Certificate { url: call.url.to_owned(), why },
+                None => CallError::Connect { url: call.url.to_owned(), cause },
+            })?;
+        self.exchange(&origin, connection, request()).await.map_err(failed)
     }
 
-    async fn connect(&self, host: &str, port: u16, secure: bool) -> std::io::Result<HttpConnection> {
+    async fn connect(&self, call: &Call<'_>) -> std::io::Result<HttpConnection> {
+        let host = call.uri.host().unwrap_or_default().trim_matches(['[', ']']);
+        let port = call.uri.port_u16().unwrap_or(if call.is_secure { 443 } else { 80 });
         let stream = tokio::time::timeout(MAX_CONNECT_TIMEOUT, TcpStream::connect((host, port))).await??;
         stream.set_nodelay(true)?;
-        if !secure {
+        if !call.is_secure {
             return open(stream).await;
         }
         let name = ServerName::try_from(host.to_owned()).map_err(std::io::Error::other)?;
@@ -290,9 +405,10 @@ impl ClientPool {
         if alive && !connection.sender.is_closed() {
             let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
             let connections = idle.entry(origin.to_owned()).or_default();
-            if connections.len() < MAX_IDLE {
-                connections.push(connection);
+            if connections.len() == MAX_IDLE {
+                connections.remove(0);
             }
+            connections.push(connection);
         }
         Ok(answer)
     }

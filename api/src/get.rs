@@ -1,25 +1,28 @@
 //! The calls that the server answers itself: health checks, documents and metrics.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, LazyLock};
 
 use futures::FutureExt as _;
 use http::Method;
+use matriarch_config::command_settings;
 use matriarch_dcs::{ClusterView, Moment};
 use serde_json::{Map, Value};
 
+use crate::admission::PublicBody;
 use crate::backups::BackupCatalog;
 use crate::call::{AnyCall, CallContext, NoBody, PlainTextBody, RestCall, TypedResponse};
 use crate::documents::{
     ClusterDocument, LoginDocument, MembersDocument, NodeDocument, RoleDocument, SettingsDocument,
     WhyDocument,
 };
+use crate::json_format::spaced;
 use crate::lenient::NumberOrText;
 use crate::overview::{self, MemberReport, OtherMembers, OverviewDocument};
 use crate::routes::{AllowedCallers, ErrorBody};
 use crate::status::NodeStatus;
-use crate::{documents, health, metrics, response, routes, status_page, wall_clock};
+use crate::{documents, health, metrics, response, routes, signature, status_page, wall_clock};
 
 const CHECK: &[u16] = &[200, 503];
 
@@ -93,7 +96,7 @@ pub(crate) static CALLS: &[&dyn AnyCall] = &[
     &RestCall::get(
         "/config",
         &[200, 502],
-        "The configuration that the cluster shares.",
+        "The configuration that the cluster shares. Secret values are shown only with a login.",
         |context, NoBody| config(context).boxed(),
     ),
     &RestCall::get("/metrics", &[200], "Metrics in Prometheus's text format.", |context, NoBody| {
@@ -127,6 +130,7 @@ pub(crate) static CALLS: &[&dyn AnyCall] = &[
         |context, NoBody| openapi(context).boxed(),
     ),
     &BACKUPS,
+    &CHALLENGE,
     &RestCall::get(
         "/login",
         &[200],
@@ -171,6 +175,14 @@ pub static BACKUPS: RestCall<NoBody, BackupCatalog> = RestCall::get(
     "The backups that the leader knows, what runs now, the last archived WAL, the last \
          verification and the last drill.",
     |context, NoBody| backups(context).boxed(),
+);
+
+/// `GET /matriarch/challenge`.
+pub(crate) static CHALLENGE: RestCall<NoBody, NoBody> = RestCall::get(
+    "/matriarch/challenge",
+    &[200],
+    "The header matriarch-challenge, with which a member signs its next call.",
+    |context, NoBody| challenge(context).boxed(),
 );
 
 const fn health_check(path: &'static str, summary: &'static str) -> RestCall<NoBody, NodeDocument> {
@@ -258,7 +270,22 @@ async fn history(context: CallContext) -> TypedResponse<Vec<Vec<NumberOrText>>> 
 }
 
 async fn config(context: CallContext) -> TypedResponse<SettingsDocument> {
-    TypedResponse::or_error(context.current().await.view.as_deref().and_then(documents::config).as_ref(), 502)
+    let Some(mut settings) = context.current().await.view.as_deref().and_then(documents::config) else {
+        return TypedResponse::or_error(None, 502);
+    };
+    let mut answer = response::json(200, spaced(&settings));
+    if command_settings::hide_secrets(&mut settings.0) {
+        answer.extensions_mut().insert(PublicBody(spaced(&settings)));
+    }
+    TypedResponse::raw(answer)
+}
+
+async fn challenge(context: CallContext) -> TypedResponse<NoBody> {
+    let (mut answer, challenge) = (response::bare(200), context.node.signatures.challenge(Moment::now()));
+    if let Ok(challenge) = challenge.try_into() {
+        answer.headers_mut().insert(signature::CHALLENGE, challenge);
+    }
+    TypedResponse::raw(answer)
 }
 
 async fn failsafe(context: CallContext) -> TypedResponse<BTreeMap<String, String>> {
@@ -325,5 +352,6 @@ async fn login(context: CallContext) -> TypedResponse<LoginDocument> {
 }
 
 async fn openapi(_: CallContext) -> TypedResponse<Map<String, Value>> {
-    TypedResponse::raw(response::json(200, routes::openapi()))
+    static DOCUMENT: LazyLock<String> = LazyLock::new(routes::openapi);
+    TypedResponse::raw(response::json(200, DOCUMENT.as_str()))
 }

@@ -1,6 +1,7 @@
 //! The REST API of a node: types, server and client. Also used by the command line.
 
 pub mod access;
+mod admission;
 pub mod audit;
 pub mod backups;
 mod body;
@@ -29,6 +30,7 @@ mod router;
 pub mod routes;
 pub mod sealing;
 pub mod server;
+mod signature;
 mod state;
 pub mod statistics;
 pub mod status;
@@ -45,9 +47,6 @@ pub const PATRONI_VERSION: &str = "4.1.5";
 /// promises not to become leader for now. It contains epoch, number and milliseconds of the
 /// leader's request.
 pub const PROMISE: &str = "matriarch-promise";
-
-/// Header with the members' shared secret (`matriarch/secret` in the store).
-pub const MEMBER_SECRET: &str = "matriarch-secret";
 
 /// The version of matriarch.
 pub const MATRIARCH_VERSION: &str = env!("CARGO_PKG_VERSION");

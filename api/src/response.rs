@@ -118,6 +118,8 @@ impl IntoResponse for AccessDenied {
             | Self::UnknownCertificate
             | Self::NoLogin
             | Self::OtherSite
+            | Self::OnlyMembers
+            | Self::ClearText
             | Self::MayOnlyLook => answer(403, HTML, self.to_string()),
             Self::Busy => answer(429, HTML, self.to_string()),
             Self::Guessing => {

@@ -17,7 +17,7 @@ use matriarch_dcs::Moment;
 use crate::call::{AnyCall, CallContext};
 use crate::response::{self, HttpResponse};
 use crate::state::ApiState;
-use crate::{access, body, get, health, routes};
+use crate::{admission, body, get, health, routes};
 
 type RouterState = Arc<ApiState>;
 type Methods = MethodRouter<RouterState>;
@@ -64,7 +64,7 @@ fn methods_of(call: &'static dyn AnyCall, node: &RouterState) -> Methods {
     let methods =
         on(filter, move |State(node): State<RouterState>, request: Request| serve(call, node, request));
     if route.is_protected() {
-        methods.route_layer(from_fn_with_state((node.clone(), route.callers), access::guard))
+        methods.route_layer(from_fn_with_state((node.clone(), route.callers), admission::guard))
     } else {
         methods
     }
@@ -78,7 +78,11 @@ async fn serve(call: &'static dyn AnyCall, node: RouterState, request: Request) 
     }
     let (head, body) = request.into_parts();
     match body::read(route, &head.headers, body).await {
-        Ok(body) => call.handle(CallContext { node, head }, body).await,
+        Ok(body) if route.is_protected() => call.handle(CallContext { node, head }, body).await,
+        Ok(body) => {
+            let answer = call.handle(CallContext { node: node.clone(), head: head.clone() }, body).await;
+            admission::withhold(&node, &head, answer).await
+        }
         Err(refusal) => refusal.into_response(),
     }
 }

@@ -16,9 +16,19 @@ pub enum AllowedCallers {
     Anyone,
     /// Clients that pass the allowlist, the client certificate and the login.
     Users,
-    /// The same, for calls between members. These are not logged, and `allowlist_include_members` does
-    /// not limit them.
+    /// Clients that sign with the secret of the members.
     Members,
+    /// The same, and clients with the shared login, because Patroni cannot sign.
+    MembersAndPatroni,
+}
+
+impl AllowedCallers {
+    /// True for calls between members. `allowlist_include_members` does not limit them, and those of members are not
+    /// logged.
+    #[must_use]
+    pub fn is_for_members(self) -> bool {
+        matches!(self, Self::Members | Self::MembersAndPatroni)
+    }
 }
 
 /// Whether a call reads a body.

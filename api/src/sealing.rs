@@ -12,8 +12,8 @@ use ring::rand::{SecureRandom as _, SystemRandom};
 pub struct SealingKey(LessSafeKey);
 
 impl SealingKey {
-    /// Derives the key from the members' secret and a password. The secret alone is not enough: each call sends
-    /// it, and `matriarchctl` has it.
+    /// Derives the key from the members' secret and a password. The secret alone is not enough: `matriarchctl` has
+    /// it, and so has each reader of the store.
     #[must_use]
     pub fn new(secret: &Secret, password: Option<&Secret>) -> Option<Self> {
         let extracted = Salt::new(HKDF_SHA256, secret.reveal().as_bytes())

@@ -30,7 +30,7 @@ use crate::PATRONI_VERSION;
 use crate::access::AccessRules;
 use crate::client::RestClient;
 use crate::command::PendingCommand;
-use crate::connection_limit::{Answered, OpenConnections};
+use crate::connection_limit::{Answered, OpenConnections, Turns};
 use crate::identity;
 pub use crate::listen::is_at;
 use crate::listen::listen;
@@ -45,6 +45,8 @@ use crate::tls::{self, ServerFiles, TlsError};
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout of a TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The first byte of a TLS connection. No HTTP request begins with it.
+const TLS_HANDSHAKE: u8 = 22;
 /// How long a failed health check waits after another daemon was replaced.
 const START_GRACE: Duration = Duration::from_secs(5);
 /// How long a server that stops waits for the first request of a connection.
@@ -59,6 +61,10 @@ pub struct ServerSettings {
     pub listen: String,
     /// The TLS files, if a certificate is configured.
     pub tls: Option<ServerFiles>,
+    /// What the port takes besides TLS, if there is a certificate.
+    pub plain_http: PlainHttp,
+    /// The secret of the members that the node knew before. It counts until the store answers.
+    pub saved_secret: Option<Secret>,
     /// User and password for protected calls.
     pub authentication: Option<(String, Secret)>,
     /// Addresses, networks and host names that may make protected calls. If empty, all may.
@@ -78,6 +84,18 @@ pub struct ServerSettings {
     pub users: Vec<RestUser>,
 }
 
+/// What a port with a certificate takes without TLS.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum PlainHttp {
+    /// Nothing, as in Patroni.
+    #[default]
+    Refused,
+    /// All calls, except those with a password from another host. Health checks work as before TLS.
+    WithoutPasswords,
+    /// All calls.
+    Allowed,
+}
+
 impl From<&RestApiConfig> for ServerSettings {
     fn from(section: &RestApiConfig) -> Self {
         let tls = section.certfile.clone().map(|certfile| ServerFiles {
@@ -87,10 +105,18 @@ impl From<&RestApiConfig> for ServerSettings {
             cafile: section.cafile.clone(),
             verify_client: section.verify_client,
         });
+        let of_cluster = section.cluster_certificate.as_ref();
+        let tls = tls.or(of_cluster.map(|certificate| ServerFiles::of_one_file(certificate.file.clone())));
         let login = section.authentication.clone();
         Self {
             listen: section.listen.to_string(),
             tls,
+            plain_http: match of_cluster {
+                None => PlainHttp::Refused,
+                Some(certificate) if certificate.is_required => PlainHttp::WithoutPasswords,
+                Some(_) => PlainHttp::Allowed,
+            },
+            saved_secret: None,
             authentication: login.map(|login| (login.username, login.password)),
             allowlist: section.allowlist.clone(),
             allowlist_include_members: section.allowlist_include_members,
@@ -158,11 +184,24 @@ pub struct RestServer {
     moved: mpsc::UnboundedReceiver<Listener>,
 }
 
+/// The TLS settings of the port.
+struct ServerTls {
+    config: Arc<ServerConfig>,
+    plain_http: PlainHttp,
+}
+
+impl ServerTls {
+    fn of(settings: &ServerSettings) -> Result<Option<Arc<Self>>, TlsError> {
+        let config = settings.tls.as_ref().map(tls::server).transpose()?;
+        Ok(config.map(|config| Arc::new(Self { config: Arc::new(config), plain_http: settings.plain_http })))
+    }
+}
+
 /// Changes the settings of a running server.
 #[derive(Clone)]
 pub struct ServerReload {
     api_state: Arc<ApiState>,
-    tls: Arc<ArcSwapOption<ServerConfig>>,
+    tls: Arc<ArcSwapOption<ServerTls>>,
     listen: Arc<std::sync::Mutex<String>>,
     move_to: mpsc::UnboundedSender<Listener>,
 }
@@ -195,7 +234,7 @@ impl RestServer {
         inputs: ServerInputs,
         former: Option<Listener>,
     ) -> Result<Self, ServerError> {
-        let tls = settings.tls.as_ref().map(tls::server).transpose()?.map(Arc::new);
+        let tls = ServerTls::of(settings)?;
         let policy = policy(settings)?;
         let former = former.filter(|former| is_at(former, &settings.listen));
         let starting = former.is_some().then(|| Moment::now() + START_GRACE);
@@ -281,8 +320,9 @@ impl RestServer {
                         failing = false;
                         let (tls, stop) = (reload.tls.load_full(), shutdown.clone());
                         let answered = Answered::default();
-                        let context = ConnectionContext { router: router.clone(), answered: answered.clone(), stop };
-                        open_connections.admit(connection(socket, peer, tls, context), answered);
+                        let turns = open_connections.turns_of(peer.ip());
+                        let context = ConnectionContext { router: router.clone(), answered: answered.clone(), turns, stop };
+                        open_connections.admit(peer.ip(), connection(socket, peer, tls, context), answered);
                     }
                     Err(error) => {
                         // Probably too many open files. Wait, to avoid a fast loop.
@@ -313,7 +353,7 @@ impl ServerReload {
     /// # Errors
     /// [`ServerError`] with the wrong setting.
     pub fn reload(&self, settings: &ServerSettings) -> Result<Option<OwnedFd>, ServerError> {
-        let tls = settings.tls.as_ref().map(tls::server).transpose()?.map(Arc::new);
+        let tls = ServerTls::of(settings)?;
         let policy = policy(settings)?;
         let mut current = self.listen.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         let mut opened = None;
@@ -333,27 +373,35 @@ impl ServerReload {
 struct ConnectionContext {
     router: Router,
     answered: Answered,
+    turns: Arc<Turns>,
     stop: watch::Receiver<bool>,
 }
 
 async fn connection(
     socket: TcpStream,
     peer: SocketAddr,
-    tls: Option<Arc<ServerConfig>>,
+    tls: Option<Arc<ServerTls>>,
     context: ConnectionContext,
 ) {
     let _ = socket.set_nodelay(true);
     let _ = rustix::net::sockopt::set_socket_keepalive(&socket, true);
-    let Some(tls) = tls else {
-        let caller = Caller { address: peer.ip(), certificate: None };
+    let mut first = [0];
+    if tls.is_some()
+        && !matches!(tokio::time::timeout(HANDSHAKE_TIMEOUT, socket.peek(&mut first)).await, Ok(Ok(1..)))
+    {
+        return;
+    }
+    let Some(tls) = tls.filter(|tls| first == [TLS_HANDSHAKE] || tls.plain_http == PlainHttp::Refused) else {
+        let caller = Caller { address: peer.ip(), certificate: None, is_encrypted: false };
         return serve(socket, caller, context).await;
     };
-    let handshake = tokio_rustls::TlsAcceptor::from(tls).accept(socket);
+    context.turns.handshakes.wait().await;
+    let handshake = tokio_rustls::TlsAcceptor::from(tls.config.clone()).accept(socket);
     match tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await {
         Ok(Ok(stream)) => {
             let presented = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
             let certificate = presented.map(|presented| identity::fingerprint(presented));
-            serve(stream, Caller { address: peer.ip(), certificate }, context).await;
+            serve(stream, Caller { address: peer.ip(), certificate, is_encrypted: true }, context).await;
         }
         Ok(Err(error)) => tracing::debug!("TLS handshake with {peer} failed: {error}"),
         Err(_) => tracing::debug!("TLS handshake with {peer} took too long"),
@@ -364,11 +412,15 @@ async fn serve<S>(stream: S, caller: Caller, context: ConnectionContext)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let ConnectionContext { router, answered, mut stop } = context;
+    let ConnectionContext { router, answered, turns, mut stop } = context;
     let service = service_fn(|mut request: Request<Incoming>| {
         answered.store(true, Ordering::Relaxed);
         request.extensions_mut().insert(caller);
-        router.clone().call(request)
+        let (mut router, turns) = (router.clone(), turns.clone());
+        async move {
+            turns.of_request(&request).wait().await;
+            router.call(request).await
+        }
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
@@ -407,7 +459,7 @@ async fn stopped(flag: &mut watch::Receiver<bool>) {
 /// # Errors
 /// [`ServerError`] with the wrong setting.
 pub fn check_settings(settings: &ServerSettings) -> Result<(), ServerError> {
-    settings.tls.as_ref().map(tls::server).transpose()?;
+    ServerTls::of(settings)?;
     policy(settings).map(drop)
 }
 
@@ -426,5 +478,9 @@ fn policy(settings: &ServerSettings) -> Result<ApiPolicy, ServerError> {
         ServerTokens::ProductOnly => "Patroni".to_owned(),
     };
     let server = HeaderValue::from_str(&server).map_err(|_| ServerError::Header("Server".to_owned()))?;
-    Ok(ApiPolicy { access, response_headers: ResponseHeaders { server, extra } })
+    Ok(ApiPolicy {
+        access,
+        response_headers: ResponseHeaders { server, extra },
+        saved_secret: settings.saved_secret.clone(),
+    })
 }

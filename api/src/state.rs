@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use axum::body::Bytes;
+use matriarch_config::Secret;
 use matriarch_dcs::{ClusterView, LogLimit, Moment, WatchedView};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
@@ -18,6 +19,7 @@ use crate::overview::ReportCache;
 use crate::recording::RecentDecisions;
 use crate::response::ResponseHeaders;
 use crate::server::ServerInputs;
+use crate::signature::SignatureChecker;
 use crate::status::{NodeStatus, PostgresRole, PostgresState};
 use crate::{cluster_settings, documents, health};
 
@@ -34,6 +36,8 @@ const MAX_STATUS_AGE: Duration = Duration::from_millis(20);
 pub(crate) struct ApiPolicy {
     pub(crate) access: AccessRules,
     pub(crate) response_headers: ResponseHeaders,
+    /// The secret of the members while the store has not answered.
+    pub(crate) saved_secret: Option<Secret>,
 }
 
 /// The client of a call.
@@ -42,6 +46,8 @@ pub(crate) struct Caller {
     pub(crate) address: IpAddr,
     /// SHA-256 of the client's verified certificate.
     pub(crate) certificate: Option<[u8; 32]>,
+    /// True if it uses TLS.
+    pub(crate) is_encrypted: bool,
 }
 
 /// The shared state of all REST handlers.
@@ -59,6 +65,7 @@ pub(crate) struct ApiState {
     /// The wrong passwords of each client.
     pub(crate) failed_logins: Mutex<FailedLogins>,
     pub(crate) reports: ReportCache,
+    pub(crate) signatures: SignatureChecker,
     rendered: ArcSwap<CachedDocument>,
     /// Until then, a failed health check waits: the node has just replaced another daemon.
     starting: Option<Moment>,
@@ -104,6 +111,7 @@ impl ApiState {
             failed_logins: Mutex::default(),
             hostname: rustix::system::uname().nodename().to_string_lossy().into_owned(),
             reports: ReportCache::default(),
+            signatures: SignatureChecker::new(),
             rendered: ArcSwap::from_pointee(rendered),
             starting,
         }

@@ -7,11 +7,11 @@ use matriarch_config::{CtlSection, Secret, VerifyClient};
 use matriarch_dcs::tls::{ClientVerifier, ServerVerifier, is_of_first_version};
 use rustls::client::WebPkiServerVerifier;
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{ClientConfig, Error, InconsistentKeys, RootCertStore, ServerConfig};
+use rustls::{CertificateError, ClientConfig, Error, InconsistentKeys, RootCertStore, ServerConfig};
 
 use crate::private_key;
 
@@ -78,6 +78,14 @@ pub struct ServerFiles {
     pub cafile: Option<PathBuf>,
     /// Whether clients need a certificate.
     pub verify_client: VerifyClient,
+}
+
+impl ServerFiles {
+    /// A certificate and its key in one file, without client certificates.
+    #[must_use]
+    pub fn of_one_file(certfile: PathBuf) -> Self {
+        Self { certfile, keyfile: None, password: None, cafile: None, verify_client: VerifyClient::None }
+    }
 }
 
 /// The TLS files of a client (section `ctl`, otherwise `restapi`).
@@ -171,7 +179,7 @@ fn server_verifier(files: &ClientFiles) -> Result<ServerVerifier, TlsError> {
     let path = files.cacert.clone().unwrap_or_default();
     let (roots, trusted) = match (files.verify, &files.cacert) {
         (VerifyServer::Nothing, _) | (VerifyServer::Chain, None) => (None, Vec::new()),
-        (VerifyServer::Name, None) => (Some(system_roots()), Vec::new()),
+        (VerifyServer::Name, None) => (Some(system_roots()).filter(|roots| !roots.is_empty()), Vec::new()),
         (_, Some(path)) => {
             let trusted = certificates(path)?;
             (Some(roots(path, &trusted)?), trusted)
@@ -180,10 +188,44 @@ fn server_verifier(files: &ClientFiles) -> Result<ServerVerifier, TlsError> {
     let chain = roots.map(|roots| WebPkiServerVerifier::builder_with_provider(roots, provider()).build());
     let chain = chain.transpose().map_err(|cause| TlsError::Authority { path, cause })?;
     Ok(ServerVerifier {
+        trusts_nobody: chain.is_none() && files.verify == VerifyServer::Name,
         chain,
         trusted,
         is_name_checked: files.verify == VerifyServer::Name,
         provider: provider(),
+    })
+}
+
+/// Returns why a connection failed and what to do, if the cause is the certificate of the server.
+#[must_use]
+pub fn refused_certificate(error: &(dyn std::error::Error + 'static)) -> Option<String> {
+    let causes = std::iter::successors(Some(error), |error| error.source());
+    let mut inner =
+        causes.filter_map(|error| error.downcast_ref::<std::io::Error>()?.get_ref()?.downcast_ref());
+    let Error::InvalidCertificate(why) = inner.next()? else { return None };
+    let date = |time: &UnixTime| {
+        let time =
+            i64::try_from(time.as_secs()).ok().and_then(|time| jiff::Timestamp::from_second(time).ok());
+        time.map(|time| time.to_string()).unwrap_or_default()
+    };
+    Some(match why {
+        CertificateError::ExpiredContext { time, not_after } => format!(
+            "its certificate ended at {}, and the clock of this host says {}: correct the clock of the host that is wrong, or \
+             renew the certificate",
+            date(not_after),
+            date(time)
+        ),
+        CertificateError::NotValidYetContext { time, not_before } => format!(
+            "its certificate begins at {}, and the clock of this host says {}: correct the clock of the host that is wrong",
+            date(not_before),
+            date(time)
+        ),
+        CertificateError::UnknownIssuer | CertificateError::BadSignature => {
+            "its certificate is of another authority (UnknownIssuer): check that it belongs to this cluster, and that \
+             ctl.cacert or sslrootcert names a copy of its root.crt"
+                .to_owned()
+        }
+        why => format!("its certificate is refused ({why}): replace it, or connect by a name that it has"),
     })
 }
 

@@ -259,6 +259,9 @@ impl ClusterConfig {
     /// store, because nodes ignore invalid values.
     #[must_use]
     pub fn new_problem(before: &Value, after: &Value) -> Option<String> {
+        if let Some(why) = crate::command_settings::refusal(before, after) {
+            return Some(format!("{why}; nothing was changed"));
+        }
         let errors = |document: &Value| {
             let mut problems = Self::wrong_values(document);
             // A node corrects this value, but the operator would count on a failover time that it never has.

@@ -1,106 +1,277 @@
-//! Finds settings that decide which commands run as the server's user: commands, libraries, access
-//! rules and the names of files. If users with the role `approve` exist, only they may change
-//! these settings over REST.
+//! Rules for changes of the cluster's settings: which ones the role `operate` may make, which characters a value may
+//! have, and which values are secret.
 
-use serde_json::Value;
+use serde_json::{Map, Value};
+
+use crate::{pgbackrest_options, postgres_parameters};
+
+/// What a caller without a login reads instead of a secret value.
+pub const HIDDEN: &str = "(secret)";
+
+/// The settings that the role `operate` may change where a user has the role `approve`. None of them names a program,
+/// a file or a host, gives access, or lets old data go earlier. `*` stands for any text.
+pub const OPERATE_SETTINGS: &[&str] = &[
+    "ttl",
+    "loop_wait",
+    "retry_timeout",
+    "maximum_lag_on_*",
+    "max_timelines_history",
+    "primary_*",
+    "master_*",
+    "failure_timeout",
+    "synchronous_*",
+    "failsafe_mode",
+    "check_timeline",
+    "pause",
+    "member_slots_ttl",
+    "slots.*",
+    "ignore_slots",
+    "standby_cluster.primary_slot_name",
+    "standby_cluster.application_name",
+    "standby_cluster.recovery_min_apply_delay",
+    "drill.schedule",
+    "drill.max_*",
+    "drill.amcheck",
+    "drill.database",
+    "drill.row_counts",
+    "drill.checksums",
+    "postgresql.use_slots",
+    "postgresql.use_pg_rewind",
+    "postgresql.pg_ctl_timeout",
+    "postgresql.remove_data_directory_on_*",
+    "matriarch.rewind",
+    "matriarch.single",
+    "matriarch.min_free_space",
+    "matriarch.deletion_protection",
+    "matriarch.smoke_test.timeout",
+];
+
+/// The parameters of Postgres that it may change. `*` matches only those whose value is a number, a switch or a word
+/// of a list.
+pub const OPERATE_PARAMETERS: &[&str] = &[
+    "autovacuum*",
+    "vacuum_*",
+    "bgwriter_*",
+    "checkpoint_*",
+    "commit_*",
+    "enable_*",
+    "geqo*",
+    "hot_standby*",
+    "huge_page*",
+    "io_*",
+    "jit*",
+    "max_*",
+    "min_*",
+    "tcp_*",
+    "track_*",
+    "wal_*",
+    "log_*_duration*",
+    "log_checkpoints",
+    "log_connections",
+    "log_disconnections",
+    "log_lock_waits",
+    "log_temp_files",
+    "*_after",
+    "*_buffers",
+    "*_concurrency",
+    "*_cost",
+    "*_delay",
+    "*_limit",
+    "*_mem",
+    "*_size",
+    "*_timeout",
+    "default_statistics_target",
+    "hash_mem_multiplier",
+    "plan_cache_mode",
+    "synchronous_commit",
+    "synchronous_standby_names",
+    "datestyle",
+    "timezone",
+    "log_timezone",
+    "pg_stat_statements.max",
+    "pg_stat_statements.track",
+    "auto_explain.log_min_duration",
+];
+
+/// The settings whose values may have several lines and tabs. Each format that gets them can hold these.
+const SEVERAL_LINES: &[&str] = &[
+    "*command",
+    "*.commands.*",
+    "*.callbacks.*",
+    "*.pre_promote",
+    "*.before_stop",
+    "*.pg_hba*",
+    "*.pg_ident*",
+    "*.log_line_prefix",
+    "*.sql",
+    "drill.queries.*",
+];
+
+/// The settings whose values are secret, besides options of pgBackRest.
+const SECRETS: &[&str] = &["*password", "*secret", "*token", "*_webhook", "*primary_conninfo"];
+
+/// A setting that differs between two documents.
+struct ChangedSetting<'a> {
+    /// Its path, for example `postgresql.parameters.work_mem`.
+    path: String,
+    before: &'a Value,
+    after: &'a Value,
+}
+
+fn changes<'a>(before: &'a Value, after: &'a Value) -> Vec<ChangedSetting<'a>> {
+    let mut found = Vec::new();
+    collect(before, after, "", &mut found);
+    found.sort_by(|one, other| one.path.cmp(&other.path));
+    found
+}
+
+fn collect<'a>(before: &'a Value, after: &'a Value, path: &str, found: &mut Vec<ChangedSetting<'a>>) {
+    if before == after {
+        return;
+    }
+    // List the settings of a section also if it is new, was removed, or replaces another value.
+    let keys = |value: &'a Value| value.as_object().into_iter().flat_map(Map::keys);
+    let keys: std::collections::BTreeSet<&String> = keys(before).chain(keys(after)).collect();
+    if keys.is_empty() {
+        found.push(ChangedSetting { path: path.to_owned(), before, after });
+    }
+    for key in keys {
+        let below = if path.is_empty() { key.clone() } else { format!("{path}.{key}") };
+        let value = |section: &'a Value| section.get(key).unwrap_or(&Value::Null);
+        collect(value(before), value(after), &below, found);
+    }
+}
 
 /// The sorted paths of all settings that differ, for example `postgresql.parameters.work_mem`.
 #[must_use]
 pub fn differences(before: &Value, after: &Value) -> Vec<String> {
-    let mut found = Vec::new();
-    collect(before, after, "", &mut found);
-    found.sort();
-    found.dedup();
-    found
+    changes(before, after).iter().map(|change| change.path.escape_debug().to_string()).collect()
 }
 
-fn collect(before: &Value, after: &Value, path: &str, found: &mut Vec<String>) {
-    if before == after {
-        return;
-    }
-    let empty = serde_json::Map::new();
-    let fields = |value: &'_ Value| value.as_object().cloned();
-    let (old, new) = (fields(before), fields(after));
-    // List the settings of a section also if it is new, was removed, or replaces another value.
-    let is_section = old.is_some() || new.is_some();
-    let (old, new) = (old.unwrap_or_else(|| empty.clone()), new.unwrap_or(empty));
-    if !is_section || (old.is_empty() && new.is_empty()) {
-        found.push(path.to_owned());
-        return;
-    }
-    for key in old.keys().chain(new.keys()) {
-        let below = if path.is_empty() { key.clone() } else { format!("{path}.{key}") };
-        let value = |fields: &serde_json::Map<String, Value>| fields.get(key).cloned().unwrap_or_default();
-        collect(&value(&old), &value(&new), &below, found);
-    }
-}
-
-/// Returns the first changed setting that decides which commands run as the server's user, or who
-/// gets its passwords.
+/// Returns the first changed setting that the role `operate` may not change.
 #[must_use]
 pub fn privileged_change(before: &Value, after: &Value) -> Option<String> {
     // Without a source, the cluster follows no other server and runs no command for it.
-    let is_standby_cluster = after.get("standby_cluster").is_some_and(Value::is_object);
-    let is_removed = |path: &str| !is_standby_cluster && path.starts_with("standby_cluster.");
-    let is_changed = |path: &String| (is_privileged(path) || loads_file(path, after)) && !is_removed(path);
-    differences(before, after).into_iter().find(is_changed)
+    let is_promoted = after.get("standby_cluster").is_none_or(Value::is_null);
+    let is_empty = |value: &Value| value.is_null() || value.as_object().is_some_and(Map::is_empty);
+    let is_harmless = |change: &ChangedSetting<'_>| {
+        may_operate(change)
+            || (is_promoted && change.path.starts_with("standby_cluster."))
+            || (is_empty(change.before) && is_empty(change.after))
+    };
+    changes(before, after).into_iter().find(|change| !is_harmless(change)).map(|change| change.path)
 }
 
-/// Returns true for the output plugin of a slot if it is a path. Postgres runs the code in that file.
-fn loads_file(path: &str, settings: &Value) -> bool {
-    let value = settings.pointer(&format!("/{}", path.replace('.', "/"))).and_then(Value::as_str);
-    path.ends_with(".plugin") && value.is_some_and(|plugin| plugin.contains('/'))
-}
-
-/// Parameters that name a file that Postgres writes, or its content. A log file can become a list
-/// of keys for SSH.
-const WRITES_FILES: [&str; 5] =
-    ["log_directory", "log_filename", "log_line_prefix", "log_file_mode", "external_pid_file"];
-
-fn is_privileged(path: &str) -> bool {
-    let path = path.to_lowercase();
-    let mut words = path.split('.');
-    let (section, key) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
-    let last = path.rsplit('.').next().unwrap_or_default();
-    let by_name = last.contains("command")
-        || last.contains("librar")
-        || last.ends_with("_path")
-        // The members send what happens in the cluster to this address.
-        || last.ends_with("_webhook")
-        // A superuser runs it, and SQL can run programs.
-        || last == "sql"
-        // Code that a language runs first, such as plperl.on_init.
-        || last.ends_with("_init")
-        || last.ends_with("start_proc")
-        || WRITES_FILES.contains(&last)
-        || ["jit_provider", "hba_file", "ident_file", "config_file"].contains(&last);
-    match section {
-        // Its options name programs, and where the WAL and its keys go.
-        "backup" => true,
-        // All data go to its directory, and its retention removes dumps.
-        "dump" => true,
-        // A superuser runs its queries.
-        "drill" => ["queries", "directory"].contains(&key),
-        "postgresql" => {
-            let harmless = ["parameters", "use_slots", "use_pg_rewind", "use_unix_socket", "pg_ctl_timeout"];
-            let is_parameter = key.starts_with("parameters") || key == "recovery_conf";
-            // The other keys are callbacks, replica methods and access rules.
-            by_name
-                || !(is_parameter
-                    || harmless.contains(&key)
-                    || key.starts_with("remove_data_directory")
-                    || key == "maximum_lag_on_syncnode")
-        }
-        // The members send the replication password to this server.
-        "standby_cluster" => by_name || ["host", "port", "create_replica_methods"].contains(&key),
-        _ => by_name,
+fn may_operate(change: &ChangedSetting<'_>) -> bool {
+    let path = change.path.to_lowercase();
+    // Postgres runs the code of an output plugin, so it must be one that is installed with it.
+    if path.ends_with(".plugin") && change.after.as_str().is_some_and(|plugin| plugin.contains('/')) {
+        return false;
     }
+    let sections = [
+        "parameters",
+        "parameters_primary",
+        "parameters_replica",
+        "parameters_standby_leader",
+        "recovery_conf",
+    ];
+    let parameter = sections.iter().find_map(|section| path.strip_prefix(&format!("postgresql.{section}.")));
+    match parameter {
+        Some(name) if postgres_parameters::has_fixed_values(name) => matches_any(OPERATE_PARAMETERS, name),
+        Some(name) => OPERATE_PARAMETERS.contains(&name) && !name.contains('*'),
+        None => matches_any(OPERATE_SETTINGS, &path),
+    }
+}
+
+/// Returns why a changed setting must not be written, whoever asks for it.
+pub(crate) fn refusal(before: &Value, after: &Value) -> Option<String> {
+    changes(before, after).into_iter().filter(|change| !change.after.is_null()).find_map(|change| {
+        let (path, lower) = (change.path.escape_debug(), change.path.to_lowercase());
+        let may_have_lines = matches_any(SEVERAL_LINES, &lower);
+        let is_forbidden =
+            |letter: char| letter.is_control() && !(may_have_lines && "\t\n\r".contains(letter));
+        if lower.contains(char::is_control) || has_letter(change.after, &is_forbidden) {
+            return Some(format!("{path} has a control character, such as a line break or a tab: remove it"));
+        }
+        if is_secret(&lower) && *change.after == HIDDEN {
+            return Some(format!(
+                "{path} is {HIDDEN}, as shown to callers without a login: read the settings with one"
+            ));
+        }
+        let is_key = lower.strip_prefix("backup.options.").is_some_and(pgbackrest_options::is_secret);
+        is_key.then(|| {
+            format!("{path} is a secret: write it into backup.credentials_file on each host instead")
+        })
+    })
+}
+
+fn has_letter(value: &Value, is_match: &dyn Fn(char) -> bool) -> bool {
+    match value {
+        Value::String(text) => text.contains(is_match),
+        Value::Array(items) => items.iter().any(|item| has_letter(item, is_match)),
+        Value::Object(fields) => {
+            fields.iter().any(|(key, item)| key.contains(is_match) || has_letter(item, is_match))
+        }
+        _ => false,
+    }
+}
+
+fn is_secret(path: &str) -> bool {
+    matches_any(SECRETS, path)
+        || path.strip_prefix("backup.options.").is_some_and(pgbackrest_options::is_secret)
+}
+
+/// Replaces the secret values by [`HIDDEN`], and the secret options in the rules of `pg_hba`. Returns true if there
+/// were any.
+pub fn hide_secrets(settings: &mut Map<String, Value>) -> bool {
+    settings.iter_mut().fold(false, |found, (key, value)| hide(&key.to_lowercase(), value) | found)
+}
+
+fn hide(path: &str, value: &mut Value) -> bool {
+    match value {
+        Value::Object(fields) => fields.iter_mut().fold(false, |found, (key, value)| {
+            hide(&format!("{path}.{}", key.to_lowercase()), value) | found
+        }),
+        Value::Array(items) => items.iter_mut().fold(false, |found, item| hide(path, item) | found),
+        Value::String(rule) if path.contains(".pg_hba") => {
+            let Some(at) =
+                ["ldapbindpasswd", "radiussecret"].iter().filter_map(|option| rule.find(option)).min()
+            else {
+                return false;
+            };
+            // Postgres cannot read this word, so a caller who writes the rule back is refused.
+            rule.replace_range(at.., HIDDEN);
+            true
+        }
+        Value::Null | Value::Bool(_) => false,
+        _ if is_secret(path) => {
+            *value = HIDDEN.into();
+            true
+        }
+        _ => false,
+    }
+}
+
+fn matches_any(patterns: &[&str], text: &str) -> bool {
+    patterns.iter().any(|pattern| matches(pattern, text))
+}
+
+fn matches(pattern: &str, text: &str) -> bool {
+    let Some((start, rest)) = pattern.split_once('*') else { return pattern == text };
+    let Some(text) = text.strip_prefix(start) else { return false };
+    (0..=text.len()).filter_map(|at| text.get(at..)).any(|end| matches(rest, end))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
+
+    /// Returns a document with one setting. Names of parameters keep their dots.
+    fn with(path: &str, value: Value) -> Value {
+        path.splitn(3, '.').collect::<Vec<_>>().iter().rev().fold(value, |below, key| json!({ *key: below }))
+    }
 
     #[test]
     fn differences_name_each_setting() {
@@ -114,41 +285,34 @@ mod tests {
     }
 
     #[test]
-    fn settings_that_run_commands_are_known() {
-        for path in [
-            "postgresql.parameters.archive_command",
-            "postgresql.parameters.Restore_Command",
-            "postgresql.parameters.shared_preload_libraries",
-            "postgresql.parameters.archive_library",
-            "postgresql.parameters.dynamic_library_path",
-            "postgresql.parameters.ssl_passphrase_command",
-            "postgresql.parameters_primary.archive_command",
-            "postgresql.recovery_conf.restore_command",
-            "postgresql.callbacks.on_start",
-            "postgresql.pre_promote",
-            "postgresql.create_replica_methods",
-            "postgresql.wal_g.command",
-            "postgresql.pg_hba",
-            "postgresql.parameters.log_directory",
-            "postgresql.parameters.log_filename",
-            "postgresql.parameters.log_line_prefix",
-            "postgresql.parameters.plperl.on_plperlu_init",
-            "postgresql.parameters.pltcl.start_proc",
-            "standby_cluster.host",
-            "standby_cluster.port",
-            "standby_cluster.restore_command",
-            "standby_cluster.create_replica_methods",
-            "matriarch.event_command",
-            "matriarch.event_webhook",
-            "matriarch.smoke_test.command",
-            "matriarch.smoke_test.sql",
-            "postgresql",
-        ] {
-            assert!(is_privileged(path), "{path}");
+    fn operate_may_change_only_what_is_listed() {
+        let may = |path: &str| privileged_change(&json!({}), &with(path, json!("1"))).is_none();
+        let parameters = "archive_command Restore_Command shared_preload_libraries dynamic_library_path log_directory \
+            log_line_prefix plperl.on_plperlu_init unix_socket_directories promote_trigger_file include extension_destdir \
+            basic_archive.archive_directory stats_temp_directory ssl ssl_cert_file jit_provider archive_mode fsync \
+            allow_system_table_mods unix_socket_permissions log_file_mode wal_new_directory x.max_size max_*";
+        for name in parameters.split_whitespace() {
+            for section in ["parameters", "parameters_primary", "recovery_conf"] {
+                assert!(!may(&format!("postgresql.{section}.{name}")), "{section}.{name}");
+            }
         }
-        for path in ["ttl", "pause", "postgresql.parameters.work_mem", "postgresql.use_slots", "slots.x.type"]
+        let settings = "postgresql postgresql.callbacks.on_start postgresql.pre_promote postgresql.pg_hba \
+            postgresql.wal_g.command postgresql.basebackup standby_cluster.create_replica_methods matriarch.event_webhook \
+            matriarch.smoke_test.sql matriarch.quarantine_retention drill.queries.a backup.nice dump.directory unknown";
+        for path in settings.split_whitespace() {
+            assert!(!may(path), "{path}");
+        }
+        for path in ["ttl", "pause", "postgresql.parameters.Work_Mem", "postgresql.use_slots", "slots.x.type"]
         {
-            assert!(!is_privileged(path), "{path}");
+            assert!(may(path), "{path}");
+        }
+    }
+
+    #[test]
+    fn the_page_lists_what_operate_may_change() {
+        let page = include_str!("../../docs/src/operate/security.md");
+        for name in OPERATE_SETTINGS.iter().chain(OPERATE_PARAMETERS) {
+            assert!(page.contains(&format!("`{name}`")), "{name}");
         }
     }
 
@@ -168,10 +332,10 @@ mod tests {
     /// Operators may create logical slots, but not name the file of the plugin.
     #[test]
     fn a_plugin_may_not_be_a_file() {
-        let slot = |plugin: &str| json!({"slots": {"cdc": {"database": "app", "plugin": plugin}}});
+        let slot = |plugin: &str| json!({"slots": {"c.d/c": {"database": "app", "plugin": plugin}}});
         assert_eq!(privileged_change(&json!({}), &slot("pgoutput")), None);
         let found = privileged_change(&slot("pgoutput"), &slot("/tmp/x"));
-        assert_eq!(found, Some("slots.cdc.plugin".to_owned()));
+        assert_eq!(found, Some("slots.c.d/c.plugin".to_owned()));
     }
 
     /// Operators may promote a standby cluster, but not make it follow another server.
@@ -181,5 +345,37 @@ mod tests {
         let none = json!({"ttl": 30});
         assert_eq!(privileged_change(&standby, &none), None);
         assert_eq!(privileged_change(&none, &standby), Some("standby_cluster.host".to_owned()));
+    }
+
+    #[test]
+    fn control_characters_are_refused_for_everybody() {
+        let is_refused = |path: &str, value: Value| refusal(&json!({}), &with(path, value)).is_some();
+        assert!(is_refused("postgresql.parameters.unix_socket_directories", json!("/a\nb")));
+        assert!(is_refused("standby_cluster.application_name", json!("a\tb")));
+        assert!(is_refused("postgresql.parameters.archive_command", json!("a\0b")));
+        assert!(is_refused("ignore_slots", json!([{"name": "a\x1b"}])));
+        assert!(is_refused("slots.a\nb.type", json!("physical")));
+        assert!(!is_refused("postgresql.parameters.archive_command", json!("a &&\n\tb\n")));
+        assert!(!is_refused("postgresql.pg_hba", json!(["host\tall all all md5"])));
+    }
+
+    #[test]
+    fn secrets_are_hidden_and_not_written() {
+        let rule = "host all all all ldap ldapserver=a ldapbindpasswd=KEY";
+        let Value::Object(mut settings) = json!({
+            "backup": {"options": {"repo1-cipher-pass": "KEY", "repo1-s3-key-type": "auto"}},
+            "matriarch": {"event_webhook": "https://a/KEY"},
+            "postgresql": {"pg_hba": [rule], "parameters": {"password_encryption": "md5"}},
+        }) else {
+            unreachable!()
+        };
+        let before = Value::Object(settings.clone());
+        assert!(refusal(&json!({}), &before).unwrap().contains("credentials_file"));
+        assert!(hide_secrets(&mut settings));
+        let public = Value::Object(settings);
+        assert_eq!(differences(&before, &public).len(), 3);
+        assert!(!public.to_string().contains("KEY"), "{public}");
+        assert!(refusal(&before, &public).unwrap().contains("without a login"));
+        assert!(crate::hba::refusal(public["postgresql"]["pg_hba"][0].as_str().unwrap()).is_some());
     }
 }

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use crate::check::{self, DocumentKind};
 use crate::environment;
+use crate::keyring;
 use crate::legacy;
 use crate::load;
 use crate::problem::{Problem, Problems, Severity, ValueOrigin};
@@ -89,11 +90,8 @@ pub fn load_ctl(
         }),
         ctl: CtlSection::from_tree(&tree),
         own_api: own_api(&tree),
-        secret_file: read::path(&tree, "postgresql.data_dir").map(|data_dir| {
-            let mut name = data_dir.components().collect::<PathBuf>().into_os_string();
-            name.push(SECRET_FILE);
-            PathBuf::from(name)
-        }),
+        secret_file: read::path(&tree, "postgresql.data_dir")
+            .map(|data_dir| keyring::beside(&data_dir, SECRET_FILE)),
         warnings: Vec::new(),
     };
     if let Some(url) = url
@@ -165,7 +163,8 @@ fn own_api(tree: &YamlNode) -> Option<String> {
     if address.is_any() {
         address.host = "localhost".to_owned();
     }
-    let scheme = if read::text(tree, "restapi.certfile").is_some() { "https" } else { "http" };
+    let has_tls = read::text(tree, "restapi.certfile").is_some() || keyring::root_file(tree).is_some();
+    let scheme = if has_tls { "https" } else { "http" };
     Some(format!("{scheme}://{address}"))
 }
 

@@ -16,6 +16,7 @@ mod dump;
 mod environment;
 pub mod hba;
 mod hooks;
+mod keyring;
 mod keys;
 mod legacy;
 mod load;
@@ -33,9 +34,11 @@ mod pgbackrest_options;
 mod pgbouncer;
 mod postgres;
 pub mod postgres_parameters;
+pub mod private_text;
 mod problem;
 mod program_arguments;
 pub mod quantity;
+pub mod quoting;
 mod raft;
 mod read;
 mod reference;
@@ -75,13 +78,14 @@ pub use drill::DrillSettings;
 pub use dump::DumpSettings;
 pub use environment::process_environment;
 pub use hooks::{Hooks, SmokeTestConfig};
+pub use keyring::{Keyring, KeyringConfig, PasswordStage, ROOT_FILE, SharedPassword, TlsMode};
 pub use load::{LoadedConfig, examine, load, merged, readable_files, unprotected_settings};
 pub use log::{LogConfig, LogFormat, LogLevel, LogType};
 pub use merged_settings::{
     CloneSettings, MergedSettings, OperatorCommands, RecoverySettings, RepairSettings,
 };
 pub use name::{BadName, NodeName};
-pub use new_cluster::{NewNode, PASSWORD_FILES, named_address};
+pub use new_cluster::{AUTHORITY_FILE, NewNode, PASSWORD_FILES, named_address};
 pub use node::{
     LeaseFirewall, MatriarchConfig, NodeConfig, RecorderConfig, RewindPolicy, WatchdogConfig, WatchdogMode,
 };
@@ -92,7 +96,7 @@ pub use problem::{Problem, Problems, Severity, ValueOrigin};
 pub use program_arguments::{PostgresTool, ToolArguments};
 pub use raft::{RaftConfig, RaftTls};
 pub use reference::reference;
-pub use rest::{CtlSection, Login, RestApiConfig, ServerTokens, VerifyClient};
+pub use rest::{ClusterCertificate, CtlSection, Login, RestApiConfig, ServerTokens, VerifyClient};
 pub use role::{RoleSettings, SettingsByRole, SettingsRole};
 pub use sample_config::{PLACEHOLDER, Passwords, RunningServer, SampleConfig, SampleInput};
 pub use schema::schema;

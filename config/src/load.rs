@@ -73,13 +73,21 @@ pub fn unprotected_settings(
     environment: impl Iterator<Item = (String, String)>,
 ) -> Problems {
     let tree = read_all(argument, environment).tree;
-    sorted([passwordless_access::problems(&tree), readable_files(argument)].concat())
+    sorted([passwordless_access::problems(&tree), readable(argument, &tree)].concat())
 }
 
-/// The configuration files that other users can read.
-#[must_use]
-pub fn readable_files(argument: Option<&Path>) -> Vec<Problem> {
-    passwordless_access::files(argument.and_then(|argument| files(argument).ok()).unwrap_or_default())
+/// The configuration files and password files that other users can read.
+pub fn readable_files(
+    argument: Option<&Path>,
+    environment: impl Iterator<Item = (String, String)>,
+) -> Vec<Problem> {
+    readable(argument, &read_all(argument, environment).tree)
+}
+
+fn readable(argument: Option<&Path>, tree: &YamlNode) -> Vec<Problem> {
+    let configuration = argument.and_then(|argument| files(argument).ok()).unwrap_or_default();
+    let all = configuration.into_iter().chain(password_file::secret_files(tree));
+    all.filter_map(|file| passwordless_access::readable_file(&file)).collect()
 }
 
 /// The result of reading, as far as it is valid.

@@ -50,20 +50,16 @@ pub(crate) const MANAGED: &[ManagedParameter] = &[
 ];
 
 /// Recovery parameters that operators can set for replicas.
-pub(crate) const RECOVERY: &[&str] = &[
-    "restore_command",
-    "archive_cleanup_command",
-    "recovery_end_command",
-    "recovery_min_apply_delay",
-    "promote_trigger_file",
-    "trigger_file",
-];
+pub(crate) const RECOVERY: &[&str] =
+    &["restore_command", "archive_cleanup_command", "recovery_end_command", "recovery_min_apply_delay"];
 
-/// Recovery parameters that only matriarch sets.
+/// Recovery parameters that only matriarch sets, or that would promote a standby without the lease.
 pub(crate) const UPSTREAM: &[&str] = &[
     "primary_conninfo",
     "primary_slot_name",
     "standby_mode",
+    "promote_trigger_file",
+    "trigger_file",
     "recovery_target",
     "recovery_target_name",
     "recovery_target_time",

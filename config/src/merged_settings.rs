@@ -12,12 +12,12 @@ use crate::problem::{Problem, Severity, ValueOrigin};
 use crate::program_arguments::{PostgresTool, ToolArguments};
 use crate::quantity;
 use crate::read;
-use crate::role::SettingsByRole;
+use crate::role::{SettingsByRole, SettingsRole};
 use crate::standby;
 use crate::tree::{YamlNode, YamlValue};
 use crate::version_features::VersionFeature;
 use crate::{
-    BackupConfig, ClusterConfig, MatriarchConfig, NodeConfig, PermanentSlot, hba, unsafe_parameters,
+    BackupConfig, ClusterConfig, MatriarchConfig, NodeConfig, PermanentSlot, TlsMode, hba, unsafe_parameters,
 };
 
 /// The merged settings of a node's Postgres.
@@ -25,6 +25,8 @@ use crate::{
 pub struct MergedSettings {
     /// All parameters for postgresql.conf. Names are in lower case, values are text.
     pub parameters: BTreeMap<String, String>,
+    /// The setting with which the operator controls the TLS of Postgres. The keyring is then not used for it.
+    pub own_tls: Option<String>,
     /// The content of pg_hba.conf, if matriarch writes it.
     pub pg_hba: Option<Vec<String>>,
     /// The content of pg_ident.conf, if matriarch writes it.
@@ -137,12 +139,19 @@ impl MergedSettings {
         remove_client_compression(&mut basebackup, server_major, &mut warnings);
         let flag = |key: &str| read::boolean(&merged, &format!("postgresql.{key}"), false);
         let mut overlays = SettingsByRole::read(&document, &node.postgresql.section, &mut warnings);
+        let own_tls = own_tls(node, &parameters, &overlays);
+        if own_tls.is_none() && node.keyring.saved.tls != TlsMode::Off {
+            let file = node.keyring.server_file().display().to_string();
+            let tls = [("ssl", "on".to_owned()), ("ssl_cert_file", file.clone()), ("ssl_key_file", file)];
+            parameters.extend(tls.map(|(name, value)| (name.to_owned(), value)));
+        }
         let mut pg_hba =
             unless_file_is_set(&parameters, "hba_file", read::lines(&merged, "postgresql.pg_hba"));
         for rules in std::iter::once(&mut pg_hba).chain(overlays.rules_mut()) {
             clear_if_unreadable(rules, &mut warnings);
         }
         Self {
+            own_tls,
             pg_hba,
             pg_ident: unless_file_is_set(
                 &parameters,
@@ -185,6 +194,26 @@ impl MergedSettings {
         let list = self.parameters.get("unix_socket_directories")?;
         list.split(',').map(str::trim).find(|dir| dir.starts_with('/')).map(PathBuf::from)
     }
+}
+
+/// Returns the first setting that names a certificate or an authority for Postgres, or turns its TLS off.
+fn own_tls(
+    node: &NodeConfig,
+    parameters: &BTreeMap<String, String>,
+    overlays: &SettingsByRole,
+) -> Option<String> {
+    let of_roles = SettingsRole::ALL.into_iter().flat_map(|role| &overlays.of(role).parameters);
+    let is_own = |(name, value): &(&String, &String)| {
+        ["ssl_cert_file", "ssl_key_file"].contains(&name.as_str())
+            || (*name == "ssl" && quantity::boolean(value) == Some(false))
+    };
+    let parameter = parameters
+        .iter()
+        .chain(of_roles)
+        .find(is_own)
+        .map(|(name, _)| format!("postgresql.parameters.{name}"));
+    let login = node.postgresql.roles.by_section().find(|(_, role)| role.options.contains_key("sslrootcert"));
+    parameter.or(login.map(|(section, _)| format!("{section}.sslrootcert")))
 }
 
 /// Returns the methods to create a replica, and those for the first member of a standby cluster. The
@@ -321,7 +350,7 @@ fn take_recovery(
             warnings.push(Problem::warning(
                 &ValueOrigin::Missing,
                 &format!("postgresql.parameters.{name}"),
-                "is ignored, because matriarch decides which server to follow",
+                "is ignored, because matriarch decides which server a standby follows, and when it is promoted",
                 "remove it",
             ));
         }

@@ -63,6 +63,9 @@ pub const PASSWORD_FILES: [(&str, &str); 4] = [
     ("postgresql.authentication.replication", "replication"),
 ];
 
+/// The file with the certificate authority of a new cluster, beside the password files.
+pub const AUTHORITY_FILE: &str = "authority.pem";
+
 impl NewNode {
     /// Returns the configuration as YAML. Settings from environment variables take precedence.
     ///
@@ -131,6 +134,9 @@ impl NewNode {
                 None => put(&mut tree, &format!("{section}.password"), PLACEHOLDER),
             }
         }
+        if let Some(dir) = &self.passwords {
+            put(&mut tree, "matriarch.tls.authority_file", &path(&dir.join(AUTHORITY_FILE)));
+        }
         if let Some(restored) = &self.restored {
             tree.take("bootstrap");
             tree.merge(YamlNode::from_json(restored, &ValueOrigin::Document));
@@ -179,7 +185,7 @@ mod tests {
     fn loaded(node: NewNode) -> crate::LoadedConfig {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("n1.yml");
-        for (_, name) in PASSWORD_FILES {
+        for name in PASSWORD_FILES.map(|(_, name)| name).into_iter().chain([AUTHORITY_FILE]) {
             std::fs::write(dir.path().join(name), "0123456789abcdef").unwrap();
         }
         let node = NewNode { passwords: Some(dir.path().to_owned()), ..node };

@@ -7,13 +7,14 @@ use std::time::Duration;
 use crate::address::{Address, Listen};
 use crate::bootstrap::BootstrapConfig;
 use crate::hooks::Hooks;
+use crate::keyring::{self, KeyringConfig, PasswordStage, TlsMode};
 use crate::log::LogConfig;
 use crate::pgbouncer::PgBouncerConfig;
 use crate::postgres::{PostgresConfig, PostgresLocations};
 use crate::problem::{Problem, ValueOrigin};
 use crate::quantity;
 use crate::read;
-use crate::rest::{CtlSection, RestApiConfig};
+use crate::rest::{ClusterCertificate, CtlSection, RestApiConfig};
 use crate::rules;
 use crate::tree::YamlNode;
 use crate::{NodeName, StoreConfig, Tags};
@@ -49,6 +50,8 @@ pub struct NodeConfig {
     pub matriarch: MatriarchConfig,
     /// What the daemon calls when something happens.
     pub hooks: Hooks,
+    /// The certificate authority and the passwords that the members change together.
+    pub keyring: KeyringConfig,
 }
 
 /// Whether a watchdog is used (`watchdog.mode`).
@@ -150,6 +153,8 @@ pub struct MatriarchConfig {
     /// Whether standbys may have Postgres killed by the fencer of a leader whose daemon is stopped or
     /// gone.
     pub remote_fencing: bool,
+    /// Whether callbacks keep the daemon's `CAP_NET_ADMIN`.
+    pub callbacks_net_admin: bool,
     /// The keys of [`SHARED`] that the node's file sets.
     local: [bool; SHARED.len()],
 }
@@ -214,7 +219,8 @@ impl NodeConfig {
         rules::check(tree, problems);
         let ((listen, connect_address), places) = (rest?, places?);
         let matriarch = MatriarchConfig::from_tree(tree, &places.data_dir);
-        Some(Self {
+        let keyring = KeyringConfig::from_tree(tree, &places.data_dir, problems);
+        let node = Self {
             name: name?,
             scope: scope?,
             namespace,
@@ -229,7 +235,27 @@ impl NodeConfig {
             log: LogConfig::from_tree(tree),
             matriarch,
             hooks: Hooks::read(tree),
-        })
+            keyring,
+        };
+        Some(node.with_keyring())
+    }
+
+    /// Adds the certificate of the keyring, and the second passwords that are valid during a change.
+    fn with_keyring(mut self) -> Self {
+        let (keyring, tls) = (&self.keyring, self.keyring.saved.tls);
+        if tls != TlsMode::Off && self.restapi.certfile.is_none() {
+            let (file, is_required) = (keyring.server_file(), tls == TlsMode::Required);
+            self.restapi.cluster_certificate = Some(ClusterCertificate { file, is_required });
+        }
+        if let Some(StoreConfig::Raft(raft)) = &mut self.store
+            && keyring.saved.password_stage != PasswordStage::Retired
+        {
+            raft.old_password = keyring.other_password("raft").or(raft.old_password.take());
+        }
+        for (section, role) in self.postgresql.roles.by_section_mut() {
+            role.other_password = keyring.other_password(section);
+        }
+        self
     }
 }
 
@@ -251,11 +277,7 @@ impl WatchdogConfig {
 
 impl MatriarchConfig {
     fn from_tree(tree: &YamlNode, data_dir: &Path) -> Self {
-        let beside = |suffix: &str| {
-            let mut beside = data_dir.as_os_str().to_owned();
-            beside.push(suffix);
-            PathBuf::from(beside)
-        };
+        let beside = |suffix: &str| keyring::beside(data_dir, suffix);
         let quarantine_dir =
             read::path(tree, "matriarch.quarantine_dir").unwrap_or_else(|| beside(".quarantine"));
         let recorder = RecorderConfig {
@@ -285,6 +307,7 @@ impl MatriarchConfig {
             remote_fencing: read::text(tree, "matriarch.remote_fencing")
                 .and_then(|word| quantity::boolean(&word))
                 != Some(false),
+            callbacks_net_admin: read::boolean(tree, "matriarch.callbacks_net_admin", false),
             local,
         };
         unset.with(tree, [false; SHARED.len()])

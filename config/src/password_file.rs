@@ -29,6 +29,15 @@ pub(crate) fn insert(tree: &mut YamlNode, credentials: Option<&str>) -> Vec<Prob
     SECTIONS.iter().filter_map(|section| insert_one(tree, section, credentials).err()).collect()
 }
 
+/// Returns the files that hold passwords and keys.
+pub(crate) fn secret_files(tree: &YamlNode) -> Vec<PathBuf> {
+    let keys = ["matriarch.tls.authority_file", "restapi.keyfile", "ctl.keyfile", "raft.key", "etcd3.key"];
+    let keys =
+        SECTIONS.iter().map(|section| format!("{section}.password_file")).chain(keys.map(str::to_owned));
+    let keys = keys.chain(["bootstrap.dcs.backup.credentials_file".to_owned()]);
+    keys.filter_map(|key| read::path(tree, &key)).collect()
+}
+
 /// The file, with `$CREDENTIALS_DIRECTORY` replaced. `None` if systemd has not set this variable.
 fn located(file: PathBuf, credentials: Option<&str>) -> Option<PathBuf> {
     match file.strip_prefix(CREDENTIALS) {

@@ -2,7 +2,7 @@
 //! daemon print them.
 
 use std::os::unix::fs::PermissionsExt;
-use std::path::PathBuf;
+use std::path::Path;
 use std::sync::Arc;
 
 use crate::problem::{Problem, ValueOrigin};
@@ -46,12 +46,12 @@ fn short_password(tree: &YamlNode) -> Option<Problem> {
     })
 }
 
-/// Warns if members do not check each other's certificates, because they send the REST password.
+/// Warns if members do not check each other's certificates.
 fn unchecked_members(tree: &YamlNode) -> Option<Problem> {
     let key = "ctl.cacert";
     let is_open = tree.at("restapi.certfile").is_some() && !CtlSection::from_tree(tree).checks_members;
     let found = "is not set, so members do not check the certificates of each other: a host that takes the address of a \
-                 member gets the REST password";
+                 member can answer in its place";
     is_open.then(|| {
         Problem::warning(&tree.place_of(key), key, found, "name the authority of the members' certificates")
     })
@@ -147,15 +147,12 @@ fn pgpass(tree: &YamlNode) -> Option<Problem> {
     })
 }
 
-/// Configuration files that other users can read, including their passwords.
-pub(crate) fn files(files: Vec<PathBuf>) -> Vec<Problem> {
-    let is_open = |file: &PathBuf| {
-        std::fs::metadata(file).is_ok_and(|found| found.permissions().mode() & (READ | WRITE) != 0)
-    };
-    let problem = |file: PathBuf| {
+/// Warns if other users can read a file with passwords or keys.
+pub(crate) fn readable_file(file: &Path) -> Option<Problem> {
+    let is_open = std::fs::metadata(file).ok()?.permissions().mode() & (READ | WRITE) != 0;
+    is_open.then(|| {
         let advice = format!("run chmod o-rwx {}", file.display());
         let found = "every user of this host may read the file, and the passwords in it";
-        Problem::warning(&ValueOrigin::Whole(Arc::new(file)), "", found, advice)
-    };
-    files.into_iter().filter(is_open).map(problem).collect()
+        Problem::warning(&ValueOrigin::Whole(Arc::new(file.to_owned())), "", found, advice)
+    })
 }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::quantity;
+use crate::{quantity, quoting};
 
 /// Options that choose what one command does. In the settings they would apply to each.
 const PER_COMMAND: [&str; 14] = [
@@ -30,6 +30,13 @@ pub fn repository_option(name: &str) -> Option<(u32, &str)> {
     Some((if number.is_empty() { 1 } else { number.parse().ok()? }, option))
 }
 
+/// Returns true if the value of this option is a key or a pass phrase. `gcs-key` is the path of a file.
+pub(crate) fn is_secret(name: &str) -> bool {
+    let secrets = ["s3-key", "s3-key-secret", "s3-token", "s3-sse-customer-key", "azure-key", "cipher-pass"];
+    repository_option(name)
+        .is_some_and(|(_, option)| secrets.contains(&option) || option.ends_with("passphrase"))
+}
+
 /// Returns what to write instead, if this option cannot work. `options` are all of them.
 pub(crate) fn refusal(
     name: &str,
@@ -38,12 +45,11 @@ pub(crate) fn refusal(
 ) -> Option<&'static str> {
     let value = options.get(name)?;
     let is_on = value == "y" || quantity::boolean(value) == Some(true);
-    let is_word = name.chars().all(|letter| letter.is_ascii_alphanumeric() || letter == '-');
     let is_of_server = name
         .strip_prefix("pg")
         .is_some_and(|rest| rest.trim_start_matches(|letter: char| letter.is_ascii_digit()).starts_with('-'));
     Some(match repository_option(name) {
-        _ if !is_word || value.contains(['\n', '\r']) => "write one option with one line as its value",
+        _ if quoting::pgbackrest_line(name, value).is_err() => "write one option with one line as its value",
         _ if PER_COMMAND.contains(&name) || name.starts_with("target-") || name.starts_with("config") => {
             "remove it: matriarch sets it for each command"
         }

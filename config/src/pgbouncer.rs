@@ -25,7 +25,7 @@ pub struct PgBouncerConfig {
     pub username: String,
     /// The password of this user.
     pub password: Option<Secret>,
-    /// `sslmode` and `sslrootcert` for the consoles, as in libpq.
+    /// `sslmode`, `sslrootcert` and `require_auth` for the consoles, as in libpq.
     pub tls: BTreeMap<String, String>,
     /// The databases that lead to this cluster, with their other settings. Empty: all.
     pub databases: BTreeMap<String, String>,
@@ -59,7 +59,7 @@ impl PgBouncerConfig {
         let consoles: Vec<Address> =
             read::names(tree, "consoles").iter().filter_map(|text| Address::parse(text)).collect();
         let text = |key| read::text(tree, key);
-        let tls = ["sslmode", "sslrootcert"].into_iter();
+        let tls = ["sslmode", "sslrootcert", "require_auth"].into_iter();
         Some(Self {
             consoles,
             username: text("username").unwrap_or_else(|| "pgbouncer".to_owned()),

@@ -16,14 +16,16 @@ pub struct Credentials {
     pub username: String,
     /// The password. Without one, the server must accept another authentication method.
     pub password: Option<Secret>,
+    /// The other password of the last change. A server that has not replayed the change still needs it.
+    pub other_password: Option<Secret>,
     /// The libpq options of the role, if given: sslmode, sslcert, sslkey, sslrootcert, sslcrl,
-    /// sslcrldir, gssencmode, channel_binding, sslnegotiation.
+    /// sslcrldir, gssencmode, channel_binding, sslnegotiation, require_auth.
     pub options: BTreeMap<String, String>,
     /// The password of sslkey.
     pub sslpassword: Option<Secret>,
 }
 
-/// The connection options that Patroni supports.
+/// The connection options that Patroni supports, and `require_auth`.
 const OPTIONS: &[&str] = &[
     "sslmode",
     "sslcert",
@@ -34,6 +36,7 @@ const OPTIONS: &[&str] = &[
     "gssencmode",
     "channel_binding",
     "sslnegotiation",
+    "require_auth",
 ];
 
 impl Credentials {
@@ -45,6 +48,7 @@ impl Credentials {
         Some(Self {
             username: read::text(tree, &at("username")).or_else(|| default.map(str::to_owned))?,
             password: read::secret(tree, &at("password")),
+            other_password: None,
             options: OPTIONS
                 .iter()
                 .filter_map(|name| Some(((*name).to_owned(), read::text(tree, &at(name))?)))
@@ -54,7 +58,13 @@ impl Credentials {
     }
 
     fn named(username: &str) -> Self {
-        Self { username: username.to_owned(), password: None, options: BTreeMap::new(), sslpassword: None }
+        Self {
+            username: username.to_owned(),
+            password: None,
+            other_password: None,
+            options: BTreeMap::new(),
+            sslpassword: None,
+        }
     }
 }
 
@@ -118,6 +128,24 @@ pub struct PostgresRoles {
     pub replication: Credentials,
     /// The rewind role, if it is configured.
     pub rewind: Option<Credentials>,
+}
+
+impl PostgresRoles {
+    const SECTIONS: [&str; 3] = [
+        "postgresql.authentication.superuser",
+        "postgresql.authentication.replication",
+        "postgresql.authentication.rewind",
+    ];
+
+    /// Returns each role with its section of the node's file.
+    pub fn by_section(&self) -> impl Iterator<Item = (&'static str, &Credentials)> {
+        Self::SECTIONS.into_iter().zip([&self.superuser, &self.replication].into_iter().chain(&self.rewind))
+    }
+
+    pub(crate) fn by_section_mut(&mut self) -> impl Iterator<Item = (&'static str, &mut Credentials)> {
+        let roles = [&mut self.superuser, &mut self.replication].into_iter().chain(&mut self.rewind);
+        Self::SECTIONS.into_iter().zip(roles)
+    }
 }
 
 /// Addresses and paths that are determined before the section is read.

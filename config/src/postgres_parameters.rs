@@ -40,11 +40,13 @@ fn rows() -> impl Iterator<Item = (&'static str, ParameterType)> {
 }
 
 /// Returns true if this is a valid parameter name. Other names could add lines to the configuration
-/// files.
+/// files, or make Postgres read another file.
 #[must_use]
 pub fn is_name(name: &str) -> bool {
     let legal = |c: char| c.is_alphanumeric() || matches!(c, '_' | '$' | '.');
-    name.starts_with(|c: char| c.is_alphabetic() || c == '_') && name.chars().all(legal)
+    let is_directive =
+        ["include", "include_dir", "include_if_exists"].iter().any(|word| name.eq_ignore_ascii_case(word));
+    name.starts_with(|c: char| c.is_alphabetic() || c == '_') && name.chars().all(legal) && !is_directive
 }
 
 /// Returns why Postgres would refuse this value, and what to write. `None` for parameters that are
@@ -52,8 +54,12 @@ pub fn is_name(name: &str) -> bool {
 #[must_use]
 pub fn refusal(name: &str, value: &str) -> Option<(String, String)> {
     if !is_name(name) {
-        let advice = "use letters, digits, _, $ and dots, and begin with a letter";
+        let advice =
+            "use letters, digits, _, $ and dots, and begin with a letter; to include a file, use custom_conf";
         return Some(("is no name that a parameter can have".to_owned(), advice.to_owned()));
+    }
+    if let Some(found) = why_uncheckable(value) {
+        return Some((found.to_owned(), "write another value".to_owned()));
     }
     let (_, value_type) = rows().find(|(known, _)| known.eq_ignore_ascii_case(name))?;
     let unreadable = |advice: String| Some((format!("is {value:?}, which Postgres cannot read"), advice));
@@ -85,6 +91,21 @@ pub fn refusal(name: &str, value: &str) -> Option<(String, String)> {
             }
         },
     }
+}
+
+/// Returns why Postgres cannot be asked about this value: it cannot be an argument of a program.
+#[must_use]
+pub fn why_uncheckable(value: &str) -> Option<&'static str> {
+    match value {
+        _ if value.contains('\0') => Some("has a zero byte"),
+        _ if value.len() > 64 << 10 => Some("is longer than 64 kB"),
+        _ => None,
+    }
+}
+
+/// Returns true if the value of this parameter is a number, a switch or a word of a list.
+pub(crate) fn has_fixed_values(name: &str) -> bool {
+    rows().any(|(known, value_type)| known == name && value_type != ParameterType::Text)
 }
 
 /// Returns true if Postgres has a parameter with this name.

@@ -86,9 +86,7 @@ impl RaftConfig {
 
     /// The default directory of the log, next to the data directory.
     fn default_directory(data_dir: &Path) -> PathBuf {
-        let mut name = data_dir.components().collect::<PathBuf>().into_os_string();
-        name.push(".raft");
-        name.into()
+        crate::keyring::beside(data_dir, ".raft")
     }
 
     /// An example of the section for a node without a store, with its own address filled in.

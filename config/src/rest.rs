@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use crate::Secret;
 use crate::address::Address;
+use crate::keyring;
 use crate::read;
 use crate::tree::YamlNode;
 use crate::users::{self, RestUser};
@@ -42,6 +43,15 @@ pub enum ServerTokens {
     Original,
 }
 
+/// A certificate of the cluster's own authority. The port then takes both HTTP and HTTPS.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ClusterCertificate {
+    /// The file with the certificate and its key.
+    pub file: PathBuf,
+    /// True if members use HTTPS, and logins from other hosts need it.
+    pub is_required: bool,
+}
+
 /// The REST API of this node (`restapi`).
 #[derive(Debug, Clone, PartialEq)]
 pub struct RestApiConfig {
@@ -53,6 +63,8 @@ pub struct RestApiConfig {
     pub authentication: Option<Login>,
     /// The certificate (PEM). With it, the API uses HTTPS.
     pub certfile: Option<PathBuf>,
+    /// The certificate from the keyring, if there is no `certfile`.
+    pub cluster_certificate: Option<ClusterCertificate>,
     /// The certificate's key (PEM), if it is not in `certfile`.
     pub keyfile: Option<PathBuf>,
     /// The key's password.
@@ -81,7 +93,9 @@ impl RestApiConfig {
     /// `https` with a certificate, otherwise `http`.
     #[must_use]
     pub fn scheme(&self) -> &'static str {
-        if self.certfile.is_some() { "https" } else { "http" }
+        let is_required =
+            self.cluster_certificate.as_ref().is_some_and(|certificate| certificate.is_required);
+        if self.certfile.is_some() || is_required { "https" } else { "http" }
     }
 
     /// Returns true if requests that change something need a password or a certificate.
@@ -112,6 +126,7 @@ impl RestApiConfig {
             connect_address,
             authentication: login(tree, "restapi.authentication"),
             certfile: read::path(tree, "restapi.certfile"),
+            cluster_certificate: None,
             keyfile: read::path(tree, "restapi.keyfile"),
             keyfile_password: read::secret(tree, "restapi.keyfile_password"),
             cafile: read::path(tree, "restapi.cafile"),
@@ -144,24 +159,27 @@ pub struct CtlSection {
     pub keyfile_password: Option<Secret>,
     /// The login for requests that change something. The default is `restapi.authentication`.
     pub authentication: Option<Login>,
+    /// True if that is the login of `restapi.authentication`.
+    pub has_shared_login: bool,
 }
 
 impl CtlSection {
     /// Reads `ctl`. A missing CA and login are taken from `restapi`, as in Patroni. A client
     /// certificate is not.
     pub(crate) fn from_tree(tree: &YamlNode) -> Self {
-        let or_rest = |own: &str, rest: &str| read::path(tree, own).or_else(|| read::path(tree, rest));
+        let named = read::path(tree, "ctl.cacert").or_else(|| keyring::root_file(tree));
+        let (own, shared) = (login(tree, "ctl.authentication"), login(tree, "restapi.authentication"));
         Self {
             insecure: read::boolean(tree, "ctl.insecure", false),
-            cacert: or_rest("ctl.cacert", "restapi.cafile"),
             // `restapi.cafile` may be the CA of the clients only.
             checks_members: read::path(tree, "ctl.certfile").is_some()
-                || (read::path(tree, "ctl.cacert").is_some() && !read::boolean(tree, "ctl.insecure", false)),
+                || (named.is_some() && !read::boolean(tree, "ctl.insecure", false)),
+            cacert: named.or_else(|| read::path(tree, "restapi.cafile")),
             certfile: read::path(tree, "ctl.certfile"),
             keyfile: read::path(tree, "ctl.keyfile"),
             keyfile_password: read::secret(tree, "ctl.keyfile_password"),
-            authentication: login(tree, "ctl.authentication")
-                .or_else(|| login(tree, "restapi.authentication")),
+            has_shared_login: own.is_none() || own == shared,
+            authentication: own.or(shared),
         }
     }
 }

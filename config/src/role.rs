@@ -20,7 +20,7 @@ pub enum SettingsRole {
 }
 
 impl SettingsRole {
-    const ALL: [Self; 3] = [Self::Primary, Self::Replica, Self::StandbyLeader];
+    pub(crate) const ALL: [Self; 3] = [Self::Primary, Self::Replica, Self::StandbyLeader];
 
     fn key(self) -> &'static str {
         match self {

@@ -22,8 +22,6 @@ pub enum VersionFeature {
     RewindFindsConfig,
     /// `pg_stat_database.sessions`.
     CountsSessions,
-    /// `promote_trigger_file` no longer exists.
-    NoTriggerFile,
     /// Slots can be synchronised to standbys, and the server shows which ones.
     SyncsSlots,
     /// Logical slots work with `wal_level = replica` (`effective_wal_level`).
@@ -37,7 +35,6 @@ impl VersionFeature {
             Self::WalKeepSize | Self::SourceByReload | Self::RewindRestores => 13,
             Self::RestoreByReload | Self::ReplayPauses | Self::SyncsAtOnce | Self::CountsSessions => 14,
             Self::CompressesOnServer | Self::RewindFindsConfig => 15,
-            Self::NoTriggerFile => 16,
             Self::SyncsSlots => 17,
             Self::DecodesOnDemand => 19,
         }

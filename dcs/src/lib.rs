@@ -29,8 +29,8 @@ pub use log_limit::LogLimit;
 pub use lsn::{BadLsn, Lsn, SystemId, Timeline};
 pub use moment::{Moment, format_duration};
 pub use operation::{
-    MemberTurn, Operation, OperationResult, RestartFilter, RestartPhase, Restore, RestorePhase,
-    RestoreSource, RollingRestart, TurnResult, Work,
+    CredentialsChange, KeyringChange, KeyringStep, MemberKeyring, MemberTurn, Operation, OperationResult,
+    RestartFilter, RestartPhase, Restore, RestorePhase, RestoreSource, RollingRestart, TurnResult, Work,
 };
 pub use records::{
     ClaimRecord, ClusterView, Epoch, Failover, FailsafeRecords, FlushedWal, HistoryRow, Initialize,

@@ -8,7 +8,7 @@ use matriarch_config::{NodeName, Secret};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::{Lsn, Operation, SystemId, Timeline, Work};
+use crate::{Lsn, MemberKeyring, Operation, SystemId, Timeline, Work};
 
 /// A revision of the store. Each write has a higher revision than the one before.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
@@ -198,8 +198,7 @@ impl ClusterView {
 
     /// The members that run Patroni, which does not know the members' secret.
     pub fn patroni_members(&self) -> impl Iterator<Item = &NodeName> {
-        let is_patroni = |member: &Member| member.version.is_some() && member.matriarch.is_none();
-        self.members.iter().filter(move |(_, member)| is_patroni(member)).map(|(name, _)| name)
+        self.members.iter().filter(|(_, member)| member.runs_patroni()).map(|(name, _)| name)
     }
 
     /// The member record of the leader, if both exist.
@@ -299,6 +298,9 @@ pub struct Member {
     /// Facts about the member's data directories.
     #[serde(flatten)]
     pub data_dir: MemberDataDir,
+    /// Which certificate authority and passwords it has.
+    #[serde(default, skip_serializing_if = "MemberKeyring::is_absent")]
+    pub keyring: MemberKeyring,
     /// The lease of the record.
     pub lease: i64,
 }
@@ -391,6 +393,12 @@ impl Member {
         self.role == "primary"
     }
 
+    /// True if Patroni has written this record.
+    #[must_use]
+    pub fn runs_patroni(&self) -> bool {
+        self.version.is_some() && self.matriarch.is_none()
+    }
+
     /// True if the member's daemon knows this kind of operation.
     #[must_use]
     pub fn knows(&self, work: &Work) -> bool {
@@ -409,6 +417,7 @@ impl Member {
     pub fn equal_for_other_members(&self, other: &Self) -> bool {
         (&self.state, &self.role, self.wal.timeline, self.checkpoint_pending)
             == (&other.state, &other.role, other.wal.timeline, other.checkpoint_pending)
+            && self.keyring == other.keyring
             && self.wal.leader_port_closed == other.wal.leader_port_closed
             && (&self.conn_url, &self.api_url, &self.tags) == (&other.conn_url, &other.api_url, &other.tags)
     }

@@ -38,6 +38,8 @@ pub fn is_of_first_version(refused: &Error) -> bool {
 pub struct ServerVerifier {
     /// Checks the chain and the name. If `None`, every certificate is accepted.
     pub chain: Option<Arc<WebPkiServerVerifier>>,
+    /// True if every certificate is refused, because this host has no authorities.
+    pub trusts_nobody: bool,
     /// The certificates of the trusted file.
     pub trusted: Vec<CertificateDer<'static>>,
     /// True if the certificate must match the server's name.
@@ -71,6 +73,9 @@ impl ServerCertVerifier for ServerVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         use CertificateError::{NotValidForName, NotValidForNameContext};
+        if self.trusts_nobody {
+            return Err(CertificateError::UnknownIssuer.into());
+        }
         let Some(chain) = &self.chain else { return Ok(ServerCertVerified::assertion()) };
         match chain.verify_server_cert(end_entity, intermediates, name, ocsp, now) {
             // The chain is checked before the name, so a wrong name means a good chain.

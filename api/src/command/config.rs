@@ -1,11 +1,11 @@
 //! `PATCH /config` and `PUT /config`: checks that the user may change these settings.
 
 use http::Method;
-use matriarch_config::{UserRight, command_settings};
+use matriarch_config::command_settings;
 use serde_json::{Map, Value};
 
 use super::{CommandReply, RestCommand};
-use crate::access::ChangedSettings;
+use crate::admission::ChangedSettings;
 use crate::call::{CallContext, RestCall};
 use crate::documents::SettingsDocument;
 use crate::state::ApiState;
@@ -63,25 +63,14 @@ fn merge(document: &mut Value, change: &Value) {
     }
 }
 
-/// Checks if the user may change these settings, and notes them for the log. Some settings run
-/// commands as the server's OS user. If there are users with the role `approve`, only they may
-/// change these settings.
+/// Checks if the user may change these settings, and notes them for the log. Many settings can
+/// run commands as the server's OS user, so the role `operate` may change only those of a list.
 fn permitted(context: &CallContext, before: &Value, after: &Value) -> Result<(), CommandReply> {
     if let Some(ChangedSettings(changed)) = context.head.extensions.get() {
         // Each call has its own value, so it is still empty.
         let _ = changed.set(command_settings::differences(before, after).join(", "));
     }
-    if let Some(path) = command_settings::privileged_change(before, after)
-        && context.caller().right < UserRight::Approve
-        && context.node.policy.load().access.has_approvers()
-    {
-        return Err(CommandReply::text(
-            403,
-            format!(
-                "{path} decides which commands run as the server's user, or who gets its passwords: ask a user of matriarch.users with the role \
-                 approve to set it"
-            ),
-        ));
-    }
-    Ok(())
+    let privileged = command_settings::privileged_change(before, after);
+    privileged
+        .map_or(Ok(()), |path| context.require_approver(&format!("a change of {}", path.escape_debug())))
 }

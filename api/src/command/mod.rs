@@ -44,6 +44,7 @@ pub(crate) static CALLS: &[&dyn AnyCall] = &[
     &daemon::HANDOVER,
     &peers::DETACH,
     &peers::LAST_WAL,
+    &peers::KEYRING,
     &quarantine::LIST_ENTRIES,
     &quarantine::SHOW_ENTRY,
     &quarantine::AUDIT,
@@ -105,6 +106,8 @@ pub enum RestCommand {
     },
     /// `POST /matriarch/wal`.
     LastWal(peers::LastWalBody),
+    /// `GET /matriarch/keyring`.
+    Keyring,
     /// Stops the daemon and leaves PostgreSQL running (`matriarchctl handover`, `POST
     /// /matriarch/handover`).
     LeaveRunning,
@@ -130,6 +133,7 @@ impl RestCommand {
             | Self::Reinitialize { .. }
             | Self::DetachRequest { .. }
             | Self::LastWal(_)
+            | Self::Keyring
             | Self::Backup(_)
             | Self::LeaveRunning => true,
             Self::Switchover(_)

@@ -2,7 +2,9 @@
 //! because the state is in the store.
 
 use http::Method;
-use matriarch_dcs::{Operation, OperationResult, RestartFilter, RestoreSource, RollingRestart};
+use matriarch_dcs::{
+    KeyringChange, Operation, OperationResult, RestartFilter, RestoreSource, RollingRestart,
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -17,7 +19,12 @@ pub static BEGIN_OPERATION: RestCall<OperationRequest, OperationStatus> = RestCa
     "/operation",
     &[202, 400, 409, 411, 422, 503],
     "Begins or schedules an operation, such as a rolling restart or a restore. Only one can be open.",
-    |context, request| Ok(RestCommand::BeginOperation { by: context.caller(), request }),
+    |context, request| {
+        if let OperationRequest::Credentials { change } = &request {
+            context.require_approver(&format!("the {}", change.title()))?;
+        }
+        Ok(RestCommand::BeginOperation { by: context.caller(), request })
+    },
 )
 .hint(r#"send the kind of the operation, such as {"kind": "rolling_restart"}"#);
 
@@ -51,6 +58,12 @@ pub enum OperationRequest {
         /// `copy`: the copy from `POST /backups`. `undo`: the data from before the last restore.
         #[schemars(with = "String")]
         source: RestoreSource,
+    },
+    /// Changes the certificates or the passwords of all members, without a restart.
+    Credentials {
+        /// `tls_on`, `tls_off`, `authority` or `passwords`.
+        #[schemars(with = "String")]
+        change: KeyringChange,
     },
 }
 

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::{CommandReply, RestCommand};
-use crate::call::{RestCall, SentenceBody};
+use crate::call::{NoBody, RestCall, SentenceBody};
 use crate::cluster_settings;
 use crate::lenient::Lenient;
 use crate::routes::AllowedCallers;
@@ -22,7 +22,7 @@ pub static FAILSAFE: RestCall<Lenient<FailsafeBody>, SentenceBody> = RestCall::c
     "A leader that has lost the store asks for leave to go on, or a candidate for a vote.",
     |_, body: Lenient<FailsafeBody>| Ok(RestCommand::Failsafe(body.value().cloned().unwrap_or_default())),
 )
-.callers(AllowedCallers::Members)
+.callers(AllowedCallers::MembersAndPatroni)
 .precondition(has_failsafe_mode);
 
 /// `POST /matriarch/detach`.
@@ -47,6 +47,16 @@ pub static LAST_WAL: RestCall<LastWalBody, SentenceBody> = RestCall::command(
 )
 .callers(AllowedCallers::Members)
 .hint("only the leader can make this call");
+
+/// `GET /matriarch/keyring`.
+pub static KEYRING: RestCall<NoBody, SentenceBody> = RestCall::command(
+    Method::GET,
+    "/matriarch/keyring",
+    &[200, 503],
+    "A member fetches a newer certificate authority and newer passwords. The answer is encrypted.",
+    |_, NoBody| Ok(RestCommand::Keyring),
+)
+.callers(AllowedCallers::Members);
 
 /// A piece of the last WAL of a crashed leader. Only members send it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]

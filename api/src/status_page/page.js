@@ -40,7 +40,7 @@ async function request(path, options = {}) {
 }
 
 async function readOverview() {
-  const answer = await request("overview");
+  const answer = await request("overview", { authorize: Boolean(login) });
   if (answer.type === "opaqueredirect" || answer.status === 401 || answer.status === 403) {
     throw new Told("The proxy in front of this member asks for a login: your session has ended. Load the page again.");
   }

@@ -423,7 +423,7 @@ pub(super) const KEYS: &[ConfigKey] = &[
         "matriarch.event_webhook",
         ValueType::Url,
         "",
-        "Each event is posted to this URL as JSON. A URL that contains a secret belongs into the node's file, because any client that reaches the REST port can read the cluster's settings.",
+        "Each event is posted to this URL as JSON. A URL that contains a secret belongs into the node's file, because each user of the REST API can read the cluster's settings.",
     ),
     both(
         "matriarch.smoke_test.command",
@@ -435,7 +435,7 @@ pub(super) const KEYS: &[ConfigKey] = &[
         "matriarch.smoke_test.sql",
         ValueType::Text,
         "",
-        "SQL for the same purpose: it must succeed on the new primary, and not return false.",
+        "SQL for the same purpose: it must succeed on the new primary, and not return false. It runs as the role matriarch_check.",
     ),
     both("matriarch.smoke_test.timeout", ValueType::Seconds(1), "10", "How long each of them may take."),
     ConfigKey::new(
@@ -493,6 +493,34 @@ pub(super) const KEYS: &[ConfigKey] = &[
         ValueType::Bool,
         "on",
         "If the daemon of the leader is stopped or gone, a standby asks the fencer there to kill Postgres, and does not wait for the end of the lease. The fencer listens on the UDP port of restapi.listen.",
+    ),
+    ConfigKey::new(
+        KeyScope::Local,
+        "matriarch.callbacks_net_admin",
+        ValueType::Bool,
+        "off",
+        "Callbacks keep the service's CAP_NET_ADMIN, for example to move an IP address. Whoever may set a callback then controls the packet filter and the routes of this host.",
+    ),
+    ConfigKey::new(
+        KeyScope::Local,
+        "matriarch.tls.authority_file",
+        ValueType::Path,
+        "",
+        "The certificate authority from --generate-config. With it, a new cluster has TLS from its start.",
+    ),
+    ConfigKey::new(
+        KeyScope::Local,
+        "matriarch.tls.lifetime",
+        ValueType::Seconds(30),
+        "365d",
+        "How long the certificate of this member is valid. It is renewed after a third of this time.",
+    ),
+    ConfigKey::new(
+        KeyScope::Local,
+        "matriarch.tls.names",
+        ValueType::Names,
+        "",
+        "More host names and addresses for the certificate of this member, such as that of HAProxy.",
     ),
     ConfigKey::new(
         KeyScope::Local,

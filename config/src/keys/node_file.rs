@@ -343,6 +343,12 @@ pub(super) const KEYS: &[ConfigKey] = &[
         "",
         "libpq's sslnegotiation for it.",
     ),
+    key(
+        "postgresql.authentication.*.require_auth",
+        ValueType::Text,
+        "!password without a checked certificate",
+        "libpq's require_auth for it. Write password if other members ask for it in clear text, as for LDAP or PAM.",
+    ),
     key("postgresql.krbsrvname", ValueType::Text, "", "libpq's krbsrvname for replication."),
     key(
         "postgresql.use_unix_socket",
@@ -372,6 +378,12 @@ pub(super) const KEYS: &[ConfigKey] = &[
         ValueType::OneOf(&["disable", "allow", "prefer", "require", "verify-ca", "verify-full"]),
         "",
         "libpq's sslmode for the consoles.",
+    ),
+    key(
+        "pgbouncer.require_auth",
+        ValueType::Text,
+        "!password without a checked certificate",
+        "Write password if the consoles ask for it in clear text, as with auth_type plain or pam.",
     ),
     key("pgbouncer.sslrootcert", ValueType::Path, "", "libpq's sslrootcert for the consoles."),
     key(

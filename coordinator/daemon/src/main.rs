@@ -7,6 +7,7 @@ mod data_dir;
 mod events;
 mod instance;
 mod jobs;
+mod keyring;
 mod lease;
 mod log;
 #[cfg(test)]

@@ -14,6 +14,7 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use matriarch_config::private_text;
 use rustix::process::{Pid, Signal, kill_process_group};
 use rustix::thread::{CapabilitySet, configure_capability_in_ambient_set};
 use tokio::io::{AsyncRead, AsyncReadExt};
@@ -110,6 +111,7 @@ pub struct Program {
     env: BTreeMap<OsString, OsString>,
     dir: Option<PathBuf>,
     keep_environment: bool,
+    keep_net_admin: bool,
     input: Option<Vec<u8>>,
     /// The only directories that it may change. `None` allows all.
     writable: Option<Vec<PathBuf>>,
@@ -129,6 +131,7 @@ impl Program {
             env,
             dir: None,
             keep_environment: false,
+            keep_net_admin: false,
             input: None,
             writable: None,
             mounts: Vec::new(),
@@ -174,6 +177,12 @@ impl Program {
     /// the daemon itself and `PGPASSWORD` are removed.
     pub fn keeping_environment(mut self) -> Self {
         self.keep_environment = true;
+        self
+    }
+
+    /// Passes on the daemon's `CAP_NET_ADMIN`, if `keep` is true.
+    pub fn keeping_net_admin(mut self, keep: bool) -> Self {
+        self.keep_net_admin = keep;
         self
     }
 
@@ -302,11 +311,10 @@ impl Program {
         command
     }
 
-    /// Like `command`, without the permission to change the lease firewall. The operator's own
-    /// commands keep it, because they may move an IP address.
+    /// Like `command`, without the permission to change the packet filter and the routes.
     fn restricted(&self) -> Result<std::process::Command, CommandError> {
         let mut command = self.command();
-        if !self.keep_environment {
+        if !self.keep_net_admin {
             without_network_administration(&mut command);
         }
         let start_error = |cause| CommandError::Start { program: self.name.clone(), cause };
@@ -447,13 +455,13 @@ pub fn clean_environment(
     child_env
 }
 
-/// The last lines of a program's output, for a log entry.
+/// The last lines of a program's output, for a message. They are [marked as private](private_text).
 pub fn tail(bytes: &[u8]) -> String {
     let text = String::from_utf8_lossy(bytes);
     let lines: Vec<&str> = text.lines().filter(|line| !line.trim().is_empty()).collect();
     let from = lines.len().saturating_sub(12);
     let last_lines = lines.get(from..).unwrap_or_default().join("\n");
-    if last_lines.is_empty() { "(it said nothing)".to_owned() } else { last_lines }
+    if last_lines.is_empty() { "(it said nothing)".to_owned() } else { private_text::mark(&last_lines) }
 }
 
 /// Starts the program in a new session without a terminal.

@@ -7,7 +7,8 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use matriarch_config::VersionFeature;
+use matriarch_config::postgres_parameters;
+use matriarch_config::quoting::conf_value;
 use matriarch_fencing::test_faults;
 use matriarch_fencing::test_faults::Safety;
 
@@ -161,7 +162,7 @@ pub fn raise_to_primary(
 }
 
 /// Returns the recovery settings of a standby. `extra` is the operator's `recovery_conf`; recovery
-/// targets and the upstream in it are ignored, as in Patroni. Without `upstream` the standby does
+/// targets and the upstream in it are ignored, as in Patroni, and so is a trigger file. Without `upstream` the standby does
 /// not stream.
 pub fn recovery_settings(
     upstream: Option<(&Conninfo, Option<&str>)>,
@@ -170,13 +171,13 @@ pub fn recovery_settings(
 ) -> BTreeMap<String, String> {
     let ours = |name: &str| {
         name.starts_with("recovery_target")
+            || name.ends_with("trigger_file")
             || matches!(name, "primary_conninfo" | "primary_slot_name" | "standby_mode")
     };
     let mut settings: BTreeMap<String, String> = extra
         .iter()
         .map(|(name, value)| (name.to_lowercase(), value.clone()))
         .filter(|(name, _)| !ours(name) && RECOVERY_PARAMETERS.contains(&name.as_str()))
-        .filter(|(name, _)| name != "promote_trigger_file" || !VersionFeature::NoTriggerFile.of(version))
         .collect();
     settings.extend(empty_recovery_targets());
     if let Some((conninfo, slot)) = upstream {
@@ -273,7 +274,7 @@ fn is_missing(file: &Path) -> io::Result<bool> {
 /// Returns true if `postgresql.conf` includes `postgresql.base.conf`: then matriarch or Patroni has
 /// written it, and it is not the original file.
 fn includes_base(paths: &Paths) -> bool {
-    let include = format!("include '{}'", escape(&paths.base_conf_name()));
+    let include = format!("include {}", conf_value(&paths.base_conf_name()));
     fs::read_to_string(paths.conf()).is_ok_and(|text| text.lines().any(|line| line == include))
 }
 
@@ -351,12 +352,9 @@ fn repair_hba(paths: &Paths, file: &Path) -> io::Result<bool> {
 
 fn render(paths: &Paths, conf: &Conf) -> String {
     let include = conf.custom_conf.clone().unwrap_or_else(|| paths.base_conf_name());
-    let mut text = format!("{HEADER}include '{}'\n\n", escape(&include));
-    let mut set = |name: &str, value: &str| {
-        text.push_str(&format!("{name} = '{}'\n", escape(value)));
-    };
-    let legal = |(name, _): &(&String, &String)| matriarch_config::postgres_parameters::is_name(name);
-    for (name, value) in conf.parameters.iter().filter(legal) {
+    let mut text = format!("{HEADER}include {}\n\n", conf_value(&include));
+    let mut set = |name: &str, value: &str| text.push_str(&line(name, value));
+    for (name, value) in &conf.parameters {
         match name.as_str() {
             "hba_file" | "ident_file" => set(name, &paths.config_dir().join(value).display().to_string()),
             _ => set(name, value),
@@ -375,8 +373,8 @@ fn render(paths: &Paths, conf: &Conf) -> String {
         return text;
     }
     text.push_str(&format!("\n{RECOVERY_HEADER}\n"));
-    for (name, value) in conf.recovery.as_ref().unwrap_or(&empty_recovery_targets()).iter().filter(legal) {
-        text.push_str(&format!("{name} = '{}'\n", escape(value)));
+    for (name, value) in conf.recovery.as_ref().unwrap_or(&empty_recovery_targets()) {
+        text.push_str(&line(name, value));
     }
     // A standby without an upstream keeps the default interval: the pause between two runs of
     // `restore_command` shows that all local WAL was replayed.
@@ -384,7 +382,7 @@ fn render(paths: &Paths, conf: &Conf) -> String {
         recovery.get("primary_conninfo").is_some_and(|source| !source.is_empty())
     };
     if conf.recovery.as_ref().is_some_and(follows) && !conf.parameters.contains_key(RETRY.0) {
-        text.push_str(&format!("{} = '{}'\n", RETRY.0, RETRY.1));
+        text.push_str(&line(RETRY.0, RETRY.1));
     }
     text
 }
@@ -395,20 +393,18 @@ pub(super) fn lines(paths: &Paths, conf: &Conf, parameters: &BTreeMap<String, St
     let include = paths.config_dir().join(conf.custom_conf.clone().unwrap_or_else(|| paths.base_conf_name()));
     let mut text = String::new();
     if include.exists() {
-        text.push_str(&format!("include '{}'\n", escape(&include.display().to_string())));
+        text.push_str(&format!("include {}\n", conf_value(&include.display().to_string())));
     }
-    for (name, value) in
-        parameters.iter().filter(|(name, _)| matriarch_config::postgres_parameters::is_name(name))
-    {
-        text.push_str(&format!("{name} = '{}'\n", escape(value)));
-    }
+    text.extend(parameters.iter().map(|(name, value)| line(name, value)));
     text
 }
 
-/// Escapes a value for use in quotes. A folded YAML value can end with a newline, which is not
-/// allowed there.
-pub(super) fn escape(value: &str) -> String {
-    value.replace('\\', "\\\\").replace('\'', "''").replace('\n', "\\n")
+/// Returns the line of a parameter. It is empty if the name could be more than that of a parameter.
+pub fn line(name: &str, value: &str) -> String {
+    match postgres_parameters::is_name(name) {
+        true => format!("{name} = {}\n", conf_value(value)),
+        false => String::new(),
+    }
 }
 
 /// Sets recovery settings for the next start of a restored backup, as a backup tool does.
@@ -421,7 +417,7 @@ pub fn set_recovery(paths: &Paths, wanted: &BTreeMap<String, String>) -> Result<
             read => read?,
         };
         for (name, value) in wanted {
-            text.extend(format!("{name} = '{}'\n", escape(value)).bytes());
+            text.extend(line(name, value).bytes());
         }
         files::write(&auto, &text, mode)?;
         files::remove(&paths.standby_signal())?;

@@ -14,9 +14,6 @@ use tokio::net::{TcpStream, UnixStream};
 
 use crate::process::PidFile;
 
-/// The message `SSLRequest`: its length, and 1234.5679 as protocol version.
-const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x2f];
-
 /// The result of a test.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ConnectionTest {
@@ -67,14 +64,16 @@ pub fn other_host(host: &str, file: &PidFile, data_dir: &Path) -> Option<String>
 
 async fn connect(host: &str, port: u16) -> io::Result<()> {
     if host.starts_with('/') {
-        send_ssl_request(UnixStream::connect(format!("{host}/.s.PGSQL.{port}")).await?).await
+        wait_for_close(UnixStream::connect(format!("{host}/.s.PGSQL.{port}")).await?).await
     } else {
-        send_ssl_request(TcpStream::connect((host, port)).await?).await
+        wait_for_close(TcpStream::connect((host, port)).await?).await
     }
 }
 
-async fn send_ssl_request(mut socket: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<()> {
-    socket.write_all(&SSL_REQUEST).await?;
-    // Any answer is good: `S`, `N` or an error message.
-    socket.read_u8().await.map(drop)
+/// Sends nothing, and waits until a new process of the server has closed the connection. After any message, even a
+/// request for TLS, the server could log an error.
+async fn wait_for_close(mut socket: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<()> {
+    socket.shutdown().await?;
+    // An error message is an answer too. A server that has not accepted the connection resets it.
+    socket.read(&mut [0]).await.map(drop)
 }

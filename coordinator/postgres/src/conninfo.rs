@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use matriarch_config::Secret;
+use matriarch_config::quoting::{LIBPQ_SPACES, Unquotable, conninfo_value, pgpass_line};
 
-use crate::files;
+use crate::{files, password_guard};
 
 /// The role that logs in, with its TLS settings (`postgresql.authentication.*`).
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -14,6 +15,8 @@ pub struct PostgresLogin {
     pub user: String,
     /// Its password.
     pub password: Option<Secret>,
+    /// The password that a session tries if the server refuses the first.
+    pub other_password: Option<Secret>,
     /// Other keywords of libpq: `sslmode`, `sslcert`, `sslrootcert`, `channel_binding` … (P134).
     pub options: BTreeMap<String, String>,
     /// True for the roles for replication and `pg_rewind`, which need not be superusers.
@@ -39,7 +42,7 @@ pub struct Conninfo(BTreeMap<String, String>);
 
 /// The keywords in the order in which they are written (as in Patroni), with the first Postgres
 /// version that supports each.
-const KEYWORDS: [(&str, u32); 24] = [
+const KEYWORDS: [(&str, u32); 25] = [
     ("dbname", 0),
     ("user", 0),
     ("passfile", 0),
@@ -60,6 +63,7 @@ const KEYWORDS: [(&str, u32); 24] = [
     ("channel_binding", 130_000),
     ("target_session_attrs", 100_000),
     ("sslnegotiation", 170_000),
+    ("require_auth", 160_000),
     ("keepalives_idle", 0),
     ("keepalives_interval", 0),
     ("keepalives_count", 0),
@@ -89,6 +93,10 @@ impl Conninfo {
     /// Builds the string for `target`. The password is not included, because it is in `passfile`.
     pub fn to(target: &ConnectTarget, passfile: Option<&Path>) -> Self {
         let mut words = target.login.options.clone();
+        words.insert(
+            "require_auth".into(),
+            password_guard::require_auth(&target.host, &target.login.options).into(),
+        );
         words.insert("dbname".into(), target.database.clone());
         words.insert("host".into(), target.host.clone());
         words.insert("port".into(), target.port.to_string());
@@ -155,7 +163,7 @@ impl Conninfo {
         let known = KEYWORDS.iter().filter(|(_, since)| version >= *since);
         let words = known.filter_map(|(keyword, _)| {
             let value = self.0.get(*keyword).filter(|value| !value.is_empty())?;
-            Some(format!("{keyword}={}", escape(value)))
+            Some(format!("{keyword}={}", conninfo_value(value)))
         });
         words.collect::<Vec<_>>().join(" ")
     }
@@ -175,9 +183,6 @@ impl Conninfo {
     }
 }
 
-/// The characters that end a value without quotes: those of `isspace`, which libpq uses.
-const SPACES: &str = " \t\n\x0B\x0C\r";
-
 /// Returns the first value, quoted or not, and the text after it.
 fn take_value(text: &str) -> Option<(String, &str)> {
     let (quoted, body) = match text.strip_prefix('\'') {
@@ -190,29 +195,17 @@ fn take_value(text: &str) -> Option<(String, &str)> {
         match char {
             '\\' => value.push(chars.next()?.1),
             '\'' if quoted => return Some((value, body.get(at + 1..)?)),
-            _ if !quoted && SPACES.contains(char) => return Some((value, body.get(at..)?)),
+            _ if !quoted && LIBPQ_SPACES.contains(char) => return Some((value, body.get(at..)?)),
             _ => value.push(char),
         }
     }
     (!quoted).then_some((value, ""))
 }
 
-fn escape(value: &str) -> String {
-    let mut escaped = String::with_capacity(value.len());
-    for char in value.chars() {
-        if matches!(char, '\'' | '\\') || SPACES.contains(char) {
-            escaped.push('\\');
-        }
-        escaped.push(char);
-    }
-    escaped
-}
-
 /// Returns the lines of the password file for `target`: one for each host, and one for `localhost`
 /// if the host is a socket directory (P133). Empty if there is no password.
-pub fn pgpass_lines(target: &ConnectTarget) -> String {
-    let Some(password) = &target.login.password else { return String::new() };
-    let escape = |text: &str| text.replace('\\', "\\\\").replace(':', "\\:");
+fn pgpass_lines(target: &ConnectTarget) -> Result<String, Unquotable> {
+    let Some(password) = &target.login.password else { return Ok(String::new()) };
     let mut hosts: Vec<&str> =
         target.host.split(',').map(str::trim).filter(|host| !host.is_empty()).collect();
     if hosts.is_empty() {
@@ -221,9 +214,8 @@ pub fn pgpass_lines(target: &ConnectTarget) -> String {
     if hosts.iter().any(|host| host.starts_with('/')) && !hosts.contains(&"localhost") {
         hosts.push("localhost");
     }
-    let user = if target.login.user.is_empty() { "*".to_owned() } else { escape(&target.login.user) };
-    let line =
-        |host: &&str| format!("{}:{}:*:{user}:{}\n", escape(host), target.port, escape(password.reveal()));
+    let user = if target.login.user.is_empty() { "*" } else { &target.login.user };
+    let line = |host: &&str| pgpass_line([host, &target.port.to_string(), "*", user, password.reveal()]);
     hosts.iter().map(line).collect()
 }
 
@@ -233,7 +225,8 @@ pub fn pgpass_lines(target: &ConnectTarget) -> String {
 /// # Errors
 /// Fails if the file cannot be written. The message contains the setting.
 pub fn write_pgpass(path: &Path, targets: &[&ConnectTarget]) -> std::io::Result<bool> {
-    let lines: String = targets.iter().map(|target| pgpass_lines(target)).collect();
+    let lines: Result<String, _> = targets.iter().map(|target| pgpass_lines(target)).collect();
+    let lines = lines.map_err(std::io::Error::other)?;
     if lines.is_empty() {
         return Ok(false);
     }
@@ -274,7 +267,7 @@ mod tests {
              application_name=node3 gssencmode=prefer channel_binding=prefer \
              keepalives_idle=5 keepalives_interval=1 keepalives_count=5 tcp_user_timeout=5000"
         );
-        assert!(info.text(170_000).contains(" sslnegotiation=postgres "));
+        assert!(info.text(170_000).contains(" sslnegotiation=postgres require_auth=!password "));
         let mut with_tls = target("h");
         with_tls.login.options = BTreeMap::from([
             ("sslmode".into(), "verify-ca".into()),
@@ -296,7 +289,6 @@ mod tests {
         assert_eq!((quoted.get("host"), quoted.get("user")), (Some("a b"), Some("it's")));
         assert_eq!((quoted.get("port"), quoted.get("dbname")), (Some("5432"), Some("")));
         assert_eq!(Conninfo::parse("host='open"), None);
-        assert_eq!(escape("a\tb\nc\x0Bd"), "a\\\tb\\\nc\\\x0Bd");
         assert_eq!(Conninfo::parse("host=a\tport=1").unwrap().get("host"), Some("a"));
     }
 
@@ -304,10 +296,10 @@ mod tests {
     #[test]
     fn the_password_file_has_one_line_per_host_and_is_private() {
         assert_eq!(
-            pgpass_lines(&target("a, b")),
+            pgpass_lines(&target("a, b")).unwrap(),
             "a:30542:*:replicator:p\\:a\\\\s\nb:30542:*:replicator:p\\:a\\\\s\n"
         );
-        assert!(pgpass_lines(&target("/run/pg")).contains("\nlocalhost:30542:*:"));
+        assert!(pgpass_lines(&target("/run/pg")).unwrap().contains("\nlocalhost:30542:*:"));
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("pgpass");
         assert!(write_pgpass(&path, &[&target("a")]).unwrap());

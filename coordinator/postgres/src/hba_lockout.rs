@@ -5,6 +5,8 @@
 use std::io;
 use std::path::PathBuf;
 
+use matriarch_config::quoting::identifier;
+
 use crate::conf::Conf;
 use crate::paths::CLOSED_HBA;
 use crate::{Paths, files, run_blocking};
@@ -95,7 +97,7 @@ fn restrict(original: &str, roles: &AllowedRoles) -> Result<String, String> {
         if !names.is_empty() && rule.queries {
             superuser |= names.contains(&roles.superuser.as_str());
             let databases = line.get(rule.database.start..rule.database.end).unwrap_or_default();
-            let names: Vec<String> = names.into_iter().map(quoted).collect();
+            let names: Vec<String> = names.into_iter().map(identifier).collect();
             text.push_str(&format!("{before}{databases}{between}{}{after}\n", names.join(",")));
         }
     }
@@ -104,11 +106,6 @@ fn restrict(original: &str, roles: &AllowedRoles) -> Result<String, String> {
         (true, false) => Err("replication".to_owned()),
         (true, true) => Ok(text),
     }
-}
-
-/// Quotes a name, so that it is not read as a keyword.
-fn quoted(name: &str) -> String {
-    format!("\"{}\"", name.replace('"', "\"\""))
 }
 
 /// Joins lines as Postgres does: a backslash at the end continues the line.

@@ -5,6 +5,7 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
+use matriarch_config::quoting::{identifier, literal};
 use matriarch_config::{Secret, ToolArguments};
 use matriarch_os::program::{CommandError, Program};
 
@@ -127,31 +128,4 @@ pub async fn grant_rewind(session: &PostgresSession, name: &str) -> Result<(), Q
         session.simple(&grant).await?;
     }
     Ok(())
-}
-
-/// Quotes a name for SQL.
-pub fn identifier(name: &str) -> String {
-    format!("\"{}\"", name.replace('"', "\"\""))
-}
-
-/// Quotes a text for SQL. This works with any value of `standard_conforming_strings`.
-pub fn literal(text: &str) -> String {
-    let quoted = text.replace('\'', "''");
-    if quoted.contains('\\') {
-        format!(" E'{}'", quoted.replace('\\', "\\\\"))
-    } else {
-        format!("'{quoted}'")
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn names_and_texts_cannot_break_out() {
-        assert_eq!(identifier("a\"; DROP"), "\"a\"\"; DROP\"");
-        assert_eq!(literal("it's"), "'it''s'");
-        assert_eq!(literal("a\\'b"), " E'a\\\\''b'");
-    }
 }

@@ -3,6 +3,7 @@
 
 pub mod clone;
 pub mod conf;
+mod connect;
 pub mod connection_test;
 pub mod conninfo;
 pub mod controldata;
@@ -13,12 +14,14 @@ pub mod last_wal;
 pub mod operator_files;
 mod original_conf;
 pub mod parameters;
+mod password_guard;
 pub mod paths;
 pub mod process;
 pub mod progress;
 pub mod promote;
 pub mod query;
 pub mod replication;
+pub mod roles;
 pub mod slots;
 pub mod start_check;
 pub mod start_stop;

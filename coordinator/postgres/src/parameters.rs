@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use matriarch_config::quantity;
+use matriarch_config::{postgres_parameters, quantity};
 use matriarch_os::program::{CommandError, Program};
 
 use crate::Paths;
@@ -58,6 +58,12 @@ impl ParameterCatalog {
         parameters: &mut BTreeMap<String, String>,
     ) -> Result<Vec<String>, CommandError> {
         let mut changes = Vec::new();
+        parameters.retain(|name, value| {
+            let why = postgres_parameters::why_uncheckable(value);
+            let why = why.or((!postgres_parameters::is_name(name)).then_some("is no parameter"));
+            changes.extend(why.map(|why| format!("{} is left out, because it {why}", name.escape_debug())));
+            why.is_none()
+        });
         // The server reports one error at a time. Each needs one or two more rounds.
         for _ in 0..=2 * parameters.len() {
             let Some(message) = first_error(paths, parameters).await? else { break };

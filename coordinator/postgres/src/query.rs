@@ -1,22 +1,18 @@
 //! A session with a Postgres server, local or remote. All waits have a time limit. After an error,
 //! `is_usable` tells if the session can still be used. Errors and logs never contain passwords.
 
-use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use matriarch_api::tls::{ClientFiles, TlsError, VerifyServer};
-use matriarch_config::Secret;
 use matriarch_dcs::SystemId;
 use tokio::task::JoinSet;
-use tokio_postgres::config::{ChannelBinding, SslMode};
-use tokio_postgres::error::SqlState;
 use tokio_postgres::types::ToSql;
-use tokio_postgres::{Client, Config, NoTls, Row, SimpleQueryMessage, Statement};
-use tokio_postgres_rustls::MakeRustlsConnect;
+use tokio_postgres::{Client, Row, SimpleQueryMessage, Statement};
 
 use crate::ConnectTarget;
+use crate::connect::connect_to;
+pub use crate::connect::open_console;
+use crate::password_guard::CLEAR_TEXT;
 
 /// Time limits of a session.
 #[derive(Debug, Clone, Copy)]
@@ -151,7 +147,10 @@ impl PostgresSession {
     ) -> Result<Vec<Vec<Option<String>>>, QueryError> {
         let messages = self.within(deadline, self.client.simple_query(sql)).await?;
         let texts = |row: &tokio_postgres::SimpleQueryRow| {
-            (0..row.len()).map(|at| row.try_get(at).ok().flatten().map(str::to_owned)).collect()
+            // A name in another encoding must not look like no name.
+            (0..row.len())
+                .map(|at| row.try_get(at).unwrap_or(Some("(not UTF-8)")).map(str::to_owned))
+                .collect()
         };
         Ok(messages
             .iter()
@@ -203,159 +202,6 @@ fn first() -> String {
     )
 }
 
-fn config(target: &ConnectTarget, timeouts: SessionTimeouts, superuser: bool) -> Config {
-    let mut config = Config::new();
-    config.port(target.port).dbname(&target.database).application_name("matriarch");
-    if target.host.starts_with('/') {
-        config.host_path(&target.host);
-    } else {
-        config.host(&target.host).connect_timeout(timeouts.deadline);
-    }
-    if !target.login.user.is_empty() {
-        config.user(&target.login.user);
-    }
-    if let Some(password) = &target.login.password {
-        config.password(password.reveal());
-    }
-    config.channel_binding(match target.login.options.get("channel_binding").map(String::as_str) {
-        Some("require") => ChannelBinding::Require,
-        Some("disable") => ChannelBinding::Disable,
-        _ => ChannelBinding::Prefer,
-    });
-
-    let options = options(timeouts.statement_timeout.as_millis(), superuser);
-    config.options(format!("{options} -c search_path=pg_catalog"));
-    config
-}
-
-/// Connects to the admin console of a PgBouncer. It accepts only simple queries, and no options at
-/// the login.
-pub async fn open_console(
-    target: &ConnectTarget,
-    deadline: Duration,
-    driver: &mut JoinSet<()>,
-) -> Result<Client, QueryError> {
-    let mut config = Config::new();
-    config.host(&target.host).port(target.port).dbname(&target.database).user(&target.login.user);
-    config.application_name("matriarch").connect_timeout(deadline).tcp_user_timeout(deadline);
-    if let Some(password) = &target.login.password {
-        config.password(password.reveal());
-    }
-    let place = format!("{}:{}", target.host, target.port);
-    match tokio::time::timeout(deadline, connect_with(target, config, driver)).await {
-        Ok(connected) => connected.map_err(|error| error.at(place)),
-        Err(_) => {
-            let reason = format!("no answer within {deadline:?}");
-            Err(QueryError::Connect { place, reason, code: None })
-        }
-    }
-}
-
-/// Connects with settings that only a superuser may use, unless the role is an ordinary one: Postgres would
-/// log each refusal as `FATAL`. If the role may not use them, connects without them.
-async fn connect_to(
-    target: &ConnectTarget,
-    timeouts: SessionTimeouts,
-    driver: &mut JoinSet<()>,
-) -> Result<Client, ConnectError> {
-    match connect_with(target, config(target, timeouts, !target.login.is_ordinary), driver).await {
-        Err(ConnectError::Postgres(error)) if error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE) => {
-            connect_with(target, config(target, timeouts, false), driver).await
-        }
-        connected => connected,
-    }
-}
-
-/// Connects with or without TLS, in the order that `sslmode` defines.
-async fn connect_with(
-    target: &ConnectTarget,
-    mut config: Config,
-    driver: &mut JoinSet<()>,
-) -> Result<Client, ConnectError> {
-    let options = &target.login.options;
-    let attempts = attempts(&target.host, options);
-    let order: &[bool] = match attempts {
-        TlsAttempts::Plain => &[false],
-        TlsAttempts::PlainFirst => &[false, true],
-        TlsAttempts::TlsFirst => &[true, false],
-        TlsAttempts::Tls => &[true],
-    };
-    let mut refused = None;
-    for encrypted in order.iter().copied() {
-        config.ssl_mode(mode(encrypted, attempts));
-        let outcome = if encrypted {
-            let connected = config.connect(connector(options)?).await;
-            connected.map(|(client, connection)| (client, spawn_driver(driver, connection)))
-        } else {
-            let connected = config.connect(NoTls).await;
-            connected.map(|(client, connection)| (client, spawn_driver(driver, connection)))
-        };
-        match outcome {
-            Ok((client, ())) => return Ok(client),
-            // Try the other way only if the server answered and refused this one.
-            Err(error) if error.code() == Some(&SqlState::INVALID_AUTHORIZATION_SPECIFICATION) => {
-                // Keep the first error: it belongs to the way that the operator prefers.
-                refused.get_or_insert(error);
-            }
-            Err(error) if encrypted && attempts == TlsAttempts::TlsFirst && error.as_db_error().is_none() => {
-                refused.get_or_insert(error);
-            }
-            Err(error) => return Err(refused.unwrap_or(error).into()),
-        }
-    }
-    refused.map_or(Err(ConnectError::Nothing), |error| Err(error.into()))
-}
-
-/// Runs the connection until the session is dropped. `is_closed` shows its end, and the next query
-/// returns the error.
-fn spawn_driver<S>(
-    driver: &mut JoinSet<()>,
-    connection: tokio_postgres::Connection<tokio_postgres::Socket, S>,
-) where
-    S: tokio_postgres::tls::TlsStream + Unpin + Send + 'static,
-{
-    driver.spawn(async move {
-        _ = connection.await;
-    });
-}
-
-/// Why a connection failed.
-enum ConnectError {
-    Postgres(tokio_postgres::Error),
-    Tls(matriarch_api::tls::TlsError),
-    Nothing,
-}
-
-impl From<tokio_postgres::Error> for ConnectError {
-    fn from(error: tokio_postgres::Error) -> Self {
-        Self::Postgres(error)
-    }
-}
-
-impl From<matriarch_api::tls::TlsError> for ConnectError {
-    fn from(error: matriarch_api::tls::TlsError) -> Self {
-        Self::Tls(error)
-    }
-}
-
-impl ConnectError {
-    fn at(self, place: String) -> QueryError {
-        let (reason, code) = match self {
-            Self::Postgres(error) => {
-                let refusal = error.as_db_error().map(|refusal| refusal.message().to_owned());
-                let text = || match error.to_string().starts_with(TLS_FAILED) {
-                    true => format!("{TLS_FAILED}: {}", cause(&error)),
-                    false => cause(&error),
-                };
-                (refusal.unwrap_or_else(text), error.code().map(|code| code.code().to_owned()))
-            }
-            Self::Tls(error) => (error.to_string(), None),
-            Self::Nothing => ("no way to connect was tried".to_owned(), None),
-        };
-        QueryError::Connect { place, reason, code }
-    }
-}
-
 /// Parameters that each role may set, in all supported versions.
 const NEEDED: [(&str, &str); 13] = [
     ("post_auth_delay", "0"),
@@ -393,6 +239,10 @@ pub fn options(timeout: u128, superuser: bool) -> String {
 
 /// Start of a TLS error message. Such an error does not disappear by itself.
 pub(super) const TLS_FAILED: &str = "error performing TLS handshake";
+
+/// The classes and SQLSTATEs of a server that cannot serve: a broken connection, a start or a stop, an I/O error,
+/// damaged data, a full disk, and the two codes that Postgres uses for a read-only or missing file system.
+const NOT_SERVING: [&str; 7] = ["08", "57", "58", "XX", "53100", "42501", "42809"];
 
 /// Why a query failed.
 #[derive(Debug, thiserror::Error)]
@@ -436,19 +286,19 @@ impl QueryError {
         }
     }
 
-    /// Returns why a running server refuses the connection: the login failed, or there are too many
-    /// connections. Returns `None` for other errors, for example during a start or a shutdown.
+    /// Returns why a running server refuses a login or a query, or why its answer cannot be read. Such a server is
+    /// alive, and a client could cause the same on the next primary. Returns `None` if it starts or stops, or reports
+    /// that its disk or its files have failed.
     pub fn refused_login(&self) -> Option<String> {
         let (reason, code) = match self {
             Self::Connect { reason, code, .. } => (reason, code.as_deref()),
             Self::Refused { reason, code } => (reason, Some(code.as_str())),
+            Self::Answer(_) => return Some(self.to_string()),
             _ => return None,
         };
         let refused = match code {
-            // Class 28: invalid authorization. 53200: a client has filled the lock table, as it would on the
-            // next primary. 53300: too many connections. 3D000: the database does not exist.
-            Some(code) => code.starts_with("28") || ["53200", "53300", "3D000"].contains(&code),
-            None => reason == "password missing",
+            Some(code) => !NOT_SERVING.iter().any(|start| code.starts_with(start)),
+            None => reason == "password missing" || reason == CLEAR_TEXT,
         };
         refused.then(|| reason.clone())
     }
@@ -506,80 +356,4 @@ pub(super) fn cause(error: &dyn std::error::Error) -> String {
         innermost = source;
     }
     innermost.to_string()
-}
-
-/// The order in which connections with and without TLS are tried, as in libpq.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum TlsAttempts {
-    /// Only without TLS.
-    Plain,
-    /// First without TLS, then with TLS if the server refuses.
-    PlainFirst,
-    /// First with TLS, then without TLS if the server refuses.
-    TlsFirst,
-    /// Only with TLS.
-    Tls,
-}
-
-/// Returns the order for this host and `sslmode`. The default is `prefer`. On the local host, the
-/// default is to try without TLS first, because that is faster and the network is not used.
-pub fn attempts(host: &str, options: &BTreeMap<String, String>) -> TlsAttempts {
-    if host.starts_with('/') {
-        return TlsAttempts::Plain;
-    }
-    let is_local = host == "localhost" || host == "::1" || host.starts_with("127.");
-    match options.get("sslmode").map(String::as_str) {
-        Some("disable") => TlsAttempts::Plain,
-        Some("allow") => TlsAttempts::PlainFirst,
-        Some("require" | "verify-ca" | "verify-full") => TlsAttempts::Tls,
-        None if is_local => TlsAttempts::PlainFirst,
-        _ => TlsAttempts::TlsFirst,
-    }
-}
-
-/// Returns the TLS mode of one attempt.
-pub fn mode(encrypted: bool, attempts: TlsAttempts) -> SslMode {
-    match (encrypted, attempts) {
-        (false, _) => SslMode::Disable,
-        (true, TlsAttempts::Tls) => SslMode::Require,
-        (true, _) => SslMode::Prefer,
-    }
-}
-
-/// Creates the TLS connector from the keywords of libpq. With `require`, the server's certificate
-/// is checked if there is a root certificate, as in libpq.
-pub fn connector(options: &BTreeMap<String, String>) -> Result<MakeRustlsConnect, TlsError> {
-    let file = |word: &str| options.get(word).filter(|path| !path.is_empty()).map(PathBuf::from);
-    // "system" means the certificate authorities of the host, which are the default of the builder.
-    let cacert = file("sslrootcert").filter(|path| path.as_os_str() != "system");
-    let verify = match options.get("sslmode").map(String::as_str) {
-        Some("verify-full") => VerifyServer::Name,
-        Some("verify-ca") => VerifyServer::Chain,
-        Some("require") if cacert.is_some() => VerifyServer::Chain,
-        _ => VerifyServer::Nothing,
-    };
-    let certfile = file("sslcert").map(|certificate| (certificate, file("sslkey")));
-    let password = options.get("sslpassword").cloned().map(Secret::new);
-    matriarch_api::tls::client(&ClientFiles { cacert, certfile, password, verify })
-        .map(MakeRustlsConnect::new)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn sslmode_means_what_it_means_to_libpq() {
-        let of = |host: &str, mode: Option<&str>| {
-            attempts(host, &mode.map(|mode| ("sslmode".to_owned(), mode.to_owned())).into_iter().collect())
-        };
-        assert_eq!(of("/run/pg", Some("require")), TlsAttempts::Plain);
-        assert_eq!(of("db1", None), TlsAttempts::TlsFirst);
-        assert_eq!(of("127.0.0.1", None), TlsAttempts::PlainFirst);
-        assert_eq!(of("127.0.0.1", Some("prefer")), TlsAttempts::TlsFirst);
-        assert_eq!(of("db1", Some("verify-full")), TlsAttempts::Tls);
-        assert_eq!(of("db1", Some("disable")), TlsAttempts::Plain);
-        assert_eq!(mode(true, TlsAttempts::Tls), SslMode::Require);
-        assert_eq!(mode(false, TlsAttempts::PlainFirst), SslMode::Disable);
-    }
 }

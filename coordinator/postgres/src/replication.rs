@@ -346,7 +346,7 @@ mod tests {
     #[test]
     fn newlines_and_backslashes_are_read_back() {
         for value in ["cp %p /archive/%f\n", r"a\n", "a\\\nb", r"\\n''\", ""] {
-            let line = format!("archive_command = '{}'", crate::conf::escape(value));
+            let line = crate::conf::line("archive_command", value);
             assert_eq!(parse(&line).unwrap().1, value);
         }
     }

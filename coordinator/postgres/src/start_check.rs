@@ -116,7 +116,7 @@ async fn missing_library(session: &PostgresSession, server: &ConnectTarget, want
     // Use a new session, because the library may change or end it.
     let trial = PostgresSession::open(server, SessionTimeouts::default()).await.ok()?;
     for name in new {
-        let loading = trial.simple(&format!("LOAD '{}'", name.replace('\'', "''"))).await;
+        let loading = trial.simple(&format!("LOAD {}", matriarch_config::quoting::literal(name))).await;
         if loading.is_err_and(|error| error.code() == Some(NO_FILE)) {
             return Some(format!("shared_preload_libraries names {name}, which is not installed here"));
         }

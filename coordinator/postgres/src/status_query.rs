@@ -195,8 +195,13 @@ pub(super) fn statement(version: u32) -> String {
     };
     // Call `pg_is_in_recovery` in each CASE, because a promotion can end recovery during the query.
     // Functions for a standby still work after that. Read `activity` before the positions.
+    let [activity, receiver, senders, slots, names] =
+        ["activity", "receiver", "senders", "slots", "standby_names"].map(as_bytes);
     format!(
-        "SELECT pg_is_in_recovery() AS in_recovery, \
+        "SELECT in_recovery, replay_delayed, timeline, write, flush, received, replayed, replayed_at, replay_paused, \
+         restores, conf_load_time, syncs_slots, checkpoint_timeline, replayed_timeline, \
+         {activity}, {receiver}, {senders}, {slots}, {names} \
+         FROM (SELECT pg_is_in_recovery() AS in_recovery, \
          (SELECT json_build_object( \
            'waits_for_wal', count(*) FILTER (WHERE b.backend_type = 'startup' \
              AND b.wait_event IN ('RecoveryWalStream', 'RecoveryRetrieveRetryInterval')) > 0, \
@@ -240,7 +245,7 @@ pub(super) fn statement(version: u32) -> String {
            'xmin', s.xmin::text::int8, 'catalog_xmin', s.catalog_xmin::text::int8, \
            'restart', {restart}, 'confirmed', {confirmed}, 'wal_status', s.wal_status{failover}))::text \
            FROM pg_replication_slots AS s) AS slots \
-         FROM pg_control_checkpoint() AS c LEFT JOIN pg_stat_get_wal_receiver() AS r ON true",
+         FROM pg_control_checkpoint() AS c LEFT JOIN pg_stat_get_wal_receiver() AS r ON true) AS status",
         latest_end = bytes("r.latest_end_lsn"),
         sent = bytes("w.sent_lsn"),
         write = bytes("w.write_lsn"),
@@ -249,6 +254,12 @@ pub(super) fn statement(version: u32) -> String {
         restart = bytes("s.restart_lsn"),
         confirmed = bytes("s.confirmed_flush_lsn"),
     )
+}
+
+/// Returns a column of text as the bytes that the server has. A name in a shared catalog has the encoding of the
+/// database in which a user has given it, so a conversion could fail.
+fn as_bytes(column: &str) -> String {
+    format!(r"decode(replace({column}, '\', '\\'), 'escape') AS {column}")
 }
 
 fn bytes(lsn: &str) -> String {
@@ -268,10 +279,12 @@ impl PostgresSession {
             Ok::<_, QueryError>(Timeline(value.cast_unsigned()))
         };
         let flag = |name: &'static str| row.try_get::<_, bool>(name).map_err(|_| QueryError::Answer(name));
-        let json =
-            |name: &'static str| row.try_get::<_, Option<&str>>(name).map_err(|_| QueryError::Answer(name));
+        let text = |name: &'static str| {
+            let bytes: Option<&[u8]> = row.try_get(name).map_err(|_| QueryError::Answer(name))?;
+            Ok::<_, QueryError>(bytes.map(String::from_utf8_lossy))
+        };
         let in_recovery = flag("in_recovery")?;
-        let receiver: Option<WalReceiverRow> = read(json("receiver")?, "receiver")?;
+        let receiver: Option<WalReceiverRow> = read(text("receiver")?.as_deref(), "receiver")?;
         let checkpoint_timeline = timeline("checkpoint_timeline")?;
         let written = timeline("timeline")?;
         let replayed = timeline("replayed_timeline")?;
@@ -292,16 +305,14 @@ impl PostgresSession {
                 restores: flag("restores")?,
                 syncs_slots: flag("syncs_slots")?,
             },
-            standby_names: row
-                .try_get("standby_names")
-                .map_err(|_| QueryError::Answer("synchronous_standby_names"))?,
+            standby_names: text("standby_names")?.unwrap_or_default().into_owned(),
             conf_load_time: row
                 .try_get("conf_load_time")
                 .map_err(|_| QueryError::Answer("conf_load_time"))?,
-            activity: read(json("activity")?, "activity")?.unwrap_or_default(),
+            activity: read(text("activity")?.as_deref(), "activity")?.unwrap_or_default(),
             checkpoint_timeline,
-            senders: read(json("senders")?, "senders")?.unwrap_or_default(),
-            slots: read(json("slots")?, "slots")?.unwrap_or_default(),
+            senders: read(text("senders")?.as_deref(), "senders")?.unwrap_or_default(),
+            slots: read(text("slots")?.as_deref(), "slots")?.unwrap_or_default(),
             system_id: self.system_id(),
             version: self.version(),
             closed: self.hba_file().is_some_and(super::hba_lockout::is_lockout_file),

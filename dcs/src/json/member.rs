@@ -3,12 +3,12 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use serde::Serialize;
+use serde::{Deserialize as _, Serialize};
 use serde_json::Value;
 
 use crate::json::{field, text, unwrapped, whole};
 use crate::records::{Member, MemberDataDir, MemberRestart, MemberWal};
-use crate::{Lsn, Timeline};
+use crate::{Lsn, MemberKeyring, Timeline};
 
 /// Patroni's fields in Patroni's order. Empty fields are left out.
 #[derive(Serialize)]
@@ -27,6 +27,8 @@ struct MemberJson<'a> {
     matriarch_operations: &'a [Cow<'static, str>],
     #[serde(skip_serializing_if = "Option::is_none")]
     matriarch_custom_bootstrap: Option<bool>,
+    #[serde(skip_serializing_if = "MemberKeyring::is_absent")]
+    matriarch_keyring: &'a MemberKeyring,
     #[serde(skip_serializing_if = "Option::is_none")]
     proxy_url: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -93,6 +95,7 @@ pub(crate) fn member_text(member: &Member) -> String {
         matriarch: member.matriarch.as_deref(),
         matriarch_operations: &member.operations,
         matriarch_custom_bootstrap: member.custom_bootstrap.then_some(true),
+        matriarch_keyring: &member.keyring,
         proxy_url: member.proxy_url.as_deref(),
         checkpoint_after_promote: member.checkpoint_pending.then_some(false),
         tags: &member.tags,
@@ -147,6 +150,9 @@ pub(super) fn member(value: &str, lease: i64) -> Member {
             _ => Vec::new(),
         },
         custom_bootstrap: field(&record, "matriarch_custom_bootstrap").is_some_and(is_true),
+        keyring: field(&record, "matriarch_keyring")
+            .and_then(|value| MemberKeyring::deserialize(value).ok())
+            .unwrap_or_default(),
         checkpoint_pending: field(&record, "checkpoint_after_promote").is_some_and(|value| !is_true(value)),
         tags: match field(&record, "tags") {
             Some(Value::Object(tags)) => tags.iter().map(|(name, tag)| (name.clone(), tag.clone())).collect(),

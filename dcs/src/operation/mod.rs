@@ -1,6 +1,7 @@
 //! The record `matriarch/operation`: long work of the cluster that has several phases. There is at
 //! most one. It has no lease, and is written only with a guard on its revision.
 
+mod credentials;
 mod restore;
 mod rolling_restart;
 
@@ -10,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::Timeline;
+pub use credentials::{CredentialsChange, KeyringChange, KeyringStep, MemberKeyring};
 pub use restore::{Restore, RestorePhase, RestoreSource};
 pub use rolling_restart::{MemberTurn, RestartFilter, RestartPhase, RollingRestart, TurnResult};
 
@@ -56,6 +58,8 @@ pub enum Work {
     RollingRestart(RollingRestart),
     /// Replaces the data of the cluster.
     Restore(Restore),
+    /// Changes the certificates or the passwords.
+    Credentials(CredentialsChange),
     /// A kind or a phase of a newer version, or a damaged record. It is kept as it was read.
     #[serde(untagged)]
     Unknown(Value),
@@ -63,7 +67,7 @@ pub enum Work {
 
 impl Work {
     /// The kinds that this version knows. Each member publishes them.
-    pub const KINDS: &[&str] = &["rolling_restart", "restore"];
+    pub const KINDS: &[&str] = &["rolling_restart", "restore", "credentials"];
 
     /// The name of the kind, as in the record.
     #[must_use]
@@ -71,6 +75,7 @@ impl Work {
         match self {
             Self::RollingRestart(_) => "rolling_restart",
             Self::Restore(_) => "restore",
+            Self::Credentials(_) => "credentials",
             Self::Unknown(work) => work.get("kind").and_then(Value::as_str).unwrap_or("unreadable"),
         }
     }
@@ -81,7 +86,7 @@ impl Work {
         match self {
             Self::RollingRestart(restart) => restart.phase != RestartPhase::Requested,
             Self::Restore(restore) => restore.phase != RestorePhase::Requested,
-            Self::Unknown(_) => true,
+            Self::Credentials(_) | Self::Unknown(_) => true,
         }
     }
 
@@ -90,6 +95,7 @@ impl Work {
     pub fn title(&self) -> String {
         match self {
             Self::Unknown(_) => format!("operation {:?}", self.kind()),
+            Self::Credentials(work) => work.change.title().to_owned(),
             known => known.kind().replace('_', " "),
         }
     }
@@ -101,6 +107,7 @@ impl fmt::Display for Work {
         match self {
             Self::RollingRestart(restart) => restart.fmt(f),
             Self::Restore(restore) => restore.fmt(f),
+            Self::Credentials(work) => work.fmt(f),
             Self::Unknown(_) => {
                 f.write_str("this version of matriarch does not know it, and leaves it alone")
             }

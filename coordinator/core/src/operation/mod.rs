@@ -2,6 +2,7 @@
 //! Each kind has one function that says what comes next. This file does what is the same for all
 //! kinds (docs/src/decisions/0142-operations.md).
 
+mod credentials;
 mod request;
 mod restore;
 mod rolling_restart;
@@ -21,6 +22,7 @@ use crate::reason::Reason;
 use crate::step::Step;
 use crate::sync::leave;
 use crate::task::Task;
+pub use credentials::{first_step, keyring_source};
 pub use request::{NO_LEADER, begin, cancel, why_too_late};
 
 /// How long a phase waits for a member that is gone or busy. A scheduled operation may begin this late.
@@ -123,6 +125,7 @@ pub(crate) fn decide(seen: &Observation, mut rules: Decision) -> Decision {
         ),
         (Work::RollingRestart(restart), _) => rolling_restart::next(seen, &turn, restart),
         (Work::Restore(work), _) => restore::next(seen, &turn, work),
+        (Work::Credentials(work), _) => credentials::next(seen, &turn, work),
     };
     let mut absent_since = None;
     let next = match next {

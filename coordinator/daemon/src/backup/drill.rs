@@ -13,9 +13,11 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow, bail, ensure};
 use matriarch_api::backups::DrillResult;
 use matriarch_api::wall_clock::unix_time;
-use matriarch_config::{BackupConfig, DrillSettings};
+use matriarch_config::quoting::{identifier, literal};
+use matriarch_config::{BackupConfig, DrillSettings, private_text};
 use matriarch_dcs::Moment;
 use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
+use matriarch_postgres::roles::{CHECK_ROLE, open_check_session};
 use matriarch_postgres::{ConnectTarget, files, run_blocking};
 
 use super::archiver::{self, query_value};
@@ -169,7 +171,6 @@ impl RestoreDrill<'_> {
         let drill = &self.backup.drill;
         let reader = open_session(&self.in_database(self.settings.local())).await?;
         let watcher = PostgresSession::open(&self.settings.local(), CHECK_TIMEOUTS).await?;
-        reader.simple("BEGIN ISOLATION LEVEL REPEATABLE READ").await?;
         let segment =
             query_value(&reader, &format!("SELECT pg_walfile_name(pg_create_restore_point('{point}'))"))
                 .await?;
@@ -254,10 +255,11 @@ struct TableSample {
     content: TableContent,
 }
 
-/// Connects for the comparison of tables.
+/// Connects for the comparison of tables, and begins a transaction.
 async fn open_session(server: &ConnectTarget) -> anyhow::Result<PostgresSession> {
     let session = PostgresSession::open(server, CHECK_TIMEOUTS).await?;
     session.simple(ROW_FORMAT).await?;
+    session.simple("BEGIN ISOLATION LEVEL REPEATABLE READ").await?;
     Ok(session)
 }
 
@@ -276,23 +278,58 @@ async fn sample_tables(live: &PostgresSession, drill: &DrillSettings) -> anyhow:
     Ok(samples)
 }
 
+/// Reads a table with its partitions and children, in a transaction that is never committed. Each of them is read with
+/// the rights of its owner, because even a plain `SELECT` can run the owner's functions, such as those of an index.
+/// They cannot change the role inside a `SECURITY DEFINER` function, and the rollback undoes their settings.
 async fn read_table(
     session: &PostgresSession,
     table: &str,
     with_checksum: bool,
 ) -> anyhow::Result<TableContent> {
     let (schema, name) = table.split_once('.').unwrap_or(("public", table));
-    let [schema, name] = [schema, name].map(|part| part.replace('"', "\"\""));
-    // A sum does not depend on the order of the rows.
-    let sum = "sum(('x' || substr(md5(ROW(t.*)::text), 1, 15))::bit(60)::int8)";
-    let sql = format!(
-        "SELECT count(*), {} FROM \"{schema}\".\"{name}\" AS t",
-        if with_checksum { sum } else { "NULL" }
+    let name = format!("{}.{}", identifier(schema), identifier(name));
+    // The lock keeps the names and the owners as they are.
+    let parts = format!(
+        "LOCK TABLE {name} IN ACCESS SHARE MODE; \
+         WITH RECURSIVE part(oid) AS (SELECT {}::regclass::oid UNION SELECT inhrelid FROM pg_inherits, part WHERE inhparent = oid) \
+         SELECT relowner::regrole, bool_and(relkind IN ('r', 'p')), array_agg(oid) FROM part JOIN pg_class USING (oid) GROUP BY 1",
+        literal(&name)
     );
-    let rows = session.simple(&sql).await.with_context(|| format!("the table {table} cannot be read"))?;
-    let column = |at: usize| rows.first()?.get(at)?.clone();
-    let rows = column(0).and_then(|count| count.parse().ok()).context("Postgres gave no answer")?;
-    Ok(TableContent { rows, checksum: column(1) })
+    // A sum does not depend on the order of the rows.
+    let sum =
+        if with_checksum { "sum(('x' || substr(md5(ROW(t.*)::text), 1, 15))::bit(60)::int8)" } else { "0" };
+    let read = async {
+        session.simple("SAVEPOINT matriarch").await?;
+        let (mut rows, mut checksum) = (0, 0);
+        let owners = session.simple(&parts).await?;
+        ensure!(!owners.is_empty(), "it was replaced just now");
+        for owned in owners {
+            let [Some(owner), Some(are_tables), Some(oids)] = owned.as_slice() else {
+                bail!("Postgres gave no answer")
+            };
+            ensure!(are_tables == "t", "it is a view or a foreign table, or one of its partitions is");
+            let sql = format!(
+                "SAVEPOINT part; SET LOCAL session_replication_role = replica; \
+                 CREATE FUNCTION pg_temp.matriarch_read(part regclass, OUT count int8, OUT sum numeric) LANGUAGE plpgsql \
+                 SECURITY DEFINER SET search_path = pg_catalog, pg_temp \
+                 AS $f$ BEGIN EXECUTE format($q$ SELECT count(*), {sum} FROM ONLY %s AS t $q$, part) INTO count, sum; END $f$; \
+                 ALTER FUNCTION pg_temp.matriarch_read OWNER TO {owner}; \
+                 SELECT sum(count), coalesce(sum(sum), 0) FROM unnest({}::oid[]) AS part, pg_temp.matriarch_read(part); \
+                 ROLLBACK TO part",
+                literal(oids)
+            );
+            let answer = session.simple(&sql).await?.concat();
+            let number = |at: usize| answer.get(at)?.as_ref()?.parse::<u128>().ok();
+            let (count, part) = number(0).zip(number(1)).context("Postgres gave no answer")?;
+            (rows, checksum) = (rows + u64::try_from(count)?, checksum + part);
+        }
+        anyhow::Ok(TableContent { rows, checksum: with_checksum.then(|| checksum.to_string()) })
+    };
+    let content = read.await.map_err(|error| {
+        anyhow!("the table {table} cannot be read: {}", private_text::mark(&error.to_string()))
+    });
+    session.simple("ROLLBACK TO matriarch").await?;
+    content
 }
 
 /// Runs all checks, and adds the outcome of each to `result`.
@@ -314,9 +351,12 @@ async fn run_checks(
     for sample in samples {
         add(compare_tables(&sample, &session, live).await);
     }
-    session.simple("SET search_path = \"$user\", public").await?;
-    for (sql, expected) in &drill.queries {
-        add(run_query(&session, sql, expected).await);
+    session.simple("ROLLBACK").await?;
+    if !drill.queries.is_empty() {
+        let reader = open_reader(&session, copy).await?;
+        for (sql, expected) in &drill.queries {
+            add(run_query(&reader, sql, expected).await);
+        }
     }
     if drill.amcheck {
         // It is part of PostgreSQL since version 14.
@@ -327,6 +367,30 @@ async fn run_checks(
         });
     }
     Ok(())
+}
+
+/// Logs in to the copy with a role that can read all of it, and is no superuser.
+async fn open_reader(admin: &PostgresSession, copy: &ConnectTarget) -> anyhow::Result<PostgresSession> {
+    let database = identifier(&copy.database);
+    admin
+        .simple(&format!(
+            "SET session_replication_role = replica; GRANT CONNECT ON DATABASE {database} TO PUBLIC"
+        ))
+        .await?;
+    let reader = open_check_session(admin, std::slice::from_ref(copy), CHECK_TIMEOUTS).await?;
+    let read = match admin.version() >= 140_000 {
+        true => format!("GRANT pg_read_all_data TO {CHECK_ROLE}"),
+        false => format!(
+            "DO $$ DECLARE s text; BEGIN FOR s IN SELECT oid::regnamespace FROM pg_namespace WHERE nspname !~ '^pg_' LOOP \
+             EXECUTE format('GRANT USAGE ON SCHEMA %1$s TO {CHECK_ROLE}; GRANT SELECT ON ALL TABLES IN SCHEMA %1$s TO {CHECK_ROLE}', s); \
+             END LOOP; END $$"
+        ),
+    };
+    admin
+        .simple(&format!("ALTER ROLE {CHECK_ROLE} BYPASSRLS; GRANT pg_monitor TO {CHECK_ROLE}; {read}"))
+        .await?;
+    reader.simple(&format!("{ROW_FORMAT}; SET search_path = public")).await?;
+    Ok(reader)
 }
 
 async fn compare_tables(
@@ -359,7 +423,10 @@ fn compare_table(sample: &TableSample, restored: &TableContent, is_changing: boo
 }
 
 async fn run_query(copy: &PostgresSession, sql: &str, expected: &str) -> anyhow::Result<String> {
-    let rows = copy.simple(sql).await.with_context(|| format!("the query {sql:?} failed"))?;
+    let rows = copy
+        .simple(sql)
+        .await
+        .map_err(|error| anyhow!("the query {sql:?} failed: {}", private_text::mark(&error.to_string())))?;
     // As `psql -At` prints it.
     let line = |row: Vec<Option<String>>| {
         row.into_iter().map(Option::unwrap_or_default).collect::<Vec<_>>().join("|")
@@ -385,7 +452,7 @@ async fn amcheck(server: &ScratchServer) -> anyhow::Result<String> {
     let report = format!("{} {}", output.text(), output.errors());
     let report: String =
         report.split_whitespace().collect::<Vec<_>>().join(" ").chars().take(MAX_REPORT_CHARS).collect();
-    ensure!(output.code == Some(0), "pg_amcheck failed: {report}");
+    ensure!(output.code == Some(0), "pg_amcheck failed: {}", private_text::mark(&report));
     Ok("pg_amcheck found no damage".to_owned())
 }
 

@@ -8,8 +8,9 @@ use anyhow::{Context as _, bail, ensure};
 use matriarch_api::backups::DumpResult;
 use matriarch_api::wall_clock::unix_time;
 use matriarch_config::DumpSettings;
+use matriarch_config::quoting;
 use matriarch_postgres::query::{self, PostgresSession};
-use matriarch_postgres::{ConnectTarget, Conninfo, files, initdb, run_blocking};
+use matriarch_postgres::{ConnectTarget, Conninfo, files, run_blocking};
 
 use super::archiver::{LONG_TIMEOUTS, query_value};
 use super::scratch::{private_directory, remove_directory};
@@ -142,7 +143,7 @@ impl Dumper<'_> {
              UNION SELECT inhrelid, depth + 1 FROM pg_inherits, tree WHERE inhparent = tree.oid) \
              SELECT quote_ident(nspname) || '.' || quote_ident(relname), relpersistence \
              FROM tree JOIN pg_class USING (oid) JOIN pg_namespace AS n ON n.oid = relnamespace ORDER BY depth",
-            initdb::literal(table)
+            quoting::literal(table)
         );
         let mut found = Vec::new();
         for name in
@@ -176,7 +177,7 @@ impl Dumper<'_> {
         let prepared =
             session.simple("SELECT gid FROM pg_prepared_xacts WHERE database = current_database()").await?;
         for name in prepared.into_iter().flatten().flatten() {
-            session.simple(&format!("ROLLBACK PREPARED {}", initdb::literal(&name))).await?;
+            session.simple(&format!("ROLLBACK PREPARED {}", quoting::literal(&name))).await?;
         }
         run_blocking(move || private_directory(&folder)).await?;
         self.checked(&target, options, &file).await.map(|()| file)

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use matriarch_api::backups::{BackupEntry, ReplicaFiles};
-use matriarch_config::BackupConfig;
+use matriarch_config::{BackupConfig, private_text};
 use matriarch_dcs::{Lsn, SystemId};
 use matriarch_os::program::{Output, Program, tail};
 use matriarch_postgres::{ConnectTarget, conninfo, controldata, files, run_blocking};
@@ -138,7 +138,7 @@ impl PgBackRest {
         numbers: &[u32],
     ) -> anyhow::Result<()> {
         let credentials = read_credentials(backup.credentials_file.clone()).await?;
-        let text = pgbackrest_conf::text(settings, backup, &credentials, numbers);
+        let text = pgbackrest_conf::text(settings, backup, &credentials, numbers)?;
         let new = Self { file: self.file.with_extension("new"), ..self.clone() };
         let (file, draft) = (self.file.clone(), new.file.clone());
         // A restore and the scheduled work must not write the same draft at the same time.
@@ -169,8 +169,9 @@ impl PgBackRest {
         let ignored = ignored_settings(&format!("{}\n{}", output.text(), output.errors()));
         ensure!(
             ignored.is_empty(),
-            "backup.options or backup.credentials_file contains {ignored}, so the new settings are not used: \
-             correct them with matriarchctl edit-config"
+            "backup.options or backup.credentials_file contains {}, so the new settings are not used: \
+             correct them with matriarchctl edit-config",
+            private_text::mark(&ignored)
         );
         require_success(&output, "reading the section backup")?;
         // Each command reads only its own options. Its help does that too, and changes nothing.
@@ -472,7 +473,10 @@ fn require_success(output: &Output, what: &str) -> anyhow::Result<()> {
     // If a replica cannot be reached, the cause is only in a warning.
     let is_cause = |line: &&str| line.contains("ERROR") || line.contains("unable to check pg");
     let errors: Vec<&str> = text.lines().filter(is_cause).map(str::trim).collect();
-    bail!("{what} failed: {}", if errors.is_empty() { tail(text.as_bytes()) } else { errors.join("; ") })
+    bail!(
+        "{what} failed: {}",
+        if errors.is_empty() { tail(text.as_bytes()) } else { private_text::mark(&errors.join("; ")) }
+    )
 }
 
 /// Finds the last `12.34%` in the output of a backup. Rounds it down, because each new value is published.

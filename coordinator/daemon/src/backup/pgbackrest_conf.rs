@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use matriarch_config::quoting::{Unquotable, pgbackrest_line};
 use matriarch_config::{BackupConfig, Repository, repository_option};
 
 use crate::settings::Settings;
@@ -19,16 +20,20 @@ pub(super) fn location(number: u32, repository: &Repository) -> Vec<(String, Str
 
 /// Returns the section `[global]` for the repositories with these numbers. pgBackRest refuses an option that is set
 /// twice, so the lines of `credentials` go first, then the first of each name in `options`.
-pub(super) fn global_section(credentials: &str, options: Vec<(String, String)>, numbers: &[u32]) -> String {
+pub(super) fn global_section(
+    credentials: &str,
+    options: Vec<(String, String)>,
+    numbers: &[u32],
+) -> Result<String, Unquotable> {
     let name_in = |line: &str| Some(line.split_once('=')?.0.trim().to_owned());
     let is_wanted = |name: &str| repository_option(name).is_none_or(|(number, _)| numbers.contains(&number));
     let given = credentials.lines().filter(|line| name_in(line).is_none_or(|name| is_wanted(&name)));
-    let given: Vec<String> = given.map(str::to_owned).collect();
+    let given: Vec<String> = given.map(|line| format!("{line}\n")).collect();
     let mut names: Vec<String> = given.iter().filter_map(|line| name_in(line)).collect();
-    let mut lines = vec!["[global]".to_owned()];
+    let mut lines = vec!["[global]\n".to_owned()];
     for (name, value) in options {
         if is_wanted(&name) && !names.contains(&name) {
-            lines.push(format!("{name}={value}"));
+            lines.push(pgbackrest_line(&name, &value)?);
             names.push(name);
         }
     }
@@ -36,9 +41,9 @@ pub(super) fn global_section(credentials: &str, options: Vec<(String, String)>, 
     if !names.iter().any(|name| name == "process-max") {
         // One process is limited by its CPU. The other cores stay free for the clients.
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        lines.push(format!("[global:restore]\nprocess-max={}", (cores / 2).clamp(2, 8)));
+        lines.push(format!("[global:restore]\nprocess-max={}\n", (cores / 2).clamp(2, 8)));
     }
-    lines.join("\n") + "\n"
+    Ok(lines.concat())
 }
 
 /// Returns the options of a repository that come from the section `backup`. If the operator has set
@@ -59,7 +64,12 @@ fn repository(
 
 /// Returns the settings for the repositories with these numbers. `credentials` is the text of
 /// `backup.credentials_file`.
-pub(super) fn text(settings: &Settings, backup: &BackupConfig, credentials: &str, numbers: &[u32]) -> String {
+pub(super) fn text(
+    settings: &Settings,
+    backup: &BackupConfig,
+    credentials: &str,
+    numbers: &[u32],
+) -> Result<String, Unquotable> {
     let folder = matriarch_config::backup_folder(&settings.paths.data_dir);
     let mut options: Vec<(String, String)> = backup.options.clone().into_iter().collect();
     options.extend(repository(backup, 1, &backup.repository, backup.retention));
@@ -76,19 +86,20 @@ pub(super) fn text(settings: &Settings, backup: &BackupConfig, credentials: &str
     // Only then does one repository get further WAL while the other fails.
     options.extend((numbers.len() > 1).then(|| ("archive-async".to_owned(), "y".to_owned())));
     let postgresql = &settings.node.postgresql;
-    let mut lines = vec![
-        format!("[{}]", backup.stanza),
-        format!("pg1-path={}", settings.paths.data_dir.display()),
-        format!("pg1-port={}", settings.server.port),
-        format!("pg1-user={}", postgresql.roles.superuser.username),
-        format!("pg1-database={}", postgresql.database),
+    let server = [
+        ("pg1-path", settings.paths.data_dir.display().to_string()),
+        ("pg1-port", settings.server.port.to_string()),
+        ("pg1-user", postgresql.roles.superuser.username.clone()),
+        ("pg1-database", postgresql.database.clone()),
     ];
-    lines.extend(settings.socket_directory().map(|directory| format!("pg1-socket-path={directory}")));
-    format!(
-        "# Written by matriarch. Use the section backup of the cluster's settings.\n{}{}\n",
-        global_section(credentials, options, numbers),
-        lines.join("\n")
-    )
+    let server =
+        server.into_iter().chain(settings.socket_directory().map(|directory| ("pg1-socket-path", directory)));
+    Ok(format!(
+        "# Written by matriarch. Use the section backup of the cluster's settings.\n{}[{}]\n{}",
+        global_section(credentials, options, numbers)?,
+        backup.stanza,
+        server.map(|(name, value)| pgbackrest_line(name, &value)).collect::<Result<String, _>>()?
+    ))
 }
 
 #[cfg(test)]
@@ -100,7 +111,7 @@ mod tests {
         let options =
             [("repo1-s3-region", "old"), ("repo2-path", "/b"), ("process-max", "4"), ("process-max", "1")];
         let options = options.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec();
-        let text = global_section("repo1-s3-region = new\nrepo2-s3-key=k\n", options, &[1]);
+        let text = global_section("repo1-s3-region = new\nrepo2-s3-key=k\n", options, &[1]).unwrap();
         assert_eq!(text, "[global]\nprocess-max=4\nrepo1-s3-region = new\n");
     }
 }

@@ -192,7 +192,7 @@ fn cause_in_log(log: &str) -> String {
     let fatal = log.lines().filter(|line| !is_refusal(line)).find_map(fatal);
     let fatal = fatal.unwrap_or_else(|| matriarch_os::program::tail(log.as_bytes()));
     match (after("ERROR:"), last) {
-        (Some(tool), _) => format!("{fatal} ({tool})"),
+        (Some(tool), _) => format!("{fatal} ({})", matriarch_config::private_text::mark(tool)),
         (None, Some(last))
             if fatal.contains("recovery ended before") || fatal.contains("WAL ends before") =>
         {

@@ -76,7 +76,7 @@ impl RestoreFromArgs {
             &read_credentials(self.credentials_file.clone()).await?,
             options,
             &[1],
-        ))
+        )?)
     }
 
     /// Reads the repository with the settings in `conf`, checks this host, and completes the node.
@@ -209,7 +209,7 @@ impl RestoreFromArgs {
         options.extend(given.map(|(name, value)| (name.clone(), text_of(value))));
         let credentials = read_credentials(self.credentials_file.clone()).await?;
         let file = conf.with_extension("second");
-        files::write(&file, pgbackrest_conf::global_section(&credentials, options, &[2]).as_bytes(), 0o600)?;
+        files::write(&file, pgbackrest_conf::global_section(&credentials, options, &[2])?.as_bytes(), 0o600)?;
         let tool = PgBackRest::for_reading(file.clone(), stanza.to_owned(), second.to_string()).into_second();
         let theirs = tool.last_timeline().await;
         files::remove(&file)?;

@@ -4,9 +4,9 @@
 //! The copy runs on the host of the primary, as the same user, and its WAL has the primary's paths. So
 //! the kernel confines all its programs to its own directories.
 
-use std::fs::DirBuilder;
+use std::fs::{DirBuilder, Metadata};
 use std::io;
-use std::os::unix::fs::DirBuilderExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use matriarch_dcs::{SystemId, Timeline};
 use matriarch_os::program::Program;
 use matriarch_postgres::process::{self, FoundProcesses};
 use matriarch_postgres::query::PostgresSession;
-use matriarch_postgres::{ConnectTarget, Paths, controldata, files, paths, promote, run_blocking};
+use matriarch_postgres::{ConnectTarget, Paths, conf, controldata, files, paths, promote, run_blocking};
 use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
 
@@ -143,11 +143,14 @@ impl ScratchServer {
             if places.any(|place| place.is_ok_and(|place| parent.starts_with(place))) {
                 return Err(io::Error::other("it is inside a tablespace or the WAL of the running server"));
             }
+            directories.iter().try_for_each(|directory| check_own(directory))?;
             private_directory(&path)?;
-            if path.is_symlink() || std::fs::read_dir(&path)?.next().is_some() {
+            if std::fs::read_dir(&path)?.next().is_some() {
                 return Err(io::Error::other("it exists and is not empty"));
             }
-            directories.iter().try_for_each(|directory| private_directory(directory))
+            directories
+                .iter()
+                .try_for_each(|directory| private_directory(directory).and_then(|()| check_own(directory)))
         });
         created.await.map_err(|error| {
             let place = self.paths.data_dir.display();
@@ -318,12 +321,9 @@ impl ScratchServer {
             "dynamic_shared_memory_type = mmap",
             "shared_buffers = 128MB",
         ];
-        let quoted = |(name, value): &(&str, String)| {
-            format!("{name} = '{}'", value.replace('\\', "\\\\").replace('\'', "''"))
-        };
-        let lines: Vec<String> =
-            texts.iter().chain(recovery).map(quoted).chain(fixed.map(str::to_owned)).collect();
-        lines.join("\n") + "\n"
+        let lines: String =
+            texts.iter().chain(recovery).map(|(name, value)| conf::line(name, value)).collect();
+        lines + &fixed.join("\n") + "\n"
     }
 
     /// Returns the program of the server. The WAL names the places of these tablespaces.
@@ -383,6 +383,20 @@ pub(super) async fn expected_size(settings: &Settings, plan: &RestorePlan) -> u6
     plan.backup.size.max(present)
 }
 
+/// Fails if something is at this path that another user can read or change, or that this one cannot remove.
+fn check_own(path: &Path) -> io::Result<()> {
+    let is_own = |found: &Metadata| {
+        found.is_dir() && found.uid() == rustix::process::geteuid().as_raw() && found.mode() & 0o077 == 0
+    };
+    match path.symlink_metadata() {
+        Ok(found) if !is_own(&found) => Err(io::Error::other(format!(
+            "{} exists, and is no directory of this user with mode 0700",
+            path.display()
+        ))),
+        _ => Ok(()),
+    }
+}
+
 /// Creates a directory that only this user can enter, if there is none.
 pub(super) fn private_directory(path: &Path) -> io::Result<()> {
     match DirBuilder::new().mode(0o700).create(path) {
@@ -407,6 +421,18 @@ mod tests {
     use std::os::unix::fs::symlink;
 
     use super::*;
+
+    #[test]
+    fn a_directory_that_exists_must_be_private() {
+        let dir = tempfile::tempdir().unwrap();
+        let [private, open, link] = ["private", "open", "link"].map(|name| dir.path().join(name));
+        check_own(&private).unwrap();
+        private_directory(&private).and_then(|()| check_own(&private)).unwrap();
+        std::fs::create_dir(&open).unwrap();
+        std::fs::set_permissions(&open, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
+        symlink(&private, &link).unwrap();
+        assert!(check_own(&open).is_err() && check_own(&link).is_err());
+    }
 
     #[test]
     fn each_tablespace_has_a_directory_in_the_copy() {

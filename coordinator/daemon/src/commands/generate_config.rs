@@ -2,7 +2,7 @@
 //! configuration, or write it to a new file.
 //!
 //! The second command reads the settings of a running server. If there is none, it writes a configuration
-//! for a new cluster that can be used at once, and its password files.
+//! for a new cluster that can be used at once, its password files and its certificate authority.
 
 use std::collections::BTreeMap;
 use std::fs::{DirBuilder, OpenOptions};
@@ -14,11 +14,15 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use matriarch_config::{NewNode, PASSWORD_FILES, Passwords, RunningServer, SampleInput, Secret};
+use matriarch_config::{
+    AUTHORITY_FILE, NewNode, PASSWORD_FILES, Passwords, RunningServer, SampleInput, Secret,
+};
 use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
 use matriarch_postgres::{ConnectTarget, Conninfo, PostgresLogin, files};
 
 use crate::backup::RestoreFromArgs;
+use crate::keyring::authority::Authority;
+use crate::keyring::files::write_authority;
 
 /// libpq keywords that are copied to the configuration, with their environment variables.
 const COPIED_OPTIONS: [(&str, &str); 10] = [
@@ -191,6 +195,7 @@ fn target(dsn: Option<&str>, variable: impl Fn(&str) -> Option<String>) -> anyho
         login: PostgresLogin {
             user,
             password: find("password", "PGPASSWORD").map(Secret::new),
+            other_password: None,
             options: options.collect(),
             is_ordinary: false,
         },
@@ -463,8 +468,8 @@ impl FileOwner {
         self.change_owner(file)
     }
 
-    /// Creates the missing password files. Existing ones stay, because all members need the same
-    /// passwords.
+    /// Creates the missing password files and the certificate authority. Existing ones stay, because all members need
+    /// the same.
     fn make_passwords(&self, dir: &Path) -> anyhow::Result<()> {
         self.make_dir(dir)?;
         for (_, name) in PASSWORD_FILES {
@@ -478,6 +483,12 @@ impl FileOwner {
             written
                 .and_then(|()| self.change_owner(&file))
                 .with_context(|| format!("{} is not written", file.display()))?;
+        }
+        let file = dir.join(AUTHORITY_FILE);
+        if !file.try_exists()? {
+            write_authority(&file, &Authority::new(None)?)?
+                .iter()
+                .try_for_each(|file| self.change_owner(file))?;
         }
         Ok(())
     }

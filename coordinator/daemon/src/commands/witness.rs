@@ -19,7 +19,7 @@ use crate::store::StoreConnection;
 pub async fn run(path: Option<&Path>) -> anyhow::Result<i32> {
     let mut config = matriarch_config::load_witness(path, matriarch_config::process_environment())
         .map_err(|problems| anyhow::anyhow!("{problems}"))?;
-    config.warnings.extend(matriarch_config::readable_files(path));
+    config.warnings.extend(matriarch_config::readable_files(path, matriarch_config::process_environment()));
     let logs_to_file = config.log.dir.is_some();
     let log = log::start(&config.log)?;
     let ended = serve(&config, path).await.or_else(|error| {

@@ -10,11 +10,12 @@ use anyhow::{Context as _, bail, ensure};
 use matriarch_api::audit::AuditEvent;
 use matriarch_api::backups::BackupEntry;
 use matriarch_api::wall_clock::unix_time;
+use matriarch_config::quoting;
 use matriarch_core::{RemovalReason, StopMode};
 use matriarch_dcs::{Dcs, Lsn, RecordKey, RestoreSource, Timeline, TimelineClaim};
 use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
 use matriarch_postgres::{
-    Paths, controldata, files, initdb, operator_files, process, replication, run_blocking, subscriptions,
+    Paths, controldata, files, operator_files, process, replication, run_blocking, subscriptions,
 };
 use serde::{Deserialize, Serialize};
 
@@ -135,7 +136,7 @@ pub async fn disable_subscriptions(session: &PostgresSession) -> anyhow::Result<
 pub fn own_roles(settings: &Settings) -> String {
     let roles = &settings.node.postgresql.roles;
     let all = [&roles.superuser, &roles.replication].into_iter().chain(&roles.rewind);
-    all.map(|role| initdb::literal(&role.username)).collect::<Vec<_>>().join(", ")
+    all.map(|role| quoting::literal(&role.username)).collect::<Vec<_>>().join(", ")
 }
 
 /// Returns a digest that changes with the passwords of matriarch's roles.

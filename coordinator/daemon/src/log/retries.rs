@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use matriarch_api::status::Retrying;
 use matriarch_api::wall_clock;
+use matriarch_config::private_text;
 use matriarch_dcs::Moment;
 
 /// Failures are published after this time.
@@ -188,6 +189,8 @@ fn same_words(one: &str, other: &str) -> bool {
 /// without time and process.
 pub fn summary(failure: &str) -> String {
     let Some((first, rest)) = failure.split_once('\n') else { return failure.to_owned() };
+    // Cut the text without its marks, and then mark all that was taken from it.
+    let (is_private, rest) = (private_text::is_marked(rest), private_text::unmark(rest));
     let why = ["FATAL:", "PANIC:", "ERROR:", "error:"].iter().find_map(|word| {
         // A client that comes too early gets such an error. It is not the cause of a failure.
         let is_refused_client = |line: &&str| {
@@ -205,10 +208,11 @@ pub fn summary(failure: &str) -> String {
     let before = rest.lines().take_while(|line| is_summary && !line.contains(why));
     let next = rest.lines().skip_while(|line| !line.contains(why)).nth(1);
     let detail = next.and_then(|line| line.split_once("DETAIL:"));
-    match before.filter_map(|line| line.split_once("LOG:")).last().or(detail) {
-        Some((_, cause)) => format!("{first} {why}: {}", cause.trim()),
-        None => format!("{first} {why}"),
-    }
+    let why = match before.filter_map(|line| line.split_once("LOG:")).last().or(detail) {
+        Some((_, cause)) => format!("{why}: {}", cause.trim()),
+        None => why.to_owned(),
+    };
+    format!("{first} {}", if is_private { private_text::mark(&why) } else { why })
 }
 
 /// Converts a moment in the past to epoch seconds.

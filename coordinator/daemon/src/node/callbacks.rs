@@ -192,6 +192,8 @@ pub struct CallbackSettings<'a> {
     pub commands: &'a BTreeMap<String, String>,
     /// Name of the cluster, the last argument.
     pub scope: &'a str,
+    /// `matriarch.callbacks_net_admin`.
+    pub net_admin: bool,
 }
 
 impl CallbackSettings<'_> {
@@ -204,7 +206,8 @@ impl CallbackSettings<'_> {
         let key = format!("postgresql.callbacks.{}", event.name());
         let started = operator_command::program(&key, line)
             .and_then(|program| {
-                let program = program.args([event.name(), role, self.scope]);
+                let program =
+                    program.args([event.name(), role, self.scope]).keeping_net_admin(self.net_admin);
                 Ok(program.start_apart()?)
             })
             .and_then(|pid| Ok(RunningCallback { pid, process: Pidfd::open(pid)? }));
@@ -296,7 +299,11 @@ impl Node {
 }
 
 fn callback_settings(settings: &Settings) -> CallbackSettings<'_> {
-    CallbackSettings { commands: &settings.postgres.commands.callbacks, scope: &settings.node.scope }
+    CallbackSettings {
+        commands: &settings.postgres.commands.callbacks,
+        scope: &settings.node.scope,
+        net_admin: settings.node.matriarch.callbacks_net_admin,
+    }
 }
 
 #[cfg(test)]
@@ -378,7 +385,7 @@ mod tests {
         let commands =
             ["on_start", "on_role_change", "on_reload"].map(|name| (name.to_owned(), line.clone()));
         let commands = BTreeMap::from(commands);
-        let of = CallbackSettings { commands: &commands, scope: "batman" };
+        let of = CallbackSettings { commands: &commands, scope: "batman", net_admin: false };
         let mut callbacks = Callbacks::default();
         callbacks.notice(&of, Some(PostgresRole::Replica), PM, None);
         callbacks.reloaded(&of);

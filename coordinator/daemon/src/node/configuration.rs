@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use matriarch_config::{SettingsRole, StoreConfig};
+use matriarch_config::{NodeConfig, SettingsRole, StoreConfig};
 use matriarch_core::Task;
 use matriarch_core::sync::standby_names;
 use matriarch_dcs::Moment;
@@ -130,7 +130,15 @@ impl Node {
     }
 
     fn read_again(&mut self) -> Result<(), String> {
-        let mut node = self.config.source.reload(&self.config.settings.node)?;
+        let node = self.config.source.reload(&self.config.settings.node)?;
+        self.use_configuration(node);
+        self.keyring.check_at = Moment::now();
+        tracing::info!("configuration reloaded");
+        Ok(())
+    }
+
+    /// Puts a configuration of the node in force, and reads its certificates again.
+    pub(crate) fn use_configuration(&mut self, mut node: NodeConfig) {
         let before = &self.config.settings.node;
         if let (Some(StoreConfig::Etcd(before)), Some(StoreConfig::Etcd(now))) = (&before.store, &node.store)
         {
@@ -141,7 +149,8 @@ impl Node {
         }
         let (old, new) = (&before.postgresql.roles, &node.postgresql.roles);
         for (old, new) in [(&old.superuser, &new.superuser), (&old.replication, &new.replication)] {
-            if old.username == new.username && old.password != new.password {
+            if old.username == new.username && ![&new.password, &new.other_password].contains(&&old.password)
+            {
                 tracing::warn!(
                     "this node now logs in as {} with a new password. If that role does not have it yet, set it on the primary: \\password {0}",
                     new.username
@@ -166,8 +175,6 @@ impl Node {
         );
         self.replace_settings(settings);
         self.config.must_reload = true;
-        tracing::info!("configuration reloaded");
-        Ok(())
     }
 
     /// Replaces the settings. The files, the server and the lease are updated in the next cycle.

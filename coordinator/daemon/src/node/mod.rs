@@ -42,6 +42,7 @@ use tokio::task::JoinSet;
 use crate::backup::BackupWorker;
 use crate::jobs::quarantine_worker::QuarantineWorker;
 use crate::jobs::{JobEffect, JobRunner};
+use crate::keyring::KeyringWorker;
 use crate::lease::LeaseHandle;
 use crate::log;
 use crate::log::retries::Retries;
@@ -87,6 +88,8 @@ pub struct Node {
     pub(crate) pgbouncers: PgBouncers,
     /// The operator's commands that run when the server changes.
     pub(crate) hooks: OperatorHooks,
+    /// The certificates and passwords that the members change together.
+    pub(crate) keyring: KeyringWorker,
     /// Work that fails repeatedly.
     pub(crate) retries: Retries,
 }
@@ -188,6 +191,7 @@ impl Node {
                 callbacks: Callbacks::new(retries.clone()),
                 smoke_test: SmokeTest::default(),
             },
+            keyring: KeyringWorker::default(),
             retries,
         }
     }
@@ -325,6 +329,7 @@ impl Node {
             () = self.members.leader_contact.changed() => {}
             () = self.failsafe.next() => {}
             () = self.hooks.smoke_test.ended() => {}
+            done = self.keyring.next() => self.finish_keyring_work(done),
             read = self.postgres.history_reader.next() => self.postgres.leader_history = read.or(self.postgres.leader_history.take()),
             Some(command) = self.requests.inbox.recv() => self.handle_command(command).await,
             signal = self.requests.signals.recv() => match signal {

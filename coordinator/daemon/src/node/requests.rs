@@ -60,6 +60,7 @@ impl Node {
                 CommandReply::text(200, "heard")
             }
             RestCommand::LastWal(body) => return self.receive_last_wal(&body, answer),
+            RestCommand::Keyring => self.send_keyring(),
             RestCommand::Backup(request) => {
                 let reply = self.backup(request);
                 // The client asks for the state next, and must not get that from before its request.

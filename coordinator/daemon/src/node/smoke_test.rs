@@ -3,10 +3,12 @@
 
 use std::time::Duration;
 
-use matriarch_config::{NodeName, SmokeTestConfig};
+use matriarch_config::{NodeName, SmokeTestConfig, private_text};
 use matriarch_dcs::{Failover, Moment};
 use matriarch_os::operator_command;
+use matriarch_postgres::ConnectTarget;
 use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
+use matriarch_postgres::roles::{CHECK_ROLE, open_check_session};
 use tokio::task::JoinSet;
 
 use crate::jobs::JobContext;
@@ -174,8 +176,23 @@ async fn run(setting: &SmokeTestConfig, context: &JobContext) -> Result<(), Stri
     }
     let Some(sql) = &setting.sql else { return Ok(()) };
     let timeouts = SessionTimeouts { statement_timeout: setting.timeout, ..SessionTimeouts::default() };
-    let session = PostgresSession::open(&server, timeouts).await.map_err(|error| error.to_string())?;
-    let rows = session.simple_within(sql, setting.timeout).await.map_err(|error| error.to_string())?;
+    let admin = PostgresSession::open(&server, timeouts).await.map_err(|error| error.to_string())?;
+    // The socket may let in only users of the system.
+    let by_tcp = ConnectTarget {
+        host: context.settings.node.postgresql.listen.local_host().to_owned(),
+        ..server.clone()
+    };
+    let session = open_check_session(&admin, &[server, by_tcp], timeouts)
+        .await
+        .map_err(|error| format!("{error:#}"))?;
+    let rows = session.simple_within(sql, setting.timeout).await.map_err(|error| {
+        let advice = if error.code() == Some("42501") {
+            format!(": grant this right to {CHECK_ROLE}")
+        } else {
+            String::new()
+        };
+        private_text::mark(&error.to_string()) + &advice
+    })?;
     let first = rows.first().and_then(|row| row.first());
     match first {
         Some(Some(value)) if value == "f" => Err(format!("{sql} returned false")),

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use matriarch_api::statistics::Statistics;
-use matriarch_config::{NodeConfig, StoreConfig, SynchronousMode};
+use matriarch_config::{NodeConfig, StoreConfig, SynchronousMode, TlsMode};
 use matriarch_dcs::Moment;
 use matriarch_postgres::query::{PostgresSession, QueryError, SessionTimeouts};
 use matriarch_postgres::{ConnectTarget, run_blocking, subscriptions};
@@ -106,10 +106,25 @@ impl StatisticsReader {
 async fn read(context: &JobContext, last: &Statistics, counts_rows: bool) -> Statistics {
     let paths = context.settings.paths.clone();
     let mut files = certificate_files(&context.settings.node);
-    if let Some(session) = &context.session {
-        let named = session.simple(CERTIFICATE).await.unwrap_or_default().into_iter().flatten().flatten();
+    if let Some(session) = &context.session
+        && let Ok(named) = session.simple(CERTIFICATE).await
+    {
+        let named = named.into_iter().flatten().flatten();
         // A relative path is below the data directory.
-        files.extend(named.map(|path| CertificateFile::Chain(paths.data_dir.join(path))));
+        let named = named.map(|path| paths.data_dir.join(path)).next();
+        let is_managed = context.settings.tls() == TlsMode::Required;
+        let cause = (is_managed && named != Some(context.settings.node.keyring.server_file()))
+            .then(|| "Postgres does not use the certificate of matriarch, so other members cannot replicate from it".to_owned());
+        let way_out = "remove ssl and ssl_cert_file of ALTER SYSTEM, and write your own certificate into postgresql.parameters";
+        if context.retries.alarm("use TLS for replication", cause.clone(), way_out) {
+            tracing::warn!("{}: {way_out}", cause.unwrap_or_default());
+        }
+        // The keyring renews its own certificate, and reports if that fails.
+        files.extend(
+            named
+                .filter(|path| *path != context.settings.node.keyring.server_file())
+                .map(CertificateFile::Chain),
+        );
     }
     let from_files = run_blocking(move || {
         Ok(Statistics {

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use matriarch_config::Credentials;
+use matriarch_config::quoting::{identifier, literal};
 use matriarch_dcs::Moment;
 use matriarch_os::program::Program;
-use matriarch_postgres::initdb::{identifier, literal};
 use matriarch_postgres::query::{PostgresSession, QueryError, SessionTimeouts};
 use matriarch_postgres::{
     ConnectTarget, Conninfo, Paths, conf, initdb, parameters, process, run_blocking, start_check,

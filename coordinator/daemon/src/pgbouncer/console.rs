@@ -44,6 +44,7 @@ impl Console {
             login: PostgresLogin {
                 user: config.username.clone(),
                 password: config.password.clone(),
+                other_password: None,
                 options: config.tls.clone(),
                 is_ordinary: true,
             },
@@ -230,5 +231,5 @@ pub fn for_each_database(command: &str, config: &PgBouncerConfig) -> Vec<String>
 
 /// Returns the command for one database.
 fn with_name(command: &str, database: &str) -> String {
-    format!("{command} \"{}\"", database.replace('"', "\"\""))
+    format!("{command} {}", matriarch_config::quoting::identifier(database))
 }

@@ -40,6 +40,7 @@ impl SecretTask {
         loop {
             let view = self.seen.borrow_and_update().view.clone();
             if let Some(view) = view {
+                self.client.set_members(&view);
                 match &view.protection.secret {
                     Some(secret) if known.as_ref() != Some(secret) => {
                         if known.is_some() {
@@ -73,7 +74,6 @@ impl SecretTask {
     }
 
     async fn apply(&self, secret: &Secret) {
-        self.client.set_secret(secret);
         let (file, text) = (self.file.clone(), secret.reveal().to_owned());
         let written =
             tokio::task::spawn_blocking(move || files::replace_if_changed(&file, text.as_bytes(), 0o600));

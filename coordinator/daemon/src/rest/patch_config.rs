@@ -100,9 +100,15 @@ impl ConfigTrial {
             }
             let validated = async |mut conf: Conf| {
                 let validated = catalog.make_valid(&paths, &mut conf.parameters).await;
-                validated.ok().map(|_| conf)
+                validated.map(|_| conf)
             };
-            let (old, new) = (validated(old).await?, validated(new).await?);
+            let new = match validated(new).await {
+                Ok(new) => new,
+                Err(error) => {
+                    return Some(format!("the parameters cannot be checked: {error}; nothing was changed"));
+                }
+            };
+            let old = validated(old).await.ok()?;
             let refusal = match too_low_for_the_data(&after, &old, &new).await {
                 None => start_check::refusal(&paths, &old, &new).await,
                 found => found,

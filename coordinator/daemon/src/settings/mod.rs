@@ -12,7 +12,7 @@ use std::sync::Arc;
 use matriarch_config::hba::{RequiredLogin, rejects};
 use matriarch_config::{
     Address, BootstrapMethod, ClusterConfig, Credentials, Listen, MergedSettings, NodeConfig, NodeName,
-    RestApiConfig, SettingsRole,
+    RestApiConfig, SettingsRole, TlsMode,
 };
 use matriarch_core::slots::STANDBY_SLOTS;
 use matriarch_core::{AllowedRepairs, BootstrapPermission, ThisNode, Upstream};
@@ -156,12 +156,29 @@ impl Settings {
     /// The local server, with the superuser.
     pub fn local(&self) -> ConnectTarget {
         let postgresql = &self.node.postgresql;
+        let mut login = login(&postgresql.roles.superuser);
+        // The daemon knows that this is its own server. It must get in whatever the clock and the certificate say.
+        login.options.entry("require_auth".to_owned()).or_default();
+        if self.tls() != TlsMode::Off {
+            login.options.entry("sslmode".to_owned()).or_insert_with(|| "prefer".to_owned());
+        }
         ConnectTarget {
             host: self.server.host.clone(),
             port: self.server.port,
             database: postgresql.database.clone(),
-            login: login(&postgresql.roles.superuser),
+            login,
         }
+    }
+
+    /// How Postgres and its clients use the authority of the cluster.
+    pub fn tls(&self) -> TlsMode {
+        if self.postgres.own_tls.is_some() { TlsMode::Off } else { self.node.keyring.saved.tls }
+    }
+
+    /// The keywords of libpq with which a client accepts only a member's certificate.
+    pub fn verifying_options(&self) -> [(String, String); 2] {
+        let root = self.node.keyring.root_file().display().to_string();
+        [("sslmode".to_owned(), "verify-ca".to_owned()), ("sslrootcert".to_owned(), root)]
     }
 
     /// Roles that may still log in while clients may not.
@@ -181,21 +198,31 @@ impl Settings {
             host: host.to_owned(),
             port,
             database: postgresql.database.clone(),
-            login: self.login_of(credentials),
+            login: self.login_at(host, port, credentials),
         }
     }
 
     /// Another member's server, with the replication role.
     pub fn source(&self, host: &str, port: u16) -> ConnectTarget {
         let postgresql = &self.node.postgresql;
-        let login = self.login_of(&postgresql.roles.replication);
+        let login = self.login_at(host, port, &postgresql.roles.replication);
         ConnectTarget { host: host.to_owned(), port, database: postgresql.database.clone(), login }
     }
 
-    /// The login of a role that may or may not be the superuser.
-    fn login_of(&self, credentials: &Credentials) -> PostgresLogin {
+    /// The login of a role that may or may not be the superuser. The source of a standby cluster has no certificate of
+    /// this cluster.
+    pub fn login_at(&self, host: &str, port: u16, credentials: &Credentials) -> PostgresLogin {
         let is_ordinary = credentials.username != self.node.postgresql.roles.superuser.username;
-        PostgresLogin { is_ordinary, ..login(credentials) }
+        let mut login = PostgresLogin { is_ordinary, ..login(credentials) };
+        let source = self.cluster.standby_cluster.as_ref().filter(|source| source.port == port);
+        let hosts = source.and_then(|source| source.host.as_deref()).unwrap_or_default();
+        if self.tls() == TlsMode::Required
+            && hosts != host
+            && !hosts.split(',').any(|one| one.trim() == host.trim())
+        {
+            login.options.extend(self.verifying_options());
+        }
+        login
     }
 
     /// All servers of an upstream, each with both roles, for the password file.
@@ -324,6 +351,7 @@ pub fn login(credentials: &Credentials) -> PostgresLogin {
     PostgresLogin {
         user: credentials.username.clone(),
         password: credentials.password.clone(),
+        other_password: credentials.other_password.clone(),
         options,
         is_ordinary: false,
     }

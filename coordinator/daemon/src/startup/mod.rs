@@ -43,7 +43,7 @@ use crate::settings::source::ConfigSource;
 use crate::settings::{Settings, source};
 use crate::startup::health_checks::HealthCheckProcess;
 use crate::store::{StoreAccess, StoreConnection};
-use crate::{log, rest, settings, store};
+use crate::{keyring, log, rest, settings, store};
 
 /// How long a running primary may continue while the store does not answer.
 const FIRST_ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -66,7 +66,7 @@ pub async fn run(path: Option<&Path>) -> anyhow::Result<i32> {
         !rustix::process::geteuid().is_root(),
         "Postgres does not run as root, so matriarch does not either: start it with systemctl, or with sudo -u postgres"
     );
-    loaded.warnings.extend(matriarch_config::readable_files(path));
+    loaded.warnings.extend(matriarch_config::readable_files(path, matriarch_config::process_environment()));
     let logs_to_file = loaded.node.log.dir.is_some();
     let log = log::start(&loaded.node.log)?;
     let ended = run_daemon(loaded, source).await.or_else(|error| {
@@ -82,7 +82,7 @@ async fn run_daemon(loaded: LoadedConfig, source: ConfigSource) -> anyhow::Resul
     for warning in &loaded.warnings {
         tracing::warn!("{warning:#}");
     }
-    let node = Arc::new(loaded.node);
+    let mut node = Arc::new(loaded.node);
     if let Some(warning) = test_faults::warning() {
         tracing::error!(target: log::CRITICAL, "{warning}");
     }
@@ -99,6 +99,10 @@ async fn run_daemon(loaded: LoadedConfig, source: ConfigSource) -> anyhow::Resul
 
     let _lock = data_dir_lock::lock(&paths)?;
     data_dir_lock::clean_up(&paths, &node.matriarch.quarantine_dir, &node.name).await?;
+    keyring::files::prepare(&node)?;
+    if node.keyring.file.exists() {
+        node = Arc::new(source.load().map_err(|problems| anyhow::anyhow!("{problems}"))?.node);
+    }
     let launch = FencerLaunch::new(&paths).context("finding the folder of this program")?;
     let (health_checks, kept_port) = HealthCheckProcess::connect(
         &launch,
@@ -201,6 +205,7 @@ async fn with_store(mut checks: StartupChecks, retries: Retries) -> anyhow::Resu
         ..
     } = checks;
     let client = RestClient::new(&matriarch_api::client::ClientSettings::for_peers(&node.ctl))?;
+    client.set_members(&view);
     if rest_port.is_none() {
         refuse_duplicate(&node, &view, &client).await?;
     }

@@ -15,7 +15,7 @@ use matriarch_api::recording::RecentDecisions;
 use matriarch_api::server::{RestServer, ServerInputs, ServerSettings};
 use matriarch_api::status::{NodeStatus, PostgresRole, PostgresState, StoreStatus};
 use matriarch_api::wall_clock;
-use matriarch_config::StoreConfig;
+use matriarch_config::{SECRET_FILE, Secret, StoreConfig};
 use matriarch_core::Reason;
 use matriarch_dcs::{ClusterKeys, ClusterView, Dcs, Moment, StoreError, WatchedView};
 use matriarch_os::systemd::Signal;
@@ -282,7 +282,13 @@ impl EarlyRest {
                 store: StoreStatus { never_answered: true, ..unknown.store },
                 ..unknown
             })),
-            settings: ServerSettings::from(&node.restapi),
+            settings: ServerSettings {
+                saved_secret: std::fs::read_to_string(paths.beside(SECRET_FILE))
+                    .ok()
+                    .filter(|text| !text.is_empty())
+                    .map(Secret::new),
+                ..ServerSettings::from(&node.restapi)
+            },
             node: to_node,
             paths: paths.clone(),
             retries: retries.clone(),

@@ -96,6 +96,7 @@ impl EtcdCredentials {
         }
         let chain = WebPkiServerVerifier::builder_with_provider(roots.into(), provider.clone()).build();
         let verifier = ServerVerifier {
+            trusts_nobody: false,
             chain: Some(chain.map_err(|error| error.to_string())?),
             trusted,
             is_name_checked: true,

@@ -36,7 +36,10 @@ pub(crate) enum LinkError {
     Noise(#[from] snow::Error),
     #[error("no answer within {}", crate::format_duration(.0))]
     Silent(Duration),
-    #[error("it does not know the password of the embedded store (raft.password), or it is no member")]
+    #[error(
+        "it does not know the password of the embedded store (raft.password), or it is no member: if the passwords were \
+         changed while a host was off, copy the password files there from another member, and reload its daemon"
+    )]
     Password,
     #[error(
         "it has a password of the embedded store (raft.password) and this program has none: write the same for all"

@@ -26,7 +26,7 @@ use crate::output::prompt::note;
 
 use crate::cluster::members::{ClusterModes, MemberList};
 use crate::cluster::rest::MemberClient;
-use crate::cluster::settings::CtlSettings;
+use crate::cluster::settings::{CtlSettings, CtlSource};
 use crate::output::time;
 
 /// Timeout of the store.
@@ -56,6 +56,7 @@ pub struct ClusterAccess {
     warned_unknown: Cell<bool>,
     rest: MemberClient,
     urls: Vec<String>,
+    source: CtlSource,
 }
 
 /// The state of a cluster at one time.
@@ -112,6 +113,12 @@ impl ClusterSnapshot {
     #[must_use]
     pub fn all_know(&self, work: &matriarch_dcs::Work) -> bool {
         self.view.as_ref().is_some_and(|view| view.members.values().all(|member| member.knows(work)))
+    }
+
+    /// True if the store could be read, and the Postgres of each member has a certificate of the cluster's authority.
+    #[must_use]
+    pub fn has_tls(&self) -> bool {
+        self.view.as_ref().is_some_and(|view| view.members.values().all(|member| member.keyring.tls))
     }
 
     /// True if `name` is the leader or a synchronous standby, according to the store.
@@ -195,7 +202,18 @@ impl ClusterAccess {
             warned_unknown: Cell::new(false),
             rest,
             urls: settings.urls.clone(),
+            source: settings.source.clone(),
         })
+    }
+
+    /// Reads the configuration again, and opens another connection to the store. Its password may have changed.
+    ///
+    /// # Errors
+    /// If the configuration cannot be used.
+    pub async fn reconnect(&self) -> anyhow::Result<Dcs> {
+        let config = self.source.load()?;
+        Ok(Dcs::connect(&config.store, ClusterKeys::new(&config.namespace, &self.cluster), STORE_TIMEOUT)
+            .await?)
     }
 
     /// The cluster's name.
@@ -245,9 +263,7 @@ impl ClusterAccess {
     pub async fn view(&self) -> anyhow::Result<ClusterView> {
         let read_failed = || format!("cluster {} cannot be read at {}", self.cluster, self.store_address);
         let view = self.store.load().await.with_context(read_failed)?;
-        if let Some(secret) = &view.protection.secret {
-            self.rest.set_secret(secret);
-        }
+        self.rest.set_members(&view);
         let known =
             !view.members.is_empty() || view.config.is_some() || view.initialize != Initialize::Absent;
         if !known && !self.warned_unknown.replace(true) {

@@ -8,6 +8,7 @@ use matriarch_api::call::{RequestType, RestCall};
 use matriarch_api::client::{CallError, ClientSettings, RestClient};
 use matriarch_api::tls::TlsError;
 use matriarch_config::Secret;
+use matriarch_dcs::ClusterView;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -88,7 +89,12 @@ impl MemberClient {
         RestClient::new(settings).map(Self)
     }
 
-    /// Sends the members' secret with each protected call. Users who can read it in the store or on
+    /// Takes the members' secret from the view, and notes which members run Patroni.
+    pub fn set_members(&self, view: &ClusterView) {
+        self.0.set_members(view);
+    }
+
+    /// Signs each protected call with the members' secret. Users who can read it in the store or on
     /// a member's host may control the cluster.
     pub fn set_secret(&self, secret: &Secret) {
         self.0.set_secret(secret);

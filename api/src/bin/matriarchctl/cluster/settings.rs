@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use anyhow::anyhow;
-use matriarch_api::client::ClientSettings;
+use matriarch_api::client::{ClientSettings, LoginUse};
 use matriarch_api::tls::{ClientFiles, VerifyServer};
 use matriarch_config::{CtlConfig, Secret, StoreConfig};
 
@@ -24,8 +24,33 @@ pub struct CtlSettings {
     pub secret: Option<Secret>,
     /// REST URLs of members that are known without the store.
     pub urls: Vec<String>,
+    /// Where these settings come from.
+    pub source: CtlSource,
     /// Warnings about the configuration, which are shown after an error.
     pub warnings: Vec<String>,
+}
+
+/// The options that say which configuration to read.
+#[derive(Debug, Clone)]
+pub struct CtlSource {
+    file: Option<PathBuf>,
+    dcs_url: Option<String>,
+}
+
+impl CtlSource {
+    /// Reads the configuration.
+    ///
+    /// # Errors
+    /// All problems of the configuration, with their place and solution.
+    pub fn load(&self) -> anyhow::Result<CtlConfig> {
+        let environment = std::env::vars_os().filter_map(|(name, value)| {
+            let name = name.into_string().ok().filter(|name| name != "DCS_URL")?;
+            Some((name, value.into_string().ok()?))
+        });
+        let url = self.dcs_url.iter().map(|url| ("DCS_URL".to_owned(), url.clone()));
+        matriarch_config::load_ctl(self.file.as_deref(), environment.chain(url))
+            .map_err(|problems| anyhow!("the configuration cannot be used:\n{problems}"))
+    }
 }
 
 impl CtlSettings {
@@ -37,13 +62,8 @@ impl CtlSettings {
         // Our own variable comes first, because a host can have both matriarchctl and patronictl.
         let from_env = std::env::var_os("MATRIARCHCTL_CONFIG_FILE").filter(|value| !value.is_empty());
         let file = arguments.config_file.clone().or_else(|| from_env.map(PathBuf::from));
-        let environment = std::env::vars_os().filter_map(|(name, value)| {
-            let name = name.into_string().ok().filter(|name| name != "DCS_URL")?;
-            Some((name, value.into_string().ok()?))
-        });
-        let url = arguments.dcs_url.iter().map(|url| ("DCS_URL".to_owned(), url.clone()));
-        let config = matriarch_config::load_ctl(file.as_deref(), environment.chain(url))
-            .map_err(|problems| anyhow!("the configuration cannot be used:\n{problems}"))?;
+        let source = CtlSource { file, dcs_url: arguments.dcs_url.clone() };
+        let config = source.load()?;
         let mut client = client(&config, arguments.insecure);
         if let Some(user) = &arguments.user {
             let password = match std::env::var("MATRIARCHCTL_PASSWORD") {
@@ -51,6 +71,7 @@ impl CtlSettings {
                 Err(_) => crate::output::prompt::password("set MATRIARCHCTL_PASSWORD")?,
             };
             client.authentication = Some((user.clone(), Secret::new(password)));
+            client.login_use = LoginUse::Always;
         }
         Ok(Self {
             urls: arguments.url.iter().chain(&config.own_api).cloned().collect(),
@@ -64,6 +85,7 @@ impl CtlSettings {
             namespace: config.namespace,
             store: config.store,
             client,
+            source,
         })
     }
 }
@@ -76,6 +98,7 @@ fn client(config: &CtlConfig, insecure: bool) -> ClientSettings {
             .authentication
             .as_ref()
             .map(|login| (login.username.clone(), login.password.clone())),
+        login_use: if ctl.has_shared_login { LoginUse::UnlessSigned } else { LoginUse::Always },
         tls: ClientFiles {
             cacert: ctl.cacert.clone(),
             certfile: ctl.certfile.clone().map(|cert| (cert, ctl.keyfile.clone())),

@@ -6,10 +6,12 @@ use std::fmt::Write as _;
 
 use anyhow::bail;
 use clap::ValueEnum;
+use matriarch_config::{ROOT_FILE, quoting};
 
 use crate::cli::ConnectionStringArgs;
 use crate::cluster::ClusterAccess;
 use crate::cluster::members::ListedMember;
+use crate::cluster::settings::CtlSettings;
 use crate::output::prompt::note;
 use crate::output::report;
 
@@ -62,6 +64,30 @@ const SINGLE_HOST_ADVICE: &str = "this driver takes one host at a time: connect 
                           each, until one answers false to SELECT pg_is_in_recovery()";
 
 impl ClientDriver {
+    fn takes_url(self) -> bool {
+        !matches!(self, Self::Libpq | Self::Psycopg | Self::TokioPostgres)
+    }
+
+    /// Returns the settings with which it checks the server. The authority signs only members, so the host name need
+    /// not be checked, and the string also works with the address of a proxy.
+    fn tls_settings(self, root_file: Option<&str>) -> Vec<(&'static str, &str)> {
+        let Some(file) = root_file else { return Vec::new() };
+        match self {
+            Self::TokioPostgres => vec![("sslmode", "require")],
+            Self::PostgresJs => vec![("sslmode", "verify-full")],
+            _ => vec![("sslmode", "verify-ca"), ("sslrootcert", file)],
+        }
+    }
+
+    /// Returns how the application gets the file with the authority.
+    fn tls_advice(self) -> &'static str {
+        match self {
+            Self::TokioPostgres => "copy it to the application's host, and give it to the TLS connector",
+            Self::PostgresJs => "copy it to the application's host, and name it in NODE_EXTRA_CA_CERTS",
+            _ => "copy it to the application's host, or name its place there with --ca-file",
+        }
+    }
+
     /// Returns what the application needs besides the connection string.
     fn advice(self) -> &'static str {
         match self {
@@ -83,6 +109,8 @@ struct ConnectionTarget<'a> {
     hosts: &'a [(String, u16)],
     user: Option<&'a str>,
     dbname: &'a str,
+    /// The file with the authority of the servers, if they have certificates of the cluster.
+    root_file: Option<&'a str>,
 }
 
 impl ConnectionTarget<'_> {
@@ -94,14 +122,8 @@ impl ConnectionTarget<'_> {
         let login = [("dbname", Some(self.dbname)), ("user", self.user)];
         let login = login.into_iter().filter_map(|(key, value)| Some((key, value?)));
         for (key, value) in login.chain(settings.iter().copied()) {
-            let is_bare =
-                !value.is_empty() && !value.contains(|c: char| c.is_whitespace() || "'\\".contains(c));
-            let value = match is_bare {
-                true => value.to_owned(),
-                false => format!("'{}'", value.replace('\\', "\\\\").replace('\'', "\\'")),
-            };
             // Writing to a text cannot fail.
-            let _ = write!(text, " {key}={value}");
+            let _ = write!(text, " {key}={}", quoting::conninfo_value(value));
         }
         text
     }
@@ -118,13 +140,16 @@ impl ConnectionTarget<'_> {
 
     /// Returns one line, or one line per host for drivers that take only one.
     fn write(&self, driver: ClientDriver) -> String {
+        let in_url = self.root_file.map(|file| encoded(file).replace("%2F", "/"));
+        let tls = driver.tls_settings(if driver.takes_url() { in_url.as_deref() } else { self.root_file });
+        let with_tls = |settings: &[(&'static str, &'static str)]| [settings, &tls].concat();
         let one_by_one = |settings: &[(&str, &str)]| {
             let urls = self.hosts.chunks(1).map(|host| self.url("postgresql", host, settings));
             urls.collect::<Vec<_>>().join("\n")
         };
         match driver {
-            ClientDriver::Libpq | ClientDriver::Psycopg => self.keyword_value(&LIBPQ),
-            ClientDriver::TokioPostgres => self.keyword_value(&TOKIO),
+            ClientDriver::Libpq | ClientDriver::Psycopg => self.keyword_value(&with_tls(&LIBPQ)),
+            ClientDriver::TokioPostgres => self.keyword_value(&with_tls(&TOKIO)),
             ClientDriver::Sqlalchemy => {
                 // SQLAlchemy splits `host=host:port` at each colon, also in an IPv6 address
                 // (findings/sqlalchemy-ipv6-hosts.sh).
@@ -132,16 +157,16 @@ impl ConnectionTarget<'_> {
                     self.hosts.iter().map(|(host, port)| (host.as_str(), port.to_string())).unzip();
                 let (hosts, ports) = (hosts.join(","), ports.join(","));
                 let hosts = [("host", hosts.as_str()), ("port", ports.as_str())].into_iter();
-                self.url("postgresql+psycopg", &[], &hosts.chain(LIBPQ).collect::<Vec<_>>())
+                self.url("postgresql+psycopg", &[], &hosts.chain(with_tls(&LIBPQ)).collect::<Vec<_>>())
             }
-            ClientDriver::Asyncpg => one_by_one(&[("target_session_attrs", "primary")]),
-            ClientDriver::Sqlx | ClientDriver::NodePostgres => one_by_one(&[]),
+            ClientDriver::Asyncpg => one_by_one(&with_tls(&[("target_session_attrs", "primary")])),
+            ClientDriver::Sqlx | ClientDriver::NodePostgres => one_by_one(&tls),
             ClientDriver::Pgx => {
                 let settings = [("target_session_attrs", "read-write"), ("connect_timeout", "2")];
-                self.url("postgresql", self.hosts, &settings)
+                self.url("postgresql", self.hosts, &with_tls(&settings))
             }
             ClientDriver::PostgresJs => {
-                self.url("postgresql", self.hosts, &[("target_session_attrs", "primary")])
+                self.url("postgresql", self.hosts, &with_tls(&[("target_session_attrs", "primary")]))
             }
             ClientDriver::Pgjdbc => {
                 let user = self.user.map(encoded);
@@ -152,7 +177,7 @@ impl ConnectionTarget<'_> {
                     ("socketTimeout", "2"),
                     ("hostRecheckSeconds", "1"),
                 ];
-                let settings: Vec<_> = user.chain(settings).collect();
+                let settings: Vec<_> = user.chain(with_tls(&settings)).collect();
                 ConnectionTarget { user: None, ..*self }.url("jdbc:postgresql", self.hosts, &settings)
             }
         }
@@ -175,7 +200,11 @@ fn encoded(text: &str) -> String {
 ///
 /// # Errors
 /// If the members cannot be read, or none has published an address.
-pub async fn connection_string(access: &ClusterAccess, args: &ConnectionStringArgs) -> anyhow::Result<()> {
+pub async fn connection_string(
+    access: &ClusterAccess,
+    settings: &CtlSettings,
+    args: &ConnectionStringArgs,
+) -> anyhow::Result<()> {
     let seen = access.read_state().await?;
     let address = |member: &ListedMember| Some((member.host.clone()?, member.port.unwrap_or(5432)));
     let hosts: Vec<(String, u16)> = seen.member_list.members.iter().filter_map(address).collect();
@@ -183,9 +212,15 @@ pub async fn connection_string(access: &ClusterAccess, args: &ConnectionStringAr
         bail!("no member of {} has published the address of its Postgres yet", access.cluster());
     }
     super::list::warn_about_missing_members(access, &seen.member_list).await;
-    let target = ConnectionTarget { hosts: &hosts, user: args.username.as_deref(), dbname: &args.dbname };
+    let own = seen.has_tls().then(|| settings.client.tls.cacert.clone().unwrap_or_else(|| ROOT_FILE.into()));
+    let root_file = args.ca_file.as_ref().or(own.as_ref()).map(|file| file.display().to_string());
+    let (user, root_file) = (args.username.as_deref(), root_file.as_deref());
+    let target = ConnectionTarget { hosts: &hosts, user, dbname: &args.dbname, root_file };
     let text = target.write(args.driver);
     report::result(|| text.clone().into(), &text)?;
+    if let Some(file) = own.filter(|_| args.ca_file.is_none()) {
+        note(format!("the authority of the servers is in {}: {}", file.display(), args.driver.tls_advice()));
+    }
     if !args.driver.advice().is_empty() {
         note(args.driver.advice());
     }
@@ -198,7 +233,8 @@ mod tests {
 
     fn of(driver: ClientDriver) -> String {
         let hosts = [("10.0.0.1".to_owned(), 5432), ("fd00::2".to_owned(), 5433)];
-        ConnectionTarget { hosts: &hosts, user: Some("app"), dbname: "my shop" }.write(driver)
+        ConnectionTarget { hosts: &hosts, user: Some("app"), dbname: "my shop", root_file: None }
+            .write(driver)
     }
 
     /// tokio-postgres is the only driver here that this program can ask.
@@ -230,7 +266,7 @@ mod tests {
     fn the_page_has_the_string_of_each_driver() {
         let page = include_str!("../../../../../docs/src/operate/connecting.md");
         let hosts = ["db1", "db2", "db3"].map(|host| (host.to_owned(), 5432));
-        let target = ConnectionTarget { hosts: &hosts, user: None, dbname: "shop" };
+        let target = ConnectionTarget { hosts: &hosts, user: None, dbname: "shop", root_file: None };
         for text in ClientDriver::value_variants().iter().map(|driver| target.write(*driver)) {
             assert!(page.contains(&format!("\n{text}\n")), "{text}");
         }

@@ -113,13 +113,21 @@ fn bracketed(host: &str) -> String {
     if host.contains(':') { format!("[{host}]") } else { host.to_owned() }
 }
 
+/// Returns a path as one word of HAProxy's configuration.
+fn word(path: &Path) -> String {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/-_.".contains(&byte);
+    let part =
+        |byte: &u8| if is_plain(*byte) { char::from(*byte).to_string() } else { format!("\\x{byte:02x}") };
+    path.as_os_str().as_encoded_bytes().iter().map(part).collect()
+}
+
 /// The options with which HAProxy reads health checks over TLS.
 fn tls(ca_file: Option<&Path>, certificate: Option<&Path>) -> String {
     let verify = match ca_file {
-        Some(file) => format!("verify required ca-file {}", file.display()),
+        Some(file) => format!("verify required ca-file {}", word(file)),
         None => "verify none".to_owned(),
     };
-    let crt = certificate.map(|file| format!(" crt {}", file.display())).unwrap_or_default();
+    let crt = certificate.map(|file| format!(" crt {}", word(file))).unwrap_or_default();
     format!(" check-ssl {verify}{crt}")
 }
 
@@ -150,8 +158,17 @@ pub async fn haproxy(
     }
     if servers.iter().any(|server| server.tls) {
         text += &tls(ca_file, args.cert.as_deref());
-        if ca_file.is_none() {
-            note("HAProxy will not check the members' certificates: name their authority with --ca-file");
+        match ca_file {
+            None => {
+                note("HAProxy will not check the members' certificates: name their authority with --ca-file")
+            }
+            Some(file) if args.ca_file.is_none() => {
+                note(format!(
+                    "HAProxy needs {} on its host: copy it there, or name its place with --ca-file",
+                    file.display()
+                ));
+            }
+            Some(_) => {}
         }
         if args.cert.is_none() && settings.client.tls.certfile.is_some() {
             note(

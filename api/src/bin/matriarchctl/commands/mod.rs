@@ -4,6 +4,7 @@ pub(crate) mod approvals;
 pub(crate) mod audit;
 pub(crate) mod backup;
 pub(crate) mod connection_string;
+pub(crate) mod credentials;
 pub(crate) mod edit_config;
 pub(crate) mod haproxy;
 pub(crate) mod list;
@@ -25,10 +26,12 @@ pub(crate) mod why;
 
 use anyhow::{Context, bail};
 use clap::Subcommand;
+use matriarch_dcs::KeyringChange;
 
 use self::approvals::ApprovalsCommand;
 use self::audit::AuditArgs;
 use self::backup::BackupCommand;
+use self::credentials::{ChangeArgs, TlsCommand};
 use self::quarantine::QuarantineCommand;
 use self::standby_cluster::{DemoteClusterArgs, PromoteClusterArgs};
 use self::store::StoreCommand;
@@ -189,6 +192,13 @@ pub enum CtlCommand {
         #[command(subcommand)]
         verb: ApprovalsCommand,
     },
+    /// Turn TLS on or off for all members, or replace their certificate authority
+    Tls {
+        #[command(subcommand)]
+        verb: TlsCommand,
+    },
+    /// Replace the passwords that the members share, on all of them
+    NewPasswords(ChangeArgs),
     /// Ask for a new password and print its hash, for matriarch.users.NAME.password
     HashPassword,
     /// Delete all keys of a cluster from the store; Postgres and its data stay
@@ -279,8 +289,7 @@ pub async fn run_command(settings: &CtlSettings, command: &CtlCommand) -> anyhow
             list::dsn(&open(&cluster.cluster).await?, member_choice).await
         }
         CtlCommand::ConnectionString(args) => {
-            let access = open(&args.cluster.cluster).await?;
-            connection_string::connection_string(&access, args).await
+            connection_string::connection_string(&open(&args.cluster.cluster).await?, settings, args).await
         }
         CtlCommand::Haproxy(args) => {
             haproxy::haproxy(&open(&args.cluster.cluster).await?, settings, args).await
@@ -336,6 +345,8 @@ pub async fn run_command(settings: &CtlSettings, command: &CtlCommand) -> anyhow
         CtlCommand::Quarantine { verb } => quarantine::quarantine(settings, verb).await,
         CtlCommand::Audit(args) => audit::audit(settings, args).await,
         CtlCommand::Approvals { verb } => approvals::approvals(settings, verb).await,
+        CtlCommand::Tls { verb } => credentials::tls(settings, verb).await,
+        CtlCommand::NewPasswords(args) => credentials::change(settings, KeyringChange::Passwords, args).await,
         CtlCommand::HashPassword => hash_password(),
         CtlCommand::Remove { cluster, format } => {
             remove::remove(&open(&Some(cluster.clone())).await?, *format).await

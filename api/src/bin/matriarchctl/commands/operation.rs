@@ -117,15 +117,17 @@ pub async fn watch(access: &ClusterAccess, id: u64) -> anyhow::Result<Operation>
 /// Prints the phases of an operation until it has a result. The members limit the time of each phase.
 async fn wait_for_result(access: &ClusterAccess, id: u64) -> anyhow::Result<Operation> {
     let (mut answered, mut last_phase, mut printed) = (Moment::now(), String::new(), 0);
+    let mut store = access.store().clone();
     loop {
-        let record = match access.view().await {
+        let record = match store.load().await {
             Ok(view) => view.operation.map(|record| record.value).filter(|operation| operation.id == id),
             Err(_) if Moment::now().since(answered) < SILENCE_TIMEOUT => {
                 tokio::time::sleep(POLL_INTERVAL).await;
+                store = access.reconnect().await.unwrap_or(store);
                 continue;
             }
             Err(error) => {
-                return Err(error.context("the operation may go on: run matriarchctl operation later"));
+                return Err(error).context("the operation may go on: run matriarchctl operation later");
             }
         };
         answered = Moment::now();

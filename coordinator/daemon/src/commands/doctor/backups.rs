@@ -59,6 +59,7 @@ async fn catalog_of_leader(settings: &Settings, view: Option<&ClusterView>) -> O
     let url = view.members.get(&view.leader.as_ref()?.name)?.api_url.as_ref()?;
     let url = format!("{}/backups", url.strip_suffix("/patroni")?);
     let client = RestClient::new(&ClientSettings::for_peers(&settings.node.ctl)).ok()?;
+    client.set_members(view);
     serde_json::from_value(client.ask("GET", &url, None, TIMEOUT).await.ok()?.json()?).ok()
 }
 

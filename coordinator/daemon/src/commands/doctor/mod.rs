@@ -280,8 +280,7 @@ async fn check_lease_firewall(
     let launch = FencerLaunch::new(paths)
         .ok()
         .filter(|launch| mode != LeaseFirewall::Off && launch.program.is_file())?;
-    // `keeping_environment` also keeps `CAP_NET_ADMIN`, which the test needs.
-    let test = Program::new(launch.program).arg("test-firewall").keeping_environment();
+    let test = Program::new(launch.program).arg("test-firewall").keeping_net_admin(true);
     let error = match test.run(Duration::from_secs(5)).await {
         Ok(tested) => tested.code.unwrap_or(libc::EIO),
         Err(error) => return Some(problem(error.to_string())),

@@ -56,6 +56,7 @@ impl Node {
         let lease = self.lease.state.borrow().clone();
         let status = self.build_status(&lease, obstacles);
         self.continue_smoke_test(status.postgres.writable);
+        self.continue_keyring(status.postgres.writable);
         let paused = self.config.settings.cluster.pause && self.pause_is_published();
         self.lease.flags.pause(paused);
         let status = Arc::new(status);
@@ -372,6 +373,7 @@ impl Node {
                 scheduled: status.restart.scheduled.clone(),
             },
             pause: status.settings.pause,
+            keyring: self.keyring.published.clone(),
             data_dir: MemberDataDir {
                 old_data: self.background.quarantine_worker.old_data(),
                 special_file: self

@@ -1,0 +1,90 @@
+//! `tls` and `new-passwords`: change the certificates or the passwords of all members. Each is an operation.
+
+use anyhow::bail;
+use clap::Subcommand;
+use matriarch_api::command::operation::{OperationRequest, OperationStatus};
+use matriarch_dcs::KeyringChange;
+use serde_json::json;
+
+use crate::cli::{ClusterArg, ForceArg};
+use crate::cluster::ClusterAccess;
+use crate::cluster::settings::CtlSettings;
+use crate::commands::{list, operation};
+use crate::output::prompt::{self, note, say};
+use crate::output::report;
+
+/// The arguments of each change.
+#[derive(Debug, clap::Args)]
+pub struct ChangeArgs {
+    #[command(flatten)]
+    cluster: ClusterArg,
+    #[command(flatten)]
+    force: ForceArg,
+}
+
+/// The commands below `tls`.
+#[derive(Debug, Subcommand)]
+pub enum TlsCommand {
+    /// Give each member a certificate, and use TLS for REST and replication
+    On(ChangeArgs),
+    /// Stop using the certificates of matriarch
+    Off(ChangeArgs),
+    /// Replace the certificate authority, and the certificates of all members
+    NewAuthority(ChangeArgs),
+}
+
+/// `tls`.
+///
+/// # Errors
+/// See [`change`].
+pub async fn tls(settings: &CtlSettings, command: &TlsCommand) -> anyhow::Result<()> {
+    match command {
+        TlsCommand::On(args) => change(settings, KeyringChange::TlsOn, args).await,
+        TlsCommand::Off(args) => change(settings, KeyringChange::TlsOff, args).await,
+        TlsCommand::NewAuthority(args) => change(settings, KeyringChange::Authority, args).await,
+    }
+}
+
+/// Requests the change, and waits for its end.
+///
+/// # Errors
+/// If it is refused, fails or is cancelled.
+pub async fn change(settings: &CtlSettings, change: KeyringChange, args: &ChangeArgs) -> anyhow::Result<()> {
+    let access = ClusterAccess::open(settings, args.cluster.cluster.as_deref()).await?;
+    let seen = access.read_state().await?;
+    list::warn_about_missing_members(&access, &seen.member_list).await;
+    if change == KeyringChange::Passwords
+        && access.store_members().await.iter().any(|member| member.name.is_empty())
+    {
+        note(
+            "raft.password stays, because a witness cannot receive the new one: see Change the password of the store in the manual",
+        );
+    }
+    let (question, afterwards) = match change {
+        KeyringChange::TlsOn => (
+            "Use TLS? Other hosts must then send REST passwords over https",
+            "Applications and HAProxy work as before. To let them check the servers, run matriarchctl connection-string and \
+             matriarchctl haproxy again",
+        ),
+        KeyringChange::TlsOff => (
+            "Stop using TLS? Applications and health checks that require it will fail",
+            "Members send rows in clear text now",
+        ),
+        KeyringChange::Authority => (
+            "Replace the certificate authority?",
+            "Applications and HAProxy work as before, and trust the old authority until they get the new <data_dir>.tls/root.crt",
+        ),
+        KeyringChange::Passwords => (
+            "Replace the passwords of REST, of the embedded store, and of matriarch's roles in Postgres?",
+            "The new passwords are in the password files of each member. Copy them to hosts that were off, and to other \
+             programs that use them",
+        ),
+    };
+    if !args.force.force && !prompt::confirm(question)? {
+        bail!("nothing was changed");
+    }
+    let begun = operation::begin(&access, &seen, &OperationRequest::Credentials { change }).await?;
+    let ended = operation::watch(&access, begun.id).await?;
+    report::note_result(|| json!(OperationStatus::from(&ended)));
+    say(format!("Success: {ended}. {afterwards}"))
+}

@@ -1,0 +1,110 @@
+//! Changes the certificates or the passwords. The leader makes the keyring of each step, the others fetch it, and the
+//! next step begins when all members use it (docs/src/decisions/0155-keyring.md).
+//!
+//! After a failover the new leader goes on. A pause changes nothing. A cancel counts only in the first step, because
+//! the later ones take seconds and end with fewer valid secrets.
+
+use alloc::format;
+use alloc::string::{String, ToString};
+use core::time::Duration;
+
+use matriarch_config::NodeName;
+use matriarch_dcs::{
+    ClusterView, CredentialsChange, KeyringChange, Member, MemberKeyring, OperationResult, Work,
+};
+
+use super::{Next, PHASE_TIMEOUT, Turn};
+use crate::observation::Observation;
+
+/// How long a member may report a problem. It tries again meanwhile.
+const PROBLEM_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Returns the first step of a change.
+///
+/// # Errors
+/// Why the change is not possible, as one sentence.
+pub fn first_step(view: &ClusterView, change: KeyringChange) -> Result<Work, String> {
+    let keyrings = || view.members.values().map(|member| &member.keyring);
+    if change == KeyringChange::Authority && keyrings().all(|keyring| !keyring.tls) {
+        return Err("the members have no certificates of matriarch: run matriarchctl tls on".to_string());
+    }
+    // Leave out one number: a leader may have made a step that no record shows.
+    let revision = keyrings().map(|keyring| keyring.revision).max().unwrap_or_default().saturating_add(2);
+    Ok(Work::Credentials(CredentialsChange { change, step: 0, revision }))
+}
+
+/// Returns the member whose keyring must replace the `own` one. The highest revision counts, and then the leader's.
+#[must_use]
+pub fn keyring_source<'a>(
+    view: &'a ClusterView,
+    me: &NodeName,
+    own: &MemberKeyring,
+) -> Option<(&'a NodeName, &'a Member)> {
+    let is_leader = |name: &NodeName| view.leader.as_ref().is_some_and(|leader| leader.name == *name);
+    let others = view.members.iter().filter(|(name, _)| *name != me);
+    let (name, best) = others.max_by_key(|(name, member)| (member.keyring.revision, is_leader(name)))?;
+    let differs = is_leader(name) && best.keyring.revision == own.revision && best.keyring.id != own.id;
+    (best.keyring.revision > own.revision || differs).then_some((name, best))
+}
+
+/// Returns what comes next on this node.
+pub(super) fn next(seen: &Observation, turn: &Turn<'_>, work: &CredentialsChange) -> Next {
+    let view = seen.view();
+    if !seen.holds_lease() {
+        return Next::WaitFor(view.leader.as_ref().map(|leader| leader.name.clone()));
+    }
+    if turn.is_cancelled() && work.step == 0 {
+        return turn.end(OperationResult::Cancelled);
+    }
+    let Some(own) = view.members.get(&seen.me.name) else { return turn.wait_until_ready(seen) };
+    let is_late = |keyring: &MemberKeyring| {
+        keyring.revision != work.revision || keyring.id != own.keyring.id || !keyring.in_force
+    };
+    let late = view.members.iter().filter(|(_, member)| is_late(&member.keyring));
+    let Some((name, member)) = late.max_by_key(|(_, member)| member.keyring.problem.is_some()) else {
+        let next = CredentialsChange { step: work.step + 1, revision: work.revision + 1, ..*work };
+        return match next.step() {
+            Some(_) => Next::Phase(Work::Credentials(next)),
+            None => turn.end(OperationResult::Done),
+        };
+    };
+    match &member.keyring.problem {
+        Some(problem) if turn.waited >= PROBLEM_TIMEOUT => {
+            turn.fail(format!("on {name}, {problem}; then request it again"))
+        }
+        None if turn.waited >= PHASE_TIMEOUT => turn.fail(format!(
+            "{name} was not ready within {} s: see its log, or stop its daemon, and request it again",
+            PHASE_TIMEOUT.as_secs()
+        )),
+        _ => Next::Wait,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use matriarch_dcs::StatusRecord;
+
+    use super::*;
+    use crate::sample::{self, name};
+
+    #[test]
+    fn the_highest_revision_wins_and_then_the_leader() {
+        let keyring =
+            |revision, id: &str| MemberKeyring { revision, id: id.into(), ..MemberKeyring::default() };
+        let source = |me: &str, own: MemberKeyring, other: MemberKeyring| {
+            let mut view = sample::view(StatusRecord::default());
+            view.members.values_mut().for_each(|member| member.keyring = other.clone());
+            keyring_source(&view, &name(me), &own).map(|(name, _)| name.to_string())
+        };
+        assert_eq!(source("n2", keyring(0, "a"), keyring(0, "a")), None);
+        assert_eq!(source("n2", keyring(0, "a"), keyring(0, "b")).as_deref(), Some("n1"));
+        assert_eq!(
+            source("n2", keyring(0, "a"), keyring(0, "")).as_deref(),
+            Some("n1"),
+            "a cluster without TLS"
+        );
+        assert_eq!(source("n2", keyring(3, "a"), keyring(2, "b")), None);
+        assert_eq!(source("n1", keyring(0, "a"), keyring(0, "b")), None, "the leader keeps its own");
+        assert!(source("n1", keyring(0, "a"), keyring(3, "b")).is_some(), "it was off during a change");
+    }
+}

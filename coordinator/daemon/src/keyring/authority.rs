@@ -1,0 +1,192 @@
+//! The certificate authority of a cluster, and the certificates that each member signs for itself with it.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use rcgen::{
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
+    KeyPair, KeyUsagePurpose, date_time_ymd,
+};
+use rustls::RootCertStore;
+use rustls::client::WebPkiServerVerifier;
+use rustls::client::danger::ServerCertVerifier as _;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+
+/// All certificates begin in this year, so that a wrong clock never makes one that is not valid yet.
+const FIRST_YEAR: i32 = 2019;
+/// An authority ends in this year. Applications have a copy of it, so it must not end by itself.
+const LAST_YEAR: i32 = 2100;
+/// How many earlier authorities a client may still trust. rustls follows chains of at most six.
+const MAX_CROSS_CERTIFICATES: usize = 5;
+const BEGIN_CERTIFICATE: &str = "-----BEGIN CERTIFICATE-----";
+
+/// An authority with its key.
+pub struct Authority {
+    key: KeyPair,
+    /// Its own certificate (PEM).
+    root: String,
+    /// Its certificate by the authority before it, that one's by its predecessor, and so on (PEM). Servers send them,
+    /// so that applications and HAProxy go on with an old `root.crt`.
+    cross: Vec<String>,
+}
+
+impl Authority {
+    /// Creates an authority. Clients that trust the `former` one trust it too.
+    pub fn new(former: Option<&Self>) -> anyhow::Result<Self> {
+        let key = KeyPair::generate()?;
+        let mut cross = Vec::new();
+        if let Some(former) = former {
+            let mut parameters = parameters(&key);
+            parameters.use_authority_key_identifier_extension = true;
+            cross.push(parameters.signed_by(&key, &former.issuer())?.pem());
+            cross.extend(former.cross.iter().take(MAX_CROSS_CERTIFICATES - 1).cloned());
+        }
+        Ok(Self { root: parameters(&key).self_signed(&key)?.pem(), key, cross })
+    }
+
+    /// Reads the result of [`Self::text`].
+    pub fn read(text: &str) -> anyhow::Result<Self> {
+        let mut parts = text.split(BEGIN_CERTIFICATE);
+        let key =
+            KeyPair::from_pem(parts.next().unwrap_or_default()).context("it does not begin with a key")?;
+        let mut certificates = parts.map(|part| format!("{BEGIN_CERTIFICATE}{}\n", part.trim_end()));
+        let root = certificates.next().context("it has no certificate")?;
+        let (der, id) = (CertificateDer::from_pem_slice(root.as_bytes())?, id(&key));
+        ensure!(der.windows(id.len()).any(|part| part == id.as_bytes()), "matriarch has not made it");
+        Ok(Self { key, root, cross: certificates.collect() })
+    }
+
+    /// Returns the key and all certificates (PEM).
+    pub fn text(&self) -> String {
+        self.key.serialize_pem() + &self.root + &self.cross.concat()
+    }
+
+    /// The certificate that clients trust (PEM).
+    pub fn root(&self) -> &str {
+        &self.root
+    }
+
+    /// A short text that differs for each authority.
+    pub fn id(&self) -> String {
+        id(&self.key)
+    }
+
+    /// Returns a new key, and its certificate for these host names and addresses with its chain (PEM). `end` is the
+    /// time since 1970.
+    pub fn issue(&self, member: &str, names: &BTreeSet<String>, end: Duration) -> anyhow::Result<String> {
+        let key = KeyPair::generate()?;
+        let mut parameters = CertificateParams::new(Vec::from_iter(names.iter().cloned()))?;
+        parameters.distinguished_name = common_name(member);
+        (parameters.not_before, parameters.not_after) =
+            (date_time_ymd(FIRST_YEAR, 1, 1), date_time_ymd(1970, 1, 1) + end);
+        parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        parameters.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+        parameters.use_authority_key_identifier_extension = true;
+        Ok(parameters.signed_by(&key, &self.issuer())?.pem() + &self.cross.concat() + &key.serialize_pem())
+    }
+
+    /// Checks that a result of [`Self::issue`] is of this authority, has the names, and is valid at `time` since 1970.
+    pub fn check(&self, issued: &str, names: &BTreeSet<String>, time: Duration) -> anyhow::Result<()> {
+        let mut roots = RootCertStore::empty();
+        roots.add(CertificateDer::from_pem_slice(self.root.as_bytes())?)?;
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider).build()?;
+        let certificate = CertificateDer::from_pem_slice(issued.as_bytes())?;
+        // A clock that is far behind must not replace a certificate that the other hosts accept.
+        let first = Duration::from_secs(date_time_ymd(FIRST_YEAR, 1, 1).unix_timestamp().unsigned_abs());
+        let time = UnixTime::since_unix_epoch(time.max(first));
+        for name in names {
+            verifier.verify_server_cert(
+                &certificate,
+                &[],
+                &ServerName::try_from(name.as_str())?,
+                &[],
+                time,
+            )?;
+        }
+        Ok(())
+    }
+
+    fn issuer(&self) -> Issuer<'static, &KeyPair> {
+        Issuer::new(parameters(&self.key), &self.key)
+    }
+}
+
+/// The fields of an authority's certificate. They follow from its key, so the certificate need not be parsed.
+fn parameters(key: &KeyPair) -> CertificateParams {
+    let mut parameters = CertificateParams::default();
+    parameters.distinguished_name = common_name(&format!("matriarch authority {}", id(key)));
+    (parameters.not_before, parameters.not_after) =
+        (date_time_ymd(FIRST_YEAR, 1, 1), date_time_ymd(LAST_YEAR, 1, 1));
+    parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    parameters
+}
+
+fn common_name(text: &str) -> DistinguishedName {
+    let mut name = DistinguishedName::new();
+    // X.509 allows 64 characters.
+    name.push(DnType::CommonName, text.chars().take(64).collect::<String>());
+    name
+}
+
+fn id(key: &KeyPair) -> String {
+    matriarch_api::identity::fingerprint(key.public_key_raw())
+        .iter()
+        .take(8)
+        .map(|byte| format!("{byte:02x}"))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
+
+    fn names(list: &[&str]) -> BTreeSet<String> {
+        list.iter().map(|name| (*name).to_owned()).collect()
+    }
+
+    #[test]
+    fn a_certificate_is_checked_for_its_authority_its_names_and_its_end() {
+        let authority = Authority::read(&Authority::new(None).unwrap().text()).unwrap();
+        let own = names(&["10.0.0.1", "db1", "fd00::1"]);
+        let issued = authority.issue("n1", &own, 60 * YEAR).unwrap();
+        authority.check(&issued, &own, 59 * YEAR).unwrap();
+        authority.check(&issued, &own, Duration::ZERO).unwrap();
+        authority.check(&issued, &own, 61 * YEAR).unwrap_err();
+        authority.check(&issued, &names(&["db2"]), 59 * YEAR).unwrap_err();
+        Authority::new(Some(&authority)).unwrap().check(&issued, &own, 59 * YEAR).unwrap_err();
+    }
+
+    #[test]
+    fn openssl_trusts_the_newest_authority_by_each_earlier_one() {
+        let (dir, mut all) = (tempfile::tempdir().unwrap(), Vec::new());
+        for _ in 0..MAX_CROSS_CERTIFICATES + 2 {
+            all.push(Authority::read(&Authority::new(all.last()).unwrap().text()).unwrap());
+        }
+        let [server, root] = ["server.pem", "root.crt"].map(|name| dir.path().join(name));
+        std::fs::write(&server, all.last().unwrap().issue("n1", &names(&["db1"]), 120 * YEAR).unwrap())
+            .unwrap();
+        for (index, authority) in all.iter().enumerate() {
+            std::fs::write(&root, authority.root()).unwrap();
+            let mut verify = std::process::Command::new("openssl");
+            verify.args(["verify", "-x509_strict", "-purpose", "sslserver", "-CAfile"]).arg(&root);
+            let said = verify.arg("-untrusted").args([&server, &server]).output().unwrap();
+            assert_eq!(said.status.success(), index > 0, "{index}: {said:?}");
+        }
+    }
+
+    #[test]
+    fn another_authority_is_refused() {
+        let key = KeyPair::generate().unwrap();
+        let foreign = key.serialize_pem() + &CertificateParams::default().self_signed(&key).unwrap().pem();
+        for text in [foreign.as_str(), "", "garbage", &key.serialize_pem()] {
+            assert!(Authority::read(text).is_err(), "{text}");
+        }
+    }
+}

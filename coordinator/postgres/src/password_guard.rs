@@ -1,0 +1,145 @@
+//! Keeps a password from a server that asks for it in clear text. Any program can listen at the address of a stopped
+//! server and ask. libpq has `require_auth` for this, and tokio-postgres has nothing.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use matriarch_config::Secret;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio_postgres::tls::{ChannelBinding, TlsConnect, TlsStream};
+
+/// The error of such a login.
+pub(crate) const CLEAR_TEXT: &str = "it asks for the password in clear text, and its certificate is not checked: use \
+    scram-sha-256 there, or set sslmode: verify-ca or require_auth: password for this login";
+
+/// Returns the `require_auth` of a login. By default, only a server that is known to be the right one may ask for the
+/// password itself.
+pub(crate) fn require_auth<'a>(host: &str, options: &'a BTreeMap<String, String>) -> &'a str {
+    let is_verified = match options.get("sslmode").map(String::as_str) {
+        Some("verify-ca" | "verify-full") => true,
+        Some("require") => options.contains_key("sslrootcert"),
+        _ => host.starts_with('/'),
+    };
+    options.get("require_auth").map_or(if is_verified { "" } else { "!password" }, String::as_str)
+}
+
+/// Wraps a stream, or the connector of a TLS stream. It fails instead of sending the message with the password.
+pub(crate) struct PasswordGuard<T> {
+    inner: T,
+    /// The end of the forbidden message. `None` if the password may be sent.
+    forbidden: Option<Arc<[u8]>>,
+}
+
+impl PasswordGuard<()> {
+    pub(crate) fn new(require_auth: &str, password: Option<&Secret>) -> Self {
+        let lists = |method: &str| require_auth.split(',').any(|listed| listed.trim() == method);
+        let is_allowed = require_auth.is_empty()
+            || lists("password")
+            || (require_auth.starts_with('!') && !lists("!password"));
+        let forbidden = password
+            .filter(|_| !is_allowed)
+            .map(|password| [password.reveal().as_bytes(), b"\0"].concat().into());
+        Self { inner: (), forbidden }
+    }
+}
+
+impl<T> PasswordGuard<T> {
+    pub(crate) fn around<U>(&self, inner: U) -> PasswordGuard<U> {
+        PasswordGuard { inner, forbidden: self.forbidden.clone() }
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for PasswordGuard<S> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.inner).poll_read(cx, buf)
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for PasswordGuard<S> {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        // The message is `p`, its length in four bytes, and the password. It is written alone.
+        if buf.first() == Some(&b'p')
+            && self.forbidden.as_deref().is_some_and(|end| buf.get(5..) == Some(end))
+        {
+            return Poll::Ready(Err(io::Error::other(CLEAR_TEXT)));
+        }
+        Pin::new(&mut self.inner).poll_write(cx, buf)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.inner).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.inner).poll_shutdown(cx)
+    }
+}
+
+impl<S: TlsStream + Unpin> TlsStream for PasswordGuard<S> {
+    fn channel_binding(&self) -> ChannelBinding {
+        self.inner.channel_binding()
+    }
+}
+
+impl<S, T: TlsConnect<S, Future: Send + 'static>> TlsConnect<S> for PasswordGuard<T> {
+    type Stream = PasswordGuard<T::Stream>;
+    type Error = T::Error;
+    type Future = Pin<Box<dyn Future<Output = Result<Self::Stream, T::Error>> + Send>>;
+
+    fn connect(self, stream: S) -> Self::Future {
+        let (connecting, forbidden) = (self.inner.connect(stream), self.forbidden);
+        Box::pin(async move { Ok(PasswordGuard { inner: connecting.await?, forbidden }) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::TcpListener;
+
+    use super::*;
+    use crate::query::{PostgresSession, SessionTimeouts};
+    use crate::{ConnectTarget, PostgresLogin};
+
+    /// Returns what a listener receives after it has asked for the password, and the error of the login.
+    async fn heard(options: &[(&str, &str)]) -> (String, String) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let options = options.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+        let login = PostgresLogin {
+            user: "a".into(),
+            password: Some(Secret::new("open sesame".into())),
+            options,
+            ..Default::default()
+        };
+        let target = ConnectTarget {
+            host: "127.0.0.1".into(),
+            port: listener.local_addr().unwrap().port(),
+            database: "b".into(),
+            login,
+        };
+        let listen = async {
+            let (mut socket, _) = listener.accept().await.unwrap();
+            let mut bytes = vec![0; socket.read_u32().await.unwrap() as usize - 4];
+            socket.read_exact(&mut bytes).await.unwrap();
+            socket.write_all(b"R\0\0\0\x08\0\0\0\x03").await.unwrap();
+            let count = socket.read(&mut bytes).await.unwrap();
+            String::from_utf8_lossy(&bytes[..count]).into_owned()
+        };
+        let (heard, login) = tokio::join!(listen, PostgresSession::open(&target, SessionTimeouts::default()));
+        (heard, login.unwrap_err().to_string())
+    }
+
+    #[tokio::test]
+    async fn a_listener_gets_the_password_only_if_the_login_allows_it() {
+        let (text, error) = heard(&[]).await;
+        assert!(text.is_empty() && error.contains(CLEAR_TEXT), "{text}: {error}");
+        assert!(heard(&[("require_auth", "password")]).await.0.contains("open sesame"));
+    }
+}
