@@ -185,6 +185,7 @@ async fn run(setting: &SmokeTestConfig, context: &JobContext) -> Result<(), Stri
     let session = open_check_session(&admin, &[server, by_tcp], timeouts)
         .await
         .map_err(|error| format!("{error:#}"))?;
+    session.simple("SET search_path = \"$user\", public").await.map_err(|error| error.to_string())?;
     let rows = session.simple_within(sql, setting.timeout).await.map_err(|error| {
         let advice = if error.code() == Some("42501") {
             format!(": grant this right to {CHECK_ROLE}")
