@@ -174,7 +174,8 @@ impl AccessRules {
             allowed,
             include_members: settings.allowlist_include_members,
             needs_certificate: tls.is_some_and(|tls| tls.verify_client != VerifyClient::None),
-            needs_tls: settings.plain_http == PlainHttp::WithoutPasswords,
+            needs_tls: settings.plain_http == PlainHttp::WithoutPasswords
+                && (password.is_some() || !users.is_empty()),
             password,
             without_login: *without_login,
             users: users.as_slice().into(),

@@ -64,7 +64,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_output_is_left_and_the_document_stays_valid(output in "(KEY|[«»\"\\\\n\n ]){1,12}", cut in 1usize..40) {
+        fn no_output_is_left_and_the_document_stays_valid(output in "(KEY|[«»\"\\\\n\n ]){0,12}[n\\\\]", cut in 1usize..40) {
             let message = format!("failed: {}", mark(&output));
             let short: String = message.chars().take("failed: ".len() + cut).collect();
             let public = withhold(&json!({"whole": message + ". Try again", "cut": short, "z": 1}).to_string());

@@ -61,6 +61,9 @@ _matriarchctl() {
             matriarchctl,list)
                 cmd="matriarchctl__subcmd__list"
                 ;;
+            matriarchctl,new-passwords)
+                cmd="matriarchctl__subcmd__new__subcmd__passwords"
+                ;;
             matriarchctl,operation)
                 cmd="matriarchctl__subcmd__operation"
                 ;;
@@ -102,6 +105,9 @@ _matriarchctl() {
                 ;;
             matriarchctl,switchover)
                 cmd="matriarchctl__subcmd__switchover"
+                ;;
+            matriarchctl,tls)
+                cmd="matriarchctl__subcmd__tls"
                 ;;
             matriarchctl,top)
                 cmd="matriarchctl__subcmd__top"
@@ -244,6 +250,9 @@ _matriarchctl() {
             matriarchctl__subcmd__help,list)
                 cmd="matriarchctl__subcmd__help__subcmd__list"
                 ;;
+            matriarchctl__subcmd__help,new-passwords)
+                cmd="matriarchctl__subcmd__help__subcmd__new__subcmd__passwords"
+                ;;
             matriarchctl__subcmd__help,operation)
                 cmd="matriarchctl__subcmd__help__subcmd__operation"
                 ;;
@@ -285,6 +294,9 @@ _matriarchctl() {
                 ;;
             matriarchctl__subcmd__help,switchover)
                 cmd="matriarchctl__subcmd__help__subcmd__switchover"
+                ;;
+            matriarchctl__subcmd__help,tls)
+                cmd="matriarchctl__subcmd__help__subcmd__tls"
                 ;;
             matriarchctl__subcmd__help,top)
                 cmd="matriarchctl__subcmd__help__subcmd__top"
@@ -361,6 +373,15 @@ _matriarchctl() {
             matriarchctl__subcmd__help__subcmd__store,remove)
                 cmd="matriarchctl__subcmd__help__subcmd__store__subcmd__remove"
                 ;;
+            matriarchctl__subcmd__help__subcmd__tls,new-authority)
+                cmd="matriarchctl__subcmd__help__subcmd__tls__subcmd__new__subcmd__authority"
+                ;;
+            matriarchctl__subcmd__help__subcmd__tls,off)
+                cmd="matriarchctl__subcmd__help__subcmd__tls__subcmd__off"
+                ;;
+            matriarchctl__subcmd__help__subcmd__tls,on)
+                cmd="matriarchctl__subcmd__help__subcmd__tls__subcmd__on"
+                ;;
             matriarchctl__subcmd__quarantine,help)
                 cmd="matriarchctl__subcmd__quarantine__subcmd__help"
                 ;;
@@ -433,6 +454,30 @@ _matriarchctl() {
             matriarchctl__subcmd__store__subcmd__help,remove)
                 cmd="matriarchctl__subcmd__store__subcmd__help__subcmd__remove"
                 ;;
+            matriarchctl__subcmd__tls,help)
+                cmd="matriarchctl__subcmd__tls__subcmd__help"
+                ;;
+            matriarchctl__subcmd__tls,new-authority)
+                cmd="matriarchctl__subcmd__tls__subcmd__new__subcmd__authority"
+                ;;
+            matriarchctl__subcmd__tls,off)
+                cmd="matriarchctl__subcmd__tls__subcmd__off"
+                ;;
+            matriarchctl__subcmd__tls,on)
+                cmd="matriarchctl__subcmd__tls__subcmd__on"
+                ;;
+            matriarchctl__subcmd__tls__subcmd__help,help)
+                cmd="matriarchctl__subcmd__tls__subcmd__help__subcmd__help"
+                ;;
+            matriarchctl__subcmd__tls__subcmd__help,new-authority)
+                cmd="matriarchctl__subcmd__tls__subcmd__help__subcmd__new__subcmd__authority"
+                ;;
+            matriarchctl__subcmd__tls__subcmd__help,off)
+                cmd="matriarchctl__subcmd__tls__subcmd__help__subcmd__off"
+                ;;
+            matriarchctl__subcmd__tls__subcmd__help,on)
+                cmd="matriarchctl__subcmd__tls__subcmd__help__subcmd__on"
+                ;;
             *)
                 ;;
         esac
@@ -440,7 +485,7 @@ _matriarchctl() {
 
     case "${cmd}" in
         matriarchctl)
-            opts="-c -d -k -h -V --config-file --dcs --dcs-url --insecure --url --user --help --version list topology top history version dsn connection-string haproxy query show-config edit-config why switchover failover restart operation reload reinit pause resume demote-cluster promote-cluster flush handover store backup restore quarantine audit approvals hash-password remove help"
+            opts="-c -d -k -h -V --config-file --dcs --dcs-url --insecure --url --user --help --version list topology top history version dsn connection-string haproxy query show-config edit-config why switchover failover restart operation reload reinit pause resume demote-cluster promote-cluster flush handover store backup restore quarantine audit approvals tls new-passwords hash-password remove help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 1 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -1020,7 +1065,7 @@ _matriarchctl() {
             return 0
             ;;
         matriarchctl__subcmd__connection__subcmd__string)
-            opts="-d -U -f -h --driver --dbname --username --format --help"
+            opts="-d -U -f -h --driver --dbname --username --ca-file --format --help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -1043,6 +1088,10 @@ _matriarchctl() {
                     return 0
                     ;;
                 -U)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --ca-file)
                     COMPREPLY=($(compgen -f "${cur}"))
                     return 0
                     ;;
@@ -1326,7 +1375,7 @@ _matriarchctl() {
             return 0
             ;;
         matriarchctl__subcmd__help)
-            opts="list topology top history version dsn connection-string haproxy query show-config edit-config why switchover failover restart operation reload reinit pause resume demote-cluster promote-cluster flush handover store backup restore quarantine audit approvals hash-password remove help"
+            opts="list topology top history version dsn connection-string haproxy query show-config edit-config why switchover failover restart operation reload reinit pause resume demote-cluster promote-cluster flush handover store backup restore quarantine audit approvals tls new-passwords hash-password remove help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -1703,6 +1752,20 @@ _matriarchctl() {
             COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
             return 0
             ;;
+        matriarchctl__subcmd__help__subcmd__new__subcmd__passwords)
+            opts=""
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
         matriarchctl__subcmd__help__subcmd__operation)
             opts=""
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
@@ -2039,6 +2102,62 @@ _matriarchctl() {
             COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
             return 0
             ;;
+        matriarchctl__subcmd__help__subcmd__tls)
+            opts="on off new-authority"
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarchctl__subcmd__help__subcmd__tls__subcmd__new__subcmd__authority)
+            opts=""
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 4 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarchctl__subcmd__help__subcmd__tls__subcmd__off)
+            opts=""
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 4 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarchctl__subcmd__help__subcmd__tls__subcmd__on)
+            opts=""
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 4 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
         matriarchctl__subcmd__help__subcmd__top)
             opts=""
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
@@ -2138,6 +2257,28 @@ _matriarchctl() {
                     ;;
                 -w)
                     COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarchctl__subcmd__new__subcmd__passwords)
+            opts="-f -h --yes --force --format --help"
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                --format)
+                    COMPREPLY=($(compgen -W "text json" -- "${cur}"))
+                    return 0
+                    ;;
+                -f)
+                    COMPREPLY=($(compgen -W "text json" -- "${cur}"))
                     return 0
                     ;;
                 *)
@@ -2976,6 +3117,156 @@ _matriarchctl() {
                     COMPREPLY=($(compgen -f "${cur}"))
                     return 0
                     ;;
+                --format)
+                    COMPREPLY=($(compgen -W "text json" -- "${cur}"))
+                    return 0
+                    ;;
+                -f)
+                    COMPREPLY=($(compgen -W "text json" -- "${cur}"))
+                    return 0
+                    ;;
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarchctl__subcmd__tls)
+            opts="-h --help on off new-authority help"
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarchctl__subcmd__tls__subcmd__help)
+            opts="on off new-authority help"
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarchctl__subcmd__tls__subcmd__help__subcmd__help)
+            opts=""
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 4 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarchctl__subcmd__tls__subcmd__help__subcmd__new__subcmd__authority)
+            opts=""
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 4 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarchctl__subcmd__tls__subcmd__help__subcmd__off)
+            opts=""
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 4 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarchctl__subcmd__tls__subcmd__help__subcmd__on)
+            opts=""
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 4 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarchctl__subcmd__tls__subcmd__new__subcmd__authority)
+            opts="-f -h --yes --force --format --help"
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                --format)
+                    COMPREPLY=($(compgen -W "text json" -- "${cur}"))
+                    return 0
+                    ;;
+                -f)
+                    COMPREPLY=($(compgen -W "text json" -- "${cur}"))
+                    return 0
+                    ;;
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarchctl__subcmd__tls__subcmd__off)
+            opts="-f -h --yes --force --format --help"
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                --format)
+                    COMPREPLY=($(compgen -W "text json" -- "${cur}"))
+                    return 0
+                    ;;
+                -f)
+                    COMPREPLY=($(compgen -W "text json" -- "${cur}"))
+                    return 0
+                    ;;
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarchctl__subcmd__tls__subcmd__on)
+            opts="-f -h --yes --force --format --help"
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
                 --format)
                     COMPREPLY=($(compgen -W "text json" -- "${cur}"))
                     return 0

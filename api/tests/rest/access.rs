@@ -128,8 +128,8 @@ fn members_call_each_other_from_any_address() {
         served.seen.send_replace(WatchedView { view: Some(elsewhere.into()), ..WatchedView::default() });
         served.call("POST", path, "", "").0
     };
-    // The requests are accepted but fail: failsafe mode is off, and the body is empty.
-    for (path, answer) in [("/failsafe", 502), ("/matriarch/detach", 411)] {
+    // The first is accepted, and fails because failsafe mode is off. The second needs a signature.
+    for (path, answer) in [("/failsafe", 502), ("/matriarch/detach", 403)] {
         assert_eq!(call(settings(), path), answer, "{path}");
         assert_eq!(call(guarded(), path), 401, "{path}");
         let allowlist = vec!["10.0.0.0/8".to_owned()];

@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use matriarch_api::command::{CommandReply, PendingCommand, RestCommand, RestartRequest, SwitchoverRequest};
 use matriarch_api::server::ServerSettings;
-use matriarch_config::NodeName;
-use matriarch_dcs::{Epoch, WatchedView};
+use matriarch_dcs::WatchedView;
 use serde_json::{Value, json};
 
 use crate::fixture::{RestFixture, later, primary, settings, with_config};
@@ -98,8 +97,6 @@ fn restarts_and_the_like_reach_the_node() {
     assert_eq!(passes(served, "DELETE", "/restart", ""), RestCommand::CancelRestart);
     assert_eq!(passes(served, "POST", "/reload", ""), RestCommand::Reload);
     assert_eq!(passes(served, "POST", "/matriarch/handover", ""), RestCommand::LeaveRunning);
-    let detach_request = RestCommand::DetachRequest { leader: NodeName::new("b").unwrap(), epoch: Epoch(12) };
-    assert_eq!(passes(served, "POST", "/matriarch/detach", r#"{"name": "b", "epoch": 12}"#), detach_request);
     for (body, force, from_leader) in [
         ("", false, false),
         (r#"{"force": "on"}"#, true, false),

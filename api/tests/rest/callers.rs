@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use matriarch_api::client::{ClientSettings, RestClient};
 use matriarch_api::command::{CommandReply, PendingCommand};
-use matriarch_api::routes::{self, Route};
+use matriarch_api::routes::{self, AllowedCallers, Route};
 use matriarch_api::server::ServerSettings;
 use matriarch_api::tls::VerifyServer;
 use matriarch_config::{RestUser, Secret, UserRight, VerifyClient};
@@ -31,12 +31,12 @@ fn user(name: &str, right: UserRight) -> RestUser {
     RestUser { name: name.to_owned(), password, certificate: None, right, automation: false, owner: None }
 }
 
-fn closed() -> ServerSettings {
+pub fn closed() -> ServerSettings {
     ServerSettings { without_login: false, ..settings() }
 }
 
 /// Starts a server with these settings. The members of its cluster share a secret.
-fn served(settings: ServerSettings, change: impl Fn(&mut ClusterView)) -> RestFixture {
+pub fn served(settings: ServerSettings, change: impl Fn(&mut ClusterView)) -> RestFixture {
     let mut served = RestFixture::new(settings, primary(later()));
     let mut view = ClusterView {
         protection: ProtectionRecords {
@@ -142,12 +142,18 @@ fn callers() -> Vec<TestCaller> {
     ]
 }
 
-/// The three kinds of requests that the rules distinguish.
-const KINDS: [&str; 3] = ["reads the quarantine", "changes", "sets a command"];
+/// The kinds of requests that the rules distinguish.
+const KINDS: [&str; 5] =
+    ["reads the quarantine", "changes", "sets a command", "failsafe", "calls of members"];
 
 fn kind(route: &Route, body: &Value) -> usize {
     let sets = body.get("postgresql").is_some();
-    if route.method == http::Method::GET { 0 } else { 1 + usize::from(sets) }
+    match route.callers {
+        AllowedCallers::Members => 4,
+        AllowedCallers::MembersAndPatroni => 3,
+        _ if route.method == http::Method::GET => 0,
+        _ => 1 + usize::from(sets),
+    }
 }
 
 async fn is_let_in(caller: &TestCaller, route: &Route, body: &Value) -> bool {
@@ -167,13 +173,14 @@ async fn the_table_of_callers_is_up_to_date() {
         [REST API](rest.md). Its columns are:\n\n\
         - *reads the quarantine*: `/quarantine`, `/audit` and `/approvals`.\n\
         - *changes*: all calls that change something.\n\
-        - *sets a command*: `PATCH` or `PUT /config` with a setting that can run commands as the user of Postgres.\n\n\
-        Such settings are commands, libraries, callbacks, methods that make replicas, and rules of `pg_hba`\n\
-        ([why](../operate/security.md)).\n\n"
+        - *sets a command*: `PATCH` or `PUT /config` with a setting that is not\n  \
+        [known to be harmless](../operate/security.md#what-the-role-operate-may-change).\n\
+        - *failsafe*: `POST /failsafe`, which Patroni calls too.\n\
+        - *calls of members*: `/matriarch/detach`, `/matriarch/wal` and `/matriarch/keyring`.\n\n"
         .to_owned();
-    page += &format!("| who calls | {} |\n|---|---|---|---|\n", KINDS.join(" | "));
+    page += &format!("| who calls | {} |\n|---|---|---|---|---|---|\n", KINDS.join(" | "));
     for caller in callers() {
-        let mut may: [Option<bool>; 3] = [None; 3];
+        let mut may: [Option<bool>; 5] = [None; 5];
         for route in routes::all().filter(|route| route.is_protected()) {
             let mut bodies = vec![json!({"ttl": 20})];
             if route.path == "/config" {

@@ -10,6 +10,7 @@ mod documents;
 mod fixture;
 mod health;
 mod log;
+mod members;
 #[allow(dead_code, reason = "these tests need only Python")]
 #[path = "../../../chaos/src/cluster/packages.rs"]
 mod packages;

@@ -301,3 +301,18 @@ fn stopping_closes_idle_connections() {
     idle.read_to_end(&mut rest).unwrap();
     assert!(std::net::TcpStream::connect(served.address).is_err());
 }
+
+/// Each of 300 connections has hundreds of requests waiting. The limit is that of the printed HAProxy file.
+#[test]
+fn a_flood_delays_no_health_check() {
+    let served = RestFixture::plain();
+    let requests =
+        "GET /metrics HTTP/1.1\r\nHost: x\r\n\r\nGET /openapi.json HTTP/1.1\r\nHost: x\r\n\r\n".repeat(200);
+    let mut crowd: Vec<_> = (0..300).map(|_| served.connect()).collect();
+    crowd.iter_mut().for_each(|stream| stream.write_all(requests.as_bytes()).unwrap());
+    for _ in 0..20 {
+        let asked = matriarch_dcs::Moment::now();
+        assert_eq!(served.get("/primary").0, 200);
+        assert!(matriarch_dcs::Moment::now().since(asked) < std::time::Duration::from_secs(2));
+    }
+}

@@ -42,6 +42,9 @@ pub struct BenchArgs {
     /// Use the default settings of each program, not its fastest ones.
     #[arg(long)]
     defaults: bool,
+    /// Give matriarch the TLS of a generated cluster.
+    #[arg(long)]
+    tls: bool,
     /// The HAProxy file for Patroni. The fast one, which matriarch has, gives Patroni better results.
     #[arg(long, value_enum, default_value = "fast")]
     patroni_haproxy: HaproxyTimes,

@@ -68,6 +68,7 @@ pub async fn play(
         // After a crash, its failover is faster than its restart in place.
         spec = spec.dcs(&json!({"primary_start_timeout": 0}));
     }
+    spec.tls = args.tls && program == HaProgram::Matriarch;
     if args.defaults {
         spec.dcs = json!({});
     }

@@ -36,8 +36,7 @@ impl Haproxy {
     /// If the file cannot be written or the program cannot be started.
     pub fn start(
         program: &Path,
-        times: HaproxyTimes,
-        nodes: u8,
+        configuration: &str,
         net: &Subnet,
         dir: &Path,
         user: &RunAs,
@@ -46,7 +45,7 @@ impl Haproxy {
         std::fs::create_dir_all(&own)?;
         user.own(&own)?;
         let file = own.join("haproxy.cfg");
-        std::fs::write(&file, configuration(times, nodes, net))?;
+        std::fs::write(&file, configuration)?;
         let log = own.join("log");
         let args = ["-db".to_owned(), "-f".to_owned(), file.display().to_string()];
         let child = process::spawn(&Launch { program, args: &args, env: &[], dir: &own, log: &log, user })?;
@@ -56,7 +55,8 @@ impl Haproxy {
 }
 
 /// The configuration file. Sessions to a server that is no longer primary are closed.
-fn configuration(times: HaproxyTimes, nodes: u8, net: &Subnet) -> String {
+pub(super) fn configuration(times: HaproxyTimes, nodes: u8, net: &Subnet, tls: bool) -> String {
+    let ssl = if tls { " check-ssl verify required ca-file ../passwords/root.crt" } else { "" };
     let (connect, check, retries, checks) = match times {
         HaproxyTimes::Fast => ("2s", "2s", 0, "inter 100ms fall 1 rise 1"),
         HaproxyTimes::Usual => ("4s", "5s", 2, "inter 3s fall 3 rise 2"),
@@ -65,7 +65,8 @@ fn configuration(times: HaproxyTimes, nodes: u8, net: &Subnet) -> String {
     let mut servers = String::new();
     for index in 0..nodes {
         let host = net.front(11 + index);
-        let _infallible = writeln!(servers, "    server n{} {host}:{POSTGRES} check port {REST}", index + 1);
+        let _infallible =
+            writeln!(servers, "    server n{} {host}:{POSTGRES} check port {REST}{ssl}", index + 1);
     }
     format!(
         "global\n    maxconn 200\n\n\

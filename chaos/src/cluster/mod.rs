@@ -137,6 +137,15 @@ impl Cluster {
         if let Some(build) = &spec.older {
             workspace::copy_binaries(build, &older, firewall)?;
         }
+        if spec.tls {
+            user.own(dir.path())?;
+            let mut generate = std::process::Command::new(bin.join("matriarch"));
+            generate
+                .args(["--generate-config", "--members", "n1=127.0.0.1"])
+                .arg(dir.path().join("unused.yml"));
+            user.apply(&mut generate);
+            process::run(generate, COMMAND_TIMEOUT).await?;
+        }
         let count = u8::try_from(spec.nodes.len()).context("more nodes than a network has room for")?;
         let mut nodes = Vec::new();
         for (index, program) in (0..count).zip(spec.nodes.iter().copied()) {
@@ -153,7 +162,10 @@ impl Cluster {
         }
         let store = start_store(&spec, &nodes, &net, dir.path(), &user).await?;
         let haproxy = match spec.haproxy {
-            Some(times) => Some(Haproxy::start(&tools.haproxy, times, count, &net, dir.path(), &user)?),
+            Some(times) => {
+                let text = haproxy::configuration(times, count, &net, spec.tls);
+                Some(Haproxy::start(&tools.haproxy, &text, &net, dir.path(), &user)?)
+            }
             None => None,
         };
         if let ClusterStore::Etcd(etcd) = &store {

@@ -48,6 +48,8 @@ pub enum RequiredProgram {
     Jq,
     /// Prometheus with `promtool`, for the alerts.
     Prometheus,
+    /// tcpdump, to see what crosses the network.
+    Tcpdump,
 }
 
 /// A package manager: its commands, and its package names in the order of [`RequiredProgram`].
@@ -64,40 +66,40 @@ const PACKAGERS: [PackageManager; 5] = [
         refresh: &["update", "-q"],
         install: &["install", "-q", "-y", "--no-install-recommends"],
         names: "postgresql etcd-server haproxy python3-venv iproute2 nftables libfaketime pgbackrest \
-                xfsprogs btrfs-progs chromium pgbouncer barman-cli-cloud jq prometheus",
+                xfsprogs btrfs-progs chromium pgbouncer barman-cli-cloud jq prometheus tcpdump",
     },
     PackageManager {
         program: "dnf",
         refresh: &["makecache", "-q"],
         install: &["install", "-q", "-y"],
         names: "postgresql-server etcd haproxy python3 iproute nftables libfaketime pgbackrest \
-                xfsprogs btrfs-progs chromium pgbouncer barman jq golang-github-prometheus",
+                xfsprogs btrfs-progs chromium pgbouncer barman jq golang-github-prometheus tcpdump",
     },
     PackageManager {
         program: "zypper",
         refresh: &["--non-interactive", "refresh"],
         install: &["--non-interactive", "install"],
         names: "postgresql-server etcd haproxy python3 iproute nftables libfaketime pgbackrest \
-                xfsprogs btrfsprogs chromium pgbouncer barman jq golang-github-prometheus-prometheus",
+                xfsprogs btrfsprogs chromium pgbouncer barman jq golang-github-prometheus-prometheus tcpdump",
     },
     PackageManager {
         program: "apk",
         refresh: &["update"],
         install: &["add"],
         names: "postgresql etcd haproxy python3 iproute2 nftables libfaketime pgbackrest \
-                xfsprogs btrfs-progs chromium pgbouncer barman jq prometheus",
+                xfsprogs btrfs-progs chromium pgbouncer barman jq prometheus tcpdump",
     },
     PackageManager {
         program: "pacman",
         refresh: &["-Sy", "--noconfirm"],
         install: &["-S", "--noconfirm", "--needed"],
         names: "postgresql etcd haproxy python iproute2 nftables libfaketime pgbackrest \
-                xfsprogs btrfs-progs chromium pgbouncer barman jq prometheus",
+                xfsprogs btrfs-progs chromium pgbouncer barman jq prometheus tcpdump",
     },
 ];
 
 impl RequiredProgram {
-    fn all() -> [Self; 15] {
+    fn all() -> [Self; 16] {
         [
             Self::Postgres,
             Self::Etcd,
@@ -114,6 +116,7 @@ impl RequiredProgram {
             Self::Barman,
             Self::Jq,
             Self::Prometheus,
+            Self::Tcpdump,
         ]
     }
 
@@ -134,6 +137,7 @@ impl RequiredProgram {
             Self::Barman => "Barman",
             Self::Jq => "jq",
             Self::Prometheus => "promtool",
+            Self::Tcpdump => "tcpdump",
         }
     }
 }

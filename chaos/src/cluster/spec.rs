@@ -142,6 +142,8 @@ pub struct Spec {
     pub older: Option<PathBuf>,
     /// The timeouts of HAProxy, if the cluster has one.
     pub haproxy: Option<HaproxyTimes>,
+    /// True if the nodes get an authority from `--generate-config`, and HAProxy checks their certificates.
+    pub tls: bool,
     /// The directory of the Postgres programs, if it is not the default.
     pub postgres: Option<PathBuf>,
     /// The `scope`: the cluster's name in the store.
@@ -168,6 +170,7 @@ impl Spec {
             canary: None,
             older: None,
             haproxy: None,
+            tls: false,
             postgres: None,
             scope: "demo".to_owned(),
             dcs: program.test_settings(),
@@ -229,7 +232,7 @@ impl Spec {
     /// Uses remote fencing, as nodes do by default.
     #[must_use]
     pub fn with_remote_fencing(self) -> Self {
-        self.local(&json!({"matriarch": null}))
+        self.local(&json!({"matriarch": {"remote_fencing": null}}))
     }
 
     /// Adds HAProxy.
@@ -309,6 +312,12 @@ impl Spec {
         if self.nodes.get(usize::from(index)) == Some(&HaProgram::Matriarch) {
             // Without remote fencing, tests can see what the lease does.
             merge(&mut tree, &json!({"matriarch": {"remote_fencing": false}}));
+        }
+        if self.tls {
+            // The harness speaks plain HTTP, over which the nodes would take no password.
+            let tls = json!({"authority_file": dir.with_file_name("passwords").join("authority.pem")});
+            let matriarch = json!({"tls": tls, "rest_without_login": true});
+            merge(&mut tree, &json!({"restapi": {"authentication": null}, "matriarch": matriarch}));
         }
         self.local.iter().for_each(|patch| merge(&mut tree, patch));
         tree

@@ -645,7 +645,7 @@ mod tests {
         on_runtime(async {
             let program = Program::with_niceness("/bin/sh", "19").args(["-c", "nice; exit 3"]);
             let error = program.succeed(Duration::from_secs(60)).await.unwrap_err();
-            assert_eq!(error.to_string(), "/bin/sh failed (exit status: 3): 19");
+            assert_eq!(error.to_string(), "/bin/sh failed (exit status: 3): «19»");
         });
     }
 

@@ -162,8 +162,8 @@ pub fn raise_to_primary(
 }
 
 /// Returns the recovery settings of a standby. `extra` is the operator's `recovery_conf`; recovery
-/// targets and the upstream in it are ignored, as in Patroni, and so is a trigger file. Without `upstream` the standby does
-/// not stream.
+/// targets and the upstream in it are ignored, as in Patroni, and so is a trigger file. Without `upstream` the
+/// standby does not stream.
 pub fn recovery_settings(
     upstream: Option<(&Conninfo, Option<&str>)>,
     extra: &BTreeMap<String, String>,

@@ -283,8 +283,8 @@ mod tests {
 
     #[test]
     fn what_is_written_is_read_back() {
-        let info = Conninfo::to(&target("/run/it's here"), None).with("application_name", "a\\b");
-        assert_eq!(Conninfo::parse(&info.text(150_000)), Some(info));
+        let info = Conninfo::to(&target("it's here"), None).with("application_name", "a\\b");
+        assert_eq!(Conninfo::parse(&info.text(160_000)), Some(info));
         let quoted = Conninfo::parse("host='a b'  port = 5432 user='it\\'s' dbname=''").unwrap();
         assert_eq!((quoted.get("host"), quoted.get("user")), (Some("a b"), Some("it's")));
         assert_eq!((quoted.get("port"), quoted.get("dbname")), (Some("5432"), Some("")));

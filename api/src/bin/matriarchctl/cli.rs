@@ -224,7 +224,7 @@ pub struct HaproxyArgs {
     /// '5002=/replica?lag=10MB&tag_site=east'; can be given several times
     #[arg(long, default_value = "5001=/replica", value_name = "PORT=CHECK")]
     pub read: Vec<HaproxyListener>,
-    /// Authority of the members' certificates, as a file on HAProxy's host [default: ctl.cacert, else root.crt of this host]
+    /// The members' certificate authority, as a file on HAProxy's host [default: ctl.cacert, else root.crt]
     #[arg(long, value_name = "FILE")]
     pub ca_file: Option<PathBuf>,
     /// HAProxy's certificate and its key in one file, if restapi.verify_client is required

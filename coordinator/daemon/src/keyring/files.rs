@@ -16,7 +16,7 @@ use super::authority::Authority;
 /// The start of the first line of a member's certificate file. A change of the setting renews the certificate.
 const LIFETIME_LINE: &str = "matriarch.tls.lifetime in seconds: ";
 
-/// Prepares the files at the start of the daemon. The first start makes the keyring from `matriarch.tls.authority_file`.
+/// Prepares the files at the daemon's start. The first one makes the keyring from `matriarch.tls.authority_file`.
 pub fn prepare(node: &NodeConfig) -> anyhow::Result<()> {
     let config = &node.keyring;
     let Some(file) = config.authority_file.as_ref().filter(|_| !config.file.exists()) else {

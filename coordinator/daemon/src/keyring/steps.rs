@@ -19,7 +19,7 @@ use super::files;
 use crate::jobs::JobContext;
 
 /// Time limit for the answer of a member.
-pub(super) const TIMEOUT: Duration = Duration::from_secs(3);
+pub const TIMEOUT: Duration = Duration::from_secs(3);
 /// The context of a sealed keyring.
 const CONTEXT: &str = "keyring";
 
@@ -28,7 +28,7 @@ fn random() -> anyhow::Result<String> {
 }
 
 /// Returns the keyring of a step. Only the leader calls it.
-pub(super) async fn next_keyring(context: &JobContext, work: CredentialsChange) -> anyhow::Result<Keyring> {
+pub async fn next_keyring(context: &JobContext, work: CredentialsChange) -> anyhow::Result<Keyring> {
     let before = &context.settings.node.keyring.saved;
     ensure!(
         work.step == 0 || before.revision + 1 == work.revision,
@@ -101,7 +101,7 @@ pub fn sealed(node: &NodeConfig, view: &ClusterView) -> anyhow::Result<String> {
 }
 
 /// Fetches the keyring of a member.
-pub(super) async fn fetch(context: &JobContext, member: &Member) -> anyhow::Result<Keyring> {
+pub async fn fetch(context: &JobContext, member: &Member) -> anyhow::Result<Keyring> {
     if member.keyring.is_absent() {
         return Ok(Keyring::default());
     }
@@ -130,7 +130,7 @@ pub(super) async fn fetch(context: &JobContext, member: &Member) -> anyhow::Resu
 ///
 /// # Errors
 /// The obstacle, and what to do.
-pub(super) async fn confirm(
+pub async fn confirm(
     context: &JobContext,
     open: Option<CredentialsChange>,
     is_primary: bool,

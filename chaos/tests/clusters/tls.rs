@@ -1,0 +1,331 @@
+//! A generated cluster has TLS. Its certificates and passwords change while clients write.
+
+use std::cell::Cell;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use matriarch_chaos::cluster::embedded::bind_address;
+use matriarch_chaos::cluster::hosts::netns;
+use matriarch_chaos::cluster::packages::{self, RequiredProgram};
+use matriarch_chaos::cluster::process::{self, Launch};
+use matriarch_chaos::cluster::spec::SUPERUSER_PASSWORD;
+use matriarch_chaos::cluster::sql::SqlSession;
+use matriarch_chaos::cluster::user::RunAs;
+use matriarch_chaos::fault::clock;
+use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
+use rustix::process::Signal;
+use serde_json::json;
+
+use crate::backups::{done, refused, shell};
+use crate::requirements::require;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// The number of standbys that are connected with TLS.
+const ENCRYPTED: &str = "select count(*) from pg_stat_replication join pg_stat_ssl using (pid) where ssl";
+
+/// Prepares three nodes as the manual says: each has a generated file, and a copy of the folder `passwords`.
+async fn generated() -> Cluster {
+    let cluster = Cluster::in_slot(Spec { relay: true, clocks: true, ..Spec::embedded(3) }).await.unwrap();
+    for (index, node) in (0..).zip(&cluster.nodes) {
+        if index > 0 {
+            shell(&node.dir, "cp -a ../n1/passwords .");
+        }
+        generate(&cluster, node).await;
+        std::fs::write(node.dir.join("passwords/superuser"), SUPERUSER_PASSWORD).unwrap();
+        let raft = json!({"bind_addr": bind_address(index, cluster.net())});
+        let postgresql = json!({"data_dir": node.data(), "bin_dir": cluster.tools.postgres});
+        // On a busy machine a leader would lose a shorter lease.
+        let bootstrap = json!({"dcs": {"ttl": 10}});
+        node.edit(&json!({"raft": raft, "postgresql": postgresql, "bootstrap": bootstrap})).unwrap();
+    }
+    cluster
+}
+
+async fn generate(cluster: &Cluster, node: &ClusterNode) {
+    let members: Vec<_> =
+        cluster.nodes.iter().map(|node| format!("{}={}", node.name, node.postgres.ip())).collect();
+    std::fs::remove_file(node.file()).unwrap();
+    let mut command = Command::new(cluster.binary("matriarch"));
+    command.args(["--generate-config", "--scope", "demo", "--name", &node.name, "--members"]);
+    RunAs::choose().unwrap().apply(command.arg(members.join(",")).arg(node.file()));
+    process::run(command, TIMEOUT).await.unwrap();
+}
+
+/// Starts all nodes, and creates the table `orders` of the role `app`.
+async fn start(cluster: &Cluster) -> &ClusterNode {
+    cluster.nodes.iter().for_each(|node| node.start().unwrap());
+    let leader = cluster.wait_healthy(TIMEOUT).await.unwrap();
+    let sql = format!(
+        "create role app login password '{SUPERUSER_PASSWORD}'; grant pg_monitor to app; \
+         create table orders (note text); alter table orders owner to app"
+    );
+    leader.sql(&sql).await.unwrap();
+    leader
+}
+
+fn root(node: &ClusterNode) -> PathBuf {
+    node.dir.join("data.tls/root.crt")
+}
+
+fn read(file: impl AsRef<Path>) -> String {
+    std::fs::read_to_string(file).unwrap()
+}
+
+fn launch(program: &Path, args: &[&str], dir: &Path) -> std::process::Child {
+    let args: Vec<String> = args.iter().map(|arg| (*arg).to_owned()).collect();
+    let log = dir.join(program.file_name().unwrap()).with_extension("log");
+    process::spawn(&Launch { program, args: &args, env: &[], dir, log: &log, user: &RunAs::Myself }).unwrap()
+}
+
+/// Runs SQL as `app` with psql.
+async fn psql(cluster: &Cluster, target: &str, sql: &str) -> anyhow::Result<String> {
+    let mut command = Command::new(cluster.tools.postgres.join("psql"));
+    command.args(["-XAtq", "-U", "app", "-d", target, "-c", sql]).env("PGPASSWORD", SUPERUSER_PASSWORD);
+    Ok(process::run(command, TIMEOUT).await?.trim().to_owned())
+}
+
+/// Returns the printed connection string, with a copy of the present `root.crt`.
+async fn connection_string(cluster: &Cluster) -> String {
+    let copy = cluster.dir().join("root.crt");
+    std::fs::copy(root(&cluster.nodes[0]), &copy).unwrap();
+    let printed = cluster.matriarchctl(&["connection-string", "--ca-file", copy.to_str().unwrap()]).await;
+    let printed = printed.unwrap().out.trim().to_owned();
+    assert!(printed.contains("sslmode=verify-ca"), "{printed}");
+    printed
+}
+
+/// Starts HAProxy with the printed file, and fails if one statement through it fails during `change`. One session stays
+/// open, and others connect with `options`.
+async fn without_a_failed_statement(cluster: &Cluster, options: &str, change: impl Future<Output = ()>) {
+    let host = cluster.net().address(5);
+    let printed = cluster.matriarchctl(&["haproxy", "--listen", &host.to_string()]).await.unwrap();
+    std::fs::write(cluster.dir().join("haproxy.cfg"), printed.out).unwrap();
+    let mut haproxy = launch(&cluster.tools.haproxy, &["-db", "-f", "haproxy.cfg"], cluster.dir());
+    let (target, insert) =
+        (format!("host={host} port=5000 dbname=postgres {options}"), "insert into orders values ('')");
+    let routes = until(TIMEOUT, "HAProxy's first checks", async || {
+        for _ in 0..6 {
+            psql(cluster, &target, insert).await?;
+        }
+        Ok(Some(SqlSession::open_as("app", (host, 5000).into(), TIMEOUT).await?))
+    });
+    let (session, is_done) = (cluster.explain(routes.await).unwrap(), Cell::new(false));
+    let write = async {
+        while !is_done.get() {
+            cluster.explain(session.rows(insert, TIMEOUT).await).unwrap();
+            cluster.explain(psql(cluster, &target, insert).await).unwrap();
+        }
+    };
+    tokio::join!(write, async {
+        change.await;
+        is_done.set(true);
+    });
+    haproxy.kill().unwrap();
+    haproxy.wait().unwrap();
+}
+
+/// Waits until the leader has this number of standbys with TLS. It needs no password of matriarch.
+async fn wait_encrypted<'a>(cluster: &'a Cluster, count: &str) -> &'a ClusterNode {
+    let found = until(TIMEOUT, "the standbys", async || {
+        let Some(leader) = cluster.leader().await else { return Ok(None) };
+        let target = format!("host={} dbname=postgres", leader.postgres.ip());
+        Ok((psql(cluster, &target, ENCRYPTED).await? == count).then_some(leader))
+    });
+    cluster.explain(found.await).unwrap()
+}
+
+/// The capture has the row once TLS is off, so it would have shown a secret too.
+#[tokio::test]
+#[cfg_attr(skip = "namespaces", ignore = "MATRIARCH_SKIP")]
+async fn no_secret_and_no_row_crosses_the_network_in_clear_text() {
+    require("namespaces", netns::works().await);
+    let (cluster, tcpdump) = (generated().await, packages::get("tcpdump", RequiredProgram::Tcpdump).unwrap());
+    let filter = format!("net {}/24", cluster.net().address(0));
+    let args = ["-ilo", "-Zroot", "-B65536", "-U", "-w", "packets", &filter];
+    let mut capture = launch(&tcpdump, &args, cluster.dir());
+    let listens = async || Ok(read(cluster.dir().join("tcpdump.log")).contains("listening").then_some(()));
+    until(TIMEOUT, "tcpdump", listens).await.unwrap();
+    let first = start(&cluster).await;
+    let target = connection_string(&cluster).await;
+    let insert = "insert into orders values ('a private row')";
+    psql(&cluster, &target, insert).await.unwrap();
+
+    done(&cluster, &["reinit", "demo", &cluster.others(first)[0].name, "--force", "--wait"]).await;
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
+    done(&cluster, &["switchover", "--force"]).await;
+    let second = cluster.wait_healthy(TIMEOUT).await.unwrap();
+    // The leader writes WAL that no standby gets, and so needs a rewind.
+    let senders = second.sql("select pid from pg_stat_replication").await.unwrap().concat();
+    senders.iter().for_each(|pid| process::signal(pid.parse().unwrap(), Signal::STOP));
+    second.sql("set synchronous_commit = local; insert into orders select * from orders").await.unwrap();
+    second.kill();
+    cluster.wait_leader(&[&second.name], TIMEOUT).await.unwrap();
+    second.start().unwrap();
+    let third = cluster.wait_healthy(TIMEOUT).await.unwrap();
+    assert!(second.log().contains("pg_rewind"), "{}", cluster.report());
+    cluster.store.freeze().unwrap();
+    cluster.wait_log(third, "failsafe", TIMEOUT).await.unwrap();
+    tokio::time::sleep(cluster.ttl()).await;
+    psql(&cluster, &target, insert).await.unwrap();
+    cluster.store.thaw();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
+
+    done(&cluster, &["tls", "off", "--force"]).await;
+    done(&cluster, &["switchover", "--force"]).await;
+    let last = wait_encrypted(&cluster, "0").await;
+    last.sql("insert into orders values ('a public ' || 'row')").await.unwrap();
+    let has = |text: &str| {
+        let mut grep = Command::new("grep");
+        grep.args(["-qaF", "-e", text]).arg(cluster.dir().join("packets")).status().unwrap().success()
+    };
+    until(TIMEOUT, "the row in the capture", async || Ok(has("a public row").then_some(()))).await.unwrap();
+    capture.kill().unwrap();
+    capture.wait().unwrap();
+    let files = [
+        "passwords/superuser",
+        "passwords/replication",
+        "passwords/raft",
+        "passwords/restapi",
+        "data.secret",
+    ];
+    let mut secrets = files.map(|file| read(first.dir.join(file)).trim().to_owned()).to_vec();
+    secrets.push(shell(&first.dir, "printf %s matriarch:$(cat passwords/restapi) | base64 -w0"));
+    secrets.extend(["PRIVATE KEY".to_owned(), "a private row".to_owned()]);
+    for secret in secrets {
+        assert!(!has(secret.trim()), "{secret}");
+    }
+}
+
+#[tokio::test]
+async fn a_running_cluster_gets_tls_behind_haproxy() {
+    let cluster = generated().await;
+    cluster.nodes.iter().for_each(|node| node.edit(&json!({"matriarch": null})).unwrap());
+    let leader = start(&cluster).await;
+    assert_eq!(leader.cell(ENCRYPTED).await.unwrap(), "0");
+    refused(&cluster, &["tls", "new-authority", "--force"], "run matriarchctl tls on").await;
+    let servers: Vec<_> = cluster.nodes.iter().map(ClusterNode::postmaster).collect();
+    without_a_failed_statement(&cluster, "", async {
+        done(&cluster, &["tls", "on", "--force"]).await;
+        wait_encrypted(&cluster, "2").await;
+    })
+    .await;
+    assert_eq!(cluster.nodes.iter().map(ClusterNode::postmaster).collect::<Vec<_>>(), servers);
+    assert_eq!(psql(&cluster, &connection_string(&cluster).await, "select 1").await.unwrap(), "1");
+}
+
+/// The application keeps the first `root.crt`.
+#[tokio::test]
+async fn certificates_the_authority_and_the_passwords_change_under_load() {
+    let cluster = generated().await;
+    cluster
+        .nodes
+        .iter()
+        .for_each(|node| node.edit(&json!({"matriarch": {"tls": {"lifetime": 30}}})).unwrap());
+    let leader = start(&cluster).await;
+    connection_string(&cluster).await;
+    let files = [
+        "data.tls/root.crt",
+        "data.secret",
+        "passwords/superuser",
+        "passwords/replication",
+        "passwords/raft",
+        "passwords/restapi",
+    ];
+    let before = files.map(|file| read(leader.dir.join(file)));
+    let options = format!("sslmode=verify-ca sslrootcert={}", cluster.dir().join("root.crt").display());
+    without_a_failed_statement(&cluster, &options, async {
+        let lifetime = tokio::time::sleep(Duration::from_secs(31));
+        done(&cluster, &["new-passwords", "--force"]).await;
+        done(&cluster, &["tls", "new-authority", "--force"]).await;
+        lifetime.await;
+    })
+    .await;
+    for (file, before) in files.iter().zip(before) {
+        let now = read(leader.dir.join(file));
+        assert!(now != before && cluster.nodes.iter().all(|node| read(node.dir.join(file)) == now), "{file}");
+    }
+    assert!(leader.log().contains("the last one is renewed"), "{}", cluster.report());
+    leader.sql("select 1").await.unwrap_err();
+    done(&cluster, &["switchover", "--force"]).await;
+    assert_ne!(wait_encrypted(&cluster, "2").await.name, leader.name);
+}
+
+/// A frozen daemon holds the change in its first step, until the client and the leader are gone.
+#[tokio::test]
+async fn a_change_goes_on_without_its_client_and_its_leader() {
+    let cluster = generated().await;
+    let leader = start(&cluster).await;
+    let [slow, other] = cluster.others(leader)[..] else { panic!() };
+    slow.signal(Signal::STOP);
+    let mut client = Command::new(cluster.binary("matriarchctl"));
+    let mut client = client.arg("-c").arg(leader.file()).args(["new-passwords", "--force"]).spawn().unwrap();
+    cluster.wait_log(other, "of the keyring", TIMEOUT).await.unwrap();
+    client.kill().unwrap();
+    client.wait().unwrap();
+    leader.kill();
+    slow.signal(Signal::CONT);
+    cluster.wait_leader(&[&leader.name], TIMEOUT).await.unwrap();
+    let ended = until(TIMEOUT, "the end of the change", async || {
+        Ok([slow, other]
+            .iter()
+            .all(|node| read(node.dir.join("data.secret")) != read(leader.dir.join("data.secret")))
+            .then_some(()))
+    });
+    cluster.explain(ended.await).unwrap();
+    // The old leader knows the new passwords, but not that they are in force.
+    leader.start().unwrap();
+    wait_encrypted(&cluster, "2").await;
+    assert_eq!(read(leader.dir.join("passwords/raft")), read(other.dir.join("passwords/raft")));
+}
+
+#[tokio::test]
+async fn a_host_that_was_off_comes_back() {
+    let cluster = generated().await;
+    let leader = start(&cluster).await;
+    let (away, primary) = (*cluster.others(leader).last().unwrap(), leader.postmaster());
+    away.stop(TIMEOUT).await.unwrap();
+    done(&cluster, &["tls", "new-authority", "--force"]).await;
+    away.start().unwrap();
+    wait_encrypted(&cluster, "2").await;
+    let fetched = async || Ok((read(root(away)) == read(root(leader))).then_some(()));
+    cluster.explain(until(TIMEOUT, "the new authority", fetched).await).unwrap();
+
+    away.stop(TIMEOUT).await.unwrap();
+    done(&cluster, &["new-passwords", "--force"]).await;
+    away.start().unwrap();
+    cluster.wait_log(away, "copy the password files from another member", TIMEOUT).await.unwrap();
+    away.stop(TIMEOUT).await.unwrap();
+    shell(&away.dir, &format!("cp -a ../{}/passwords .", leader.name));
+    away.start().unwrap();
+    wait_encrypted(&cluster, "2").await;
+    assert_eq!(leader.postmaster(), primary);
+}
+
+#[tokio::test]
+async fn a_foreign_certificate_and_a_wrong_clock_do_not_stop_the_primary() {
+    if clock::library().is_none() {
+        packages::install(&[RequiredProgram::Faketime]).unwrap();
+    }
+    let cluster = generated().await;
+    let leader = start(&cluster).await;
+    let (odd, primary) = (*cluster.others(leader).last().unwrap(), leader.postmaster());
+    odd.stop(TIMEOUT).await.unwrap();
+    let file = read(odd.file());
+    shell(&odd.dir, "rm -r data.keyring data.tls passwords/authority.pem");
+    generate(&cluster, odd).await;
+    std::fs::write(odd.file(), file).unwrap();
+    assert_ne!(read(odd.dir.join("passwords/root.crt")), read(root(leader)));
+    odd.start().unwrap();
+    cluster.wait_log(odd, "that of another cluster, and takes that of the leader", TIMEOUT).await.unwrap();
+    wait_encrypted(&cluster, "2").await;
+
+    odd.stop(TIMEOUT).await.unwrap();
+    odd.edit(&json!({"matriarch": {"tls": {"lifetime": 60}}})).unwrap();
+    clock::set(odd, 2 * 365 * 24 * 3600).unwrap();
+    odd.start_with(&[odd.file().display().to_string()], &clock::environment(&cluster.spec, odd)).unwrap();
+    cluster.wait_log(odd, "correct the clock", TIMEOUT).await.unwrap();
+    clock::set(odd, 0).unwrap();
+    wait_encrypted(&cluster, "2").await;
+    assert_eq!(leader.postmaster(), primary);
+}
