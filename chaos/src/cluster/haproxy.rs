@@ -58,6 +58,7 @@ impl Haproxy {
 pub(super) fn configuration(times: HaproxyTimes, nodes: u8, net: &Subnet, tls: bool) -> String {
     let ssl = if tls { " check-ssl verify required ca-file ../passwords/root.crt" } else { "" };
     let (connect, check, retries, checks) = match times {
+        HaproxyTimes::Fast if tls => ("2s", "2s", 0, "inter 100ms fall 10 fastinter 1ms rise 1"),
         HaproxyTimes::Fast => ("2s", "2s", 0, "inter 100ms fall 1 rise 1"),
         HaproxyTimes::Usual => ("4s", "5s", 2, "inter 3s fall 3 rise 2"),
     };

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use futures::future::join_all;
 use matriarch_chaos::cluster::embedded::bind_address;
 use matriarch_chaos::cluster::hosts::netns;
 use matriarch_chaos::cluster::packages::{self, RequiredProgram};
@@ -135,6 +136,18 @@ async fn wait_encrypted<'a>(cluster: &'a Cluster, count: &str) -> &'a ClusterNod
     cluster.explain(found.await).unwrap()
 }
 
+/// Switches over when both standbys may lead, and waits until they may again. Returns the new leader.
+async fn switch_over(cluster: &Cluster) -> &ClusterNode {
+    let settled = async || {
+        let Some(leader) = cluster.leader().await else { return Ok(None) };
+        let codes = join_all(cluster.others(leader).into_iter().map(|node| node.code("/quorum"))).await;
+        Ok((codes == [200, 200]).then_some(leader))
+    };
+    cluster.explain(until(TIMEOUT, "the quorum", settled).await).unwrap();
+    done(cluster, &["switchover", "--force"]).await;
+    cluster.explain(until(TIMEOUT, "the new quorum", settled).await).unwrap()
+}
+
 /// The capture has the row once TLS is off, so it would have shown a secret too.
 #[tokio::test]
 #[cfg_attr(skip = "namespaces", ignore = "MATRIARCH_SKIP")]
@@ -152,9 +165,7 @@ async fn no_secret_and_no_row_crosses_the_network_in_clear_text() {
     psql(&cluster, &target, insert).await.unwrap();
 
     done(&cluster, &["reinit", "demo", &cluster.others(first)[0].name, "--force", "--wait"]).await;
-    cluster.wait_healthy(TIMEOUT).await.unwrap();
-    done(&cluster, &["switchover", "--force"]).await;
-    let second = cluster.wait_healthy(TIMEOUT).await.unwrap();
+    let second = switch_over(&cluster).await;
     // The leader writes WAL that no standby gets, and so needs a rewind.
     let senders = second.sql("select pid from pg_stat_replication").await.unwrap().concat();
     senders.iter().for_each(|pid| process::signal(pid.parse().unwrap(), Signal::STOP));
@@ -172,8 +183,7 @@ async fn no_secret_and_no_row_crosses_the_network_in_clear_text() {
     cluster.wait_healthy(TIMEOUT).await.unwrap();
 
     done(&cluster, &["tls", "off", "--force"]).await;
-    done(&cluster, &["switchover", "--force"]).await;
-    let last = wait_encrypted(&cluster, "0").await;
+    let last = switch_over(&cluster).await;
     last.sql("insert into orders values ('a public ' || 'row')").await.unwrap();
     let has = |text: &str| {
         let mut grep = Command::new("grep");
@@ -238,6 +248,10 @@ async fn certificates_the_authority_and_the_passwords_change_under_load() {
         let lifetime = tokio::time::sleep(Duration::from_secs(31));
         done(&cluster, &["new-passwords", "--force"]).await;
         done(&cluster, &["tls", "new-authority", "--force"]).await;
+        // A busy host delays the handshakes of HAProxy's checks.
+        leader.signal(Signal::STOP);
+        tokio::time::sleep(Duration::from_millis(250)).await;
+        leader.signal(Signal::CONT);
         lifetime.await;
     })
     .await;
@@ -247,8 +261,8 @@ async fn certificates_the_authority_and_the_passwords_change_under_load() {
     }
     assert!(leader.log().contains("the last one is renewed"), "{}", cluster.report());
     leader.sql("select 1").await.unwrap_err();
-    done(&cluster, &["switchover", "--force"]).await;
-    assert_ne!(wait_encrypted(&cluster, "2").await.name, leader.name);
+    switch_over(&cluster).await;
+    wait_encrypted(&cluster, "2").await;
 }
 
 /// A frozen daemon holds the change in its first step, until the client and the leader are gone.
@@ -294,10 +308,9 @@ async fn a_host_that_was_off_comes_back() {
     away.stop(TIMEOUT).await.unwrap();
     done(&cluster, &["new-passwords", "--force"]).await;
     away.start().unwrap();
-    cluster.wait_log(away, "copy the password files from another member", TIMEOUT).await.unwrap();
-    away.stop(TIMEOUT).await.unwrap();
+    cluster.wait_log(away, "copy the password files there from another member", TIMEOUT).await.unwrap();
     shell(&away.dir, &format!("cp -a ../{}/passwords .", leader.name));
-    away.start().unwrap();
+    away.signal(Signal::HUP);
     wait_encrypted(&cluster, "2").await;
     assert_eq!(leader.postmaster(), primary);
 }

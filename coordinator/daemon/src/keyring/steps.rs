@@ -160,7 +160,7 @@ pub async fn confirm(
         Some(KeyringChange::TlsOff) | None => {}
     }
     if is_primary {
-        set_role_passwords(context, step == Some(KeyringStep::DistributePasswords)).await?;
+        set_role_passwords(context, step).await?;
     }
     if leads && step == Some(KeyringStep::NewSecret) {
         context.dcs.replace_secret(&Secret::new(random()? + &random()?)).await?;
@@ -211,8 +211,8 @@ fn check_password_files(node: &NodeConfig) -> anyhow::Result<()> {
 }
 
 /// Gives the new password to each role that has the old one. Each new primary does this, because it may not have
-/// received the change. With `is_strict`, a role with a third password is an error.
-async fn set_role_passwords(context: &JobContext, is_strict: bool) -> anyhow::Result<()> {
+/// received the change. Before the switch, a role with a third password is an error.
+async fn set_role_passwords(context: &JobContext, step: Option<KeyringStep>) -> anyhow::Result<()> {
     let node = &context.settings.node;
     let (keyring, roles) = (&node.keyring.saved, node.postgresql.roles.by_section());
     let changes: Vec<_> =
@@ -220,7 +220,12 @@ async fn set_role_passwords(context: &JobContext, is_strict: bool) -> anyhow::Re
     if changes.is_empty() {
         return Ok(());
     }
-    let session = PostgresSession::open(&context.settings.local(), SessionTimeouts::default()).await?;
+    let mut server = context.settings.local();
+    if step == Some(KeyringStep::SwitchPasswords) && server.login.other_password.is_some() {
+        // Try the old one first, so that the log of Postgres shows no failed login.
+        std::mem::swap(&mut server.login.password, &mut server.login.other_password);
+    }
+    let session = PostgresSession::open(&server, SessionTimeouts::default()).await?;
     for (role, (old, new)) in changes {
         let Some(stored) = StoredPassword::read(&session, &role.username).await? else { continue };
         let (has_old, name) = (stored.is(old), &role.username);
@@ -229,7 +234,7 @@ async fn set_role_passwords(context: &JobContext, is_strict: bool) -> anyhow::Re
             tracing::info!("the role {name} has its new password");
         }
         ensure!(
-            !is_strict || has_old || stored.is(new),
+            step != Some(KeyringStep::DistributePasswords) || has_old || stored.is(new),
             "the role {name} has another password than postgresql.authentication says: set that one with \\password {name}"
         );
     }

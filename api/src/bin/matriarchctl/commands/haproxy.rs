@@ -25,6 +25,9 @@ defaults
     timeout server 1h
     timeout check 2s
     default-server check inter 100ms fall 1 rise 1 on-marked-down shutdown-sessions";
+/// HAProxy gives a TLS handshake only the time `inter` (findings/haproxy-tls-check-handshake.sh). With ten checks in a
+/// row, a daemon may be slow for a second, and an answer 503 still counts within milliseconds.
+const TLS_FALL: &str = "fall 10 fastinter 1ms";
 
 /// A port of HAProxy, and the health check that selects its servers.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -151,12 +154,13 @@ pub async fn haproxy(
     let mut text =
         format!("# The cluster {}, by matriarchctl haproxy. Print it again when", access.cluster());
     text += " a member is added or moved.\n";
-    text += DEFAULTS;
+    let has_tls = servers.iter().any(|server| server.tls);
+    text += &if has_tls { DEFAULTS.replace("fall 1", TLS_FALL) } else { DEFAULTS.to_owned() };
     if servers.iter().any(|server| server.postgres.parse::<std::net::SocketAddr>().is_err()) {
         // Without this, HAProxy does not start while the name of one member cannot be resolved.
         text += " init-addr last,libc,none";
     }
-    if servers.iter().any(|server| server.tls) {
+    if has_tls {
         text += &tls(ca_file, args.cert.as_deref());
         match ca_file {
             None => {
