@@ -254,6 +254,7 @@ impl NodeConfig {
         }
         for (section, role) in self.postgresql.roles.by_section_mut() {
             role.other_password = keyring.other_password(section);
+            role.password_file = keyring.passwords.get(section).and_then(|own| own.file.clone());
         }
         self
     }

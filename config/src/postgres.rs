@@ -18,6 +18,8 @@ pub struct Credentials {
     pub password: Option<Secret>,
     /// The other password of the last change. A server that has not replayed the change still needs it.
     pub other_password: Option<Secret>,
+    /// The file that the password is from, if any.
+    pub password_file: Option<PathBuf>,
     /// The libpq options of the role, if given: sslmode, sslcert, sslkey, sslrootcert, sslcrl,
     /// sslcrldir, gssencmode, channel_binding, sslnegotiation, require_auth.
     pub options: BTreeMap<String, String>,
@@ -49,6 +51,7 @@ impl Credentials {
             username: read::text(tree, &at("username")).or_else(|| default.map(str::to_owned))?,
             password: read::secret(tree, &at("password")),
             other_password: None,
+            password_file: None,
             options: OPTIONS
                 .iter()
                 .filter_map(|name| Some(((*name).to_owned(), read::text(tree, &at(name))?)))
@@ -62,6 +65,7 @@ impl Credentials {
             username: username.to_owned(),
             password: None,
             other_password: None,
+            password_file: None,
             options: BTreeMap::new(),
             sslpassword: None,
         }

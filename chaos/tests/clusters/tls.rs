@@ -18,7 +18,7 @@ use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
 use rustix::process::Signal;
 use serde_json::json;
 
-use crate::backups::{done, refused, shell};
+use crate::backups::{ctl, directory, done, has_backup, refused, shell};
 use crate::requirements::require;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -61,7 +61,8 @@ async fn start(cluster: &Cluster) -> &ClusterNode {
         "create role app login password '{SUPERUSER_PASSWORD}'; grant pg_monitor to app; \
          create table orders (note text); alter table orders owner to app"
     );
-    leader.sql(&sql).await.unwrap();
+    let target = format!("host={} user=postgres", leader.postgres.ip());
+    psql(cluster, &target, &sql).await.unwrap();
     leader
 }
 
@@ -180,9 +181,10 @@ async fn no_secret_and_no_row_crosses_the_network_in_clear_text() {
     tokio::time::sleep(cluster.ttl()).await;
     psql(&cluster, &target, insert).await.unwrap();
     cluster.store.thaw();
-    cluster.wait_healthy(TIMEOUT).await.unwrap();
 
-    done(&cluster, &["tls", "off", "--force"]).await;
+    // The leader needs a moment to get its key again.
+    let ends = async || Ok((ctl(&cluster, &["tls", "off", "--force"]).await.0 == Some(0)).then_some(()));
+    cluster.explain(until(TIMEOUT, "the end of TLS", ends).await).unwrap();
     let last = switch_over(&cluster).await;
     last.sql("insert into orders values ('a public ' || 'row')").await.unwrap();
     let has = |text: &str| {
@@ -287,10 +289,8 @@ async fn a_change_goes_on_without_its_client_and_its_leader() {
             .then_some(()))
     });
     cluster.explain(ended.await).unwrap();
-    // The old leader knows the new passwords, but not that they are in force.
-    leader.start().unwrap();
-    wait_encrypted(&cluster, "2").await;
-    assert_eq!(read(leader.dir.join("passwords/raft")), read(other.dir.join("passwords/raft")));
+    wait_encrypted(&cluster, "1").await;
+    assert_eq!(read(slow.dir.join("passwords/raft")), read(other.dir.join("passwords/raft")));
 }
 
 #[tokio::test]
@@ -341,4 +341,45 @@ async fn a_foreign_certificate_and_a_wrong_clock_do_not_stop_the_primary() {
     clock::set(odd, 0).unwrap();
     wait_encrypted(&cluster, "2").await;
     assert_eq!(leader.postmaster(), primary);
+}
+
+#[tokio::test]
+async fn a_change_spares_a_backup_a_delayed_replica_and_hostssl() {
+    packages::get("pgbackrest", RequiredProgram::Pgbackrest).unwrap();
+    let cluster = generated().await;
+    let backup =
+        json!({"repository": directory(&cluster, "backups"), "nice": 0, "options": {"compress-type": "lz4"}});
+    cluster
+        .nodes
+        .iter()
+        .for_each(|node| node.edit(&json!({"bootstrap": {"dcs": {"backup": backup}}})).unwrap());
+    let leader = start(&cluster).await;
+    let late = cluster.others(leader)[0];
+    let rules =
+        ["local all all peer", "hostssl all all all scram-sha-256", "host replication all all scram-sha-256"];
+    let postgresql = json!({"pg_hba": rules, "recovery_conf": {"recovery_min_apply_delay": "1h"}});
+    late.edit(&json!({"postgresql": postgresql})).unwrap();
+    late.signal(Signal::HUP);
+    let is_delayed = async || {
+        let target = format!("host={} dbname=postgres", late.postgres.ip());
+        Ok((psql(&cluster, &target, "show recovery_min_apply_delay").await? == "1h").then_some(()))
+    };
+    cluster.explain(until(TIMEOUT, "the delay", is_delayed).await).unwrap();
+    refused(&cluster, &["tls", "off", "--force"], "has hostssl").await;
+
+    has_backup(&cluster, leader).await;
+    let backup = done(&cluster, &["backup", "run"]);
+    let change = async {
+        let is_backup = |pid: &i32| {
+            let line = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+            line.contains("pgbackrest") && line.contains("--type=full")
+        };
+        let runs = async || Ok(process::within(cluster.dir()).into_iter().find(is_backup));
+        let pid = until(TIMEOUT, "pgBackRest", runs).await.unwrap();
+        process::signal(pid, Signal::STOP);
+        done(&cluster, &["new-passwords", "--force"]).await;
+        process::signal(pid, Signal::CONT);
+    };
+    tokio::join!(backup, change);
+    refused(&cluster, &["new-passwords", "--force"], "has not replayed the last change").await;
 }

@@ -23,8 +23,12 @@ def run(machine):
     (proxy,) = machine.boot(proxy=21)
     play(n1, haproxy.block("haproxy -c"))
     play(n1, haproxy.block("--read"), "/replica?tag_site=east")
+    proxy.run(f"install -D /dev/stdin {DATA}.tls/root.crt", n1.read(f"{DATA}.tls/root.crt"))
     proxy.run("cat > /etc/haproxy/haproxy.cfg; systemctl start haproxy", n1.read("haproxy.cfg"))
     write = f"{password} psql -h localhost -p 5000 -U postgres -c 'create database shop'"
+    until("a write through HAProxy", lambda: proxy.run(write))
+    for change in ["tls off", "tls on", "tls new-authority"]:
+        play(n1, Page("operate/tls.md").block(change), "Success")
     until("a write through HAProxy", lambda: proxy.run(write))
     for host in members:
         until("the new database", lambda: sql(host, "select 1", "shop"))
@@ -93,6 +97,8 @@ def run(machine):
     healthy(members)
     play(n1, [runbook.command("check_timeline=false"), runbook.command("audit verify")])
     play(n1, runbook.command("doctor FILE"), "other members that answer", user="postgres", fill={"FILE": FILE})
+    play(n1, Page("operate/tls.md").block("new-passwords"), "Success")
+    healthy(members)
 
 
 PGBOUNCER = """[databases]

@@ -55,12 +55,13 @@ pub async fn open_console(
 
 /// Connects with settings that only a superuser may use, unless the role is an ordinary one: Postgres would
 /// log each refusal as `FATAL`. If the role may not use them, connects without them. During a change of the
-/// passwords, tries both.
+/// passwords, tries both, and then the one that the password file has now.
 pub(crate) async fn connect_to(
     target: &ConnectTarget,
     timeouts: SessionTimeouts,
     driver: &mut JoinSet<()>,
 ) -> Result<Client, ConnectError> {
+    let first_password = target.login.password.clone();
     let (mut target, mut superuser) = (target.clone(), !target.login.is_ordinary);
     loop {
         let connected = connect_with(&target, config(&target, timeouts, superuser), driver).await;
@@ -69,6 +70,14 @@ pub(crate) async fn connect_to(
             Some(&SqlState::INSUFFICIENT_PRIVILEGE) if superuser => superuser = false,
             Some(&SqlState::INVALID_PASSWORD) if target.login.other_password.is_some() => {
                 target.login.password = target.login.other_password.take();
+            }
+            Some(&SqlState::INVALID_PASSWORD) if target.login.password_file.is_some() => {
+                let login = target.login.clone();
+                let current = crate::run_blocking(move || Ok(login.current_password())).await.ok().flatten();
+                if current.is_none() || current == first_password {
+                    return connected;
+                }
+                (target.login.password, target.login.password_file) = (current, None);
             }
             _ => return connected,
         }

@@ -1,7 +1,7 @@
 //! Builds connection strings for libpq, and the lines of its password file.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use matriarch_config::Secret;
 use matriarch_config::quoting::{LIBPQ_SPACES, Unquotable, conninfo_value, pgpass_line};
@@ -17,10 +17,20 @@ pub struct PostgresLogin {
     pub password: Option<Secret>,
     /// The password that a session tries if the server refuses the first.
     pub other_password: Option<Secret>,
+    /// The file that the password is from, if any.
+    pub password_file: Option<PathBuf>,
     /// Other keywords of libpq: `sslmode`, `sslcert`, `sslrootcert`, `channel_binding` … (P134).
     pub options: BTreeMap<String, String>,
     /// True for the roles for replication and `pg_rewind`, which need not be superusers.
     pub is_ordinary: bool,
+}
+
+impl PostgresLogin {
+    /// Returns the password that its file has now. A job of several hours may outlast a change. Blocking.
+    pub fn current_password(&self) -> Option<Secret> {
+        let text = self.password_file.as_ref().and_then(|file| std::fs::read_to_string(file).ok());
+        text.map(|text| Secret::new(text.trim_end_matches(['\r', '\n']).to_owned())).or(self.password.clone())
+    }
 }
 
 /// A server, a database, and the login.

@@ -80,6 +80,7 @@ pub async fn open_check_session(
             user: CHECK_ROLE.to_owned(),
             password: Some(password.clone()),
             other_password: None,
+            password_file: None,
             options: options.map(|(name, value)| (name.clone(), value.clone())).collect(),
             is_ordinary: true,
         };

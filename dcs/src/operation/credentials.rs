@@ -32,6 +32,8 @@ pub enum KeyringChange {
 /// One step of a change. Members that are one step apart can still reach each other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum KeyringStep {
+    /// Members check that the change does no harm. Nothing changes yet.
+    Check,
     /// Members have a certificate, and do not require one.
     OfferTls,
     /// Members require certificates.
@@ -58,11 +60,11 @@ impl KeyringChange {
     pub fn steps(self) -> &'static [KeyringStep] {
         use KeyringStep as S;
         match self {
-            Self::TlsOn => &[S::OfferTls, S::RequireTls],
-            Self::TlsOff => &[S::OfferTls, S::EndTls],
-            Self::Authority => &[S::NewAuthority, S::RetireAuthority],
+            Self::TlsOn => &[S::Check, S::OfferTls, S::RequireTls],
+            Self::TlsOff => &[S::Check, S::OfferTls, S::EndTls],
+            Self::Authority => &[S::Check, S::NewAuthority, S::RetireAuthority],
             Self::Passwords => {
-                &[S::DistributePasswords, S::SwitchPasswords, S::RetirePasswords, S::NewSecret]
+                &[S::Check, S::DistributePasswords, S::SwitchPasswords, S::RetirePasswords, S::NewSecret]
             }
         }
     }
@@ -91,6 +93,7 @@ impl CredentialsChange {
 impl fmt::Display for CredentialsChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self.step() {
+            Some(KeyringStep::Check) => "members check that they are ready",
             Some(KeyringStep::OfferTls) => "members offer TLS, and do not require it",
             Some(KeyringStep::RequireTls) => "members begin to require TLS",
             Some(KeyringStep::EndTls) => "members stop offering TLS",

@@ -5,7 +5,6 @@
 //! the later ones take seconds and end with fewer valid secrets.
 
 use alloc::format;
-use alloc::string::{String, ToString};
 use core::time::Duration;
 
 use matriarch_config::NodeName;
@@ -20,17 +19,17 @@ use crate::observation::Observation;
 const PROBLEM_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns the first step of a change.
-///
-/// # Errors
-/// Why the change is not possible, as one sentence.
-pub fn first_step(view: &ClusterView, change: KeyringChange) -> Result<Work, String> {
-    let keyrings = || view.members.values().map(|member| &member.keyring);
-    if change == KeyringChange::Authority && keyrings().all(|keyring| !keyring.tls) {
-        return Err("the members have no certificates of matriarch: run matriarchctl tls on".to_string());
-    }
+#[must_use]
+pub fn first_step(view: &ClusterView, change: KeyringChange) -> Work {
     // Leave out one number: a leader may have made a step that no record shows.
-    let revision = keyrings().map(|keyring| keyring.revision).max().unwrap_or_default().saturating_add(2);
-    Ok(Work::Credentials(CredentialsChange { change, step: 0, revision }))
+    let revision = view
+        .members
+        .values()
+        .map(|member| member.keyring.revision)
+        .max()
+        .unwrap_or_default()
+        .saturating_add(2);
+    Work::Credentials(CredentialsChange { change, step: 0, revision })
 }
 
 /// Returns the member whose keyring must replace the `own` one. The highest revision counts, and then the leader's.
@@ -82,6 +81,8 @@ pub(super) fn next(seen: &Observation, turn: &Turn<'_>, work: &CredentialsChange
 
 #[cfg(test)]
 mod tests {
+    use alloc::string::ToString as _;
+
     use matriarch_dcs::StatusRecord;
 
     use super::*;

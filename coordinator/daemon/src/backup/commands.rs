@@ -69,7 +69,7 @@ impl CommandTool {
             // Some tools print times without their zone.
             .env("TZ", "UTC")
             .env("PGTZ", "UTC");
-        match &self.server.login.password {
+        match self.server.login.current_password() {
             Some(password) => program.env("PGPASSWORD", password.reveal()),
             None => program,
         }

@@ -213,7 +213,7 @@ impl Dumper<'_> {
         let encoding = if is_plain { own.as_str() } else { "UTF8" };
         // The owner of a database can give it a role, timeouts and a client encoding.
         let mut program = program.env("PGOPTIONS", query::options(0, true)).env("PGCLIENTENCODING", encoding);
-        if let Some(password) = &server.login.password {
+        if let Some(password) = server.login.current_password() {
             program = program.env("PGPASSWORD", password.reveal());
         }
         let program =

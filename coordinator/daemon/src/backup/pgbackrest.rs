@@ -8,6 +8,7 @@ use matriarch_api::backups::{BackupEntry, ReplicaFiles};
 use matriarch_config::{BackupConfig, private_text};
 use matriarch_dcs::{Lsn, SystemId};
 use matriarch_os::program::{Output, Program, tail};
+use matriarch_postgres::PostgresLogin;
 use matriarch_postgres::{ConnectTarget, conninfo, controldata, files, run_blocking};
 use serde::Deserialize;
 
@@ -42,7 +43,7 @@ pub(super) struct PgBackRest {
     /// The number of the repository: 1 or 2.
     number: u32,
     stanza: String,
-    password: Option<String>,
+    superuser: PostgresLogin,
     /// The place of the backups.
     repository: String,
     /// The superuser, and the database to which it connects.
@@ -90,8 +91,8 @@ impl PgBackRest {
         let ConnectTarget { login, database, .. } = settings.local();
         Self {
             number,
-            password: login.password.map(|password| password.reveal().to_owned()),
-            login: (login.user, database),
+            login: (login.user.clone(), database),
+            superuser: login,
             background: CpuPriority(backup.nice),
             ..Self::for_reading(file, backup.stanza.clone(), place(settings, backup, is_second))
         }
@@ -100,7 +101,7 @@ impl PgBackRest {
     /// Returns the tool for a repository without a server. `repository` names it in messages.
     pub(super) fn for_reading(file: PathBuf, stanza: String, repository: String) -> Self {
         let (login, background) = (Default::default(), CpuPriority::NORMAL);
-        Self { file, number: 1, stanza, password: None, repository, login, background }
+        Self { file, number: 1, stanza, superuser: PostgresLogin::default(), repository, login, background }
     }
 
     /// Returns the same tool for settings whose options begin with `repo2-`.
@@ -197,8 +198,8 @@ impl PgBackRest {
             .arg(format!("--config={}", self.file.display()))
             .arg(format!("--stanza={}", self.stanza))
             .in_c_locale();
-        match &self.password {
-            Some(password) => program.env("PGPASSWORD", password).arg(command),
+        match self.superuser.current_password() {
+            Some(password) => program.env("PGPASSWORD", password.reveal()).arg(command),
             None => program.arg(command),
         }
     }

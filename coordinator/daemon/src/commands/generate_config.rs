@@ -196,6 +196,7 @@ fn target(dsn: Option<&str>, variable: impl Fn(&str) -> Option<String>) -> anyho
             user,
             password: find("password", "PGPASSWORD").map(Secret::new),
             other_password: None,
+            password_file: None,
             options: options.collect(),
             is_ordinary: false,
         },

@@ -61,7 +61,7 @@ pub async fn next_keyring(context: &JobContext, work: CredentialsChange) -> anyh
         }
         KeyringStep::SwitchPasswords => next.password_stage = PasswordStage::Switched,
         KeyringStep::RetirePasswords => next.password_stage = PasswordStage::Retired,
-        KeyringStep::NewSecret => {}
+        KeyringStep::Check | KeyringStep::NewSecret => {}
     }
     Ok(next)
 }
@@ -138,21 +138,9 @@ pub async fn confirm(
     let (settings, step) = (&context.settings, open.and_then(|work| work.step()));
     let leads = context.lease.state.borrow().leading().is_some();
     match open.map(|work| work.change) {
-        Some(KeyringChange::TlsOn) => {
-            let of_rest = settings.node.restapi.certfile.as_ref().map(|_| "restapi.certfile");
-            if let Some(key) = settings.postgres.own_tls.as_deref().or(of_rest) {
-                bail!(
-                    "{key} is set, and members use either their own certificates or those of matriarch: remove it"
-                );
-            }
-            check_certificate(context).await?;
-        }
-        Some(KeyringChange::Authority) => check_certificate(context).await?,
+        Some(change) if step == Some(KeyringStep::Check) => check_change(context, change).await?,
+        Some(KeyringChange::TlsOn | KeyringChange::Authority) => check_certificate(context).await?,
         Some(KeyringChange::Passwords) => {
-            ensure!(
-                settings.cluster.standby_cluster.is_none(),
-                "the roles are those of the cluster that this one follows: change them there, or promote this cluster"
-            );
             ensure!(is_primary || !leads, "Postgres takes no writes: wait until it does");
             let node = settings.node.clone();
             run_blocking(move || Ok(check_password_files(&node))).await??;
@@ -164,6 +152,47 @@ pub async fn confirm(
     }
     if leads && step == Some(KeyringStep::NewSecret) {
         context.dcs.replace_secret(&Secret::new(random()? + &random()?)).await?;
+    }
+    Ok(())
+}
+
+/// Checks that a change does no harm on this node.
+async fn check_change(context: &JobContext, change: KeyringChange) -> anyhow::Result<()> {
+    let (settings, keyring) = (&context.settings, &context.settings.node.keyring.saved);
+    match (change, &context.session) {
+        (KeyringChange::TlsOn, _) => {
+            let of_rest = settings.node.restapi.certfile.as_ref().map(|_| "restapi.certfile");
+            if let Some(key) = settings.postgres.own_tls.as_deref().or(of_rest) {
+                bail!("{key} is set, and the other members may not trust that certificate: remove it");
+            }
+        }
+        (KeyringChange::Authority, _) => ensure!(
+            keyring.tls != TlsMode::Off,
+            "there is no certificate of matriarch: run matriarchctl tls on, or replace your own certificates"
+        ),
+        (KeyringChange::TlsOff, Some(session)) if settings.tls() != TlsMode::Off => {
+            let rules = "SELECT line_number FROM pg_catalog.pg_hba_file_rules WHERE type = 'hostssl'";
+            if let Some(line) = session.simple(rules).await?.into_iter().flatten().flatten().next() {
+                bail!(
+                    "line {line} of pg_hba.conf has hostssl, and would let in nobody: write host in its place"
+                );
+            }
+        }
+        (KeyringChange::Passwords, _) if settings.cluster.standby_cluster.is_some() => bail!(
+            "the roles are those of the cluster that this one follows: change the passwords by hand, or promote it"
+        ),
+        // The keyring has room for two passwords, so the server must not need the one before.
+        (KeyringChange::Passwords, Some(session)) if keyring.password_stage == PasswordStage::Retired => {
+            let role = &settings.node.postgresql.roles.superuser;
+            let stored = StoredPassword::read(session, &role.username).await?;
+            ensure!(
+                !stored
+                    .zip(role.other_password.as_ref())
+                    .is_some_and(|(stored, old)| stored.is(old.reveal())),
+                "Postgres has not replayed the last change of the passwords: wait until it has"
+            );
+        }
+        (KeyringChange::TlsOff | KeyringChange::Passwords, _) => {}
     }
     Ok(())
 }

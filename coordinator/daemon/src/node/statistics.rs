@@ -135,6 +135,13 @@ async fn read(context: &JobContext, last: &Statistics, counts_rows: bool) -> Sta
         })
     });
     let mut stats = Statistics { rows: last.rows.clone(), ..from_files.await.unwrap_or_default() };
+    let now = matriarch_api::wall_clock::unix_time();
+    let ended = stats.certificates.iter().find(|(_, end)| **end < now);
+    let cause = ended.map(|(file, _)| format!("the certificate in {file} has ended"));
+    let way_out = "replace it and reload, or correct the clock";
+    if context.retries.alarm("use a valid certificate", cause.clone(), way_out) {
+        tracing::error!("{}: {way_out}", cause.unwrap_or_default());
+    }
     let Some(session) = &context.session else { return stats };
     if let Err(error) = read_server(session, &mut stats).await {
         tracing::debug!("statistics of Postgres were not read: {error}");

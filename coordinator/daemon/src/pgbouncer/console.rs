@@ -45,6 +45,7 @@ impl Console {
                 user: config.username.clone(),
                 password: config.password.clone(),
                 other_password: None,
+                password_file: None,
                 options: config.tls.clone(),
                 is_ordinary: true,
             },

@@ -28,9 +28,7 @@ fn work_of(request: OperationRequest, view: &ClusterView) -> Result<(Work, Optio
         OperationRequest::RollingRestart(request) => {
             request.check().map(|(restart, at)| (Work::RollingRestart(restart), at))
         }
-        OperationRequest::Credentials { change } => {
-            Ok((operation::first_step(view, change).map_err(|why| CommandReply::text(409, why))?, None))
-        }
+        OperationRequest::Credentials { change } => Ok((operation::first_step(view, change), None)),
         OperationRequest::Restore { source } => {
             let leader = view.leader.as_ref().ok_or_else(|| CommandReply::text(409, operation::NO_LEADER))?;
             Ok((Work::Restore(Restore::new(leader.name.clone(), source)), None))

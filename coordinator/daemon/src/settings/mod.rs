@@ -352,6 +352,7 @@ pub fn login(credentials: &Credentials) -> PostgresLogin {
         user: credentials.username.clone(),
         password: credentials.password.clone(),
         other_password: credentials.other_password.clone(),
+        password_file: credentials.password_file.clone(),
         options,
         is_ordinary: false,
     }

@@ -67,12 +67,13 @@ pub async fn change(settings: &CtlSettings, change: KeyringChange, args: &Change
              matriarchctl haproxy again",
         ),
         KeyringChange::TlsOff => (
-            "Stop using TLS? Applications and health checks that require it will fail",
-            "Members send rows in clear text now",
+            "Stop using TLS? Applications that require it will fail, and so will HAProxy unless you have removed check-ssl",
+            "Members send rows in clear text now. If HAProxy checks with TLS, it now routes nobody: run matriarchctl haproxy again",
         ),
         KeyringChange::Authority => (
             "Replace the certificate authority?",
-            "Applications and HAProxy work as before, and trust the old authority until they get the new <data_dir>.tls/root.crt",
+            "Copy the new <data_dir>.tls/root.crt to applications and HAProxy. Until then they trust the old authority, and \
+             work if their file is at most five changes old",
         ),
         KeyringChange::Passwords => (
             "Replace the passwords of REST, of the embedded store, and of matriarch's roles in Postgres?",

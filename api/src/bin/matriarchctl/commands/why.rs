@@ -154,6 +154,10 @@ pub async fn why(access: &ClusterAccess, only: Option<&str>, format: OutputForma
 /// What to do if a member does not answer.
 const SILENT: &str = "unknown, because it does not answer: start matriarch on its host, or correct the network to its REST port";
 
+fn is_certificate_error(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(matriarch_api::client::CallError::Certificate { .. }))
+}
+
 /// A member and its answer to `GET /why`, which is `None` if it runs Patroni.
 struct WhyRow<'a> {
     member: &'a ListedMember,
@@ -177,6 +181,7 @@ impl WhyRow<'_> {
         // leader sees only that.
         let sources = [self.document(), reporter].map(|why| why?.obstacles.get(&member.name));
         let obstacle = match sources.into_iter().flatten().find_map(Option::as_deref) {
+            _ if self.answer.as_ref().is_err_and(is_certificate_error) => "unknown: see its log",
             _ if self.answer.is_err() => SILENT,
             _ if member.is_leader() => "",
             Some(text) => text,
