@@ -67,3 +67,16 @@ fn an_existing_file_of_rules_is_read() {
     let found = said(CLOSED, directory.path());
     assert!(found.contains("pg_hba.conf") && found.matches("trust lets").count() == 1, "{found}");
 }
+
+#[test]
+fn a_password_file_that_others_can_read_is_reported() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("restapi");
+    std::fs::write(&file, "0123456789abcdef").unwrap();
+    std::fs::set_permissions(directory.path(), std::fs::Permissions::from_mode(0o755)).unwrap();
+    let text = CLOSED.replace("password: 0123456789abcdef", &format!("password_file: {}", file.display()));
+    for (mode, is_reported) in [(0o600, false), (0o644, true)] {
+        std::fs::set_permissions(&file, std::fs::Permissions::from_mode(mode)).unwrap();
+        assert_eq!(said(&text, directory.path()).contains(file.to_str().unwrap()), is_reported, "{mode:o}");
+    }
+}

@@ -121,7 +121,7 @@ complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand connection-str
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand haproxy" -l listen -d 'Address on which HAProxy listens' -r
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand haproxy" -l write -d 'Port that leads to the primary' -r
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand haproxy" -l read -d 'Port for reads, and the health check that selects its servers, such as \'5002=/replica?lag=10MB&tag_site=east\'; can be given several times' -r
-complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand haproxy" -l ca-file -d 'Authority of the members\' certificates, as a file on HAProxy\'s host [default: ctl.cacert, else root.crt of this host]' -r -F
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand haproxy" -l ca-file -d 'The members\' certificate authority, as a file on HAProxy\'s host [default: ctl.cacert, else root.crt]' -r -F
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand haproxy" -l cert -d 'HAProxy\'s certificate and its key in one file, if restapi.verify_client is required' -r -F
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand haproxy" -s f -l format -d 'Output format' -r -f -a "text\t''
 json\t''"

@@ -147,7 +147,7 @@ const KINDS: [&str; 5] =
     ["reads the quarantine", "changes", "sets a command", "failsafe", "calls of members"];
 
 fn kind(route: &Route, body: &Value) -> usize {
-    let sets = body.get("postgresql").is_some();
+    let sets = body.to_string().contains("archive_command");
     match route.callers {
         AllowedCallers::Members => 4,
         AllowedCallers::MembersAndPatroni => 3,
@@ -184,6 +184,12 @@ async fn the_table_of_callers_is_up_to_date() {
         for route in routes::all().filter(|route| route.is_protected()) {
             let mut bodies = vec![json!({"ttl": 20})];
             if route.path == "/config" {
+                if route.method == http::Method::PUT {
+                    // It would remove the other settings.
+                    let known = caller.served.seen.borrow().view.clone().unwrap();
+                    bodies[0] = known.config.as_ref().unwrap().value.clone().into();
+                    bodies[0]["ttl"] = json!(20);
+                }
                 let command = json!({"archive_command": "true"});
                 bodies.push(json!({"postgresql": {"parameters": command}}));
                 bodies.push(json!({"postgresql": {"parameters_primary": command}}));

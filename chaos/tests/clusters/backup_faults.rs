@@ -168,3 +168,27 @@ async fn a_promotion_uses_the_archive_and_does_not_wait_for_it() {
     assert!(first.whole_log().contains("the promotion goes on without it"));
     assert!(!shell(&first.data(), "ls pg_wal").contains("matriarch"));
 }
+
+/// A program in the place of pgBackRest cuts off the manifest of each new backup.
+#[tokio::test]
+async fn a_backup_whose_manifest_cannot_be_read_does_not_count() {
+    let cluster = Cluster::in_slot(Spec::tested(1)).await.unwrap();
+    let (repository, bin, node) =
+        (directory(&cluster, "backups"), directory(&cluster, "cut"), &cluster.nodes[0]);
+    start_with(&cluster, &json!({"backup": in_directory(&repository)})).await;
+    has_backup(&cluster, node).await;
+    let script = format!(
+        "#!/bin/sh\n{} \"$@\" || exit\ncase \"$*\" in *--type=full*)\n\
+         truncate -s 2000 $(ls -d {}/backup/demo/*F | tail -1)/backup.manifest*;; esac\n",
+        shell(&bin, "command -v pgbackrest").trim(),
+        repository.display()
+    );
+    std::fs::write(bin.join("script"), script).unwrap();
+    shell(&bin, "install script pgbackrest");
+    node.stop(TIMEOUT).await.unwrap();
+    let path = ("PATH".to_owned(), format!("{}:{}", bin.display(), std::env::var("PATH").unwrap()));
+    node.start_with(&[node.file().display().to_string()], &[path]).unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
+    has_backup(&cluster, node).await;
+    refused(&cluster, &["backup", "run"], "the manifest of the backup").await;
+}

@@ -92,7 +92,7 @@ impl KeyringWork {
 fn log_replacement(source: &NodeName, own: &Keyring, new: &Keyring) {
     match new.tls {
         _ if new.revision > own.revision => {
-            tracing::info!("this node takes revision {} of the keyring from {source}", new.revision)
+            tracing::info!("this node takes revision {} of the keyring from {source}", new.revision);
         }
         TlsMode::Off => tracing::warn!(
             "the leader {source} uses no TLS, so this node does not either: run matriarchctl tls on"

@@ -164,7 +164,7 @@ pub async fn haproxy(
         text += &tls(ca_file, args.cert.as_deref());
         match ca_file {
             None => {
-                note("HAProxy will not check the members' certificates: name their authority with --ca-file")
+                note("HAProxy will not check the members' certificates: name their authority with --ca-file");
             }
             Some(file) if args.ca_file.is_none() => {
                 note(format!(
