@@ -151,7 +151,13 @@ async fn a_dropped_table_is_read_from_a_copy() {
     assert_eq!(restored(&cluster, &["--to", "point:it's there"], ORDERS).await, "42");
     assert!(restored(&cluster, &["--backup", &label], ORDERS).await.contains("does not exist"));
 
-    shell(&place, &format!("mkdir matriarch-copy-{0}; echo mine > matriarch-copy-{0}/file", leader.name));
+    shell(
+        &place,
+        &format!(
+            "mkdir -m 700 matriarch-copy-{0}; echo mine > matriarch-copy-{0}/file; chown --reference=. *",
+            leader.name
+        ),
+    );
     let data = leader.data();
     for (args, words) in [
         (&["--to", "2020-01-01"][..], "the earliest time that works is"),

@@ -59,6 +59,11 @@ const COMMANDS: &[(&str, &str, i32)] = &[
     ("store dump", "", 0),
     ("store load", "/no/such/file --force", 1),
     ("store new-secret", "", 0),
+    ("tls on", "--force", 0),
+    ("tls new-authority", "--force", 0),
+    ("tls off", "--force", 0),
+    // The passwords are in no files of their own.
+    ("new-passwords", "--force", 1),
     ("backup list", "", 0),
     ("backup run", "", 1),
     ("backup verify", "", 1),

@@ -18,7 +18,7 @@ use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
 use rustix::process::Signal;
 use serde_json::json;
 
-use crate::backups::{ctl, directory, done, has_backup, refused, shell};
+use crate::backups::{directory, done, has_backup, refused, shell};
 use crate::requirements::require;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -149,7 +149,7 @@ async fn switch_over(cluster: &Cluster) -> &ClusterNode {
     cluster.explain(until(TIMEOUT, "the new quorum", settled).await).unwrap()
 }
 
-/// The capture has the row once TLS is off, so it would have shown a secret too.
+/// The capture has the row of a session without TLS, so it would have shown a secret too.
 #[tokio::test]
 #[cfg_attr(skip = "namespaces", ignore = "MATRIARCH_SKIP")]
 async fn no_secret_and_no_row_crosses_the_network_in_clear_text() {
@@ -181,12 +181,7 @@ async fn no_secret_and_no_row_crosses_the_network_in_clear_text() {
     tokio::time::sleep(cluster.ttl()).await;
     psql(&cluster, &target, insert).await.unwrap();
     cluster.store.thaw();
-
-    // The leader needs a moment to get its key again.
-    let ends = async || Ok((ctl(&cluster, &["tls", "off", "--force"]).await.0 == Some(0)).then_some(()));
-    cluster.explain(until(TIMEOUT, "the end of TLS", ends).await).unwrap();
-    let last = switch_over(&cluster).await;
-    last.sql("insert into orders values ('a public ' || 'row')").await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap().sql("select 'a public ' || 'row'").await.unwrap();
     let has = |text: &str| {
         let mut grep = Command::new("grep");
         grep.args(["-qaF", "-e", text]).arg(cluster.dir().join("packets")).status().unwrap().success()

@@ -29,7 +29,7 @@ def run(machine):
     until("a write through HAProxy", lambda: proxy.run(write))
     for change in ["tls off", "tls on", "tls new-authority"]:
         play(n1, Page("operate/tls.md").block(change), "Success")
-    until("a write through HAProxy", lambda: proxy.run(write))
+    until("HAProxy with the old root.crt", lambda: proxy.run(write.replace("create database shop", "checkpoint")))
     for host in members:
         until("the new database", lambda: sql(host, "select 1", "shop"))
     url = play(n1, Page("operate/connecting.md").block("connection-string"))

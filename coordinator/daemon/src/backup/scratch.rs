@@ -389,10 +389,9 @@ fn check_own(path: &Path) -> io::Result<()> {
         found.is_dir() && found.uid() == rustix::process::geteuid().as_raw() && found.mode() & 0o077 == 0
     };
     match path.symlink_metadata() {
-        Ok(found) if !is_own(&found) => Err(io::Error::other(format!(
-            "{} exists, and is no directory of this user with mode 0700",
-            path.display()
-        ))),
+        Ok(found) if !is_own(&found) => {
+            Err(io::Error::other(format!("{} is no directory of this user with mode 0700", path.display())))
+        }
         _ => Ok(()),
     }
 }
