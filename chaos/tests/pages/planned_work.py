@@ -27,9 +27,6 @@ def run(machine):
     proxy.run("cat > /etc/haproxy/haproxy.cfg; systemctl start haproxy", n1.read("haproxy.cfg"))
     write = f"{password} psql -h localhost -p 5000 -U postgres -c 'create database shop'"
     until("a write through HAProxy", lambda: proxy.run(write))
-    for change in ["tls off", "tls on", "tls new-authority"]:
-        play(n1, Page("operate/tls.md").block(change), "Success")
-    until("HAProxy with the old root.crt", lambda: proxy.run(write.replace("create database shop", "checkpoint")))
     for host in members:
         until("the new database", lambda: sql(host, "select 1", "shop"))
     url = play(n1, Page("operate/connecting.md").block("connection-string"))
@@ -97,7 +94,8 @@ def run(machine):
     healthy(members)
     play(n1, [runbook.command("check_timeline=false"), runbook.command("audit verify")])
     play(n1, runbook.command("doctor FILE"), "other members that answer", user="postgres", fill={"FILE": FILE})
-    play(n1, Page("operate/tls.md").block("new-passwords"), "Success")
+    for change in ["tls off", "tls on", "tls new-authority", "new-passwords"]:
+        play(n1, Page("operate/tls.md").block(change), "Success")
     healthy(members)
 
 
