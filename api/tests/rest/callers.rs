@@ -187,7 +187,7 @@ async fn the_table_of_callers_is_up_to_date() {
                 if route.method == http::Method::PUT {
                     // It would remove the other settings.
                     let known = caller.served.seen.borrow().view.clone().unwrap();
-                    bodies[0] = known.config.as_ref().unwrap().value.clone().into();
+                    bodies[0] = known.config.as_ref().unwrap().value.clone();
                     bodies[0]["ttl"] = json!(20);
                 }
                 let command = json!({"archive_command": "true"});
