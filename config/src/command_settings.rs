@@ -183,7 +183,7 @@ fn may_operate(change: &ChangedSetting<'_>) -> bool {
     }
 }
 
-/// Returns why a changed setting must not be written, whoever asks for it.
+/// Returns why a changed setting must not be written. This holds for each role.
 pub(crate) fn refusal(before: &Value, after: &Value) -> Option<String> {
     changes(before, after).into_iter().filter(|change| !change.after.is_null()).find_map(|change| {
         let (path, lower) = (change.path.escape_debug(), change.path.to_lowercase());

@@ -499,7 +499,7 @@ pub(super) const KEYS: &[ConfigKey] = &[
         "matriarch.callbacks_net_admin",
         ValueType::Bool,
         "off",
-        "Callbacks keep the service's CAP_NET_ADMIN, for example to move an IP address. Whoever may set a callback then controls the packet filter and the routes of this host.",
+        "Callbacks keep the service's CAP_NET_ADMIN, for example to move an IP address. A user who may set a callback then controls the packet filter and the routes of this host.",
     ),
     ConfigKey::new(
         KeyScope::Local,

@@ -174,7 +174,7 @@ async fn check_change(context: &JobContext, change: KeyringChange) -> anyhow::Re
             let rules = "SELECT line_number FROM pg_catalog.pg_hba_file_rules WHERE type = 'hostssl'";
             if let Some(line) = session.simple(rules).await?.into_iter().flatten().flatten().next() {
                 bail!(
-                    "line {line} of pg_hba.conf has hostssl, and would let in nobody: write host in its place"
+                    "line {line} of pg_hba.conf has hostssl, which matches no client without TLS: write host in its place"
                 );
             }
         }

@@ -209,7 +209,7 @@ impl Node {
                 Ok(())
             }
             KeyringWork::Renew if has_changed => {
-                // Do not read the node's file: nobody has asked for what may have changed there.
+                // Do not read the node's file: the operator has not asked for a reload.
                 self.use_configuration(self.config.settings.node.as_ref().clone());
                 Ok(())
             }

@@ -68,7 +68,7 @@ pub async fn change(settings: &CtlSettings, change: KeyringChange, args: &Change
         ),
         KeyringChange::TlsOff => (
             "Stop using TLS? Applications that require it will fail, and so will HAProxy unless you have removed check-ssl",
-            "Members send rows in clear text now. If HAProxy checks with TLS, it now routes nobody: run matriarchctl haproxy again",
+            "Members send rows in clear text now. If HAProxy checks with TLS, its checks now fail: run matriarchctl haproxy again",
         ),
         KeyringChange::Authority => (
             "Replace the certificate authority?",
