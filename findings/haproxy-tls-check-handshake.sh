@@ -7,7 +7,7 @@
 # 100 ms. Without TLS, the kernel alone completes all that must fit into "inter".
 #
 # For you: with short checks and "fall 1 on-marked-down shutdown-sessions", turning TLS on lets a stall of
-# 100 ms end all sessions. matriarchctl haproxy prints "fall 10 fastinter 1ms" for checks with TLS.
+# 100 ms end all sessions. matriarchctl haproxy avoids checks with TLS, or prints "fall 20 fastinter 1ms".
 set -u
 dir=$(mktemp -d) || exit 2
 trap 'kill $(jobs -p) 2>/dev/null; wait; rm -rf "$dir"' EXIT

@@ -55,10 +55,8 @@ impl Haproxy {
 }
 
 /// The configuration file. Sessions to a server that is no longer primary are closed.
-pub(super) fn configuration(times: HaproxyTimes, nodes: u8, net: &Subnet, tls: bool) -> String {
-    let ssl = if tls { " check-ssl verify required ca-file ../passwords/root.crt" } else { "" };
+pub(super) fn configuration(times: HaproxyTimes, nodes: u8, net: &Subnet) -> String {
     let (connect, check, retries, checks) = match times {
-        HaproxyTimes::Fast if tls => ("2s", "2s", 0, "inter 100ms fall 10 fastinter 1ms rise 1"),
         HaproxyTimes::Fast => ("2s", "2s", 0, "inter 100ms fall 1 rise 1"),
         HaproxyTimes::Usual => ("4s", "5s", 2, "inter 3s fall 3 rise 2"),
     };
@@ -66,8 +64,7 @@ pub(super) fn configuration(times: HaproxyTimes, nodes: u8, net: &Subnet, tls: b
     let mut servers = String::new();
     for index in 0..nodes {
         let host = net.front(11 + index);
-        let _infallible =
-            writeln!(servers, "    server n{} {host}:{POSTGRES} check port {REST}{ssl}", index + 1);
+        let _infallible = writeln!(servers, "    server n{} {host}:{POSTGRES} check port {REST}", index + 1);
     }
     format!(
         "global\n    maxconn 200\n\n\

@@ -163,7 +163,7 @@ impl Cluster {
         let store = start_store(&spec, &nodes, &net, dir.path(), &user).await?;
         let haproxy = match spec.haproxy {
             Some(times) => {
-                let text = haproxy::configuration(times, count, &net, spec.tls);
+                let text = haproxy::configuration(times, count, &net);
                 Some(Haproxy::start(&tools.haproxy, &text, &net, dir.path(), &user)?)
             }
             None => None,

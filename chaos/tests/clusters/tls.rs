@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use anyhow::Context as _;
 use futures::future::join_all;
 use matriarch_chaos::cluster::embedded::bind_address;
 use matriarch_chaos::cluster::hosts::netns;
@@ -102,6 +103,7 @@ async fn connection_string(cluster: &Cluster) -> String {
 async fn without_a_failed_statement(cluster: &Cluster, options: &str, change: impl Future<Output = ()>) {
     let host = cluster.net().address(5);
     let printed = cluster.matriarchctl(&["haproxy", "--listen", &host.to_string()]).await.unwrap();
+    assert!(!printed.out.contains("check-ssl"), "a busy host would fail these checks: {}", printed.out);
     std::fs::write(cluster.dir().join("haproxy.cfg"), printed.out).unwrap();
     let mut haproxy = launch(&cluster.tools.haproxy, &["-db", "-f", "haproxy.cfg"], cluster.dir());
     let (target, insert) =
@@ -115,8 +117,8 @@ async fn without_a_failed_statement(cluster: &Cluster, options: &str, change: im
     let (session, is_done) = (cluster.explain(routes.await).unwrap(), Cell::new(false));
     let write = async {
         while !is_done.get() {
-            cluster.explain(session.rows(insert, TIMEOUT).await).unwrap();
-            cluster.explain(psql(cluster, &target, insert).await).unwrap();
+            let written = session.rows(insert, TIMEOUT).await.and(psql(cluster, &target, insert).await);
+            cluster.explain(written.with_context(|| read(cluster.dir().join("haproxy.log")))).unwrap();
         }
     };
     tokio::join!(write, async {
@@ -245,7 +247,7 @@ async fn certificates_the_authority_and_the_passwords_change_under_load() {
         let lifetime = tokio::time::sleep(Duration::from_secs(31));
         done(&cluster, &["new-passwords", "--force"]).await;
         done(&cluster, &["tls", "new-authority", "--force"]).await;
-        // A busy host delays the handshakes of HAProxy's checks.
+        // A busy host delays HAProxy's checks.
         leader.signal(Signal::STOP);
         tokio::time::sleep(Duration::from_millis(250)).await;
         leader.signal(Signal::CONT);

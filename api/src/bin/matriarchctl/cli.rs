@@ -224,7 +224,8 @@ pub struct HaproxyArgs {
     /// '5002=/replica?lag=10MB&tag_site=east'; can be given several times
     #[arg(long, default_value = "5001=/replica", value_name = "PORT=CHECK")]
     pub read: Vec<HaproxyListener>,
-    /// The members' certificate authority, as a file on HAProxy's host [default: ctl.cacert, else root.crt]
+    /// Run the checks over TLS, with this certificate authority on HAProxy's host [default: ctl.cacert, if a
+    /// member requires TLS]
     #[arg(long, value_name = "FILE")]
     pub ca_file: Option<PathBuf>,
     /// HAProxy's certificate and its key in one file, if restapi.verify_client is required

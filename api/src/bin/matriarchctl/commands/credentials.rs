@@ -63,16 +63,15 @@ pub async fn change(settings: &CtlSettings, change: KeyringChange, args: &Change
     let (question, afterwards) = match change {
         KeyringChange::TlsOn => (
             "Use TLS? Other hosts must then send REST passwords over https",
-            "Applications and HAProxy work as before. To let them check the servers, run matriarchctl connection-string and \
-             matriarchctl haproxy again",
+            "Applications and HAProxy work as before. To let applications check the servers, run matriarchctl connection-string again",
         ),
         KeyringChange::TlsOff => (
-            "Stop using TLS? Applications that require it will fail, and so will HAProxy unless you have removed check-ssl",
+            "Stop using TLS? Applications that require it will fail, and so will an HAProxy with check-ssl",
             "Members send rows in clear text now. If HAProxy checks with TLS, its checks now fail: run matriarchctl haproxy again",
         ),
         KeyringChange::Authority => (
             "Replace the certificate authority?",
-            "Copy the new <data_dir>.tls/root.crt to applications and HAProxy. Until then they trust the old authority, and \
+            "Copy the new <data_dir>.tls/root.crt to the clients that use it. Until then they trust the old authority, and \
              work if their file is at most five changes old",
         ),
         KeyringChange::Passwords => (

@@ -3,9 +3,11 @@
 use std::fmt::Write as _;
 use std::path::Path;
 use std::str::FromStr;
+use std::time::Duration;
 
 use anyhow::{bail, ensure};
-use matriarch_api::routes;
+use http::Method;
+use matriarch_api::{health, routes};
 
 use crate::cli::HaproxyArgs;
 use crate::cluster::ClusterAccess;
@@ -25,9 +27,11 @@ defaults
     timeout server 1h
     timeout check 2s
     default-server check inter 100ms fall 1 rise 1 on-marked-down shutdown-sessions";
-/// HAProxy gives a TLS handshake only the time `inter` (findings/haproxy-tls-check-handshake.sh). With ten checks in a
-/// row, a daemon may be slow for a second, and an answer 503 still counts within milliseconds.
-const TLS_FALL: &str = "fall 10 fastinter 1ms";
+/// HAProxy gives a TLS handshake only the time `inter` (findings/haproxy-tls-check-handshake.sh). With twenty checks in a
+/// row, a daemon may be slow for as long as `timeout check`, and an answer 503 still counts within milliseconds.
+const TLS_FALL: &str = "fall 20 fastinter 1ms";
+/// Timeout of the test whether a member answers health checks over HTTP.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A port of HAProxy, and the health check that selects its servers.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -134,6 +138,19 @@ fn tls(ca_file: Option<&Path>, certificate: Option<&Path>) -> String {
     format!(" check-ssl {verify}{crt}")
 }
 
+/// True if each member answers health checks over HTTP, as all do with the certificates of matriarch. A check holds no
+/// secret. Without a handshake it is cheaper, and a busy or distant host passes it.
+async fn all_answer_http(access: &ClusterAccess, members: &[ListedMember]) -> bool {
+    for address in members.iter().filter_map(|member| member.api_url.as_deref()?.strip_prefix("https:")) {
+        let url = format!("http:{address}");
+        let answer = access.rest().ask(&url, Method::GET, "liveness", None, PROBE_TIMEOUT).await;
+        if !answer.is_ok_and(|answer| matches!(answer.code, health::OK | health::UNAVAILABLE)) {
+            return false;
+        }
+    }
+    true
+}
+
 /// `haproxy`.
 ///
 /// # Errors
@@ -154,7 +171,8 @@ pub async fn haproxy(
     let mut text =
         format!("# The cluster {}, by matriarchctl haproxy. Print it again when", access.cluster());
     text += " a member is added or moved.\n";
-    let has_tls = servers.iter().any(|server| server.tls);
+    let has_tls = servers.iter().any(|server| server.tls)
+        && (args.ca_file.is_some() || !all_answer_http(access, &seen.member_list.members).await);
     text += &if has_tls { DEFAULTS.replace("fall 1", TLS_FALL) } else { DEFAULTS.to_owned() };
     if servers.iter().any(|server| server.postgres.parse::<std::net::SocketAddr>().is_err()) {
         // Without this, HAProxy does not start while the name of one member cannot be resolved.
