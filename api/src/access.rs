@@ -44,7 +44,7 @@ pub enum AccessDenied {
     #[error("this certificate belongs to no user of matriarch.users")]
     UnknownCertificate,
     /// 403: the browser sent the call for a page of another site.
-    #[error("a page of another site may not ask for this")]
+    #[error("cross-site requests are not allowed")]
     OtherSite,
     /// 429: too many passwords wait to be checked.
     #[error("too many logins are being checked; try again")]
@@ -53,7 +53,7 @@ pub enum AccessDenied {
     #[error("too many wrong passwords came from this address; try again in a minute")]
     Guessing,
     /// 403: the user may only read.
-    #[error("this user may only look: its role is read")]
+    #[error("this user has read-only access: its role is read")]
     MayOnlyLook,
     /// 403: the call is not signed by a member.
     #[error("only the members of the cluster make this call")]
@@ -158,7 +158,7 @@ impl AccessRules {
             match found.unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into())) {
                 Ok(addresses) => allowed.extend(addresses),
                 Err(error) => tracing::warn!(
-                    "restapi.allowlist: {entry:?} is no address, no network, and does not resolve ({error}); \
+                    "restapi.allowlist: {entry:?} is not an address or a network, and does not resolve ({error}); \
                      calls from it are refused until it does and the configuration is reloaded"
                 ),
             }

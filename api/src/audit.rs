@@ -79,7 +79,7 @@ pub enum AuditFlaw {
     #[error("it cannot be read: it was cut, or overwritten")]
     Unreadable,
     /// The hash does not match the content.
-    #[error("it was changed after it was written: its hash does not fit")]
+    #[error("it was changed after it was written: its hash does not match")]
     Altered,
     /// The line does not continue the line before.
     #[error("it does not follow the line before it: lines were removed, inserted or exchanged")]

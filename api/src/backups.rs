@@ -13,7 +13,7 @@ pub struct BackupCatalog {
     pub running: Option<RunningBackupWork>,
     /// When the repository was last read.
     pub read_at: Option<u64>,
-    /// When the last WAL segment was archived. One can restore up to this time.
+    /// When the last WAL segment was archived. You can restore up to this time.
     pub archived_at: Option<u64>,
     /// The last verification of the repository.
     pub verified: Option<BackupVerification>,
@@ -143,7 +143,7 @@ pub struct BackupEntry {
     pub kind: String,
     /// When it began.
     pub start: u64,
-    /// When it ended. One can restore to later times.
+    /// When it ended. You can restore to later times.
     pub stop: u64,
     /// The timeline on which it ended.
     #[serde(default)]
@@ -251,7 +251,7 @@ pub struct BackupVerification {
     pub at: u64,
     /// The damaged files and missing segments; empty if all is well.
     pub problems: Vec<String>,
-    /// The gaps in the archive. One before the newest backup is no problem, but limits the restores.
+    /// The gaps in the archive. One before the newest backup is not a problem, but limits the restores.
     #[serde(default)]
     pub gaps: Vec<ArchiveGap>,
 }

@@ -51,7 +51,7 @@ pub(crate) async fn read(
     match serde_json::from_slice(&bytes(body).await?) {
         Ok(Value::Object(object)) if optional || !object.is_empty() => Ok(object),
         Ok(Value::Object(_)) => Err(CommandReply::text(400, format!("the body is empty: {wanted}"))),
-        Ok(_) => Err(CommandReply::text(400, format!("the body is no JSON object: {wanted}"))),
-        Err(error) => Err(CommandReply::text(400, format!("the body is no JSON ({error}): {wanted}"))),
+        Ok(_) => Err(CommandReply::text(400, format!("the body is not a JSON object: {wanted}"))),
+        Err(error) => Err(CommandReply::text(400, format!("the body is not JSON ({error}): {wanted}"))),
     }
 }

@@ -105,7 +105,7 @@ impl RestResponse {
 #[derive(Debug, thiserror::Error)]
 pub enum CallError {
     /// The URL is invalid.
-    #[error("{0:?} is no URL such as http://10.0.0.1:8008/patroni")]
+    #[error("{0:?} is not a URL such as http://10.0.0.1:8008/patroni")]
     Url(String),
     /// The connection was refused, or the host cannot be reached.
     #[error("cannot connect to {url}: {cause}")]

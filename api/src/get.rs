@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, LazyLock};
 
+use axum::response::IntoResponse as _;
 use futures::FutureExt as _;
 use http::Method;
 use matriarch_config::command_settings;
@@ -12,7 +13,8 @@ use serde_json::{Map, Value};
 
 use crate::admission::PublicBody;
 use crate::backups::BackupCatalog;
-use crate::call::{AnyCall, CallContext, NoBody, PlainTextBody, RestCall, TypedResponse};
+use crate::call::{AnyCall, CallContext, NoBody, PlainTextBody, RestCall, SentenceBody, TypedResponse};
+use crate::command::CommandReply;
 use crate::documents::{
     ClusterDocument, LoginDocument, MembersDocument, NodeDocument, RoleDocument, SettingsDocument,
     WhyDocument,
@@ -21,6 +23,7 @@ use crate::json_format::spaced;
 use crate::lenient::NumberOrText;
 use crate::overview::{self, MemberReport, OtherMembers, OverviewDocument};
 use crate::routes::{AllowedCallers, ErrorBody};
+use crate::state::Caller;
 use crate::status::NodeStatus;
 use crate::{documents, health, metrics, response, routes, signature, status_page, wall_clock};
 
@@ -43,7 +46,7 @@ pub(crate) static CALLS: &[&dyn AnyCall] = &[
     ]),
     &health_check("/read-only", "The leader or a replica."),
     &health_check("/sync", "A synchronous standby. Also /synchronous."),
-    &health_check("/async", "A replica that is no synchronous or quorum standby. Also /asynchronous."),
+    &health_check("/async", "A replica that is not a synchronous or quorum standby. Also /asynchronous."),
     &health_check("/quorum", "A quorum standby."),
     &health_check("/read-only-sync", "The leader or a synchronous standby. Also /read-only-synchronous."),
     &health_check("/read-only-quorum", "The leader or a quorum standby."),
@@ -131,6 +134,13 @@ pub(crate) static CALLS: &[&dyn AnyCall] = &[
     ),
     &BACKUPS,
     &CHALLENGE,
+    &JOIN,
+    &RestCall::get(
+        "/troubleshooting",
+        &[200],
+        "The page Troubleshooting of the manual, for the links on the status page.",
+        |_, NoBody| async { TypedResponse::<SentenceBody>::raw(status_page::troubleshooting()) }.boxed(),
+    ),
     &RestCall::get(
         "/login",
         &[200],
@@ -185,6 +195,26 @@ pub(crate) static CHALLENGE: RestCall<NoBody, NoBody> = RestCall::get(
     |context, NoBody| challenge(context).boxed(),
 );
 
+/// `GET /matriarch/join`.
+pub static JOIN: RestCall<NoBody, SentenceBody> = RestCall::get(
+    "/matriarch/join",
+    &[200, 404],
+    "A new host fetches its invitation, once. The answer is encrypted with the token.",
+    |context, NoBody| join(context).boxed(),
+)
+.query(&[("id", "string", "SHA-256 of the token.")]);
+
+async fn join(context: CallContext) -> TypedResponse<SentenceBody> {
+    let asked = health::first(context.query(), "id").zip(context.node.view());
+    let reply = match asked.and_then(|(id, view)| context.node.invitations.take(&id, &view, Moment::now())) {
+        Some(sealed) => CommandReply::text(200, sealed),
+        None => {
+            CommandReply::text(404, "the token was used or has expired: run matriarchctl member add again")
+        }
+    };
+    TypedResponse::raw(reply.into_response())
+}
+
 const fn health_check(path: &'static str, summary: &'static str) -> RestCall<NoBody, NodeDocument> {
     RestCall::get(path, CHECK, summary, |context, NoBody| health(context).boxed())
         .health_check()
@@ -213,6 +243,9 @@ async fn health(context: CallContext) -> TypedResponse<NodeDocument> {
     let (node, path, headers) = (&context.node, context.head.uri.path(), &context.head.headers);
     if status_page::is_wanted(path, headers) {
         return TypedResponse::raw(status_page::page());
+    }
+    if let Some(caller) = context.head.extensions.get::<Caller>() {
+        node.proxies.note_check(caller.address, &context.head, Moment::now());
     }
     let check = |status: &NodeStatus| health::check(path, context.query(), status, Moment::now());
     node.wait_for_start(|status| check(status) == health::OK).await;
@@ -328,7 +361,9 @@ async fn why(context: CallContext) -> TypedResponse<WhyDocument> {
 /// Returns the last known status, so that an open page causes no query in PostgreSQL.
 async fn report(context: CallContext) -> TypedResponse<MemberReport> {
     let status = context.node.status.borrow().clone();
-    TypedResponse::json(200, &MemberReport::of(&status, Moment::now()))
+    let mut report = MemberReport::of(&status, Moment::now());
+    report.proxies.extend(context.node.proxies.names(Moment::now()));
+    TypedResponse::json(200, &report)
 }
 
 async fn overview(CallContext { node, .. }: CallContext) -> TypedResponse<OverviewDocument> {
@@ -338,7 +373,10 @@ async fn overview(CallContext { node, .. }: CallContext) -> TypedResponse<Overvi
         None => OtherMembers::default(),
     };
     let status = node.status.borrow().clone();
-    TypedResponse::json(200, &overview::document(&status, view.as_deref(), others, Moment::now()))
+    let mut document = overview::document(&status, view.as_deref(), others, Moment::now());
+    document.reports.iter_mut().take(1).for_each(|own| own.proxies.extend(node.proxies.names(Moment::now())));
+    document.warnings = overview::proxy_warnings(&document.reports);
+    TypedResponse::json(200, &document)
 }
 
 async fn backups(context: CallContext) -> TypedResponse<BackupCatalog> {

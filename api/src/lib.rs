@@ -1,6 +1,7 @@
 //! The REST API of a node: types, server and client. Also used by the command line.
 
 pub mod access;
+pub mod activity;
 mod admission;
 pub mod audit;
 pub mod backups;
@@ -15,6 +16,7 @@ mod failed_logins;
 pub mod get;
 pub mod health;
 pub mod identity;
+pub mod invitations;
 mod json_format;
 pub mod lenient;
 mod listen;
@@ -24,6 +26,7 @@ pub mod overview;
 mod password_queue;
 pub mod peer;
 mod private_key;
+mod proxies;
 pub mod recording;
 mod response;
 mod router;

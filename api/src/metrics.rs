@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 
 use matriarch_dcs::{ClusterView, Moment};
 
+use crate::activity::SessionSummary;
 use crate::backups::BackupCatalog;
 use crate::cluster_settings;
 use crate::health;
@@ -34,6 +35,7 @@ pub fn page(status: &NodeStatus, view: Option<&ClusterView>, requests: u64, now:
     own(&mut page, status, requests, now);
     lag(&mut page, status);
     statistics(&mut page, &status.postgres.statistics);
+    sessions(&mut page, &status.postgres.sessions);
     backups(&mut page, &status.backups);
     page.text
 }
@@ -274,8 +276,42 @@ fn lag(page: &mut MetricsPage, status: &NodeStatus) {
     );
 }
 
+fn sessions(page: &mut MetricsPage, sessions: &SessionSummary) {
+    page.gauge(
+        "matriarch_lock_waits",
+        "Sessions that have waited for a lock for 2 s or longer.",
+        sessions.lock_waits,
+    );
+    page.gauge(
+        "matriarch_longest_lock_wait_seconds",
+        "The age of the oldest statement that waits for a lock.",
+        sessions.longest_wait,
+    );
+    page.gauge(
+        "matriarch_oldest_transaction_seconds",
+        "The age of the oldest transaction of a client.",
+        sessions.oldest_transaction,
+    );
+    page.gauge(
+        "matriarch_idle_in_transaction_seconds",
+        "The longest time that a session has been idle in a transaction.",
+        sessions.longest_idle,
+    );
+}
+
 fn statistics(page: &mut MetricsPage, stats: &Statistics) {
+    let hours = stats.hours_until_full().map_or("+Inf".to_owned(), |hours| format!("{hours:.1}"));
+    page.gauge(
+        "matriarch_disk_full_in_hours",
+        "Hours until the fullest disk is full, at the growth of the last hour.",
+        hours,
+    );
     if stats.connections_max > 0 {
+        page.gauge(
+            "matriarch_transaction_id_age",
+            "The age of the oldest unfrozen transaction ID.",
+            stats.xid_age,
+        );
         page.gauge("matriarch_connections", "Client connections in use.", stats.connections);
         page.gauge(
             "matriarch_connections_max",

@@ -1,7 +1,7 @@
 //! `GET /report` and `GET /overview`: what a person on call needs to know of one member, and of the
 //! whole cluster. A browser may reach only one member, so this member asks the others.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
 use std::time::Duration;
 
@@ -17,6 +17,7 @@ use crate::backups::{AFTER_DAMAGE, BackupCatalog, NOT_SET_UP};
 use crate::client::RestClient;
 use crate::documents::ClusterDocument;
 use crate::lenient::NumberOrText;
+use crate::statistics::Sample;
 use crate::status::{NodeStatus, Retrying, WalPosition};
 use crate::{documents, health, metrics, wall_clock};
 
@@ -55,6 +56,12 @@ pub struct OverviewDocument {
     pub former: Vec<String>,
     /// Members that did not answer this member.
     pub silent: Vec<String>,
+    /// The kind of the store.
+    pub store: String,
+    /// off, on or quorum.
+    pub synchronous_mode: String,
+    /// What only a comparison of the reports shows.
+    pub warnings: Vec<String>,
     /// The reports of the members that run matriarch. This member's is the first.
     pub reports: Vec<MemberReport>,
 }
@@ -93,6 +100,16 @@ pub struct MemberReport {
     pub logical_slots: Vec<String>,
     /// The last backups; null if this member does not lead, or backups are off.
     pub backups: Option<BackupCatalog>,
+    /// What the clients wait for, if it has stopped all writes; otherwise empty.
+    pub stall: String,
+    /// Each HAProxy that checks it, and each PgBouncer that it controls.
+    pub proxies: Vec<String>,
+    /// The names of the standbys that stream from it.
+    pub standbys: Vec<String>,
+    /// The versions of PostgreSQL and matriarch, for people.
+    pub versions: String,
+    /// One sample a minute, for the last hour.
+    pub trend: Vec<Sample>,
 }
 
 impl MemberReport {
@@ -107,6 +124,9 @@ impl MemberReport {
             last
         });
         let obstacles = status.why.obstacles.iter().map(|(name, why)| (name.to_string(), why.clone()));
+        let (server, sessions) = (status.postgres.server.as_ref(), &status.postgres.sessions);
+        let postgres = server
+            .map(|server| format!("PostgreSQL {}.{}, ", server.version / 10_000, server.version % 10_000));
         Self {
             name: status.name.to_string(),
             because: status.why.because.clone(),
@@ -122,6 +142,20 @@ impl MemberReport {
             inactive_slots: stats.inactive_slots.clone(),
             logical_slots: status.replication.logical_slots.clone().unwrap_or_default(),
             backups,
+            stall: sessions.waits.clone().filter(|_| sessions.is_stalled).unwrap_or_default(),
+            proxies: status
+                .settings
+                .pgbouncers
+                .iter()
+                .map(|console| format!("PgBouncer at {console}"))
+                .collect(),
+            standbys: server
+                .iter()
+                .flat_map(|server| &server.senders)
+                .map(|sender| sender.application_name.clone())
+                .collect(),
+            versions: format!("{}matriarch {}", postgres.unwrap_or_default(), crate::MATRIARCH_VERSION),
+            trend: stats.trend.clone(),
         }
     }
 
@@ -133,41 +167,69 @@ impl MemberReport {
     }
 }
 
+/// Returns a warning for each proxy that knows only some members. Its clients are cut off if another one leads.
+#[must_use]
+pub fn proxy_warnings(reports: &[MemberReport]) -> Vec<String> {
+    let all: BTreeSet<&String> = reports.iter().flat_map(|report| &report.proxies).collect();
+    // An older version reports no proxies.
+    let lacking = reports.iter().filter(|report| !report.versions.is_empty()).flat_map(|MemberReport { name, proxies, .. }| {
+        all.iter().filter(|proxy| !proxies.contains(proxy)).map(move |proxy| match proxy.starts_with("HAProxy") {
+            true => format!("{proxy} cannot reach {name}: give it the output of matriarchctl haproxy, and reload it"),
+            false => format!("{name} does not control {proxy}: move the section pgbouncer into matriarchctl edit-config"),
+        })
+    });
+    lacking.collect()
+}
+
 /// Returns the warnings of this member, most with the name of a page that helps. The limits are
 /// those of the alerts.
 fn warnings(status: &NodeStatus) -> Vec<String> {
     let (name, stats) = (&status.name, &status.postgres.statistics);
     let mut list = Vec::new();
+    if let Some(waits) = &status.postgres.sessions.waits {
+        list.push(format!("On {name}, {waits}. See Troubleshooting: The application hangs."));
+    }
+    if stats.xid_age > 150_000_000 {
+        list.push(format!(
+            "The oldest transaction ID on {name} is {} million old. See Troubleshooting: The application hangs.",
+            stats.xid_age / 1_000_000
+        ));
+    }
+    if let Some(hours) = stats.hours_until_full().filter(|hours| *hours < 12.0) {
+        list.push(format!(
+            "The disk of {name} will be full in {hours:.1} hours. See Troubleshooting: The disk fills."
+        ));
+    }
     let fullest = stats.disks.values().copied().fold(0.0, f64::max);
     if status.postgres.disk_full {
-        list.push(format!("The disk of {name} is full. See the page: The disk fills."));
+        list.push(format!("The disk of {name} is full. See Troubleshooting: The disk fills."));
     } else if fullest > 0.8 {
         list.push(format!(
-            "The disk of {name} is {:.0} % full. See the page: The disk fills.",
+            "The disk of {name} is {:.0} % full. See Troubleshooting: The disk fills.",
             fullest * 100.0
         ));
     }
     if stats.unarchived > 10 {
         list.push(format!(
-            "{} WAL segments on {name} are not archived. See the page: The disk fills.",
+            "{} WAL segments on {name} are not archived. See Troubleshooting: The disk fills.",
             stats.unarchived
         ));
     }
     let (used, possible) = (stats.connections, stats.connections_max);
     if used.saturating_mul(10) > possible.saturating_mul(8) {
         list.push(format!(
-            "{used} of {possible} connections to {name} are in use. See the page: Connections are exhausted."
+            "{used} of {possible} connections to {name} are in use. See Troubleshooting: Connections are exhausted."
         ));
     }
     let position = status.postgres.server.as_ref().map(|server| &server.position);
     if matches!(position, Some(WalPosition::Standby { paused: true, .. })) {
         list.push(format!(
-            "The replay of WAL on {name} is paused. See the page: A replica is behind, or gone."
+            "The replay of WAL on {name} is paused. See Troubleshooting: A replica is behind, or gone."
         ));
     } else if metrics::replay_lag(status).is_some_and(|(bytes, seconds)| bytes > 100_000_000 || seconds > 5.0)
     {
         list.push(format!(
-            "{name} is more than 5 s or 100 MB behind the leader. See the page: A replica is behind, or gone."
+            "{name} is more than 5 s or 100 MB behind the leader. See Troubleshooting: A replica is behind, or gone."
         ));
     }
     if stats.approvals > 0 {
@@ -188,7 +250,7 @@ fn warnings(status: &NodeStatus) -> Vec<String> {
     if let Some(damage) = status.backups.damage() {
         list.push(format!("The last verification of the backups says that {damage}: {AFTER_DAMAGE}."));
     } else if !status.backups.error.is_empty() {
-        list.push(format!("The last work on the backups failed on {name}: {}", status.backups.error));
+        list.push(format!("The last backup job failed on {name}: {}", status.backups.error));
     }
     list
 }
@@ -272,6 +334,9 @@ pub fn document(
         missing: names(&status.why.missing),
         former: names(&status.why.former),
         silent: names(&others.silent),
+        store: status.settings.store.to_owned(),
+        synchronous_mode: format!("{:?}", status.settings.synchronous_mode).to_lowercase(),
+        warnings: Vec::new(),
         reports: [MemberReport::of(status, now)].into_iter().chain(others.reports).collect(),
     }
 }

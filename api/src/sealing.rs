@@ -23,7 +23,7 @@ impl SealingKey {
     }
 
     /// Returns the encrypted bytes and their nonce, in Base64. They can be opened only with the same `context`.
-    /// `None` if the system gives no random numbers.
+    /// `None` if the system provides no random numbers.
     #[must_use]
     pub fn seal(&self, context: &str, mut bytes: Vec<u8>) -> Option<String> {
         let mut nonce = [0; NONCE_LEN];

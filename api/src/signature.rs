@@ -30,7 +30,7 @@ pub(crate) const CHALLENGE: &str = "matriarch-challenge";
 /// How long a challenge is valid.
 const VALID_TIME: Duration = Duration::from_secs(30);
 
-/// Returns the header of a call. `None` if the challenge is malformed, or the system gives no random numbers.
+/// Returns the header of a call. `None` if the challenge is malformed, or the system provides no random numbers.
 pub(crate) fn sign_call(secret: &Secret, challenge: &str, head: &Parts, body: &[u8]) -> Option<HeaderValue> {
     let start = format!("{challenge} {:032x} {}", identity::random()?, body_digest(body));
     HeaderValue::try_from(format!("{start} {}", call_mac(secret, &start, head))).ok()
@@ -79,7 +79,7 @@ fn mac(secret: &Secret, parts: &[&[u8]]) -> String {
 /// The receiver's side: it gives challenges and checks signatures. A challenge needs no memory, so strangers can ask
 /// for any number.
 pub(crate) struct SignatureChecker {
-    /// Differs for each start of a server. `None` if the system gives no random numbers: no signature is then valid.
+    /// Differs for each start of a server. `None` if the system provides no random numbers: no signature is then valid.
     server: Option<u128>,
     /// The signatures that were accepted, with the time of their challenge.
     used: Mutex<BTreeMap<String, Moment>>,

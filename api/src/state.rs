@@ -15,7 +15,9 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 use crate::access::AccessRules;
 use crate::command::{CommandReply, PendingCommand, RestCommand};
 use crate::failed_logins::FailedLogins;
+use crate::invitations::Invitations;
 use crate::overview::ReportCache;
+use crate::proxies::Proxies;
 use crate::recording::RecentDecisions;
 use crate::response::ResponseHeaders;
 use crate::server::ServerInputs;
@@ -65,6 +67,8 @@ pub(crate) struct ApiState {
     /// The wrong passwords of each client.
     pub(crate) failed_logins: Mutex<FailedLogins>,
     pub(crate) reports: ReportCache,
+    pub(crate) invitations: Invitations,
+    pub(crate) proxies: Proxies,
     pub(crate) signatures: SignatureChecker,
     rendered: ArcSwap<CachedDocument>,
     /// Until then, a failed health check waits: the node has just replaced another daemon.
@@ -111,6 +115,8 @@ impl ApiState {
             failed_logins: Mutex::default(),
             hostname: rustix::system::uname().nodename().to_string_lossy().into_owned(),
             reports: ReportCache::default(),
+            invitations: Invitations::default(),
+            proxies: Proxies::default(),
             signatures: SignatureChecker::new(),
             rendered: ArcSwap::from_pointee(rendered),
             starting,

@@ -3,6 +3,12 @@
 
 use std::collections::BTreeMap;
 
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// A forecast needs the readings of this many seconds.
+const MIN_TREND: u64 = 600;
+
 /// The values of one reading.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Statistics {
@@ -30,4 +36,59 @@ pub struct Statistics {
     pub certificates: BTreeMap<String, u64>,
     /// Requests that wait for the approval of a second person.
     pub approvals: u64,
+    /// The age of the oldest unfrozen transaction ID in any database.
+    pub xid_age: u64,
+    /// Committed transactions since the last reset, also read-only ones.
+    pub commits: u64,
+    /// The readings of the last hour, oldest first.
+    pub trend: Vec<Sample>,
+}
+
+/// One point of the graphs on the status page.
+#[derive(Debug, Clone, Copy, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
+pub struct Sample {
+    /// The time, in seconds since 1970.
+    pub at: u64,
+    /// WAL of the leader that was not replayed here, in bytes; null if that is not known.
+    pub lag: Option<u64>,
+    /// Commits per second since the sample before; null if that is not known.
+    pub commits: Option<u64>,
+    /// Client connections; null if Postgres did not answer.
+    pub connections: Option<u64>,
+    /// The used part of the fullest disk, from 0 to 1.
+    pub disk: f64,
+}
+
+impl Statistics {
+    /// Returns the hours until the fullest disk is full, at its growth in the last hour. `None` unless it has grown in
+    /// both halves of that time, because one large file is not a trend.
+    #[must_use]
+    pub fn hours_until_full(&self) -> Option<f64> {
+        let (first, middle, last) =
+            (self.trend.first()?, self.trend.get(self.trend.len() / 2)?, self.trend.last()?);
+        let per_hour = |from: &Sample, to: &Sample| {
+            (to.disk - from.disk) * 3600.0 / to.at.saturating_sub(from.at).max(1) as f64
+        };
+        let growth = per_hour(first, middle).min(per_hour(middle, last));
+        (last.at >= first.at + MIN_TREND && growth > 0.0).then(|| (1.0 - last.disk) / growth)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_steady_growth_fills_the_disk() {
+        let hours = |step: u64, disks: [f64; 3]| {
+            let trend = (0..)
+                .zip(disks)
+                .map(|(index, disk)| Sample { at: index * step, disk, ..Sample::default() })
+                .collect();
+            Statistics { trend, ..Statistics::default() }.hours_until_full()
+        };
+        assert_eq!(hours(1800, [0.25, 0.375, 0.5]), Some(2.0));
+        assert_eq!(hours(1800, [0.25, 0.5, 0.5]), None);
+        assert_eq!(hours(60, [0.25, 0.375, 0.5]), None);
+    }
 }

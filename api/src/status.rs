@@ -6,12 +6,13 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use matriarch_config::{NodeName, Tags};
+use matriarch_config::{Address, NodeName, SynchronousMode, Tags};
 use matriarch_dcs::{Epoch, Lsn, Moment, SystemId, Timeline};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::activity::SessionSummary;
 use crate::backups::BackupCatalog;
 use crate::statistics::Statistics;
 
@@ -200,6 +201,8 @@ pub struct PostgresStatus {
     pub foreign_senders: ForeignWalSenders,
     /// Values for alerts, at most a minute old.
     pub statistics: Arc<Statistics>,
+    /// What its clients wait for, a few seconds old.
+    pub sessions: SessionSummary,
 }
 
 /// The settings in force that answers need.
@@ -217,6 +220,12 @@ pub struct PublishedSettings {
     pub loop_wait: Duration,
     /// The maximum lag of a ready replica, in bytes (`maximum_lag_on_failover`).
     pub maximum_lag: u64,
+    /// `synchronous_mode`.
+    pub synchronous_mode: SynchronousMode,
+    /// The kind of the store, for people.
+    pub store: &'static str,
+    /// The consoles of PgBouncer that this node controls.
+    pub pgbouncers: Vec<Address>,
 }
 
 /// Restarts that are needed or scheduled.
@@ -331,6 +340,7 @@ impl NodeStatus {
                 untested: String::new(),
                 foreign_senders: ForeignWalSenders::default(),
                 statistics: Arc::default(),
+                sessions: SessionSummary::default(),
             },
             lease: None,
             settings: PublishedSettings {
@@ -340,6 +350,9 @@ impl NodeStatus {
                 ttl: Duration::from_secs(30),
                 loop_wait: Duration::from_secs(10),
                 maximum_lag: 1_048_576,
+                synchronous_mode: SynchronousMode::Off,
+                store: "",
+                pgbouncers: Vec::new(),
             },
             restart: RestartStatus { parameters: BTreeMap::new(), pending: false, scheduled: None },
             replication: ReplicationStatus {

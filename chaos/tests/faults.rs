@@ -23,7 +23,7 @@ fn problems(page: &str, last: u16, read: &dyn Fn(&str) -> Option<String>) -> Vec
         let cells: Vec<&str> = line.trim_matches('|').split(" | ").map(str::trim).collect();
         let number = cells[0].strip_prefix('F').and_then(|number| number.parse::<u16>().ok());
         let (Some(number), [_, _, by]) = (number, cells.as_slice()) else {
-            problems.push(format!("this is no row: {line}"));
+            problems.push(format!("this is not a row: {line}"));
             continue;
         };
         if !seen.insert(number) {
@@ -85,7 +85,7 @@ fn planted_gaps_are_found() {
         ("0 of 1 rows\n| F35 | Frozen | none: hard |\n", "does not say why"),
         ("1 of 1 rows\n| F35 | Frozen | somehow |\n", "names nothing"),
         ("2 of 2 rows\n| F35 | Frozen | scenario `daemon-frozen` |\n", "the page must say"),
-        ("1 of 1 rows\n| F35 | scenario `daemon-frozen` |\n", "this is no row"),
+        ("1 of 1 rows\n| F35 | scenario `daemon-frozen` |\n", "this is not a row"),
     ] {
         let found = of_one(page);
         assert!(found.iter().any(|problem| problem.contains(complaint)), "{page:?} gave {found:?}");

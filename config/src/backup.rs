@@ -298,6 +298,7 @@ pub(crate) fn problems(document: &YamlNode) -> Vec<Problem> {
         "backup.verify_schedule",
         "drill.schedule",
         "dump.schedule",
+        "maintenance.schedule",
     ] {
         if let Some((place, text, path)) = given(key)
             && CronSchedule::read(&text).is_none()
@@ -307,7 +308,7 @@ pub(crate) fn problems(document: &YamlNode) -> Vec<Problem> {
             problems.push(Problem::error(
                 &place,
                 &path,
-                format!("is {text:?}, which is no schedule"),
+                format!("is {text:?}, which is not a schedule"),
                 advice,
             ));
         }
@@ -316,7 +317,8 @@ pub(crate) fn problems(document: &YamlNode) -> Vec<Problem> {
     {
         if Repository::read(&text).is_none() {
             let advice = "write the path of a directory, or s3://BUCKET/PATH";
-            problems.push(Problem::error(&place, &path, format!("is {text:?}, which is no storage"), advice));
+            let found = format!("is {text:?}, which is not a repository");
+            problems.push(Problem::error(&place, &path, found, advice));
         }
     }
     for (place, text, path) in ["drill.directory", "dump.directory"].into_iter().filter_map(given) {

@@ -171,7 +171,7 @@ impl<'a> DocumentChecker<'a> {
         let (found, advice) = match key.effect {
             KeyEffect::Now => return,
             KeyEffect::Later => {
-                ("is known, but matriarch does not act on it yet", "nothing follows from it on this node")
+                ("is known, but matriarch does not act on it yet", "it has no effect on this node")
             }
             KeyEffect::Never(why) => ("has no effect", why),
         };

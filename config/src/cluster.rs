@@ -247,6 +247,7 @@ impl ClusterConfig {
             check::check(&tree, DocumentKind::Bootstrap, &load::methods(&tree));
         problems.extend(slots::problems(&tree));
         problems.extend(backup::problems(&tree));
+        crate::pgbouncer::check(&tree, &mut problems);
         problems.extend(check_postgresql::problems(&tree, "postgresql"));
         problems.retain(|problem| problem.severity == Severity::Error);
         for problem in &mut problems {

@@ -29,6 +29,7 @@ pub const OPERATE_SETTINGS: &[&str] = &[
     "standby_cluster.primary_slot_name",
     "standby_cluster.application_name",
     "standby_cluster.recovery_min_apply_delay",
+    "maintenance.*",
     "drill.schedule",
     "drill.max_*",
     "drill.amcheck",

@@ -128,7 +128,7 @@ impl CtlConfig {
         let (name, port) = host.rsplit_once(':').unwrap_or((host, "2379"));
         let name = if name.is_empty() { "localhost" } else { name };
         let address = Address::parse(&format!("{name}:{port}"))
-            .ok_or_else(|| wrong(format!("is {url:?}, and {host:?} is no host and port")))?;
+            .ok_or_else(|| wrong(format!("is {url:?}, and {host:?} is not a host and port")))?;
         if !namespace.trim_matches('/').is_empty() {
             self.namespace = format!("/{namespace}");
         }
@@ -190,7 +190,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (file, mut unreadable) = (dir.path().join("matriarch.yml"), None);
         assert_eq!(node_file(&file, &mut unreadable), None);
-        assert!(unreadable.is_none(), "a missing file is no problem");
+        assert!(unreadable.is_none(), "a missing file is not a problem");
         std::fs::write(&file, "scope: demo").unwrap();
         assert_eq!(node_file(&file, &mut unreadable), Some(file.clone()));
         // A path below a file cannot be opened, not even by root.

@@ -40,7 +40,7 @@ pub fn join_continued(text: &str) -> String {
 fn refusal_of_line(line: &str) -> Option<String> {
     let fields = match fields(line) {
         Ok(fields) => fields,
-        Err(()) => return Some("has a quotation mark without its other half".to_owned()),
+        Err(()) => return Some("has an unmatched quotation mark".to_owned()),
     };
     let mut fields = fields.iter().map(String::as_str);
     let connection = fields.next()?;
@@ -48,7 +48,7 @@ fn refusal_of_line(line: &str) -> Option<String> {
         return None;
     }
     if !CONNECTIONS.contains(&connection) {
-        return Some(format!("begins with {connection:?}, which is none of {}", CONNECTIONS.join(", ")));
+        return Some(format!("begins with {connection:?}, which is not one of {}", CONNECTIONS.join(", ")));
     }
     for what in ["database", "role"] {
         if fields.next().is_none() {
@@ -66,7 +66,7 @@ fn refusal_of_line(line: &str) -> Option<String> {
     };
     // Postgres 18 and later have this method.
     if !METHODS.contains(&method) && method != "oauth" {
-        return Some(format!("has the method {method:?}, which is none of {}", METHODS.join(", ")));
+        return Some(format!("has the method {method:?}, which is not one of {}", METHODS.join(", ")));
     }
     if method == "peer" && connection != "local" {
         return Some("has the method peer, which only local connections can have".to_owned());
@@ -171,7 +171,7 @@ fn address_refusal<'a>(address: &str, rest: &mut impl Iterator<Item = &'a str>) 
             Ok(IpAddr::V6(_)) => 128,
             Err(_) if is_short_ipv4(ip) => 32,
             Err(_) => {
-                return Some(format!("has the address {address:?}, which is no IP address with a mask"));
+                return Some(format!("has the address {address:?}, which is not an IP address with a mask"));
             }
         };
         let is_valid = bits.parse::<u8>().is_ok_and(|bits| bits <= max_bits);

@@ -16,11 +16,13 @@ mod dump;
 mod environment;
 pub mod hba;
 mod hooks;
+mod invitation;
 mod keyring;
 mod keys;
 mod legacy;
 mod load;
 mod log;
+mod maintenance;
 mod managed_parameters;
 mod merged_settings;
 mod misplaced;
@@ -78,14 +80,16 @@ pub use drill::DrillSettings;
 pub use dump::DumpSettings;
 pub use environment::process_environment;
 pub use hooks::{Hooks, SmokeTestConfig};
+pub use invitation::Invitation;
 pub use keyring::{Keyring, KeyringConfig, PasswordStage, ROOT_FILE, SharedPassword, TlsMode};
 pub use load::{LoadedConfig, examine, load, merged, readable_files, unprotected_settings};
 pub use log::{LogConfig, LogFormat, LogLevel, LogType};
+pub use maintenance::MaintenanceWindow;
 pub use merged_settings::{
     CloneSettings, MergedSettings, OperatorCommands, RecoverySettings, RepairSettings,
 };
 pub use name::{BadName, NodeName};
-pub use new_cluster::{AUTHORITY_FILE, NewNode, PASSWORD_FILES, named_address};
+pub use new_cluster::{AUTHORITY_FILE, NewNode, PASSWORD_FILES, WITNESS, named_address};
 pub use node::{
     LeaseFirewall, MatriarchConfig, NodeConfig, RecorderConfig, RewindPolicy, WatchdogConfig, WatchdogMode,
 };
@@ -108,6 +112,6 @@ pub use tags::Tags;
 pub use unreadable_settings::leader_obstacles;
 pub use users::{PasswordHash, RestUser, UserRight};
 pub use version_features::VersionFeature;
-pub use witness::{WitnessConfig, load_witness};
+pub use witness::{WitnessConfig, is_witness, load_witness};
 pub use write::{yaml, yaml_line};
 pub use yaml::yaml_value;

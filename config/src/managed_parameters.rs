@@ -85,7 +85,7 @@ impl ManagedParameter {
     pub(crate) fn refusal(&self, place: &ValueOrigin, path: &str, value: &str) -> Problem {
         let found = match self.accepts {
             AcceptedValues::Nothing => "is ignored, because matriarch sets it itself".to_owned(),
-            _ => format!("is {value:?}, which it cannot be; {} is used", self.default),
+            _ => format!("is {value:?}, which is not allowed; {} is used", self.default),
         };
         let advice = match self.accepts {
             AcceptedValues::Nothing => "remove it".to_owned(),

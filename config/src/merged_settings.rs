@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use crate::custom_methods::ReplicaMethod;
 use crate::hooks::Hooks;
+use crate::maintenance::MaintenanceWindow;
 use crate::managed_parameters;
+use crate::pgbouncer::PgBouncerConfig;
 use crate::problem::{Problem, Severity, ValueOrigin};
 use crate::program_arguments::{PostgresTool, ToolArguments};
 use crate::quantity;
@@ -49,6 +51,10 @@ pub struct MergedSettings {
     pub matriarch: MatriarchConfig,
     /// What the daemon calls when something happens.
     pub hooks: Hooks,
+    /// The section `pgbouncer` of the node's file, or else that of the cluster.
+    pub pgbouncer: Option<PgBouncerConfig>,
+    /// When pending restarts are done.
+    pub maintenance: Option<MaintenanceWindow>,
     /// The backups, if they are configured.
     pub backup: Option<BackupConfig>,
     /// Warnings about ignored settings.
@@ -183,6 +189,8 @@ impl MergedSettings {
                 .unwrap_or(Duration::from_secs(60)),
             matriarch: node.matriarch.over(&document),
             hooks: node.hooks.merged_with(&document),
+            pgbouncer: node.pgbouncer.clone().or_else(|| PgBouncerConfig::from_tree(&document)),
+            maintenance: MaintenanceWindow::read(&document),
             backup,
             warnings,
         }

@@ -102,7 +102,7 @@ fn describe_place(place: &str, document: DocumentKind, below_bootstrap: bool) ->
     match (document, place) {
         (DocumentKind::Store, _) if shared => format!("to {place}"),
         (DocumentKind::Bootstrap, _) if shared => format!("to bootstrap.dcs.{place}"),
-        (DocumentKind::Store | DocumentKind::Bootstrap, _) => format!("into each node's file, as {place}"),
+        (DocumentKind::Store | DocumentKind::Bootstrap, _) => format!("in each node's file, as {place}"),
         (DocumentKind::Local, _) if shared && (below_bootstrap || !is_allowed_in(place, KeyScope::Local)) => {
             format!(
                 "to the settings of the whole cluster: set {place} with matriarchctl edit-config, or for a new cluster as \

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use crate::environment::{self, Environment};
 use crate::problem::{Problem, ValueOrigin};
-use crate::sample_config::{PLACEHOLDER, list, put, with_comments};
+use crate::sample_config::{PLACEHOLDER, RunningServer, list, put, with_comments};
 use crate::tree::YamlNode;
 use crate::yaml::{self, YamlSource};
 
@@ -19,7 +19,7 @@ bootstrap:
   initdb: [data-checksums, {encoding: UTF8}, {auth: scram-sha-256}]
 ";
 
-const COMMENTS: [(&str, &str); 5] = [
+pub(crate) const COMMENTS: [(&str, &str); 5] = [
     ("scope", "The name of the cluster, and of this node in it."),
     ("restapi", "The other members and HAProxy ask this address."),
     ("raft", "The members keep the records of the cluster themselves, in this store."),
@@ -29,6 +29,11 @@ const COMMENTS: [(&str, &str); 5] = [
 
 /// The ports that a new node uses.
 const PORTS: [(&str, u16); 3] = [("restapi", 8008), ("postgresql", 5432), ("raft", 2222)];
+
+/// The name of a witness begins like this.
+pub const WITNESS: &str = "witness";
+/// Where a witness keeps the store. The package creates it, also on a host without Postgres.
+const STATE_DIR: &str = "/var/lib/matriarch";
 
 /// A node of a new cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -53,6 +58,10 @@ pub struct NewNode {
     pub peer: bool,
     /// For a cluster that is restored from its backups: the section `bootstrap`, and changes of other sections.
     pub restored: Option<serde_json::Value>,
+    /// Settings that replace the usual ones, for a cluster that begins with a running server.
+    pub changes: Option<serde_json::Value>,
+    /// The node is only a voter of the embedded store.
+    pub is_witness: bool,
 }
 
 /// The password files of a new cluster: the section that each one is for, and its name.
@@ -67,6 +76,97 @@ pub const PASSWORD_FILES: [(&str, &str); 4] = [
 pub const AUTHORITY_FILE: &str = "authority.pem";
 
 impl NewNode {
+    fn ip(&self) -> Option<IpAddr> {
+        self.host.trim_matches(['[', ']']).parse().ok()
+    }
+
+    /// Returns true if its address is a loopback address.
+    #[must_use]
+    pub fn is_on_loopback(&self) -> bool {
+        self.ip().is_some_and(|ip| ip.is_loopback())
+    }
+
+    fn listen(&self) -> &str {
+        match self.ip() {
+            // Nodes on the loopback addresses of one machine share the ports.
+            _ if self.is_on_loopback() => &self.host,
+            Some(IpAddr::V4(_)) => "0.0.0.0",
+            Some(IpAddr::V6(_)) | None => "*",
+        }
+    }
+
+    /// Adds rules for the roles of matriarch. If the server rejects some hosts, only the members come before that rule.
+    fn admit_members(&self, superuser: &str, hba: &mut Vec<String>) {
+        // The method md5 takes both kinds of stored passwords, and uses SCRAM where it can.
+        let rules = |host: &str| {
+            let address = match host.trim_matches(['[', ']']).parse() {
+                Ok(IpAddr::V4(ip)) => format!("{ip}/32"),
+                Ok(IpAddr::V6(ip)) => format!("{ip}/128"),
+                Err(_) => host.to_owned(),
+            };
+            [
+                format!("host all \"{superuser}\" {address} md5"),
+                format!("host replication replicator {address} md5"),
+            ]
+        };
+        if let Some(at) = hba.iter().position(|rule| rule.split_whitespace().any(|word| word == "reject")) {
+            let members = ["samehost", &self.host].into_iter().chain(self.others.iter().map(String::as_str));
+            hba.splice(at..at, members.flat_map(rules));
+        }
+        hba.extend(rules("all"));
+    }
+
+    /// Takes the port, access rules, parameters and slots of a running server. Returns the `changes` for the other
+    /// members, and the settings that were left out, with the reasons.
+    pub fn take_over(
+        &mut self,
+        mut server: RunningServer,
+        slots: &[String],
+    ) -> (serde_json::Value, Vec<String>) {
+        // No client can verify Debian's default certificate, so that of the cluster replaces it.
+        let is_default = server.setting("ssl_cert_file").is_some_and(|file| file.contains("snakeoil"));
+        if is_default || server.setting("ssl") != Some("on") {
+            server
+                .settings
+                .retain(|name, _| !["ssl", "ssl_cert_file", "ssl_key_file"].contains(&name.as_str()));
+        } else {
+            server.settings.entry("ssl_cert_file".to_owned()).or_insert_with(|| "server.crt".to_owned());
+        }
+        let superuser = server.login.get("username").map_or("postgres", String::as_str);
+        self.admit_members(superuser, &mut server.hba);
+        let (mut tree, mut left_out) = (YamlNode::empty(), Vec::new());
+        put(&mut tree, "postgresql.authentication.superuser.username", superuser);
+        server.add_settings(&mut tree, &mut left_out);
+        if !slots.is_empty() {
+            // The leader drops an idle slot that it does not know.
+            let kept: Vec<_> = slots.iter().map(|name| serde_json::json!({"name": name})).collect();
+            tree.merge(YamlNode::from_json(
+                &serde_json::json!({"bootstrap": {"dcs": {"ignore_slots": kept}}}),
+                &ValueOrigin::Document,
+            ));
+        }
+        let mut shared = tree.clone();
+        ["postgresql.data_dir", "postgresql.config_dir"].iter().for_each(|path| drop(shared.take_at(path)));
+        if self.own_dir.is_some() {
+            shared.take_at("postgresql.parameters.unix_socket_directories");
+        }
+        // Without this section, a member never creates an empty cluster.
+        shared.put("bootstrap", YamlNode::from_json(&serde_json::Value::Null, &ValueOrigin::Document));
+        let port = server.setting("port").unwrap_or("5432");
+        // Other addresses would need a restart.
+        let is_reachable =
+            |all: &String| all.split(',').any(|one| ["*", self.listen(), &self.host].contains(&one));
+        let listen = server.setting("listen_addresses").map(|all| all.replace(' ', "")).filter(is_reachable);
+        put(
+            &mut tree,
+            "postgresql.listen",
+            &format!("{}:{port}", listen.as_deref().unwrap_or(self.listen())),
+        );
+        put(&mut tree, "postgresql.connect_address", &format!("{}:{port}", self.host));
+        self.changes = Some(tree.exact_json());
+        (shared.exact_json(), left_out)
+    }
+
     /// Returns the configuration as YAML. Settings from environment variables take precedence.
     ///
     /// # Errors
@@ -77,13 +177,7 @@ impl NewNode {
         put(&mut tree, "scope", &self.scope);
         put(&mut tree, "name", &self.name);
         let [rest, postgres, raft] = PORTS.map(|(_, port)| port);
-        let ip = self.host.trim_matches(['[', ']']).parse::<IpAddr>().ok();
-        let listen = match ip {
-            // Nodes on the loopback addresses of one machine share the ports.
-            Some(ip) if ip.is_loopback() => &self.host,
-            Some(IpAddr::V4(_)) => "0.0.0.0",
-            Some(IpAddr::V6(_)) | None => "*",
-        };
+        let (ip, listen) = (self.ip(), self.listen());
         for (section, port) in [("restapi", rest), ("postgresql", postgres)] {
             put(&mut tree, &format!("{section}.listen"), &format!("{listen}:{port}"));
             put(&mut tree, &format!("{section}.connect_address"), &format!("{}:{port}", self.host));
@@ -141,12 +235,23 @@ impl NewNode {
             tree.take("bootstrap");
             tree.merge(YamlNode::from_json(restored, &ValueOrigin::Document));
         }
+        if let Some(changes) = &self.changes {
+            tree.merge(YamlNode::from_json(changes, &ValueOrigin::Document));
+        }
+        if self.is_witness {
+            ["name", "restapi", "bootstrap", "postgresql", "matriarch"]
+                .iter()
+                .for_each(|key| drop(tree.take(key)));
+            let dir = self.own_dir.clone().unwrap_or_else(|| Path::new(STATE_DIR).join(&self.scope));
+            put(&mut tree, "raft.data_dir", &path(&dir.join("raft")));
+            put(&mut tree, "raft.witness", "true");
+        }
         tree.merge(given);
         Ok(with_comments(&tree, &COMMENTS))
     }
 }
 
-/// Splits `NAME=ADDRESS`. Returns `None` if it is no name and address.
+/// Splits `NAME=ADDRESS`. Returns `None` if it is not a name and address.
 #[must_use]
 pub fn named_address(text: &str) -> Option<(String, String)> {
     let (name, host) = text.split_once('=')?;
@@ -174,6 +279,8 @@ mod tests {
             passwords: Some("/etc/matriarch/passwords".into()),
             peer: true,
             restored: None,
+            changes: None,
+            is_witness: false,
         }
     }
 
@@ -240,5 +347,15 @@ mod tests {
     fn two_clusters_of_a_host_do_not_share_their_pgpass() {
         let pgpass = |dir: &str| loaded(NewNode { data_dir: dir.into(), ..node() }).node.postgresql.pgpass;
         assert_ne!(pgpass("/srv/orders"), pgpass("/srv/shop"));
+    }
+
+    #[test]
+    fn a_takeover_lets_only_members_past_a_reject_rule() {
+        let (own, reject) = ("local all all peer", "host all all 0.0.0.0/0 reject");
+        let mut hba = vec![own.to_owned(), reject.to_owned()];
+        NewNode { others: vec!["10.0.0.2".to_owned()], ..node() }.admit_members("postgres", &mut hba);
+        let at = |rule: &str| hba.iter().position(|line| line == rule).unwrap();
+        let order = [own, "host all \"postgres\" 10.0.0.2/32 md5", reject, "host all \"postgres\" all md5"];
+        assert!(order.map(at).is_sorted(), "{hba:?}");
     }
 }

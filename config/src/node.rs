@@ -377,7 +377,7 @@ fn name(tree: &YamlNode, problems: &mut Vec<Problem>) -> Option<NodeName> {
 fn standby_name_warning(place: &ValueOrigin, name: &NodeName) -> Option<Problem> {
     let found = match name.as_str() {
         text if !text.is_ascii() => {
-            "has letters beyond ASCII, which Postgres replaces in the names of standbys"
+            "has non-ASCII characters, which Postgres replaces in the names of standbys"
         }
         text if text.len() > 63 => {
             "is longer than 63 bytes, which is all that Postgres keeps of a standby's name"

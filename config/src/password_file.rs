@@ -8,7 +8,7 @@ use crate::read;
 use crate::tree::{YamlNode, YamlValue};
 
 /// Sections that have a `password`.
-const SECTIONS: [&str; 9] = [
+pub(crate) const SECTIONS: [&str; 9] = [
     "restapi.authentication",
     "ctl.authentication",
     "etcd3",
@@ -52,7 +52,7 @@ fn insert_one(tree: &mut YamlNode, section: &str, credentials: Option<&str>) -> 
     let place = tree.place_of(&key);
     let wrong = |found: String, advice: &str| Problem::error(&place, &key, found, advice);
     if read::text(tree, &password).is_some() {
-        return Err(wrong(format!("is there together with {password}"), "remove one of them"));
+        return Err(wrong(format!("is set together with {password}"), "remove one of them"));
     }
     let Some(file) = located(file, credentials) else {
         let found = format!("begins with {CREDENTIALS}, which only a service of systemd has");

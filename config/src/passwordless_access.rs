@@ -39,8 +39,9 @@ fn short_password(tree: &YamlNode) -> Option<Problem> {
     let key = "restapi.authentication.password";
     let length = read::text(tree, key)?.chars().count();
     (length < SHORTEST_PASSWORD).then(|| {
-        let found =
-            format!("has {length} characters, and who guesses it can run commands as the server's user");
+        let found = format!(
+            "has {length} characters, and anyone who guesses it can run commands as the server's user"
+        );
         let advice = "write the same long random text for all members, such as openssl rand -hex 24 prints";
         Problem::warning(&tree.place_of(key), key, found, advice)
     })

@@ -116,7 +116,7 @@ pub(crate) fn check(tree: &YamlNode, problems: &mut Vec<Problem>) {
     for console in consoles.iter().filter(|text| Address::parse(text).is_none()) {
         wrong(
             "consoles",
-            format!("has {console:?}, which is no host:port"),
+            format!("has {console:?}, which is not a host:port"),
             "write for example 10.0.0.21:6432",
         );
     }
@@ -174,7 +174,7 @@ mod tests {
     fn contradictions_are_named() {
         for (section, said) in [
             (json!({"username": "a"}), "names no consoles"),
-            (json!({"consoles": ["db1"]}), "which is no host:port"),
+            (json!({"consoles": ["db1"]}), "which is not a host:port"),
             (json!({"consoles": ["a:1"], "address_file": "/x"}), "without databases"),
             (json!({"consoles": ["a:1"], "config_file": "/x"}), "has no {name}"),
             (json!({"consoles": ["a:1"], "config_file": "/{name}", "command": "c"}), "beside config_file"),

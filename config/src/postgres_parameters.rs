@@ -56,7 +56,7 @@ pub fn refusal(name: &str, value: &str) -> Option<(String, String)> {
     if !is_name(name) {
         let advice =
             "use letters, digits, _, $ and dots, and begin with a letter; to include a file, use custom_conf";
-        return Some(("is no name that a parameter can have".to_owned(), advice.to_owned()));
+        return Some(("is not a valid parameter name".to_owned(), advice.to_owned()));
     }
     if let Some(found) = why_uncheckable(value) {
         return Some((found.to_owned(), "write another value".to_owned()));
@@ -127,7 +127,7 @@ pub fn similar_name(name: &str) -> Option<&'static str> {
 /// The warning for a misspelt parameter name.
 pub(crate) fn mistyped(place: &ValueOrigin, path: &str, name: &str) -> Option<Problem> {
     let suggestion = similar_name(name)?;
-    let found = "is no parameter of Postgres, so members leave it out";
+    let found = "is not a parameter of Postgres, so members leave it out";
     Some(Problem::warning(place, path, found, format!("did you mean {suggestion}?")))
 }
 

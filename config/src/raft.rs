@@ -113,7 +113,7 @@ impl RaftConfig {
                 Some(_) => {}
                 None => wrong(
                     "raft.partner_addrs",
-                    format!("names {text:?}, which is no host and port"),
+                    format!("names {text:?}, which is not a host and port"),
                     "write partner_addrs: [10.0.0.2:2222, 10.0.0.3:2222]",
                 ),
             }
@@ -194,7 +194,7 @@ impl RaftConfig {
             let length = password.as_ref().map_or(SHORTEST_PASSWORD, |text| text.reveal().chars().count());
             if length < SHORTEST_PASSWORD {
                 let found = format!(
-                    "has {length} characters, and who guesses it can run commands as the user of Postgres"
+                    "has {length} characters, and anyone who guesses it can run commands as the user of Postgres"
                 );
                 problems.push(warning(key, found, password_advice));
             }

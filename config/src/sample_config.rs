@@ -39,7 +39,7 @@ const SKIPPED_PARAMETERS: [&str; 10] = [
 ];
 
 /// The comment in a configuration for a running server.
-const RUNNING_COMMENT: &str = "The server of this node, which runs already: each password is the one that the role has now; a role that is missing is made with it.";
+const RUNNING_COMMENT: &str = "The server of this node, which is already running: each password is the one that the role has now; a role that is missing is made with it.";
 
 /// What is known about the machine and its server.
 #[derive(Debug, Clone, PartialEq)]
@@ -150,28 +150,37 @@ impl SampleInput {
     }
 
     fn adopt(&self, server: &RunningServer, tree: &mut YamlNode, left_out: &mut Vec<String>) {
-        let setting =
-            |name: &str| server.settings.get(name).map(String::as_str).filter(|text| !text.is_empty());
-        if let Some(name) = setting("cluster_name") {
+        if let Some(name) = server.setting("cluster_name") {
             put(tree, "scope", name);
         }
-        let port = setting("port").unwrap_or("5432");
-        let listen = setting("listen_addresses").unwrap_or("localhost").replace(' ', "");
+        let port = server.setting("port").unwrap_or("5432");
+        let listen = server.setting("listen_addresses").unwrap_or("localhost").replace(' ', "");
         put(tree, "postgresql.listen", &format!("{listen}:{port}"));
         put(tree, "postgresql.connect_address", &format!("{}:{port}", self.host));
-        let data_dir = setting("data_directory").unwrap_or(PLACEHOLDER);
+        logins(tree, &server.login, server.password.as_ref());
+        server.add_settings(tree, left_out);
+    }
+}
+
+impl RunningServer {
+    pub(crate) fn setting(&self, name: &str) -> Option<&str> {
+        self.settings.get(name).map(String::as_str).filter(|text| !text.is_empty())
+    }
+
+    /// Adds its directories, access rules and parameters to the configuration of a node.
+    pub(crate) fn add_settings(&self, tree: &mut YamlNode, left_out: &mut Vec<String>) {
+        let data_dir = self.setting("data_directory").unwrap_or(PLACEHOLDER);
         put(tree, "postgresql.data_dir", data_dir);
-        let config_dir = setting("config_file").and_then(|file| Path::new(file).parent());
+        let config_dir = self.setting("config_file").and_then(|file| Path::new(file).parent());
         let config_dir = config_dir.unwrap_or(Path::new(data_dir));
         if config_dir != Path::new(data_dir) {
             put(tree, "postgresql.config_dir", &config_dir.display().to_string());
         }
-        logins(tree, &server.login, server.password.as_ref());
         for (parameter, file, key, rules) in [
-            ("hba_file", "pg_hba.conf", "postgresql.pg_hba", &server.hba),
-            ("ident_file", "pg_ident.conf", "postgresql.pg_ident", &server.ident),
+            ("hba_file", "pg_hba.conf", "postgresql.pg_hba", &self.hba),
+            ("ident_file", "pg_ident.conf", "postgresql.pg_ident", &self.ident),
         ] {
-            match setting(parameter) {
+            match self.setting(parameter) {
                 // The file stays under the operator's control.
                 Some(place) if Path::new(place) != config_dir.join(file) => {
                     put(tree, &format!("postgresql.parameters.{parameter}"), place);
@@ -180,7 +189,7 @@ impl SampleInput {
                 _ => {}
             }
         }
-        for (name, value) in &server.settings {
+        for (name, value) in &self.settings {
             if SKIPPED_PARAMETERS.contains(&name.as_str())
                 || managed_parameters::UPSTREAM.contains(&name.as_str())
             {

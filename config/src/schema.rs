@@ -20,7 +20,7 @@ pub fn schema() -> Value {
     schema
 }
 
-/// The schema of all keys that belong into a document.
+/// The schema of all keys that belong in a document.
 fn section(belongs: &dyn Fn(&ConfigKey) -> bool) -> Value {
     let mut root = closed();
     for key in keys::all().filter(|key| belongs(key)) {

@@ -214,7 +214,7 @@ fn endpoints(tree: &YamlNode, section: &str, tls: bool, problems: &mut Vec<Probl
         for wrong in read::names(tree, &at(key)).iter().filter(|host| !port_is_valid(host)) {
             // Do not repeat the whole URL, because it may contain a password.
             let found =
-                format!("ends in {:?}, which is no port", wrong.rsplit(':').next().unwrap_or_default());
+                format!("ends in {:?}, which is not a port", wrong.rsplit(':').next().unwrap_or_default());
             let advice = "write host:port, such as 10.0.0.1:2379";
             problems.push(Problem::error(&tree.place_of(&at(key)), &at(key), found, advice));
         }

@@ -58,7 +58,7 @@ pub(crate) fn adjust(config: &mut ClusterConfig, tree: &YamlNode, prefix: &str, 
     if adjusted != written && (tree.get("loop_wait").is_some() || tree.get("retry_timeout").is_some()) {
         let found = match is_valid {
             true => format!(
-                "stands beside loop_wait {} and retry_timeout {}, of which one is too small",
+                "is combined with loop_wait {} and retry_timeout {}, of which one is too small",
                 shown(written.0),
                 shown(written.1)
             ),

@@ -161,6 +161,13 @@ impl YamlNode {
         Some(entries.remove(index).node)
     }
 
+    /// Removes the value at a path with dots, and returns it.
+    pub(crate) fn take_at(&mut self, path: &str) -> Option<Self> {
+        let Some((key, rest)) = path.split_once('.') else { return self.take(path) };
+        let YamlValue::Map(entries) = &mut self.shape else { return None };
+        entries.iter_mut().find(|entry| entry.key == key)?.node.take_at(rest)
+    }
+
     /// Merges `over` into this map: maps are merged, other values replace, null removes.
     pub(crate) fn merge(&mut self, over: Self) {
         let over_entries = match over.shape {

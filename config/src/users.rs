@@ -136,7 +136,7 @@ pub(crate) fn check(tree: &YamlNode, problems: &mut Vec<Problem>) {
             problems.push(Problem::error(&entry.place, &path, found, advice));
         };
         if entry.key.is_empty() || entry.key.contains(':') || entry.key.chars().any(char::is_control) {
-            wrong("is no name that can be given with a password", "write a plain word without a colon");
+            wrong("is not a valid user name", "write a plain word without a colon");
         }
         if shared.as_deref() == Some(&entry.key) {
             wrong(
@@ -152,13 +152,13 @@ pub(crate) fn check(tree: &YamlNode, problems: &mut Vec<Problem>) {
         }
         if text("password").is_some_and(|given| PasswordHash::parse(given).is_none()) {
             wrong(
-                "has a password that is no argon2id hash of at most 64 MiB",
+                "has a password that is not an argon2id hash of at most 64 MiB",
                 "write the output of matriarchctl hash-password",
             );
         }
         if text("certificate").is_some_and(|given| fingerprint(given).is_none()) {
             wrong(
-                "has a certificate that is no SHA-256 fingerprint",
+                "has a certificate that is not an SHA-256 fingerprint",
                 "write the output of openssl x509 -noout -fingerprint -sha256, behind its =",
             );
         }
@@ -166,7 +166,7 @@ pub(crate) fn check(tree: &YamlNode, problems: &mut Vec<Problem>) {
         let is_user = |owner: &str| entries.iter().any(|other| other.key == owner);
         if text("owner").is_some_and(|owner| !automation || !is_user(owner)) {
             wrong(
-                "has an owner that is no user, or is no automation itself",
+                "has an owner that is not a user, or is not an automation itself",
                 "write the user who has this program's password, beside automation: on",
             );
         }

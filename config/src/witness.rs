@@ -50,6 +50,12 @@ pub fn load_witness(
     }
 }
 
+/// Returns true if the configuration has `raft.witness`.
+pub fn is_witness(path: Option<&Path>, environment: impl Iterator<Item = (String, String)>) -> bool {
+    let tree = load::merge_sources(path, environment::read(environment), &mut Vec::new());
+    tree.is_ok_and(|tree| crate::read::boolean(&tree, "raft.witness", false))
+}
+
 fn no_member(tree: &YamlNode, path: &str) -> Problem {
     let place = if tree.get("raft").is_some() { tree.place_of(path) } else { ValueOrigin::Missing };
     let advice = "write raft: with data_dir, self_addr and, as partner_addrs, the two database hosts";

@@ -45,6 +45,8 @@ pub enum RecordKey {
     /// `matriarch/audit/<name>`: number and hash of the last line in a node's audit log (only
     /// matriarch).
     Audit(NodeName),
+    /// `matriarch/removed/<name>`: a member that was removed on purpose (only matriarch).
+    Removed(NodeName),
     /// `matriarch/cluster_lock`: the lock for actions on a data directory, with its own lease (only
     /// matriarch).
     ClusterLock,
@@ -116,6 +118,7 @@ impl ClusterKeys {
             RecordKey::Restores => format!("{base}/matriarch/restores"),
             RecordKey::Operation => format!("{base}/matriarch/operation"),
             RecordKey::Audit(name) => format!("{base}/matriarch/audit/{name}"),
+            RecordKey::Removed(name) => format!("{base}/matriarch/removed/{name}"),
             RecordKey::ClusterLock => format!("{base}/matriarch/cluster_lock"),
         }
     }
@@ -145,9 +148,11 @@ impl ClusterKeys {
             "matriarch/backup_results" => RecordKey::BackupResults,
             "matriarch/restores" => RecordKey::Restores,
             "matriarch/operation" => RecordKey::Operation,
-            other => match other.strip_prefix("matriarch/audit/") {
-                Some(name) => RecordKey::Audit(NodeName::new(name).ok()?),
-                None => RecordKey::Member(NodeName::new(other.strip_prefix("members/")?).ok()?),
+            other => match other.rsplit_once('/')? {
+                ("members", name) => RecordKey::Member(NodeName::new(name).ok()?),
+                ("matriarch/audit", name) => RecordKey::Audit(NodeName::new(name).ok()?),
+                ("matriarch/removed", name) => RecordKey::Removed(NodeName::new(name).ok()?),
+                _ => return None,
             },
         })
     }
@@ -192,6 +197,7 @@ mod tests {
             RecordKey::Claim,
             RecordKey::Voters,
             RecordKey::Audit(name("node1")),
+            RecordKey::Removed(name("node1")),
             RecordKey::ClusterLock,
             RecordKey::Unprotected,
             RecordKey::Secret,

@@ -137,7 +137,7 @@ pub struct LeaseProof {
 #[derive(Debug, thiserror::Error)]
 pub enum RenewError {
     /// We no longer hold the leader key. Authority ends now.
-    #[error("the leader key is not ours any more: {}", match holder { Some(name) => format!("{name} holds it"), None => "it is gone".to_owned() })]
+    #[error("the leader key is no longer ours: {}", match holder { Some(name) => format!("{name} holds it"), None => "it is gone".to_owned() })]
     Lost {
         /// The current holder, if there is one. It is our own name if the key was written again.
         holder: Option<NodeName>,

@@ -53,6 +53,9 @@ pub struct ClusterView {
     pub protection: ProtectionRecords,
     /// All members that have published a record.
     pub members: BTreeMap<NodeName, Member>,
+    /// Members that were removed on purpose, with their address in the embedded store, or an empty text.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub removed: BTreeMap<NodeName, String>,
     /// The leader's last published position and slots.
     pub status: StatusRecord,
     /// A requested switchover or failover.
@@ -166,6 +169,12 @@ impl ClusterView {
     #[must_use]
     pub fn has_restored_data(&self, name: &str) -> bool {
         self.last_restore.as_ref().is_some_and(|last| last.member == name && self.timeline() <= last.replaced)
+    }
+
+    /// True if this earlier member has no record, and was not removed on purpose.
+    #[must_use]
+    pub fn is_missing(&self, name: &NodeName) -> bool {
+        !self.members.contains_key(name) && !self.removed.contains_key(name)
     }
 
     /// The operation that has no result yet.
@@ -283,6 +292,9 @@ pub struct Member {
     /// The cluster does not exist yet, and this member would create it with `bootstrap.method`, not with initdb.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub custom_bootstrap: bool,
+    /// Its daemon was told to stop, as for a reboot. Patroni does not write this.
+    #[serde(skip)]
+    pub shutdown: bool,
     /// The member has not yet finished a checkpoint on its new timeline.
     pub checkpoint_pending: bool,
     /// The member's tags.

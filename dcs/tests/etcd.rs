@@ -234,7 +234,7 @@ async fn a_replaced_store_is_not_believed() {
     drop(raw(&crate::store_fixture::etcd(std::slice::from_ref(&server.url))).await);
     dcs.set_timeout(Duration::from_secs(2));
     let refused = dcs.load().await.unwrap_err();
-    assert!(refused.to_string().contains("another store"), "{refused}");
+    assert!(refused.to_string().contains("a different store"), "{refused}");
     assert!(dcs.write_status(&at(8)).await.is_err());
     assert!(!follower.seen.borrow_and_update().reachable);
     assert_eq!(follower.seen.borrow().view.as_ref().unwrap().status, at(7));
@@ -561,7 +561,7 @@ async fn a_full_store_does_not_end_an_epoch() {
     let leadership = won(&dcs, &name("n1"), &session).await;
     let before = dcs.load().await.unwrap().revision;
     dcs.has_space().await.unwrap();
-    assert_eq!(dcs.load().await.unwrap().revision, before, "to ask for room is no write");
+    assert_eq!(dcs.load().await.unwrap().revision, before, "to ask for room is not a write");
     let mut operator = raw(&config).await;
     while operator.put("/filler", "x".repeat(100_000), None).await.is_ok() {}
     assert_eq!(dcs.has_space().await, Err(StoreError::NoSpace), "an idle cluster hears of it too");

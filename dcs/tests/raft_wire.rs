@@ -141,7 +141,8 @@ async fn certificates_are_checked_both_ways() {
     let stranger = members::tls(members.dir(), "stranger", "127.0.0.1", &members::authority());
     let tls = Some(matriarch_config::RaftTls { cacert: own.tls.clone().unwrap().cacert, ..stranger });
     let foreign = load(StoreConfig::Raft(RaftConfig { tls, ..own })).await;
-    let told = foreign.as_ref().is_err_and(|error| error.to_string().contains("the certificates do not fit"));
+    let told =
+        foreign.as_ref().is_err_and(|error| error.to_string().contains("the certificates do not match"));
     assert!(told, "{foreign:?}");
 }
 

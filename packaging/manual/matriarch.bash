@@ -28,6 +28,9 @@ _matriarch() {
             matriarch,help)
                 cmd="matriarch__subcmd__help"
                 ;;
+            matriarch,join)
+                cmd="matriarch__subcmd__join"
+                ;;
             matriarch,run)
                 cmd="matriarch__subcmd__run"
                 ;;
@@ -52,6 +55,9 @@ _matriarch() {
             matriarch__subcmd__help,help)
                 cmd="matriarch__subcmd__help__subcmd__help"
                 ;;
+            matriarch__subcmd__help,join)
+                cmd="matriarch__subcmd__help__subcmd__join"
+                ;;
             matriarch__subcmd__help,run)
                 cmd="matriarch__subcmd__help__subcmd__run"
                 ;;
@@ -71,7 +77,7 @@ _matriarch() {
 
     case "${cmd}" in
         matriarch)
-            opts="-i -p -h --version --validate-config --ignore-listen-port --print --generate-sample-config --generate-config --dsn --members --name --scope --restore-from --to --backup --stop-at-gap --credentials-file --stanza --repository-time --help run witness check schema doctor guard shell help"
+            opts="-i -p -h --version --validate-config --ignore-listen-port --print --generate-sample-config --generate-config --dsn --members --name --scope --restore-from --to --backup --stop-at-gap --credentials-file --stanza --repository-time --help run witness join check schema doctor guard shell help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 1 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -167,7 +173,7 @@ _matriarch() {
             return 0
             ;;
         matriarch__subcmd__help)
-            opts="run witness check schema doctor guard shell help"
+            opts="run witness join check schema doctor guard shell help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -236,6 +242,20 @@ _matriarch() {
             COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
             return 0
             ;;
+        matriarch__subcmd__help__subcmd__join)
+            opts=""
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
         matriarch__subcmd__help__subcmd__run)
             opts=""
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
@@ -281,6 +301,20 @@ _matriarch() {
         matriarch__subcmd__help__subcmd__witness)
             opts=""
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarch__subcmd__join)
+            opts="-h --help"
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
             fi

@@ -25,7 +25,7 @@ function __fish_matriarch_using_subcommand
 end
 
 complete -c matriarch -n "__fish_matriarch_needs_command" -l dsn -d 'With --generate-config: how to connect to that server as a superuser [default: libpq\'s variables]' -r
-complete -c matriarch -n "__fish_matriarch_needs_command" -l members -d 'With --generate-config: all members of a new cluster, also this one, such as n1=10.0.0.1,n2=10.0.0.2,n3=10.0.0.3' -r
+complete -c matriarch -n "__fish_matriarch_needs_command" -l members -d 'With --generate-config: all members of a new cluster, also this one, such as n1=10.0.0.1,n2=10.0.0.2,n3=10.0.0.3. A name that begins with witness is a host without Postgres. A server that runs on this host is taken over' -r
 complete -c matriarch -n "__fish_matriarch_needs_command" -l name -d 'With --members: the name of this node [default: the member that has an address of this host]' -r
 complete -c matriarch -n "__fish_matriarch_needs_command" -l scope -d 'With --members: the name of the cluster [default: main]' -r
 complete -c matriarch -n "__fish_matriarch_needs_command" -l restore-from -d 'With --generate-config: the new cluster gets the data and the settings of the backups in this directory or s3://BUCKET/PATH' -r
@@ -44,6 +44,7 @@ complete -c matriarch -n "__fish_matriarch_needs_command" -l stop-at-gap -d 'Wit
 complete -c matriarch -n "__fish_matriarch_needs_command" -s h -l help -d 'Print help'
 complete -c matriarch -n "__fish_matriarch_needs_command" -a "run" -d 'Run the daemon'
 complete -c matriarch -n "__fish_matriarch_needs_command" -a "witness" -d 'Run a witness: a voting member of the embedded store, without Postgres'
+complete -c matriarch -n "__fish_matriarch_needs_command" -a "join" -d 'Make this host a member of a running cluster, with the arguments that matriarchctl member add prints'
 complete -c matriarch -n "__fish_matriarch_needs_command" -a "check" -d 'Check a configuration, print every problem, and exit'
 complete -c matriarch -n "__fish_matriarch_needs_command" -a "schema" -d 'Print a JSON schema of the configuration, for editors'
 complete -c matriarch -n "__fish_matriarch_needs_command" -a "doctor" -d 'Check this host: print what the daemon lacks here and how to correct it; changes nothing'
@@ -52,14 +53,16 @@ complete -c matriarch -n "__fish_matriarch_needs_command" -a "shell" -d 'Open a 
 complete -c matriarch -n "__fish_matriarch_needs_command" -a "help" -d 'Print this message or the help of the given subcommand(s)'
 complete -c matriarch -n "__fish_matriarch_using_subcommand run" -s h -l help -d 'Print help'
 complete -c matriarch -n "__fish_matriarch_using_subcommand witness" -s h -l help -d 'Print help'
+complete -c matriarch -n "__fish_matriarch_using_subcommand join" -s h -l help -d 'Print help'
 complete -c matriarch -n "__fish_matriarch_using_subcommand check" -s h -l help -d 'Print help'
 complete -c matriarch -n "__fish_matriarch_using_subcommand schema" -s h -l help -d 'Print help'
 complete -c matriarch -n "__fish_matriarch_using_subcommand doctor" -s h -l help -d 'Print help'
-complete -c matriarch -n "__fish_matriarch_using_subcommand help; and not __fish_seen_subcommand_from run witness check schema doctor guard shell help" -f -a "run" -d 'Run the daemon'
-complete -c matriarch -n "__fish_matriarch_using_subcommand help; and not __fish_seen_subcommand_from run witness check schema doctor guard shell help" -f -a "witness" -d 'Run a witness: a voting member of the embedded store, without Postgres'
-complete -c matriarch -n "__fish_matriarch_using_subcommand help; and not __fish_seen_subcommand_from run witness check schema doctor guard shell help" -f -a "check" -d 'Check a configuration, print every problem, and exit'
-complete -c matriarch -n "__fish_matriarch_using_subcommand help; and not __fish_seen_subcommand_from run witness check schema doctor guard shell help" -f -a "schema" -d 'Print a JSON schema of the configuration, for editors'
-complete -c matriarch -n "__fish_matriarch_using_subcommand help; and not __fish_seen_subcommand_from run witness check schema doctor guard shell help" -f -a "doctor" -d 'Check this host: print what the daemon lacks here and how to correct it; changes nothing'
-complete -c matriarch -n "__fish_matriarch_using_subcommand help; and not __fish_seen_subcommand_from run witness check schema doctor guard shell help" -f -a "guard" -d 'Protect the shells of this host: the prompt shows the role, and rm and mv refuse data directories'
-complete -c matriarch -n "__fish_matriarch_using_subcommand help; and not __fish_seen_subcommand_from run witness check schema doctor guard shell help" -f -a "shell" -d 'Open a shell that cannot write or delete the node\'s data, not even as root'
-complete -c matriarch -n "__fish_matriarch_using_subcommand help; and not __fish_seen_subcommand_from run witness check schema doctor guard shell help" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
+complete -c matriarch -n "__fish_matriarch_using_subcommand help; and not __fish_seen_subcommand_from run witness join check schema doctor guard shell help" -f -a "run" -d 'Run the daemon'
+complete -c matriarch -n "__fish_matriarch_using_subcommand help; and not __fish_seen_subcommand_from run witness join check schema doctor guard shell help" -f -a "witness" -d 'Run a witness: a voting member of the embedded store, without Postgres'
+complete -c matriarch -n "__fish_matriarch_using_subcommand help; and not __fish_seen_subcommand_from run witness join check schema doctor guard shell help" -f -a "join" -d 'Make this host a member of a running cluster, with the arguments that matriarchctl member add prints'
+complete -c matriarch -n "__fish_matriarch_using_subcommand help; and not __fish_seen_subcommand_from run witness join check schema doctor guard shell help" -f -a "check" -d 'Check a configuration, print every problem, and exit'
+complete -c matriarch -n "__fish_matriarch_using_subcommand help; and not __fish_seen_subcommand_from run witness join check schema doctor guard shell help" -f -a "schema" -d 'Print a JSON schema of the configuration, for editors'
+complete -c matriarch -n "__fish_matriarch_using_subcommand help; and not __fish_seen_subcommand_from run witness join check schema doctor guard shell help" -f -a "doctor" -d 'Check this host: print what the daemon lacks here and how to correct it; changes nothing'
+complete -c matriarch -n "__fish_matriarch_using_subcommand help; and not __fish_seen_subcommand_from run witness join check schema doctor guard shell help" -f -a "guard" -d 'Protect the shells of this host: the prompt shows the role, and rm and mv refuse data directories'
+complete -c matriarch -n "__fish_matriarch_using_subcommand help; and not __fish_seen_subcommand_from run witness join check schema doctor guard shell help" -f -a "shell" -d 'Open a shell that cannot write or delete the node\'s data, not even as root'
+complete -c matriarch -n "__fish_matriarch_using_subcommand help; and not __fish_seen_subcommand_from run witness join check schema doctor guard shell help" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'

@@ -16,6 +16,9 @@ _matriarchctl() {
             ",$1")
                 cmd="matriarchctl"
                 ;;
+            matriarchctl,activity)
+                cmd="matriarchctl__subcmd__activity"
+                ;;
             matriarchctl,approvals)
                 cmd="matriarchctl__subcmd__approvals"
                 ;;
@@ -60,6 +63,9 @@ _matriarchctl() {
                 ;;
             matriarchctl,list)
                 cmd="matriarchctl__subcmd__list"
+                ;;
+            matriarchctl,member)
+                cmd="matriarchctl__subcmd__member"
                 ;;
             matriarchctl,new-passwords)
                 cmd="matriarchctl__subcmd__new__subcmd__passwords"
@@ -205,6 +211,9 @@ _matriarchctl() {
             matriarchctl__subcmd__backup__subcmd__help,verify)
                 cmd="matriarchctl__subcmd__backup__subcmd__help__subcmd__verify"
                 ;;
+            matriarchctl__subcmd__help,activity)
+                cmd="matriarchctl__subcmd__help__subcmd__activity"
+                ;;
             matriarchctl__subcmd__help,approvals)
                 cmd="matriarchctl__subcmd__help__subcmd__approvals"
                 ;;
@@ -249,6 +258,9 @@ _matriarchctl() {
                 ;;
             matriarchctl__subcmd__help,list)
                 cmd="matriarchctl__subcmd__help__subcmd__list"
+                ;;
+            matriarchctl__subcmd__help,member)
+                cmd="matriarchctl__subcmd__help__subcmd__member"
                 ;;
             matriarchctl__subcmd__help,new-passwords)
                 cmd="matriarchctl__subcmd__help__subcmd__new__subcmd__passwords"
@@ -343,6 +355,12 @@ _matriarchctl() {
             matriarchctl__subcmd__help__subcmd__backup,verify)
                 cmd="matriarchctl__subcmd__help__subcmd__backup__subcmd__verify"
                 ;;
+            matriarchctl__subcmd__help__subcmd__member,add)
+                cmd="matriarchctl__subcmd__help__subcmd__member__subcmd__add"
+                ;;
+            matriarchctl__subcmd__help__subcmd__member,remove)
+                cmd="matriarchctl__subcmd__help__subcmd__member__subcmd__remove"
+                ;;
             matriarchctl__subcmd__help__subcmd__quarantine,list)
                 cmd="matriarchctl__subcmd__help__subcmd__quarantine__subcmd__list"
                 ;;
@@ -381,6 +399,24 @@ _matriarchctl() {
                 ;;
             matriarchctl__subcmd__help__subcmd__tls,on)
                 cmd="matriarchctl__subcmd__help__subcmd__tls__subcmd__on"
+                ;;
+            matriarchctl__subcmd__member,add)
+                cmd="matriarchctl__subcmd__member__subcmd__add"
+                ;;
+            matriarchctl__subcmd__member,help)
+                cmd="matriarchctl__subcmd__member__subcmd__help"
+                ;;
+            matriarchctl__subcmd__member,remove)
+                cmd="matriarchctl__subcmd__member__subcmd__remove"
+                ;;
+            matriarchctl__subcmd__member__subcmd__help,add)
+                cmd="matriarchctl__subcmd__member__subcmd__help__subcmd__add"
+                ;;
+            matriarchctl__subcmd__member__subcmd__help,help)
+                cmd="matriarchctl__subcmd__member__subcmd__help__subcmd__help"
+                ;;
+            matriarchctl__subcmd__member__subcmd__help,remove)
+                cmd="matriarchctl__subcmd__member__subcmd__help__subcmd__remove"
                 ;;
             matriarchctl__subcmd__quarantine,help)
                 cmd="matriarchctl__subcmd__quarantine__subcmd__help"
@@ -485,7 +521,7 @@ _matriarchctl() {
 
     case "${cmd}" in
         matriarchctl)
-            opts="-c -d -k -h -V --config-file --dcs --dcs-url --insecure --url --user --help --version list topology top history version dsn connection-string haproxy query show-config edit-config why switchover failover restart operation reload reinit pause resume demote-cluster promote-cluster flush handover store backup restore quarantine audit approvals tls new-passwords hash-password remove help"
+            opts="-c -d -k -h -V --config-file --dcs --dcs-url --insecure --url --user --help --version list topology top activity history version dsn connection-string haproxy query show-config edit-config why switchover failover restart operation reload reinit pause resume demote-cluster promote-cluster flush handover member store backup restore quarantine audit approvals tls new-passwords hash-password remove help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 1 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -517,6 +553,52 @@ _matriarchctl() {
                     ;;
                 --user)
                     COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarchctl__subcmd__activity)
+            opts="-r -m -f -h --role --member --cancel --terminate --yes --force --format --help"
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                --role)
+                    COMPREPLY=($(compgen -W "leader primary standby-leader replica standby any" -- "${cur}"))
+                    return 0
+                    ;;
+                -r)
+                    COMPREPLY=($(compgen -W "leader primary standby-leader replica standby any" -- "${cur}"))
+                    return 0
+                    ;;
+                --member)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                -m)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --cancel)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --terminate)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --format)
+                    COMPREPLY=($(compgen -W "text json" -- "${cur}"))
+                    return 0
+                    ;;
+                -f)
+                    COMPREPLY=($(compgen -W "text json" -- "${cur}"))
                     return 0
                     ;;
                 *)
@@ -1375,8 +1457,22 @@ _matriarchctl() {
             return 0
             ;;
         matriarchctl__subcmd__help)
-            opts="list topology top history version dsn connection-string haproxy query show-config edit-config why switchover failover restart operation reload reinit pause resume demote-cluster promote-cluster flush handover store backup restore quarantine audit approvals tls new-passwords hash-password remove help"
+            opts="list topology top activity history version dsn connection-string haproxy query show-config edit-config why switchover failover restart operation reload reinit pause resume demote-cluster promote-cluster flush handover member store backup restore quarantine audit approvals tls new-passwords hash-password remove help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarchctl__subcmd__help__subcmd__activity)
+            opts=""
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
             fi
@@ -1741,6 +1837,48 @@ _matriarchctl() {
         matriarchctl__subcmd__help__subcmd__list)
             opts=""
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarchctl__subcmd__help__subcmd__member)
+            opts="add remove"
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarchctl__subcmd__help__subcmd__member__subcmd__add)
+            opts=""
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 4 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarchctl__subcmd__help__subcmd__member__subcmd__remove)
+            opts=""
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 4 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
             fi
@@ -2257,6 +2395,120 @@ _matriarchctl() {
                     ;;
                 -w)
                     COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarchctl__subcmd__member)
+            opts="-h --help add remove help"
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarchctl__subcmd__member__subcmd__add)
+            opts="-f -h --format --help"
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                --format)
+                    COMPREPLY=($(compgen -W "text json" -- "${cur}"))
+                    return 0
+                    ;;
+                -f)
+                    COMPREPLY=($(compgen -W "text json" -- "${cur}"))
+                    return 0
+                    ;;
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarchctl__subcmd__member__subcmd__help)
+            opts="add remove help"
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarchctl__subcmd__member__subcmd__help__subcmd__add)
+            opts=""
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 4 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarchctl__subcmd__member__subcmd__help__subcmd__help)
+            opts=""
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 4 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarchctl__subcmd__member__subcmd__help__subcmd__remove)
+            opts=""
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 4 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarchctl__subcmd__member__subcmd__remove)
+            opts="-f -h --yes --force --format --help"
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                --format)
+                    COMPREPLY=($(compgen -W "text json" -- "${cur}"))
+                    return 0
+                    ;;
+                -f)
+                    COMPREPLY=($(compgen -W "text json" -- "${cur}"))
                     return 0
                     ;;
                 *)

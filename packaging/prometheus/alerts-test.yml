@@ -2,7 +2,7 @@
 rule_files: [alerts.yml]
 evaluation_interval: 15s
 tests:
-  - name: A failover of ten seconds is no alert, a longer time without a leader is one.
+  - name: A failover of ten seconds is not an alert, a longer time without a leader is one.
     interval: 15s
     input_series:
       - {series: 'patroni_primary{scope="short",name="n1"}', values: "1 0 1 1 1 1 1 1"}
@@ -17,7 +17,7 @@ tests:
             exp_annotations:
               summary: "long has no leader: it takes no writes"
               action: "Run: matriarchctl why"
-  - name: Two servers that take writes. A switchover between two scrapes is no alert.
+  - name: Two servers that take writes. A switchover between two scrapes is not an alert.
     interval: 15s
     input_series:
       - {series: 'matriarch_writable{scope="two",name="n1"}', values: "1x10"}
@@ -69,12 +69,12 @@ tests:
           - exp_labels: {scope: a, name: n1, severity: critical}
             exp_annotations:
               summary: "96% of the connections to n1 (a) are in use"
-              action: "See the page: connections are exhausted"
+              action: "See Troubleshooting: connections are exhausted"
       - eval_time: 10m
         alertname: ArchiveLate
         exp_alerts: []
 
-  - name: A replica that is copied anew twice is no failover.
+  - name: A replica that is copied anew twice is not a failover.
     interval: 1m
     input_series:
       - {series: 'patroni_postgres_timeline{scope="a",name="n1"}', values: "5x30"}
@@ -150,7 +150,7 @@ tests:
           - exp_labels: {scope: a, name: n1, path: /data, severity: warning}
             exp_annotations:
               summary: "The disk of /data on n1 is 85% full"
-              action: "Make space. See the page: the disk fills"
+              action: "Make space. See Troubleshooting: the disk fills"
       - eval_time: 100m
         alertname: DiskNearlyFull
         exp_alerts: []
@@ -218,3 +218,81 @@ tests:
             exp_annotations:
               summary: "The restore drill of b is 13h 0m 0s late"
               action: "Run: matriarchctl backup drill"
+  - name: LockWaits fires only beyond its limit.
+    interval: 1m
+    input_series:
+      - {series: 'matriarch_longest_lock_wait_seconds{scope="a",name="n1"}', values: "20 40"}
+    alert_rule_test:
+      - {eval_time: 0m, alertname: LockWaits, exp_alerts: []}
+      - eval_time: 1m
+        alertname: LockWaits
+        exp_alerts:
+          - exp_labels: {scope: a, name: n1, severity: warning}
+            exp_annotations:
+              summary: "A session on n1 (a) has waited for a lock for more than 30 s"
+              action: "Run: matriarchctl activity"
+  - name: LongTransaction fires only beyond its limit.
+    interval: 1m
+    input_series:
+      - {series: 'matriarch_oldest_transaction_seconds{scope="a",name="n1"}', values: "20 4000"}
+    alert_rule_test:
+      - {eval_time: 0m, alertname: LongTransaction, exp_alerts: []}
+      - eval_time: 1m
+        alertname: LongTransaction
+        exp_alerts:
+          - exp_labels: {scope: a, name: n1, severity: warning}
+            exp_annotations:
+              summary: "A transaction on n1 (a) is older than an hour"
+              action: "Run: matriarchctl activity"
+  - name: IdleInTransaction fires only beyond its limit.
+    interval: 1m
+    input_series:
+      - {series: 'matriarch_idle_in_transaction_seconds{scope="a",name="n1"}', values: "20 400"}
+    alert_rule_test:
+      - {eval_time: 0m, alertname: IdleInTransaction, exp_alerts: []}
+      - eval_time: 1m
+        alertname: IdleInTransaction
+        exp_alerts:
+          - exp_labels: {scope: a, name: n1, severity: warning}
+            exp_annotations:
+              summary: "A session on n1 (a) has been idle in a transaction for 5 minutes"
+              action: "Run: matriarchctl activity"
+  - name: Wraparound fires only beyond its limit.
+    interval: 1m
+    input_series:
+      - {series: 'matriarch_transaction_id_age{scope="a",name="n1"}', values: "20 160000000"}
+    alert_rule_test:
+      - {eval_time: 0m, alertname: Wraparound, exp_alerts: []}
+      - eval_time: 1m
+        alertname: Wraparound
+        exp_alerts:
+          - exp_labels: {scope: a, name: n1, severity: warning}
+            exp_annotations:
+              summary: "The oldest transaction ID on n1 (a) is older than 150 million"
+              action: "Run: matriarchctl activity. End old transactions, and run VACUUM"
+  - name: WraparoundSoon fires only beyond its limit.
+    interval: 1m
+    input_series:
+      - {series: 'matriarch_transaction_id_age{scope="a",name="n1"}', values: "20 1100000000"}
+    alert_rule_test:
+      - {eval_time: 0m, alertname: WraparoundSoon, exp_alerts: []}
+      - eval_time: 1m
+        alertname: WraparoundSoon
+        exp_alerts:
+          - exp_labels: {scope: a, name: n1, severity: critical}
+            exp_annotations:
+              summary: "The oldest transaction ID on n1 (a) is older than 1 billion"
+              action: "Run: matriarchctl activity. End old transactions, and run VACUUM"
+  - name: DiskFullSoon fires only beyond its limit.
+    interval: 1m
+    input_series:
+      - {series: 'matriarch_disk_full_in_hours{scope="a",name="n1"}', values: "20 5"}
+    alert_rule_test:
+      - {eval_time: 0m, alertname: DiskFullSoon, exp_alerts: []}
+      - eval_time: 1m
+        alertname: DiskFullSoon
+        exp_alerts:
+          - exp_labels: {scope: a, name: n1, severity: warning}
+            exp_annotations:
+              summary: "The disk of n1 (a) will be full within 12 hours"
+              action: "Run: matriarchctl top. Look at the slots and the archive"

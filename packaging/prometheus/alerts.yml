@@ -73,7 +73,7 @@ groups:
           summary: "{{ $labels.name }} ({{ $labels.scope }}) is {{ $value | humanizeDuration }} behind the leader"
           action: "Run: matriarchctl list. A replica far behind cannot take over without a loss"
       - alert: ManyFailovers
-        # The timeline is 0 while Postgres does not run. That is no failover.
+        # The timeline is 0 while Postgres does not run. That is not a failover.
         expr: changes(max by (scope) (patroni_postgres_timeline > 0)[1h:15s]) >= 3
         labels: {severity: warning}
         annotations:
@@ -115,7 +115,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The disk of {{ $labels.path }} on {{ $labels.name }} is {{ $value | humanizePercentage }} full"
-          action: "Make space. See the page: the disk fills"
+          action: "Make space. See Troubleshooting: the disk fills"
       - alert: DiskNearlyFull
         expr: matriarch_disk_used_ratio > 0.9
         for: 1m
@@ -129,14 +129,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the connections to {{ $labels.name }} ({{ $labels.scope }}) are in use"
-          action: "See the page: connections are exhausted"
+          action: "See Troubleshooting: connections are exhausted"
       - alert: ConnectionsExhausted
         expr: matriarch_connections / matriarch_connections_max > 0.95
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the connections to {{ $labels.name }} ({{ $labels.scope }}) are in use"
-          action: "See the page: connections are exhausted"
+          action: "See Troubleshooting: connections are exhausted"
       - alert: CacheTooSmall
         expr: >-
           rate(matriarch_blocks_hit_total[15m])
@@ -199,3 +199,39 @@ groups:
         annotations:
           summary: "{{ $value }} WAL segments of {{ $labels.name }} ({{ $labels.scope }}) are not archived"
           action: "Look at the log of PostgreSQL for errors of archive_command"
+      - alert: LockWaits
+        expr: matriarch_longest_lock_wait_seconds > 30
+        labels: {severity: warning}
+        annotations:
+          summary: "A session on {{ $labels.name }} ({{ $labels.scope }}) has waited for a lock for more than 30 s"
+          action: "Run: matriarchctl activity"
+      - alert: LongTransaction
+        expr: matriarch_oldest_transaction_seconds > 3600
+        labels: {severity: warning}
+        annotations:
+          summary: "A transaction on {{ $labels.name }} ({{ $labels.scope }}) is older than an hour"
+          action: "Run: matriarchctl activity"
+      - alert: IdleInTransaction
+        expr: matriarch_idle_in_transaction_seconds > 300
+        labels: {severity: warning}
+        annotations:
+          summary: "A session on {{ $labels.name }} ({{ $labels.scope }}) has been idle in a transaction for 5 minutes"
+          action: "Run: matriarchctl activity"
+      - alert: Wraparound
+        expr: matriarch_transaction_id_age > 150e6
+        labels: {severity: warning}
+        annotations:
+          summary: "The oldest transaction ID on {{ $labels.name }} ({{ $labels.scope }}) is older than 150 million"
+          action: "Run: matriarchctl activity. End old transactions, and run VACUUM"
+      - alert: WraparoundSoon
+        expr: matriarch_transaction_id_age > 1e9
+        labels: {severity: critical}
+        annotations:
+          summary: "The oldest transaction ID on {{ $labels.name }} ({{ $labels.scope }}) is older than 1 billion"
+          action: "Run: matriarchctl activity. End old transactions, and run VACUUM"
+      - alert: DiskFullSoon
+        expr: matriarch_disk_full_in_hours < 12
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of {{ $labels.name }} ({{ $labels.scope }}) will be full within 12 hours"
+          action: "Run: matriarchctl top. Look at the slots and the archive"

@@ -1,10 +1,12 @@
 //! The commands that a node accepts through the REST API, and its replies. Each file of this folder
 //! declares the calls of one subject, with the types of their requests and answers.
 
+pub mod activity;
 pub mod approvals;
 pub mod backups;
 pub mod config;
 pub mod daemon;
+pub mod members;
 pub mod operation;
 pub mod peers;
 pub mod quarantine;
@@ -42,6 +44,9 @@ pub(crate) static CALLS: &[&dyn AnyCall] = &[
     &daemon::CITUS,
     &daemon::MPP,
     &daemon::HANDOVER,
+    &members::INVITE,
+    &activity::SHOW_ACTIVITY,
+    &activity::END_SESSION,
     &peers::DETACH,
     &peers::LAST_WAL,
     &peers::KEYRING,
@@ -78,6 +83,20 @@ pub enum RestCommand {
     CancelOperation {
         /// The user who cancels it.
         by: CallerIdentity,
+    },
+    /// `POST /matriarch/members`.
+    Invite(members::InviteCommand),
+    /// `GET /activity`.
+    ShowActivity {
+        /// Leaves out what needs a connection to each database.
+        only_sessions: bool,
+    },
+    /// `POST /activity`.
+    EndSession {
+        /// The user who requests it.
+        by: CallerIdentity,
+        /// The session, and how it is ended.
+        request: activity::EndSession,
     },
     /// `POST /reload`.
     Reload,
@@ -134,6 +153,9 @@ impl RestCommand {
             | Self::DetachRequest { .. }
             | Self::LastWal(_)
             | Self::Keyring
+            | Self::Invite(_)
+            | Self::ShowActivity { .. }
+            | Self::EndSession { .. }
             | Self::Backup(_)
             | Self::LeaveRunning => true,
             Self::Switchover(_)

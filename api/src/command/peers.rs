@@ -19,7 +19,7 @@ pub static FAILSAFE: RestCall<Lenient<FailsafeBody>, SentenceBody> = RestCall::c
     Method::POST,
     "/failsafe",
     &[200, 400, 409, 411, 500, 502],
-    "A leader that has lost the store asks for leave to go on, or a candidate for a vote.",
+    "A leader that has lost the store asks for permission to continue, or a candidate for a vote.",
     |_, body: Lenient<FailsafeBody>| Ok(RestCommand::Failsafe(body.value().cloned().unwrap_or_default())),
 )
 .callers(AllowedCallers::MembersAndPatroni)

@@ -26,7 +26,7 @@ pub static RESTART: RestCall<RestartBody, SentenceBody> = RestCall::command(
 
 /// `DELETE /restart`.
 pub static CANCEL_RESTART: RestCall<NoBody, SentenceBody> =
-    RestCall::command(Method::DELETE, "/restart", &[200, 404], "Takes back a scheduled restart.", |_, _| {
+    RestCall::command(Method::DELETE, "/restart", &[200, 404], "Cancels a scheduled restart.", |_, _| {
         Ok(RestCommand::CancelRestart)
     });
 

@@ -26,7 +26,7 @@ pub static CANCEL_SWITCHOVER: RestCall<NoBody, SentenceBody> = RestCall::command
     Method::DELETE,
     "/switchover",
     &[200, 404, 409],
-    "Takes back a switchover that has not begun.",
+    "Cancels a switchover that has not begun.",
     |_, _| Ok(RestCommand::CancelSwitchover),
 );
 
@@ -41,7 +41,7 @@ pub static FAILOVER: RestCall<FailoverBody, SentenceBody> = RestCall::command(
         SwitchoverBody { candidate, ..others }.check(true, context.node.paused())
     },
 )
-.hint(r#"send who shall lead, {"candidate": "NAME"}"#);
+.hint(r#"send who should lead, {"candidate": "NAME"}"#);
 
 /// A request to hand over.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]

@@ -27,6 +27,31 @@ static PAGE: LazyLock<(String, String)> = LazyLock::new(|| {
     (page, policy)
 });
 
+/// The page Troubleshooting of the manual as its source text, with an anchor for each heading.
+static TROUBLESHOOTING: LazyLock<String> = LazyLock::new(|| {
+    let text =
+        include_str!("../../../docs/src/operate/symptoms.md").replace('&', "&amp;").replace('<', "&lt;");
+    let lines = text.lines().filter(|line| !line.starts_with("```")).map(|line| {
+        match line.strip_prefix("## ").or(line.strip_prefix("# ")) {
+            Some(title) => format!(
+                "</pre><h2 id=\"{}\">{title}</h2><pre>",
+                title.replace(|c: char| !c.is_ascii_alphabetic(), "")
+            ),
+            None => format!("{line}\n"),
+        }
+    });
+    format!(
+        "<!DOCTYPE html><meta charset=\"utf-8\"><meta name=\"viewport\" content=\"width=device-width\">\
+         <title>Troubleshooting</title><style>{STYLE}</style><pre>{}</pre>",
+        lines.collect::<String>()
+    )
+});
+
+/// Returns the page to which advice links. The member serves it, because a database network may reach no other site.
+pub(crate) fn troubleshooting() -> HttpResponse {
+    response::page(TROUBLESHOOTING.as_str())
+}
+
 fn digest(text: &str) -> String {
     let digest = ring::digest::digest(&ring::digest::SHA256, text.as_bytes());
     format!("sha256-{}", STANDARD.encode(digest))

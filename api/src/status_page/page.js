@@ -8,9 +8,11 @@ const PAUSE = 2000;
 const DEADLINE = 8000;
 // The member needs much time to check a password, so requests for an approval are read less often.
 const PAUSE_OF_APPROVALS = 60000;
+const PAUSE_OF_ACTIVITY = 10000;
+const HOUR = 3600;
 
-const ENDED = "Your login is not valid any more. Nothing was changed. Log in again.";
-const CANNOT_WRITE = "See the page: The application cannot write.";
+const ENDED = "Your login is no longer valid. Nothing was changed. Log in again.";
+const CANNOT_WRITE = "See Troubleshooting: The application cannot write.";
 // What each action does after its approval.
 const APPROVED = {
   unprotect: "For one hour, this data directory can be replaced, for example by reinit.",
@@ -22,6 +24,7 @@ const APPROVED = {
 let login = null;
 let overview = null;
 let approvals = { list: [], due: 0, warnings: "" };
+let activity = { read: null, due: 0 };
 let silentSince = null;
 const shown = new Map();
 
@@ -91,8 +94,12 @@ const secondPrimaries = () => overview.reports.filter(report =>
   report.writable && overview.store_answers && members().some(member => leads(member) && member.name !== report.name));
 const isReadOnly = member => member.role === "leader" && reportOf(member.name)?.writable === false;
 
+const lostMembers = () => [...overview.missing, ...overview.former].map(name => ({ name, role: "unknown", state: "lost" }));
+const isDown = member => isSilent(member) || !isWell(member) || isReadOnly(member);
+
 // The role from the store, unless the member itself says something else.
 function roleOf(member) {
+  if (leads(member) && isSilent(member)) return "leader, does not answer";
   if (isReadOnly(member)) return overview.store_answers ? "leader, takes no writes" : "former leader, takes no writes";
   if (!leads(member) && reportOf(member.name)?.writable) return "PRIMARY, but not the leader";
   return ROLES[member.role] ?? member.role;
@@ -127,7 +134,7 @@ function memberCells(member) {
   const lag = typeof member.replay_lag === "number" ? member.replay_lag : member.lag;
   return {
     name: member.name, isHere: member.name === overview.name, page: pageOf(member), leads: leads(member),
-    role: roleOf(member),
+    role: roleOf(member), isDown: isDown(member),
     cells: [
       ["State", state, leads(member) ? !isWell(member) || isSilent(member) : !follows(member)],
       ["Timeline", String(member.timeline ?? "unknown")],
@@ -147,8 +154,7 @@ function cell([title, content, trouble]) {
 }
 
 function memberRow(member) {
-  const row = element("tr");
-  if (member.leads) row.className = "leader";
+  const row = element("tr", null, { class: member.isDown ? "down" : member.leads ? "leader" : "" });
   const name = element("th", null, { scope: "row" });
   name.append(member.isHere || !member.page ? member.name : element("a", member.name, { href: member.page }));
   if (member.isHere) name.append(" (this page)");
@@ -166,26 +172,28 @@ function summary(needsAttention) {
     const writer = overview.reports.find(report => report.writable);
     const writes = writer?.failsafe ? `${writer.name} goes on taking writes in failsafe mode.` :
       `${writer ? `${writer.name} still` : "No member that answers"} takes writes. The roles below are old.`;
-    return ["bad", `This member cannot reach the store. ${writes} See the page: The store is gone.`];
+    return ["bad", `This member cannot reach the store. ${writes} See Troubleshooting: The store is gone.`];
   }
   if (!leader) return ["bad", `There is no leader: the cluster takes no writes. ${CANNOT_WRITE}`];
   const [second] = secondPrimaries();
   if (second) {
-    return ["bad", `${second.name} takes writes, but ${leader.name} is the leader. See the page: Two servers say that they are the primary.`];
+    return ["bad", `${second.name} takes writes, but ${leader.name} is the leader. See Troubleshooting: Two servers say that they are the primary.`];
   }
   if (isSilent(leader)) return ["bad", `${leader.name} is the leader, but it does not answer. If its host is gone, a replica takes over. ${CANNOT_WRITE}`];
   if (!isWell(leader)) return ["bad", `${leader.name} is the leader, but its PostgreSQL is ${leader.state}. ${CANNOT_WRITE}`];
   if (isReadOnly(leader)) return ["bad", `${leader.name} is the leader, but it takes no writes. ${CANNOT_WRITE}`];
   const untested = reportOf(leader.name)?.untested;
   if (untested) return ["bad", `${leader.name} is the new primary, but clients must wait: ${untested}.`];
+  const stall = reportOf(leader.name)?.stall;
+  if (stall) return ["bad", `${leader.name} is the primary, but writes hang: ${stall}. See Troubleshooting: The application hangs.`];
   const verb = leader.role === "leader" ? "is the primary and takes writes." : "leads this standby cluster. It takes no writes.";
   return [well < all || needsAttention ? "warn" : "good", `${leader.name} ${verb}${replicas}`];
 }
 
 function attention() {
-  const list = [];
+  const list = [...overview.warnings];
   if (overview.cluster?.pause) list.push("The cluster is paused: there is no automatic failover.");
-  for (const name of overview.missing) list.push(`${name} is gone: start matriarch on its host. See the page: A replica is behind, or gone.`);
+  for (const name of overview.missing) list.push(`${name} is gone: start matriarch on its host. See Troubleshooting: A replica is behind, or gone.`);
   for (const name of overview.silent) list.push(`${name} does not answer: start matriarch on its host, or correct the network to its REST port.`);
   for (const { name, retrying, warnings } of overview.reports) {
     list.push(...retrying.map(one => `${name} has tried since ${minute(one.since)} to ${one.what}: ${one.cause}. ${one.way_out}`), ...warnings);
@@ -195,7 +203,7 @@ function attention() {
   }
   const replicas = members().filter(member => !leads(member));
   if (replicas.length && overview.store_answers && replicas.every(member => typeof obstacleOf(member) === "string")) {
-    list.push("No replica can take over now. See the page: It did not fail over. Why not?");
+    list.push("No replica can take over now. See Troubleshooting: It did not fail over. Why not?");
   }
   if (overview.operation) list.push(`Operation: ${overview.operation}. To watch or cancel it, run matriarchctl operation.`);
   const planned = overview.cluster?.scheduled_switchover;
@@ -204,7 +212,112 @@ function attention() {
   return list;
 }
 
-const items = list => list.map(text => element("li", text));
+function parent(name, children, attributes) {
+  const made = element(name, null, attributes);
+  made.append(...children);
+  return made;
+}
+
+// Makes a link of the advice at the end of a text.
+function withLink(text) {
+  const [before, title] = text.split("See Troubleshooting: ");
+  return title ? [before, "See ", element("a", title, { href: `${base}troubleshooting#${title.replace(/[^a-z]/gi, "")}` })] : [text];
+}
+
+const items = list => list.map(text => parent("li", withLink(text)));
+
+// The members as a tree of who streams from whom. One that streams from no member is a root.
+function tree() {
+  const left = [...members(), ...lostMembers()];
+  const hasSource = member => overview.reports.some(report => report.standbys.includes(member.name));
+  left.sort((a, b) => leads(b) - leads(a) || hasSource(a) - hasSource(b));
+  const take = isNext => {
+    const found = [];
+    for (let at; (at = left.findIndex(isNext)) >= 0;) {
+      const [member] = left.splice(at, 1);
+      const report = reportOf(member.name);
+      found.push({
+        name: member.name, role: member.state === "lost" ? "lost" : roleOf(member),
+        kind: isDown(member) ? "down" : leads(member) ? "leader" : "",
+        facts: [member.host && `${member.host}:${member.port}`, report?.versions].filter(Boolean).join(", "),
+        below: take(other => report?.standbys.includes(other.name)),
+      });
+    }
+    return found;
+  };
+  return take(() => true);
+}
+
+const branches = list => list.map(({ name, role, kind, facts, below }) => parent("li", [
+  parent("div", [element("b", name), ` ${role} `, element("small", facts)], { class: kind }),
+  ...below.length ? [parent("ul", branches(below))] : [],
+]));
+
+function svg(name, attributes, ...children) {
+  const made = document.createElementNS(document.getElementById("svg").content.firstChild.namespaceURI, name);
+  for (const [key, value] of Object.entries(attributes)) made.setAttribute(key, value);
+  made.append(...children);
+  return made;
+}
+
+// One graph for each value, with a line for each member. A gap is a time without a value.
+function graphs({ trends, changes }) {
+  const start = Math.max(0, ...trends.flat().map(sample => sample.at), ...changes) - HOUR;
+  const kinds = [["Lag", "lag", size], ["Commits", "commits", rate => `${rate} per s`], ["Connections", "connections", String],
+    ["Disk", "disk", used => `${Math.round(used * 100)} %`]];
+  return kinds.map(([title, key, format]) => {
+    const highest = Math.max(0, ...trends.flat().map(sample => sample[key] ?? 0));
+    const top = key === "disk" ? 1 : highest || 1;
+    const point = (sample, at, all) => sample[key] == null || sample.at < start ? "" :
+      `${all[at - 1]?.[key] == null || all[at - 1].at < start ? "M" : "L"}${sample.at - start},${100 - sample[key] / top * 100}h0`;
+    const caption = `${title}: up to ${format(highest)}`;
+    return parent("figure", [element("figcaption", caption), svg("svg",
+      { viewBox: `0 0 ${HOUR} 100`, preserveAspectRatio: "none", role: "img", "aria-label": caption },
+      ...changes.filter(at => at > start).map(at => svg("path", { class: "change", d: `M${at - start},0v100` })),
+      ...trends.map((samples, index) => svg("path", { class: `line${index % 5}`, d: samples.map(point).join("") })))]);
+  });
+}
+
+function showPictures() {
+  fill("tree", tree(), branches);
+  const proxies = [...new Set(overview.reports.flatMap(report => report.proxies))].sort().join(", ") || "none seen";
+  fill("facts", [`Synchronous mode: ${overview.synchronous_mode}. Store: ${overview.store}. Proxies: ${proxies}.`], texts => texts);
+  const reports = [...overview.reports].sort((a, b) => a.name.localeCompare(b.name));
+  const changes = overview.history.map(row => Date.parse(row[3]) / 1000).filter(Boolean);
+  fill("graphs", { trends: reports.map(report => report.trend), changes }, graphs);
+  fill("legend", reports.map(report => report.name), names => [
+    ...names.map((name, index) => element("b", `● ${name} `, { class: `line${index % 5}` })), "A dashed line is a failover or a switchover.",
+  ]);
+}
+
+// Each heading of the activity, with its lines.
+function activitySections({ sessions, statements, tables, xid_ages, notes }) {
+  const line = one => `session ${one.pid} (${[one.user, one.database, one.application].filter(Boolean).join(", ")}), ${one.state} for ${one.state_seconds} s: ${one.query}`;
+  const counts = new Map();
+  for (const key of sessions.filter(one => one.is_client).map(one => `${one.user} ${one.application}`)) counts.set(key, (counts.get(key) ?? 0) + 1);
+  const largest = pairs => pairs.sort((a, b) => b[1] - a[1]).map(pair => pair.join(": "));
+  return [
+    ["Locks", sessions.filter(one => one.blocked_by.length).map(one => `${one.blocked_by.join(", ")} blocks ${line(one)}`)],
+    ["Oldest transactions", sessions.filter(one => one.transaction_seconds != null).map(one => `${one.transaction_seconds} s old: ${line(one)}`)],
+    ["Idle in transaction", sessions.filter(one => one.state.startsWith("idle in")).map(line)],
+    ["Connections by user and application", largest([...counts])],
+    ["Slowest statements", statements.map(one => `${one.mean_ms.toFixed(1)} ms, ${one.calls} calls: ${one.query}`)],
+    ["Dead rows", tables.map(one => `${one.table}: ${one.dead} dead, ${one.live} live`)],
+    ["Transaction ID age", largest(Object.entries(xid_ages))],
+    ["Notes", notes],
+  ].filter(([, lines]) => lines.length).map(([title, lines]) => [title, lines.slice(0, 5)]);
+}
+
+function showActivity() {
+  const leader = members().find(leads);
+  const elsewhere = leader && leader.name !== overview.name ? ` For the primary, open the page of ${leader.name}.` : "";
+  const note = !login ? "Log in below to see locks, transactions and slow statements." :
+    activity.read ? `On ${overview.name}.` : `PostgreSQL on ${overview.name} does not answer.`;
+  fill("activity", [note + elsewhere, login && activity.read ? activitySections(activity.read) : []], ([text, sections]) => [
+    element("p", text, { class: "note" }),
+    ...sections.flatMap(([title, lines]) => [element("h3", title), parent("ul", lines.map(one => element("li", one)))]),
+  ]);
+}
 
 // Fills the table of a section. Without rows, a sentence is shown instead.
 function table(name, list, otherwise) {
@@ -252,14 +365,14 @@ function show() {
   fill("here", [`This page comes from ${overview.name}.`], texts => texts);
   const list = attention();
   const [kind, text] = summary(list.length);
-  fill("summary", [text], texts => texts);
+  fill("summary", text, withLink);
   byId("summary").className = kind;
   byId("details").hidden = false;
   byId("waiting").hidden = !list.length;
   fill("waiting-list", list, items);
-  fill("member-rows", members().map(memberCells), rows => rows.map(memberRow));
-  const former = `Earlier members: ${overview.former.join(", ")}. If one of them should be here, start matriarch on its host.`;
-  fill("former", overview.former.length ? [former] : [], texts => texts);
+  fill("member-rows", [...members(), ...lostMembers()].map(memberCells), rows => rows.map(memberRow));
+  showPictures();
+  showActivity();
   fill("because", overview.reports.map(report => `${report.name}: ${report.because}`).sort(), items);
   const leader = reportOf(members().find(leads)?.name);
   table("history", historyRows(), "The leader has never changed.");
@@ -271,6 +384,10 @@ function show() {
 
 async function update() {
   overview = await readOverview();
+  if (login && Date.now() >= activity.due) {
+    const answer = await request("activity", { authorize: true }).catch(() => null);
+    activity = { read: answer?.ok ? await answer.json() : null, due: Date.now() + PAUSE_OF_ACTIVITY };
+  }
   const warnings = overview.reports[0].warnings.join();
   if (login && (Date.now() >= approvals.due || warnings !== approvals.warnings)) {
     approvals = { list: await openApprovals(), due: Date.now() + PAUSE_OF_APPROVALS, warnings };
@@ -382,6 +499,7 @@ function logOut(text) {
   login = null;
   approvals = { list: [], due: 0, warnings: "" };
   showActions([]);
+  showActivity();
   byId("login").hidden = false;
   byId("operate").hidden = true;
   byId("answer").textContent = text;

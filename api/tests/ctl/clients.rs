@@ -56,7 +56,7 @@ fn haproxy_refuses_what_cannot_work() {
     let twice = stage.refused(&["haproxy", "--read", "5000=/replica"]);
     assert!(twice.contains("port 5000 is given twice"), "{twice}");
     let unknown = stage.run(&["haproxy", "--read", "5001=/replika"]);
-    assert!(unknown.code == 2 && unknown.err.contains("is no health check"), "{unknown:?}");
+    assert!(unknown.code == 2 && unknown.err.contains("is not a health check"), "{unknown:?}");
     stage.put("members/node3", r#"{"state":"starting","role":"replica"}"#);
     let silent = stage.refused(&["haproxy"]);
     assert!(silent.contains("node3 has not published its addresses yet"), "{silent}");

@@ -212,10 +212,7 @@ fn restart_chooses_members() {
     assert_eq!(heard.len(), 1);
     let (done, heard) = cluster.run(&["restart", "batman", "node1", "node2", "-r", "replica", "--force"], ok);
     assert!(done.code == 0 && done.out.ends_with("\nSuccess: restart on member node2\n"), "{done:?}");
-    assert!(
-        done.err.contains("node1 has not the role that was asked for, it is leader: left out"),
-        "{done:?}"
-    );
+    assert!(done.err.contains("node1 does not have the requested role, it is leader: left out"), "{done:?}");
     assert_eq!(heard.len(), 1);
     let (_, heard) = cluster.run(&["restart", "batman", "--any", "--force"], ok);
     assert_eq!(heard.len(), 1);
@@ -494,7 +491,7 @@ fn why_shows_what_happened() {
         2026-11-20T02:00:01+00:00\tnode7\ta\tacquire lease\nbegin promote\t4\n\
         2026-11-20T02:00:03+00:00\tnode7\tc\tacquire lease\nbegin promote\t4\n";
     assert_eq!((done.code, done.out.as_str()), (0, expected), "{done:?}");
-    assert!(done.err.contains("1 decisions were not written to their end"), "{done:?}");
+    assert!(done.err.contains("1 decisions are incomplete"), "{done:?}");
     let gone = cluster.stage.refused(&["why", "--file", "/nowhere/decisions"]);
     assert!(gone.contains("/nowhere/decisions cannot be read"), "{gone}");
     assert!(cluster.stage.refused(&["why", "--since", "whenever"]).contains("how long ago"));

@@ -137,7 +137,7 @@ fn query_finds_its_member_and_shows_rows() {
     watching.wait().unwrap();
 
     for (more, sql, reason) in [
-        (&["-r", "replica"][..], "SELECT 1", "node2 is no standby any more"),
+        (&["-r", "replica"][..], "SELECT 1", "node2 is no longer a standby"),
         (&["-m", "node9"], "SELECT 1", "its members are node1, node2"),
         (&[], "SELECT * FROM nowhere", "relation \"nowhere\" does not exist (SQLSTATE 42P01)"),
         (&["-U", "stranger"], "SELECT 1", "role \"stranger\" does not exist"),

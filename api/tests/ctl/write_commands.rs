@@ -278,7 +278,7 @@ fn impossible_requests_are_refused_before_anything_happens() {
         (&["failover", "--candidate", "node2"], "nothing was changed"),
         (&["restart", "batman", "node9", "--force"], "node9 is not a member"),
         (&["restart", "batman", "-r", "standby-leader", "--force"], "with this role"),
-        (&["restart", "batman", "node2", "--pg-version", "sixteen", "--force"], "no version of Postgres"),
+        (&["restart", "batman", "node2", "--pg-version", "sixteen", "--force"], "not a version of Postgres"),
         (&["restart", "batman"], "nothing was changed"),
         (&["reinit", "batman", "node1", "--force"], "it is leader"),
         (&["reinit", "batman", "--force"], "never means all of them"),

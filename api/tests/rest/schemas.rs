@@ -37,7 +37,7 @@ impl SchemaChecker {
         }
         if let Some(choices) = schema["anyOf"].as_array() {
             let fits = choices.iter().any(|choice| self.check(choice, value, place).is_ok());
-            return if fits { Ok(()) } else { Err(format!("{place}: {value} is none of {schema}")) };
+            return if fits { Ok(()) } else { Err(format!("{place}: {value} is not one of {schema}")) };
         }
         if let Some(types) = schema["type"].as_array() {
             let with_type = |kind: &Value| {
@@ -59,11 +59,11 @@ impl SchemaChecker {
             Some("integer") => value.is_u64() || value.is_i64(),
             Some("number") => value.is_number(),
             Some("array") => {
-                let items = value.as_array().ok_or(format!("{place} is no array"))?;
+                let items = value.as_array().ok_or(format!("{place} is not an array"))?;
                 return items.iter().try_for_each(|item| self.check(&schema["items"], item, place));
             }
             Some("object") => {
-                let fields = value.as_object().ok_or(format!("{place} is no object"))?;
+                let fields = value.as_object().ok_or(format!("{place} is not an object"))?;
                 let inner = &schema["additionalProperties"];
                 return fields.values().try_for_each(|field| self.check(inner, field, place));
             }

@@ -42,7 +42,7 @@ fn users_are_told_apart_by_their_passwords() {
         assert_eq!(sigterm(&served, &basic(name, password)).0, 401, "{name} {password}");
     }
     let (code, _, text) = sigterm(&served, &basic("eve", "peep show"));
-    assert_eq!((code, text.as_str()), (403, "this user may only look: its role is read"));
+    assert_eq!((code, text.as_str()), (403, "this user has read-only access: its role is read"));
     assert_eq!(sigterm(&served, &basic("eve", "wrong")).0, 401);
 }
 

@@ -335,7 +335,7 @@ impl World {
         let now = self.clock(name);
         let server = &mut self.node(name).server;
         if server.process != ProcessState::Gone {
-            return Err("it runs already".into());
+            return Err("it is already running".into());
         }
         let Some(dir) = &server.dir else { return Err("there is no data directory".into()) };
         if dir.marker.is_some() {

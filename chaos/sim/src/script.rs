@@ -31,7 +31,7 @@ pub fn split(text: &str) -> (&str, &str) {
 
 /// Parses a duration such as `30s` or `500ms`.
 pub fn duration(text: &str) -> Result<Duration, String> {
-    let wrong = || format!("{text:?} is no duration such as 30s or 500ms");
+    let wrong = || format!("{text:?} is not a duration such as 30s or 500ms");
     let number = |digits: &str| digits.parse::<u64>().map_err(|_| wrong());
     if let Some(digits) = text.strip_suffix("ms") {
         return number(digits).map(Duration::from_millis);
@@ -41,5 +41,5 @@ pub fn duration(text: &str) -> Result<Duration, String> {
 
 /// Parses a hexadecimal WAL position.
 pub fn position(text: &str) -> Result<u64, String> {
-    u64::from_str_radix(text, 16).map_err(|_| format!("{text:?} is no hexadecimal position"))
+    u64::from_str_radix(text, 16).map_err(|_| format!("{text:?} is not a hexadecimal position"))
 }

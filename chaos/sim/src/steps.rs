@@ -326,7 +326,7 @@ impl World {
         self.daemon(name).lease.session = Some(session);
         let got = match step {
             Step::Adopt { revision } => {
-                self.store.adopt(name, session, *revision).ok_or("the key does not name this node any more")
+                self.store.adopt(name, session, *revision).ok_or("the key no longer names this node")
             }
             Step::Acquire(claim) => self.acquire(name, session, *claim).ok_or("another node was faster"),
             _ => return Err("no step about the lease".to_owned()),

@@ -127,6 +127,7 @@ impl SimStore {
         }
         let view = Arc::new(ClusterView {
             last_restore: self.records.last_restore.clone(),
+            removed: BTreeMap::new(),
             operation: self.records.operation.clone(),
             revision: Revision(self.revision),
             initialize: self.records.initialize,

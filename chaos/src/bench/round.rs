@@ -132,7 +132,7 @@ async fn pgbouncer(program: HaProgram, cluster: &Cluster) -> anyhow::Result<PgBo
         node.signal(Signal::HUP);
     }
     let leader = cluster.wait_healthy(TIMEOUT).await?;
-    let told = format!("PgBouncer at {} leads its clients to", bouncer.address);
+    let told = format!("PgBouncer at {} routes its clients to", bouncer.address);
     cluster.wait_log(leader, &told, TIMEOUT).await?;
     Ok(bouncer)
 }

@@ -1,7 +1,7 @@
 //! Invariant: the leader changes only because of a fault.
 //! The start and end of every fault are known. If the leader key changes at another time, the
 //! failover was needless. Some time after each fault is allowed for its effects.
-//! A fault that only slows the cluster down is no cause.
+//! A fault that only slows the cluster down is not a cause.
 
 use crate::check::history::RunHistory;
 use crate::check::{CheckVerdict, at};

@@ -17,7 +17,7 @@ pub fn judge(history: &RunHistory) -> CheckVerdict {
     let mut complaints: Vec<String> = history
         .happenings
         .iter()
-        // A random fault may find no target, for example no leader. That is no complaint.
+        // A random fault may find no target, for example no leader. That is not a complaint.
         .filter(|fault| !fault.took)
         .filter(|fault| !chosen_by_chance || !fault.words.starts_with("there is no"))
         .map(|fault| format!("{} at {}: {}", fault.fault, at(fault.from), fault.words))

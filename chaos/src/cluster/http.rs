@@ -92,7 +92,7 @@ fn parse(raw: &[u8]) -> anyhow::Result<HttpAnswer> {
     let text = String::from_utf8_lossy(raw);
     let (head, body) = text.split_once("\r\n\r\n").unwrap_or((&text, ""));
     let status = head.split(' ').nth(1).and_then(|code| code.get(..3)?.parse().ok());
-    let Some(status) = status else { bail!("this is no HTTP answer: {head:?}") };
+    let Some(status) = status else { bail!("this is not an HTTP answer: {head:?}") };
     let chunked = head.to_ascii_lowercase().contains("transfer-encoding: chunked");
     let body = if chunked { unchunk(body) } else { body.to_owned() };
     Ok(HttpAnswer { status, head: head.to_owned(), body })

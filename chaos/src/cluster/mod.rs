@@ -309,7 +309,8 @@ impl Cluster {
             .arg("-c")
             .arg(file)
             .args(args)
-            .env("COLUMNS", "200")
+            // Tests search for whole sentences, so no line may be wrapped.
+            .env("COLUMNS", "10000")
             .env("LC_ALL", "C.UTF-8")
             .env("PGPASSWORD", SUPERUSER_PASSWORD);
         Ok(command)

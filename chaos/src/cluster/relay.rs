@@ -15,7 +15,8 @@ use tokio::task::JoinSet;
 pub async fn run(pairs: &[String]) -> anyhow::Result<()> {
     let mut listeners = JoinSet::new();
     for pair in pairs {
-        let (listen, member) = pair.split_once('=').with_context(|| format!("{pair} is no LISTEN=MEMBER"))?;
+        let (listen, member) =
+            pair.split_once('=').with_context(|| format!("{pair} is not a LISTEN=MEMBER"))?;
         let (listen, member): (SocketAddr, SocketAddr) = (listen.parse()?, member.parse()?);
         let listener = TcpListener::bind(listen).await.with_context(|| format!("listen at {listen}"))?;
         listeners.spawn(serve(listener, member));

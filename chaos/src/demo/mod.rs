@@ -1,6 +1,6 @@
 //! `cargo demo`: three nodes with HAProxy and a writing client. `--once` runs one failover and
 //! checks the rows.
-//! Commits wait for one replica (`synchronous_standby_names: ANY 1 (*)`). So no acknowledged row
+//! Commits wait for one replica (`synchronous_mode: quorum`, as in a new cluster). So no acknowledged row
 //! may be lost, whichever node is killed.
 
 pub mod live;
@@ -42,13 +42,16 @@ impl DemoCluster {
     /// If a program is missing or does not start, or if the cluster does not become healthy.
     pub async fn set(program: HaProgram, store: StoreSpec) -> anyhow::Result<Self> {
         println!("starting three nodes of {program} on {store}, and HAProxy ...");
-        let cluster = Cluster::prepare(Spec::on(store, program, 3).with_haproxy()).await?;
+        let cluster = Cluster::prepare(
+            Spec::on(store, program, 3).with_haproxy().dcs(&json!({"synchronous_mode": "quorum"})),
+        )
+        .await?;
         let started = Moment::now();
         cluster.nodes.iter().try_for_each(ClusterNode::start)?;
         let leader = cluster.wait_healthy(Duration::from_secs(90)).await?;
         let took = Moment::now().since(started).as_secs_f64();
         println!("three healthy members after {took:.1} s; {} leads", leader.name);
-        make_commits_wait(leader).await?;
+        wait_for_quorum(&cluster, leader).await?;
         let front = cluster.haproxy.as_ref().context("the demo has no HAProxy")?.write;
         let workload = Workload::start(&[front], INSERT_INTERVAL).await?;
         workload.wait_acks_after(Moment::now(), Duration::from_secs(10)).await?;
@@ -78,16 +81,13 @@ impl DemoCluster {
     }
 }
 
-/// Makes commits wait for a replica. Otherwise acknowledged commits could be lost with the leader.
-async fn make_commits_wait(leader: &ClusterNode) -> anyhow::Result<()> {
-    let wait = json!({"postgresql": {"parameters": {"synchronous_standby_names": "ANY 1 (*)"}}});
-    let answer = leader.send("PATCH", "/config", &wait).await?;
-    if answer.status != 200 {
-        bail!("{} refused the configuration change: {} {}", leader.name, answer.status, answer.body);
-    }
-    until(Duration::from_secs(20), "commits that wait for a replica", async || {
-        let sql = "select count(*) from pg_stat_replication where sync_state = 'quorum'";
-        Ok((leader.cell(sql).await? != "0").then_some(()))
+/// Waits until each replica may take over.
+async fn wait_for_quorum(cluster: &Cluster, leader: &ClusterNode) -> anyhow::Result<()> {
+    until(Duration::from_secs(60), "two quorum standbys", async || {
+        let codes =
+            futures::future::join_all(cluster.others(leader).into_iter().map(|node| node.code("/quorum")))
+                .await;
+        Ok((codes == [200, 200]).then_some(()))
     })
     .await
 }

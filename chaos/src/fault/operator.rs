@@ -115,7 +115,7 @@ pub async fn act(
 }
 
 async fn promote(index: u8, node: &ClusterNode, undo: FaultRepair) -> anyhow::Result<InjectedFault> {
-    anyhow::ensure!(node.cell("select pg_is_in_recovery()").await? == "t", "{} is no replica", node.name);
+    anyhow::ensure!(node.cell("select pg_is_in_recovery()").await? == "t", "{} is not a replica", node.name);
     let log = node.data().join("postmaster.pid");
     let before = std::fs::read_to_string(&log).unwrap_or_default();
     // The node may be fenced before `pg_promote()` answers. Look at the effect instead.

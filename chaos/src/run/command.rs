@@ -70,12 +70,12 @@ pub enum Selection {
 /// Parses a duration such as `90s`, `10m` or `2h` into milliseconds.
 fn span(text: &str) -> Result<u64, String> {
     let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
-    let number: u64 = number.parse().map_err(|_| format!("{text:?} is no span: write 90s, 10m or 2h"))?;
+    let number: u64 = number.parse().map_err(|_| format!("{text:?} is not a span: write 90s, 10m or 2h"))?;
     match unit {
         "s" | "" => Ok(number * 1000),
         "m" => Ok(number * 60_000),
         "h" => Ok(number * 3_600_000),
-        _ => Err(format!("{text:?} is no span: write 90s, 10m or 2h")),
+        _ => Err(format!("{text:?} is not a span: write 90s, 10m or 2h")),
     }
 }
 
@@ -216,8 +216,8 @@ pub fn list() -> String {
 /// If the file is not a report.
 pub fn report(file: &Path) -> anyhow::Result<ExitCode> {
     let text = std::fs::read_to_string(file).with_context(|| format!("read {}", file.display()))?;
-    let history: RunHistory =
-        serde_json::from_str(&text).with_context(|| format!("{} is no report of a run", file.display()))?;
+    let history: RunHistory = serde_json::from_str(&text)
+        .with_context(|| format!("{} is not a report of a run", file.display()))?;
     let verdicts = check::judge(&history);
     let html = file.with_extension("html");
     std::fs::write(&html, html_report::html(&history, &verdicts))?;

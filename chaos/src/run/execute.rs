@@ -245,7 +245,7 @@ async fn wait_for_recovery(
             Ok(running_clients.acked().1.filter(|at| *at > asked).map(|_| ()))
         })
         .await?;
-        faulted.index(&leader.name).context("the leader is no node")
+        faulted.index(&leader.name).context("the leader is not a node")
     };
     match well.await {
         Ok(leader) => {

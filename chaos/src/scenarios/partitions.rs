@@ -88,7 +88,7 @@ pub fn of_others() -> Vec<Scenario> {
         ),
         of(
             "peers-silent",
-            "The REST API between nodes is cut, the store is fine: silence is no vote.",
+            "The REST API between nodes is cut, the store is fine: silence is not a vote.",
             &[66],
         )
         .at_once(8_000, FaultTarget::Leader, part(Partition::PeersOnly))

@@ -55,7 +55,7 @@ impl CommitMode {
     }
 }
 
-/// Which store the cluster has.
+/// Choosing a store the cluster has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub enum StoreKind {

@@ -115,7 +115,7 @@ async fn only_two_people_together_switch_protection_off() {
     // Users who may not ask.
     let unnamed = node.send("POST", "/approvals", &json!({"act": "unprotect", "reason": "x"})).await.unwrap();
     refused(&(unnamed.status, unnamed.body), 403, "does not identify a person");
-    refused(&ask(node, EVE, "unprotect", "x").await, 403, "may only look");
+    refused(&ask(node, EVE, "unprotect", "x").await, 403, "read-only access");
     refused(&ask(node, ALICE, "unprotect", "").await, 400, "a reason is missing");
     refused(&ask(node, ("alice", "wrong"), "unprotect", "x").await, 401, "not authenticated");
     refused(&ask(node, ALICE, "burn", "x").await, 400, "act should be");
@@ -123,8 +123,8 @@ async fn only_two_people_together_switch_protection_off() {
     // Users who may not agree.
     let request = waiting(node, ROBOT, "unprotect").await;
     refused(&agree(node, ROBOT, &request).await, 403, "only a person may agree");
-    refused(&agree(node, ALICE, &request).await, 403, "it takes the role approve");
-    refused(&agree(node, EVE, &request).await, 403, "may only look");
+    refused(&agree(node, ALICE, &request).await, 403, "that needs the role approve");
+    refused(&agree(node, EVE, &request).await, 403, "read-only access");
     let unnamed = node.send("POST", "/approvals/agree", &request).await.unwrap();
     refused(&(unnamed.status, unnamed.body), 403, "does not identify a person");
     let own = waiting(node, BOB, "unprotect").await;

@@ -81,7 +81,7 @@ async fn a_drill_checks_the_copy_and_its_failure_is_an_alarm() {
     );
     workload.stop().await;
     assert!(metric(leader, "matriarch_drill_restore_seconds").await > 0.0);
-    assert!(doctor(&cluster, leader).contains("a restore drill has passed"));
+    assert!(doctor(&cluster, leader).contains("a restore drill passed"));
 
     change_settings(&cluster, leader, json!({"drill": {"max_size": "1MB"}})).await;
     refused(&cluster, DRILL, "drill.max_size is 1 MB").await;

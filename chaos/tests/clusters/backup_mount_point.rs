@@ -52,7 +52,7 @@ async fn an_empty_mount_point_is_no_new_repository() {
     assert_eq!(has_backup(&cluster, second).await["backups"].as_array().unwrap().len(), 1);
     done(&cluster, &["backup", "run", "--incremental"]).await;
     let text = done(&cluster, &["backup", "list"]).await;
-    assert!(text.contains("incr") && text.contains("One can restore"), "{text}");
+    assert!(text.contains("incr") && text.contains("You can restore"), "{text}");
 }
 
 #[allow(clippy::disallowed_methods, reason = "mounts and unmounts a volume, in a throw-away cluster")]

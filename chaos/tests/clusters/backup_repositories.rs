@@ -9,7 +9,7 @@ use matriarch_chaos::cluster::user::RunAs;
 use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
 use serde_json::{Value, json};
 
-use crate::backup_drills::{change_settings, doctor};
+use crate::backup_drills::{change_settings, doctor, why_says};
 use crate::backups::{
     TIMEOUT, ctl, directory, done, has_backup, in_directory, moment, refused, restored, shell, start_with,
     two_nodes, with_backups,
@@ -224,7 +224,8 @@ async fn a_damaged_page_is_an_alarm_and_the_last_good_backup_stays() {
     let words =
         format!("the table public.orders of the database postgres ({} has a good copy)", replicas[0].name);
     refused(&cluster, &["backup", "run"], &words).await;
-    assert!(doctor(&cluster, leader).contains(&words) && done(&cluster, &["why"]).await.contains(&words));
+    assert!(doctor(&cluster, leader).contains(&words));
+    why_says(&cluster, &words).await;
     assert!(done(&cluster, &["restore", "--to", "latest"]).await.contains(&good));
 
     leader.sql("drop table orders; checkpoint").await.unwrap();
@@ -268,7 +269,7 @@ async fn dumps_are_made_on_a_schedule_and_of_one_table() {
     assert!(shell(&dumps, &format!("{pg_restore} demo/*/postgres.dump")).contains("4711"));
     change_settings(&cluster, leader, json!({"dump": {"directory": "/proc/none"}})).await;
     refused(&cluster, &["backup", "dump"], "check dump.directory").await;
-    assert!(done(&cluster, &["why"]).await.contains("dump the databases"));
+    why_says(&cluster, "dump the databases").await;
 
     // Two servers on one machine cannot use the same tablespace.
     replicas[0].kill();

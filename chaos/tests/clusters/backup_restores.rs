@@ -131,7 +131,7 @@ async fn a_dropped_table_is_read_from_a_copy() {
     assert!(in_copy(&text, ORDERS).contains("does not exist"));
     assert_eq!(in_copy(&done(&cluster, &["restore", "--back", &gap]).await, ORDERS), "42");
     refused(&cluster, &["restore", "--back", "24h"], "the earliest time that works is").await;
-    refused(&cluster, &["restore", "--to", "latest"], "there is a copy already").await;
+    refused(&cluster, &["restore", "--to", "latest"], "a copy already exists").await;
 
     leader.kill_coordinator();
     leader.start().unwrap();

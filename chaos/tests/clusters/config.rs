@@ -82,7 +82,7 @@ async fn parameters_that_need_a_restart_wait_for_it() {
         cluster.explain(done.await).unwrap();
     }
     let still = cluster.wait_healthy(TIMEOUT).await.unwrap();
-    assert_eq!(still.name, leader.name, "a restart of the leader is no failover");
+    assert_eq!(still.name, leader.name, "a restart of the leader is not a failover");
 }
 
 /// A restart does nothing if its conditions do not hold. Invalid conditions are refused (P096).

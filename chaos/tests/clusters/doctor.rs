@@ -73,7 +73,7 @@ async fn each_fault_of_a_host_has_its_line() {
     // On another file system no built-in driver can make snapshots.
     let elsewhere =
         json!({"matriarch": {"rewind": "snapshot", "quarantine_dir": "/dev/shm/no-such-quarantine"}});
-    finds(&cluster, &elsewhere, &json!({"matriarch": null}), "no driver serves here").await;
+    finds(&cluster, &elsewhere, &json!({"matriarch": null}), "no driver works here").await;
 
     let hook = |command: Value| json!({"postgresql": {"pre_promote": command}});
     finds(&cluster, &hook(json!("/not/there")), &hook(Value::Null), "postgresql.pre_promote").await;
@@ -84,7 +84,7 @@ async fn each_fault_of_a_host_has_its_line() {
     // The file was copied from another host. No host has an address of this network (RFC 5737).
     let listen = |address: String| json!({"postgresql": {"listen": address}});
     let (copied, own) = (listen("192.0.2.1:5432".to_owned()), listen(node.postgres.to_string()));
-    finds(&cluster, &copied, &own, "postgresql.listen: 192.0.2.1:5432 is no address of this host").await;
+    finds(&cluster, &copied, &own, "postgresql.listen: 192.0.2.1:5432 is not an address of this host").await;
 
     let log = format!("{}.log", node.data().display());
     std::fs::write(&log, "").unwrap();
@@ -156,7 +156,7 @@ async fn an_archive_command_that_does_not_exist_is_reported() {
     let segment = node.cell("select pg_walfile_name(pg_switch_wal())").await.unwrap();
     let ready = std::fs::File::open(node.data().join(format!("pg_wal/archive_status/{segment}.ready")));
     ready.unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
-    finds(&cluster, &json!({}), &json!({}), "waits for the archive since 19").await;
+    finds(&cluster, &json!({}), &json!({}), "waiting for the archive since 19").await;
 }
 
 #[tokio::test]

@@ -97,7 +97,7 @@ async fn a_member_is_added_and_another_removed_under_writes() {
     let gone = addresses.remove(index);
     leaving.stop(TIMEOUT).await.unwrap();
     let told = ctl(&cluster, &["store", "remove", &gone, "--force"]).await;
-    assert!(told.contains("is no member any more"), "{told}");
+    assert!(told.contains("is no longer a member"), "{told}");
     wait_voters(&cluster, &addresses).await;
     let from = leaving.log().len();
     leaving.start().unwrap();

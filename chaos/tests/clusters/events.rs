@@ -16,7 +16,7 @@ use crate::approvals::{ALICE, BOB, call, users, waiting};
 const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Writes a command that appends each event to a file. While the file `refuse` exists, it fails.
-fn listen(node: &ClusterNode) {
+pub fn listen(node: &ClusterNode) {
     let (script, dir) = (node.dir.join("event.sh"), node.dir.display());
     let body = format!(
         "#!/bin/sh\nif [ -e {dir}/refuse ]; then echo the mail server is down >&2; exit 1; fi\ncat >> {dir}/events\n"
@@ -39,7 +39,7 @@ fn events(node: &ClusterNode) -> Vec<Value> {
 }
 
 /// Waits for the first event of this kind from a node.
-async fn event(cluster: &Cluster, node: &ClusterNode, kind: &str) -> Value {
+pub async fn event(cluster: &Cluster, node: &ClusterNode, kind: &str) -> Value {
     let found =
         until(TIMEOUT, kind, async || Ok(events(node).into_iter().find(|event| event["event"] == kind)));
     cluster.explain(found.await).unwrap()

@@ -275,7 +275,8 @@ async fn a_switchover_by_either_tool() {
             *row
         );
     }
-    both(&cluster, &["history"]).await.unwrap();
+    // The table for people differs on purpose: it has LSNs as Postgres writes them.
+    both(&cluster, &["history", "-f", "tsv"]).await.unwrap();
 }
 
 /// A scheduled switchover is listed and can be deleted with `flush` (P178).

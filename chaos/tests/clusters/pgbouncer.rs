@@ -55,7 +55,7 @@ pub async fn configure(cluster: &Cluster, sections: &[Value], bouncers: &[&PgBou
         node.signal(Signal::HUP);
     }
     for bouncer in bouncers {
-        let told = format!("PgBouncer at {} leads its clients to {}", bouncer.address, leader.postgres);
+        let told = format!("PgBouncer at {} routes its clients to {}", bouncer.address, leader.postgres);
         cluster.wait_log(leader, &told, TIMEOUT).await.unwrap();
     }
 }
@@ -85,7 +85,7 @@ async fn switchovers_and_restarts_fail_no_statement() {
     for _ in 0..3 {
         let (status, text) = switch_over(&cluster).await;
         assert_eq!(status, 200, "{text}");
-        assert!(text.contains(&format!("cannot lead the clients of PgBouncer at {missing}")), "{text}");
+        assert!(text.contains(&format!("cannot route the clients of PgBouncer at {missing}")), "{text}");
         clients.work().await;
         cluster.wait_healthy(TIMEOUT).await.unwrap();
     }
@@ -276,7 +276,7 @@ async fn pgbouncer_keeps_its_connections_while_the_primary_stays() {
     let backend = async || client.rows("select pg_backend_pid()", STATEMENT).await.unwrap();
     let wait_until_told = async |times: usize| {
         let told =
-            async || Ok((leader.whole_log().matches("leads its clients").count() >= times).then_some(()));
+            async || Ok((leader.whole_log().matches("routes its clients").count() >= times).then_some(()));
         cluster.explain(until(TIMEOUT, "the address in PgBouncer", told).await).unwrap();
     };
     let first = backend().await;
@@ -375,7 +375,7 @@ async fn the_new_address_gets_in_without_the_daemon_that_writes_the_file() {
         node.wait_end(TIMEOUT).await.unwrap();
         node.start().unwrap();
     };
-    let times_told = || next.whole_log().matches("leads its clients").count();
+    let times_told = || next.whole_log().matches("routes its clients").count();
     let before = times_told();
     restart(next).await;
     until(TIMEOUT, "the new daemon", async || Ok((times_told() > before).then_some(()))).await.unwrap();

@@ -299,7 +299,7 @@ async fn members_verify_each_others_certificates() {
     leader.start().unwrap();
     let told = until(TIMEOUT, "a word about the certificate", async || {
         let said = said_since(leader, &before);
-        Ok(said.contains("the certificates do not fit").then_some(said))
+        Ok(said.contains("the certificates do not match").then_some(said))
     });
     let said = cluster.explain(told.await).unwrap();
     assert!(!said.contains("panicked"), "{said}");

@@ -140,7 +140,7 @@ async fn a_replica_whose_data_is_gone_is_cloned_again() {
 
 /// Overwrites the WAL of a stopped standby after `from` with zeros, as if it had never arrived.
 fn tear(node: &ClusterNode, from: &str) -> anyhow::Result<()> {
-    let (high, low) = from.split_once('/').ok_or_else(|| anyhow::anyhow!("{from} is no position"))?;
+    let (high, low) = from.split_once('/').ok_or_else(|| anyhow::anyhow!("{from} is not a position"))?;
     let at = (u64::from_str_radix(high, 16)? << 32) | u64::from_str_radix(low, 16)?;
     let segment = format!("{:08X}{:08X}", at >> 32, (at & 0xFFFF_FFFF) >> 24);
     let page = (at & 0xFF_FFFF).next_multiple_of(8192);

@@ -238,7 +238,7 @@ async fn a_replaced_leader_does_not_give_pgbouncer_its_address() {
     let bouncer = PgBouncer::start(cluster, 0, None, "").await.unwrap();
     configure(cluster, &[pgbouncer::section(cluster, &[bouncer.address])], &[&bouncer]).await;
     let (old, next, _) = replace_leader(&faulted).await;
-    let told = |node: &ClusterNode| node.log().matches("leads its clients to").count();
+    let told = |node: &ClusterNode| node.log().matches("routes its clients to").count();
     let before = told(old);
     drop(bouncer);
     let bouncer = PgBouncer::start(cluster, 0, None, "").await.unwrap();

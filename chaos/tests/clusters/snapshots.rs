@@ -37,7 +37,7 @@ async fn rewound(cluster: &Cluster, driver: &str) -> anyhow::Result<()> {
     anyhow::ensure!(!copies.is_empty(), "the log was not copied");
     let boot =
         cluster.matriarchctl(&["quarantine", "restore", "demo", &node.name, &copies[0], "--force"]).await?;
-    anyhow::ensure!(boot.code == Some(1) && boot.err.contains("no data directory"), "{boot:?}");
+    anyhow::ensure!(boot.code == Some(1) && boot.err.contains("not a data directory"), "{boot:?}");
     for copy in copies {
         two_people_lose_it(cluster, node, &copy).await?;
     }
@@ -73,7 +73,7 @@ async fn without_a_driver_nothing_is_written_over() {
     let whole = async {
         let (leader, next) = part(&cluster).await?;
         let says = until(TIMEOUT, "what is missing, in the log", async || {
-            Ok(leader.log().contains("no driver for snapshots serves here").then_some(()))
+            Ok(leader.log().contains("no snapshot driver works here").then_some(()))
         });
         says.await?;
         anyhow::ensure!(entries(leader, "snapshot").await?.is_empty());

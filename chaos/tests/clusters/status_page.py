@@ -123,7 +123,7 @@ with sync_playwright() as playwright:
     open_dialog(page, "Resume", "a replica takes over")
     ask("change the password")
     confirm(page)
-    expect(page.locator("#answer")).to_contain_text("Your login is not valid any more")
+    expect(page.locator("#answer")).to_contain_text("Your login is no longer valid")
     expect(page.locator("#user")).to_be_visible()
 
     ask("kill this member")

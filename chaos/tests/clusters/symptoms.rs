@@ -1,4 +1,4 @@
-//! Breaks one cluster in the nine ways of the page "What do you see?". Each fault must be on the
+//! Breaks one cluster in the ten ways of the page "Troubleshooting". Each fault must be on the
 //! status page, and the commands of its part must repair it. Every command of the page is played.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,12 +17,14 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout};
 
 use crate::backup_drills::change_settings;
+use crate::monitor::hold_lock;
 use crate::requirements::require;
 use crate::status_page::browser;
 
 const PAGE: &str = include_str!("../../../docs/src/operate/symptoms.md");
 const TIMEOUT: Duration = Duration::from_secs(120);
 const LIST: &str = "matriarchctl list";
+const ACTIVITY: &str = "matriarchctl activity";
 const RESUME: &str = "matriarchctl resume --wait";
 
 /// The commands of each part of the page, by its title.
@@ -77,9 +79,13 @@ impl<'a> OnCall<'a> {
     async fn types(&mut self, node: &ClusterNode, command: &str, answers: &str, wanted: &str) -> String {
         self.plays(command);
         let dir = self.cluster.dir();
-        let time = std::fs::read_to_string(dir.join("time")).unwrap_or_default();
-        let line =
-            command.replace("CLUSTER", "demo").replace("NODE", &node.name).replace("SLOT", "forgotten");
+        let [time, pid] =
+            ["time", "pid"].map(|name| std::fs::read_to_string(dir.join(name)).unwrap_or_default());
+        let line = command
+            .replace("PID", &pid)
+            .replace("CLUSTER", "demo")
+            .replace("NODE", &node.name)
+            .replace("SLOT", "forgotten");
         let line =
             line.replace("DATA_DIR", &node.data().to_string_lossy()).replace("2026-12-24 17:45", &time);
         let path = format!("{0}/bin:{1}:/usr/bin:/bin", dir.display(), self.cluster.tools.postgres.display());
@@ -88,7 +94,7 @@ impl<'a> OnCall<'a> {
             let mut shell = Command::new("sh");
             // The tests have no user postgres to become, so they log in as this user of the database.
             shell.args(["-c", line.trim_start_matches("sudo -u postgres ")]).env("PGUSER", "postgres");
-            shell.env("PATH", &path).env("PGHOST", &node.dir).env("TZ", "UTC").env("COLUMNS", "250");
+            shell.env("PATH", &path).env("PGHOST", &node.dir).env("TZ", "UTC").env("COLUMNS", "10000");
             shell.env("MATRIARCHCTL_CONFIG_FILE", node.file());
             let ended = end_after(shell, TIMEOUT, async { Ok(answers.to_owned()) }).await?;
             let text = ended.out + &ended.err;
@@ -270,6 +276,19 @@ async fn table_dropped(person: &mut OnCall<'_>) {
     person.sees(replica, "drill.max_size is 1 MB").await;
 }
 
+async fn application_hangs(person: &mut OnCall<'_>) {
+    let (leader, replica, _) = person.reads("The application hangs").await;
+    let (_holder, pid) = hold_lock(leader).await;
+    std::fs::write(person.cluster.dir().join("pid"), &pid).unwrap();
+    let repairs = async {
+        person.sees(replica, &format!("a lock held by session {pid}")).await;
+        person.runs(replica, ACTIVITY, "blocks session").await;
+        person.runs(replica, "matriarchctl activity --terminate PID", "was terminated").await;
+    };
+    let writer = SqlSession::open(leader.postgres, TIMEOUT).await.unwrap();
+    tokio::join!(writer.rows("insert into orders values (0)", TIMEOUT), repairs).0.unwrap();
+}
+
 async fn connections_exhausted(person: &mut OnCall<'_>) {
     let (leader, replica, _) = person.reads("Connections are exhausted").await;
     let mut sessions = Vec::new();
@@ -280,14 +299,13 @@ async fn connections_exhausted(person: &mut OnCall<'_>) {
         }
     };
     assert!(refusal.contains("too many clients"), "{refusal}");
-    // Applications leave the reserved connections to a superuser.
-    sessions.truncate(sessions.len() - 3);
     for session in &sessions {
         session.rows("begin", TIMEOUT).await.unwrap();
     }
     person.sees(replica, &format!("connections to {} are in use", leader.name)).await;
-    let count = "sudo -u postgres psql -c \"select state, count(*) from pg_stat_activity group by state\"";
-    person.runs(leader, count, "idle in transaction").await;
+    person.runs(leader, ACTIVITY, "IDLE IN TRANSACTION").await;
+    // Applications leave the reserved connections to a superuser.
+    sessions.truncate(sessions.len() - 3);
     person.runs(leader, "matriarchctl edit-config --pg max_connections=200", "").await;
     person.sees(replica, &format!("{} must be restarted", leader.name)).await;
     person.types(leader, "matriarchctl restart CLUSTER", "\ny\n\n", "").await;
@@ -349,13 +367,14 @@ async fn each_fault_is_seen_on_the_status_page_and_repaired_by_its_commands() {
 
     table_dropped(&mut person).await;
     no_writes_then_why(&mut person).await;
+    application_hangs(&mut person).await;
     two_primaries(&mut person).await;
     store_gone(&mut person).await;
     smoke_test_runs(&mut person).await;
     connections_exhausted(&mut person).await;
     no_failover(&mut person).await;
     disk_fills(&mut person).await;
-    assert_eq!(person.unplayed.len(), 9);
+    assert_eq!(person.unplayed.len(), 10);
     person.unplayed.retain(|_, commands| !commands.is_empty());
     assert!(person.unplayed.is_empty(), "these commands of the page were not played: {:?}", person.unplayed);
 }

@@ -159,3 +159,26 @@ async fn a_copy_leaves_the_server_at_the_copied_path_alone() {
     assert_eq!(std::fs::read_to_string(package.join("postmaster.pid")).unwrap(), theirs);
     assert!(!package.join("standby.signal").exists());
 }
+
+/// The server ran without `wal_log_hints` when it failed. A later start by hand turns that on in `pg_control`.
+#[tokio::test]
+async fn wal_without_hint_bits_is_not_rewound() {
+    let (cluster, _) = beside_a_server(Spec::matriarch(2), "").await;
+    let (old, new) = (&cluster.nodes[0], &cluster.nodes[1]);
+    let has_checksums = old.cell("show data_checksums").await.unwrap() == "on";
+    old.start().unwrap();
+    leads(&cluster, old).await;
+    new.start().unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
+    old.kill();
+    leads(&cluster, new).await;
+    let (bin, data) = (cluster.tools.postgres.display(), old.data());
+    as_operator(&format!("{bin}/pg_ctl -D {0} -l {0}.log -w start", data.display())).await;
+    old.start().unwrap();
+    // They are the default since Postgres 18, and make the rewind safe.
+    if has_checksums {
+        cluster.wait_healthy(TIMEOUT).await.unwrap();
+    } else {
+        cluster.wait_log(old, "wal_log_hints was off", TIMEOUT).await.unwrap();
+    }
+}

@@ -27,7 +27,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const ENCRYPTED: &str = "select count(*) from pg_stat_replication join pg_stat_ssl using (pid) where ssl";
 
 /// Prepares three nodes as the manual says: each has a generated file, and a copy of the folder `passwords`.
-async fn generated() -> Cluster {
+pub async fn generated() -> Cluster {
     let cluster = Cluster::in_slot(Spec { relay: true, clocks: true, ..Spec::embedded(3) }).await.unwrap();
     for (index, node) in (0..).zip(&cluster.nodes) {
         if index > 0 {
@@ -55,7 +55,7 @@ async fn generate(cluster: &Cluster, node: &ClusterNode) {
 }
 
 /// Starts all nodes, and creates the table `orders` of the role `app`.
-async fn start(cluster: &Cluster) -> &ClusterNode {
+pub async fn start(cluster: &Cluster) -> &ClusterNode {
     cluster.nodes.iter().for_each(|node| node.start().unwrap());
     let leader = cluster.wait_healthy(TIMEOUT).await.unwrap();
     let sql = format!(
@@ -82,7 +82,7 @@ fn launch(program: &Path, args: &[&str], dir: &Path) -> std::process::Child {
 }
 
 /// Runs SQL as `app` with psql.
-async fn psql(cluster: &Cluster, target: &str, sql: &str) -> anyhow::Result<String> {
+pub async fn psql(cluster: &Cluster, target: &str, sql: &str) -> anyhow::Result<String> {
     let mut command = Command::new(cluster.tools.postgres.join("psql"));
     command.args(["-XAtq", "-U", "app", "-d", target, "-c", sql]).env("PGPASSWORD", SUPERUSER_PASSWORD);
     Ok(process::run(command, TIMEOUT).await?.trim().to_owned())

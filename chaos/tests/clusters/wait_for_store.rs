@@ -19,6 +19,8 @@ async fn each_primary_that_another_program_starts_is_stopped() {
     let cluster = Cluster::healthy(Spec::new(HaProgram::Matriarch, 1)).await.unwrap();
     let node = &cluster.nodes[0];
     node.stop(TIMEOUT).await.unwrap();
+    // A power loss does not leave this file.
+    std::fs::remove_file(node.data().join("standby.signal")).unwrap();
     cluster.store.freeze().unwrap();
     node.start().unwrap();
     let (bin, data) = (cluster.tools.postgres.display(), node.data());

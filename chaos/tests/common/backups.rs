@@ -16,7 +16,7 @@ pub async fn ctl(cluster: &Cluster, args: &[&str]) -> (Option<i32>, String) {
     let ended = until(TIMEOUT * 2, "the end of other work on the backups", async || {
         let ended = cluster.matriarchctl(args).await?;
         let text = ended.out + &ended.err;
-        Ok((!text.contains("runs already")).then_some((ended.code, text)))
+        Ok((!text.contains("is already running")).then_some((ended.code, text)))
     });
     cluster.explain(ended.await).unwrap()
 }

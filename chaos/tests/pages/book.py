@@ -13,7 +13,7 @@ BLOCK = re.compile(r"^ *```(\w*)\n(.*?)^ *```$", re.M | re.S)
 # Text in backquotes is a command if it begins like this.
 COMMAND = re.compile(r"(sudo|matriarch(ctl|-chaos)?|systemctl|journalctl|[\w/]*pg_ctl|pgbackrest|openssl) |psql -h")
 # The member still has other work. A person would try again.
-BUSY = re.compile("runs already|already in progress")
+BUSY = re.compile("is already running|already in progress")
 # What the words in capitals stand for, on all pages.
 PLACEHOLDERS = {}
 PLAYED = set()

@@ -83,23 +83,43 @@ class Host:
         options = ["--quiet", "--register=no", "--keep-unit", "--console=pipe", "--link-journal=no"]
         options += [f"--machine={name}", f"--directory={self.root}", "--network-bridge=hosts"]
         options += [f"--bind={machine.shared}:/srv/backups", "--rlimit=MEMLOCK=infinity", "--resolv-conf=off"]
-        with (directory / "console").open("w") as console:
+        self.options, self.groups = options, groups
+        self.power_on()
+
+    def power_on(self):
+        with (self.root.parent / "console").open("w") as console:
             self.container = subprocess.Popen(
-                ["systemd-nspawn", *options, "--boot", "systemd.unit=multi-user.target"],
+                ["systemd-nspawn", *self.options, "--boot", "systemd.unit=multi-user.target"],
                 stdin=subprocess.DEVNULL, stdout=console, stderr=console,
-                preexec_fn=lambda: [(group / "cgroup.procs").write_text("0") for group in groups],
+                preexec_fn=lambda: [(group / "cgroup.procs").write_text("0") for group in self.groups],
             )
 
-    def prepare(self):
-        """Waits for systemd, and does what the installation of the packages does."""
+    def reboot(self):
+        """Shuts the host down in order, and returns when it has booted again."""
+        self.container.terminate()
+        self.container.wait(TIMEOUT)
+        # A control group that has passed controllers to its children takes no process.
+        self.groups = [group / "again" for group in self.groups]
+        for group in self.groups:
+            group.mkdir()
+        self.power_on()
+        self.wait_for_boot()
+
+    def wait_for_boot(self):
         def systemd():
             assert self.container.poll() is None, (self.root / "../console").read_text()
             found = subprocess.run(["pgrep", "-x", "-P", str(self.container.pid), "systemd"], capture_output=True)
             return found.stdout.decode().strip()
 
         self.init = until("the start of systemd", systemd)
+        network = ["nsenter", "--net", "--target", self.init, "ip"]
+        call(*network, "address", "add", f"{self.address}/24", "dev", "host0")
+        call(*network, "link", "set", "host0", "up")
         until("the end of the boot", lambda: self.run("systemctl is-active multi-user.target"))
-        self.run(f"ip address add {self.address}/24 dev host0; ip link set host0 up")
+
+    def prepare(self):
+        """Waits for systemd, and does what the installation of the packages does."""
+        self.wait_for_boot()
         self.run("chown postgres: /var/lib/postgresql /etc/postgresql; sh /usr/share/matriarch/postinst configure")
 
     def run(self, command, typed="", user="root"):
@@ -111,7 +131,7 @@ class Host:
         keep = f"{{ declare -px; printf 'cd %q\\n' \"$PWD\"; }} > {state}.$$; mv -f {state}.$$ {state}"
         script = f"set -eo pipefail; cd /tmp; [ ! -e {state} ] || . {state}\n{command}\n{keep}"
         enter = ["nsenter", "--all", "--target", self.init, "runuser", "-u", user, "--", "bash", "-c", script]
-        environment = {"PATH": PATH, "LANG": "C.UTF-8", "COLUMNS": "250"}
+        environment = {"PATH": PATH, "LANG": "C.UTF-8", "COLUMNS": "10000"}
         # A program that stays in the background would keep a pipe open.
         with tempfile.NamedTemporaryFile() as out:
             streams = {"stdin": subprocess.PIPE, "stdout": out, "stderr": out}
@@ -148,6 +168,8 @@ class Machine:
         self.package, self.shared = directory / "package", directory / "shared"
         files = {f"usr/bin/{name}": built / name for name in PROGRAMS}
         files["usr/lib/systemd/system/matriarch.service"] = clone / "packaging/matriarch.service"
+        drop_in = "usr/lib/systemd/system/postgresql@.service.d/matriarch.conf"
+        files[drop_in] = clone / "packaging/debian/postgresql-service.conf"
         files["usr/share/matriarch/postinst"] = clone / "packaging/debian/postinst"
         for path, source in files.items():
             (self.package / path).parent.mkdir(parents=True, exist_ok=True)

@@ -2,7 +2,7 @@
 
 from book import Page, play
 from hosts import until
-from steps import DATA, FILE, edit, healthy, new_cluster, runbook, sql
+from steps import DATA, FILE, healthy, make_leader, new_cluster, runbook, sql
 
 
 def run(machine):
@@ -23,7 +23,6 @@ def run(machine):
     (proxy,) = machine.boot(proxy=21)
     play(n1, haproxy.block("haproxy -c"))
     play(n1, haproxy.block("--read"), "/replica?tag_site=east")
-    proxy.run(f"install -D /dev/stdin {DATA}.tls/root.crt", n1.read(f"{DATA}.tls/root.crt"))
     proxy.run("cat > /etc/haproxy/haproxy.cfg; systemctl start haproxy", n1.read("haproxy.cfg"))
     write = f"{password} psql -h localhost -p 5000 -U postgres -c 'create database shop'"
     until("a write through HAProxy", lambda: proxy.run(write))
@@ -41,14 +40,17 @@ def run(machine):
     proxy.run("psql -h 10.0.0.21 -p 6432 -U matriarch pgbouncer -c 'pause shop'")
     play(proxy, pgbouncer.block("show databases"), "RESUME")
     assert proxy.run(through).strip() == n2.address
-    for host in members:
-        edit(host, pgbouncer.file("consoles:").replace(", 10.0.0.22:6432", ""))
-        play(host, pgbouncer.command("systemctl reload"))
+    n1.write("pgbouncer.yml", pgbouncer.file("consoles:").replace(", 10.0.0.22:6432", ""))
+    n1.run("matriarchctl edit-config --apply pgbouncer.yml --force")
     until("PgBouncer", lambda: proxy.run(through).strip() == healthy(members)[0].address)
     candidate = healthy(members)[1]
     play(n1, runbook.command("switchover --candidate"), "Successfully", fill={"NAME": candidate.name})
     until("the new primary behind PgBouncer", lambda: proxy.run(through).strip() == candidate.address)
 
+    fourth_member(machine, members, proxy, [through, through.replace("6432", "5000")])
+
+    rolling_reboot(members, proxy, password)
+    play(n1, upgrades.block("maintenance.schedule"))
     play(n1, runbook.command("--scheduled"), "scheduled", fill={"TIME": "2099-01-01T10:00"})
     play(n1, runbook.command("flush"), "Success")
     play(n1, runbook.command("matriarchctl operation"), "rolling restart done")
@@ -97,6 +99,46 @@ def run(machine):
     for change in ["tls off", "tls on", "tls new-authority", "new-passwords"]:
         play(n1, Page("operate/tls.md").block(change), "Success")
     healthy(members)
+
+
+def fourth_member(machine, members, proxy, clients):
+    """Adds a host, lets it lead behind both proxies, and removes it."""
+    page, n1, (n4,) = Page("operate/members.md"), members[0], machine.boot(n4=4)
+    printed = play(n1, page.block("member add"))
+    url, token = printed.split("matriarch join ")[1].split()[:2]
+    play(n4, page.block("matriarch join"), "is starting", fill={"URL": url, "TOKEN": token})
+    healthy([*members, n4])
+    until("a warning", lambda: "cannot reach n4" in n1.run("matriarchctl list"))
+    proxy.run("cat > /etc/haproxy/haproxy.cfg; systemctl reload haproxy", n1.run("matriarchctl haproxy 2>/dev/null"))
+    proxy.run("sed s/10.0.0.1/10.0.0.4/ /etc/pgbouncer/n1.ini > /etc/pgbouncer/n4.ini")
+    until("the end of the warning", lambda: "cannot reach n4" not in n1.run("matriarchctl list"))
+    make_leader([*members, n4], n4)
+    for client in clients:
+        until("a client on n4", lambda: proxy.run(client).strip() == n4.address)
+    make_leader([*members, n4], n1)
+    play(n1, page.block("member remove"), "Success")
+    until("the end of its service", lambda: n4.run("systemctl show -P SubState matriarch | grep -E 'dead|failed'"))
+    until("a list without n4", lambda: "n4" not in n1.run("matriarchctl list; matriarchctl store members"))
+    healthy(members)
+
+
+def rolling_reboot(members, proxy, password):
+    """Reboots all hosts without a pause, the leader last, while a client writes through HAProxy."""
+    leader, *replicas = healthy(members)
+    sql(leader, "create table reboot (id serial, at timestamptz default now())")
+    insert = f"{password} psql -h localhost -p 5000 -U postgres -Atqc 'insert into reboot default values returning id'"
+    proxy.write("/tmp/writer", f"while sleep 0.1; do {insert}; done > /tmp/confirmed")
+    proxy.run("systemd-run --unit writer sh /tmp/writer")
+    until("the first row", lambda: proxy.read("/tmp/confirmed"))
+    for host in [*replicas, leader]:
+        host.reboot()
+    leader = healthy(members)[0]
+    proxy.run("systemctl stop writer")
+    assert set(proxy.read("/tmp/confirmed").split()) <= set(sql(leader, "select id from reboot").split())
+    narrow = leader.run("for command in list why history; do COLUMNS=80 matriarchctl $command; done")
+    assert max(map(len, narrow.splitlines())) <= 80, narrow
+    gap = sql(leader, "select max(gap) from (select at - lag(at) over (order by at) as gap from reboot) as gaps")
+    print(f"rolling reboot: longest time without a write {gap}\n{narrow}")
 
 
 PGBOUNCER = """[databases]

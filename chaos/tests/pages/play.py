@@ -16,7 +16,7 @@ import book
 import hosts
 
 # Each has its own hosts. Three run at a time.
-PARTS = ["backups", "planned_work", "repairs", "stores", "running_server", "tutorial"]
+PARTS = ["backups", "planned_work", "repairs", "stores", "running_server", "debian_server", "tutorial"]
 # The chaos harness checks times, so it runs alone.
 LAST_PART = "breaking"
 # clusters/symptoms.rs causes the faults of this page, and plays its commands.

@@ -26,6 +26,8 @@ static CLUSTER: SharedCluster = SharedCluster::new(|| {
 
 fn generated() -> Value {
     let node = matriarch_config::NewNode {
+        changes: None,
+        is_witness: false,
         scope: "demo".to_owned(),
         name: "n1".to_owned(),
         host: "127.0.0.1".to_owned(),

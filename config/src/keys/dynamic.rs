@@ -13,7 +13,7 @@ const fn dynamic(
     ConfigKey::new(KeyScope::Dynamic, path, kind, default, description)
 }
 
-const fn both(
+pub(super) const fn both(
     path: &'static str,
     kind: ValueType,
     default: &'static str,
@@ -101,6 +101,18 @@ pub(super) const KEYS: &[ConfigKey] = &[
     ),
     dynamic("check_timeline", ValueType::Bool, "off", "Refuse candidates on an older timeline."),
     dynamic("pause", ValueType::Bool, "off", "There is no automatic failover (matriarchctl pause)."),
+    dynamic(
+        "maintenance.schedule",
+        ValueType::Text,
+        "",
+        "When pending restarts begin as a rolling restart, in the syntax of cron.",
+    ),
+    dynamic(
+        "maintenance.duration",
+        ValueType::Seconds(60),
+        "1h",
+        "How long after that time it may still begin.",
+    ),
     dynamic(
         "member_slots_ttl",
         ValueType::Seconds(0),
@@ -423,7 +435,7 @@ pub(super) const KEYS: &[ConfigKey] = &[
         "matriarch.event_webhook",
         ValueType::Url,
         "",
-        "Each event is posted to this URL as JSON. A URL that contains a secret belongs into the node's file, because each user of the REST API can read the cluster's settings.",
+        "Each event is posted to this URL as JSON. A URL that contains a secret belongs in the node's file, because each user of the REST API can read the cluster's settings.",
     ),
     both(
         "matriarch.smoke_test.command",

@@ -1,5 +1,6 @@
 //! The keys of a node's file (Patroni's `patroni.yml`).
 
+use super::dynamic::both;
 use super::{ConfigKey, KeyScope};
 use crate::value_type::{ANY_INTEGER, COUNT, ValueType};
 
@@ -199,6 +200,7 @@ pub(super) const KEYS: &[ConfigKey] = &[
         "The embedded store's other members at its first start, each host:port.",
     ),
     key("raft.data_dir", ValueType::Path, "", "A directory of its own for this member's log."),
+    key("raft.witness", ValueType::Bool, "off", "This host is only a voter of the store, without Postgres."),
     key(
         "raft.password",
         ValueType::Secret,
@@ -364,65 +366,65 @@ pub(super) const KEYS: &[ConfigKey] = &[
     )
     .never("matriarch opens no replication connection to its own Postgres"),
     // PgBouncer in front of the cluster.
-    key(
+    both(
         "pgbouncer.consoles",
         ValueType::Names,
         "",
         "The admin consoles of PgBouncer, each host:port. Planned switchovers and restarts then fail no statement.",
     ),
-    key("pgbouncer.username", ValueType::Text, "pgbouncer", "One of PgBouncer's admin_users."),
-    key("pgbouncer.password", ValueType::Secret, "", "The password of that user."),
+    both("pgbouncer.username", ValueType::Text, "pgbouncer", "One of PgBouncer's admin_users."),
+    both("pgbouncer.password", ValueType::Secret, "", "The password of that user."),
     key("pgbouncer.password_file", ValueType::Path, "", PASSWORD_FILE),
-    key(
+    both(
         "pgbouncer.sslmode",
         ValueType::OneOf(&["disable", "allow", "prefer", "require", "verify-ca", "verify-full"]),
         "",
         "libpq's sslmode for the consoles.",
     ),
-    key(
+    both(
         "pgbouncer.require_auth",
         ValueType::Text,
         "!password without a checked certificate",
         "Write password if the consoles ask for it in clear text, as with auth_type plain or pam.",
     ),
-    key("pgbouncer.sslrootcert", ValueType::Path, "", "libpq's sslrootcert for the consoles."),
-    key(
+    both("pgbouncer.sslrootcert", ValueType::Path, "", "libpq's sslrootcert for the consoles."),
+    both(
         "pgbouncer.databases",
         ValueType::Options,
         "all",
         "The databases in PgBouncer that lead to this cluster, as names, or as name: OTHER SETTINGS for address_file.",
     ),
-    key(
+    both(
         "pgbouncer.address_file",
         ValueType::Path,
         "",
         "For PgBouncer on the members' hosts: a file with the databases, which each daemon writes and PgBouncer includes.",
     ),
-    key(
+    both(
         "pgbouncer.config_file",
         ValueType::Text,
         "",
         "For PgBouncer on other hosts: its configuration file for each member, such as /etc/pgbouncer/{name}.ini.",
     ),
-    key(
+    both(
         "pgbouncer.command",
         ValueType::Text,
         "",
         "A command that gives PgBouncer the new address; its last arguments are console, host and port.",
     ),
-    key(
+    both(
         "pgbouncer.transaction_timeout",
         ValueType::Seconds(0),
         "5",
         "How long a planned switchover or restart waits for open transactions; new statements wait too.",
     ),
-    key(
+    both(
         "pgbouncer.on_transaction_timeout",
         ValueType::OneOf(&["continue", "give_up"]),
         "continue",
         "What happens then: the open transactions fail, or the switchover or restart does not take place.",
     ),
-    key(
+    both(
         "pgbouncer.pause_timeout",
         ValueType::Seconds(1),
         "60",

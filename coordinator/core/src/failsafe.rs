@@ -168,7 +168,7 @@ fn is_newer(last: Option<(Epoch, Moment)>, (epoch, sent): (Epoch, Moment), pause
 }
 
 /// Returns what is missing from this member: a refusal or no answer. A promise that has ended, for
-/// example from an earlier outage of the store, is no answer.
+/// example from an earlier outage of the store, is not an answer.
 fn missing_promise(
     seen: &Observation,
     name: &NodeName,

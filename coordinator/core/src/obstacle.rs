@@ -164,10 +164,10 @@ impl fmt::Display for Obstacle {
             }
             Self::NotSynchronous { leader } => write!(
                 f,
-                "it is no synchronous standby of {leader} and may lack commits; to accept their loss, fail over to it by name (matriarchctl failover)"
+                "it is not a synchronous standby of {leader} and may lack commits; to accept their loss, fail over to it by name (matriarchctl failover)"
             ),
             Self::OldRecords => f.write_str(
-                "the store has old records again (a backup of it was put back), so only the last leader is sure to have every commit: start that member, or name another one and accept the loss (matriarchctl failover)",
+                "the store has old records again (it was restored from a backup), so only the last leader is sure to have every commit: start that member, or name another one and accept the loss (matriarchctl failover)",
             ),
             Self::PossibleLeader(member) => write!(
                 f,

@@ -84,7 +84,7 @@ fn update_election(memory: &mut Memory, seen: &Observation) {
 }
 
 /// Returns the member that last answered as a primary while the lease was free, and when. Forgets it
-/// when it answers that it is no primary.
+/// when it answers that it is not a primary.
 fn last_primary(
     seen: &Observation,
     before: Option<(NodeName, Moment)>,
@@ -185,6 +185,9 @@ fn update_slots(slots: &mut SlotMemory, seen: &Observation, view: &ClusterView) 
         if !slots.members_last_seen.contains_key(slot) {
             slots.members_last_seen.insert(slot.clone(), seen.now);
         }
+    }
+    for name in view.removed.keys() {
+        slots.members_last_seen.remove(&*slot_name(name.as_str()));
     }
     let streams = |member: &matriarch_dcs::Member| !is_true(member.tags.get("nostream"));
     let others = view.members.iter().filter(|(name, _)| **name != seen.me.name);

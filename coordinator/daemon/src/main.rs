@@ -13,6 +13,7 @@ mod log;
 #[cfg(test)]
 #[path = "../../../packaging/manual.rs"]
 mod manual;
+mod monitor;
 mod node;
 mod pgbouncer;
 mod recorder;
@@ -77,6 +78,8 @@ enum DaemonCommand {
         /// A configuration with the section raft: a YAML file, or a directory of them
         configfile: Option<PathBuf>,
     },
+    /// Make this host a member of a running cluster, with the arguments that matriarchctl member add prints
+    Join(commands::join::JoinArgs),
     /// Check a configuration, print every problem, and exit
     Check {
         /// The configuration: a YAML file, or a directory of them [default:
@@ -119,6 +122,12 @@ fn main() -> ExitCode {
     }
     let ended = match cli.command {
         _ if startup::pid1::is_first() => startup::pid1::run(),
+        Some(DaemonCommand::Check { configfile } | DaemonCommand::Doctor { configfile })
+            if commands::witness::is_meant(config_file(configfile.clone()).as_deref()) =>
+        {
+            commands::witness::check(config_file(configfile).as_deref())
+        }
+        Some(DaemonCommand::Join(args)) => run(commands::join::run(&args)),
         Some(DaemonCommand::Check { configfile }) => {
             run(commands::check::run(config_file(configfile).as_deref()))
         }
@@ -140,7 +149,7 @@ fn main() -> ExitCode {
             Err(exec_guard(&[vec!["shell".into()], arguments].concat()))
         }
         Some(DaemonCommand::Witness { configfile }) => run(commands::witness::run(configfile.as_deref())),
-        Some(DaemonCommand::Run { configfile }) => run(startup::run(configfile.as_deref())),
+        Some(DaemonCommand::Run { configfile }) => run_node(configfile.as_deref()),
         None if cli.validate_config => {
             return exit(commands::check::validate(
                 cli.configfile.as_deref(),
@@ -152,12 +161,12 @@ fn main() -> ExitCode {
         None if cli.generate_config => {
             let (file, dsn) = (cli.configfile.as_deref(), cli.dsn.as_deref());
             if cli.new_cluster.is_new() || !commands::generate_config::server_runs(dsn) {
-                run(commands::generate_config::of_new_cluster(file, &cli.new_cluster))
+                run(commands::generate_config::of_new_cluster(file, dsn, &cli.new_cluster))
             } else {
                 run(commands::generate_config::of_server(file, dsn))
             }
         }
-        None => run(startup::run(cli.configfile.as_deref())),
+        None => run_node(cli.configfile.as_deref()),
     };
     match ended {
         Ok(code) => exit(code),
@@ -173,6 +182,15 @@ fn main() -> ExitCode {
 fn config_file(given: Option<PathBuf>) -> Option<PathBuf> {
     let file = PathBuf::from(matriarch_config::NODE_FILE);
     given.or_else(|| file.try_exists().unwrap_or(true).then_some(file))
+}
+
+/// Runs the daemon or a witness, so that one systemd unit serves both.
+fn run_node(file: Option<&std::path::Path>) -> anyhow::Result<i32> {
+    if commands::witness::is_meant(file) {
+        run(commands::witness::run(file))
+    } else {
+        run(startup::run(file))
+    }
 }
 
 fn run(program: impl Future<Output = anyhow::Result<i32>>) -> anyhow::Result<i32> {

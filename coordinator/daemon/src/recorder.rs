@@ -174,7 +174,7 @@ impl RecorderThread {
                 self.retries.failed(RECORD, &why, WAY_OUT);
                 if !std::mem::replace(&mut self.has_warned, true) {
                     tracing::warn!(
-                        "the node's decisions cannot be recorded, and nothing else follows from it: {why}; {WAY_OUT}"
+                        "the node's decisions cannot be recorded, which has no other effect: {why}; {WAY_OUT}"
                     );
                 }
             }

@@ -91,7 +91,7 @@ impl StoreConnection {
     pub fn advice(&self) -> &'static str {
         match self {
             Self::Network(store) if !store.is_embedded() => {
-                "; look whether etcd runs there, whether this host reaches it, and whether the section etcd3 is right. \
+                "; check whether etcd runs there, whether this host reaches it, and whether the section etcd3 is right. \
                  This node goes on by itself once it answers"
             }
             _ => "",
@@ -102,10 +102,10 @@ impl StoreConnection {
     pub fn way_out(&self) -> &'static str {
         match self {
             Self::Network(store) if !store.is_embedded() => {
-                "look whether etcd runs and this host reaches it, and correct the section etcd3 (then reload)"
+                "check whether etcd runs and this host reaches it, and correct the section etcd3 (then reload)"
             }
             _ => {
-                "start matriarch on more than half of the store's members, and look whether they reach each other"
+                "start matriarch on more than half of the store's members, and check whether they reach each other"
             }
         }
     }
@@ -210,7 +210,7 @@ pub async fn record(connection: StoreConnection, me: NodeName, paths: Paths) {
         let written =
             run_blocking(move || journal::append(&paths, &event).map_err(std::io::Error::other)).await;
         if let Err(error) = written {
-            tracing::error!("the audit lacks a change of the embedded store's members: {error}");
+            tracing::error!("the audit log lacks a change of the embedded store's members: {error}");
         }
     }
 }

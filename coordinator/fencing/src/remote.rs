@@ -96,7 +96,7 @@ impl FencerRequest {
     }
 
     /// Returns the request in a packet, and whether it was signed with this key. `None` if the
-    /// packet is no request.
+    /// packet is not a request.
     pub fn decode(packet: &[u8], key: &FencerKey) -> Option<(Self, bool)> {
         let ([nonce, epoch, kills, since, _], is_signed) = key.open(REQUEST, packet)?;
         let kill = (kills == 1).then_some(Moment(since));
@@ -164,7 +164,7 @@ mod tests {
             let answer = ASKED.answer(verdict, &key);
             assert_eq!(FencerVerdict::decode(&answer, Epoch(7), &key), Some((9, verdict)));
             assert_eq!(FencerVerdict::decode(&answer, Epoch(8), &key), None, "about another epoch");
-            assert_eq!(FencerRequest::decode(&answer, &key), None, "an answer is no request");
+            assert_eq!(FencerRequest::decode(&answer, &key), None, "an answer is not a request");
         }
     }
 

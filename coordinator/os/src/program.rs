@@ -42,7 +42,7 @@ pub enum CommandError {
         cause: std::io::Error,
     },
     /// The program was still running at its deadline and was killed with its process group.
-    #[error("{program} had not finished after {after:?} and was killed. Its last words: {tail}")]
+    #[error("{program} had not finished after {after:?} and was killed. Its last output: {tail}")]
     TimedOut {
         /// The program's path.
         program: String,
@@ -409,7 +409,7 @@ struct ProcessGroupGuard(Option<Pid>);
 impl ProcessGroupGuard {
     fn kill(&self) {
         if let Some(pid) = self.0 {
-            // "No such process" is no error, because the group has then ended.
+            // "No such process" is not an error, because the group has then ended.
             _ = kill_process_group(pid, Signal::KILL);
         }
     }

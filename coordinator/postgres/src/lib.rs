@@ -1,6 +1,7 @@
 //! Controls the local Postgres server: its processes, configuration files, queries and replication.
 //! Data directories are moved and deleted only in `data_dir`.
 
+pub mod activity;
 pub mod clone;
 pub mod conf;
 mod connect;
@@ -8,7 +9,9 @@ pub mod connection_test;
 pub mod conninfo;
 pub mod controldata;
 pub mod files;
+pub mod foreign_start;
 pub mod hba_lockout;
+pub mod hint_bits;
 pub mod initdb;
 pub mod last_wal;
 pub mod operator_files;

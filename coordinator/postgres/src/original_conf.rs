@@ -87,11 +87,24 @@ pub fn other_server(paths: &Paths) -> Option<PathBuf> {
 
 /// Returns the data directory in a configuration, if it is not that of this node.
 fn foreign_data_dir(paths: &Paths, text: &str) -> Option<PathBuf> {
+    data_dir(text).filter(|named| !is_own(named, paths))
+}
+
+/// Returns true if a configuration file names the data directory of this node.
+pub fn names_data_dir(file: &Path, paths: &Paths) -> bool {
+    let named = with_includes(file).ok().and_then(|text| data_dir(&String::from_utf8_lossy(&text)));
+    named.is_some_and(|named| is_own(&named, paths))
+}
+
+/// Returns `data_directory`. The last line counts, as in Postgres.
+fn data_dir(text: &str) -> Option<PathBuf> {
+    let (_, named) = text.lines().filter_map(setting).rfind(|(name, _)| name == "data_directory")?;
+    Some(named.into())
+}
+
+fn is_own(data_dir: &Path, paths: &Paths) -> bool {
     let real = |path: &Path| fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
-    let mut named = text.lines().filter_map(setting).filter(|(name, _)| name == "data_directory");
-    // The last line counts, as in Postgres.
-    let (_, named) = named.next_back()?;
-    Some(PathBuf::from(named)).filter(|named| real(named) != real(&paths.data_dir))
+    real(data_dir) == real(&paths.data_dir)
 }
 
 /// Disables the data directory and PID file of another server in `postgresql.base.conf`. Our server

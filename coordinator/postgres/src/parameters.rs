@@ -60,7 +60,7 @@ impl ParameterCatalog {
         let mut changes = Vec::new();
         parameters.retain(|name, value| {
             let why = postgres_parameters::why_uncheckable(value);
-            let why = why.or((!postgres_parameters::is_name(name)).then_some("is no parameter"));
+            let why = why.or((!postgres_parameters::is_name(name)).then_some("is not a parameter"));
             changes.extend(why.map(|why| format!("{} is left out, because it {why}", name.escape_debug())));
             why.is_none()
         });

@@ -181,7 +181,7 @@ pub fn obstacle(key: &str, place: &Path) -> Option<String> {
     let advice =
         "make the directory and give it to the user that runs matriarch and Postgres, or write another one";
     if !existing.is_dir() {
-        return Some(format!("{key}: {} is no directory: {advice}", existing.display()));
+        return Some(format!("{key}: {} is not a directory: {advice}", existing.display()));
     }
     let error = access(existing, Access::WRITE_OK | Access::EXEC_OK).err()?;
     Some(match existing == place {

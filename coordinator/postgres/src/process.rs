@@ -86,6 +86,12 @@ impl Postmaster {
         self.pid
     }
 
+    /// Returns true if its program was replaced since its start, as by a new package.
+    pub fn has_old_program(&self) -> bool {
+        let program = std::fs::read_link(format!("/proc/{}/exe", self.pid()));
+        program.is_ok_and(|program| program.as_os_str().as_encoded_bytes().ends_with(b" (deleted)"))
+    }
+
     /// Returns its start time, in clock ticks since boot. Together with the PID it identifies the
     /// process.
     pub fn start_ticks(&self) -> u64 {

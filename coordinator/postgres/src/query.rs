@@ -310,9 +310,9 @@ impl QueryError {
             "53200" => Some("end the session that holds many locks, or raise max_locks_per_transaction"),
             "3D000" => Some("create this database, or name another one in postgresql.database"),
             "53300" => Some("end some sessions, or raise max_connections"),
-            "28000" if reason.contains("pg_hba.conf") => {
-                Some("add a line for this role and address to pg_hba.conf, and reload Postgres")
-            }
+            "28000" if reason.contains("pg_hba.conf") => Some(
+                "add a line for this role and address to pg_hba.conf, and to postgresql.pg_hba if it is set; then reload",
+            ),
             "28000" => Some("let this role log in, or name another one in postgresql.authentication"),
             _ => None,
         }

@@ -298,7 +298,7 @@ pub fn settings(paths: &Paths) -> io::Result<BTreeMap<String, String>> {
 pub(super) fn parse(line: &str) -> Option<(String, String)> {
     let (name, value) = line.split_once('=')?;
     let value = value.trim().strip_prefix('\'')?.strip_suffix('\'')?;
-    // Split at the escaped backslashes first, because an `n` after one is no newline.
+    // Split at the escaped backslashes first, because an `n` after one is not a newline.
     let parts: Vec<String> =
         value.split(r"\\").map(|part| part.replace(r"\n", "\n").replace("''", "'")).collect();
     Some((name.trim().to_owned(), parts.join(r"\")))

@@ -61,6 +61,23 @@ impl StoredPassword {
     }
 }
 
+/// Gives a password to a role that may log in and has none. Returns false for any other role. Only the hash is sent.
+pub async fn set_first_password(
+    session: &PostgresSession,
+    role: &str,
+    password: &Secret,
+) -> Result<bool, QueryError> {
+    let sql = format!(
+        "SELECT 1 FROM pg_authid WHERE rolname = {} AND rolcanlogin AND rolpassword IS NULL",
+        literal(role)
+    );
+    if session.simple(&sql).await?.is_empty() {
+        return Ok(false);
+    }
+    let verifier = Secret::new(postgres_protocol::password::scram_sha_256(password.reveal().as_bytes()));
+    create_or_alter_role(session, role, Some(&verifier), &[]).await.map(|()| true)
+}
+
 /// Logs in as [`CHECK_ROLE`] at the first of `servers` that lets it in. `admin` is a superuser's session there, which
 /// creates the role if it is missing. The role can log in only for this moment, and with a new password.
 pub async fn open_check_session(
@@ -68,7 +85,7 @@ pub async fn open_check_session(
     servers: &[ConnectTarget],
     timeouts: SessionTimeouts,
 ) -> anyhow::Result<PostgresSession> {
-    let password = matriarch_api::identity::new_secret().context("the system gives no random numbers")?;
+    let password = matriarch_api::identity::new_secret().context("the system provides no random numbers")?;
     let verifier = Secret::new(postgres_protocol::password::scram_sha_256(password.reveal().as_bytes()));
     let attributes = ["NOSUPERUSER NOCREATEROLE NOCREATEDB NOREPLICATION"];
     create_or_alter_role(admin, CHECK_ROLE, Some(&verifier), &attributes).await?;

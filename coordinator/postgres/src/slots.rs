@@ -186,7 +186,7 @@ pub async fn fetch(
     );
     let names: Option<Vec<String>> = missing.iter().map(|number| on_leader.get(number).cloned()).collect();
     let names = names.with_context(|| {
-        format!("WAL is nowhere any more that {} needs (from …{} on)", original.name, original.segment)
+        format!("no member still has the WAL that {} needs (from …{} on)", original.name, original.segment)
     })?;
     for name in &names {
         let sql =
@@ -197,7 +197,7 @@ pub async fn fetch(
         let size: i64 = row.try_get(1).map_err(|_| QueryError::Answer("wal_segment_size"))?;
         anyhow::ensure!(
             usize::try_from(size).ok() == Some(content.len()),
-            "{name} has not the size of a segment"
+            "{name} does not have the size of a segment"
         );
         let place = paths.wal().join(format!("{name}{FETCHED}"));
         let mode = files::mode_for(&paths.data_dir);

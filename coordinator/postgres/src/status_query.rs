@@ -258,7 +258,7 @@ pub(super) fn statement(version: u32) -> String {
 
 /// Returns a column of text as the bytes that the server has. A name in a shared catalog has the encoding of the
 /// database in which a user has given it, so a conversion could fail.
-fn as_bytes(column: &str) -> String {
+pub(crate) fn as_bytes(column: &str) -> String {
     format!(r"decode(replace({column}, '\', '\\'), 'escape') AS {column}")
 }
 

@@ -48,7 +48,7 @@ pub struct Dump {
 #[derive(Debug, thiserror::Error)]
 pub enum DumpError {
     /// The file is not a backup.
-    #[error("this is no file of matriarchctl store dump: {0}")]
+    #[error("this is not a file of matriarchctl store dump: {0}")]
     Form(String),
     /// The file was changed after it was written.
     #[error("the file is damaged: its checksum is {found}, and {written} is written in it; use another copy")]
@@ -68,7 +68,7 @@ pub enum DumpError {
         /// The path of the configuration.
         ours: String,
     },
-    /// The backup has another system identifier.
+    /// The backup has a different system identifier.
     #[error(
         "the file is of the cluster with system identifier {theirs}, and the store has {ours}: nothing was written"
     )]

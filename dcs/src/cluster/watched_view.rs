@@ -227,7 +227,7 @@ impl Dcs {
         });
         let kind = std::mem::discriminant(why);
         if was_reachable || *logged != Some(kind) {
-            tracing::warn!("the store is lost, trying on: {why}");
+            tracing::warn!("the store is lost, retrying: {why}");
             *logged = Some(kind);
         }
     }

@@ -27,6 +27,8 @@ struct MemberJson<'a> {
     matriarch_operations: &'a [Cow<'static, str>],
     #[serde(skip_serializing_if = "Option::is_none")]
     matriarch_custom_bootstrap: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    matriarch_shutdown: Option<bool>,
     #[serde(skip_serializing_if = "MemberKeyring::is_absent")]
     matriarch_keyring: &'a MemberKeyring,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -95,6 +97,7 @@ pub(crate) fn member_text(member: &Member) -> String {
         matriarch: member.matriarch.as_deref(),
         matriarch_operations: &member.operations,
         matriarch_custom_bootstrap: member.custom_bootstrap.then_some(true),
+        matriarch_shutdown: member.shutdown.then_some(true),
         matriarch_keyring: &member.keyring,
         proxy_url: member.proxy_url.as_deref(),
         checkpoint_after_promote: member.checkpoint_pending.then_some(false),
@@ -150,6 +153,7 @@ pub(super) fn member(value: &str, lease: i64) -> Member {
             _ => Vec::new(),
         },
         custom_bootstrap: field(&record, "matriarch_custom_bootstrap").is_some_and(is_true),
+        shutdown: flag("matriarch_shutdown"),
         keyring: field(&record, "matriarch_keyring")
             .and_then(|value| MemberKeyring::deserialize(value).ok())
             .unwrap_or_default(),

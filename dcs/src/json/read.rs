@@ -60,6 +60,7 @@ pub(crate) fn view<'a>(
             Some(RecordKey::Audit(name)) => {
                 view.protection.audits.insert(name, value.to_owned());
             }
+            Some(RecordKey::Removed(name)) => drop(view.removed.insert(name, value.to_owned())),
             Some(RecordKey::Leader) => view.leader = Some(leader(record)),
             Some(RecordKey::Member(name)) => {
                 view.members.insert(name, member(value, record.lease));

@@ -41,7 +41,7 @@ pub enum StoreError {
     LeaseGone,
     /// The answer came from another etcd cluster than before (F73).
     #[error(
-        "this is another store than before: its cluster id was {was:x} and is {now:x}; if it was replaced on purpose, restart matriarch on every node"
+        "this is a different store than before: its cluster id was {was:x} and is {now:x}; if it was replaced on purpose, restart matriarch on every node"
     )]
     Replaced {
         /// The cluster ID that we knew.

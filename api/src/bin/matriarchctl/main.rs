@@ -20,7 +20,7 @@ use crate::commands::{CtlCommand, hash_password, only_prints, run_command};
 use crate::output::{OutputFormat, report};
 
 fn main() -> ExitCode {
-    let matches = report::with_option(CtlArgs::command()).get_matches();
+    let matches = output::help::grouped(report::with_option(CtlArgs::command())).get_matches();
     let arguments = CtlArgs::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     // The members that `remove` shows are no result of their own.
     let removes = matches!(arguments.command, CtlCommand::Remove { format: OutputFormat::Json, .. });
@@ -71,6 +71,6 @@ fn run_with(settings: &CtlSettings, command: &CtlCommand) -> anyhow::Result<()> 
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .context("the system gives no resources to run")?;
+        .context("the system is out of resources")?;
     runtime.block_on(run_command(settings, command))
 }

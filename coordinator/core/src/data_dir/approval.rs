@@ -226,7 +226,7 @@ pub enum ApprovalDenial {
 impl fmt::Display for ApprovalDenial {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::MayNotAsk => "this user may only look: ask as one with the role operate or approve",
+            Self::MayNotAsk => "this user has read-only access: ask as one with the role operate or approve",
             Self::UnnamedRequester => {
                 "this takes two people, and the shared login does not identify a person: ask as a user of your own, with matriarchctl --user NAME"
             }
@@ -247,7 +247,7 @@ impl fmt::Display for ApprovalDenial {
             Self::Nameless => "the shared login does not identify a person: agree as a user of your own",
             Self::Automation => "a program may ask, but only a person may agree",
             Self::MayNotApprove => {
-                "this user's role does not allow to agree to it: it takes the role approve"
+                "this user's role cannot approve it: that needs the role approve"
             }
             Self::Own => "the person who asked cannot approve: it takes a second person",
             Self::WrongWords => {

@@ -261,7 +261,7 @@ pub fn check_leader(
     now: Moment,
 ) -> Result<(), RemovalRefusal> {
     let Some(found) = found else { return Err(RemovalRefusal::LeaderUnknown) };
-    check_fresh(now, found.at, "the look at who leads")?;
+    check_fresh(now, found.at, "the check of the leader")?;
     let Some(answer) = found.answer else { return Err(RemovalRefusal::LeaderSilent(found.leader.clone())) };
     check_fresh(now, answer.at, "the leader's answer")?;
     if !answer.leads {

@@ -74,7 +74,7 @@ pub fn check_repair(evidence: &Evidence) -> Result<(), RemovalRefusal> {
 /// the decision.
 fn check_directory(evidence: &Evidence) -> Result<(), RemovalRefusal> {
     let directory = &evidence.directory;
-    check_age(evidence, directory.at, "the look at the directory")?;
+    check_age(evidence, directory.at, "the check of the directory")?;
     match directory.kind {
         PathKind::Directory => {}
         PathKind::Relative => return Err(RemovalRefusal::RelativePath),
@@ -161,7 +161,7 @@ fn check_never_served(evidence: &Evidence) -> Result<(), RemovalRefusal> {
         return Ok(());
     }
     let Some(found) = evidence.registered else { return Err(RemovalRefusal::StoreSilent) };
-    check_age(evidence, found.at, "the look at what the store knows")?;
+    check_age(evidence, found.at, "the check of the store")?;
     match found.initialize {
         Initialize::Invalid => Err(RemovalRefusal::StoreSilent),
         Initialize::Done(id) if evidence.directory.system_id.is_none_or(|own| own == id) => {

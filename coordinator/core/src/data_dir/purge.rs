@@ -161,7 +161,7 @@ struct Fork {
 /// Checks that the entry exists, is complete, was not exchanged and is not in use. Returns its
 /// system identifier.
 fn check_entry(entry: &PurgeEntry, now: Moment) -> Result<SystemId, PurgeObstacle> {
-    check_fresh(now, entry.at, "the look at the entry")?;
+    check_fresh(now, entry.at, "the check of the entry")?;
     if !entry.is_whole {
         return Err(PurgeObstacle::NotWhole);
     }
@@ -259,7 +259,7 @@ impl fmt::Display for PurgeObstacle {
         f.write_str("the entry stays in the quarantine: ")?;
         match self {
             Self::Proof(refusal) => refusal.reason(f),
-            Self::NotWhole => f.write_str("it is no data directory that was moved aside whole"),
+            Self::NotWhole => f.write_str("it is not a data directory that was moved aside whole"),
             Self::Exchanged => f.write_str("it has changed since this was decided"),
             Self::InUse => f.write_str("a process uses it"),
             Self::Mounted => f.write_str("another file system is mounted in it"),

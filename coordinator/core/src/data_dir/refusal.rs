@@ -42,7 +42,7 @@ pub enum RemovalRefusal {
     LeaderSilent(NodeName),
     /// Proof 3: the leader does not take writes.
     LeaderReadOnly(NodeName),
-    /// Proof 3: the leader has another system identifier.
+    /// Proof 3: the leader has a different system identifier.
     OtherCluster(NodeName),
     /// Proof 3: the leader changed, or the second read failed.
     LeaderChanged,
@@ -214,7 +214,7 @@ impl RemovalRefusal {
             Self::Exchanged => f.write_str("it is not the directory that was there when this was decided"),
             Self::NotPostgres => f.write_str("it has no PG_VERSION"),
             Self::CopyElsewhere => f.write_str("the copy for its place is on another file system"),
-            Self::ForeignCopy => f.write_str("the copy for its place is of another cluster"),
+            Self::ForeignCopy => f.write_str("the copy for its place belongs to another cluster"),
             Self::CopyOfAnotherHistory(timeline) => {
                 write!(f, "the copy for its place is on timeline {timeline}, which the leader never had")
             }
@@ -228,7 +228,7 @@ impl RemovalRefusal {
             Self::IamLeader => f.write_str("this node is the leader"),
             Self::LeaderSilent(leader) => write!(f, "the leader {leader} does not answer SQL"),
             Self::LeaderReadOnly(leader) => write!(f, "the leader {leader} does not take writes"),
-            Self::OtherCluster(leader) => write!(f, "the leader {leader} has another system identifier"),
+            Self::OtherCluster(leader) => write!(f, "the leader {leader} has a different system identifier"),
             Self::LeaderChanged => f.write_str("the leader changed meanwhile"),
             Self::NoLock => {
                 f.write_str("the store did not confirm that this node holds the cluster-wide lock")

@@ -139,7 +139,7 @@ fn the_directory_stays_if_one_check_fails() {
             RemovalRefusal::UnknownFiles("photos".into()),
         ),
         (with(|e| e.directory.quarantine_is_near = false), RemovalRefusal::QuarantineElsewhere),
-        (with(|e| e.directory.at = seconds(60)), RemovalRefusal::Stale("the look at the directory")),
+        (with(|e| e.directory.at = seconds(60)), RemovalRefusal::Stale("the check of the directory")),
         (with(|e| e.usage.found_unused_at = None), RemovalRefusal::InUse),
         (
             with(|e| e.usage.found_unused_at = Some(seconds(60))),
@@ -160,7 +160,7 @@ fn the_directory_stays_if_one_check_fails() {
         ),
         (automatic(RemovalReason::UnfinishedBootstrap), RemovalRefusal::NoMarker),
         (lead(|l| l.leader = name("n1")), RemovalRefusal::IamLeader),
-        (lead(|l| l.at = seconds(60)), RemovalRefusal::Stale("the look at who leads")),
+        (lead(|l| l.at = seconds(60)), RemovalRefusal::Stale("the check of the leader")),
         (lead(|l| l.answer = None), RemovalRefusal::LeaderSilent(name("n2"))),
         (lead(|l| l.second = Some(Epoch(6))), RemovalRefusal::LeaderChanged),
         (lead(|l| l.second = None), RemovalRefusal::LeaderChanged),
@@ -217,7 +217,7 @@ fn the_directory_stays_without_lock_commit_guarantee_or_space() {
             RemovalRefusal::AtRisk { fork: Lsn(500), end: Some(Lsn(501)) },
         ),
         (with(|e| e.room = None), RemovalRefusal::SpaceUnknown),
-        (room(|r| r.at = seconds(60)), RemovalRefusal::Stale("the look at the free space")),
+        (room(|r| r.at = seconds(60)), RemovalRefusal::Stale("the check of the free space")),
         (room(|r| r.free = 299), RemovalRefusal::NoSpace { needed: 300, free: 299 }),
         (room(|r| r.needed = 201), RemovalRefusal::NoSpace { needed: 301, free: 300 }),
         (room(|r| r.reserve = u64::MAX), RemovalRefusal::NoSpace { needed: u64::MAX, free: 300 }),
@@ -343,7 +343,7 @@ fn without_a_leader_only_a_bootstrap_of_our_own_goes() {
     evidence.directory.system_id = Some(SystemId(8));
     assert_eq!(check_removal(&evidence), Ok(()));
     evidence.registered = Some(RegisteredCluster { at: seconds(60), initialize: Initialize::Absent });
-    assert_eq!(check_removal(&evidence), Err(RemovalRefusal::Stale("the look at what the store knows")));
+    assert_eq!(check_removal(&evidence), Err(RemovalRefusal::Stale("the check of the store")));
     evidence.registered = knows(Initialize::Absent);
     assert_eq!(check_removal(&evidence), Ok(()));
     // A copy cannot replace the directory while there is no leader.

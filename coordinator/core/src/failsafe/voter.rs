@@ -275,7 +275,7 @@ impl Voter {
         if request.timeline.zip(local.server.timeline).is_some_and(|(asking, own)| asking < own) {
             return Err(PromiseRefusal::Old);
         }
-        // A server that takes writes is no second writer if its own node becomes the leader.
+        // A server that takes writes is not a second writer if its own node becomes the leader.
         let is_own_vote = request.is_for_vote() && request.from == *local.me;
         // At the hard deadline the processes of a leader are killed.
         if local.lease.is_some_and(|held| now < held.hard) || (local.server.may_take_writes() && !is_own_vote)

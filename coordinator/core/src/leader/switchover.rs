@@ -60,7 +60,7 @@ pub fn handle_request(
         return clear(Reason::StaleFailover(why));
     }
     if request.candidate.as_deref() == Some(me) {
-        return clear(Reason::StaleFailover(String::from("I am the candidate, and I lead already")));
+        return clear(Reason::StaleFailover(String::from("I am the candidate, and I am already the leader")));
     }
     if request.candidate.is_none() && seen.settings.pause {
         let why = String::from("in a paused cluster a candidate must be named");

@@ -60,10 +60,13 @@ pub fn cancel(view: &ClusterView, by: String) -> Option<Operation> {
 pub fn why_too_late(view: &ClusterView) -> Option<String> {
     let work = &view.open_operation()?.work;
     if matches!(work, Work::Credentials(change) if change.step > 0) {
-        return Some(format!("it is too late to cancel the {} ({work}): wait for its end", work.title()));
+        return Some(format!(
+            "it is too late to cancel the {} ({work}): wait until it has finished",
+            work.title()
+        ));
     }
     (matches!(work, Work::Restore(_)) && work.has_begun()).then(|| {
-        format!("it is too late to cancel the restore ({work}): wait for its end, then run matriarchctl restore --undo")
+        format!("it is too late to cancel the restore ({work}): wait until it has finished, then run matriarchctl restore --undo")
     })
 }
 

@@ -43,9 +43,14 @@ pub fn is_postgres_own(name: &str) -> bool {
 }
 
 /// True if the slot belongs to a member. That member streams from another server now, and gets a
-/// slot wherever it should stream from.
+/// slot wherever it should stream from. Or it was removed.
 pub fn is_member_slot(view: &ClusterView, slot: &ReplicationSlot) -> bool {
-    slot.physical && view.members.keys().any(|member| slot_name(member.as_str()) == slot.name)
+    slot.physical
+        && view
+            .members
+            .keys()
+            .chain(view.removed.keys())
+            .any(|member| slot_name(member.as_str()) == slot.name)
 }
 
 #[cfg(test)]

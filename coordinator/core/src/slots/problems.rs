@@ -67,7 +67,7 @@ pub fn problems(seen: &Observation, memory: &Memory) -> Vec<SlotProblem> {
 pub fn shared_slot(view: &ClusterView, me: &NodeName) -> Option<SlotProblem> {
     let slot = slot_name(me.as_str());
     let other = view.members.keys().find(|name| *name != me && slot_name(name.as_str()) == slot)?;
-    let cause = format!("the names {me} and {other} give the same slot name, so not both members can stream");
+    let cause = format!("the names {me} and {other} give the same slot name, so only one of them can stream");
     let way_out = "give one of them another name; in a slot name, upper and lower case are the same, and so are '-', '.' and '_'";
     Some(problem(&slot, cause, String::from(way_out)))
 }

@@ -67,7 +67,7 @@ pub(super) async fn describe(
 }
 
 async fn describe_file(context: &JobContext, path: &str, source: &str) -> anyhow::Result<String> {
-    let file = RelationFile::parse(path).context("it is no table")?;
+    let file = RelationFile::parse(path).context("it is not a table")?;
     let mut target = context.settings.local();
     if let Some(oid) = file.database {
         let session = PostgresSession::open(&target, LONG_TIMEOUTS).await?;

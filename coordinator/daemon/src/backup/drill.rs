@@ -369,7 +369,7 @@ async fn run_checks(
     Ok(())
 }
 
-/// Logs in to the copy with a role that can read all of it, and is no superuser.
+/// Logs in to the copy with a role that can read all of it, and is not a superuser.
 async fn open_reader(admin: &PostgresSession, copy: &ConnectTarget) -> anyhow::Result<PostgresSession> {
     let database = identifier(&copy.database);
     admin
@@ -419,7 +419,7 @@ fn compare_table(sample: &TableSample, restored: &TableContent, is_changing: boo
         ));
     }
     ensure!(rows == live_rows, "{table} has {rows} rows in the copy, and had {live_rows} in the cluster");
-    bail!("{table} has another checksum in the copy than in the cluster")
+    bail!("{table} has a different checksum in the copy than in the cluster")
 }
 
 async fn run_query(copy: &PostgresSession, sql: &str, expected: &str) -> anyhow::Result<String> {
@@ -470,7 +470,7 @@ mod tests {
         };
         judged(50_000, "1", false).unwrap();
         judged(50_400, "2", true).unwrap();
-        assert!(judged(50_000, "2", false).unwrap_err().contains("another checksum"));
+        assert!(judged(50_000, "2", false).unwrap_err().contains("a different checksum"));
         assert!(judged(49_999, "2", false).unwrap_err().contains("49999 rows in the copy"));
         judged(40_000, "2", true).unwrap_err();
     }

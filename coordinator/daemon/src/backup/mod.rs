@@ -123,7 +123,7 @@ impl BackupWorker {
     /// If other work runs.
     pub fn request(&mut self, work: BackupWork) -> Result<(), String> {
         if let Some(running) = &self.state.borrow().running {
-            return Err(format!("{} runs already: wait for its end", running.what));
+            return Err(format!("{} is already running: wait until it has finished", running.what));
         }
         // Abort the present task. It only reads the catalogue, or waits for its next run.
         self.working.abort_all();
@@ -201,7 +201,7 @@ impl BackupWorker {
             let stopped = self.stop_copy(false).map_err(|why| CommandReply::text(409, why))?;
             (Some(stopped), known.copy.as_ref().and_then(|copy| copy.into.clone()))
         } else if known.copy.as_ref().is_some_and(|copy| copy.is_left || copy.problem.is_empty()) {
-            let why = "there is a copy already: change its time with matriarchctl restore --back or --forward, or run \
+            let why = "a copy already exists: change its time with matriarchctl restore --back or --forward, or run \
                        matriarchctl backup discard";
             return Err(CommandReply::text(409, why));
         } else if self.has_copy() {

@@ -237,7 +237,7 @@ impl PgBackRest {
     /// Saves a text with a backup. pgBackRest has no other way to write into each kind of storage
     /// (findings/pgbackrest-repo-put-is-gone.sh).
     pub(super) async fn annotate(&self, label: &str, text: &[u8]) -> anyhow::Result<()> {
-        // The text may have secrets, so it is no argument. In a variable, `:` and `=` are separators.
+        // The text may have secrets, so it is not an argument. In a variable, `:` and `=` are separators.
         let digits: String = text.iter().map(|byte| format!("{byte:02x}")).collect();
         let program = self.in_repository("annotate", CpuPriority::NORMAL).arg(format!("--set={label}"));
         let program = program.env("PGBACKREST_ANNOTATION", format!("{ANNOTATION}={digits}"));

@@ -142,7 +142,10 @@ async fn wait_until_ready(
         let message =
             last.last_line.split_once("LOG:").map_or(last.last_line.as_str(), |(_, text)| text.trim());
         let stands = format!("Postgres waits for the archive or the disk, and has last said: {message}");
-        ensure!(now.since(line_at) < SILENCE_TIMEOUT, "the recovery has stood still for an hour: {stands}");
+        ensure!(
+            now.since(line_at) < SILENCE_TIMEOUT,
+            "the recovery has made no progress for an hour: {stands}"
+        );
         let number = last.segment.as_ref().and_then(|name| waldump::segment_number(name, segment_size));
         progress(
             number.map(|number| Lsn(number * segment_size)),

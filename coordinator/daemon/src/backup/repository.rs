@@ -114,7 +114,7 @@ impl Repositories {
     /// Writes the newest backup of this repository into the store, if it is not there yet.
     ///
     /// # Errors
-    /// If the store does not answer, or this node does not lead any more.
+    /// If the store does not answer, or this node is no longer the leader.
     pub async fn record_newest(
         mut self,
         context: &JobContext,

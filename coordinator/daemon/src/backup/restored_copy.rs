@@ -391,5 +391,5 @@ async fn commit_empty_transaction(settings: &Settings) -> anyhow::Result<Lsn> {
     let session = PostgresSession::open(&settings.local(), LONG_TIMEOUTS).await?;
     session.simple("SET synchronous_commit = local").await?;
     let end = query_value(&session, "SELECT pg_current_wal_insert_lsn(), txid_current()").await?;
-    end.parse().ok().context("the answer of Postgres is no LSN")
+    end.parse().ok().context("the answer of Postgres is not an LSN")
 }

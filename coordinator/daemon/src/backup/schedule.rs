@@ -82,7 +82,7 @@ struct BackupResults {
 /// Gives this node and the store the newer of each result. A verification counts only for its `place`.
 ///
 /// # Errors
-/// If the store does not answer, or this node does not lead any more.
+/// If the store does not answer, or this node is no longer the leader.
 pub(super) async fn synchronize_results(
     context: &JobContext,
     state: RepositoryState<'_>,

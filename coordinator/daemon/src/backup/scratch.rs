@@ -178,7 +178,7 @@ impl ScratchServer {
         let control = controldata::read(&self.paths).await?;
         ensure!(
             control.system_id == source.system_id,
-            "the backup {label} is of another cluster: its system identifier is {}, and this cluster has {}",
+            "the backup {label} belongs to another cluster: its system identifier is {}, and this cluster has {}",
             control.system_id,
             source.system_id
         );
@@ -389,9 +389,10 @@ fn check_own(path: &Path) -> io::Result<()> {
         found.is_dir() && found.uid() == rustix::process::geteuid().as_raw() && found.mode() & 0o077 == 0
     };
     match path.symlink_metadata() {
-        Ok(found) if !is_own(&found) => {
-            Err(io::Error::other(format!("{} is no directory of this user with mode 0700", path.display())))
-        }
+        Ok(found) if !is_own(&found) => Err(io::Error::other(format!(
+            "{} is not a directory of this user with mode 0700",
+            path.display()
+        ))),
         _ => Ok(()),
     }
 }

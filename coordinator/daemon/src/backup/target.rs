@@ -60,7 +60,7 @@ impl RecoveryTarget {
         }
         let read = text.parse().map(Self::Lsn).ok().or_else(|| text.parse().map(Self::Time).ok());
         read.ok_or_else(|| {
-            format!("{text:?} is no target: write a time with its zone, an LSN, point:NAME or latest")
+            format!("{text:?} is not a target: write a time with its zone, an LSN, point:NAME or latest")
         })
     }
 }

@@ -32,7 +32,7 @@ pub async fn run(path: Option<&Path>) -> anyhow::Result<i32> {
             None => println!("{}\n{}", failover_time(&node), fencing_time(&node)),
         }
         for (key, address) in settings::ports_in_use(&node) {
-            println!("{key}: {address} is in use now: that is well if this node is running");
+            println!("{key}: {address} is in use now: that is expected if this node is running");
         }
         for found in check_host(node).await {
             println!("{found}");
@@ -53,7 +53,7 @@ fn without_failover(node: &NodeConfig) -> Option<&'static str> {
         0 => Some("the store has one member, so there is no failover if its host dies"),
         1 => Some(
             "the store has two members, so there is no failover if a host dies: add a witness on a third host \
-             (the page Which store)",
+             (the page Choosing a store)",
         ),
         _ => None,
     }
@@ -169,7 +169,7 @@ pub fn validate(path: Option<&Path>, ignore_taken: bool, print: bool) -> i32 {
     for (key, address) in &taken {
         eprintln!(
             "{key}: {address} is already in use: stop what listens there, or write another port \
-             (with --ignore-listen-port this is not looked at)"
+             (with --ignore-listen-port this is not checked)"
         );
     }
     i32::from(!taken.is_empty() || problems.any_error())

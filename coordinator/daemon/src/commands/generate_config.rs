@@ -5,24 +5,22 @@
 //! for a new cluster that can be used at once, its password files and its certificate authority.
 
 use std::collections::BTreeMap;
-use std::fs::{DirBuilder, OpenOptions};
+use std::fs::OpenOptions;
 use std::io::{ErrorKind, Write as _};
-use std::net::{IpAddr, TcpListener, TcpStream, ToSocketAddrs as _, UdpSocket};
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, chown};
+use std::net::{IpAddr, TcpStream, ToSocketAddrs as _, UdpSocket};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use matriarch_config::{
-    AUTHORITY_FILE, NewNode, PASSWORD_FILES, Passwords, RunningServer, SampleInput, Secret,
-};
+use matriarch_config::{NewNode, Passwords, RunningServer, SampleInput, Secret, WITNESS};
 use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
 use matriarch_postgres::{ConnectTarget, Conninfo, PostgresLogin, files};
 
+use super::new_files::{FileOwner, PASSWORDS, directories, is_local, new_password};
+use super::running_server::{self, FoundServer};
 use crate::backup::RestoreFromArgs;
-use crate::keyring::authority::Authority;
-use crate::keyring::files::write_authority;
 
 /// libpq keywords that are copied to the configuration, with their environment variables.
 const COPIED_OPTIONS: [(&str, &str); 10] = [
@@ -60,14 +58,23 @@ pub fn sample(file: Option<&Path>) -> anyhow::Result<i32> {
 
 /// Writes a configuration for a running server, found by a connection string or libpq variables.
 pub async fn of_server(file: Option<&Path>, dsn: Option<&str>) -> anyhow::Result<i32> {
+    let FoundServer { server, bin_dir, .. } = read_server(dsn).await?;
+    eprintln!(
+        "this file needs etcd, and has no synchronous mode: add --members for the store and the settings of a new cluster"
+    );
+    write(file, &SampleInput { bin_dir: Some(bin_dir), server: Some(server), ..sample_input()? })
+}
+
+/// Logs in to a running server, and reads its settings.
+async fn read_server(dsn: Option<&str>) -> anyhow::Result<FoundServer> {
     let target = target(dsn, |name| std::env::var(name).ok().filter(|value| !value.is_empty()))?;
     let session = PostgresSession::open(&target, SessionTimeouts::default()).await.context(
-        "no superuser's session (for another port or login: --dsn port=5433, or PGPORT and PGUSER)",
+        "cannot connect as a superuser (for another port or login: --dsn port=5433, or PGPORT and PGUSER)",
     )?;
     let is_superuser = session.simple("SELECT pg_catalog.current_setting('is_superuser')").await?;
     ensure!(
         is_superuser.first().and_then(|row| row.first()) == Some(&Some("on".to_owned())),
-        "this role is no superuser: give the login of one, by --dsn or PGUSER and PGPASSWORD"
+        "this role is not a superuser: give the login of one, by --dsn or PGUSER and PGPASSWORD"
     );
     let rows = session.simple(SETTINGS).await?;
     let settings: BTreeMap<String, String> = rows
@@ -79,7 +86,7 @@ pub async fn of_server(file: Option<&Path>, dsn: Option<&str>) -> anyhow::Result
         .collect();
     let place = |name: &str| settings.get(name).map(PathBuf::from).with_context(|| format!("no {name}"));
     let (data_dir, hba, ident) = (place("data_directory")?, place("hba_file")?, place("ident_file")?);
-    let programs = postmaster_bin_dir(&data_dir)?;
+    let bin_dir = postmaster_bin_dir(&data_dir)?;
     let mut login = target.login.options.clone();
     login.insert("username".to_owned(), target.login.user.clone());
     let server = RunningServer {
@@ -89,7 +96,7 @@ pub async fn of_server(file: Option<&Path>, dsn: Option<&str>) -> anyhow::Result
         password: target.login.password.clone(),
         settings,
     };
-    write(file, &SampleInput { bin_dir: Some(programs), server: Some(server), ..sample_input()? })
+    Ok(FoundServer { session, server, data_dir, bin_dir })
 }
 
 fn sample_input() -> anyhow::Result<SampleInput> {
@@ -134,6 +141,16 @@ pub fn server_runs(dsn: Option<&str>) -> bool {
     dsn.is_some() || named || !tried.into_iter().all(|error| error.as_ref().is_some_and(refuses))
 }
 
+/// Returns true if a server answers on the host of a new node, at `PGPORT` or 5432. The nodes of a test cluster share a
+/// machine, whose server is not theirs: they are on loopback, or see its socket from another network namespace.
+fn has_server(node: &NewNode) -> bool {
+    let port = std::env::var("PGPORT").ok().and_then(|port| port.parse().ok()).unwrap_or(5432);
+    let socket = |dir: &&str| UnixStream::connect(Path::new(dir).join(format!(".s.PGSQL.{port}"))).is_ok();
+    let listens =
+        || TcpStream::connect_timeout(&([127, 0, 0, 1], port).into(), Duration::from_secs(5)).is_ok();
+    !node.is_on_loopback() && (listens() || (node.own_dir.is_none() && SOCKETS.iter().any(socket)))
+}
+
 /// The name of the user who runs this program.
 fn own_user() -> Option<String> {
     nix::unistd::User::from_uid(nix::unistd::geteuid()).ok().flatten().map(|user| user.name)
@@ -166,12 +183,7 @@ fn write(file: Option<&Path>, draft: &SampleInput) -> anyhow::Result<i32> {
 
 /// Creates random passwords.
 fn passwords() -> anyhow::Result<Passwords> {
-    let generate = || {
-        let random =
-            matriarch_api::identity::random().context("the system gives no random numbers for passwords")?;
-        Ok::<_, anyhow::Error>(Secret::new(format!("{random:032x}")))
-    };
-    Ok(Passwords { rest: generate()?, superuser: generate()?, replication: generate()? })
+    Ok(Passwords { rest: new_password()?, superuser: new_password()?, replication: new_password()? })
 }
 
 /// The server of a connection string. Missing parts come from libpq variables and defaults.
@@ -185,12 +197,12 @@ fn target(dsn: Option<&str>, variable: impl Fn(&str) -> Option<String>) -> anyho
     let socket = || SOCKETS.into_iter().find(|dir| Path::new(dir).is_dir()).map(str::to_owned);
     let host = find("host", "PGHOST").or_else(socket).unwrap_or_else(|| "localhost".to_owned());
     let port = find("port", "PGPORT").unwrap_or_else(|| "5432".to_owned());
-    let user = find("user", "PGUSER").or_else(own_user).context("who logs in? give --dsn or PGUSER")?;
+    let user = find("user", "PGUSER").or_else(own_user).context("no user name: give --dsn or PGUSER")?;
     let options =
         COPIED_OPTIONS.iter().filter_map(|(word, name)| Some(((*word).to_owned(), find(word, name)?)));
     Ok(ConnectTarget {
         host,
-        port: port.parse().with_context(|| format!("{port:?} is no port"))?,
+        port: port.parse().with_context(|| format!("{port:?} is not a port"))?,
         database: find("dbname", "PGDATABASE").unwrap_or_else(|| "postgres".to_owned()),
         login: PostgresLogin {
             user,
@@ -208,12 +220,12 @@ fn parse_uri(uri: &str) -> anyhow::Result<Conninfo> {
     let (base, options) = uri.split_once('?').unwrap_or((uri, ""));
     // The error must not contain the text, because it includes a password.
     let Ok(parsed) = base.parse::<tokio_postgres::Config>() else {
-        bail!("the connection string is no URL such as postgres://user:password@host:5432/postgres");
+        bail!("the connection string is not a URL such as postgres://user:password@host:5432/postgres");
     };
     let mut conninfo = Conninfo::default();
     for option in options.split('&').filter(|option| !option.is_empty()) {
         let (keyword, value) = option.split_once('=').context("an option of the URL has no value")?;
-        let value = percent_decode(value).context("an option of the URL has a % that begins no character")?;
+        let value = percent_decode(value).context("an option of the URL has an invalid % escape")?;
         conninfo = conninfo.with(keyword, &value);
     }
     let host = parsed.get_hosts().first().map(|host| match host {
@@ -282,17 +294,14 @@ fn significant_lines(file: &Path) -> anyhow::Result<Vec<String>> {
 
 /// The name of the cluster if `--scope` is not given.
 const DEFAULT_SCOPE: &str = "main";
-/// The directory of the password files, next to the configuration.
-const PASSWORDS: &str = "passwords";
-/// The home directories of the user `postgres` on Debian and Red Hat.
-const HOMES: [&str; 2] = ["/var/lib/postgresql", "/var/lib/pgsql"];
 
 /// The command line options for a new cluster.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct NewClusterArgs {
     /// With --generate-config: all members of a new cluster, also this one, such as
-    /// n1=10.0.0.1,n2=10.0.0.2,n3=10.0.0.3
-    #[arg(long, requires = "generate_config", conflicts_with = "dsn", value_delimiter = ',', value_name = "NAME=ADDRESS", value_parser = member)]
+    /// n1=10.0.0.1,n2=10.0.0.2,n3=10.0.0.3. A name that begins with witness is a host without Postgres. A server
+    /// that runs on this host is taken over
+    #[arg(long, requires = "generate_config", value_delimiter = ',', value_name = "NAME=ADDRESS", value_parser = member)]
     members: Vec<NewMember>,
     /// With --members: the name of this node [default: the member that has an address of this host]
     #[arg(long, requires = "members")]
@@ -323,7 +332,11 @@ fn member(text: &str) -> Result<NewMember, String> {
 }
 
 /// Writes the configuration of this node. Without a file it is printed, without passwords.
-pub async fn of_new_cluster(file: Option<&Path>, options: &NewClusterArgs) -> anyhow::Result<i32> {
+pub async fn of_new_cluster(
+    file: Option<&Path>,
+    dsn: Option<&str>,
+    options: &NewClusterArgs,
+) -> anyhow::Result<i32> {
     for (index, member) in options.members.iter().enumerate() {
         let is_duplicate = |other: &NewMember| other.name == member.name || other.host == member.host;
         anyhow::ensure!(
@@ -337,25 +350,33 @@ pub async fn of_new_cluster(file: Option<&Path>, options: &NewClusterArgs) -> an
     let others: Vec<&NewMember> = options.members.iter().filter(|member| **member != own).collect();
     let file = file.map(std::path::absolute).transpose()?;
     let dir = file.as_deref().and_then(Path::parent);
-    // A file outside /etc is for a test cluster. Then everything is in one directory.
-    let own_dir = dir.filter(|dir| !dir.starts_with("/etc")).map(|dir| dir.join(&own.name));
-    // Each cluster of a host has its own file, such as /etc/matriarch/orders.yml.
-    let cluster = file.as_deref().and_then(Path::file_stem).unwrap_or("matriarch".as_ref());
-    let home = HOMES.into_iter().find(|home| Path::new(home).is_dir()).unwrap_or(HOMES[0]);
+    let (data_dir, own_dir) = directories(file.as_deref(), &own.name);
     let mut node = NewNode {
         scope: options.scope.clone().unwrap_or_else(|| DEFAULT_SCOPE.to_owned()),
         name: own.name.clone(),
         host: own.host,
         others: others.iter().map(|member| member.host.clone()).collect(),
         bin_dir: bin_dir(),
-        data_dir: own_dir.as_ref().map_or_else(|| Path::new(home).join(cluster), |dir| dir.join("data")),
+        data_dir,
         own_dir: own_dir.clone(),
         passwords: dir.map(|dir| dir.join(PASSWORDS)),
         peer: own_dir.is_none() || own_user().as_deref() == Some("postgres"),
         restored: None,
+        changes: None,
+        is_witness: own.name.starts_with(WITNESS),
     };
     if let (Some(file), Some(dir)) = (&file, dir) {
-        prepare_restore(file, &FileOwner::of(dir)?, &options.restore, &mut node).await?;
+        ensure!(!file.try_exists()?, "{} is not written, name a new file", file.display());
+        let (owner, passwords) = (FileOwner::of(dir)?, dir.join(PASSWORDS));
+        prepare_restore(file, &owner, &options.restore, &mut node).await?;
+        if !node.is_witness && node.restored.is_none() {
+            node.changes = running_server::shared_settings(&passwords)?;
+            if dsn.is_some() || has_server(&node) {
+                read_server(dsn).await?.take_over(&mut node, &owner, &passwords, dsn.is_some()).await?;
+            }
+        }
+    } else {
+        ensure!(dsn.is_none(), "a takeover writes password files too: name the configuration file");
     }
     let text = node
         .write(matriarch_config::process_environment())
@@ -368,10 +389,19 @@ pub async fn of_new_cluster(file: Option<&Path>, options: &NewClusterArgs) -> an
     if let Some(own_dir) = &own_dir {
         owner.make_dir(own_dir)?;
     }
-    owner.make_passwords(&dir.join(PASSWORDS))?;
+    if node.is_witness {
+        let password = dir.join(PASSWORDS).join("raft");
+        ensure!(
+            password.try_exists()?,
+            "{} is missing: copy it from a database host first",
+            password.display()
+        );
+    } else {
+        owner.make_passwords(&dir.join(PASSWORDS))?;
+    }
     owner.make(file, &text).with_context(|| format!("{} is not written, name a new file", file.display()))?;
     eprintln!("{} is written, for {} of the cluster {}", file.display(), node.name, node.scope);
-    if others.iter().any(|member| !is_local(&member.host)) {
+    if !node.is_witness && others.iter().any(|member| !is_local(&member.host)) {
         let names: Vec<&str> = others.iter().map(|member| member.name.as_str()).collect();
         eprintln!(
             "on {}: copy {} there first, then run the same command",
@@ -380,9 +410,7 @@ pub async fn of_new_cluster(file: Option<&Path>, options: &NewClusterArgs) -> an
         );
     }
     if others.len() == 1 {
-        eprintln!(
-            "with two members there is no failover if a host dies: add a witness (the page Which store)"
-        );
+        eprintln!("with two members there is no failover if a host dies: add witness=ADDRESS to --members");
     }
     eprintln!("next: matriarch doctor {}", file.display());
     Ok(0)
@@ -397,7 +425,6 @@ async fn prepare_restore(
     node: &mut NewNode,
 ) -> anyhow::Result<()> {
     let Some(repository) = &options.restore_from else { return Ok(()) };
-    ensure!(!file.try_exists()?, "{} is not written, name a new file", file.display());
     if let Some(data_dir) = std::env::var_os("PATRONI_POSTGRESQL_DATA_DIR") {
         node.data_dir = data_dir.into();
     }
@@ -414,7 +441,7 @@ fn own_member(options: &NewClusterArgs) -> anyhow::Result<NewMember> {
     let names = || members.iter().map(|member| member.name.as_str()).collect::<Vec<_>>().join(", ");
     if let Some(name) = &options.name {
         let named = members.iter().find(|member| member.name == *name);
-        return named.cloned().with_context(|| format!("--name {name} is none of --members: {}", names()));
+        return named.cloned().with_context(|| format!("--name {name} is not one of --members: {}", names()));
     }
     if members.is_empty() {
         let (name, host) = own_host();
@@ -428,70 +455,6 @@ fn own_member(options: &NewClusterArgs) -> anyhow::Result<NewMember> {
             names()
         ),
         _ => bail!("this host has several of the addresses of --members: add --name with one of {}", names()),
-    }
-}
-
-/// Returns true if a program on this host can listen on the address.
-fn is_local(host: &str) -> bool {
-    let addresses = format!("{host}:0").to_socket_addrs();
-    addresses.is_ok_and(|mut addresses| addresses.any(|address| TcpListener::bind(address).is_ok()))
-}
-
-/// Creates private files. As root they get the owner of the directory, because the daemon does not
-/// run as root.
-struct FileOwner {
-    ids: Option<(u32, u32)>,
-}
-
-impl FileOwner {
-    fn of(dir: &Path) -> anyhow::Result<Self> {
-        let found = dir.metadata().with_context(|| format!("{} cannot be used", dir.display()))?;
-        let is_root = rustix::process::geteuid().is_root();
-        Ok(Self { ids: is_root.then(|| (found.uid(), found.gid())) })
-    }
-
-    fn change_owner(&self, path: &Path) -> std::io::Result<()> {
-        self.ids.map_or(Ok(()), |(user, group)| chown(path, Some(user), Some(group)))
-    }
-
-    fn make_dir(&self, dir: &Path) -> anyhow::Result<()> {
-        let made = match DirBuilder::new().mode(0o700).create(dir) {
-            Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => return Ok(()),
-            made => made.and_then(|()| self.change_owner(dir)),
-        };
-        made.with_context(|| format!("{} cannot be created", dir.display()))
-    }
-
-    fn make(&self, file: &Path, text: &str) -> std::io::Result<()> {
-        let mut new = OpenOptions::new().write(true).create_new(true).mode(0o600).open(file)?;
-        new.write_all(text.as_bytes())?;
-        new.sync_all()?;
-        self.change_owner(file)
-    }
-
-    /// Creates the missing password files and the certificate authority. Existing ones stay, because all members need
-    /// the same.
-    fn make_passwords(&self, dir: &Path) -> anyhow::Result<()> {
-        self.make_dir(dir)?;
-        for (_, name) in PASSWORD_FILES {
-            let file: PathBuf = dir.join(name);
-            if file.try_exists()? {
-                continue;
-            }
-            let random = matriarch_api::identity::random()
-                .context("the system gives no random numbers for passwords")?;
-            let written = files::write(&file, format!("{random:032x}\n").as_bytes(), 0o600);
-            written
-                .and_then(|()| self.change_owner(&file))
-                .with_context(|| format!("{} is not written", file.display()))?;
-        }
-        let file = dir.join(AUTHORITY_FILE);
-        if !file.try_exists()? {
-            write_authority(&file, &Authority::new(None)?)?
-                .iter()
-                .try_for_each(|file| self.change_owner(file))?;
-        }
-        Ok(())
     }
 }
 

@@ -3,4 +3,16 @@
 pub(crate) mod check;
 pub(crate) mod doctor;
 pub(crate) mod generate_config;
+pub(crate) mod join;
+mod new_files;
+mod running_server;
 pub(crate) mod witness;
+
+/// Returns the systemd unit of the package that reads this configuration.
+fn service_of(file: &std::path::Path) -> Option<String> {
+    let usual = std::path::Path::new(matriarch_config::NODE_FILE);
+    match file.file_stem()?.to_str()? {
+        _ if file == usual => Some("matriarch".to_owned()),
+        name => (file.parent() == usual.parent()).then(|| format!("matriarch@{name}")),
+    }
+}

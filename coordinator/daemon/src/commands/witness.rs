@@ -17,9 +17,7 @@ use crate::store::StoreConnection;
 /// # Errors
 /// Why it cannot be a member of the store, with advice.
 pub async fn run(path: Option<&Path>) -> anyhow::Result<i32> {
-    let mut config = matriarch_config::load_witness(path, matriarch_config::process_environment())
-        .map_err(|problems| anyhow::anyhow!("{problems}"))?;
-    config.warnings.extend(matriarch_config::readable_files(path, matriarch_config::process_environment()));
+    let config = load(path)?;
     let logs_to_file = config.log.dir.is_some();
     let log = log::start(&config.log)?;
     let ended = serve(&config, path).await.or_else(|error| {
@@ -28,6 +26,28 @@ pub async fn run(path: Option<&Path>) -> anyhow::Result<i32> {
     });
     log.flush();
     ended
+}
+
+/// Returns true if the configuration is that of a witness.
+pub fn is_meant(path: Option<&Path>) -> bool {
+    matriarch_config::is_witness(path, matriarch_config::process_environment())
+}
+
+/// `check` and `doctor` for a witness.
+///
+/// # Errors
+/// The problems of the configuration.
+pub fn check(path: Option<&Path>) -> anyhow::Result<i32> {
+    load(path)?.warnings.iter().for_each(|warning| println!("{warning}"));
+    println!("the configuration of this witness has no mistakes");
+    Ok(0)
+}
+
+fn load(path: Option<&Path>) -> anyhow::Result<WitnessConfig> {
+    let mut config = matriarch_config::load_witness(path, matriarch_config::process_environment())
+        .map_err(|problems| anyhow::anyhow!("{problems}"))?;
+    config.warnings.extend(matriarch_config::readable_files(path, matriarch_config::process_environment()));
+    Ok(config)
 }
 
 /// Reloads the password and the certificates from the file.

@@ -166,7 +166,7 @@ fn with_audit_lines<W, T>(
     let append_line = |outcome: String| append(paths, &AuditEvent { outcome, ..event.clone() });
     let append_or_log = |outcome: String| {
         if let Err(error) = append_line(outcome) {
-            tracing::error!("the audit lacks the end of an act: {error}");
+            tracing::error!("the audit log lacks the result of an action: {error}");
         }
     };
     let removal_permit = removal_permit.inspect_err(|error| append_or_log(format!("refused: {error}")))?;
@@ -213,7 +213,7 @@ pub fn warn_if_damaged(paths: &Paths) {
                 );
             }
         }
-        Err(error) => tracing::error!("the audit cannot be read: {error}"),
+        Err(error) => tracing::error!("the audit log cannot be read: {error}"),
     }
 }
 

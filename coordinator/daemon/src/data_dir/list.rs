@@ -92,7 +92,7 @@ fn read_entry(path: &Path, name: &str) -> QuarantineEntry {
         has_data,
     };
     if !is_folder(path) {
-        return found("unknown", Some("it is no folder: the quarantine did not put it there"), Map::new());
+        return found("unknown", Some("it is not a folder: the quarantine did not put it there"), Map::new());
     }
     let ticket = match fs::read(path.join("ticket.json")) {
         Ok(bytes) => serde_json::from_slice::<Map<String, Value>>(&bytes).map_err(|error| error.to_string()),

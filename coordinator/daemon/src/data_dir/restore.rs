@@ -250,7 +250,7 @@ mod tests {
     fn a_restored_entry_replaces_the_directory_and_keeps_the_old_one() {
         let (_dir, paths, entry) = replaced();
         let other = check(&paths, &entry, Some(SystemId(8))).unwrap_err();
-        assert!(other.to_string().contains("of another cluster"), "{other}");
+        assert!(other.to_string().contains("to another cluster"), "{other}");
         let aside =
             restore(removal_permit(&paths, stopped(&paths), request(&paths)).unwrap(), &entry, Lsn(77))
                 .unwrap();

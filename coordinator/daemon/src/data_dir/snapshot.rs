@@ -81,7 +81,7 @@ pub struct DataDirSnapshot {
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
     /// No driver works on this machine.
-    #[error("no driver for snapshots serves here ({0})")]
+    #[error("no snapshot driver works here ({0})")]
     NoDriver(String),
     /// The driver failed.
     #[error("{driver} failed: {cause:#}")]
@@ -294,7 +294,7 @@ const SUBVOLUME_INODE: u64 = 256;
 async fn probe_subvolume(data_dir: &Path, quarantine: &Path) -> anyhow::Result<()> {
     let is_subvolume = file_system_type(data_dir)? == BTRFS
         && identity(data_dir).is_ok_and(|(_, inode)| inode == SUBVOLUME_INODE);
-    ensure!(is_subvolume, "the data directory is no subvolume of btrfs");
+    ensure!(is_subvolume, "the data directory is not a subvolume of btrfs");
     probe_reflink(data_dir, quarantine).await?;
     system_program("btrfs").arg("--version").succeed(SHORT_COMMAND_TIMEOUT).await?;
     Ok(())

@@ -1,4 +1,4 @@
-//! Finds out from the records in the store why the last leader does not lead any more, and since
+//! Finds out from the records in the store why the last leader is no longer the leader, and since
 //! when.
 
 use std::time::Duration;
@@ -27,6 +27,8 @@ pub(super) struct Outage {
     state: String,
     /// The lease ran out.
     expired: bool,
+    /// Its daemon has answered since. Otherwise a standby has deleted the key of a silent leader.
+    has_answered: bool,
 }
 
 impl Outage {
@@ -47,7 +49,10 @@ impl Outage {
                     "the leader lease of {from} ran out, because its host, its network or its daemon failed"
                 )
             }
-            RUNNING => format!("{from} gave the leader lease back"),
+            RUNNING if self.has_answered => format!("{from} released the leader lease"),
+            RUNNING => {
+                format!("{from} stopped answering, because its host, its network or its daemon failed")
+            }
             "stopping" | "stopped" => format!("Postgres on {from} was stopped"),
             "crashed" | "starting" | "start failed" => format!("Postgres on {from} crashed"),
             other => format!("Postgres on {from} was in the state: {other}"),
@@ -68,6 +73,8 @@ struct RecordedLeader {
     /// The history has the row of its promotion, or it leads without a promotion.
     in_history: bool,
     request: Option<Failover>,
+    /// Its daemon was told to stop.
+    shutdown: bool,
 }
 
 impl RecordedLeader {
@@ -75,6 +82,7 @@ impl RecordedLeader {
         self.request = view.failover.as_ref().map(|request| request.value.clone());
         let Some(member) = view.members.get(&self.name) else { return };
         self.state.clone_from(&member.state);
+        self.shutdown = member.shutdown;
         let runs = member.state == RUNNING;
         self.served |= runs && matches!(member.role.as_str(), "primary" | "standby_leader");
         let last_row = view.history.as_ref().and_then(|rows| rows.last());
@@ -87,9 +95,12 @@ impl RecordedLeader {
 
     fn end(self, view: &ClusterView, ttl: Duration, now: Moment) -> Outage {
         let expired = !view.members.contains_key(&self.name);
+        let shutdown =
+            self.shutdown.then(|| format!("matriarch on {} was stopped, as for a reboot", self.name));
         Outage {
-            planned: self.request.as_ref().is_some_and(is_due),
-            request_reason: self.request.and_then(|request| request.reason),
+            planned: self.shutdown || self.request.as_ref().is_some_and(is_due),
+            request_reason: self.request.and_then(|request| request.reason).or(shutdown),
+            has_answered: false,
             at: self.down_since.unwrap_or(now),
             unnoticed: if expired && self.down_since.is_none() { ttl } else { Duration::ZERO },
             from: self.name,
@@ -138,8 +149,19 @@ impl LastLeader {
                 served: false,
                 in_history: false,
                 request: None,
+                shutdown: false,
             };
             self.leading.get_or_insert_with(new).update(view, now);
+        }
+    }
+
+    /// Notes when the old leader last answered. An answer after the promotion of its successor says nothing of the
+    /// cause.
+    pub fn note_answer(&mut self, answered_at: impl Fn(&NodeName) -> Option<Moment>) {
+        if let Some(outage) =
+            self.outage.as_mut().filter(|_| self.leading.as_ref().is_none_or(|new| !new.served))
+        {
+            outage.has_answered |= answered_at(&outage.from) >= Some(outage.at);
         }
     }
 
@@ -201,6 +223,17 @@ mod tests {
         let outage = last.outage().unwrap();
         assert_eq!(outage.duration(at(22)), Duration::from_secs(12));
         assert!(outage.reason().contains("lease of n1 ran out") && !outage.planned, "{}", outage.reason());
+    }
+
+    #[test]
+    fn only_a_leader_that_answers_has_released_its_lease() {
+        let (mut last, all) = (LastLeader::default(), [("n1", "running"), ("n2", "running")]);
+        last.update(&view(Some(("n1", 1)), &all), TTL, at(0));
+        last.update(&view(None, &all), TTL, at(5));
+        last.note_answer(|_| Some(at(3)));
+        assert!(last.cause().unwrap().starts_with("failover from n1: n1 stopped answering"));
+        last.note_answer(|_| Some(at(6)));
+        assert_eq!(last.cause().unwrap(), "failover from n1: n1 released the leader lease");
     }
 
     #[test]

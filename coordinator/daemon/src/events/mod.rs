@@ -17,6 +17,7 @@ use matriarch_api::client::{ClientSettings, RestClient};
 use matriarch_api::status::{NodeStatus, PostgresRole, PostgresState};
 use matriarch_config::{Hooks, NodeName};
 use matriarch_core::data_dir::approval::ApprovalRequest;
+use matriarch_core::{Peer, PeerReply};
 use matriarch_dcs::{Moment, Timeline, WatchedView};
 use matriarch_os::operator_command;
 use matriarch_postgres::{Paths, files, run_blocking};
@@ -50,6 +51,7 @@ struct LocalState {
     failed_drill: Option<(u64, String)>,
     /// Work that fails repeatedly, with its cause and what a person can do.
     problems: BTreeMap<String, (String, String)>,
+    writes: WriteState,
 }
 
 impl LocalState {
@@ -79,21 +81,40 @@ impl LocalState {
                 .filter(|drill| drill.member == status.name.as_str() && !drill.problems.is_empty())
                 .map(|drill| (drill.ended, drill.problems.join("; "))),
             problems: status.retrying.iter().map(problem).collect(),
+            writes: WriteState::Unknown,
         }
     }
+}
+
+/// Whether the cluster takes writes.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub enum WriteState {
+    /// This daemon has not found out yet.
+    #[default]
+    Unknown,
+    /// It does.
+    Working,
+    /// It does not, and this member is the one to report it.
+    Stopped {
+        /// Why, as a sentence without a full stop.
+        cause: String,
+        /// How long it had lasted when it was noticed.
+        duration: Duration,
+    },
 }
 
 /// The events of this node. Clones share one state.
 #[derive(Debug, Clone, Default)]
 pub struct Events {
     local: watch::Sender<LocalState>,
-    cause: watch::Sender<Option<String>>,
+    last_leader: watch::Sender<LastLeader>,
 }
 
 impl Events {
     /// Notes the settings and the state of this node. Called after each cycle; it never waits.
     pub fn note(&self, settings: &Settings, status: &NodeStatus) {
-        let current = LocalState::of(settings, status);
+        let current =
+            LocalState { writes: self.local.borrow().writes.clone(), ..LocalState::of(settings, status) };
         self.local.send_if_modified(|local| {
             let changed = *local != current;
             *local = current;
@@ -101,30 +122,53 @@ impl Events {
         });
     }
 
-    /// Returns why the last leader does not lead any more, for the history of the cluster. `None`
+    /// Notes whether the cluster takes writes. An outage keeps its first cause.
+    pub fn note_writes(&self, state: WriteState) {
+        self.local.send_if_modified(|local| {
+            let changed = std::mem::discriminant(&local.writes) != std::mem::discriminant(&state);
+            if changed {
+                local.writes = state;
+            }
+            changed
+        });
+    }
+
+    /// Notes the last answers of the members. They show if the old leader is alive.
+    pub fn note_answers(&self, me: &NodeName, answers: &BTreeMap<NodeName, Peer>) {
+        let answered_at = |name: &NodeName| match answers.get(name).map(|peer| &peer.answer) {
+            Some(PeerReply::Answered(at, _)) => Some(*at),
+            _ => (name == me).then(Moment::now),
+        };
+        self.last_leader.send_modify(|last| last.note_answer(answered_at));
+    }
+
+    /// Returns why the last leader is no longer the leader, for the history of the cluster. `None`
     /// if this daemon has not seen it.
     pub fn cause_of_promotion(&self) -> Option<String> {
-        self.cause.borrow().clone()
+        self.last_leader.borrow().cause()
     }
 
     /// Runs as long as the daemon.
     pub async fn run(self, mut seen: watch::Receiver<WatchedView>, paths: Paths, retries: Retries) {
         let mut changes = self.local.subscribe();
         let mut dispatcher: Option<EventDispatcher> = None;
-        let mut last_leader = LastLeader::default();
         loop {
             let local = changes.borrow_and_update().clone();
             let is_on = local.hooks.has_receiver();
             let view = seen.borrow_and_update().view.clone();
             if let Some(view) = &view {
-                last_leader.update(view, local.ttl, Moment::now());
-                self.cause.send_replace(last_leader.cause());
+                self.last_leader.send_modify(|last| last.update(view, local.ttl, Moment::now()));
             }
             let wake = if is_on {
                 let dispatcher = dispatcher
                     .get_or_insert_with(|| EventDispatcher::open(&paths, &local.scope, retries.clone()));
                 let waiting = waiting_approvals(&paths).await;
-                dispatcher.check_for_events(&local, view.as_deref(), &waiting, last_leader.outage());
+                dispatcher.check_for_events(
+                    &local,
+                    view.as_deref(),
+                    &waiting,
+                    self.last_leader.borrow().outage(),
+                );
                 dispatcher.queue.next_try().min(Moment::now() + MAX_CHECK_INTERVAL)
             } else {
                 dispatcher = None;

@@ -13,8 +13,8 @@ use matriarch_dcs::{ClusterView, Moment, Timeline};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::events::LocalState;
 use crate::events::last_leader::Outage;
+use crate::events::{LocalState, WriteState};
 
 /// How long a member is missing before it counts as lost. A restart of its daemon is shorter.
 const MEMBER_LOST_DELAY: Duration = Duration::from_secs(30);
@@ -104,6 +104,9 @@ struct ReportedState {
     failed_drill: u64,
     problems: BTreeSet<String>,
     approvals: BTreeSet<String>,
+    /// Since when there are no writes, in seconds since 1970, and why.
+    #[serde(default)]
+    no_writes: Option<(u64, String)>,
 }
 
 /// The content of the file.
@@ -146,7 +149,7 @@ impl EventQueue {
         now: Moment,
     ) {
         let Some(me) = &local.name else { return };
-        let mut new_events = Vec::new();
+        let mut new_events = Vec::from_iter(self.writes_event(me, &local.writes));
         if let Some(view) = view {
             new_events.extend(self.leader_event(local, me, view, outage, now));
             new_events.extend(self.member_events(local, me, view, now));
@@ -190,6 +193,37 @@ impl EventQueue {
         queue.push_back(UnsentEvent { event: event.clone(), tries: 0, due, is_sending: false });
     }
 
+    /// The member that has reported the start of an outage reports its end.
+    fn writes_event(&mut self, me: &NodeName, writes: &WriteState) -> Option<NewEvent> {
+        let (scope, now) = (&self.scope, wall_clock::unix_time());
+        let (kind, since, cause, text) = match writes {
+            WriteState::Stopped { cause, duration } if self.told.no_writes.is_none() => {
+                let (since, cause) = self
+                    .told
+                    .no_writes
+                    .insert((now.saturating_sub(duration.as_secs()), cause.clone()))
+                    .clone();
+                let text = format!("{scope} takes no writes: {cause}.");
+                ("no_writes", since, cause, text)
+            }
+            WriteState::Working => {
+                let (since, cause) = self.told.no_writes.take()?;
+                let text = format!(
+                    "{scope} takes writes again, after {} s. The cause was: {cause}.",
+                    now.saturating_sub(since)
+                );
+                ("writes_again", since, cause, text)
+            }
+            _ => return None,
+        };
+        Some(NewEvent::new(
+            kind,
+            format!("{me}/{since}"),
+            text,
+            json!({"reason": cause, "seconds": now.saturating_sub(since)}),
+        ))
+    }
+
     /// A new leader reports itself. The others only note it.
     fn leader_event(
         &mut self,
@@ -208,7 +242,7 @@ impl EventQueue {
         let before = (self.told.leader.replace(me.clone()), self.told.timeline);
         self.told.timeline = local.timeline;
         let is_same_epoch = self.led_in.replace(view.epoch()) == Some(view.epoch());
-        // The first leader of a cluster is no event.
+        // The first leader of a cluster is not an event.
         let former = before.0.filter(|former| former != me || before.1 != local.timeline)?;
         if former == *me && view.last_restore.as_ref().is_some_and(|restore| restore.replaced == before.1) {
             let text = format!("The data of {} were restored to another time on {me}.", self.scope);
@@ -249,7 +283,8 @@ impl EventQueue {
         now: Moment,
     ) -> Vec<NewEvent> {
         let known = &mut self.told.members;
-        self.missing.retain(|name, _| !view.members.contains_key(name));
+        known.retain(|name| view.members.contains_key(name) || view.is_missing(name));
+        self.missing.retain(|name, _| view.is_missing(name));
         for name in known.iter().filter(|name| !view.members.contains_key(*name)) {
             self.missing.entry(name.clone()).or_insert(now);
         }

@@ -18,7 +18,7 @@ impl Instance {
     /// Makes the standby unable to receive WAL, and returns its status. It has confirmed no later position.
     ///
     /// # Errors
-    /// If the server does not answer, is no standby, or may have confirmed more.
+    /// If the server does not answer, is not a standby, or may have confirmed more.
     pub async fn final_status(&mut self, settings: &Settings) -> anyhow::Result<ServerStatus> {
         let commit = settings.postgres.parameters.get("synchronous_commit");
         ensure!(commit.is_none_or(|level| level != "remote_write"), "remote_write confirms unflushed WAL");

@@ -441,7 +441,7 @@ impl Instance {
                     if let Some(why) =
                         error.server_error().filter(|why| self.log_limit.allows("look", why, now))
                     {
-                        tracing::warn!("Postgres does not say how it is: {why}");
+                        tracing::warn!("Postgres does not report its status: {why}");
                     }
                     return self.note_no_answer(now);
                 }
@@ -481,7 +481,7 @@ impl Instance {
                     if let Some(why) =
                         error.server_error().filter(|why| self.log_limit.allows("open", why, now))
                     {
-                        tracing::warn!("Postgres runs and opens no session: {why}");
+                        tracing::warn!("Postgres is running but accepts no connection: {why}");
                     }
                     self.note_no_answer(now);
                 }

@@ -33,7 +33,7 @@ pub async fn space_for_copy(context: &JobContext, leader: &NodeName) -> Option<R
     match leader_size(context, leader).await {
         Ok(size) => Some(RequiredSpace { needed: size + EXTRA_SPACE, ..space_without_copy(context) }),
         Err(error) => {
-            tracing::warn!("how much space a copy takes could not be found out: {error:#}");
+            tracing::warn!("how much space a copy takes could not be determined: {error:#}");
             None
         }
     }
@@ -226,7 +226,7 @@ pub async fn audit_refusal(context: &JobContext, why: &anyhow::Error) {
     let written =
         run_blocking(move || audit_log::append(&paths, &event).map_err(std::io::Error::other)).await;
     if let Err(error) = written {
-        tracing::error!("the audit lacks a refusal: {error}");
+        tracing::error!("the audit log lacks a refusal: {error}");
     }
     save_audit_position(context).await;
 }
@@ -243,7 +243,7 @@ pub async fn record_in_store(me: &NodeName, paths: &Paths, dcs: &Dcs, known: Opt
     let log_paths = paths.clone();
     let text = match run_blocking(move || audit_log::read(&log_paths).map_err(std::io::Error::other)).await {
         Ok(text) => text,
-        Err(error) => return tracing::error!("the audit cannot be read: {error}"),
+        Err(error) => return tracing::error!("the audit log cannot be read: {error}"),
     };
     let known = known.and_then(AuditHead::read);
     let head = audit::verify(&text, None).head;

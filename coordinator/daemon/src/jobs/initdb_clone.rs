@@ -130,7 +130,7 @@ pub async fn restore(context: &JobContext) -> anyhow::Result<JobEffect> {
 /// Creates the first member of a standby cluster from the other cluster (P203).
 pub async fn clone_remote(context: &JobContext) -> anyhow::Result<JobEffect> {
     let remote =
-        context.settings.cluster.standby_cluster.as_ref().context("standby_cluster is not set any more")?;
+        context.settings.cluster.standby_cluster.as_ref().context("standby_cluster is no longer set")?;
     try_methods(
         context,
         context.settings.postgres.cloning.first_standby_methods.iter(),

@@ -88,7 +88,7 @@ async fn send_piece(
 ) -> anyhow::Result<Lsn> {
     let url = context.view.members.get(to).and_then(|member| member.api_url.as_deref());
     let url = call_url(url.with_context(|| format!("{to} has no REST address"))?, "matriarch/wal");
-    let epoch = context.lease.state.borrow().leading().context("this node does not lead any more")?.epoch;
+    let epoch = context.lease.state.borrow().leading().context("this node is no longer the leader")?.epoch;
     let mut body = LastWalBody {
         epoch,
         timeline: control.timeline.0,
@@ -97,7 +97,7 @@ async fn send_piece(
         sealed: String::new(),
     };
     let sealed = key(&context.settings, &context.view)?.seal(&binding(control.system_id, to, &body), bytes);
-    body.sealed = sealed.context("the system gives no random numbers")?;
+    body.sealed = sealed.context("the system provides no random numbers")?;
     let answer = context.client.ask("POST", &url, Some(&json!(body)), STALL_TIMEOUT).await?;
     ensure!(answer.code == 200, "{to} does not take it: {} {}", answer.code, answer.text());
     let replayed = answer.headers.get("lsn").and_then(|lsn| lsn.to_str().ok()?.parse().ok());

@@ -87,10 +87,10 @@ impl JobContext {
     /// Writes a record about the backups, while this node is the leader.
     ///
     /// # Errors
-    /// If the store does not answer, or this node does not lead any more.
+    /// If the store does not answer, or this node is no longer the leader.
     pub async fn write_backup_record(&self, key: &RecordKey, text: String) -> anyhow::Result<()> {
         let held = self.lease.state.borrow().leading();
-        let epoch = held.ok_or_else(|| anyhow::anyhow!("this node does not lead any more"))?.epoch;
+        let epoch = held.ok_or_else(|| anyhow::anyhow!("this node is no longer the leader"))?.epoch;
         anyhow::ensure!(self.dcs.write_backup_record(key, text, epoch).await?, "another node leads");
         Ok(())
     }

@@ -48,7 +48,7 @@ impl Ancestry {
     /// Reads the timeline of the local primary, and its history file.
     ///
     /// # Errors
-    /// If Postgres is no primary, or the file cannot be read.
+    /// If Postgres is not a primary, or the file cannot be read.
     pub async fn of_primary(paths: &Paths, session: &PostgresSession) -> anyhow::Result<Self> {
         let server_status = session.status().await?;
         ensure!(!server_status.in_recovery, "Postgres does not take writes");
@@ -96,7 +96,7 @@ pub async fn past_restores(dcs: &Dcs) -> anyhow::Result<Vec<PastRestore>> {
     read.context("the record matriarch/restores in the store is damaged: delete it")
 }
 
-/// Adds the restore to the record, unless it is there already. From then on, a member with the replaced
+/// Adds the restore to the record, unless it already exists. From then on, a member with the replaced
 /// data does not lead by itself.
 ///
 /// # Errors

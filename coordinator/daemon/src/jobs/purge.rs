@@ -83,7 +83,7 @@ pub async fn audit_resumed(context: &JobContext, entry: &Path) {
     let written =
         run_blocking(move || data_dir::audit::append(&paths, &event).map_err(std::io::Error::other)).await;
     if let Err(error) = written {
-        tracing::error!("the audit lacks the end of a purge: {error}");
+        tracing::error!("the audit log lacks the end of a purge: {error}");
     }
     evidence::save_audit_position(context).await;
 }
@@ -164,7 +164,7 @@ async fn member_copies(context: &JobContext) -> Vec<MemberCopy> {
                 members.push(member);
             }
             Ok(Err(error)) => tracing::info!("a member does not count as a copy: {error:#}"),
-            Err(error) => tracing::error!(%error, "asking a member did not end well"),
+            Err(error) => tracing::error!(%error, "asking a member failed"),
         }
     }
     members

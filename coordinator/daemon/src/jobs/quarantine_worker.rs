@@ -266,7 +266,7 @@ async fn run_round(context: &JobContext, mut memory: WorkerMemory, retries: &Ret
                 let first = memory.failed_purges.get(&entry).map_or(now, |(first, _)| *first);
                 let pause = now.since(first).min(MAX_RETRY_DELAY);
                 if pause.is_zero() {
-                    tracing::info!("{entry} could go and stays: {error}");
+                    tracing::info!("{entry} could not be purged: {error}");
                 }
                 // An entry that was replaced early may stay until its time is over.
                 let is_due = retention > Duration::ZERO;

@@ -18,8 +18,8 @@ use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
 use matriarch_postgres::unfinished::{UnfinishedMark, UnfinishedWork};
 use matriarch_postgres::waldump::READ_TIMEOUT;
 use matriarch_postgres::{
-    ConnectTarget, Conninfo, Paths, Stopped, conf, controldata, files, query, replication, run_blocking,
-    start_stop, waldump,
+    ConnectTarget, Conninfo, Paths, Stopped, conf, controldata, files, hint_bits, query, replication,
+    run_blocking, start_stop, waldump,
 };
 use tokio::sync::watch;
 
@@ -98,6 +98,12 @@ async fn rewind_with_lock(
     let control = controldata::read(&settings.paths).await?;
     let end = waldump::end_of_checkpoint(&settings.paths, &control).await.unwrap_or(control.checkpoint);
     let fork = divergence_point(context, from, control.timeline).await?.min(end);
+    let (paths, present) = (settings.paths.clone(), control.clone());
+    anyhow::ensure!(
+        run_blocking(move || hint_bits::unlogged_until(&paths, &present)).await? < Some(fork),
+        "wal_log_hints was off when the histories diverged, so pg_rewind could leave wrong rows: reinitialize this node by name \
+         (matriarchctl reinit)"
+    );
     let (stopped, saved_wal) = match earlier_backup {
         Some(earlier_backup) => {
             fetch_truncated_segments(context, &settings.remote(&host, port), &control).await?;

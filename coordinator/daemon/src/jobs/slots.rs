@@ -91,7 +91,7 @@ async fn leader_slots(
     )
     .await?;
     ensure!(!leader.is_in_recovery().await?, "{from} does not take writes");
-    ensure!(leader.system_id() == local.system_id(), "{from} is of another cluster");
+    ensure!(leader.system_id() == local.system_id(), "{from} belongs to another cluster");
     let major = |version: u32| version / 10_000;
     ensure!(
         major(leader.version()) == major(local.version()),
@@ -140,5 +140,5 @@ async fn leader_slots(
 }
 
 fn lacks_wal(original: &LeaderSlot) -> String {
-    format!("not all WAL is here that {} needs (from …{} on)", original.name, original.segment)
+    format!("this server lacks WAL that {} needs (from …{} on)", original.name, original.segment)
 }

@@ -13,8 +13,8 @@ use matriarch_postgres::promote::Promotion;
 use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
 use matriarch_postgres::start_stop::{RunError, ShutdownMode, StartRole};
 use matriarch_postgres::{
-    Paths, Postmaster, Stopped, conf, conninfo, controldata, files, hba_lockout, process, progress, promote,
-    run_blocking, start_check, start_stop, timeline_switch, waldump,
+    Paths, Postmaster, Stopped, conf, conninfo, controldata, files, hba_lockout, parameters, process,
+    progress, promote, run_blocking, start_check, start_stop, timeline_switch, waldump,
 };
 
 use crate::jobs::{
@@ -251,7 +251,7 @@ async fn start_primary_from(
 /// may accept writes only after both.
 async fn prove_lease_and_arm_fencer(context: &JobContext, epoch: Epoch) -> anyhow::Result<()> {
     let proven = context.lease.prove().await?;
-    ensure!(proven == epoch, "the lease is from another epoch than the one this was decided in");
+    ensure!(proven == epoch, "the lease is from a different epoch than the one this was decided in");
     if let Some(postmaster) = &context.postmaster {
         context.lease.flags.set_postmaster(postmaster);
     }
@@ -475,6 +475,13 @@ pub async fn obstacle_to_restart(
         return Ok(None);
     }
     let settings = &context.settings;
+    let mismatch = match parameters::installed_version(&settings.paths).await {
+        Ok(version) => parameters::version_mismatch(&settings.paths, version),
+        Err(error) => Some(format!("{error:#}")),
+    };
+    if mismatch.is_some() {
+        return Ok(mismatch);
+    }
     let conf = match standby {
         Some(upstream) => {
             let limits = controldata::read(&settings.paths).await?.limits;

@@ -24,7 +24,10 @@ pub const TIMEOUT: Duration = Duration::from_secs(3);
 const CONTEXT: &str = "keyring";
 
 fn random() -> anyhow::Result<String> {
-    Ok(format!("{:032x}", matriarch_api::identity::random().context("the system gives no random numbers")?))
+    Ok(format!(
+        "{:032x}",
+        matriarch_api::identity::random().context("the system provides no random numbers")?
+    ))
 }
 
 /// Returns the keyring of a step. Only the leader calls it.
@@ -97,7 +100,7 @@ fn sealing_keys(node: &NodeConfig, view: &ClusterView) -> anyhow::Result<Vec<Sea
 /// Returns the keyring of this node for another member.
 pub fn sealed(node: &NodeConfig, view: &ClusterView) -> anyhow::Result<String> {
     let (keys, bytes) = (sealing_keys(node, view)?, serde_json::to_vec(&node.keyring.saved)?);
-    keys.first().and_then(|key| key.seal(CONTEXT, bytes)).context("the system gives no random numbers")
+    keys.first().and_then(|key| key.seal(CONTEXT, bytes)).context("the system provides no random numbers")
 }
 
 /// Fetches the keyring of a member.
@@ -264,7 +267,7 @@ async fn set_role_passwords(context: &JobContext, step: Option<KeyringStep>) -> 
         }
         ensure!(
             step != Some(KeyringStep::DistributePasswords) || has_old || stored.is(new),
-            "the role {name} has another password than postgresql.authentication says: set that one with \\password {name}"
+            "the role {name} has a different password than postgresql.authentication says: set that one with \\password {name}"
         );
     }
     Ok(())

@@ -188,7 +188,7 @@ impl LeaseHandle {
         self.send_command(|answer| LeaseCommand::Claim(claim, answer)).await?.context("claiming a timeline")
     }
 
-    /// Takes back a leader key that names this node under an old lease. Returns `false` if it names
+    /// Cancels a leader key that names this node under an old lease. Returns `false` if it names
     /// another node or is gone.
     ///
     /// # Errors

@@ -219,7 +219,7 @@ impl RotatingFile {
 
     fn rotate(&mut self) -> io::Result<()> {
         for number in (0..self.keep).rev() {
-            // A missing file is no error.
+            // A missing file is not an error.
             let _ = matriarch_postgres::files::rename(&self.name(number), &self.name(number + 1));
         }
         self.file = append(&self.path, self.mode)?;

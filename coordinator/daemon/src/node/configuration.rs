@@ -27,10 +27,12 @@ const PENDING_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 const RELOAD_TIME: Duration = Duration::from_millis(500);
 /// Delay before the parameters are checked against the server again.
 const PARAMETER_CHECK_DELAY: Duration = Duration::from_secs(2);
+/// The reason for a pending restart after new programs were installed.
+const NEW_PROGRAMS: &str = "server_version";
 /// Names of this work in the list of retries.
 const FIT: &str = "check the parameters with the installed Postgres";
 const CONFIGURE: &str = "write the configuration files of Postgres";
-const PENDING_RESTARTS: &str = "look which parameters wait for a restart";
+const PENDING_RESTARTS: &str = "check which parameters need a restart";
 
 /// The configuration in force.
 pub struct Configuration {
@@ -91,6 +93,17 @@ impl Configuration {
             unchecked: true,
             check_at: Moment::default(),
         }
+    }
+
+    /// Returns the running and the installed version. The installed one is read once, because that starts a program.
+    async fn new_programs(&self, running: u32) -> PendingParameter {
+        if let Some(known) = self.pending_restart.get(NEW_PROGRAMS) {
+            return known.clone();
+        }
+        let text = |version: u32| format!("{}.{}", version / 10_000, version % 10_000);
+        let installed =
+            parameters::installed_version(&self.settings.paths).await.ok().filter(|new| *new != running);
+        PendingParameter { old: text(running), new: installed.map_or("a new build".to_owned(), text) }
     }
 
     /// Reads the version and the parameters of Postgres again, if a reload has changed `bin_dir`.
@@ -284,15 +297,21 @@ impl Node {
         // During a reload of this daemon, the session may still show an earlier one.
         let has_reloaded = status.conf_load_time != self.config.conf_load_time
             && now >= self.config.reloaded_at + RELOAD_TIME;
-        if !has_reloaded && now < self.config.pending_check_at {
+        let is_outdated = self.config.settings.version > session.version()
+            || instance.postmaster().is_some_and(|postmaster| postmaster.has_old_program());
+        let is_known = is_outdated == self.config.pending_restart.contains_key(NEW_PROGRAMS);
+        if !has_reloaded && is_known && now < self.config.pending_check_at {
             return;
         }
         self.config.conf_load_time.clone_from(&status.conf_load_time);
         let role = self.role_of_settings();
         let wanted = self.config.settings.parameters(role);
         match parameters::pending_restart(&session, &wanted).await {
-            Ok(found) => {
+            Ok(mut found) => {
                 self.retries.succeeded(PENDING_RESTARTS);
+                if is_outdated {
+                    found.insert(NEW_PROGRAMS.to_owned(), self.config.new_programs(session.version()).await);
+                }
                 if found != self.config.pending_restart {
                     let describe = |(name, waiting): (&String, &PendingParameter)| {
                         format!("{name} {} -> {}", waiting.old, waiting.new)
@@ -347,7 +366,7 @@ impl Node {
                     // Do not write the files now, because the server could refuse the parameters.
                     let now = Moment::now();
                     self.config.check_at = now + PARAMETER_CHECK_DELAY;
-                    let text = format!("the parameters cannot be held against the server: {error}");
+                    let text = format!("the parameters cannot be checked against the server: {error}");
                     if self.decisions.log_limit.allows("fit", &text, now) {
                         tracing::warn!("{text}");
                     }

@@ -188,7 +188,7 @@ impl SavedMemory {
             match result {
                 Ok(()) => (self.saved, self.failed) = (Some(written), None),
                 Err(error) => {
-                    let why = format!("{} was not written, trying on: {error}", self.file.display());
+                    let why = format!("{} was not written, retrying: {error}", self.file.display());
                     if self.failed.as_ref() != Some(&why) {
                         tracing::warn!("{why}");
                     }
@@ -419,7 +419,7 @@ impl Node {
             self.postgres.instance.locked_out(),
             "correct what the server says, or postgresql.authentication.superuser and run matriarchctl reload; clients are served meanwhile",
         );
-        self.retries.state(FAILSAFE, self.failsafe.write_error(), "look whether the store takes writes");
+        self.retries.state(FAILSAFE, self.failsafe.write_error(), "check whether the store takes writes");
         let kill_error = self.lease.state.borrow().kill_error.clone();
         self.retries.state(KILL, kill_error, "restart this host, because clients may still write here");
         let SavedMemory { failed, unreadable, .. } = &self.decisions.saved_memory;

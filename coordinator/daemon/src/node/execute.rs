@@ -179,7 +179,7 @@ impl Node {
             }
             Step::Adopt { .. } => {
                 if !self.lease.adopt().await? {
-                    bail!("the leader key does not name this node any more");
+                    bail!("the leader key no longer names this node");
                 }
                 if let Some(held) = self.lease.state.borrow().held {
                     self.store.sync_writes.leader_key_written(held.revision);
@@ -359,7 +359,7 @@ impl Node {
         };
         tracing::info!(
             "{}",
-            if ours { "released the leader lease" } else { "the leader lease was not ours any more" }
+            if ours { "released the leader lease" } else { "the leader lease was no longer ours" }
         );
         self.wakeup.at = Moment::now();
         Ok(())

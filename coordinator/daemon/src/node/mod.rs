@@ -13,6 +13,7 @@ mod keyring;
 mod last_wal;
 pub(crate) mod leader_silence;
 pub(crate) mod local_postgres;
+mod membership;
 pub(crate) mod observe;
 pub(crate) mod peers;
 pub(crate) mod publish;
@@ -28,7 +29,7 @@ pub(crate) mod timeline_history;
 pub(crate) mod wakeup;
 mod wal_receiver;
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use matriarch_api::client::RestClient;
@@ -46,6 +47,7 @@ use crate::jobs::{JobEffect, JobRunner};
 use crate::lease::LeaseHandle;
 use crate::log;
 use crate::log::retries::Retries;
+use crate::monitor::{Monitor, MonitorInput};
 use crate::node::callbacks::Callbacks;
 use crate::node::closed_port::LeaderPort;
 use crate::node::configuration::Configuration;
@@ -98,6 +100,7 @@ pub struct Node {
 /// Work that runs beside the main loop as long as the daemon.
 pub struct BackgroundWork {
     pub(crate) quarantine_worker: QuarantineWorker,
+    pub(crate) monitor: watch::Sender<MonitorInput>,
     /// Tasks that must run as long as the daemon.
     tasks: JoinSet<()>,
 }
@@ -168,6 +171,27 @@ impl Node {
         background.spawn(pgbouncers.clone().run(parts.store.watched.clone(), retries.clone()));
         let events = publisher.events.clone();
         background.spawn(events.run(parts.store.watched.clone(), settings.paths.clone(), retries.clone()));
+        let hint_bits = matriarch_postgres::hint_bits::watch(settings.paths.clone());
+        background.spawn(async {
+            hint_bits.await;
+            // The end of a background task would end the daemon.
+            std::future::pending::<()>().await;
+        });
+        let (monitor, input) = watch::channel(MonitorInput {
+            settings: settings.clone(),
+            session: Weak::new(),
+            missing: Vec::new(),
+        });
+        let checks = Monitor {
+            input,
+            status: publisher.status.clone(),
+            watched: parts.store.watched.clone(),
+            dcs: parts.store.dcs.clone(),
+            client: client.clone(),
+            events: publisher.events.clone(),
+            retries: retries.clone(),
+        };
+        background.spawn(checks.run());
         Self {
             postgres: LocalPostgres::new(&settings.paths, parts.is_new),
             members: MemberConnections {
@@ -183,7 +207,11 @@ impl Node {
             requests: parts.requests,
             wakeup: Wakeup::new(parts.refresh),
             jobs: JobRunner::default(),
-            background: BackgroundWork { quarantine_worker: parts.quarantine_worker, tasks: background },
+            background: BackgroundWork {
+                quarantine_worker: parts.quarantine_worker,
+                monitor,
+                tasks: background,
+            },
             failsafe: Failsafe::new(parts.promises, client),
             publisher,
             backups: BackupWorker::default(),
@@ -207,12 +235,11 @@ impl Node {
             if !(std::mem::take(&mut self.wakeup.idle) && self.quick_check()) {
                 self.cycle().await;
             }
-            if let Some(code) = self.requests.exit_code {
-                return code;
+            if self.requests.exit_code.is_none() {
+                self.wait().await;
             }
-            self.wait().await;
             if let Some(code) = self.requests.exit_code {
-                return code;
+                return if self.is_removed() { membership::REMOVED } else { code };
             }
         }
     }
@@ -240,6 +267,7 @@ impl Node {
         self.lease.flags.note_cycle();
         self.extend_systemd_timeout();
         self.load_cluster_settings();
+        self.stop_if_removed();
         self.postgres.instance.refresh(&self.config.settings).await;
         if self.postgres.instance.is_new(&self.config.settings) {
             // An operator may have started the server.

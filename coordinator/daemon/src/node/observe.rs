@@ -363,7 +363,7 @@ impl Node {
     }
 }
 
-/// Returns the seconds until a scheduled time; negative once it has passed. `None` if it is no time.
+/// Returns the seconds until a scheduled time; negative once it has passed. `None` if it is not a time.
 fn seconds_until(at: &str) -> Option<i64> {
     let (due, _) = matriarch_api::wall_clock::schedule(at).ok()?;
     Some(due.as_second() - matriarch_api::wall_clock::now().as_second())

@@ -17,8 +17,9 @@ use tokio::task::JoinSet;
 
 use crate::jobs;
 use crate::jobs::JobContext;
-use crate::node::Node;
+use crate::monitor::activity;
 use crate::node::restarts::ScheduledRestart;
+use crate::node::{Node, membership};
 
 /// The shortest lease under which a leader leaves Postgres to the next daemon.
 const HANDOVER_TTL: Duration = Duration::from_secs(10);
@@ -60,6 +61,18 @@ impl Node {
                 CommandReply::text(200, "heard")
             }
             RestCommand::LastWal(body) => return self.receive_last_wal(&body, answer),
+            RestCommand::Invite(command) => {
+                let reply = membership::invite(self.context(), self.config.source.without_server(), command);
+                return self.requests.answer_later(answer, reply);
+            }
+            RestCommand::ShowActivity { only_sessions } => {
+                let reply = activity::show(self.context(), only_sessions);
+                return self.requests.answer_later(answer, reply);
+            }
+            RestCommand::EndSession { by, request } => {
+                let reply = activity::end_session(self.context(), by, request);
+                return self.requests.answer_later(answer, reply);
+            }
             RestCommand::Keyring => self.send_keyring(),
             RestCommand::Backup(request) => {
                 let reply = self.backup(request);
@@ -99,7 +112,7 @@ impl Node {
                 self.backups.request(work).map_err(|why| CommandReply::text(409, why))
             }
         };
-        begun.err().unwrap_or_else(|| CommandReply::text(202, "it begins: GET /backups says how far it is"))
+        begun.err().unwrap_or_else(|| CommandReply::text(202, "started: GET /backups shows the progress"))
     }
 
     /// Moves the leader key to a longer lease, because the next daemon could not start within a short
@@ -203,6 +216,16 @@ impl Requests {
         let request = OperatorRequest { id: self.next_id, asked: Moment::now(), action };
         self.open.insert(request.id, (request, answer));
         self.next_id += 1;
+    }
+
+    /// Answers a command beside the main loop.
+    fn answer_later(
+        &mut self,
+        answer: oneshot::Sender<CommandReply>,
+        reply: impl Future<Output = CommandReply> + Send + 'static,
+    ) {
+        // The client may have closed the connection.
+        self.waiting_clients.spawn(async move { drop(answer.send(reply.await)) });
     }
 
     /// Removes a request, to answer it.

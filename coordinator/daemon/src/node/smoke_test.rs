@@ -155,7 +155,7 @@ impl Node {
     }
 }
 
-/// Asks for a switchover, unless a request is there already. A failed write is repeated later.
+/// Asks for a switchover, unless a request already exists. A failed write is repeated later.
 async fn request_switchover(context: &JobContext, request: &Failover) -> Result<(), String> {
     let open = context.view.failover.as_ref();
     if open.is_some_and(|open| open.value == *request) {

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use matriarch_api::statistics::Statistics;
+use matriarch_api::statistics::{Sample, Statistics};
 use matriarch_config::{NodeConfig, StoreConfig, SynchronousMode, TlsMode};
 use matriarch_dcs::Moment;
 use matriarch_postgres::query::{PostgresSession, QueryError, SessionTimeouts};
@@ -24,6 +24,8 @@ use crate::jobs::JobContext;
 const READ_INTERVAL: Duration = Duration::from_secs(60);
 /// Dead rows are read in each database, which needs a connection to each. So read them less often.
 const ROWS_INTERVAL: Duration = Duration::from_secs(600);
+/// How long a sample is kept, in seconds.
+const TREND: u64 = 3600;
 /// Maximum number of databases in which rows are counted.
 const MAX_DATABASES: usize = 50;
 
@@ -36,7 +38,8 @@ const SERVER: &str = "SELECT (SELECT pg_catalog.count(*) FROM pg_catalog.pg_stat
      (SELECT pg_catalog.count(*) FROM pg_catalog.pg_ls_archive_statusdir() WHERE name LIKE '%.ready'), \
      pg_catalog.pg_size_bytes(pg_catalog.current_setting('wal_segment_size')), \
      CASE WHEN NOT pg_catalog.pg_is_in_recovery() AND pg_catalog.current_setting('archive_mode') <> 'off' \
-     THEN pg_catalog.pg_wal_lsn_diff(pg_catalog.pg_current_wal_lsn(), '0/0') END \
+     THEN pg_catalog.pg_wal_lsn_diff(pg_catalog.pg_current_wal_lsn(), '0/0') END, \
+     pg_catalog.sum(xact_commit)::int8, (SELECT pg_catalog.max(pg_catalog.age(datfrozenxid)) FROM pg_catalog.pg_database) \
      FROM pg_catalog.pg_stat_database";
 /// The WAL that each slot keeps, and if it has a reader.
 const SLOTS: &str = "SELECT slot_name, GREATEST(0, pg_catalog.pg_wal_lsn_diff( \
@@ -98,7 +101,8 @@ impl StatisticsReader {
         if counts_rows {
             self.rows_due = now + ROWS_INTERVAL;
         }
-        self.reading.spawn(async move { read(&context, &last, counts_rows).await });
+        self.reading
+            .spawn(async move { with_trend(read(&context, &last, counts_rows).await, &last, &context) });
     }
 }
 
@@ -153,6 +157,25 @@ async fn read(context: &JobContext, last: &Statistics, counts_rows: bool) -> Sta
     stats
 }
 
+/// Adds the earlier samples, and one of this reading.
+fn with_trend(stats: Statistics, last: &Statistics, context: &JobContext) -> Statistics {
+    let (at, view) = (matriarch_api::wall_clock::unix_time(), &context.view);
+    let wal = view.members.get(&context.settings.node.name).and_then(|own| own.wal.replay_lsn);
+    let commits = || {
+        let before = last.trend.last().filter(|before| before.connections.is_some())?;
+        stats.commits.checked_sub(last.commits)?.checked_div(at.checked_sub(before.at)?)
+    };
+    let sample = Sample {
+        at,
+        lag: view.status.optime.zip(wal).map(|(leader, own)| leader.ahead_of(own)),
+        commits: commits(),
+        connections: (stats.connections_max > 0).then_some(stats.connections),
+        disk: stats.disks.values().copied().fold(0.0, f64::max),
+    };
+    let earlier = last.trend.iter().copied().filter(|one| (at.saturating_sub(TREND)..at).contains(&one.at));
+    Statistics { trend: earlier.chain([sample]).collect(), ..stats }
+}
+
 /// On the leader, reports the subscriptions that the synchronous mode does not cover.
 async fn check_subscriptions(context: &JobContext, session: &PostgresSession) {
     let leads = context.lease.state.borrow().leading().is_some();
@@ -176,6 +199,7 @@ async fn read_server(session: &PostgresSession, stats: &mut Statistics) -> Resul
         stats.blocks_hit = number(row.get(2));
         stats.blocks_read = number(row.get(3));
         stats.unarchived = number(row.get(4));
+        (stats.commits, stats.xid_age) = (number(row.get(7)), number(row.get(8)));
         let segment = number(row.get(5)).max(1);
         stats.unarchived_bytes = stats.unarchived.saturating_mul(segment) + number(row.get(6)) % segment;
     }

@@ -13,7 +13,8 @@ use matriarch_dcs::Moment;
 use matriarch_os::program::Program;
 use matriarch_postgres::query::{PostgresSession, QueryError, SessionTimeouts};
 use matriarch_postgres::{
-    ConnectTarget, Conninfo, Paths, conf, initdb, parameters, process, run_blocking, start_check,
+    ConnectTarget, Conninfo, Paths, conf, foreign_start, initdb, parameters, process, run_blocking,
+    start_check,
 };
 use tokio::task::JoinSet;
 
@@ -38,6 +39,19 @@ pub fn is_new(paths: &Paths, scope: &str) -> bool {
     let options = std::fs::read_to_string(paths.data_dir.join("postmaster.opts")).unwrap_or_default();
     let started = options.contains(&format!("\"--cluster_name={scope}\""));
     runs && !started && !source::is_managed(paths) && !led()
+}
+
+/// Keeps Debian's own service from starting this server, at a reboot or an upgrade of its package.
+pub async fn disable_debian_service(paths: Paths) {
+    let root = Path::new(foreign_start::DEBIAN_CLUSTERS);
+    match run_blocking(move || foreign_start::disable_debian_service(root, &paths)).await {
+        Ok(changed) => {
+            changed.iter().for_each(|file| tracing::info!("wrote \"disabled\" into {}", file.display()));
+        }
+        Err(error) => {
+            tracing::error!("Debian's service could start a second primary: write \"disabled\" into {error}");
+        }
+    }
 }
 
 /// The state of the takeover.
@@ -135,6 +149,7 @@ impl Node {
         let settings = Arc::clone(&self.config.settings);
         self.postgres.takeover.tasks.spawn(async move {
             let paths = settings.paths.clone();
+            disable_debian_service(paths.clone()).await;
             // A clone copies these files, even if the configuration is in another directory.
             let saved = run_blocking(move || conf::save_copies(&paths).map_err(std::io::Error::other)).await;
             if let Err(error) = saved {
@@ -159,6 +174,8 @@ pub struct LoginProblems {
     pub obstacles: Vec<String>,
     /// Problems that keep other members from copying the server, with advice.
     pub advice: Vec<String>,
+    /// Roles that a takeover creates, with advice.
+    pub missing_roles: Vec<String>,
 }
 
 /// The attributes of a role.
@@ -199,7 +216,7 @@ fn login_failure(settings: &Settings, error: &QueryError) -> String {
 fn wrong_password(key: &str, role: &str, why: &str) -> String {
     format!(
         "{role} cannot log in ({why}): write the password that this role has now into postgresql.authentication.{key} and reload, or \
-         give it the one that stands there (ALTER ROLE {} PASSWORD '...')",
+         give it the one that is configured there (ALTER ROLE {} PASSWORD '...')",
         identifier(role)
     )
 }
@@ -218,7 +235,7 @@ async fn check_roles(
     let column = |at: usize| row.get(at).cloned().flatten().unwrap_or_default();
     if column(0) != "on" {
         found.obstacles.push(format!(
-            "{superuser} is no superuser: ALTER ROLE {} SUPERUSER, or name another role in \
+            "{superuser} is not a superuser: ALTER ROLE {} SUPERUSER, or name another role in \
              postgresql.authentication.superuser",
             identifier(superuser)
         ));
@@ -240,7 +257,7 @@ async fn check_roles(
     }
     let replication = &postgresql.roles.replication;
     match role(session, &replication.username).await? {
-        None => found.advice.push(missing(replication, "REPLICATION LOGIN")),
+        None => found.missing_roles.push(missing(replication, "REPLICATION LOGIN")),
         Some(role) if !role.replication || !role.login => found.obstacles.push(format!(
             "{} may not replicate: ALTER ROLE {} LOGIN REPLICATION",
             replication.username,
@@ -262,7 +279,7 @@ async fn check_roles(
         None => ("superuser", &postgresql.roles.superuser),
     };
     match role(session, &other.username).await? {
-        None => found.advice.push(missing(other, "LOGIN")),
+        None => found.missing_roles.push(missing(other, "LOGIN")),
         Some(_) => {
             let address = &settings.server.address;
             let login = PostgresSession::open(
@@ -386,7 +403,8 @@ pub async fn create_missing_roles(settings: &Settings) {
     if let Err(error) = made.await {
         tracing::warn!("the roles of postgresql.authentication are not complete: {}", error_chain(&error));
     }
-    for advice in check_logins(settings).await.advice {
+    let found = check_logins(settings).await;
+    for advice in found.advice.iter().chain(&found.missing_roles) {
         tracing::warn!("{advice}");
     }
 }

@@ -143,7 +143,7 @@ impl MemberFiles {
     }
 
     /// Lets PgBouncer read the file of this member, and gives it the name of its own file back. The caller checks the
-    /// address, so a missing file is no error here.
+    /// address, so a missing file is not an error here.
     pub async fn reload(&self, console: &Console, member: &NodeName) -> Result<(), ConsoleError> {
         let found = console.setting("conffile").await?;
         console.set_conffile(&self.path(member).to_string_lossy()).await?;

@@ -1,5 +1,6 @@
 //! A connection to the admin console of a PgBouncer.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use matriarch_config::{Address, PgBouncerConfig};
@@ -10,6 +11,8 @@ use tokio_postgres::{Client, SimpleQueryMessage, SimpleQueryRow};
 
 /// Time limit for a connection, and for each command that does not wait for clients.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+/// The kernel chooses the process for each connection. With this many, a second process is missed once in 4,096 times.
+const SHARED_PORT_TRIES: usize = 12;
 
 /// Why a command on the console failed.
 #[derive(Debug, thiserror::Error)]
@@ -17,6 +20,11 @@ pub enum ConsoleError {
     /// There is no connection, or no login.
     #[error("no connection to its console: {0}")]
     Connect(String),
+    /// Several processes listen on the port.
+    #[error(
+        "several processes share its port (so_reuseport): give each an address of its own too, and list these as consoles"
+    )]
+    SharedPort,
     /// PgBouncer refused a command.
     #[error("{0} was refused: {1}")]
     Refused(String, String),
@@ -35,8 +43,29 @@ pub struct Console {
 }
 
 impl Console {
-    /// Connects to one console.
+    /// Connects to one console. Several processes on its port are refused: a command would reach only one of them, and
+    /// a paused one might never be resumed.
     pub async fn open(config: &PgBouncerConfig, address: &Address) -> Result<Self, ConsoleError> {
+        let console = Self::connect(config, address).await?;
+        if console.setting("so_reuseport").await? == "1" {
+            let own = console.console_clients().await?;
+            for _ in 0..SHARED_PORT_TRIES {
+                if Self::connect(config, address).await?.console_clients().await?.is_disjoint(&own) {
+                    return Err(ConsoleError::SharedPort);
+                }
+            }
+        }
+        Ok(console)
+    }
+
+    /// Returns address and port of each connection to the console of this process.
+    async fn console_clients(&self) -> Result<BTreeSet<String>, ConsoleError> {
+        let rows = self.run("SHOW CLIENTS").await?;
+        let consoles = rows.iter().filter(|row| matches!(row.try_get("database"), Ok(Some("pgbouncer"))));
+        Ok(consoles.filter_map(|row| Some(format!("{} {}", row.get("addr")?, row.get("port")?))).collect())
+    }
+
+    async fn connect(config: &PgBouncerConfig, address: &Address) -> Result<Self, ConsoleError> {
         let target = ConnectTarget {
             host: address.host.clone(),
             port: address.port,

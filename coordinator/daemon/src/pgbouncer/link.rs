@@ -47,7 +47,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const LOGIN_RETRY_SECONDS: &str = "0.01";
 
 /// The start of the names of this work in the list of [`Retries`].
-const SET_ADDRESS: &str = "lead the clients of PgBouncer";
+const SET_ADDRESS: &str = "route the clients of PgBouncer";
 const PAUSE: &str = "pause each database of PgBouncer";
 
 /// Returns one line for each PgBouncer that this node cannot control now.
@@ -264,7 +264,7 @@ impl PgBouncerLink {
                 (self.points_here, self.may_be_restarted) = (true, false);
                 (self.known_starts, self.pause.was_requested, self.address_set_at) =
                     (current.primary_starts, false, Moment::now());
-                tracing::info!("PgBouncer at {} leads its clients to {own}", self.address);
+                tracing::info!("PgBouncer at {} routes its clients to {own}", self.address);
             }
         } else {
             self.check_pause(&console, state).await?;

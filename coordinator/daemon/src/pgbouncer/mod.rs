@@ -1,4 +1,4 @@
-//! Keeps clients behind PgBouncer from noticing a new primary (`pgbouncer:` in the node's file).
+//! Keeps clients behind PgBouncer from noticing a new primary (the section `pgbouncer`).
 //!
 //! Before a planned stop the old primary pauses PgBouncer, so new statements wait there (`pause`).
 //! After a failure, any member does that (`leader_watch`). When a server takes writes, its daemon gives
@@ -152,8 +152,8 @@ impl PgBouncers {
     pub fn note(&self, settings: &Settings, status: &NodeStatus, server: Option<Arc<Postmaster>>) {
         self.state.send_if_modified(|state| {
             let mut updated = state.clone();
-            if updated.config != settings.node.pgbouncer {
-                updated.config.clone_from(&settings.node.pgbouncer);
+            if updated.config != settings.postgres.pgbouncer {
+                updated.config.clone_from(&settings.postgres.pgbouncer);
             }
             updated.me = Some((settings.node.name.clone(), settings.server.address.clone()));
             updated.note_status(status, server.as_deref().map(Postmaster::pid));
@@ -203,7 +203,7 @@ impl PgBouncers {
     /// Notes that this postmaster ends, in one step: the main loop may bring an older status at any moment.
     fn note_exit(&self, server: &CrashWatch) {
         self.state.send_if_modified(|state| {
-            // The end of an earlier postmaster is no crash of the present one.
+            // The end of an earlier postmaster is not a crash of the present one.
             let is_present = state.primary_starts == server.primary_starts;
             if is_present {
                 self.begin_crash_pause(state);

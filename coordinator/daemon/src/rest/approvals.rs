@@ -182,7 +182,7 @@ impl CommandRunner {
     async fn purge(&self, request: &ApprovalRequest, by: &VerifiedUser) -> Result<String, String> {
         let object = &request.subject.object;
         let found = self.records.entry(object).await;
-        let (entry, identity) = found.ok_or_else(|| format!("{object} is not there any more"))?;
+        let (entry, identity) = found.ok_or_else(|| format!("{object} no longer exists"))?;
         let (who, authorization) = match request.level {
             ApprovalLevel::TwoPerson => {
                 (format!("{} and {}", name(&request.requester), name(by)), PurgeAuthorization::TwoPeople)

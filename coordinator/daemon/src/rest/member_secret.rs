@@ -55,10 +55,12 @@ impl SecretTask {
                     None if view.is_known() => {
                         let written = match matriarch_api::identity::new_secret() {
                             Some(secret) => self.dcs.write_secret(&secret).await.map(drop),
-                            None => Err(StoreError::Refused("the system gives no random numbers".to_owned())),
+                            None => {
+                                Err(StoreError::Refused("the system provides no random numbers".to_owned()))
+                            }
                         };
                         if let Err(error) = written {
-                            self.retries.failed(SECRET, &error, "look whether the store takes writes");
+                            self.retries.failed(SECRET, &error, "check whether the store takes writes");
                             tokio::time::sleep(RETRY_DELAY).await;
                             continue;
                         }

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use matriarch_api::client::{ClientSettings, RestClient};
 use matriarch_api::server::{ServerError, ServerReload};
-use matriarch_config::{LoadedConfig, LogConfig, NodeConfig, Problems, RaftConfig, StoreConfig};
+use matriarch_config::{Invitation, LoadedConfig, LogConfig, NodeConfig, Problems, RaftConfig, StoreConfig};
 use matriarch_postgres::{Paths, files};
 use serde_json::Value;
 
@@ -64,6 +64,20 @@ impl ConfigSource {
         }
         log::change_level(node.log.level);
         Ok(node)
+    }
+
+    /// Returns the configuration for a new member with this name and host.
+    ///
+    /// # Errors
+    /// If the configuration of this node has an error now.
+    pub fn invitation(&self, member: (&str, &str), voters: &[String]) -> Result<Invitation, Problems> {
+        Ok(Invitation::new(
+            member,
+            &self.load()?.node,
+            voters,
+            self.path(),
+            self.environment.iter().cloned(),
+        )?)
     }
 
     /// A copy of the source without the REST server.

@@ -23,7 +23,7 @@ use matriarch_fencing::test_faults;
 use matriarch_os::systemd::Signal;
 use matriarch_os::{malloc, systemd};
 use matriarch_postgres::parameters::ParameterCatalog;
-use matriarch_postgres::{Paths, parameters, run_blocking};
+use matriarch_postgres::{Paths, foreign_start, parameters, run_blocking};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::JoinSet;
 
@@ -118,7 +118,11 @@ async fn run_daemon(loaded: LoadedConfig, source: ConfigSource) -> anyhow::Resul
     let (cached, _) = ClusterConfig::from_document(&source::cached_document(&paths).unwrap_or_default());
     let is_new = crate::node::takeover::is_new(&paths, &node.scope);
     if is_new {
-        tracing::info!("Postgres runs here already: it goes on as it is until this node can lead with it");
+        tracing::info!(
+            "Postgres is already running here: it goes on as it is until this node can lead with it"
+        );
+    } else {
+        crate::node::takeover::disable_debian_service(paths.clone()).await;
     }
     let now = Moment::now();
     let grace = grace(cached.ttl.min(FIRST_ANSWER_TIMEOUT), former_deadline, now);
@@ -428,16 +432,33 @@ impl RestParts<'_> {
 /// Runs the node. If it panics, stops a writable Postgres, because the node cannot step down in
 /// time (F28).
 async fn run_node(node: Node, flags: &LeaseFlags, paths: Paths) -> i32 {
-    let mut running = JoinSet::new();
+    let was_marked = foreign_start::restore_role(&paths).unwrap_or_else(|error| {
+        tracing::warn!("standby.signal of the last stop was not removed: {error}");
+        false
+    });
+    let (mut running, status) = (JoinSet::new(), node.publisher.status.subscribe());
     running.spawn(node.run());
-    match running.join_next().await {
+    let code = match running.join_next().await {
         Some(Ok(code)) => code,
         _ => {
             tracing::error!("the node's loop panicked, which is a bug of matriarch: the daemon ends");
             flags.disarm_by_force(&paths).await;
             1
         }
+    };
+    // In a pause the operator controls Postgres. After a failure, the data may be those of another cluster.
+    if !status.borrow().settings.pause && (code != 1 || was_marked) {
+        let marked = run_blocking(move || match source::is_managed(&paths) {
+            true => foreign_start::allow_only_standby(&paths),
+            false => Ok(()),
+        });
+        if let Err(error) =
+            tokio::time::timeout(EXIT_TIMEOUT, marked).await.map_err(io::Error::other).flatten()
+        {
+            tracing::warn!("standby.signal was not written, so do not start this server by hand: {error}");
+        }
     }
+    code
 }
 
 /// Fails if another running node uses the same name (as in Patroni). Warns if this is not known.

@@ -101,15 +101,15 @@ const TOLD: [FaultyRequest; 26] = [
     ("this node leads", 3, |r| lead(r).leader = lead(r).me.clone()),
     ("the leader is silent", 3, |r| lead(r).answer = None),
     ("the leader takes no writes", 3, |r| lead(r).answer.as_mut().unwrap().leads = false),
-    ("the leader is of another cluster", 3, |r| {
+    ("the leader belongs to another cluster", 3, |r| {
         lead(r).answer.as_mut().unwrap().system_id = SystemId(8);
     }),
     ("the store knows another cluster", 3, |r| lead(r).cluster = Some(SystemId(8))),
     ("the leader changed", 3, |r| lead(r).second = Some(Epoch(2))),
     ("the second read failed", 3, |r| lead(r).second = None),
-    ("the look at the leader is old", 0, |r| lead(r).at = long_ago()),
+    ("the check of the leader is old", 0, |r| lead(r).at = long_ago()),
     ("the copy lies elsewhere", 4, |r| copy(r).is_near = false),
-    ("the copy is of another cluster", 4, |r| copy(r).system_id = SystemId(8)),
+    ("the copy belongs to another cluster", 4, |r| copy(r).system_id = SystemId(8)),
     ("the copy is of another history", 4, |r| copy(r).timeline = Timeline(9)),
     ("the store gave no lock", 4, |r| r.cluster_lock = None),
     ("another member's lock", 4, |r| r.cluster_lock = Some(apart(|| cluster_lock(false)))),

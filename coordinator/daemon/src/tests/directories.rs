@@ -75,7 +75,10 @@ fn logins_are_tried_before_a_takeover() {
         let right = settings(bench, &node, "right");
         let found = takeover::check_logins(&right).await;
         assert_eq!(found.obstacles, [] as [&str; 0]);
-        assert!(found.advice.iter().any(|advice| advice.contains("replicator is missing")), "{found:?}");
+        assert!(
+            found.missing_roles.iter().any(|advice| advice.contains("replicator is missing")),
+            "{found:?}"
+        );
 
         let rules = serde_json::json!({"postgresql": {"pg_hba": ["host app app 10.0.0.0/8 md5"]}});
         let closed = Settings::new(

@@ -63,9 +63,9 @@ fn name_servers(file: &str) -> Vec<SocketAddr> {
 /// Returns the answer of the first name server that has one.
 async fn ask_all(servers: &[SocketAddr], name: &str) -> Result<Vec<String>, String> {
     // A random ID makes it hard to forge an answer (RFC 5452).
-    let id = generate(&SystemRandom::new()).map_err(|_| "the system gives no random numbers")?;
+    let id = generate(&SystemRandom::new()).map_err(|_| "the system provides no random numbers")?;
     let query =
-        query(u16::from_be_bytes(id.expose()), name).map_err(|_| format!("{name} is no domain name"))?;
+        query(u16::from_be_bytes(id.expose()), name).map_err(|_| format!("{name} is not a domain name"))?;
     let mut why = String::new();
     for server in servers {
         match tokio::time::timeout(TIMEOUT, ask(*server, &query)).await {

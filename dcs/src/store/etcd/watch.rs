@@ -75,7 +75,7 @@ impl EtcdWatch {
     pub async fn next(&mut self) -> Result<WatchBatch, StoreError> {
         loop {
             if !self.pool.uses(&self.endpoint) {
-                return Err(StoreError::Unreachable(format!("{} is not in use any more", self.endpoint.url)));
+                return Err(StoreError::Unreachable(format!("{} is no longer in use", self.endpoint.url)));
             }
             // A fixed deadline, because new checks must not extend it.
             let now = Moment::now();

@@ -110,7 +110,7 @@ async fn every_request_needs_the_password() {
         }
         let answer = known.ask(&request, TIMEOUT).await;
         let refused =
-            matches!(&answer, Err(StoreError::Refused(why)) if why.contains("no request for clients"));
+            matches!(&answer, Err(StoreError::Refused(why)) if why.contains("not a request for clients"));
         assert_eq!(refused, !is_open_to_clients(&request), "{request:?}: {answer:?}");
     }
     assert!(known.watch("/", 1, TIMEOUT).await.is_ok());

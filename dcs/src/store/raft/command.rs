@@ -34,7 +34,7 @@ pub(crate) enum RaftAction {
     Commit(Txn),
     /// Opens a lease with an ID that the client chose. `ttl` is in milliseconds.
     Grant { lease: i64, ttl: u64 },
-    /// Renews a lease. After [`RaftAction::RenewInMemory`], this is no entry of the log any more.
+    /// Renews a lease. After [`RaftAction::RenewInMemory`], this is not an entry of the log any more.
     Touch { lease: i64 },
     /// Ends a lease. With a generation, only if it was not renewed since then.
     Revoke { lease: i64, generation: Option<u64> },

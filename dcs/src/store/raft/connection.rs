@@ -28,7 +28,7 @@ pub(crate) enum LinkError {
     #[error(transparent)]
     Io(#[from] std::io::Error),
     #[error(
-        "the certificates do not fit ({0}): raft.cacert, raft.cert and raft.key must be of one authority on every member, and \
+        "the certificates do not match ({0}): raft.cacert, raft.cert and raft.key must be of one authority on every member, and \
          each cert must name its member's host"
     )]
     Certificate(String),
@@ -37,7 +37,7 @@ pub(crate) enum LinkError {
     #[error("no answer within {}", crate::format_duration(.0))]
     Silent(Duration),
     #[error(
-        "it does not know the password of the embedded store (raft.password), or it is no member: if the passwords were \
+        "it does not know the password of the embedded store (raft.password), or it is not a member: if the passwords were \
          changed while a host was off, copy the password files there from another member, and reload its daemon"
     )]
     Password,

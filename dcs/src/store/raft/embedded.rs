@@ -103,7 +103,7 @@ impl EmbeddedMember {
             );
         }
         let new_id =
-            super::random().ok_or_else(|| settings("the system gives no random numbers".to_owned()))?;
+            super::random().ok_or_else(|| settings("the system provides no random numbers".to_owned()))?;
         let log = RaftLog::open(&config.data_dir, new_id).map_err(|error| settings(error.to_string()))?;
         let others: Vec<String> = config.partner_addrs.iter().map(ToString::to_string).collect();
         let list: BTreeSet<String> = others.iter().cloned().chain([address.to_string()]).collect();
@@ -188,7 +188,7 @@ impl EmbeddedMember {
     }
 
     /// Applies a new password and new certificates. Closes connections whose other side knows only
-    /// a password that is not valid any more.
+    /// a password that is no longer valid.
     ///
     /// # Errors
     /// [`StoreError::Settings`] if a certificate cannot be read, or if neither password nor

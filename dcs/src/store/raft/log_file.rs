@@ -140,7 +140,7 @@ pub(crate) fn make_password(file: &Path) -> Result<Secret, String> {
         private(dir)?;
         let mut bytes = [0; 24];
         let random = SystemRandom::new().fill(&mut bytes);
-        random.map_err(|_| io::Error::other("the system gives no random numbers"))?;
+        random.map_err(|_| io::Error::other("the system provides no random numbers"))?;
         let text: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
         // The file gets its final name when it is complete.
         let new = file.with_extension("new");

@@ -23,7 +23,7 @@ const REMOVAL_MEMORY: Duration = Duration::from_secs(60);
 const MESSAGE_DELAY: Duration = Duration::from_millis(100);
 
 /// The message for a member that was removed.
-pub(crate) const REMOVED: &str = "this member was removed from the embedded store; to let it come back, stop it, move its data_dir \
+pub(crate) const REMOVED: &str = "this member was removed from the embedded store; to let it come back, stop it, move its raft.data_dir \
                                   away, run matriarchctl store add with its address, and start it";
 
 impl RaftNode {

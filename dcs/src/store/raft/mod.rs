@@ -163,8 +163,8 @@ impl Store for RaftStore {
 
     async fn open_lease(&self, ttl: Duration, time_limit: Timeouts) -> Result<LeaseGrant, StoreError> {
         let ttl = ttl.max(MIN_TTL);
-        let number =
-            random().ok_or_else(|| StoreError::Refused("the system gives no random numbers".to_owned()))?;
+        let number = random()
+            .ok_or_else(|| StoreError::Refused("the system provides no random numbers".to_owned()))?;
         // Lease IDs are random, so that two stores do not use the same ID.
         let lease = i64::try_from(number >> 1).unwrap_or(i64::MAX).max(1);
         let millis = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);

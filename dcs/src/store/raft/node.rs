@@ -43,7 +43,7 @@ pub(crate) enum RaftNodeError {
          every node"
     )]
     Unreadable(u64),
-    #[error("the system gives no random numbers")]
+    #[error("the system provides no random numbers")]
     Random,
 }
 
@@ -339,7 +339,7 @@ impl RaftNode {
                 return;
             }
             RaftRequest::Introduce | RaftRequest::Watch { .. } => {
-                let _ = reply.send(Err(StoreError::Refused("this is no request for the log".to_owned())));
+                let _ = reply.send(Err(StoreError::Refused("this is not a request for the log".to_owned())));
                 return;
             }
         };
@@ -476,7 +476,7 @@ impl RaftNode {
                 }
                 RaftRequest::Lease { lease } => Ok(RaftReply::Lease(self.machine.lease(lease))),
                 RaftRequest::Length => Ok(RaftReply::Length(self.applied)),
-                _ => Err(StoreError::Refused("this is no read".to_owned())),
+                _ => Err(StoreError::Refused("this is not a read".to_owned())),
             });
         }
     }

@@ -85,7 +85,7 @@ impl RaftPeer {
             lost = true;
             let address = &self.address;
             let text =
-                format!("no connection to the member of the embedded store at {address}: {why}; trying on");
+                format!("no connection to the member of the embedded store at {address}: {why}; retrying");
             if let Some(line) = log_limit.line_to_log(&text, Moment::now()) {
                 tracing::warn!("{line}");
             }

@@ -268,7 +268,7 @@ pub(crate) async fn ask(
         return Ok(RaftReply::Introduced(transport.introduction.borrow().clone()));
     }
     if !request.is_for_clients() {
-        return Err(StoreError::Refused("this is no request for clients".to_owned()));
+        return Err(StoreError::Refused("this is not a request for clients".to_owned()));
     }
     let (reply, answer) = oneshot::channel();
     let end = Moment::now() + time_limit;

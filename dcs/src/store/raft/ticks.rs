@@ -55,7 +55,7 @@ impl ElectionBackoff {
     /// Notes the current term, and whether its leader has committed an entry. Returns the new factor if it grew.
     fn note(&mut self, term: u64, has_leader: bool, now: Moment) -> Option<u32> {
         self.factor.take_if(|(_, until)| *until <= now);
-        // The first term that this process sees is no election.
+        // The first term that this process sees is not an election.
         let is_new = ![0, term].contains(&std::mem::replace(&mut self.term, term));
         self.elections = if has_leader { 0 } else { self.elections + u32::from(is_new) };
         if self.elections < ELECTIONS_BEFORE_BACKOFF {

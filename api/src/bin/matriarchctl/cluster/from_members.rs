@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use http::Method;
+use matriarch_api::overview::{self, MemberReport};
 use matriarch_dcs::Lsn;
 use serde_json::Value;
 
@@ -64,7 +65,7 @@ pub async fn single_member(rest: &MemberClient, url: &str) -> Option<ListedMembe
     Some(ListedMember { name: text("/patroni/name")?, state: text("/state").unwrap_or_default(), ..unnamed })
 }
 
-/// Adds data that is not in the store: the progress of a copy, and actions that fail repeatedly.
+/// Adds data that is not in the store: the progress of a copy, actions that fail repeatedly, and the proxies.
 pub async fn complete(rest: &MemberClient, member_list: &mut MemberList) {
     let requests = member_list.members.iter_mut().map(|member| async {
         let reported = reported_status(rest, member).await;
@@ -77,8 +78,13 @@ pub async fn complete(rest: &MemberClient, member_list: &mut MemberList) {
                 .and_then(|reported| reported.get("role"))
                 .is_some_and(|role| role == "primary");
         member.retrying = retrying::read(patroni_field("retrying"));
+        patroni_field("matriarch")?;
+        let report =
+            rest.ask(member.api_url.as_deref()?, Method::GET, "report", None, MEMBER_TIMEOUT).await.ok()?;
+        MemberReport::read(&report.document().ok()?, &member.name)
     });
-    join_all(requests).await;
+    let reports: Vec<_> = join_all(requests).await.into_iter().flatten().collect();
+    member_list.warnings = overview::proxy_warnings(&reports);
 }
 
 /// Returns the status that a member reports.

@@ -22,6 +22,8 @@ pub struct MemberList {
     pub switchover: Option<ScheduledSwitchover>,
     /// The phase of the open operation, as a sentence.
     pub operation: Option<String>,
+    /// Proxies that know only some members. Only the members themselves know this.
+    pub warnings: Vec<String>,
 }
 
 /// A scheduled switchover.
@@ -129,6 +131,7 @@ impl MemberList {
             },
             members: members.collect(),
             pause: modes.pause,
+            warnings: Vec::new(),
             operation: view.open_operation().map(ToString::to_string),
             switchover: view.failover.as_ref().and_then(|failover| {
                 let request = &failover.value;
@@ -149,6 +152,7 @@ impl MemberList {
         Self {
             identity: "store unreachable".to_owned(),
             operation: None,
+            warnings: Vec::new(),
             members: members.into_iter().flatten().map(entry_from_json).collect(),
             pause: body.get("pause").and_then(Value::as_bool).unwrap_or(false),
             switchover: body.get("scheduled_switchover").and_then(|request| {

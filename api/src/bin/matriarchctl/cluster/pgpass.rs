@@ -19,7 +19,7 @@ pub fn password(login: PgpassKey<'_>) -> Option<String> {
 fn in_file(file: &Path, login: PgpassKey<'_>) -> Option<String> {
     let metadata = std::fs::metadata(file).ok()?;
     let reason = if !metadata.is_file() {
-        "it is no plain file"
+        "it is not a plain file"
     } else if metadata.mode() & 0o077 != 0 {
         "others may read it: run chmod 600 on it"
     } else {

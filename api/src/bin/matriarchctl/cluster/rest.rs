@@ -22,6 +22,15 @@ pub struct MemberResponse {
 }
 
 impl MemberResponse {
+    /// Returns the answer, unless the member has refused the request itself.
+    ///
+    /// # Errors
+    /// The sentence of the member.
+    pub fn unless_refused(self) -> anyhow::Result<Self> {
+        anyhow::ensure!(!matches!(self.code, 400 | 404 | 409), "{}", self.body.trim());
+        Ok(self)
+    }
+
     /// Reads the answer of a call.
     ///
     /// # Errors
@@ -44,7 +53,7 @@ impl MemberResponse {
     #[must_use]
     pub fn advice(&self) -> &'static str {
         match (self.code, self.body.trim()) {
-            (401, _) | (403, "this user may only look: its role is read") => {
+            (401, _) | (403, "this user has read-only access: its role is read") => {
                 "; give ctl.authentication of the members in the configuration file, or --user NAME"
             }
             (403, "client certificate required") => {
@@ -67,7 +76,7 @@ impl std::fmt::Display for MemberResponse {
 #[derive(Debug, thiserror::Error)]
 pub enum RestError {
     /// The URL that the member published is invalid.
-    #[error("{0:?} is no URL such as http://10.0.0.1:8008/patroni")]
+    #[error("{0:?} is not a URL such as http://10.0.0.1:8008/patroni")]
     Url(String),
     /// The request failed.
     #[error(transparent)]

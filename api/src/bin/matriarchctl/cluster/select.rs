@@ -81,7 +81,7 @@ pub fn named<'a>(
     let (selected, others): (Vec<&ListedMember>, Vec<&ListedMember>) =
         named.partition(|member| matching.contains(member));
     for ListedMember { name, role, .. } in others {
-        note(format!("{name} has not the role that was asked for, it is {role}: left out"));
+        note(format!("{name} does not have the requested role, it is {role}: left out"));
     }
     if selected.is_empty() && role == RoleArg::Replica {
         bail!("none of the named members is a replica, so nothing was changed; see matriarchctl list");

@@ -172,7 +172,7 @@ async fn agree(
     let request = match matching[..] {
         [one] => one,
         [] => bail!("{} has no such request: see matriarchctl approvals list", member.name),
-        _ => bail!("{} has more than one request that begins so: write more of the ticket", member.name),
+        _ => bail!("{} has more than one request with this prefix: give more of the ticket", member.name),
     };
     for (name, text) in shown(request) {
         note(format!("{name}: {text}"));

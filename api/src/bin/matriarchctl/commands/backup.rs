@@ -135,9 +135,9 @@ pub async fn backup(access: &ClusterAccess, verb: &BackupCommand) -> anyhow::Res
             verified.iter().try_for_each(print_gaps)?;
             let has_gaps = verified.as_ref().is_some_and(|verified| !verified.gaps.is_empty());
             let text = if has_gaps {
-                "the files that are there are well"
+                "the existing files are intact"
             } else {
-                "all files of the repository are well"
+                "all files in the repository are intact"
             };
             report::result(|| json!(verified), text)
         }
@@ -271,9 +271,9 @@ async fn discard(access: &ClusterAccess, member: &members::ListedMember) -> anyh
             }
         }
     };
-    tokio::time::timeout(REMOVAL_TIMEOUT, gone)
-        .await
-        .with_context(|| format!("{} still removes the copy: see matriarchctl backup list", member.name))??;
+    tokio::time::timeout(REMOVAL_TIMEOUT, gone).await.with_context(|| {
+        format!("{} is still removing the copy: see matriarchctl backup list", member.name)
+    })??;
     say(format!("the copy on {} is removed", member.name))
 }
 
@@ -384,7 +384,7 @@ async fn run(
     };
     tokio::time::timeout(WORK_TIMEOUT, ended)
         .await
-        .context("it runs for more than a day: see matriarchctl backup list")?
+        .context("it has been running for more than a day: see matriarchctl backup list")?
 }
 
 fn list(access: &ClusterAccess, state: &BackupCatalog, format: OutputFormat) -> anyhow::Result<()> {
@@ -415,12 +415,12 @@ fn list(access: &ClusterAccess, state: &BackupCatalog, format: OutputFormat) -> 
             let has_gaps = state.verified.as_ref().is_some_and(|verified| !verified.gaps.is_empty());
             let except = if has_gaps { ", except for the gaps below" } else { "" };
             say(format!(
-                "One can restore to each time from {} to {}{except}.",
+                "You can restore to any time from {} to {}{except}.",
                 at(first.stop + 1),
                 at(last.max(first.stop + 1))
             ))?;
         }
-        (Some(_), None) => say("No WAL is archived since the last start of the leader.")?,
+        (Some(_), None) => say("No WAL has been archived since the last start of the leader.")?,
         (None, _) if state.read_at.is_none() => say("The leader has not read this repository.")?,
         (None, _) => say("There is no backup yet. Run: matriarchctl backup run")?,
     }
@@ -432,7 +432,7 @@ fn list(access: &ClusterAccess, state: &BackupCatalog, format: OutputFormat) -> 
             .percent
             .map(|percent| format!(", {}", progress(running.since, percent)))
             .unwrap_or_default();
-        say(format!("Now runs since {}: {}{percent}.", at(running.since), running.what))?;
+        say(format!("Running since {}: {}{percent}.", at(running.since), running.what))?;
     }
     if let Some(verified) = &state.verified {
         let found = match verified.problems.as_slice() {
@@ -452,7 +452,7 @@ fn list(access: &ClusterAccess, state: &BackupCatalog, format: OutputFormat) -> 
         say(format!("What to do: {AFTER_DAMAGE}."))?;
     }
     if let Some(error) = state.other_error() {
-        say(format!("The last work failed: {error}"))?;
+        say(format!("The last job failed: {error}"))?;
     }
     Ok(())
 }

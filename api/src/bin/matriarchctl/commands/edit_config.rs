@@ -216,7 +216,7 @@ fn in_editor(before: &Value, cluster: &str) -> anyhow::Result<Value> {
     let editor = std::env::var("EDITOR").ok().filter(|editor| !editor.is_empty());
     let choices = editor.into_iter().chain(["editor".to_owned(), "vi".to_owned()]);
     // Only this user may read the file, because the settings can contain secrets.
-    let suffix = matriarch_api::identity::random().context("the system gives no random numbers")?;
+    let suffix = matriarch_api::identity::random().context("the system provides no random numbers")?;
     let name = format!("{}-config-{suffix:032x}.yaml", cluster.replace('/', "_"));
     let path = std::env::temp_dir().join(name);
     let mut file = std::fs::File::options()

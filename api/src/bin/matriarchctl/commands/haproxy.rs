@@ -27,8 +27,8 @@ defaults
     timeout server 1h
     timeout check 2s
     default-server check inter 100ms fall 1 rise 1 on-marked-down shutdown-sessions";
-/// HAProxy gives a TLS handshake only the time `inter` (findings/haproxy-tls-check-handshake.sh). With twenty checks in a
-/// row, a daemon may be slow for as long as `timeout check`, and an answer 503 still counts within milliseconds.
+/// HAProxy gives a TLS handshake only the time `inter` (findings/haproxy-tls-check-handshake.sh). With twenty checks in
+/// a row, a daemon may be slow for as long as `timeout check`, and an answer 503 still counts within milliseconds.
 const TLS_FALL: &str = "fall 20 fastinter 1ms";
 /// Timeout of the test whether a member answers health checks over HTTP.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -53,7 +53,7 @@ impl FromStr for HaproxyListener {
             .map(|route| route.path);
         if !checks.clone().any(|known| known == path) {
             let checks: Vec<&str> = checks.by_ref().collect();
-            return Err(format!("{path:?} is no health check: take one of {}", checks.join(", ")));
+            return Err(format!("{path:?} is not a health check: use one of {}", checks.join(", ")));
         }
         if check.contains(|c: char| c.is_whitespace() || "\"'\\#".contains(c)) {
             return Err(format!("{check:?} must have no spaces and no quotes: write them as %20 and so on"));
@@ -67,7 +67,7 @@ impl FromStr for HaproxyListener {
 fn check_parameter(parameter: &str) -> Result<(), String> {
     match parameter.split_once('=').unwrap_or((parameter, "")) {
         ("lag", size) if matriarch_config::quantity::in_unit(&size.replace("%20", " "), "B").is_none() => {
-            Err(format!("{size:?} is no size: write it as in lag=10MB"))
+            Err(format!("{size:?} is not a size: write it as in lag=10MB"))
         }
         ("lag" | "mode" | "replication_state", _) => Ok(()),
         (name, _) if name.starts_with("tag_") => Ok(()),
@@ -232,9 +232,9 @@ mod tests {
         for (wrong, said) in [
             ("/replica", "is not PORT=CHECK"),
             ("0=/replica", "is not PORT=CHECK"),
-            ("5002=/replika", "is no health check: take one of /, /primary"),
+            ("5002=/replika", "is not a health check: use one of /, /primary"),
             ("5002=/replica?tag_site=new york", "no spaces"),
-            ("5002=/replica?lag=banana", "is no size"),
+            ("5002=/replica?lag=banana", "is not a size"),
             ("5002=/replica?tag_a=b&lagg=1MB", "ignores \"lagg\""),
         ] {
             let error = HaproxyListener::from_str(wrong).unwrap_err();

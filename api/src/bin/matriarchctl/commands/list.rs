@@ -30,7 +30,7 @@ impl WatchArgs {
         match (self.every, self.every_two) {
             (Some(seconds), _) if seconds > 0.0 => {
                 let every = Duration::try_from_secs_f64(seconds);
-                every.map(Some).with_context(|| format!("{seconds} seconds is no time to wait"))
+                every.map(Some).with_context(|| format!("{seconds} seconds is not a valid interval"))
             }
             (Some(seconds), _) => bail!("--watch wants a number of seconds above 0, not {seconds}"),
             (None, true) => Ok(Some(Duration::from_secs(2))),
@@ -116,9 +116,17 @@ pub async fn history(access: &ClusterAccess, format: OutputFormat) -> anyhow::Re
             }
         }
     }
+    for row in rows.iter_mut().filter(|_| format == OutputFormat::Pretty) {
+        let [_, position, Cell::Text(reason), ..] = row.as_mut_slice() else { continue };
+        // Postgres writes these words for each ordinary promotion.
+        *reason = reason.replace("; no recovery target specified", "");
+        if let Some(lsn) = position.value().as_u64() {
+            *position = Cell::Text(matriarch_dcs::Lsn(lsn).to_string());
+        }
+    }
     let columns = ["TL", "LSN", "Reason", "Timestamp", "New Leader"].map(str::to_owned).to_vec();
     let output_table = OutputTable { title: String::new(), columns, rows, sparse: false };
-    say(output_table.write(format, "\t"))
+    say(output_table.write_fitted(format))
 }
 
 /// `dsn`.
@@ -202,13 +210,21 @@ pub async fn warn_about_missing_members(
     access: &ClusterAccess,
     members: &crate::cluster::members::MemberList,
 ) {
-    let Some(leader) = members.leader() else { return };
-    let overview = ask(access, leader, "overview").await.unwrap_or_default();
-    for name in
-        overview.get("missing").and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_str)
-    {
+    for name in absent_members(access, members, &["missing"]).await {
         note(format!("{name} is down, so it is left out: start it, and run this command again"));
     }
+}
+
+/// Returns the names in these lists of the leader's `/overview`. Empty if it does not answer.
+pub async fn absent_members(
+    access: &ClusterAccess,
+    members: &crate::cluster::members::MemberList,
+    lists: &[&str],
+) -> Vec<String> {
+    let Some(leader) = members.leader() else { return Vec::new() };
+    let overview = ask(access, leader, "overview").await.unwrap_or_default();
+    let names = lists.iter().filter_map(|list| overview.get(list)?.as_array()).flatten();
+    names.filter_map(Value::as_str).map(str::to_owned).collect()
 }
 
 fn versions(body: &Value) -> String {

@@ -7,7 +7,7 @@ use serde_json::Value;
 use crate::cluster::ClusterAccess;
 use crate::cluster::members::{ListedMember, LsnAndLag, MemberList};
 use crate::output::{Cell, OutputFormat, OutputTable};
-use crate::output::{report, retrying};
+use crate::output::{report, retrying, width};
 
 /// Checks if a member has a value for a column.
 type HasColumnValue = fn(&ListedMember) -> bool;
@@ -36,12 +36,35 @@ impl ListLayout {
 #[must_use]
 pub fn write(member_list: &MemberList, cluster: &str, extended: bool, layout: ListLayout) -> String {
     let is_table = layout.is_table();
-    let output_table = member_table(member_list, cluster, extended, layout, is_table);
+    let mut output_table = member_table(member_list, cluster, extended, layout, is_table);
+    let moved = if is_table { narrow(&mut output_table, width::columns()) } else { String::new() };
     let text = match layout {
         ListLayout::Tree => output_table.table(false),
-        ListLayout::Rows(format) => output_table.write(format, "\t"),
+        ListLayout::Rows(format) => output_table.write_fitted(format),
     };
-    if is_table { format!("{text}{}", notes(member_list)) } else { text }
+    if is_table { format!("{text}{}", width::fit(&(moved + &notes(member_list)))) } else { text }
+}
+
+/// Takes columns out of a table until it fits, the least important first. Returns lines for those that must not be
+/// lost.
+fn narrow(table: &mut OutputTable, columns: usize) -> String {
+    let (is_wide, mut lines) =
+        (|table: &OutputTable| !width::fits(&table.table(true), columns), String::new());
+    if is_wide(table) {
+        ["Receive LSN", "Lag"].iter().for_each(|name| drop(table.take_column(name)));
+    }
+    let members = table.clone().take_column("Member");
+    for name in
+        ["Pending restart reason", "Copying", "Scheduled restart", "Tags", "Pending restart", "Replay LSN"]
+    {
+        let cells = if is_wide(table) { table.take_column(name) } else { Vec::new() };
+        for (member, cell) in
+            members.iter().zip(cells).filter(|(_, cell)| !cell.is_empty() && name != "Replay LSN")
+        {
+            lines += &format!("\n {member}: {name}: {}", cell.replace('\n', ", "));
+        }
+    }
+    lines
 }
 
 /// Prints the members as the result of a command that changes something.
@@ -254,6 +277,12 @@ fn tree(members: &[ListedMember]) -> Vec<(String, &ListedMember)> {
 
 fn notes(member_list: &MemberList) -> String {
     let mut text = String::new();
+    if !member_list.members.is_empty()
+        && member_list.members.iter().all(|member| !member.role.contains("leader"))
+    {
+        text.push_str("\n There is no leader: run matriarchctl why");
+    }
+    text.extend(member_list.warnings.iter().map(|warning| format!("\n {warning}")));
     for member in &member_list.members {
         if member.is_second_primary {
             text.push_str(&format!("\n {} runs as a primary, but it is not the leader", member.name));

@@ -340,7 +340,7 @@ pub async fn flush_switchover(access: &ClusterAccess) -> anyhow::Result<()> {
 /// If a member did not accept the request.
 pub async fn handover(access: &ClusterAccess, members: &MembersArgs, force: &ForceArg) -> anyhow::Result<()> {
     if members.members.is_empty() {
-        bail!("name the members whose daemon shall stop: matriarchctl handover CLUSTER MEMBER");
+        bail!("name the members whose daemon should stop: matriarchctl handover CLUSTER MEMBER");
     }
     let seen = access.read_state().await?;
     let chosen = choose(access, &seen, &members.members, RoleArg::Any)?;

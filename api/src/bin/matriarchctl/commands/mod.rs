@@ -1,5 +1,6 @@
 //! The commands of matriarchctl: their names and help, and the file that runs each of them.
 
+pub(crate) mod activity;
 pub(crate) mod approvals;
 pub(crate) mod audit;
 pub(crate) mod backup;
@@ -10,6 +11,7 @@ pub(crate) mod haproxy;
 pub(crate) mod list;
 pub(crate) mod list_rows;
 pub(crate) mod maintenance;
+pub(crate) mod member;
 pub(crate) mod operation;
 pub(crate) mod pause;
 pub(crate) mod quarantine;
@@ -60,6 +62,8 @@ pub enum CtlCommand {
         #[arg(short, long)]
         batch: bool,
     },
+    /// Show locks, long transactions, connections and slow statements; cancel or terminate a session
+    Activity(activity::ActivityArgs),
     /// Show past failovers and switchovers
     History {
         #[command(flatten)]
@@ -168,6 +172,11 @@ pub enum CtlCommand {
         #[command(flatten)]
         force: ForceArg,
     },
+    /// Add a host to the cluster, or remove a member
+    Member {
+        #[command(subcommand)]
+        verb: member::MemberCommand,
+    },
     /// Show and change the members of the embedded store, move to another store, back up and restore
     Store {
         #[command(subcommand)]
@@ -232,6 +241,7 @@ pub fn only_prints(command: &CtlCommand) -> bool {
         C::Store { verb } => {
             matches!(verb, StoreCommand::Members { .. } | StoreCommand::Dump { close: false, .. })
         }
+        C::Activity(args) => args.only_prints(),
         C::Backup { verb } => matches!(verb, BackupCommand::List { .. }),
         C::Quarantine { verb } => {
             matches!(verb, QuarantineCommand::List { .. } | QuarantineCommand::Show { .. })
@@ -248,7 +258,7 @@ pub fn only_prints(command: &CtlCommand) -> bool {
 pub fn hash_password() -> anyhow::Result<()> {
     let password = prompt::password(prompt::TYPE)?;
     if password.len() < 8 {
-        bail!("this password is shorter than 8 letters: choose a longer one");
+        bail!("this password is shorter than 8 characters: choose a longer one");
     }
     let hash = matriarch_api::identity::hash(&password)
         .context("the system provides no random numbers")?
@@ -337,6 +347,8 @@ pub async fn run_command(settings: &CtlSettings, command: &CtlCommand) -> anyhow
         CtlCommand::Handover { members, force } => {
             maintenance::handover(&open(&members.cluster).await?, members, force).await
         }
+        CtlCommand::Activity(args) => activity::activity(&open(&args.cluster.cluster).await?, args).await,
+        CtlCommand::Member { verb } => member::member(settings, verb).await,
         CtlCommand::Store { verb } => store::store(settings, verb).await,
         CtlCommand::Backup { verb } => {
             backup::backup(&ClusterAccess::open(settings, verb.cluster()).await?, verb).await

@@ -132,7 +132,7 @@ async fn wait_for_result(access: &ClusterAccess, id: u64) -> anyhow::Result<Oper
         };
         answered = Moment::now();
         let operation =
-            record.context("the store does not have this operation any more: see the log of the leader")?;
+            record.context("the store no longer has this operation: see the log of the leader")?;
         let lines = finished_parts(&operation.work);
         lines.iter().skip(printed).try_for_each(say)?;
         printed = lines.len();

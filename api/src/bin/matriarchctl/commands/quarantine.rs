@@ -92,7 +92,7 @@ pub async fn quarantine(settings: &CtlSettings, verb: &QuarantineCommand) -> any
             let access = ClusterAccess::open(settings, Some(cluster)).await?;
             let seen = access.read_state().await?;
             let member = select::one(&seen.member_list, access.cluster(), None, Some(member))?;
-            let question = format!("Shall {entry} take the place of the data directory of {}?", member.name);
+            let question = format!("Should {entry} replace the data directory of {}?", member.name);
             if !force.force && !confirm(&question)? {
                 bail!("not confirmed, so nothing was changed");
             }

@@ -121,7 +121,7 @@ impl QuerySession {
         if in_recovery == wants_recovery {
             return Ok(());
         }
-        let state = if in_recovery { "still a standby" } else { "no standby any more" };
+        let state = if in_recovery { "still a standby" } else { "no longer a standby" };
         bail!("{} is {state}: the cluster is changing its leader, try again in a moment", self.member)
     }
 

@@ -45,7 +45,7 @@ pub async fn restart(access: &ClusterAccess, args: &RestartArgs) -> anyhow::Resu
     if args.pending && at.is_none() && !(force && is_rolling(&seen, args)) {
         members.retain(|member| member.restart.pending);
         if members.is_empty() {
-            return say("No member waits for a restart");
+            return say("No member has a pending restart");
         }
     }
     if args.any {
@@ -78,7 +78,7 @@ pub async fn restart(access: &ClusterAccess, args: &RestartArgs) -> anyhow::Resu
         rolling_restart(access, &seen, request, replace_scheduled).await
     } else {
         if at.is_some() && members.len() > 1 {
-            note("this is no rolling restart: at that time, these members restart all at once");
+            note("this is not a rolling restart: at that time, these members restart all at once");
         }
         let body = RestartBody {
             schedule: at.into(),
@@ -205,5 +205,5 @@ fn check_version(text: &str) -> anyhow::Result<()> {
     if numbers && (2..=3).contains(&parts.len()) {
         return Ok(());
     }
-    bail!("{text:?} is no version of Postgres: write it as 16.1 or 9.6.24")
+    bail!("{text:?} is not a version of Postgres: write it as 16.1 or 9.6.24")
 }

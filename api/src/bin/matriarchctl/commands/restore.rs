@@ -82,7 +82,7 @@ async fn readable_copy(
     let copies = backup::copies(access, &seen.member_list).await;
     match copies.iter().find(|(_, copy)| copy.socket.is_some()) {
         Some((member, _)) => bail!(
-            "the copy is on {0}, which does not lead any more: run matriarchctl backup discard, and restore again",
+            "the copy is on {0}, which is no longer the leader: run matriarchctl backup discard, and restore again",
             member.name
         ),
         None => {
@@ -189,7 +189,7 @@ fn utc(time: Timestamp) -> String {
 /// Reads the target. A time without a zone is in `zone`. The leader checks if it can be reached.
 ///
 /// # Errors
-/// If it is no target, or a local time that does not exist exactly once.
+/// If it is not a target, or a local time that does not exist exactly once.
 fn target(to: &str, zone: &TimeZone) -> anyhow::Result<String> {
     if to == "latest" || to.starts_with("point:") || to.parse::<matriarch_dcs::Lsn>().is_ok() {
         return Ok(to.to_owned());

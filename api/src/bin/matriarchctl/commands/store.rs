@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use clap::Subcommand;
-use matriarch_config::Address;
+use matriarch_config::{Address, NodeName};
 use matriarch_dcs::{ClusterKeys, Dcs, StoreError, StoreMember};
 
 use crate::cli::ForceArg;
@@ -80,7 +80,7 @@ pub async fn store(settings: &CtlSettings, verb: &StoreCommand) -> anyhow::Resul
     let store_config = &settings.store;
     if !store_config.is_embedded() {
         bail!(
-            "the configuration names etcd at {}, whose members are changed with etcdctl: these verbs are for the embedded \
+            "the configuration names etcd at {}, whose members are changed with etcdctl: these commands are for the embedded \
              store (section raft)",
             store_config.place()
         );
@@ -98,7 +98,7 @@ pub async fn store(settings: &CtlSettings, verb: &StoreCommand) -> anyhow::Resul
             // After the loss of a disk, two members have one address. The silent voter is the old one.
             let order = |known: &&StoreMember| (!known.votes, known.reachable);
             let Some(found) = members.iter().filter(named).min_by_key(order) else {
-                bail!("{member} is no member: matriarchctl store members shows all of them");
+                bail!("{member} is not a member: matriarchctl store members shows all of them");
             };
             let question = format!(
                 "Are you sure you want to remove {} from the embedded store for good?",
@@ -108,6 +108,17 @@ pub async fn store(settings: &CtlSettings, verb: &StoreCommand) -> anyhow::Resul
                 bail!("nothing was removed");
             }
             remove(&dcs, found, *below_quorum).await?;
+            let is_replaced = members.iter().any(|other| {
+                other.id != found.id && (other.name == found.name || other.address == found.address)
+            });
+            if let Some(name) =
+                NodeName::new(&found.name).ok().filter(|_| !is_replaced && settings.scope.is_some())
+                && let Err(error) = dcs.set_removed(&name, Some(&found.address)).await
+            {
+                note(format!(
+                    "the cluster still expects {name} ({error}): run matriarchctl member remove {name}"
+                ));
+            }
             if members.iter().any(|other| other.id != found.id && other.address == found.address) {
                 return say(format!(
                     "The old member at {} is removed. The new one at the same address stays",
@@ -115,9 +126,8 @@ pub async fn store(settings: &CtlSettings, verb: &StoreCommand) -> anyhow::Resul
                 ));
             }
             say(format!(
-                "{} is no member any more. Stop it, and take it out of raft.partner_addrs everywhere. Its host still knows the \
-                 password of the store and the secret of the members: if others may use that host, change raft.password (see Which \
-                 store in the manual), and then run matriarchctl store new-secret",
+                "{} is no longer a member. Stop it, and take it out of raft.partner_addrs everywhere. Its host still knows the \
+                 password of the store and the secret of the members: if others may use that host, change raft.password (see Choosing a store in the manual), and then run matriarchctl store new-secret",
                 found.address
             ))
         }
@@ -134,21 +144,26 @@ async fn new_secret(settings: &CtlSettings) -> anyhow::Result<()> {
             access.cluster()
         );
     }
-    let secret = matriarch_api::identity::new_secret().context("the system gives no random numbers")?;
+    let secret = matriarch_api::identity::new_secret().context("the system provides no random numbers")?;
     access.store().replace_secret(&secret).await?;
     say(format!(
-        "The members of {} have a new secret. The old one, in the file <data_dir>.secret of a removed host, opens nothing any more",
+        "The members of {} have a new secret. The old one, in the file <data_dir>.secret of a removed host, no longer works",
         access.cluster()
     ))
 }
 
 async fn add(dcs: &Dcs, members: &[StoreMember], text: &str) -> anyhow::Result<()> {
     let address = Address::parse(text)
-        .with_context(|| format!("{text:?} is no host and port, such as 10.0.0.4:2222"))?;
+        .with_context(|| format!("{text:?} is not a host and port, such as 10.0.0.4:2222"))?;
     if members.iter().any(|member| member.address == address.to_string()) {
-        note(format!("{address} is a member already: one that lost its disk needs no leave to come back"));
+        note(format!(
+            "{address} is already a member: one that lost its disk needs no permission to come back"
+        ));
     }
     dcs.admit_store_member(&address).await?;
+    for (name, _) in dcs.load().await?.removed.iter().filter(|(_, at)| **at == address.to_string()) {
+        dcs.set_removed(name, None).await?;
+    }
     say(format!(
         "{address} may join. Start it with an empty raft.data_dir and the present members as raft.partner_addrs; it votes \
          when it has caught up (matriarchctl store members)"
@@ -166,13 +181,13 @@ async fn add(dcs: &Dcs, members: &[StoreMember], text: &str) -> anyhow::Result<(
 
 /// Removes a member. If the answer is lost, for example because the Raft leader was removed, checks
 /// if the member still exists.
-async fn remove(dcs: &Dcs, member: &StoreMember, below_quorum: bool) -> anyhow::Result<()> {
+pub async fn remove(dcs: &Dcs, member: &StoreMember, below_quorum: bool) -> anyhow::Result<()> {
     for _ in 0..TRIES {
         let lost = match dcs.remove_store_member(&member.id.to_string(), below_quorum).await {
             Err(StoreError::Unknown(lost)) => lost,
             reply => return Ok(reply?),
         };
-        note(format!("no answer ({lost}): looking whether {} is still a member", member.address));
+        note(format!("no answer ({lost}): checking whether {} is still a member", member.address));
         if dcs.store_members().await?.iter().all(|one| one.id != member.id) {
             return Ok(());
         }
@@ -191,14 +206,14 @@ const WARN_AFTER: Duration = Duration::from_secs(60);
 pub fn warn_about_silent_voters(members: &[StoreMember]) {
     let voters = members.iter().filter(|member| member.votes).count();
     for voter in members.iter().filter(|member| member.votes && member.silent >= WARN_AFTER) {
-        note(format!(
+        note(crate::output::width::fit(&format!(
             "{} is a voter of the embedded store and has been silent for {}; {} of {voters} voters are needed. Start it, or if it is \
              gone for good: matriarchctl store remove {}",
             describe(voter),
             matriarch_dcs::format_duration(&Duration::from_secs(voter.silent.as_secs())),
             voters / 2 + 1,
             voter.address
-        ));
+        )));
     }
 }
 

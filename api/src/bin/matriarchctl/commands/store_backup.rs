@@ -28,7 +28,7 @@ const TTL: u64 = 30;
 
 /// Fails if the file exists, or if its directory cannot be written.
 fn check_can_create(file: &Path) -> anyhow::Result<()> {
-    anyhow::ensure!(file.symlink_metadata().is_err(), "it exists already");
+    anyhow::ensure!(file.symlink_metadata().is_err(), "it already exists");
     let directory = file.parent().filter(|parent| !parent.as_os_str().is_empty());
     Ok(rustix::fs::access(directory.unwrap_or(Path::new(".")), rustix::fs::Access::WRITE_OK)?)
 }

@@ -164,7 +164,7 @@ fn loss(seen: &ClusterSnapshot, candidate: &ListedMember) -> Option<String> {
              Unless the leader can still send them, they are lost."
         )),
         Some((lsn, _)) if asynchronous => Some(format!(
-            "{name} is at {lsn}, as far as the leader has published. It is no synchronous standby: what was committed since may be lost."
+            "{name} is at {lsn}, as far as the leader has published. It is not a synchronous standby: what was committed since may be lost."
         )),
         Some(_) => None,
     }
@@ -218,7 +218,7 @@ fn candidate(
             let advice = match kind {
                 HandoverKind::Switchover => prompt::FORCE,
                 HandoverKind::Failover => {
-                    "say who shall lead, and go on without questions: --candidate MEMBER --force"
+                    "say who should lead, and skip the questions: --candidate MEMBER --force"
                 }
             };
             Some(prompt::prompt(&format!("Candidate [{}]", shown.join(", ")), Some(""), advice)?)

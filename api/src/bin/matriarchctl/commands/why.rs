@@ -14,7 +14,7 @@ use crate::cluster::select;
 use crate::commands::{list, store};
 use crate::output::prompt::{note, say};
 use crate::output::{Cell, OutputFormat, OutputTable};
-use crate::output::{retrying, time};
+use crate::output::{retrying, time, width};
 
 /// Maximum number of decisions if only `--since` is given.
 const MAX_DECISIONS: usize = recording::REMEMBERED;
@@ -74,7 +74,7 @@ pub fn of_file(file: &Path, args: &WhyArgs) -> anyhow::Result<()> {
     let files = recording::read(file)?;
     let torn: usize = files.iter().map(|file| file.torn).sum();
     if torn > 0 {
-        note(format!("{torn} decisions were not written to their end and are left out"));
+        note(format!("{torn} decisions are incomplete and are left out"));
     }
     let mut title = String::new();
     let mut all_decisions: Vec<MemberDecision> = Vec::new();
@@ -94,7 +94,7 @@ fn show_history(mut decisions: Vec<MemberDecision>, args: &WhyArgs, title: Strin
     decisions.drain(..excess);
     let lost: u64 = decisions.iter().map(|(_, entry)| entry.lost).sum();
     if lost > 0 {
-        note(format!("{lost} decisions in this time were not recorded: the disk did not take them in"));
+        note(format!("{lost} decisions in this time were not recorded: they could not be written to disk"));
     }
     let pretty = args.format == OutputFormat::Pretty;
     let rows = decisions.into_iter().map(|(name, entry)| {
@@ -109,7 +109,7 @@ fn show_history(mut decisions: Vec<MemberDecision>, args: &WhyArgs, title: Strin
     });
     let columns = ["Time", "Member", "Because", "Steps", "Quiet cycles before"].map(str::to_owned).to_vec();
     let output_table = OutputTable { title, columns, rows: rows.collect(), sparse: true };
-    say(output_table.write(args.format, "\t"))
+    say(output_table.write_fitted(args.format))
 }
 
 /// `why`.
@@ -140,9 +140,9 @@ pub async fn why(access: &ClusterAccess, only: Option<&str>, format: OutputForma
         rows: cells,
         sparse: true,
     };
-    say(output_table.write(format, "\t"))?;
+    say(output_table.write_fitted(format))?;
     if let Some(operation) = seen.open_operation().filter(|_| format == OutputFormat::Pretty) {
-        say(format!(" Operation: {operation}"))?;
+        say(width::fit(&format!(" Operation: {operation}")))?;
     }
     store::warn_about_silent_voters(&access.store_members().await);
     if rows.iter().all(|row| row.document().is_none()) {

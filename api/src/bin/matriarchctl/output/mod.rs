@@ -1,10 +1,12 @@
 //! Formats rows like patronictl: as a table, TSV, JSON or YAML.
 
+pub(crate) mod help;
 pub(crate) mod prompt;
 pub(crate) mod report;
 pub(crate) mod retrying;
 pub(crate) mod table;
 pub(crate) mod time;
+pub(crate) mod width;
 
 #[cfg(test)]
 pub(crate) mod reference;
@@ -63,7 +65,8 @@ impl Cell {
         }
     }
 
-    fn value(&self) -> Value {
+    /// Returns the cell as JSON.
+    pub fn value(&self) -> Value {
         match self {
             Self::Empty => Value::String(String::new()),
             Self::Text(text) => Value::String(text.clone()),
@@ -110,6 +113,35 @@ impl OutputTable {
         let rows: Vec<Vec<String>> =
             self.rows.iter().map(|row| row.iter().map(|cell| cell.to_text(block)).collect()).collect();
         table::draw(&self.title, &columns, &rows)
+    }
+
+    /// Like [`Self::write`]. A table that is wider than the terminal gets one block for each row, as with `\x` in psql.
+    #[must_use]
+    pub fn write_fitted(&self, format: OutputFormat) -> String {
+        let (text, columns) = (self.write(format, "\t"), width::columns());
+        if format != OutputFormat::Pretty || width::fits(&text, columns) {
+            return text;
+        }
+        let labels = self.columns.iter().map(String::len).max().unwrap_or_default();
+        let mut lines = Vec::from_iter(Some(self.title.trim().to_owned()).filter(|title| !title.is_empty()));
+        for row in &self.rows {
+            lines.push(format!("{:-<columns$}", format!("{}-+", "-".repeat(labels))));
+            for (name, cell) in self.columns.iter().zip(row) {
+                let text = cell.to_text(true);
+                let parts =
+                    text.lines().flat_map(|line| width::wrap(line, columns.saturating_sub(labels + 3), ""));
+                let names = [name.as_str()].into_iter().chain(std::iter::repeat(""));
+                lines.extend(names.zip(parts).map(|(name, part)| format!("{name:labels$} | {part}")));
+            }
+        }
+        lines.join("\n")
+    }
+
+    /// Removes the first column with this name, and returns its cells as text.
+    pub fn take_column(&mut self, name: &str) -> Vec<String> {
+        let Some(at) = self.columns.iter().position(|column| column == name) else { return Vec::new() };
+        self.columns.remove(at);
+        self.rows.iter_mut().map(|row| row.remove(at).to_text(false)).collect()
     }
 
     fn separated(&self, delimiter: &str) -> String {

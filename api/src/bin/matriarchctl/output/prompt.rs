@@ -9,7 +9,7 @@ use anyhow::Context;
 use crate::output::report;
 
 /// Advice for a command without a terminal, if `--force` answers the question.
-pub const FORCE: &str = "add --force to go on without questions";
+pub const FORCE: &str = "add --force to skip the questions";
 /// Advice for a command without a terminal, if `--force` does not answer the question.
 pub const TYPE: &str = "run it in a terminal, or write the answers to its standard input, a line each";
 

@@ -51,7 +51,7 @@ pub fn scheduled(text: Option<&str>) -> anyhow::Result<Option<String>> {
 /// duration.
 ///
 /// # Errors
-/// If the text is none of these.
+/// If the text is not one of these.
 pub fn since(text: &str) -> anyhow::Result<Timestamp> {
     let text = text.trim();
     let now = now();
@@ -69,7 +69,7 @@ pub fn since(text: &str) -> anyhow::Result<Timestamp> {
         .or_else(|| times.find(|at| *at <= now.timestamp()));
     found.with_context(|| {
         format!(
-            "{text:?} is no time: write for example 2026-11-20T22:00, 22:00, or how long ago, 90min or 12h"
+            "{text:?} is not a time: write for example 2026-11-20T22:00, 22:00, or how long ago, 90min or 12h"
         )
     })
 }

@@ -155,7 +155,7 @@ fn the_directory_stays_if_one_check_fails() {
     let few = |left| RemovalRefusal::TooFewCopies { left, wanted: 2 }.into();
     let stale = |what| RemovalRefusal::Stale(what).into();
     let cases: Vec<(PurgeEvidence, PurgeObstacle)> = vec![
-        (with(|p| p.entry.at = seconds(69)), stale("the look at the entry")),
+        (with(|p| p.entry.at = seconds(69)), stale("the check of the entry")),
         (with(|p| p.entry.is_whole = false), PurgeObstacle::NotWhole),
         (with(|p| p.entry.identity = Some((1, 3))), PurgeObstacle::Exchanged),
         (
@@ -168,7 +168,7 @@ fn the_directory_stays_if_one_check_fails() {
         (with(|p| p.entry.system_id = Some(SystemId(8))), RemovalRefusal::OtherCluster(name("n2")).into()),
         (with(|p| p.protected = true), RemovalRefusal::Protected.into()),
         (with(|p| p.leadership = None), RemovalRefusal::LeaderUnknown.into()),
-        (lead(|found| found.at = seconds(1)), stale("the look at who leads")),
+        (lead(|found| found.at = seconds(1)), stale("the check of the leader")),
         (lead(|found| found.answer = None), RemovalRefusal::LeaderSilent(name("n2")).into()),
         (lead(|found| found.second = None), RemovalRefusal::LeaderChanged.into()),
         (lead(|found| found.leader = name("n3")), RemovalRefusal::HistoryUnknown.into()),

@@ -84,7 +84,7 @@ impl AdoptionSocket {
         if first != Some(&FencerCommand::Claim(self.nonce)) {
             return false;
         }
-        // The old nonce is not valid any more.
+        // The old nonce is no longer valid.
         self.nonce = random().unwrap_or_default();
         self.publish();
         true

@@ -24,7 +24,7 @@ pub fn install(place: &InstallRoot, config: &Path) -> anyhow::Result<ExitCode> {
         && let Some(unsafe_path) = replaceable(&program)
     {
         bail!(
-            "{} can be changed by others than root, and every login shell, root's too, would run {}: install the program in \
+            "{} can be changed by users other than root, and every login shell, root's too, would run {}: install the program in \
              /usr/bin first; nothing was changed",
             unsafe_path.display(),
             program.display()
@@ -111,7 +111,7 @@ type InstalledFile = (PathBuf, String, u32);
 
 fn files(place: &InstallRoot, program: &Path) -> anyhow::Result<Vec<InstalledFile>> {
     let quote = |path: &Path| -> anyhow::Result<String> {
-        let text = path.to_str().with_context(|| format!("{} is no text", path.display()))?;
+        let text = path.to_str().with_context(|| format!("{} is not text", path.display()))?;
         Ok(shlex::try_quote(text)?.into_owned())
     };
     let (program, root, bin) = (quote(program)?, quote(&place.root)?, quote(&place.bin())?);

@@ -84,7 +84,7 @@ fn evaluate(catalog: &BackupCatalog, now: u64) -> Vec<DoctorFinding> {
             drill.problems.join("; ")
         )),
         (_, Some(late)) => warning(format!("{late}: run matriarchctl backup drill")),
-        (Some(drill), _) => fine(format!("a restore drill has passed {} hours ago", hours(drill.ended))),
+        (Some(drill), _) => fine(format!("a restore drill passed {} hours ago", hours(drill.ended))),
         (None, None) if catalog.next_drill_at.is_some() => fine("the first restore drill is due"),
         (None, None) => warning("no backup was ever restored as a test: set drill.schedule"),
     };

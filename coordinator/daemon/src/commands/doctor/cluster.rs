@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 use std::time::Duration;
 
 use matriarch_api::client::{ClientSettings, RestClient};
-use matriarch_config::{NodeConfig, StoreConfig};
+use matriarch_config::{Address, NodeConfig, StoreConfig};
 use matriarch_dcs::{ClusterKeys, ClusterView, Dcs, StoreError};
 use matriarch_os::url::rest_address;
 use matriarch_postgres::process::{self, FoundProcesses};
@@ -18,6 +18,7 @@ use super::{DoctorFinding, fine, problem, warning};
 use crate::lease::error_chain;
 use crate::node::decisions::SavedMemory;
 use crate::node::peers::is_answer_of;
+use crate::node::takeover;
 use crate::settings::Settings;
 use crate::store::StoreConnection;
 
@@ -25,53 +26,99 @@ use crate::store::StoreConnection;
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Connects to the store as a client, even if this node is one of its members. Returns its
-/// records.
-pub(super) async fn check_store(node: &NodeConfig) -> (Option<ClusterView>, DoctorFinding) {
+/// records, and the addresses of the members of an embedded store.
+pub(super) async fn check_store(
+    node: &NodeConfig,
+) -> (Option<ClusterView>, Option<Vec<Address>>, DoctorFinding) {
     let Some(store) = &node.store else {
         let message = "the configuration names no store: write raft: or etcd3:, or matriarch: {single: true} for a node alone";
-        return (None, problem(message));
+        return (None, None, problem(message));
     };
     let connection = StoreConnection::Network(Box::new(store.clone()));
     let (name, place) = (connection.names().0, connection.address());
     let loading = async {
         let dcs = Dcs::connect(store, ClusterKeys::new(&node.namespace, &node.scope), TIMEOUT).await?;
-        dcs.load().await
+        Ok::<_, StoreError>((dcs.load().await?, dcs.store_members().await.ok()))
     };
     match tokio::time::timeout(TIMEOUT * 2, loading).await {
-        Ok(Ok(view)) => {
+        Ok(Ok((view, voters))) => {
+            let voters =
+                voters.map(|all| all.iter().filter_map(|one| Address::parse(&one.address)).collect());
             let leader = view.leader.as_ref().map_or_else(
                 || format!("the cluster {} has no leader now", node.scope),
                 |leader| format!("{} leads the cluster {}", leader.name, node.scope),
             );
-            (Some(view), fine(format!("{name}{place} answers; {leader}")))
+            (Some(view), voters, fine(format!("{name}{place} answers; {leader}")))
         }
         Ok(Err(error @ StoreError::Auth(_))) if matches!(store, StoreConfig::Raft(_)) => {
             let advice = "all members need the same raft.password, and the same scope";
-            (None, problem(format!("{name} refuses this node ({}): {advice}", error_chain(&error))))
+            (None, None, problem(format!("{name} refuses this node ({}): {advice}", error_chain(&error))))
         }
-        // The embedded store runs in the daemons, so before the first start it does not answer.
+        Ok(Err(_)) if is_before_first_start(node) => {
+            (None, None, fine(format!("{name} will run in the daemons")))
+        }
         Ok(Err(error)) if matches!(store, StoreConfig::Raft(_)) => {
             let text = format!(
                 "{name} does not answer ({}): start matriarch on most of the hosts that raft: names",
                 error_chain(&error)
             );
-            (None, warning(text))
+            (None, None, warning(text))
         }
         Ok(Err(error)) => {
             let text =
                 format!("{name}{place} cannot be used: {}{}", error_chain(&error), connection.advice());
-            (None, problem(text))
+            (None, None, problem(text))
         }
         Err(_) => (
+            None,
             None,
             problem(format!("{name}{place} has not answered for {:?}{}", TIMEOUT * 2, connection.advice())),
         ),
     }
 }
 
+/// Returns true if this node will be a member of the embedded store, and its daemon has never run.
+fn is_before_first_start(node: &NodeConfig) -> bool {
+    let Some(StoreConfig::Raft(raft)) = &node.store else { return false };
+    raft.self_addr.is_some() && matches!(raft.data_dir.try_exists(), Ok(false))
+}
+
+/// Checks a server that runs without a daemon.
+pub(super) async fn check_unmanaged_server(
+    settings: &Settings,
+    view: Option<&ClusterView>,
+) -> Option<DoctorFinding> {
+    let Ok(FoundProcesses::Running(_)) = process::find(&settings.paths) else { return None };
+    let is_primary = match PostgresSession::open(&settings.local(), SessionTimeouts::default()).await {
+        Ok(session) => session.is_in_recovery().await.is_ok_and(|is_standby| !is_standby),
+        Err(_) => !settings.paths.standby_signal().exists(),
+    };
+    let leader =
+        view.and_then(|view| view.leader.as_ref()).filter(|leader| leader.name != settings.node.name);
+    Some(match leader {
+        Some(leader) if is_primary => problem(format!(
+            "Postgres takes writes here without a daemon, and {} is the leader: these writes will be lost; stop it, or start matriarch",
+            leader.name
+        )),
+        _ if takeover::is_new(&settings.paths, &settings.node.scope) => {
+            fine("matriarch will take over the running server")
+        }
+        _ if is_primary && view.is_none() => warning(
+            "Postgres takes writes here without a daemon, and another member may be the leader: stop it, or start matriarch",
+        ),
+        _ => warning(
+            "the server runs without a daemon: start matriarch, which goes on with it, or stop the server",
+        ),
+    })
+}
+
 /// Asks every member that has a record. Also tries the other members of the embedded store, because the record
 /// of a dead member ends with its lease.
-pub(super) async fn check_members(node: &NodeConfig, view: Option<&ClusterView>) -> Vec<DoctorFinding> {
+pub(super) async fn check_members(
+    node: &NodeConfig,
+    view: Option<&ClusterView>,
+    voters: Option<Vec<Address>>,
+) -> Vec<DoctorFinding> {
     let mut requests = JoinSet::new();
     if let Some(view) = view {
         let client = match RestClient::new(&ClientSettings::for_peers(&node.ctl)) {
@@ -99,11 +146,17 @@ pub(super) async fn check_members(node: &NodeConfig, view: Option<&ClusterView>)
         let urls =
             view.iter().flat_map(|view| view.members.values()).filter_map(|member| member.api_url.as_deref());
         let asked: Vec<String> = urls.filter_map(rest_address).map(|(host, _)| host).collect();
-        for address in raft.partner_addrs.iter().filter(|address| !asked.contains(&address.host)).cloned() {
+        let is_new_cluster = view.is_none() && is_before_first_start(node);
+        let is_other =
+            |address: &Address| !asked.contains(&address.host) && Some(address) != raft.self_addr.as_ref();
+        for address in voters.unwrap_or_else(|| raft.partner_addrs.clone()).into_iter().filter(is_other) {
             requests.spawn(async move {
                 let opened = TcpStream::connect((address.host.as_str(), address.port));
                 match tokio::time::timeout(TIMEOUT, opened).await {
                     Ok(Ok(_)) => Ok((!has_names).then(|| address.to_string())),
+                    Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused && is_new_cluster => {
+                        Ok(None)
+                    }
                     Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => Err(format!(
                         "the host of {address} answers, but matriarch does not run there: start it"
                     )),
@@ -138,10 +191,9 @@ pub(super) fn check_earlier_members(settings: &Settings, view: &ClusterView) -> 
         return None;
     }
     let known = SavedMemory::load(&settings.paths, &settings.node.scope).members();
-    let missing =
-        known.keys().filter(|name| **name != settings.node.name && !view.members.contains_key(*name));
+    let missing = known.keys().filter(|name| **name != settings.node.name && view.is_missing(name));
     let names = missing.map(ToString::to_string).collect::<Vec<_>>().join(", ");
-    let advice = "start matriarch there, unless you have removed them on purpose";
+    let advice = "start matriarch there, or run matriarchctl member remove";
     (!names.is_empty()).then(|| warning(format!("earlier members that are missing now: {names}; {advice}")))
 }
 
@@ -200,7 +252,7 @@ pub(super) async fn check_archiving(settings: &Settings) -> Option<DoctorFinding
         ))
     } else if let Some(since) = waits_since {
         problem(format!(
-            "a WAL file waits for the archive since {since}: archive_command is empty, hangs or is not found; read the Postgres log"
+            "a WAL file has been waiting for the archive since {since}: archive_command is empty, hangs or is not found; read the Postgres log"
         ))
     } else if last.is_some() {
         fine(format!("WAL archiving works: {} was archived at {}", text(last), text(at)))

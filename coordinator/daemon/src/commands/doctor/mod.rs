@@ -92,7 +92,7 @@ async fn examine(path: Option<&Path>, loaded: LoadedConfig) -> Vec<DoctorFinding
     let node = std::sync::Arc::new(loaded.node);
     let paths = settings::paths(&node);
     let daemon = data_dir_lock::holder(&paths);
-    let (view, store) = cluster::check_store(&node).await;
+    let (view, voters, store) = cluster::check_store(&node).await;
     let document = view.as_ref().and_then(|view| view.config.as_ref().map(|config| config.value.clone()));
     let document = document.or_else(|| source::cached_document(&paths));
     let document = document.unwrap_or_else(|| node.first_document());
@@ -104,18 +104,23 @@ async fn examine(path: Option<&Path>, loaded: LoadedConfig) -> Vec<DoctorFinding
     let settings = Settings::new(node, std::sync::Arc::new(cluster), version);
     findings.extend(postgres);
     findings.extend(super::check::check_files(&settings).into_iter().map(problem));
-    findings.push(check_fencer(&paths));
+    let service = ServiceLimits::read(path).await;
+    findings.push(check_fencer(&paths, &service));
     findings.extend(check_watchdog(&settings.node.watchdog));
-    findings.extend(check_lease_firewall(settings.node.matriarch.lease_firewall, &paths, daemon).await);
+    findings
+        .extend(check_lease_firewall(settings.node.matriarch.lease_firewall, &paths, daemon, &service).await);
     findings.extend(check_space(&settings).await);
     findings.push(store);
-    findings.extend(cluster::check_members(&settings.node, view.as_ref()).await);
+    findings.extend(cluster::check_members(&settings.node, view.as_ref(), voters).await);
     findings.extend(view.as_ref().and_then(|view| cluster::check_earlier_members(&settings, view)));
     findings.extend(check_logins(&settings).await);
     findings.extend(cluster::check_archiving(&settings).await);
     findings.extend(cluster::check_subscriptions(&settings).await);
     findings.extend(backups::examine(&settings, view.as_ref()).await);
     findings.extend(check_ports(&settings, daemon));
+    if daemon.is_none() {
+        findings.extend(cluster::check_unmanaged_server(&settings, view.as_ref()).await);
+    }
     findings.push(check_clock());
     findings
 }
@@ -158,15 +163,13 @@ fn check_ports(settings: &Settings, daemon: Option<u32>) -> Vec<DoctorFinding> {
         crate::settings::ports_that_fail(&settings.node, std::io::ErrorKind::AddrNotAvailable)
     {
         findings.push(problem(format!(
-            "{key}: {address} is no address of this host: write one that \"ip address\" shows"
+            "{key}: {address} is not an address of this host: write one that \"ip address\" shows"
         )));
     }
     if findings.is_empty() {
         findings.push(match daemon {
             Some(pid) => fine(format!("this node runs (process {pid}), and its ports are its own")),
-            None if server_runs => warning(
-                "the server runs without a daemon: start matriarch, which goes on with it, or stop the server",
-            ),
+            None if server_runs => fine("the ports are free, except that of the running server"),
             None => fine("the ports are free"),
         });
     }
@@ -181,6 +184,8 @@ async fn check_logins(settings: &Settings) -> Vec<DoctorFinding> {
     let found = takeover::check_logins(settings).await;
     let mut findings: Vec<DoctorFinding> = found.obstacles.into_iter().map(problem).collect();
     findings.extend(found.advice.into_iter().map(warning));
+    let is_managed = crate::settings::source::is_managed(&settings.paths);
+    findings.extend(found.missing_roles.into_iter().map(if is_managed { warning } else { fine }));
     if findings.is_empty() {
         findings.push(fine("the server that runs here accepts the logins of the configuration"));
     }
@@ -192,7 +197,7 @@ fn check_clock() -> DoctorFinding {
     match matriarch_os::adjtimex::is_synchronised() {
         Some(true) => fine("the clock is synchronised"),
         Some(false) => warning(
-            "nothing synchronises the clock: logs, history and schedules of the members will not fit together, and certificates may \
+            "nothing synchronises the clock: logs, history and schedules of the members will not match, and certificates may \
              count as expired; start chrony or systemd-timesyncd",
         ),
         None => warning("the kernel does not say whether the clock is synchronised"),
@@ -226,8 +231,36 @@ async fn check_postgres(paths: &Paths, version: u32) -> Vec<DoctorFinding> {
     findings
 }
 
+/// What the systemd unit of this configuration gives to the daemon. A shell has lower limits.
+#[derive(Default)]
+struct ServiceLimits(String);
+
+impl ServiceLimits {
+    /// Asks systemd. The result is empty if the package has no unit for this file.
+    async fn read(file: Option<&Path>) -> Self {
+        let Some(unit) = file.and_then(super::service_of) else { return Self::default() };
+        let show = Program::new("systemctl").args([
+            "show",
+            "-p",
+            "LimitMEMLOCK,LimitRTPRIO,AmbientCapabilities",
+            &unit,
+        ]);
+        Self(show.succeed(Duration::from_secs(5)).await.map(|shown| shown.text()).unwrap_or_default())
+    }
+
+    fn allows(&self, limit: &str, wanted: u64) -> bool {
+        let value = self.0.lines().find_map(|line| line.strip_prefix(limit)?.strip_prefix('='));
+        value
+            .is_some_and(|value| value == "infinity" || value.parse().is_ok_and(|value: u64| value >= wanted))
+    }
+
+    fn has_net_admin(&self) -> bool {
+        self.0.contains("cap_net_admin")
+    }
+}
+
 /// Checks the fencer program and its permissions.
-fn check_fencer(paths: &Paths) -> DoctorFinding {
+fn check_fencer(paths: &Paths, service: &ServiceLimits) -> DoctorFinding {
     let program = match FencerLaunch::new(paths) {
         Ok(launch) => launch.program,
         Err(error) => return problem(format!("the folder of this program is not known: {error}")),
@@ -239,12 +272,16 @@ fn check_fencer(paths: &Paths) -> DoctorFinding {
         ));
     }
     let effective = capabilities(None).map_or(CapabilitySet::empty(), |sets| sets.effective);
-    let within = |resource, wanted| getrlimit(resource).current.is_none_or(|limit| limit >= wanted);
+    let within = |resource, name, wanted| {
+        service.allows(name, wanted) || getrlimit(resource).current.is_none_or(|limit| limit >= wanted)
+    };
     let mut missing = Vec::new();
-    if !effective.contains(CapabilitySet::IPC_LOCK) && !within(Resource::Memlock, LOCKED_MEMORY) {
+    if !effective.contains(CapabilitySet::IPC_LOCK)
+        && !within(Resource::Memlock, "LimitMEMLOCK", LOCKED_MEMORY)
+    {
         missing.push("keep its memory (LimitMEMLOCK=64M)");
     }
-    if !effective.contains(CapabilitySet::SYS_NICE) && !within(Resource::Rtprio, 1) {
+    if !effective.contains(CapabilitySet::SYS_NICE) && !within(Resource::Rtprio, "LimitRTPRIO", 1) {
         missing.push("take real-time priority (LimitRTPRIO=40)");
     }
     if missing.is_empty() {
@@ -263,9 +300,8 @@ fn check_watchdog(section: &matriarch_config::WatchdogConfig) -> Option<DoctorFi
         (WatchdogMode::Off, _) => None,
         (_, None) => Some(fine(format!("the watchdog {device} can be used"))),
         (WatchdogMode::Required, Some(why)) => Some(problem(why)),
-        (WatchdogMode::Automatic, Some(_)) => Some(warning(format!(
-            "there is no watchdog that this user may write to at {device}: a host that freezes whole is not reset (modprobe \
-             softdog, or watchdog: {{mode: off}} if that is meant)"
+        (WatchdogMode::Automatic, Some(_)) => Some(fine(format!(
+            "no watchdog is used, because this user cannot write to {device}; it is optional (modprobe softdog)"
         ))),
     }
 }
@@ -276,6 +312,7 @@ async fn check_lease_firewall(
     mode: LeaseFirewall,
     paths: &Paths,
     daemon: Option<u32>,
+    service: &ServiceLimits,
 ) -> Option<DoctorFinding> {
     let launch = FencerLaunch::new(paths)
         .ok()
@@ -288,7 +325,7 @@ async fn check_lease_firewall(
     let pid = daemon.and_then(|pid| Pid::from_raw(pid.cast_signed()));
     let daemon_is_allowed = || {
         let sets = pid.and_then(|pid| capabilities(Some(pid)).ok());
-        sets.is_some_and(|sets| sets.permitted.contains(CapabilitySet::NET_ADMIN))
+        sets.map_or(service.has_net_admin(), |sets| sets.permitted.contains(CapabilitySet::NET_ADMIN))
     };
     let why = firewall::reason(error);
     Some(match mode {
@@ -305,7 +342,7 @@ async fn check_space(settings: &Settings) -> Vec<DoctorFinding> {
     let owned = settings.clone();
     let mut findings = match run_blocking(move || Ok(check_directories(&owned))).await {
         Ok(findings) => findings,
-        Err(error) => vec![problem(format!("the data directory could not be looked at: {error}"))],
+        Err(error) => vec![problem(format!("the data directory could not be checked: {error}"))],
     };
     findings.push(check_snapshots(settings).await);
     findings
@@ -335,7 +372,7 @@ fn check_directories(settings: &Settings) -> Vec<DoctorFinding> {
     }
     if !data_dir::same_file_system(&own.quarantine_dir.join("entry"), data) {
         findings.push(warning(format!(
-            "the quarantine {} is on another file system than the data directory, so that nothing can be moved into it: {}",
+            "the quarantine {} is on a different file system than the data directory, so that nothing can be moved into it: {}",
             own.quarantine_dir.display(),
             RemovalRefusal::QuarantineElsewhere.advice()
         )));
@@ -393,7 +430,7 @@ async fn check_snapshots(settings: &Settings) -> DoctorFinding {
     let errors = errors.join("; ");
     match own.rewind {
         RewindPolicy::Snapshot => problem(format!(
-            "matriarch.rewind asks for snapshots, and no driver serves here ({errors}): a former leader would stay out of service; \
+            "matriarch.rewind asks for snapshots, and no driver works here ({errors}): a former leader would stay out of service; \
              write matriarch.snapshot_command, or matriarch.rewind: saved_wal"
         )),
         RewindPolicy::WalBackup if own.snapshot_command.is_some() => {

@@ -407,7 +407,7 @@ const REST_PORT_TIMEOUT: Timespec = Timespec { tv_sec: 0, tv_nsec: 300_000_000 }
 pub fn inherited_rest_port(launch: &FencerLaunch) -> Option<TcpListener> {
     let answered = ask_for_rest_port(launch);
     answered.unwrap_or_else(|error| {
-        tracing::warn!("the REST port of the daemon before is not taken over: {error}");
+        tracing::warn!("the REST port of the previous daemon is not taken over: {error}");
         None
     })
 }

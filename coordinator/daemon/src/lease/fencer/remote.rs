@@ -58,7 +58,7 @@ pub fn log_changes(before: RemoteReport, now: RemoteReport) {
     if let Some(sender) = now.wrong_secret.filter(|_| before.wrong_secret.is_none()) {
         tracing::warn!(
             "the fencer refused a request from {sender}, because it was not signed with the secret of the members; if this \
-             is no member, close the UDP port of restapi.listen for it"
+             is not a member, close the UDP port of restapi.listen for it"
         );
     }
     if let Some(sender) = now.other_epoch.filter(|_| before.other_epoch.is_none()) {

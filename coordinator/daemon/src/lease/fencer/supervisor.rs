@@ -126,9 +126,9 @@ async fn adopt_or_start(
                     tracing::info!("took over the fencer of the daemon before");
                     return Ok(connected);
                 }
-                Err(error) => tracing::warn!("the fencer of the daemon before is not taken over: {error}"),
+                Err(error) => tracing::warn!("the fencer of the previous daemon is not taken over: {error}"),
             },
-            Err(error) => tracing::warn!("the fencer of the daemon before cannot be asked: {error}"),
+            Err(error) => tracing::warn!("the fencer of the previous daemon cannot be asked: {error}"),
         }
     }
     wait_for_first_report(start_in_time(flags, launch).await?, time_limit)
@@ -269,16 +269,16 @@ fn log_problems(state: &watch::Sender<LeaseState>, why: Option<String>) {
 
 fn log_start(report: &FencerReport) {
     let lacks = [
-        (report.granted.locked, "memory that stays (LimitMEMLOCK, or CAP_IPC_LOCK)"),
+        (report.granted.locked, "locked memory (LimitMEMLOCK, or CAP_IPC_LOCK)"),
         (report.granted.realtime, "real-time priority (LimitRTPRIO=40, or CAP_SYS_NICE)"),
-        (report.granted.spared, "safety from the kernel when memory runs out (CAP_SYS_RESOURCE)"),
+        (report.granted.spared, "protection from the OOM killer (CAP_SYS_RESOURCE)"),
     ];
     let lacks: Vec<_> = lacks.iter().filter(|(has, _)| !has).map(|(_, what)| *what).collect();
     let lacks = match lacks.is_empty() {
         true => String::new(),
         false => format!(", without these permissions: {}", lacks.join(", ")),
     };
-    tracing::info!("matriarch-fencer is there (process {}){lacks}", report.pid);
+    tracing::info!("matriarch-fencer is running (process {}){lacks}", report.pid);
 }
 
 async fn last_kill(launch: &FencerLaunch) -> Option<LastKill> {

@@ -246,7 +246,7 @@ impl FailsafeRecord {
             Some(Ok(Ok(true))) => return self.failed = None,
             Some(Ok(Ok(false))) => {
                 self.last = None;
-                "it was written meanwhile, or this node does not lead any more".to_owned()
+                "it was written meanwhile, or this node is no longer the leader".to_owned()
             }
             Some(Ok(Err(error))) => error_chain(&error),
             Some(Err(error)) => error.to_string(),

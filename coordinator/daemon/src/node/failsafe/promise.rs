@@ -69,7 +69,7 @@ struct PromiseFile {
 /// Describes what is wrong with the body.
 pub fn read_request(body: &Value) -> Result<PromiseRequest, &'static str> {
     let name = body.get("name").and_then(Value::as_str).ok_or("name is missing")?;
-    let from = NodeName::new(name).map_err(|_| "name is no member's name")?;
+    let from = NodeName::new(name).map_err(|_| "name is not a member's name")?;
     let timeline = body.get("timeline").and_then(Value::as_u64).and_then(|n| u32::try_from(n).ok());
     let timeline = timeline.map(Timeline);
     let Some(ours) = body.get("matriarch") else {

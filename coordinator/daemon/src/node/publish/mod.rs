@@ -16,13 +16,14 @@ use matriarch_api::status::{
 use matriarch_api::{MATRIARCH_VERSION, PATRONI_VERSION, wall_clock};
 use matriarch_config::{NodeName, SynchronousMode};
 use matriarch_core::tags::slot_name;
-use matriarch_core::{DataDirState, Obstacle, ProcessState, StopIntent, Task};
+use matriarch_core::{DataDirState, Obstacle, ProcessState, RequestedAction, StopIntent, Task};
 use matriarch_dcs::{ClusterView, Member, MemberDataDir, MemberRestart, Moment, StoreSession};
 use tokio::sync::watch;
 
 use crate::events::Events;
 use crate::lease::LeaseState;
 use crate::log::retries::{Retries, epoch_of};
+use crate::monitor::MonitorInput;
 use crate::node::Node;
 use crate::node::publish::documents::{
     PositionFilter, confirmed_position, leader_status, logical_slots, postgres_status, sync_state,
@@ -63,6 +64,8 @@ impl Node {
         self.publisher.status.send_replace(Arc::clone(&status));
         self.pgbouncers.note(&self.config.settings, &status, self.postgres.instance.postmaster());
         self.publisher.events.note(&self.config.settings, &status);
+        self.publisher.events.note_answers(&status.name, &self.members.peers.answers());
+        self.update_monitor(&status);
         self.call_back(&status);
         self.backups.note_settings(&self.config.settings.cluster);
         if self.requests.exit_code.is_some() {
@@ -77,6 +80,32 @@ impl Node {
         }
         if self.requests.exit_code.is_some() {
             self.publisher.writes.wait_for_writes(EXIT_TIMEOUT).await;
+        }
+    }
+
+    fn update_monitor(&self, status: &NodeStatus) {
+        let address =
+            |name: &NodeName| Some((name.to_string(), self.members.peers.addresses().get(name)?.clone()));
+        self.background.monitor.send_replace(MonitorInput {
+            settings: self.config.settings.clone(),
+            session: self.postgres.instance.session().as_ref().map(Arc::downgrade).unwrap_or_default(),
+            missing: status.why.missing.iter().chain(&status.why.former).filter_map(address).collect(),
+        });
+    }
+
+    fn published_settings(&mut self, view: &ClusterView) -> PublishedSettings {
+        let settings = self.config.settings.clone();
+        let (cluster, pgbouncer) = (&settings.cluster, settings.postgres.pgbouncer.iter());
+        PublishedSettings {
+            tags: self.tags(),
+            pause: cluster.pause,
+            standby_cluster: matriarch_api::standby_cluster(view),
+            ttl: cluster.ttl,
+            loop_wait: cluster.loop_wait,
+            maximum_lag: cluster.failover.maximum_lag,
+            synchronous_mode: cluster.synchronous.mode,
+            store: self.store.connection.names().0,
+            pgbouncers: pgbouncer.flat_map(|section| section.consoles.clone()).collect(),
         }
     }
 
@@ -105,6 +134,9 @@ impl Node {
             None => self.role(server_status.as_ref().map(|(_, server_status)| server_status), &data),
         };
         self.publisher.writes.role = Some(role);
+        let settings = self.published_settings(&view);
+        // `Monitor` sets it.
+        let sessions = self.publisher.status.borrow().postgres.sessions.clone();
         let cluster = &self.config.settings.cluster;
         // Roles may be missing, and `post_bootstrap` has not finished.
         let is_new = matches!(state, PostgresState::Initializing | PostgresState::BootstrapStarting);
@@ -141,16 +173,10 @@ impl Node {
                 untested: self.hooks.smoke_test.untested(),
                 foreign_senders: self.postgres.foreign_senders,
                 statistics: self.postgres.statistics.last(),
+                sessions,
             },
             lease: lease.leading().map(|held| LeaseStatus { epoch: held.epoch, until: held.soft }),
-            settings: PublishedSettings {
-                tags: self.tags(),
-                pause: cluster.pause,
-                standby_cluster: matriarch_api::standby_cluster(&view),
-                ttl: cluster.ttl,
-                loop_wait: cluster.loop_wait,
-                maximum_lag: cluster.failover.maximum_lag,
-            },
+            settings,
             restart: RestartStatus {
                 pending: !self.config.pending_restart.is_empty(),
                 parameters: self
@@ -228,7 +254,7 @@ impl Node {
             self.publisher.writes.why.text.clone_from(&because);
             self.publisher.writes.why.since = wall_clock::unix_time();
         }
-        let unlisted = self.members.peers.addresses().keys().filter(|name| !view.members.contains_key(*name));
+        let unlisted = self.members.peers.addresses().keys().filter(|name| view.is_missing(name));
         let has_slot = |name: &NodeName| view.status.retain_slots.contains(&*slot_name(name.as_str()));
         let (missing, former) = unlisted.cloned().partition(has_slot);
         LastDecision {
@@ -373,6 +399,7 @@ impl Node {
                 scheduled: status.restart.scheduled.clone(),
             },
             pause: status.settings.pause,
+            shutdown: self.requests.shutdown == Some(RequestedAction::Stop),
             keyring: self.keyring.published.clone(),
             data_dir: MemberDataDir {
                 old_data: self.background.quarantine_worker.old_data(),

@@ -5,9 +5,11 @@ use matriarch_api::overview::MemberReport;
 use matriarch_dcs::Moment;
 
 use crate::cluster::members::{ListedMember, LsnAndLag};
+use crate::commands::activity;
 use crate::commands::top::state::{Pane, TopState};
 use crate::commands::top::terminal::ScreenLine;
 use crate::output::time;
+use crate::output::width::wrap;
 
 /// If the state is older than this number of seconds, its age is shown.
 const STALE_SECONDS: i64 = 5;
@@ -16,10 +18,11 @@ const WIDE: usize = 64;
 /// Below this width, the table has no timelines.
 const NARROW: usize = 44;
 
-const KEYS: [(&str, &str); 8] = [
+const KEYS: [(&str, &str); 9] = [
     ("up, down", "select a member, or scroll"),
     ("w", "why the selected member does what it does, and what keeps it from leading"),
     ("s", "make the selected replica the leader; asks first"),
+    ("a", "the activity on the leader: locks, transactions, connections"),
     ("e", "the last decisions of all members"),
     ("PgDn, PgUp", "scroll"),
     ("?", "these keys"),
@@ -45,6 +48,7 @@ pub fn draw(top: &mut TopState, (width, height): (u16, u16), now: Moment) -> Vec
         Pane::Members => members(top, width, now),
         Pane::Why => why(top),
         Pane::Events => events(top),
+        Pane::Activity => sessions(top),
         Pane::Help => help(),
         Pane::Confirm { leader, candidate } => confirm(top, leader, candidate),
     };
@@ -55,8 +59,8 @@ pub fn draw(top: &mut TopState, (width, height): (u16, u16), now: Moment) -> Vec
     screen.resize(height, ScreenLine::default());
     let keys = match top.pane {
         Pane::Confirm { .. } => "y yes   any other key: no",
-        _ if width < NARROW => "? help   q quit",
-        _ => "w why   s switchover   e events   ? help   q quit",
+        _ if width < WIDE => "? help   q quit",
+        _ => "a activity   w why   s switchover   e events   ? help   q quit",
     };
     screen.push(ScreenLine::styled(format!("{keys:width$}"), ContentStyle::new().reverse()));
     for line in &mut screen {
@@ -72,26 +76,10 @@ pub fn text(top: &mut TopState, size: (u16, u16), now: Moment) -> String {
 
 /// Breaks long lines between words.
 fn wrapped(lines: Vec<ScreenLine>, width: usize) -> Vec<ScreenLine> {
-    let mut all = Vec::new();
-    for line in lines {
-        if line.text.chars().count() <= width {
-            all.push(line);
-            continue;
-        }
-        let mut part = String::new();
-        for word in line.text.split(' ') {
-            if !part.is_empty() && part.chars().count() + 1 + word.chars().count() > width {
-                all.push(ScreenLine::styled(std::mem::take(&mut part), line.style));
-                part.push(' ');
-            }
-            if !part.trim().is_empty() {
-                part.push(' ');
-            }
-            part.push_str(word);
-        }
-        all.push(ScreenLine::styled(part, line.style));
-    }
-    all
+    let parts = |line: ScreenLine| {
+        wrap(&line.text, width, " ").into_iter().map(move |part| ScreenLine::styled(part, line.style))
+    };
+    lines.into_iter().flat_map(parts).collect()
 }
 
 fn style(top: &TopState, text_style: TextStyle) -> ContentStyle {
@@ -140,6 +128,11 @@ fn summary(top: &TopState) -> (TextStyle, String) {
     }
     if !top.is_healthy(leader) {
         return (TextStyle::Bad, format!("{name} is the leader, but its PostgreSQL is {}.", leader.state));
+    }
+    if let Some(report) =
+        top.snapshot.reports.iter().find(|report| report.name == *name && !report.stall.is_empty())
+    {
+        return (TextStyle::Bad, format!("{name} is the primary, but writes hang: {}.", report.stall));
     }
     let others = top.members().len().saturating_sub(1);
     let healthy = top.members().iter().filter(|member| !member.is_leader() && top.is_healthy(member)).count();
@@ -193,6 +186,14 @@ fn members(top: &TopState, width: usize, now: Moment) -> Vec<ScreenLine> {
         let (mark, style) = (if is_selected { "> " } else { "  " }, style(top, *text_style));
         let style = if member.is_leader() { style.bold() } else { style };
         lines.push(ScreenLine::styled(format!("{mark}{}", line(row)), style));
+    }
+    let suspects = top.snapshot.activity.as_ref().map(activity::suspects).unwrap_or_default();
+    if !suspects.is_empty() {
+        lines.extend([
+            ScreenLine::default(),
+            title("SESSIONS (to end one: matriarchctl activity --terminate PID)"),
+        ]);
+        lines.extend(suspects.into_iter().map(|text| ScreenLine::plain(format!("- {text:.200}"))));
     }
     let attention = top.attention();
     if !attention.is_empty() {
@@ -309,6 +310,21 @@ fn events(top: &TopState) -> Vec<ScreenLine> {
         lines.push(ScreenLine::plain(format!("{} {name}: {}", time::local(&decision.at), decision.because)));
         lines.extend(decision.steps.iter().map(|step| ScreenLine::plain(format!("    {step}"))));
     }
+    lines
+}
+
+fn sessions(top: &TopState) -> Vec<ScreenLine> {
+    let mut lines = Vec::new();
+    for (heading, rows) in top.snapshot.activity.iter().flat_map(activity::sections) {
+        lines.push(title(heading));
+        lines.extend(rows.into_iter().map(ScreenLine::plain).chain([ScreenLine::default()]));
+    }
+    lines.push(ScreenLine::plain(match top.snapshot.activity {
+        Some(_) => {
+            "matriarchctl activity also shows slow statements, dead rows and the age of transaction IDs."
+        }
+        None => "The sessions of the leader cannot be read: matriarchctl activity says why.",
+    }));
     lines
 }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use http::Method;
+use matriarch_api::activity::Activity;
 use matriarch_api::call::NoBody;
 use matriarch_api::command::approvals::{ApprovalListing, ApprovalRow, LIST_APPROVALS};
 use matriarch_api::overview::MemberReport;
@@ -13,6 +14,7 @@ use serde_json::Value;
 
 use crate::cluster::ClusterAccess;
 use crate::cluster::members::{ListedMember, MemberList};
+use crate::commands::activity;
 use crate::output::prompt;
 
 /// Timeout of a member. A dead member must not hold up the view.
@@ -31,6 +33,10 @@ pub struct TopSnapshot {
     pub answers: BTreeMap<String, Value>,
     /// The answers to `GET /report`.
     pub reports: Vec<MemberReport>,
+    /// The sessions of the leader. `None` without a login.
+    pub activity: Option<Activity>,
+    /// Members that were removed on purpose.
+    pub removed: Vec<String>,
     /// The past promotions, oldest first. `None` if the store could not be read.
     pub history: Option<Vec<HistoryRow>>,
     /// Requests that wait for an approval, one sentence each.
@@ -43,6 +49,7 @@ pub struct TopSnapshot {
 pub struct TopReader<'a> {
     access: &'a ClusterAccess,
     round: u32,
+    has_activity: bool,
     approvals: Vec<String>,
     notes: Vec<String>,
 }
@@ -50,7 +57,7 @@ pub struct TopReader<'a> {
 impl<'a> TopReader<'a> {
     /// Creates it for one cluster.
     pub fn new(access: &'a ClusterAccess) -> Self {
-        Self { access, round: 0, approvals: Vec::new(), notes: Vec::new() }
+        Self { access, round: 0, has_activity: false, approvals: Vec::new(), notes: Vec::new() }
     }
 
     /// Reads the cluster once.
@@ -72,11 +79,16 @@ impl<'a> TopReader<'a> {
             join_all(members.iter().map(|member| async {
                 MemberReport::read(&self.ask(member, "report").await?, &member.name)
             }));
-        let (replies, reports) = futures::join!(replies, reports);
+        let is_slow_round = self.round.is_multiple_of(APPROVALS_EVERY);
+        // A refused login is not tried each second: the member would block this address.
+        let leader = seen.member_list.leader().filter(|_| self.has_activity || is_slow_round);
+        let activity = async { activity::read(self.access, leader?, true, MEMBER_TIMEOUT).await.ok() };
+        let (replies, reports, activity) = futures::join!(replies, reports, activity);
+        self.has_activity |= activity.is_some();
         let answers =
             members.iter().zip(replies).filter_map(|(member, reply)| Some((member.name.clone(), reply?)));
         let answers = answers.collect();
-        if self.round.is_multiple_of(APPROVALS_EVERY) {
+        if is_slow_round {
             let bodies = join_all(
                 members
                     .iter()
@@ -90,6 +102,8 @@ impl<'a> TopReader<'a> {
         self.round = self.round.wrapping_add(1);
         Ok(TopSnapshot {
             answers,
+            activity,
+            removed: seen.removed(),
             reports: reports.into_iter().flatten().collect(),
             history: seen.history().map(<[_]>::to_vec),
             approvals: self.approvals.clone(),

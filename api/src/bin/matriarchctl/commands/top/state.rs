@@ -20,6 +20,8 @@ pub enum Pane {
     Why,
     /// The last decisions of all members.
     Events,
+    /// The sessions of the leader.
+    Activity,
     /// The keys.
     Help,
     /// Asks before a switchover.
@@ -103,10 +105,8 @@ impl TopState {
         (self.failed, self.read) = (None, Some(now));
         // The store forgets a dead member after the ttl. A person must still see that it is missing.
         let gone = self.members().iter().filter(|member| snapshot.member_list.member(&member.name).is_none());
-        let gone = gone.map(|member| ListedMember {
-            name: member.name.clone(),
-            role: "unknown".to_owned(),
-            ..ListedMember::default()
+        let gone = gone.filter(|member| !snapshot.removed.contains(&member.name)).map(|member| {
+            ListedMember { name: member.name.clone(), role: "unknown".to_owned(), ..ListedMember::default() }
         });
         let gone: Vec<ListedMember> = gone.collect();
         snapshot.member_list.members.extend(gone);
@@ -154,6 +154,7 @@ impl TopState {
             KeyCode::Esc => {}
             KeyCode::Char('w') | KeyCode::Enter => self.pane = open(Pane::Why),
             KeyCode::Char('e' | 'l') => self.pane = open(Pane::Events),
+            KeyCode::Char('a') => self.pane = open(Pane::Activity),
             KeyCode::Char('?' | 'h') => self.pane = open(Pane::Help),
             KeyCode::Char('s') => match self.switchover() {
                 Ok(confirm) => self.pane = confirm,
@@ -251,7 +252,7 @@ impl TopState {
     /// What a person should look at, one sentence each.
     #[must_use]
     pub fn attention(&self) -> Vec<String> {
-        let mut list = Vec::new();
+        let mut list = matriarch_api::overview::proxy_warnings(&self.snapshot.reports);
         for member in self.members() {
             let name = &member.name;
             if self.silent_since(member).is_some() {
@@ -268,7 +269,7 @@ impl TopState {
         for report in &self.snapshot.reports {
             if report.writable && self.leader().is_some_and(|leader| leader.name != report.name) {
                 list.push(format!(
-                    "{} takes writes, but it is not the leader. See the page: Two servers say that they are the primary.",
+                    "{} takes writes, but it is not the leader. See Troubleshooting: Two servers say that they are the primary.",
                     report.name
                 ));
             }

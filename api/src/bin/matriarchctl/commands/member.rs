@@ -1,0 +1,159 @@
+//! `member add` and `member remove`.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, bail, ensure};
+use clap::Subcommand;
+use matriarch_api::command::members::{INVITE, JoinToken, NewMember};
+use matriarch_api::invitations;
+use matriarch_config::{ClusterConfig, NodeName, SynchronousMode, WITNESS};
+use matriarch_dcs::{ClusterView, StoreMember};
+use serde_json::json;
+
+use crate::cli::ForceArg;
+use crate::cluster::settings::CtlSettings;
+use crate::cluster::{ClusterAccess, select};
+use crate::commands::{list, store};
+use crate::output::prompt::{confirm, note, say};
+use crate::output::report;
+
+/// Timeout of the leader.
+const TIMEOUT: Duration = Duration::from_secs(20);
+/// How long the removed member may take to stop its Postgres.
+const STOP_TIMEOUT: Duration = Duration::from_secs(120);
+const NO_LEADER: &str = "the cluster has no leader, so nothing was changed: see matriarchctl why";
+
+/// The commands below `member`.
+#[derive(Debug, Subcommand)]
+pub enum MemberCommand {
+    /// Print the command with which a new host joins the cluster
+    Add {
+        /// The name of the new member
+        name: String,
+        /// Its host name or address, without a port
+        address: String,
+    },
+    /// Stop a member, and remove it from the store, the slots and the alerts; its data directory stays
+    Remove {
+        /// The member
+        name: String,
+        #[command(flatten)]
+        force: ForceArg,
+    },
+}
+
+/// Runs `member`.
+///
+/// # Errors
+/// Why it was refused, or how far it has come.
+pub async fn member(settings: &CtlSettings, command: &MemberCommand) -> anyhow::Result<()> {
+    let access = ClusterAccess::open(settings, None).await?;
+    match command {
+        MemberCommand::Add { name, address } => {
+            add(&access, NewMember { name: name.clone(), address: address.clone() }).await
+        }
+        MemberCommand::Remove { name, force } => remove(&access, &NodeName::new(name)?, force.force).await,
+    }
+}
+
+async fn add(access: &ClusterAccess, new: NewMember) -> anyhow::Result<()> {
+    let seen = access.read_state().await?;
+    let leader = seen.member_list.leader().context(NO_LEADER)?;
+    let JoinToken { token, notes } =
+        access.send(leader, &INVITE, &new, TIMEOUT).await?.unless_refused()?.document()?;
+    let url = select::api_url(leader)?.trim_end_matches("/patroni");
+    let (command, minutes) =
+        (format!("sudo matriarch join {url} {token}"), invitations::LIFETIME.as_secs() / 60);
+    note(format!(
+        "Install Postgres and matriarch on {}, and run this there. It works once, within {minutes} minutes:",
+        new.address
+    ));
+    report::result(|| json!({"command": command, "url": url, "token": token}), &command)?;
+    notes.iter().for_each(note);
+    Ok(())
+}
+
+/// Each step can be repeated, so a second run finishes an interrupted one.
+async fn remove(access: &ClusterAccess, name: &NodeName, force: bool) -> anyhow::Result<()> {
+    let read = async || {
+        let view = access.view().await?;
+        let voters =
+            if access.section() == "raft" { access.store().store_members().await? } else { Vec::new() };
+        check_removal(name, &view, &voters)?;
+        anyhow::Ok((view, voters))
+    };
+    let (view, voters) = read().await?;
+    let (is_own, listed) =
+        (|voter: &&StoreMember| voter.name == name.as_str(), access.read_state().await?.member_list);
+    let is_known = view.members.contains_key(name)
+        || voters.iter().any(|voter| is_own(&voter))
+        || list::absent_members(access, &listed, &["missing", "former"]).await.contains(&name.to_string());
+    ensure!(
+        is_known || !name.as_str().starts_with(WITNESS),
+        "a witness is only in the store: run matriarchctl store remove with its address"
+    );
+    ensure!(is_known, "{}", select::unknown(&listed, access.cluster(), name.as_str()));
+    if voters.iter().filter(|voter| voter.votes && !is_own(voter)).count() == 2 {
+        note(
+            "Two voters will be left, so there will be no failover if a host dies: add a member or a witness",
+        );
+    }
+    if !force && !confirm(&format!("Stop {name}, and remove it from the cluster {}?", access.cluster()))? {
+        bail!("nothing was changed");
+    }
+    // The question may have been open for long.
+    let (_, voters) = read().await?;
+    access
+        .store()
+        .set_removed(name, Some(voters.iter().find(is_own).map_or("", |voter| &voter.address)))
+        .await?;
+    // Its record ends with its lease. Until then it is listed, and its name is taken.
+    let has_stopped = |view: &ClusterView| !view.members.contains_key(name);
+    let stopped = access.wait_until(STOP_TIMEOUT, has_stopped).await?;
+    ensure!(stopped.is_some(), "{name} is still running: stop matriarch on its host, and run this again");
+    // This comes last: if the command runs on the removed host, the store refuses it afterwards.
+    for voter in voters.iter().filter(is_own) {
+        store::remove(access.store(), voter, false).await?;
+    }
+    say(format!(
+        "Success: {name} is no longer a member. On its host, run systemctl disable --now matriarch. That host keeps its data and \
+         the secrets of the cluster: see Remove a node in the manual"
+    ))
+}
+
+/// Fails if the cluster would lose its leader, its majority, or its ability to commit.
+fn check_removal(name: &NodeName, view: &ClusterView, voters: &[StoreMember]) -> anyhow::Result<()> {
+    let leader = &view.leader.as_ref().context(NO_LEADER)?.name;
+    ensure!(leader != name, "{name} is the leader: run matriarchctl switchover first");
+    let settings =
+        view.config.as_ref().map(|config| ClusterConfig::from_document(&config.value).0).unwrap_or_default();
+    ensure!(
+        !settings.pause,
+        "the cluster is paused, so {name} would not be stopped: run matriarchctl resume first"
+    );
+    if let Some(open) = view.open_operation().filter(|open| open.waits_until().is_none()) {
+        bail!("{open}: wait until it has finished");
+    }
+    // The member stops before it leaves the store, so the others must be a majority of all present voters.
+    let voters = voters.iter().filter(|voter| voter.votes);
+    let (all, left) = (
+        voters.clone().count(),
+        voters.filter(|voter| voter.reachable && voter.name != name.as_str()).count(),
+    );
+    ensure!(
+        all == 0 || left > all / 2,
+        "without {name}, only {left} of {all} voters of the store would run, which is not a majority: start or add a member first"
+    );
+    let Some(member) = view.members.get(name) else { return Ok(()) };
+    ensure!(!member.runs_patroni(), "{name} runs Patroni: stop it first");
+    let standbys = view.members.iter().filter(|(other, member)| {
+        *other != name && member.wal.replication_state.as_deref() == Some("streaming")
+    });
+    ensure!(
+        settings.synchronous.mode == SynchronousMode::Off
+            || !settings.synchronous.strict
+            || standbys.count() > 0,
+        "without {name} no commit would return, because synchronous_mode_strict is on: start or add a standby first"
+    );
+    Ok(())
+}

@@ -1,0 +1,53 @@
+"""Two hosts and a witness take over a server of Debian. No other start makes it a second primary. Then the way back."""
+
+from book import play
+from hosts import until
+from steps import MAJOR, install, make_leader, sql, trust
+
+
+def run(machine):
+    hosts = n1, n2, witness = machine.boot(n1=1, n2=2, witness=3)
+    members, data = [n1, n2], f"/var/lib/postgresql/{MAJOR}/main"
+    trust(n1, [n2, witness])
+    n1.run(f"pg_createcluster {MAJOR} main --start -o work_mem=7MB -- --no-sync")
+    sql(n1, "create table orders as select generate_series(1, 1000) as id")
+    sql(n1, "select pg_create_physical_replication_slot('barman')")
+    started = sql(n1, "select pg_postmaster_start_time()")
+    for host in hosts:
+        if host is not n1:
+            play(n1, install.block("| ssh"), fill={"10.0.0.2": host.address})
+        # A variable of libpq does not mean that a server runs.
+        variable = {"postgres matriarch": "postgres PGUSER=postgres matriarch"}
+        play(host, install.block("witness="), "will take over" if host is n1 else "is written", fill=variable)
+        print(play(host, install.block("matriarch doctor"), "has no mistakes"))
+    for host in hosts:
+        play(host, install.block("enable --now --no-block")[:2])
+    until("the takeover", lambda: n1.run("curl -fs localhost:8008/primary"))
+    assert sql(n1, "select pg_postmaster_start_time()") == started, "Postgres was restarted"
+    until("a pending restart", lambda: "listen_addresses" in n1.run("matriarchctl list"))
+    play(n1, install.command("restart main n1"), "Success")
+    make_leader(members, n1)
+    settings = n1.run("matriarchctl show-config")
+    assert "synchronous_mode: quorum" in settings and "name: barman" in settings, settings
+    assert sql(n2, "show work_mem") == "7MB"
+    play(n1, install.block("createuser"), typed="secret1\nsecret1\n")
+    assert "was not read" not in n1.run("matriarchctl activity")
+
+    n1.run("systemctl stop matriarch")
+    until("a write on n2", lambda: sql(n2, "insert into orders values (0) returning id"))
+    until("the reason", lambda: "switchover from n1" in n2.run("matriarchctl history -f tsv"))
+    # A package upgrade runs the first of these.
+    starts = [f"dpkg-reconfigure -f noninteractive postgresql-{MAJOR}", "systemctl restart postgresql"]
+    for start in [*starts, f"systemctl restart postgresql@{MAJOR}-main", f"pg_ctlcluster {MAJOR} main start"]:
+        n1.run(f"{start} || true; test ! -e {data}/postmaster.pid")
+    settings = f"--config-file=/etc/postgresql/{MAJOR}/main/postgresql.conf"
+    n1.run(f"/usr/lib/postgresql/{MAJOR}/bin/pg_ctl -D {data} -o {settings} start", user="postgres")
+    assert sql(n1, "select pg_is_in_recovery()") == "t"
+    n1.run("systemctl start matriarch")
+    make_leader(members, n1)
+
+    for host in [n2, witness, n1]:
+        play(host, install.block("disable --now matriarch"))
+    play(n1, install.block("start.conf"))
+    assert sql(n1, "insert into orders values (0); select count(*) from orders") == "1002"
+    assert sql(n1, "select slot_name from pg_replication_slots") == "barman"

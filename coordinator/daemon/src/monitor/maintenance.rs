@@ -1,0 +1,72 @@
+//! On the leader, begins a rolling restart in the maintenance window if a restart is pending.
+
+use std::time::Duration;
+
+use anyhow::ensure;
+use jiff::tz::TimeZone;
+use matriarch_api::wall_clock;
+use matriarch_core::operation;
+use matriarch_dcs::{Operation, RestartFilter, Revision, RollingRestart, Work};
+
+use super::Monitor;
+
+const INTERVAL: Duration = Duration::from_secs(10);
+/// In the place of a user in the record of the operation.
+const REQUESTER: &str = "the maintenance window";
+
+impl Monitor {
+    pub(super) async fn watch_maintenance_window(&self) {
+        loop {
+            tokio::time::sleep(INTERVAL).await;
+            let cause = self.restart_if_due().await.err().map(|error| format!("{error:#}"));
+            self.retries.state(
+                "restart in the maintenance window",
+                cause,
+                "correct this, or wait for the next window",
+            );
+        }
+    }
+
+    async fn restart_if_due(&self) -> anyhow::Result<()> {
+        let (settings, status, view, now) =
+            (self.input().settings, self.status(), self.view(), wall_clock::now());
+        let is_pending = status.lease.is_some() && view.members.values().any(|member| member.restart.pending);
+        let window = settings.postgres.maintenance.as_ref().filter(|_| is_pending && !status.settings.pause);
+        let Some(start) =
+            window.and_then(|window| window.open_since(&now.to_zoned_datetime(TimeZone::system())))
+        else {
+            return Ok(());
+        };
+        // Once in each window: a restart that has failed or was cancelled needs a person. An id is a time in
+        // milliseconds.
+        let has_run = |last: &Operation| {
+            last.asked_by == REQUESTER && last.id.cast_signed() >= start.as_second() * 1000
+        };
+        if view.open_operation().is_some() || view.operation.as_ref().is_some_and(|last| has_run(&last.value))
+        {
+            return Ok(());
+        }
+        let missing =
+            status.why.missing.iter().chain(&status.why.former).map(ToString::to_string).collect::<Vec<_>>();
+        ensure!(missing.is_empty(), "a member is down and was not removed: {}", missing.join(", "));
+        let restart = RollingRestart {
+            filter: RestartFilter { pending: true, ..RestartFilter::default() },
+            ..RollingRestart::default()
+        };
+        let record = operation::begin(
+            &view,
+            false,
+            REQUESTER.to_owned(),
+            Work::RollingRestart(restart),
+            None,
+            now.as_millisecond().cast_unsigned(),
+        );
+        let guard = view.operation.as_ref().map_or(Revision(0), |last| last.revision);
+        if self.dcs.write_operation(&record.map_err(anyhow::Error::msg)?, guard, None).await? {
+            tracing::info!(
+                "the maintenance window is open, and a restart is pending: a rolling restart begins"
+            );
+        }
+        Ok(())
+    }
+}
