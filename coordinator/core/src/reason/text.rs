@@ -119,7 +119,7 @@ impl fmt::Display for Reason {
             Self::AskOthers => f.write_str("no member holds the leader lease: asking the other members"),
             Self::WaitForMembers => f.write_str("no member holds the leader lease, and this node was only just listed as a member: waiting a moment for the others"),
             Self::AskCandidates => f.write_str("manual failover: asking the members who could take over"),
-            Self::NotEligible(obstacle) => write!(f, "cannot become the leader because {obstacle}"),
+            Self::NotEligible(obstacle) => write!(f, "following a different leader because {obstacle}"),
             Self::PrimaryStillWrites => f.write_str("no member holds the leader lease, and WAL still flows from the primary: letting it come back (primary_race_backoff, or a pause has just ended)"),
             Self::LeaveToOther(name) => {
                 write!(f, "no member holds the leader lease: leaving it to {name}, since this node has just given it back")
