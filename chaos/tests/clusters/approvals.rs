@@ -145,10 +145,10 @@ async fn only_two_people_together_switch_protection_off() {
 
     // A valid approval works, but only once.
     refused(&agree(node, BOB, &request).await, 200, "deletion protection is off here for 60 minutes");
-    refused(&agree(node, BOB, &request).await, 409, "used before");
+    refused(&agree(node, BOB, &request).await, 409, "already been used");
     node.reinitialize(&json!({})).await.unwrap();
     let log = until(TIMEOUT, "the exchange", async || {
-        Ok(node.log().contains("a new copy has taken the place of the data directory").then_some(()))
+        Ok(node.log().contains("a new copy has replaced the data directory").then_some(()))
     });
     cluster.explain(log.await).unwrap();
     cluster.wait_streaming(node, leader, TIMEOUT).await.unwrap();
@@ -167,7 +167,7 @@ async fn only_two_people_together_switch_protection_off() {
     assert!(told("agree unprotect", "robot", "denied: a program may ask"), "{}", audit.out);
     assert!(told("agree unprotect", "bob", "denied: there is no such request"), "{}", audit.out);
     assert!(told("agree unprotect", "bob", "is off here"), "{}", audit.out);
-    assert!(told("agree unprotect", "bob", "denied: this approval was used before"), "{}", audit.out);
+    assert!(told("agree unprotect", "bob", "denied: this approval has already been used"), "{}", audit.out);
 }
 
 /// The cluster's keys in the store are protected too, and so is the setting itself.

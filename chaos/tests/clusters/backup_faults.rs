@@ -165,7 +165,7 @@ async fn a_promotion_uses_the_archive_and_does_not_wait_for_it() {
     second.kill();
     cluster.wait_leader(&[&second.name], TIMEOUT).await.unwrap();
     first.sql("insert into orders values (43)").await.unwrap();
-    assert!(first.whole_log().contains("the promotion goes on without it"));
+    assert!(first.whole_log().contains("the promotion continues without it"));
     assert!(!shell(&first.data(), "ls pg_wal").contains("matriarch"));
 }
 

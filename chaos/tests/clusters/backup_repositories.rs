@@ -133,7 +133,7 @@ async fn a_second_repository_outlives_the_first_one_and_all_hosts() {
     assert!(why.contains(&segment) && why.contains("--stop-at-gap"), "{why}");
     shell(&second, &format!("mv ../saved {file}"));
     start_from(&new, &second, &[&keys, "--to", &before]).await;
-    assert!(new.nodes.iter().all(|node| !node.whole_log().contains("ended on its own")));
+    assert!(new.nodes.iter().all(|node| !node.whole_log().contains("exited unexpectedly")));
     let leader = new.leader().await.unwrap();
     assert_eq!(leader.cell(ORDERS).await.unwrap(), "42");
     assert_eq!(leader.get("/config").await.unwrap().json()["maximum_lag_on_failover"], 4711);

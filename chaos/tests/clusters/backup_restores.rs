@@ -168,7 +168,7 @@ async fn a_dropped_table_is_read_from_a_copy() {
         (&["--backup", "yesterday"], "there is no backup yesterday"),
         (&["--to", "latest", "--into", into], "is not empty"),
         (&["--to", "latest", "--into", data.to_str().unwrap()], "inside the data directory"),
-        (&["--to", "latest", "--into", "copies"], "the whole path"),
+        (&["--to", "latest", "--into", "copies"], "the absolute path"),
     ] {
         refused(&cluster, &[&["restore"], args].concat(), words).await;
     }

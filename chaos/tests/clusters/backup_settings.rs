@@ -78,7 +78,7 @@ async fn a_replay_that_stands_still_blocks_nothing() {
                 .matriarchctl(&["backup", "list"])
                 .await?
                 .out
-                .contains("waits for the archive")
+                .contains("is waiting for the archive")
                 .then_some(()))
         });
         cluster.explain(told.await).unwrap();
@@ -145,7 +145,7 @@ async fn a_new_cluster_checks_its_host_and_leaves_logical_replication_off() {
         done(&cluster, &["backup", "check"]).await;
         if size != "0" {
             shell(&space, "mv PG_* ..");
-            assert!(is_refused(&[], "MB are free: make room"));
+            assert!(is_refused(&[], "MB are free: free up space"));
             shell(&space, "mv ../PG_* .");
         }
     }

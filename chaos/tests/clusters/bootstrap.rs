@@ -42,6 +42,6 @@ async fn no_cluster_is_created_beside_one_whose_records_are_lost() {
     let back = cluster.explain(cluster.wait_healthy(TIMEOUT).await).unwrap();
     assert_eq!(back.name, leader.name);
     assert_eq!(back.cell("select it from kept").await.unwrap(), "7");
-    let said = format!("not creating a cluster: {} has data of one", leader.name);
+    let said = format!("not creating a cluster: {} has data from one", leader.name);
     assert!(empty.whole_log().contains(&said), "{}", empty.whole_log());
 }

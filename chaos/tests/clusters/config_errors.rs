@@ -241,7 +241,8 @@ async fn a_port_that_postgres_cannot_have_is_refused() {
     let taken = std::net::TcpListener::bind(node.postgres).unwrap();
     node.start().unwrap();
     assert_eq!(node.wait_end(TIMEOUT).await.unwrap(), Some(1));
-    let said = format!("postgresql.listen: {} is already in use: stop what listens there", node.postgres);
+    let said =
+        format!("postgresql.listen: {} is already in use: stop the process listening there", node.postgres);
     assert!(node.whole_log().contains(&said), "{}", node.whole_log());
     assert!(!node.data().join("PG_VERSION").exists());
     drop(taken);

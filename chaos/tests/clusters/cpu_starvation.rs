@@ -118,5 +118,5 @@ async fn a_full_queue_of_connections_is_no_failure() {
         cluster.explain(stays.await).unwrap();
         assert_eq!(epoch().await, before, "{}", cluster.report());
     }
-    assert!(leader.log().contains("too many clients connect at once"), "{}", cluster.report());
+    assert!(leader.log().contains("too many clients are connecting at once"), "{}", cluster.report());
 }

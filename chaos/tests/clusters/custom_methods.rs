@@ -317,7 +317,7 @@ async fn a_replica_is_restored_without_a_leader() {
     assert_eq!(tried(), 1);
     n3.reinitialize(&json!({"from_leader": true})).await.unwrap();
     let copied = until(TIMEOUT, "the new copy", async || {
-        Ok(n3.log().contains("a new copy has taken the place of the data directory").then_some(()))
+        Ok(n3.log().contains("a new copy has replaced the data directory").then_some(()))
     });
     cluster.explain(copied.await).unwrap();
     cluster.explain(cluster.wait_streaming(n3, n2, TIMEOUT).await).unwrap();

@@ -37,7 +37,7 @@ async fn a_leader_with_a_full_disk_hands_over() {
     let next = cluster.explain(cluster.wait_leader(&[&leader.name], LONG).await).unwrap();
     workload.wait_acks_after(Moment::now(), LONG).await.unwrap();
     println!("{} took writes {:?} after it", next.name, Moment::now().since(full));
-    assert!(leader.log().contains("no room is left where Postgres writes"), "{}", leader.log());
+    assert!(leader.log().contains("Postgres is out of disk space"), "{}", leader.log());
 
     std::fs::remove_file(volume.join("filler")).unwrap();
     cluster.explain(cluster.wait_healthy(LONG).await).unwrap();
@@ -59,7 +59,7 @@ async fn a_standby_with_a_full_disk_votes() {
     });
     cluster.explain(both.await).unwrap();
     disk::fill(&replicas[0].dir.join("disk")).unwrap();
-    cluster.wait_log(replicas[0], "no room is left where Postgres writes", LONG).await.unwrap();
+    cluster.wait_log(replicas[0], "Postgres is out of disk space", LONG).await.unwrap();
     leader.kill();
     let next = cluster.explain(cluster.wait_leader(&[&leader.name], LONG).await).unwrap();
     assert_eq!(next.name, replicas[1].name);
@@ -81,7 +81,7 @@ async fn an_old_data_directory_is_deleted_from_a_full_disk() {
     cluster.explain(until(LONG, "the size of the old data", counted).await).unwrap();
 
     disk::fill(&volume).unwrap();
-    cluster.wait_log(node, "no room is left where Postgres writes", LONG).await.unwrap();
+    cluster.wait_log(node, "Postgres is out of disk space", LONG).await.unwrap();
     let freed = cluster.explain(quarantine::free(&cluster, node, &entry).await).unwrap();
     assert!(freed.code == Some(0) && freed.out.contains("bytes are free"), "{freed:?}");
     assert_eq!(quarantine::entries(node, "retired").await.unwrap(), Vec::<String>::new());

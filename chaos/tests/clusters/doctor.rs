@@ -42,7 +42,7 @@ async fn a_running_node_has_no_problems() {
     let said = doctor(&cluster.binary("matriarch"), node).await;
     assert_eq!(said.code, Some(0), "{}{}", said.out, said.err);
     for words in
-        ["has all its programs", "n1 leads the cluster demo", "this node runs (process ", "in one step"]
+        ["has all its programs", "n1 leads the cluster demo", "this node is running (process ", "in one step"]
     {
         assert!(said.out.contains(words), "{words:?} in {}", said.out);
     }
@@ -131,7 +131,7 @@ async fn a_silent_member_and_a_failing_archive_are_reported() {
         cluster.explain(said.await).unwrap()
     };
     leader.cell("select pg_switch_wal()").await.unwrap();
-    let said = says("problem  WAL archiving fails, the last time at ").await;
+    let said = says("problem  WAL archiving is failing, most recently at ").await;
     assert!(
         said.code == Some(1) && said.out.contains(&format!("answer: {}", others[0].name)),
         "{}",

@@ -124,7 +124,7 @@ async fn a_daemon_that_returns_in_time_takes_over() {
     until(LONG, "the old deadline", past).await.unwrap();
     cluster.wait_healthy(LONG).await.unwrap();
     assert_eq!((old.postmaster(), old.fencer()), (Some(postmaster), Some(fencer)));
-    cluster.wait_log(old, "took over the fencer of the daemon before", LONG).await.unwrap();
+    cluster.wait_log(old, "took over the fencer of the previous daemon", LONG).await.unwrap();
     println!("the longest time without an acknowledged write: {:?}", workload.outage_since(killed));
     old.signal(Signal::STOP);
     wait_succeeded(&cluster, old, &workload).await;
@@ -200,7 +200,7 @@ async fn without_a_fencer_no_node_leads() {
     matriarch_chaos::cluster::process::signal(fencer, Signal::KILL);
     cluster.wait_leader(&[&old.name], LONG).await.unwrap();
     workload.wait_acks_after(Moment::now(), LONG).await.unwrap();
-    let said = "install matriarch-fencer in the same folder as matriarch";
+    let said = "install matriarch-fencer in the same directory as matriarch";
     cluster.wait_log(old, said, LONG).await.unwrap();
     // The other nodes know the reason too, and do not choose it as a candidate.
     let told = until(LONG, "the reason in both answers", async || {

@@ -93,7 +93,7 @@ async fn a_node_without_its_required_firewall_does_not_lead() {
     cluster.nodes.iter().try_for_each(ClusterNode::start).unwrap();
     let leader = cluster.wait_healthy(LONG).await.unwrap();
     assert_eq!(leader.name, other.name);
-    let why = "matriarch.lease_firewall is required, and the kernel does not take its rules";
+    let why = "matriarch.lease_firewall is required, but the kernel rejects its rules";
     cluster.wait_log(barred, why, LONG).await.unwrap();
     let why = "if the daemon and the fencer are frozen, clients can write here after the end of the lease";
     cluster.wait_log(other, why, LONG).await.unwrap();

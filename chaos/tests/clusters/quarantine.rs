@@ -277,7 +277,7 @@ async fn one_person_frees_it(cluster: &Cluster, node: &ClusterNode, entry: &str)
     let purge = ["quarantine", "purge", SCOPE, &node.name, entry];
     let wrong = async { Ok("amber amber amber\n".to_owned()) };
     let refused = cluster.matriarchctl_answered(ALICE, &purge, wrong).await?;
-    anyhow::ensure!(refused.code == Some(1) && refused.err.contains("not the words"), "{refused:?}");
+    anyhow::ensure!(refused.code == Some(1) && refused.err.contains("does not match"), "{refused:?}");
     anyhow::ensure!(entries(node, "retired").await?.iter().any(|found| found == entry));
     let done = free(cluster, node, entry).await?;
     anyhow::ensure!(done.code == Some(0) && done.out.contains("bytes are free"), "{done:?}");

@@ -64,7 +64,7 @@ async fn each_proof(cluster: &Cluster) -> anyhow::Result<()> {
     // Proof 1: only files of Postgres.
     let photos = replica.data().join("photos");
     std::fs::write(&photos, "dear")?;
-    refused(replica, "it contains \"photos\", which is not Postgres's").await?;
+    refused(replica, "it contains \"photos\", which does not belong to Postgres").await?;
     std::fs::remove_file(&photos)?;
     // Proof 3: the leader answers and belongs to the same cluster.
     leader.sql("alter role rewinder nologin").await?;

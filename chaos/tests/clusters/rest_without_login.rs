@@ -25,7 +25,7 @@ async fn the_log_says_whether_rest_is_open() {
     let login = json!({"restapi": {"authentication": {"username": "admin", "password": "a long password"}}});
     node.edit(&login).unwrap();
     assert_eq!(node.send("POST", "/reload", &json!({})).await.unwrap().status, 202);
-    said("REST takes changes with a login only from now on").await;
+    said("the REST API now requires a login for changes").await;
 }
 
 #[tokio::test]

@@ -140,7 +140,7 @@ async fn reinit_of_a_protected_directory_is_refused_at_once() {
     std::fs::remove_file(&precious).unwrap();
     node.reinitialize(&json!({})).await.unwrap();
     // The old server streams until the copy replaces it, so wait for the log message.
-    let done = "a new copy has taken the place of the data directory";
+    let done = "a new copy has replaced the data directory";
     cluster.wait_log(node, done, TIMEOUT).await.unwrap();
     cluster.wait_healthy(TIMEOUT).await.unwrap();
 }

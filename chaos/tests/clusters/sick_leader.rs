@@ -289,7 +289,12 @@ async fn a_standby_whose_disk_hangs_holds_up_no_failover() {
 #[cfg_attr(skip = "namespaces", ignore = "MATRIARCH_SKIP")]
 async fn a_leader_whose_port_is_blocked_is_replaced() {
     let faulted = start(in_namespaces().await, "quorum").await;
-    is_replaced(&faulted, Fault::Partition(Partition::PostgresPort), "no standby reaches the port").await;
+    is_replaced(
+        &faulted,
+        Fault::Partition(Partition::PostgresPort),
+        "no standby can reach the Postgres port",
+    )
+    .await;
 }
 
 /// Its timeline is in no history of the cluster, like that of a server that was promoted by hand.

@@ -167,7 +167,7 @@ async fn when_space_is_short_the_quarantine_says_so_and_keeps_what_it_has() {
         node.start()?;
         let alarm = until(TIMEOUT, "the alarm", async || {
             let log = node.log();
-            Ok((log.contains("bytes are free where the quarantine is") && log.contains("make space"))
+            Ok((log.contains("bytes are free for the quarantine") && log.contains("free up space"))
                 .then_some(()))
         });
         alarm.await?;

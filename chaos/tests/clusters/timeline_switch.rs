@@ -72,7 +72,7 @@ async fn a_standby_that_is_aimed_at_an_abandoned_timeline_is_restarted() {
     cluster.switch_over(first, &json!({"leader": first.name, "candidate": next.name})).await.unwrap();
     cluster.wait_leader(&[&first.name], TIMEOUT).await.unwrap();
     cluster.explain(replicate(next, misled, "later").await).unwrap();
-    assert!(misled.whole_log().contains("cannot go on to timeline 3"), "{}", cluster.report());
+    assert!(misled.whole_log().contains("cannot switch to timeline 3"), "{}", cluster.report());
 }
 
 /// The daemon completes such a segment before a promotion, and before a start.

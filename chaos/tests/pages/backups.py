@@ -80,7 +80,7 @@ def run(machine):
         host.run("systemctl stop matriarch")
     for host in members:
         host.run(f"rm -rf {DATA} {DATA}.* {FILE}")
-        play(host, restore.block("--restore-from"), "is written")
+        play(host, restore.block("--restore-from"), "was written")
     start_service(members)
     assert sql(healthy(members)[0], "table last") == ""
     play(n1, drills.command("backup run"))

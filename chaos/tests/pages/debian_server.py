@@ -18,8 +18,8 @@ def run(machine):
             play(n1, install.block("| ssh"), fill={"10.0.0.2": host.address})
         # A variable of libpq does not mean that a server runs.
         variable = {"postgres matriarch": "postgres PGUSER=postgres matriarch"}
-        play(host, install.block("witness="), "will take over" if host is n1 else "is written", fill=variable)
-        print(play(host, install.block("matriarch doctor"), "has no mistakes"))
+        play(host, install.block("witness="), "will take over" if host is n1 else "was written", fill=variable)
+        print(play(host, install.block("matriarch doctor"), "has no errors"))
     for host in hosts:
         play(host, install.block("enable --now --no-block")[:2])
     until("the takeover", lambda: n1.run("curl -fs localhost:8008/primary"))

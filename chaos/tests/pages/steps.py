@@ -87,8 +87,8 @@ def new_cluster(machine):
         play(host, install.block("pg_dropcluster"))
         if host is not first:
             play(first, install.block("| ssh"), fill={"10.0.0.2": host.address})
-        play(host, install.block("--members"), "is written")
-        play(host, install.block("matriarch doctor"), "the configuration has no mistakes")
+        play(host, install.block("--members"), "was written")
+        play(host, install.block("matriarch doctor"), "the configuration has no errors")
     sql(start_service(members), "create table orders as select generate_series(1, 1000) as id, now() as created")
     return members
 

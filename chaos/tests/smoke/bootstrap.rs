@@ -88,7 +88,7 @@ async fn one_node_initialises_and_the_others_clone_it() {
 async fn a_start_logs_no_line_twice() {
     let cluster = CLUSTER.lend().await.unwrap();
     // One node may have to wait for a slow store.
-    let unread = |node: &ClusterNode| node.whole_log().contains("nothing was ever read from it");
+    let unread = |node: &ClusterNode| node.whole_log().contains("nothing has been read from it yet");
     assert!(cluster.nodes.iter().filter(|node| unread(node)).count() <= 1, "{}", cluster.report());
     for node in &cluster.nodes {
         let settled = async || Ok(Some(node.whole_log()).filter(|log| log.contains("no action. I am")));

@@ -156,7 +156,7 @@ impl fmt::Display for Obstacle {
                 "{member} has as much WAL and can take writes sooner, while this node must replay {bytes} bytes first"
             ),
             Self::LowSettings => f.write_str(
-                "its settings, such as max_connections, are lower than the primary's, so Postgres would end at its promotion: restart it first (matriarchctl restart)",
+                "its settings, such as max_connections, are lower than the primary's, so Postgres would exit on promotion: restart it first (matriarchctl restart)",
             ),
             Self::PrimaryAlive(member) => write!(f, "{member} answers as a primary"),
             Self::PrimarySilent(member) => {
@@ -167,7 +167,7 @@ impl fmt::Display for Obstacle {
                 "it is not a synchronous standby of {leader} and may lack commits; to accept their loss, fail over to it by name (matriarchctl failover)"
             ),
             Self::OldRecords => f.write_str(
-                "the store has old records again (it was restored from a backup), so only the last leader is sure to have every commit: start that member, or name another one and accept the loss (matriarchctl failover)",
+                "the store has outdated records (it was restored from a backup), so only the last leader is sure to have every commit: start that member, or name another one and accept the loss (matriarchctl failover)",
             ),
             Self::PossibleLeader(member) => write!(
                 f,
@@ -179,7 +179,7 @@ impl fmt::Display for Obstacle {
             ),
             Self::CatchingUp(to) => write!(f, "it was repaired and has not passed its old position {to} yet"),
             Self::NoData => f.write_str("it has no usable data directory"),
-            Self::DiskFull => f.write_str("no room is left where its Postgres writes"),
+            Self::DiskFull => f.write_str("its Postgres is out of disk space"),
             Self::DiskHangs => f.write_str("its disk does not answer"),
             Self::Watchdog => f.write_str("its watchdog or lease firewall is required and does not work"),
             Self::PromotionFailed(why) => write!(f, "its last promotion failed: {why}"),

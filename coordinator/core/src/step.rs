@@ -249,13 +249,13 @@ pub enum SlotDropReason {
 impl fmt::Display for SlotDropReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Unknown => "neither a member nor the cluster's settings know it",
+            Self::Unknown => "it belongs to no member and is not in the cluster's settings",
             Self::Lost => "WAL that it needs is gone",
             Self::Different => "it is not of the type, database or plugin that the cluster's settings say",
             Self::Stale => "it is not used here, and it holds back vacuum",
             Self::Empty => "it keeps no WAL",
             Self::Blocks => {
-                "it is in the way of the leader's slot of that name, which Postgres itself brings here"
+                "it conflicts with the leader's slot of that name, which Postgres synchronizes itself"
             }
         })
     }

@@ -210,7 +210,9 @@ fn exec_guard(arguments: &[OsString]) -> anyhow::Error {
     let program = std::env::current_exe().map(|own| own.with_file_name("matriarch-guard"));
     let failed = program.and_then(|program| Err(Command::new(program).args(arguments).exec()));
     let error = failed.map_or_else(|error| error, |never: std::convert::Infallible| match never {});
-    anyhow::anyhow!("matriarch-guard cannot be started ({error}): install it in the same folder as matriarch")
+    anyhow::anyhow!(
+        "matriarch-guard cannot be started ({error}): install it in the same directory as matriarch"
+    )
 }
 
 fn exit(code: i32) -> ExitCode {

@@ -27,7 +27,7 @@ const EXIT_TIMEOUT: Duration = Duration::from_millis(500);
 /// Name of this work in the list of retries.
 const RECORD: &str = "record the node's decisions";
 /// What the operator can do if it fails.
-const WAY_OUT: &str = "make room there, or name another directory in matriarch.recorder.dir";
+const WAY_OUT: &str = "free up space there, or name another directory in matriarch.recorder.dir";
 
 /// Records decisions.
 #[derive(Debug, Default)]

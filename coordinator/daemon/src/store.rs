@@ -91,8 +91,8 @@ impl StoreConnection {
     pub fn advice(&self) -> &'static str {
         match self {
             Self::Network(store) if !store.is_embedded() => {
-                "; check whether etcd runs there, whether this host reaches it, and whether the section etcd3 is right. \
-                 This node goes on by itself once it answers"
+                "; check whether etcd runs there, whether this host reaches it, and whether the section \
+                 etcd3 is right. This node continues automatically once it answers"
             }
             _ => "",
         }

@@ -461,7 +461,7 @@ pub fn tail(bytes: &[u8]) -> String {
     let lines: Vec<&str> = text.lines().filter(|line| !line.trim().is_empty()).collect();
     let from = lines.len().saturating_sub(12);
     let last_lines = lines.get(from..).unwrap_or_default().join("\n");
-    if last_lines.is_empty() { "(it said nothing)".to_owned() } else { private_text::mark(&last_lines) }
+    if last_lines.is_empty() { "(no output)".to_owned() } else { private_text::mark(&last_lines) }
 }
 
 /// Starts the program in a new session without a terminal.

@@ -203,8 +203,8 @@ fn empty_recovery_targets() -> BTreeMap<String, String> {
 pub fn check_unused(paths: &Paths) -> Result<(), ConfError> {
     let Some(other) = original_conf::other_server(paths) else { return Ok(()) };
     let why = format!(
-        "a server runs in {} with these files: write another postgresql.config_dir, or postgresql.data_dir: {0} if that server is \
-         meant",
+        "a server runs in {} with these files: write another postgresql.config_dir, or postgresql.data_dir: \
+         {0} if you mean that server",
         other.display()
     );
     Err(ConfError { file: paths.conf(), why: io::Error::other(why) })

@@ -68,7 +68,7 @@ impl ParameterCatalog {
         for _ in 0..=2 * parameters.len() {
             let Some(message) = first_error(paths, parameters).await? else { break };
             let Some((name, value)) = parameters.iter().find(|(name, _)| message.names(name)) else {
-                changes.push(format!("Postgres does not take its parameters as they are: {}", message.0));
+                changes.push(format!("Postgres does not accept its parameters as they are: {}", message.0));
                 break;
             };
             let (name, value) = (name.clone(), value.clone());

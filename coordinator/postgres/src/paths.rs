@@ -165,7 +165,7 @@ pub fn make(paths: &Paths, parameters: &BTreeMap<String, String>) {
     }
     for (key, place) in needed(paths, parameters) {
         if let Err(error) = fs::create_dir_all(&place) {
-            tracing::warn!(%error, "{key}: {} cannot be made", place.display());
+            tracing::warn!(%error, "{key}: {} cannot be created", place.display());
         }
     }
 }
@@ -179,14 +179,16 @@ pub fn obstacles(paths: &Paths, parameters: &BTreeMap<String, String>) -> Vec<St
 pub fn obstacle(key: &str, place: &Path) -> Option<String> {
     let existing = place.ancestors().find(|above| fs::symlink_metadata(above).is_ok())?;
     let advice =
-        "make the directory and give it to the user that runs matriarch and Postgres, or write another one";
+        "create the directory, owned by the user that runs matriarch and Postgres, or choose another one";
     if !existing.is_dir() {
         return Some(format!("{key}: {} is not a directory: {advice}", existing.display()));
     }
     let error = access(existing, Access::WRITE_OK | Access::EXEC_OK).err()?;
     Some(match existing == place {
         true => format!("{key}: {} cannot be written to ({error}): {advice}", place.display()),
-        false => format!("{key}: {} does not exist and cannot be made ({error}): {advice}", place.display()),
+        false => {
+            format!("{key}: {} does not exist and cannot be created ({error}): {advice}", place.display())
+        }
     })
 }
 

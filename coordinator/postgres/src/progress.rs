@@ -107,7 +107,7 @@ impl fmt::Display for CloneProgress {
             ClonePhase::Checkpoint => f.write_str("waiting for a checkpoint of the source"),
             ClonePhase::Verifying => write!(f, "verifying {} MB", megabytes(self.done)),
             ClonePhase::Paused => {
-                f.write_str("paused at its recovery target, goes on by pg_wal_replay_resume()")
+                f.write_str("paused at its recovery target, continue with pg_wal_replay_resume()")
             }
             ClonePhase::Syncing => write!(f, "writing {} MB to disk", megabytes(self.done)),
             ClonePhase::Copying => {

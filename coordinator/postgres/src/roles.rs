@@ -108,6 +108,8 @@ pub async fn open_check_session(
     }
     admin.simple(&format!("ALTER ROLE {CHECK_ROLE} NOLOGIN")).await?;
     opened.with_context(|| {
-        format!("{CHECK_ROLE} cannot log in from this host: give it a line in pg_hba, and the right CONNECT")
+        format!(
+            "{CHECK_ROLE} cannot log in from this host: give it a line in pg_hba, and the CONNECT privilege"
+        )
     })
 }

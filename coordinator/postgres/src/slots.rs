@@ -99,7 +99,7 @@ impl LeaderSlot {
     pub fn give_to_postgres(&mut self) -> anyhow::Result<()> {
         if self.failover {
             self.state = synced(&self.state).with_context(|| {
-                format!("the slot {} waits for Postgres itself to bring it here, which it does as soon as the slot is read from", self.name)
+                format!("the slot {} is waiting for Postgres to synchronize it, which it does as soon as the slot is read from", self.name)
             })?;
         }
         Ok(())

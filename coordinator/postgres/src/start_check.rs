@@ -141,7 +141,8 @@ pub async fn refusal(paths: &Paths, old: &Conf, new: &Conf) -> Option<String> {
     let delay = |conf: &Conf| quantity::in_unit(conf.parameters.get("pre_auth_delay")?, "s");
     if delay(new) > delay(old).or(Some(0.0)) {
         return Some(
-            "pre_auth_delay makes each login wait, and matriarch would not get in in time".to_owned(),
+            "pre_auth_delay makes each login wait, and matriarch could not log in before its timeout"
+                .to_owned(),
         );
     }
     let why = start(paths, new, &old.parameters).await?;
@@ -256,7 +257,7 @@ fn log_directory(paths: &Paths, conf: &Conf) -> Option<String> {
     let virtual_files = there.starts_with("/proc") || there.starts_with("/sys");
     let why = match writable {
         Err(error) => io::Error::from(error).to_string(),
-        Ok(()) if virtual_files => "no file can be made there".to_owned(),
+        Ok(()) if virtual_files => "no file can be created there".to_owned(),
         Ok(()) => return None,
     };
     Some(format!("log_directory names {}, where the server cannot write its log: {why}", directory.display()))

@@ -61,7 +61,7 @@ pub enum RunError {
     #[error(transparent)]
     Process(#[from] ProcessError),
     /// The server ended during the start.
-    #[error("Postgres ended while starting. Its log says:\n{log}")]
+    #[error("Postgres exited during startup. Its log says:\n{log}")]
     Ended {
         /// End of the server's log.
         log: String,
@@ -254,7 +254,7 @@ pub async fn stop(
         () = postmaster.exited() => None,
         () = time_limit.into().end(paths) => Some("it did not stop in time"),
         () = wait_until_frozen(postmaster) => Some("a signal has stopped its postmaster (state T)"),
-        () = ignores_shutdown(paths, postmaster, stop) => Some("its postmaster does not react"),
+        () = ignores_shutdown(paths, postmaster, stop) => Some("its postmaster does not respond"),
         // The last checkpoint is written, so crash recovery is not needed.
         () = wait_for_standby_timeout(paths), if stop == ShutdownMode::ForRestart => None,
         () = wait_for_archive_timeout(paths), if stop == ShutdownMode::ForRestart => None,

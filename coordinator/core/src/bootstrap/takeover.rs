@@ -53,8 +53,9 @@ fn obstacle(seen: &Observation) -> Option<String> {
     }
     if seen.may_write() && seen.settings.standby_cluster.is_some() {
         return Some(
-            "it takes writes, and the settings make this cluster a standby cluster, which takes none: remove standby_cluster \
-             (bootstrap.dcs, or matriarchctl edit-config) if this server is to lead; stop it if it is to follow the other cluster"
+            "it accepts writes, but this cluster is configured as a read-only standby cluster: remove \
+             standby_cluster (bootstrap.dcs, or matriarchctl edit-config) if this server is to lead; stop it if it \
+             is to follow the other cluster"
                 .to_owned(),
         );
     }

@@ -226,13 +226,13 @@ pub enum ApprovalDenial {
 impl fmt::Display for ApprovalDenial {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::MayNotAsk => "this user has read-only access: ask as one with the role operate or approve",
+            Self::MayNotAsk => "this user has read-only access: use one with the operate or approve role",
             Self::UnnamedRequester => {
-                "this takes two people, and the shared login does not identify a person: ask as a user of your own, with matriarchctl --user NAME"
+                "this takes two people, and the shared login does not identify a person: ask with your personal login, with matriarchctl --user NAME"
             }
             Self::NoReason => "a reason is missing: say why this has to be done",
             Self::Missing => "the request is not approved yet",
-            Self::Spent => "this approval was used before, and is valid for one action only: ask again",
+            Self::Spent => "this approval has already been used, and is valid for one action only: ask again",
             Self::Forged => "there is no such request here: look at the pending requests of this node",
             Self::OtherSubject => {
                 "this approval was given for another action: look at the request, and approve that one"
@@ -244,14 +244,14 @@ impl fmt::Display for ApprovalDenial {
             Self::ClockSetBack => {
                 "a clock of this machine was set back after the request: correct it, and ask again"
             }
-            Self::Nameless => "the shared login does not identify a person: agree as a user of your own",
+            Self::Nameless => "the shared login does not identify a person: approve with your personal login",
             Self::Automation => "a program may ask, but only a person may agree",
             Self::MayNotApprove => {
                 "this user's role cannot approve it: that needs the role approve"
             }
             Self::Own => "the person who asked cannot approve: it takes a second person",
             Self::WrongWords => {
-                "these are not the words that the target node shows: you may be on the wrong node"
+                "the confirmation phrase does not match the target node's: you may be on the wrong node"
             }
         })
     }

@@ -244,10 +244,10 @@ impl PurgeObstacle {
             Self::InUse => "stop that process",
             Self::Mounted => "unmount what is mounted in it",
             Self::Unique { .. } => {
-                "look into a copy of it; then two people agree to lose it: matriarchctl quarantine purge"
+                "inspect a copy of it; then two people must approve its loss: matriarchctl quarantine purge"
             }
             Self::Apart => {
-                "see in its ticket (matriarchctl quarantine show) what belongs where, and free those places"
+                "check its ticket (matriarchctl quarantine show) for their locations, and clear them"
             }
             Self::Young => "wait, or free it with matriarchctl quarantine purge",
         }
@@ -263,9 +263,9 @@ impl fmt::Display for PurgeObstacle {
             Self::Exchanged => f.write_str("it has changed since this was decided"),
             Self::InUse => f.write_str("a process uses it"),
             Self::Mounted => f.write_str("another file system is mounted in it"),
-            Self::Unique { fork: Some(fork) } => write!(f, "what it has beyond {fork} is nowhere else"),
+            Self::Unique { fork: Some(fork) } => write!(f, "its WAL beyond {fork} exists nowhere else"),
             Self::Unique { fork: None } => f.write_str("the end of its WAL is unknown"),
-            Self::Apart => f.write_str("it has parts elsewhere whose place is not known, or taken"),
+            Self::Apart => f.write_str("it has external parts whose location is unknown or occupied"),
             Self::Young => f.write_str("it has not been kept for matriarch.quarantine_retention"),
         }?;
         write!(f, "; {}", self.advice())

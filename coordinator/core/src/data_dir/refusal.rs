@@ -166,16 +166,16 @@ impl RemovalRefusal {
             Self::LockExpired => "it is tried again with a new cluster-wide lock",
             Self::TooFewCopies { .. } => "bring more replicas up, or lower matriarch.min_copies",
             Self::HistoryUnknown => {
-                "it is tried again; if that goes on, check that the leader answers and that pg_wal here is readable"
+                "it is tried again; if this persists, check that the leader answers and that pg_wal here is readable"
             }
             Self::AtRisk { .. } => {
-                "look at what only this server has before anything else (start a copy of the directory without matriarch); \
-                 then two people agree that it goes into the quarantine (matriarchctl approvals ask, with the act lose), and matriarchctl \
-                 reinit makes a new copy"
+                "first inspect the data that only this server has (start a copy of the directory without \
+                 matriarch); then two people must approve moving it to the quarantine (matriarchctl \
+                 approvals ask, with the act lose), and matriarchctl reinit makes a new copy"
             }
             Self::SpaceUnknown => "check that the quarantine's file system and the leader answer",
             Self::NoSpace { .. } => {
-                "make space on the quarantine's file system, or move the old directory to another one by hand"
+                "free up space on the quarantine's file system, or move the old directory to another one by hand"
             }
             Self::StoreSilent => "wait until the store answers; if it does, look at its key initialize",
             Self::KnownToTheStore => {
@@ -190,7 +190,7 @@ impl RemovalRefusal {
                 "switch the setting on, or reinitialize this node by name (matriarchctl reinit)"
             }
             Self::NotNamed => "ask for this node by its name (matriarchctl reinit)",
-            Self::NoMarker => "look at the directory: nothing says that it is the remains of a bootstrap",
+            Self::NoMarker => "inspect the directory: nothing shows that it is left over from a bootstrap",
         }
     }
 }
@@ -209,19 +209,19 @@ impl RemovalRefusal {
         match self {
             Self::RelativePath => f.write_str("its path is not absolute"),
             Self::Link => f.write_str("its path is a symbolic link"),
-            Self::NoDirectory => f.write_str("its path names no directory"),
-            Self::SystemDirectory => f.write_str("its path is a directory of the system or of a user"),
+            Self::NoDirectory => f.write_str("its path is not a directory"),
+            Self::SystemDirectory => f.write_str("its path is a system or home directory"),
             Self::Exchanged => f.write_str("it is not the directory that was there when this was decided"),
             Self::NotPostgres => f.write_str("it has no PG_VERSION"),
-            Self::CopyElsewhere => f.write_str("the copy for its place is on another file system"),
-            Self::ForeignCopy => f.write_str("the copy for its place belongs to another cluster"),
+            Self::CopyElsewhere => f.write_str("the replacement copy is on another file system"),
+            Self::ForeignCopy => f.write_str("the replacement copy belongs to another cluster"),
             Self::CopyOfAnotherHistory(timeline) => {
-                write!(f, "the copy for its place is on timeline {timeline}, which the leader never had")
+                write!(f, "the replacement copy is on timeline {timeline}, which the leader never had")
             }
             Self::UnreadableControl => f.write_str("its control file cannot be read"),
-            Self::UnknownFiles(name) => write!(f, "it contains {name:?}, which is not Postgres's"),
+            Self::UnknownFiles(name) => write!(f, "it contains {name:?}, which does not belong to Postgres"),
             Self::QuarantineElsewhere => f.write_str("the quarantine is on another file system"),
-            Self::InUse => f.write_str("processes of Postgres are still working in it"),
+            Self::InUse => f.write_str("Postgres processes are still running in it"),
             Self::PidFileAlive => f.write_str("its postmaster.pid names a process that is alive"),
             Self::LockedByOthers => f.write_str("another daemon holds its lock"),
             Self::LeaderUnknown => f.write_str("the leader is not known"),
@@ -229,7 +229,7 @@ impl RemovalRefusal {
             Self::LeaderSilent(leader) => write!(f, "the leader {leader} does not answer SQL"),
             Self::LeaderReadOnly(leader) => write!(f, "the leader {leader} does not take writes"),
             Self::OtherCluster(leader) => write!(f, "the leader {leader} has a different system identifier"),
-            Self::LeaderChanged => f.write_str("the leader changed meanwhile"),
+            Self::LeaderChanged => f.write_str("the leader changed in the meantime"),
             Self::NoLock => {
                 f.write_str("the store did not confirm that this node holds the cluster-wide lock")
             }
@@ -243,11 +243,11 @@ impl RemovalRefusal {
             Self::HistoryUnknown => f.write_str("its history could not be compared with the leader's"),
             Self::AtRisk { fork, end: Some(end) } => write!(
                 f,
-                "acknowledged_data_at_risk: what it has from {fork} to {end} is nowhere else and may have been acknowledged"
+                "acknowledged_data_at_risk: its WAL from {fork} to {end} exists nowhere else and may have been acknowledged"
             ),
             Self::AtRisk { fork, end: None } => write!(
                 f,
-                "acknowledged_data_at_risk: what it has beyond {fork} is nowhere else and may have been acknowledged"
+                "acknowledged_data_at_risk: its WAL beyond {fork} exists nowhere else and may have been acknowledged"
             ),
             Self::SpaceUnknown => f.write_str("it is not known whether there is space for a copy beside it"),
             Self::NoSpace { needed, free } => write!(

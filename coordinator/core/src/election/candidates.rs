@@ -324,7 +324,7 @@ pub fn obstacles_text(seen: &Observation) -> String {
             Some(obstacle) => alloc::format!("{name}: {obstacle}"),
             None => match switchover_obstacle(seen, name) {
                 Some(obstacle) => alloc::format!("{name}: {obstacle}"),
-                None => alloc::format!("{name}: its last answer is older than the end of this server"),
+                None => alloc::format!("{name}: its last answer predates this server's shutdown"),
             },
         })
         .collect();

@@ -160,8 +160,8 @@ impl fmt::Display for PromiseRefusal {
             Self::Unknown => "no such member",
             Self::Long => "that is longer than twice the ttl",
             Self::Voted => "it has voted for the next leader",
-            Self::Bound(leader) => return write!(f, "it lets {leader} go on without the store"),
-            Self::Forgot => "it may have lost an earlier promise, and gives none for a moment",
+            Self::Bound(leader) => return write!(f, "it lets {leader} continue without the store"),
+            Self::Forgot => "it may have lost an earlier promise, and cannot give a new one yet",
             Self::Disk => "the promise could not be saved",
         })
     }

@@ -37,7 +37,9 @@ fn reason_without_request(seen: &Observation) -> Reason {
         _ if seen.requests.shutdown.is_some() => Reason::Stopping,
         Some(why) => Reason::UnsafeToLead(why.clone()),
         None if seen.storage.disk.full => Reason::DiskFullHandOver,
-        None => Reason::UnsafeToLead(String::from("the reason has ended, but the handover had begun")),
+        None => {
+            Reason::UnsafeToLead(String::from("the reason no longer applies, but the handover had begun"))
+        }
     }
 }
 

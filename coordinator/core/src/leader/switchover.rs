@@ -81,7 +81,7 @@ pub fn handle_request(
         Err(why) => return clear(Reason::StaleFailover(String::from(why))),
     }
     if memory.leader.failed_switchover == Some(failover.revision) {
-        return clear(Reason::HandOverImpossible(String::from("it was tried and given up")));
+        return clear(Reason::HandOverImpossible(String::from("it was attempted and abandoned")));
     }
     if checkpoints.is_some() && is_checkpoint_running(seen) {
         return None;

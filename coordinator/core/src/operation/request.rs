@@ -74,6 +74,8 @@ pub fn why_too_late(view: &ClusterView) -> Option<String> {
 pub(super) fn why_unable(name: &NodeName, member: &Member, work: &Work) -> Option<String> {
     let title = work.title();
     (!member.knows(work)).then(|| {
-        format!("{name} runs Patroni, or a version of matriarch that knows no {title}: upgrade it first")
+        format!(
+            "{name} runs Patroni, or a version of matriarch that does not support {title}: upgrade it first"
+        )
     })
 }

@@ -131,7 +131,7 @@ fn wait_for_primary(turn: &Turn<'_>, restore: &Restore) -> Next {
         return Next::Wait;
     }
     turn.fail(format!(
-        "it has not ended within {} s, and {} may still lead with the restored data: see matriarchctl why",
+        "it did not finish within {} s, and {} may still lead with the restored data: see matriarchctl why",
         PRIMARY_TIMEOUT.as_secs(),
         restore.member
     ))

@@ -205,7 +205,7 @@ fn reason_to_give_up(seen: &Observation, job: &Job) -> Option<Reason> {
         && let Some(name) = named_successor(seen)
     {
         return Some(Reason::CannotStart(alloc::format!(
-            "the promotion does not end, and an operator has named {name}"
+            "the promotion is not finishing, and an operator has named {name}"
         )));
     }
     let overdue = elapsed >= start_timeout(seen, &job.task);

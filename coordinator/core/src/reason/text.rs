@@ -11,9 +11,9 @@ impl fmt::Display for Reason {
     #[allow(clippy::too_many_lines, reason = "one table")]
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::StoreNeverSeen => f.write_str("waiting for the store: nothing was ever read from it"),
+            Self::StoreNeverSeen => f.write_str("waiting for the store: nothing has been read from it yet"),
             Self::NotTakenOver(why) => {
-                write!(f, "Postgres serves its clients here, and is not taken over yet: {why}")
+                write!(f, "Postgres is serving clients here and has not been taken over yet: {why}")
             }
             Self::StoreAwayLeaseHolds => f.write_str("the store does not answer; the lease still holds"),
             Self::StoreAwayStepDown => {
@@ -23,7 +23,7 @@ impl fmt::Display for Reason {
                 let who = if *all { "every member" } else { "a majority of the members" };
                 write!(
                     f,
-                    "the store does not answer; the lease still holds, and to go on after it {who} must agree (failsafe mode): {open}"
+                    "the store does not answer; the lease still holds, and to continue beyond it {who} must agree (failsafe mode): {open}"
                 )
             }
             Self::FailsafeForgotten(name) => write!(f, "the store does not answer, and {name} (Patroni) no longer accepts this node as leader: ending writes"),
@@ -32,35 +32,35 @@ impl fmt::Display for Reason {
             ),
             Self::Promised(leader) => write!(
                 f,
-                "leaving the lease alone: {leader} has lost the store, and this node has promised to let it go on (failsafe mode)"
+                "leaving the lease alone: {leader} has lost the store, and this node has promised to let it continue (failsafe mode)"
             ),
             Self::NeedVotes { needed, open } => write!(
                 f,
-                "the last leader may go on without the store, so this node leads only with {needed} vote{} (failsafe mode): {open}; if the members without an answer are stopped for certain, turn the mode off and name this one: matriarchctl failover",
+                "the last leader may continue without the store, so this node leads only with {needed} vote{} (failsafe mode): {open}; if the members that do not answer are definitely stopped, turn the mode off and name this one: matriarchctl failover",
                 if *needed == 1 { "" } else { "s" }
             ),
-            Self::StoreAwayReplica => f.write_str("the store does not answer; going on as a replica"),
+            Self::StoreAwayReplica => f.write_str("the store does not answer; continuing as a replica"),
             Self::AskedToDetach(leader) => write!(
                 f,
                 "{leader} reports that it is the new leader, but the store does not show this yet: replication stops until it does"
             ),
             Self::WrongCluster { here, cluster } => wrong_cluster(f, *here, *cluster),
             Self::DataDirNotRead => f.write_str("looking at the data directory first"),
-            Self::UnreadableData(why) => write!(f, "the data directory cannot be checked ({why}); nothing is touched until a person has looked"),
+            Self::UnreadableData(why) => write!(f, "the data directory cannot be checked ({why}); nothing is touched until an operator has checked it"),
             Self::ReplicaWithoutCluster => f.write_str("this data directory is a replica's and the cluster was never initialised: start the primary's node first; if it is a restored backup that should lead, rename its standby.signal to recovery.signal"),
-            Self::OldKey(name) => write!(f, "the store has old records again (it was restored from a backup), and by them {name} leads: waiting for that key to run out; if {name} really leads now and its data is to stay, clone this node again (matriarchctl reinit)"),
-            Self::RecordsLost => f.write_str("the store lost the cluster's records: waiting for the node that led last to write them again: start it; if it is gone for good, name another and accept the loss (matriarchctl failover); if a new cluster is meant, restart the daemons that have no data"),
-            Self::UnfinishedDataDir(Unfinished::Rewind) => f.write_str("a rewind of this data directory was interrupted: it is not started, waiting for a leader to rewind from again"),
+            Self::OldKey(name) => write!(f, "the store has outdated records (it was restored from a backup), which name {name} as leader: waiting for that key to expire; if {name} really leads now and its data is to stay, clone this node again (matriarchctl reinit)"),
+            Self::RecordsLost => f.write_str("the store lost the cluster's records: waiting for the node that led last to write them again: start it; if it is gone for good, name another and accept the loss (matriarchctl failover); if you want a new cluster, restart the daemons that have no data"),
+            Self::UnfinishedDataDir(Unfinished::Rewind) => f.write_str("a rewind of this data directory was interrupted: it is not started, waiting for a leader to repeat the rewind"),
             Self::UnfinishedDataDir(Unfinished::Bootstrap) => f.write_str("this node's bootstrap did not finish: moving its files to the quarantine"),
             Self::CreateCluster => f.write_str("trying to bootstrap a new cluster"),
             Self::CreateStandby => f.write_str("trying to bootstrap a new standby cluster from the one that it follows"),
             Self::StandbyLeading => f.write_str("no action. I am the standby leader with the lock"),
             Self::FollowRemote => f.write_str("I hold the lock, and follow the other cluster (standby_cluster)"),
-            Self::DemoteCluster => f.write_str("demoting: standby_cluster is set, so this cluster takes no writes any more and follows the other one"),
+            Self::DemoteCluster => f.write_str("demoting: standby_cluster is set, so this cluster no longer accepts writes and follows the other one"),
             Self::CreatedCluster => f.write_str("initialized a new cluster"),
             Self::WaitForBootstrap => f.write_str("waiting for leader to bootstrap"),
             Self::CustomBootstrapElsewhere(name) => write!(f, "not running initdb: {name} creates the cluster with its bootstrap.method; if that fails, read its log; for an empty cluster, remove the method and restart all daemons"),
-            Self::DataElsewhere(name) => write!(f, "not creating a cluster: {name} has data of one, whose records the store may have lost; start the node that led last; if a new cluster is meant, move the data of {name} away and restart this daemon"),
+            Self::DataElsewhere(name) => write!(f, "not creating a cluster: {name} has data from one whose records the store may have lost; start the node that led last; if you want a new cluster, move the data of {name} away and restart this daemon"),
             Self::MayNotBootstrap => f.write_str("the cluster is not initialized, and this node may not create it (no bootstrap section, or nofailover)"),
             Self::BootstrapFailed(why) => write!(f, "failed to bootstrap the cluster: {why}"),
             Self::RestoreReplica => f.write_str("no data here and there is no leader: making a replica by the methods that need no leader (no_leader)"),
@@ -81,20 +81,20 @@ impl fmt::Display for Reason {
             Self::TakeBackOwnKey => f.write_str("the leader key names me under an earlier lease: putting it under mine"),
             Self::NoOtherCandidate { obstacles } => write!(
                 f,
-                "Postgres ended on its own: starting it again under the lease although that takes longer than primary_start_timeout, since no other member can lead ({obstacles})"
+                "Postgres exited unexpectedly: starting it again under the lease although that takes longer than primary_start_timeout, since no other member can lead ({obstacles})"
             ),
-            Self::CrashRestart { to_recover } => write!(f, "Postgres ended on its own: starting it again under the lease ({to_recover} bytes of WAL to recover)"),
+            Self::CrashRestart { to_recover } => write!(f, "Postgres exited unexpectedly: starting it again under the lease ({to_recover} bytes of WAL to recover)"),
             Self::CannotStart(why) => write!(f, "Postgres cannot be started here ({why}): releasing the lease"),
             Self::CandidateReady(name) => write!(f, "Postgres is down here and {name} has all of its WAL: releasing the lease"),
             Self::RepairControlFile(why) => write!(f, "leading, but {why}: Postgres still has it in memory, and writes it again with a checkpoint"),
-            Self::LeftoverProcesses => f.write_str("the postmaster is gone, other processes of the instance are not: killing them"),
+            Self::LeftoverProcesses => f.write_str("the postmaster is gone, but other processes of the instance remain: killing them"),
             Self::PostmasterFrozen => f.write_str("a signal has stopped the postmaster (state T), so that no client can connect: killing the instance"),
             Self::NeverConsistent => f.write_str(
-                "Postgres does not become ready as a standby and time has run out: releasing the lease, another member is back",
+                "Postgres did not become ready as a standby in time: releasing the lease, another member is back",
             ),
             Self::ContinueAsPrimary => f.write_str("the lease is still mine and there was no other leader since: starting Postgres as primary again"),
             Self::StandbyEnded => f.write_str(
-                "Postgres ended before it was promoted: starting it again as a standby under the lease",
+                "Postgres exited before it was promoted: starting it again as a standby under the lease",
             ),
             Self::LoginRefusedOnPrimary(why) => write!(f, "leading, but Postgres does not let matriarch in: {why}; correct postgresql.authentication.superuser or the server, and reload"),
             Self::PrimarySilent => f.write_str("Postgres does not answer and time has run out: demoting"),
@@ -103,10 +103,10 @@ impl fmt::Display for Reason {
             Self::ChooseSuccessor => f.write_str("Postgres is down here: finding out if a failover is faster than its recovery"),
             Self::SendLastWal(to) => write!(f, "Postgres is down here: sending its last WAL to {to}, which can take writes sooner"),
             Self::WithoutLastWal(why) => write!(f, "Postgres is down here, and its last WAL is not used ({why}): releasing the lease; only a synchronous standby is sure to have every confirmed commit"),
-            Self::DiskHangs => f.write_str("the disk does not answer, so no commit returns: killing Postgres, another member is to lead"),
+            Self::DiskHangs => f.write_str("the disk does not answer, so no commit returns: killing Postgres so that another member can lead"),
             Self::StandbyDiskHangs => f.write_str("the disk of this standby does not answer: Postgres is killed so that other members do not wait for it, and starts when the disk answers"),
             Self::DiskHangsNoCandidate { obstacles } => write!(f, "leading, but the disk does not answer, so no commit returns, and no other member can lead ({obstacles}): check the disk"),
-            Self::PortClosed => f.write_str("no standby reaches the port of Postgres, and no client can commit: stopping Postgres, another member is to lead"),
+            Self::PortClosed => f.write_str("no standby can reach the Postgres port, and no client can commit: stopping Postgres so that another member can lead"),
             Self::CompareWal(member) => write!(f, "this node was the last primary, and its disk may be an old copy: comparing its WAL with that of {member} first"),
             Self::LeaderSilent(leader) => write!(f, "the host of the leader ({leader}) does not answer: asking the other members if they hear it"),
             Self::ReplaceLeader(leader) => write!(f, "the host of the leader ({leader}) answers no member, and its commits need this one: taking over before its lease ends"),
@@ -117,7 +117,7 @@ impl fmt::Display for Reason {
             Self::NamedCandidate { lacks } => write!(f, "no member holds the leader lease and an operator named me: at least {lacks} bytes that the last leader published are not here, and are lost"),
             Self::StillPrimary => f.write_str("no member holds the leader lease and I am still the primary"),
             Self::AskOthers => f.write_str("no member holds the leader lease: asking the other members"),
-            Self::WaitForMembers => f.write_str("no member holds the leader lease, and this node was only just listed as a member: waiting a moment for the others"),
+            Self::WaitForMembers => f.write_str("no member holds the leader lease, and this node has only just registered as a member: waiting a moment for the others"),
             Self::AskCandidates => f.write_str("manual failover: asking the members who could take over"),
             Self::NotEligible(obstacle) => write!(f, "following a different leader because {obstacle}"),
             Self::PrimaryStillWrites => f.write_str("no member holds the leader lease, and WAL still flows from the primary: letting it come back (primary_race_backoff, or a pause has just ended)"),
@@ -135,15 +135,15 @@ impl fmt::Display for Reason {
             Self::HandOverScheduled => f.write_str("no action. I am the leader with the lock (a switchover is scheduled)"),
             Self::HandOverCheckpoint => f.write_str("manual failover: writing a checkpoint first, while clients are served"),
             Self::StaleFailover(why) => write!(f, "clearing the failover key: {why}"),
-            Self::DiskFullHandOver => f.write_str("no room is left where Postgres writes: a member that has room is to lead"),
+            Self::DiskFullHandOver => f.write_str("Postgres is out of disk space: handing over to a member with free space"),
             Self::DiskFull { obstacles } => write!(
                 f,
-                "leading, but no room is left where Postgres writes, and no member with free disk space can take over ({obstacles}): make room beside the data directory or enlarge its volume, and remove nothing inside it by hand"
+                "leading, but Postgres is out of disk space, and no member with free disk space can take over ({obstacles}): free up space beside the data directory or enlarge its volume, and remove nothing inside it by hand"
             ),
-            Self::DataDeletedHandOver(what) => write!(f, "{what} was removed under the running server: giving leadership away"),
+            Self::DataDeletedHandOver(what) => write!(f, "{what} was removed under the running server: giving up leadership"),
             Self::DataDeletedNoCandidate { what, obstacles } => write!(
                 f,
-                "{what} was removed under the running server, and no other member can lead ({obstacles}): leave Postgres running, for its open files may be the last copy (ls -l /proc/PID/fd), and bring another member up"
+                "{what} was removed under the running server, and no other member can lead ({obstacles}): leave Postgres running, as its open files may be the last copy (ls -l /proc/PID/fd), and bring another member up"
             ),
             Self::UnreadableNoCandidate { why, obstacles } => write!(
                 f,
@@ -156,7 +156,7 @@ impl fmt::Display for Reason {
             Self::Following(leader) => write!(f, "no action. I am a secondary following the leader ({leader})"),
             Self::LoginRefusedOnStandby(why) => write!(f, "Postgres runs here and does not let matriarch in: {why}; correct postgresql.authentication.superuser or the server, and reload"),
             Self::AskRelease => f.write_str("about to stop Postgres: waiting for the leader to release this synchronous standby first, so that no commit waits for it"),
-            Self::StuckBeforeTimeline(timeline) => write!(f, "Postgres cannot go on to timeline {timeline}: restarting it"),
+            Self::StuckBeforeTimeline(timeline) => write!(f, "Postgres cannot switch to timeline {timeline}: restarting it"),
             Self::SettingsTooLow => f.write_str("Postgres has paused replay, since its settings are lower than the primary's: restarting it with those of the cluster"),
             Self::CopySlots(leader) => write!(f, "restarting Postgres to take over logical slots of the leader ({leader}), so that they outlive it"),
             Self::Follow(leader) => write!(f, "following the leader ({leader})"),
@@ -170,11 +170,11 @@ impl fmt::Display for Reason {
             Self::LeaderMayLackCommits(leader) => write!(f, "not rewinding: this node may have confirmed commits that the leader ({leader}) lacks; if the leader key was written by hand, delete it; if the data of {leader} is to stay, clone this node again (matriarchctl reinit)"),
             Self::WaitForLeaderCheckpoint(leader) => write!(f, "waiting for a checkpoint of the leader ({leader}) on its timeline before rewinding"),
             Self::RestoreTakenBack(leader) => write!(f, "the leader ({leader}) was promoted without the restored data: they return to the quarantine"),
-            Self::Diverged { fork, timeline } => write!(f, "running pg_rewind: my history left the leader's at {fork} of timeline {timeline}"),
+            Self::Diverged { fork, timeline } => write!(f, "running pg_rewind: my history diverged from the leader's at {fork} of timeline {timeline}"),
             Self::RestoredCopy(leader) => write!(f, "there is a backup_label, so this is a copy that has not recovered yet: starting it as a standby, following the leader ({leader})"),
             Self::RecoverBackup => f.write_str("a restored backup is here (recovery.signal): it recovers from its archive up to its target, and leads after that"),
             Self::RecoveryFailed(why) => write!(f, "the restored backup has not recovered, and will be tried again: correct its settings in postgresql.auto.conf, or the archive: {why}"),
-            Self::RestoredBackupWaits(what) => write!(f, "a restored backup is here (recovery.signal), but {what}: once a member leads, this one follows it; to let the cluster go on from the backup instead, name this node: matriarchctl failover --candidate NODE"),
+            Self::RestoredBackupWaits(what) => write!(f, "a restored backup is here (recovery.signal), but {what}: once a member leads, this one follows it; to let the cluster continue from the backup instead, name this node: matriarchctl failover --candidate NODE"),
             Self::RecoverFirst => f.write_str("doing crash recovery in single-user mode before comparing histories"),
             Self::CannotRejoin(why) => write!(f, "cannot rejoin: {why}"),
             Self::RejoinFailed(why) => write!(f, "rejoining failed and will be tried again: {why}"),
@@ -189,7 +189,7 @@ impl fmt::Display for Reason {
             Self::Declined(why) => write!(f, "what an operator asked for is not done: {why}"),
             Self::UnsafeToLead(why) => write!(f, "this node may no longer lead: {why}"),
             Self::Stopping => f.write_str("shutting down: an operator stopped the daemon"),
-            Self::LeaveRunning => f.write_str("ending the daemon, Postgres goes on"),
+            Self::LeaveRunning => f.write_str("stopping the daemon, Postgres keeps running"),
             Self::Busy(what) => write!(f, "{what} in progress"),
             Self::CancelJob => f.write_str("ending the running job: the lease it needs is gone"),
         }

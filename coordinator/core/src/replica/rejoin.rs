@@ -231,7 +231,7 @@ fn handle_divergence(
         return bootstrap::reclone(seen, memory, leader, RemovalReason::Diverged, because);
     }
     let why = if same_number {
-        "this node and the leader have each made a timeline of the same number, which pg_rewind cannot tell apart; reinitialize this node by name (matriarchctl reinit) to clone it again"
+        "this node and the leader have each created a timeline with the same ID, which pg_rewind cannot tell apart; reinitialize this node by name (matriarchctl reinit) to clone it again"
     } else if seen.me.repair.rewind {
         "histories diverged, and pg_rewind needs wal_log_hints or data checksums; reinitialize this node by name (matriarchctl reinit) to clone it again"
     } else {

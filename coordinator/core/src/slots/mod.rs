@@ -210,8 +210,8 @@ pub fn left_behind(seen: &Observation, view: &ClusterView, name: &matriarch_conf
 #[must_use]
 pub fn left_behind_text(candidate: &str, slots: &[String]) -> String {
     format!(
-        "{candidate} lacks the logical slots {}, and what reads them could not go on there: try again when they have been read from \
-         once more, or accept the loss (matriarchctl failover --candidate {candidate})",
+        "{candidate} lacks the logical slots {}, and their consumers could not continue there: try again when \
+         they have been read from once more, or accept the loss (matriarchctl failover --candidate {candidate})",
         slots.join(", ")
     )
 }

@@ -157,7 +157,7 @@ fn unconfigured_slot(
     if slot.failover {
         let is_last_copy = !in_use_here && !view.status.slots.contains_key(name);
         return is_last_copy.then(|| {
-            let cause = "the leader lacks the slot, and only this member has it, from the time when it led";
+            let cause = "the leader lacks the slot, and only this member has it, from when it was the leader";
             let way_out = "switch back to this member, or drop the slot here if nothing reads it any more";
             problem(name, String::from(cause), String::from(way_out))
         });

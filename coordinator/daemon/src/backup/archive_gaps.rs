@@ -234,7 +234,7 @@ impl WalArchive<'_> {
             .await;
         run_blocking(move || files::remove(&file)).await?;
         let output = output?;
-        ensure!(output.code == Some(0), "the archive does not take {name}: {}", output.tail());
+        ensure!(output.code == Some(0), "the archive did not accept {name}: {}", output.tail());
         Ok(())
     }
 }

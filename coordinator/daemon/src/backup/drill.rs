@@ -103,7 +103,7 @@ impl RestoreDrill<'_> {
             let started_at = Moment::now();
             let ended = |what: &str| {
                 anyhow!(
-                    "the drill was ended during {what}, because drill.max_duration is {} s",
+                    "the drill was aborted during {what}, because drill.max_duration is {} s",
                     drill.max_duration.as_secs()
                 )
             };
@@ -120,7 +120,7 @@ impl RestoreDrill<'_> {
             result.restore_seconds = Some(Moment::now().since(started_at).as_secs_f64());
             let (live, copy) = (self.in_database(settings.local()), self.in_database(server.address.clone()));
             tokio::select! {
-                ended = &mut running => bail!("the server of the copy has ended: {}", ended?.tail()),
+                ended = &mut running => bail!("the server of the copy has exited: {}", ended?.tail()),
                 checked = run_checks(&server, drill, (&live, &copy), samples, result) => checked?,
                 () = tokio::time::sleep(drill.max_duration) => return Err(ended("the checks")),
             }
@@ -216,7 +216,7 @@ impl RestoreDrill<'_> {
             });
             match measured.await {
                 Ok((_, free)) if free < reserve => {
-                    return anyhow!("the drill was ended, because its disk has only {} MB free", free >> 20);
+                    return anyhow!("the drill was aborted because its disk has only {} MB free", free >> 20);
                 }
                 Ok((size, _)) => {
                     if let Err(error) = self.check_allowed(size) {

@@ -390,7 +390,7 @@ impl LeaderWork<'_> {
         match saved.await {
             Ok(()) => self.retries.succeeded(&self.state.named(SAVE)),
             Err(error) => {
-                let way_out = "correct what it says; until then --restore-from brings back older settings";
+                let way_out = "fix the reported error; until then --restore-from brings back older settings";
                 self.retries.failed(self.state.named(SAVE), &format!("{error:#}"), way_out);
             }
         }

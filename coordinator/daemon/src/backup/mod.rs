@@ -56,7 +56,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(600);
 /// The name of this work in the list of retries.
 const BACKUP: &str = "make and verify backups";
 /// The name of a state in the same list: this host does not have the repository.
-const REPOSITORY: &str = "use the repository of the backups";
+const REPOSITORY: &str = "use the backup repository";
 /// The name of other work in the same list.
 const CLEAN_UP: &str = "remove the copy of the last drill";
 
@@ -179,7 +179,7 @@ impl BackupWorker {
         if request.into.as_ref().is_some_and(|into| !into.starts_with('/')) {
             return Err(CommandReply::text(
                 400,
-                "write the whole path of the directory, as it is on the leader's host",
+                "specify the absolute path of the directory, as it is on the leader's host",
             ));
         }
         let asked = (request.to.as_deref(), request.backup.as_deref());
@@ -356,7 +356,7 @@ async fn clean_up(settings: &Settings, retries: &Retries) {
         Err(error) => retries.failed(
             CLEAN_UP,
             &format!("{error:#}"),
-            "correct what it says; it is tried again automatically",
+            "fix the reported error; it is tried again automatically",
         ),
     }
 }
@@ -379,7 +379,7 @@ async fn run_as_replica(
     };
     match prepared {
         Ok(()) => retries.succeeded(BACKUP),
-        Err(error) => retries.failed(BACKUP, &format!("{error:#}"), "correct the section backup"),
+        Err(error) => retries.failed(BACKUP, &format!("{error:#}"), "correct the backup section"),
     }
     wait(&context, leads, SCHEDULE_INTERVAL, &changed).await
 }

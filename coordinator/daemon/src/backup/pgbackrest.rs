@@ -174,7 +174,7 @@ impl PgBackRest {
              correct them with matriarchctl edit-config",
             private_text::mark(&ignored)
         );
-        require_success(&output, "reading the section backup")?;
+        require_success(&output, "reading the backup section")?;
         // Each command reads only its own options. Its help does that too, and changes nothing.
         for command in ["archive-push", "backup"] {
             let help = self.command("help").arg(command).run(SHORT_TIMEOUT).await?;

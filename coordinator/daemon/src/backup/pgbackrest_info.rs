@@ -157,7 +157,7 @@ impl Stanza {
     /// Returns the backups since the last major upgrade, oldest first. This version cannot start older ones.
     pub(super) fn backups(self) -> anyhow::Result<Vec<BackupEntry>> {
         if let Some(why) = self.why_unreadable() {
-            bail!("the storage of the backups cannot be reached or read: {why}");
+            bail!("the backup storage cannot be reached or read: {why}");
         }
         let owner = self.owner().map(|owner| owner.id);
         let own = self.backup.into_iter().filter(|item| owner.is_none_or(|owner| owner == item.database.id));

@@ -92,7 +92,7 @@ pub(super) async fn recover(
         }
         ensure!(repair(server, &log).await?, cause_in_log(&log));
     }
-    bail!("the recovery has not ended after {MAX_STARTS} starts: {NEWER_BACKUP}")
+    bail!("the recovery has not finished after {MAX_STARTS} starts: {NEWER_BACKUP}")
 }
 
 /// Returns the tablespaces that were created after the backup. If they cannot be mounted, returns none, and the error
@@ -141,7 +141,8 @@ async fn wait_until_ready(
         last = present;
         let message =
             last.last_line.split_once("LOG:").map_or(last.last_line.as_str(), |(_, text)| text.trim());
-        let stands = format!("Postgres waits for the archive or the disk, and has last said: {message}");
+        let stands =
+            format!("Postgres is waiting for the archive or the disk; its last message was: {message}");
         ensure!(
             now.since(line_at) < SILENCE_TIMEOUT,
             "the recovery has made no progress for an hour: {stands}"

@@ -52,8 +52,8 @@ pub struct Repositories(BTreeMap<String, u64>);
 /// The repository is not the one in which this cluster has made backups.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "{0} does not have the backups of this cluster on this host, so nothing is written there: mount its volume. If you \
-     removed the backups on purpose, set backup.repository to another folder"
+    "{0} does not have the backups of this cluster on this host, so nothing is written there: mount its \
+     volume. If you removed the backups on purpose, set backup.repository to another directory"
 )]
 pub struct WrongRepository(String);
 

@@ -51,7 +51,7 @@ pub struct RestoreFromArgs {
 
 fn repository(text: &str) -> Result<Repository, String> {
     Repository::read(text)
-        .ok_or_else(|| "write the whole path of a directory, or s3://BUCKET/PATH".to_owned())
+        .ok_or_else(|| "specify the absolute path of a directory, or s3://BUCKET/PATH".to_owned())
 }
 
 impl RestoreFromArgs {
@@ -94,8 +94,8 @@ impl RestoreFromArgs {
         let found = tool.existing_backups().await?.filter(|(_, backups)| !backups.is_empty());
         let Some((version, backups)) = found else {
             bail!(
-                "{repository} has no backup of a cluster {stanza}: check the place, and name the cluster with --scope. \
-                 If objects were deleted in a bucket with versions, add --repository-time"
+                "{repository} has no backup of a cluster {stanza}: check the location, and name the cluster \
+                 with --scope. If objects were deleted in a versioned bucket, add --repository-time"
             );
         };
         let paths = choose_programs(node, &version).await?;
@@ -186,7 +186,7 @@ impl RestoreFromArgs {
             }
             (RecoveryTarget::Latest, Some(gap)) if !self.stop_at_gap => {
                 bail!(
-                    "{gap}: restore from the other repository, or give up all after {reach} with --stop-at-gap"
+                    "{gap}: restore from the other repository, or discard everything after {reach} with --stop-at-gap"
                 )
             }
             (_, gap) => Ok(gap.inspect(|gap| eprintln!("{gap}")).is_none()),
@@ -333,7 +333,7 @@ fn check_places(sizes: &BTreeMap<PathBuf, u64>) -> anyhow::Result<()> {
         *bytes = bytes.saturating_add(*size);
         ensure!(
             *bytes <= free,
-            "{} needs {} MB, and {} MB are free: make room",
+            "{} needs {} MB, and {} MB are free: free up space",
             place.display(),
             *bytes >> 20,
             free >> 20

@@ -160,7 +160,7 @@ impl ServedCopy {
             update_state(&existing.state, |state| state.copy = Some(copy));
         };
         if existing.copy.socket.is_none() {
-            return show_problem("the daemon ended before this copy was complete".to_owned());
+            return show_problem("the daemon exited before this copy was complete".to_owned());
         }
         // `restore --accept` moves this file first.
         let version = existing.server.paths.data_dir.join("PG_VERSION");
@@ -345,7 +345,7 @@ impl ServedCopy {
             self.copy.into.as_ref().map_or_else(usual, |into| PathBuf::from(into).join("matriarch-tables"));
         let mut running = running;
         let file = tokio::select! {
-            ended = &mut running => bail!("the server of the copy has ended: {}", ended?.tail()),
+            ended = &mut running => bail!("the server of the copy has exited: {}", ended?.tail()),
             file = dumper.table(&self.server.address, table, folder) => file,
         };
         self.server.stop().await?;
@@ -379,7 +379,7 @@ impl ServedCopy {
             }
         };
         tokio::select! {
-            ended = running => bail!("the server of the copy has ended: {}", ended?.tail()),
+            ended = running => bail!("the server of the copy has exited: {}", ended?.tail()),
             compared = tokio::time::timeout(lifetime, compared) => compared.unwrap_or(Ok(())),
         }
     }

@@ -121,8 +121,8 @@ impl ScratchServer {
         let free = run_blocking(move || free_space(&at)).await?;
         ensure!(
             free >= needed,
-            "the copy needs {} MB with matriarch.min_free_space, and {} MB are free for {}: nothing was touched. \
-             Make room, or choose a directory on another disk",
+            "the copy needs {} MB with matriarch.min_free_space, and {} MB are free for {}: nothing was \
+             touched. Free up space, or choose a directory on another disk",
             needed >> 20,
             free >> 20,
             self.paths.data_dir.display()

@@ -56,7 +56,7 @@ impl BackupTool {
     ) -> anyhow::Result<Self> {
         let folder = matriarch_config::backup_folder(&settings.paths.data_dir);
         let made = run_blocking(move || super::scratch::private_directory(&folder)).await;
-        made.context("creating the folder for the settings of the backups")?;
+        made.context("creating the directory for the backup settings")?;
         Ok(match &backup.commands {
             Some(commands) => Self::Commands(Box::new(CommandTool::new(settings, backup, commands))),
             None if is_second => {

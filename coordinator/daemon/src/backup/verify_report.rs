@@ -57,7 +57,7 @@ impl VerifyReport {
             match lines.iter().find_map(|line| line.strip_prefix(&prefix)?.split(", ").next()) {
                 Some("valid" | "invalid") => {}
                 Some(status) => problems.push(format!("backup: {label} ({status})")),
-                None => problems.push(format!("backup: {label} (its folder is missing)")),
+                None => problems.push(format!("backup: {label} (its directory is missing)")),
             }
         }
         problems.extend(files.into_iter().take(MAX_NAMED).map(str::to_owned));
@@ -90,7 +90,7 @@ mod tests {
             .map(|label| BackupEntry { label: label.to_owned(), ..BackupEntry::default() });
         assert_eq!(
             VerifyReport::parse(report, &backups).problems,
-            [named, "backup: 20261225-020000F (its folder is missing)"]
+            [named, "backup: 20261225-020000F (its directory is missing)"]
         );
     }
 }

@@ -168,7 +168,7 @@ pub fn validate(path: Option<&Path>, ignore_taken: bool, print: bool) -> i32 {
     let taken = if ignore_taken { Vec::new() } else { settings::ports_in_use(&loaded.node) };
     for (key, address) in &taken {
         eprintln!(
-            "{key}: {address} is already in use: stop what listens there, or write another port \
+            "{key}: {address} is already in use: stop the process listening there, or choose another port \
              (with --ignore-listen-port this is not checked)"
         );
     }

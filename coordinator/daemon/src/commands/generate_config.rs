@@ -170,11 +170,11 @@ fn write(file: Option<&Path>, draft: &SampleInput) -> anyhow::Result<i32> {
         return Ok(0);
     };
     let new = OpenOptions::new().write(true).create_new(true).mode(0o600).open(file);
-    let mut new = new.with_context(|| format!("{} is not written, name a new file", file.display()))?;
+    let mut new = new.with_context(|| format!("{} was not written: specify a new file", file.display()))?;
     new.write_all(drafted.text.as_bytes())?;
     new.sync_all()?;
     eprintln!(
-        "{} is written: look for {} in it, then: matriarch check",
+        "{} was written: look for {} in it, then: matriarch check",
         file.display(),
         matriarch_config::PLACEHOLDER
     );
@@ -366,7 +366,7 @@ pub async fn of_new_cluster(
         is_witness: own.name.starts_with(WITNESS),
     };
     if let (Some(file), Some(dir)) = (&file, dir) {
-        ensure!(!file.try_exists()?, "{} is not written, name a new file", file.display());
+        ensure!(!file.try_exists()?, "{} was not written: specify a new file", file.display());
         let (owner, passwords) = (FileOwner::of(dir)?, dir.join(PASSWORDS));
         prepare_restore(file, &owner, &options.restore, &mut node).await?;
         if !node.is_witness && node.restored.is_none() {
@@ -399,8 +399,10 @@ pub async fn of_new_cluster(
     } else {
         owner.make_passwords(&dir.join(PASSWORDS))?;
     }
-    owner.make(file, &text).with_context(|| format!("{} is not written, name a new file", file.display()))?;
-    eprintln!("{} is written, for {} of the cluster {}", file.display(), node.name, node.scope);
+    owner
+        .make(file, &text)
+        .with_context(|| format!("{} was not written: specify a new file", file.display()))?;
+    eprintln!("{} was written for {} of the cluster {}", file.display(), node.name, node.scope);
     if !node.is_witness && others.iter().any(|member| !is_local(&member.host)) {
         let names: Vec<&str> = others.iter().map(|member| member.name.as_str()).collect();
         eprintln!(
@@ -431,7 +433,7 @@ async fn prepare_restore(
     let conf = file.with_extension("restore.conf");
     let text = options.conf(repository, &node.data_dir).await?;
     files::remove(&conf)?;
-    owner.make(&conf, &text).with_context(|| format!("{} is not written", conf.display()))?;
+    owner.make(&conf, &text).with_context(|| format!("{} was not written", conf.display()))?;
     options.complete(repository, &conf, node).await.inspect_err(|_| drop(files::remove(&conf)))
 }
 

@@ -64,8 +64,8 @@ pub async fn run(args: &JoinArgs) -> anyhow::Result<i32> {
     if let Some(authority) = &invitation.authority {
         owner.replace_authority(&passwords.join(AUTHORITY_FILE), &Authority::read(authority)?)?;
     }
-    owner.make(&file, &text).with_context(|| format!("{} is not written", file.display()))?;
-    eprintln!("{} is written, for {name}", file.display());
+    owner.make(&file, &text).with_context(|| format!("{} was not written", file.display()))?;
+    eprintln!("{} was written for {name}", file.display());
 
     let unit = super::service_of(&file);
     let start = unit.as_ref().map_or_else(

@@ -96,7 +96,7 @@ impl FileOwner {
     pub(super) fn replace(&self, file: &Path, text: &str) -> anyhow::Result<()> {
         let written =
             files::write(file, format!("{text}\n").as_bytes(), 0o600).and_then(|()| self.change_owner(file));
-        written.with_context(|| format!("{} is not written", file.display()))
+        written.with_context(|| format!("{} was not written", file.display()))
     }
 
     pub(super) fn replace_authority(&self, file: &Path, authority: &Authority) -> anyhow::Result<()> {

@@ -39,7 +39,7 @@ pub fn is_meant(path: Option<&Path>) -> bool {
 /// The problems of the configuration.
 pub fn check(path: Option<&Path>) -> anyhow::Result<i32> {
     load(path)?.warnings.iter().for_each(|warning| println!("{warning}"));
-    println!("the configuration of this witness has no mistakes");
+    println!("the configuration of this witness has no errors");
     Ok(0)
 }
 
@@ -77,7 +77,7 @@ async fn serve(config: &WitnessConfig, path: Option<&Path>) -> anyhow::Result<i3
     systemd::notify(systemd::SystemdState::Ready);
     loop {
         tokio::select! {
-            why = connection.ended() => bail!("the embedded store has ended: {why}"),
+            why = connection.ended() => bail!("the embedded store has stopped: {why}"),
             signal = signals.recv() => match signal {
                 Some(Signal::Reload) => reload(&member, path),
                 Some(Signal::Stop) | None => break,

@@ -100,8 +100,8 @@ fn load(paths: &Paths) -> Result<Vec<StoredApproval>, DataDirError> {
             let aside = paths.beside(&format!(".approvals.damaged-{}", jiff::Timestamp::now().as_second()));
             rename(&path, &aside).map_err(files("putting aside", &path))?;
             tracing::error!(
-                "{} cannot be read ({error}) and was put aside as {}: whatever was asked for or agreed to on this node has to \
-                 be asked for again",
+                "{} cannot be read ({error}) and was put aside as {}: anything asked for or approved on this \
+                 node must be requested again",
                 path.display(),
                 aside.display()
             );

@@ -206,7 +206,7 @@ pub fn warn_if_damaged(paths: &Paths) {
         Ok(AuditVerdict { breaks, .. }) => {
             if let Some(first) = breaks.first() {
                 tracing::error!(
-                    "the audit {} is not as it was written, {first}; nothing is changed in it: keep a copy, and see \
+                    "the audit {} has been altered, {first}; nothing is changed in it: keep a copy, and see \
                      matriarchctl audit verify ({} places in all)",
                     path(paths).display(),
                     breaks.len()

@@ -92,7 +92,11 @@ fn read_entry(path: &Path, name: &str) -> QuarantineEntry {
         has_data,
     };
     if !is_folder(path) {
-        return found("unknown", Some("it is not a folder: the quarantine did not put it there"), Map::new());
+        return found(
+            "unknown",
+            Some("it is not a directory: the quarantine did not put it there"),
+            Map::new(),
+        );
     }
     let ticket = match fs::read(path.join("ticket.json")) {
         Ok(bytes) => serde_json::from_slice::<Map<String, Value>>(&bytes).map_err(|error| error.to_string()),
@@ -129,7 +133,7 @@ fn read_entry(path: &Path, name: &str) -> QuarantineEntry {
             if ticket.contains_key("new_copy") && !has_data {
                 return found("copying", None, ticket);
             }
-            let problem = "its move was begun and not ended: the daemon ends it when it starts";
+            let problem = "its move was interrupted: the daemon completes it at startup";
             found("unfinished", Some(problem), ticket)
         }
         Ok(ticket) if is_folder(&path.join(wal_backup::PART)) => found("fork", None, ticket),

@@ -68,8 +68,8 @@ pub enum DataDirError {
     },
     /// A new data directory needs this path for its WAL or a tablespace, but other files are there.
     #[error(
-        "{} is not empty, and a new data directory needs this place for its log or a tablespace: nothing proves that no other server \
-         uses these files. Look at them, and move them away",
+        "{} is not empty, and a new data directory needs this location for its WAL or a tablespace: nothing \
+         proves that no other server uses these files. Look at them, and move them away",
         path.display()
     )]
     InTheWay {

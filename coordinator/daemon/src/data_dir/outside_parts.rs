@@ -50,7 +50,7 @@ pub fn movable_places(data_dir: &Path) -> Result<Vec<PathBuf>, DataDirError> {
 pub(super) fn why_not_beside(place: &Path) -> Option<String> {
     let parent = place.parent().unwrap_or(place);
     access(parent, Access::WRITE_OK | Access::EXEC_OK).err()?;
-    Some(format!("this user cannot write in {}: make it the owner of that directory", parent.display()))
+    Some(format!("this user cannot write to {}: make it the owner of that directory", parent.display()))
 }
 
 /// Returns a folder of another server in this tablespace. Each major version has its own, such as `PG_15_202209061`.

@@ -394,7 +394,7 @@ mod restore_parts_tests {
         let (dir, paths, entry) = replaced();
         fs::remove_file(paths.data_dir.join("pg_tblspc/16400")).unwrap();
         let error = put_back(&paths, &entry).unwrap_err();
-        assert!(error.to_string().contains("whose place is not known, or taken"), "{error}");
+        assert!(error.to_string().contains("whose location is unknown or occupied"), "{error}");
         symlink(dir.path().join("space"), paths.data_dir.join("pg_tblspc/16400")).unwrap();
         symlink(dir.path().join("theirs"), entry.join("data/pg_tblspc/16401")).unwrap();
         put_back(&paths, &entry).unwrap_err();

@@ -78,7 +78,7 @@ impl RestoredData {
             let free = free_space(place)?;
             ensure!(
                 free >= *bytes,
-                "the copy needs {} MB with matriarch.min_free_space beside {}, and {} MB are free: make room",
+                "the copy needs {} MB with matriarch.min_free_space beside {}, and {} MB are free: free up space",
                 *bytes >> 20,
                 place.display(),
                 free >> 20

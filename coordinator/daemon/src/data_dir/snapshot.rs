@@ -183,7 +183,7 @@ impl SnapshotDriver {
     async fn is_usable(self, subject: &SnapshotSource) -> anyhow::Result<()> {
         let data = &subject.paths.data_dir;
         if self != Self::Command && !outside_links(data)?.is_empty() {
-            anyhow::bail!("tablespaces or the WAL lie outside of the data directory");
+            anyhow::bail!("tablespaces or the WAL are outside the data directory");
         }
         if matches!(self, Self::Subvolume | Self::Reflink) && subject.quarantine.starts_with(data) {
             anyhow::bail!("the quarantine lies within the data directory");
@@ -303,7 +303,7 @@ async fn probe_subvolume(data_dir: &Path, quarantine: &Path) -> anyhow::Result<(
 async fn take_subvolume(subject: &SnapshotSource) -> anyhow::Result<PathBuf> {
     let quarantine = subject.quarantine.clone();
     let entry = run_blocking(move || {
-        let entry = UnfinishedEntry::new(&quarantine, "snapshot", "data", "before a repair wrote over it");
+        let entry = UnfinishedEntry::new(&quarantine, "snapshot", "data", "before a repair overwrote it");
         let entry = entry.map_err(io::Error::other)?;
         // The snapshot creates this directory itself.
         rename::remove_empty(entry.path()).map(|()| entry)
@@ -338,8 +338,7 @@ async fn take_reflink(subject: &SnapshotSource) -> anyhow::Result<PathBuf> {
 
 fn copy_with_reflinks(subject: &SnapshotSource, cancelled: &AtomicBool) -> io::Result<PathBuf> {
     let data_dir = &subject.paths.data_dir;
-    let entry =
-        UnfinishedEntry::new(&subject.quarantine, "snapshot", "data", "before a repair wrote over it");
+    let entry = UnfinishedEntry::new(&subject.quarantine, "snapshot", "data", "before a repair overwrote it");
     let entry = entry.map_err(io::Error::other)?;
     copy_tree(data_dir, entry.path(), cancelled)?;
     fs::set_permissions(entry.path(), fs::metadata(data_dir)?.permissions())?;

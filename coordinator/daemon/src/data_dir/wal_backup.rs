@@ -192,7 +192,7 @@ pub fn resume(paths: &Paths, stopped: &Stopped) -> Result<Option<WalBackup>, Dat
         }
         sync_file_systems(std::slice::from_ref(&wal))
     };
-    put_back().map_err(files("putting back the log of", &paths.data_dir))?;
+    put_back().map_err(files("putting back the WAL of", &paths.data_dir))?;
     Ok(Some(backup))
 }
 

@@ -257,7 +257,7 @@ impl EventDispatcher {
                     Err(error) => {
                         self.saved.clear();
                         self.save_at = Moment::now() + MAX_CHECK_INTERVAL;
-                        self.retries.failed(what, &error, "make room beside the data directory");
+                        self.retries.failed(what, &error, "free up space beside the data directory");
                     }
                 }
             }

@@ -51,8 +51,8 @@ impl EventReceiver {
     /// The name of this work in the list of retries.
     pub fn retry_name(self) -> &'static str {
         match self {
-            Self::Command => "tell events to matriarch.event_command",
-            Self::Webhook => "tell events to matriarch.event_webhook",
+            Self::Command => "send events to matriarch.event_command",
+            Self::Webhook => "send events to matriarch.event_webhook",
         }
     }
 }
@@ -187,7 +187,10 @@ impl EventQueue {
         if queue.len() >= MAX_WAITING
             && let Some(dropped) = queue.pop_front()
         {
-            tracing::error!("{MAX_WAITING} events wait, so this one is not sent: {}", dropped.event.text);
+            tracing::error!(
+                "{MAX_WAITING} events are queued, so this one is not sent: {}",
+                dropped.event.text
+            );
         }
         let due = Moment::default();
         queue.push_back(UnsentEvent { event: event.clone(), tries: 0, due, is_sending: false });
@@ -260,11 +263,11 @@ impl EventQueue {
         let text = match (&reason, seconds) {
             (Some(reason), Some(seconds)) => {
                 format!(
-                    "{me} is the leader of {} now, after {from}: {reason}. It took {seconds:.1} s.",
+                    "{me} is now the leader of {}, replacing {from}: {reason}. It took {seconds:.1} s.",
                     self.scope
                 )
             }
-            _ => format!("{me} is the leader of {} now, after {from}.", self.scope),
+            _ => format!("{me} is now the leader of {}, replacing {from}.", self.scope),
         };
         let kind = if is_planned { "switchover" } else { "failover" };
         let details = json!({
@@ -318,7 +321,7 @@ impl EventQueue {
             NewEvent::new("member_lost", format!("{name}/{at}"), text, json!({"about": name}))
         });
         let new = new.iter().filter(|name| *name != me).map(|name| {
-            let text = format!("{name} is a member of {scope} now.");
+            let text = format!("{name} is now a member of {scope}.");
             NewEvent::new("member_joined", format!("{name}/{at}"), text, json!({"about": name}))
         });
         gone.chain(new).collect()

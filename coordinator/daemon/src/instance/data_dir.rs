@@ -241,11 +241,12 @@ impl FreeSpace {
         let place = paths.data_dir.display();
         if self.is_exhausted() && !before.is_exhausted() {
             tracing::error!(
-                "no room is left where Postgres writes ({place}, or its pg_wal): make room beside the data directory or enlarge its \
-                 volume; matriarchctl quarantine list shows what old copies take. Remove nothing inside the data directory by hand"
+                "Postgres is out of disk space ({place}, or its pg_wal): free up space beside the data directory \
+                 or enlarge its volume; matriarchctl quarantine list shows the size of old copies. Remove nothing \
+                 inside the data directory by hand"
             );
         } else if before.is_exhausted() && !self.is_exhausted() {
-            tracing::info!("there is room again where Postgres writes ({place})");
+            tracing::info!("Postgres has free disk space again ({place})");
         }
     }
 }

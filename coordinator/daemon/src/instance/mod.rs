@@ -50,7 +50,8 @@ const LOGIN_RETRY_DELAY: Duration = Duration::from_secs(2);
 /// Delay before a silent server is tried again.
 const CONNECT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Why the daemon gets no session while the server is busy with other logins.
-const TOO_MANY_LOGINS: &str = "too many clients connect at once (use a connection pool, such as PgBouncer)";
+const TOO_MANY_LOGINS: &str =
+    "too many clients are connecting at once (use a connection pool, such as PgBouncer)";
 
 /// The local Postgres.
 #[derive(Debug, Default)]

@@ -45,7 +45,7 @@ pub async fn setting(context: &JobContext, name: &str) -> Option<String> {
 /// Name of this work in the list of failed tasks.
 const CATCH_UP: &str = "archive what this server wrote as the leader";
 /// Name of the problem that the archive has a gap.
-const NO_GAP: &str = "keep the archive without a hole";
+const NO_GAP: &str = "keep the archive free of gaps";
 
 /// The parameter that limits how much WAL Postgres keeps.
 const WAL_KEEP_SIZE: &str = "wal_keep_size";
@@ -114,7 +114,7 @@ pub async fn archive_backlog(context: &JobContext, mut before: ArchiveBacklog) -
     let mut waiting = match run_blocking(move || unarchived(&list_paths)).await {
         Ok(waiting) => waiting,
         Err(error) => {
-            retries.failed(CATCH_UP, &error, "correct this error of pg_wal; it is tried again automatically");
+            retries.failed(CATCH_UP, &error, "fix this error in pg_wal; it is tried again automatically");
             return (before, false);
         }
     };
@@ -145,12 +145,12 @@ pub async fn archive_backlog(context: &JobContext, mut before: ArchiveBacklog) -
     if !lost.is_empty() {
         let what = format!("{} was never archived, and Postgres has removed it", lost.join(", "));
         tracing::error!(
-            "the archive has a hole that no restore gets past: {what}. Take a new base backup now"
+            "the archive has a gap that no restore can get past: {what}. Take a new base backup now"
         );
         retries.state(
             NO_GAP,
             Some(what),
-            "take a new base backup; the next start of the daemon forgets this",
+            "take a new base backup; restarting the daemon clears this message",
         );
     }
     let restore = setting(context, RESTORE).await;
@@ -167,7 +167,7 @@ pub async fn archive_backlog(context: &JobContext, mut before: ArchiveBacklog) -
             let what = format!("archive_command fails for {} files, from {first} on", left.len());
             if before.is_empty() {
                 tracing::warn!(
-                    "{what}, which this server wrote as the leader: until it succeeds the archive has a hole"
+                    "{what}, which this server wrote as the leader: until it succeeds the archive has a gap"
                 );
             }
             retries.failed(
@@ -178,7 +178,7 @@ pub async fn archive_backlog(context: &JobContext, mut before: ArchiveBacklog) -
             (left, false)
         }
         Err(error) => {
-            retries.failed(CATCH_UP, &error, "correct this error of pg_wal; it is tried again automatically");
+            retries.failed(CATCH_UP, &error, "fix this error in pg_wal; it is tried again automatically");
             (waiting, false)
         }
     }
@@ -219,8 +219,8 @@ pub async fn archive_before_repair(context: &JobContext) -> Result<(), RewindErr
     let left = archive_files(&context.settings.paths, names, &command, restore.as_deref(), || true).await?;
     if let Some(first) = left.first() {
         tracing::warn!(
-            "the archive does not take {} files that only this server has, from {first} on: it has a hole. The quarantine keeps them: archive them \
-             from there, or take a new base backup",
+            "the archive did not accept {} files that only this server has, from {first} on: it has a gap. \
+             The quarantine keeps them: archive them from there, or take a new base backup",
             left.len()
         );
     }
@@ -230,7 +230,7 @@ pub async fn archive_before_repair(context: &JobContext) -> Result<(), RewindErr
 /// Like [`archive_before_repair`], but only logs an error. A damaged data directory must be replaceable.
 pub async fn archive_before_replacement(context: &JobContext) {
     if let Err(error) = archive_before_repair(context).await {
-        tracing::warn!("what only this server has cannot be archived: {error}");
+        tracing::warn!("WAL that only this server has cannot be archived: {error}");
     }
 }
 

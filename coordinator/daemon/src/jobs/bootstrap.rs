@@ -224,7 +224,7 @@ pub async fn recover(context: &JobContext, epoch: Epoch) -> anyhow::Result<()> {
         let target = ConnectTarget { host: format!("/proc/{}/cwd", postmaster.pid()), ..settings.local() };
         let ended = tokio::select! {
             ended = end_of_recovery(context, &target), if pauses => ended?,
-            () = postmaster.exited(), if pauses => anyhow::bail!("the restored server ended before it had recovered. {}", log_tail(context, &postmaster)),
+            () = postmaster.exited(), if pauses => anyhow::bail!("the restored server exited before it had recovered. {}", log_tail(context, &postmaster)),
             else => true,
         };
         context.progress.send_replace(CloneProgress::default());
@@ -284,8 +284,8 @@ async fn end_of_recovery(context: &JobContext, target: &ConnectTarget) -> anyhow
                 is_logged = true;
                 context.progress.send_replace(CloneProgress::begin(ClonePhase::Paused));
                 tracing::warn!(
-                    "the restored server is paused at its recovery target and can be read (psql -h {} -p {} -U {}): to let it go on and \
-                     lead, run SELECT pg_wal_replay_resume() there",
+                    "the restored server is paused at its recovery target and can be read (psql -h {} -p {} \
+                     -U {}): to let it continue and lead, run SELECT pg_wal_replay_resume() there",
                     settings.paths.data_dir.display(),
                     target.port,
                     target.login.user,
@@ -415,7 +415,7 @@ async fn begin(context: &JobContext, what: String) -> anyhow::Result<()> {
 /// Returns its system identifier.
 async fn finish_directory(context: &JobContext) -> anyhow::Result<matriarch_dcs::SystemId> {
     let paths = context.settings.paths.clone();
-    let control = controldata::read(&paths).await.context("it left no data directory of this Postgres")?;
+    let control = controldata::read(&paths).await.context("it left no data directory for this Postgres")?;
     run_blocking(move || {
         conf::restore_copies(&paths).map_err(std::io::Error::other)?;
         let mut places = paths::outside_links(&paths.data_dir)?;

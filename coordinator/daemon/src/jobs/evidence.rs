@@ -249,8 +249,8 @@ pub async fn record_in_store(me: &NodeName, paths: &Paths, dcs: &Dcs, known: Opt
     let head = audit::verify(&text, None).head;
     if known.as_ref().is_some_and(|known| !audit::contains(&text, known)) {
         return tracing::error!(
-            "the audit of this node does not hold the line that the store remembers: lines are missing; see matriarchctl \
-             audit verify"
+            "this node's audit log does not contain the line recorded in the store: lines are missing; see \
+             matriarchctl audit verify"
         );
     }
     if head.number == 0 || known.as_ref() == Some(&head) {
@@ -258,6 +258,6 @@ pub async fn record_in_store(me: &NodeName, paths: &Paths, dcs: &Dcs, known: Opt
     }
     if let Err(error) = dcs.write_audit(me, &head.to_string()).await {
         // The next action sends its own line.
-        tracing::warn!("the store does not remember the audit's last line yet: {error}");
+        tracing::warn!("the audit log's last line is not yet recorded in the store: {error}");
     }
 }

@@ -38,7 +38,9 @@ fn check_dirs_and_port(context: &JobContext) -> anyhow::Result<()> {
     match taken.find(|(key, _)| *key == "postgresql.listen") {
         None => Ok(()),
         Some((key, address)) => {
-            bail!("{key}: {address} is already in use: stop what listens there, or write another port")
+            bail!(
+                "{key}: {address} is already in use: stop the process listening there, or choose another port"
+            )
         }
     }
 }
@@ -254,7 +256,7 @@ async fn free_places(
     .await?;
     for aside in moved {
         tracing::warn!(
-            "{} has the log or a tablespace of a data directory that is gone: remove it if you do not need its data",
+            "{} has the WAL or a tablespace of a data directory that is gone: remove it if you do not need its data",
             aside.display()
         );
     }
@@ -363,7 +365,7 @@ pub(super) async fn retire_of(
         Ok(entry?)
     };
     let entry = with_cluster_lock(context, cluster_lock.as_ref(), work).await?;
-    tracing::warn!("the data directory was moved aside, whole, to {}", entry.display());
+    tracing::warn!("the data directory was moved aside intact to {}", entry.display());
     Ok(JobEffect::DataReplaced)
 }
 

@@ -73,7 +73,7 @@ pub async fn send(context: &JobContext, to: &NodeName, start: Lsn, end: Lsn) -> 
         if replayed > advanced.0 {
             advanced = (replayed, Moment::now());
         }
-        ensure!(Moment::now().since(advanced.1) < STALL_TIMEOUT, "the replay on {to} stays at {replayed}");
+        ensure!(Moment::now().since(advanced.1) < STALL_TIMEOUT, "the replay on {to} is stuck at {replayed}");
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
@@ -99,7 +99,7 @@ async fn send_piece(
     let sealed = key(&context.settings, &context.view)?.seal(&binding(control.system_id, to, &body), bytes);
     body.sealed = sealed.context("the system provides no random numbers")?;
     let answer = context.client.ask("POST", &url, Some(&json!(body)), STALL_TIMEOUT).await?;
-    ensure!(answer.code == 200, "{to} does not take it: {} {}", answer.code, answer.text());
+    ensure!(answer.code == 200, "{to} did not accept it: {} {}", answer.code, answer.text());
     let replayed = answer.headers.get("lsn").and_then(|lsn| lsn.to_str().ok()?.parse().ok());
     Ok(Lsn(replayed.unwrap_or_default()))
 }

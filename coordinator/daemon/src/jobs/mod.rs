@@ -309,7 +309,7 @@ impl JobRunner {
                 }
                 Some(Err(error)) if error.is_panic() => {
                     let Some(job) = self.running.take() else { continue };
-                    let result = Err(anyhow::anyhow!("it panicked; this is a bug of matriarch"));
+                    let result = Err(anyhow::anyhow!("it panicked; this is a bug in matriarch"));
                     return FinishedJob { task: job.task, result };
                 }
                 // The job was cancelled.

@@ -203,7 +203,7 @@ async fn entry_to_undo(context: &JobContext) -> anyhow::Result<String> {
     );
     if let Some(name) = subscriptions::enabled(&session).await?.first() {
         bail!(
-            "the subscription {name} has gone on since the last restore, and would skip these rows: {instead}"
+            "the subscription {name} has advanced since the last restore, and would skip these rows: {instead}"
         );
     }
     Ok(last.entry)
@@ -320,7 +320,7 @@ async fn archive_last(context: &JobContext) -> anyhow::Result<PastRestore> {
 
 /// Waits for the end of the copy's server, and moves the copy into the quarantine.
 async fn quarantine_copy(context: &JobContext) -> anyhow::Result<PathBuf> {
-    let released = context.released_copy.clone().context("the server of the copy still runs")?;
+    let released = context.released_copy.clone().context("the server of the copy is still running")?;
     let mut released = released.map_err(anyhow::Error::msg)?;
     let waited = tokio::time::timeout(STOP_TIMEOUT, released.wait_for(Option::is_some)).await;
     let copy = waited.context("the server of the copy did not stop")?.ok().and_then(|copy| copy.clone());

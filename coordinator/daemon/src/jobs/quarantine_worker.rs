@@ -180,15 +180,17 @@ impl QuarantineWorker {
 }
 
 /// Names of this work in the list of retries, with what the operator can do.
-const ROTATE_LOG: (&str, &str) =
-    ("keep the log of Postgres's starts small", "make room there, or give the file to the user of matriarch");
+const ROTATE_LOG: (&str, &str) = (
+    "keep the Postgres startup log small",
+    "free up space there, or make matriarch's user the owner of the file",
+);
 const READ: (&str, &str) =
-    ("read the quarantine", "give matriarch.quarantine_dir and what is in it to the user of matriarch");
+    ("read the quarantine", "make matriarch's user the owner of matriarch.quarantine_dir and its contents");
 const RESUME: (&str, &str) =
-    ("finish freeing old data directories", "correct this error of the quarantine, or remove that folder");
+    ("finish freeing old data directories", "fix this quarantine error, or remove that directory");
 const SPACE: (&str, &str) = (
     "keep matriarch.min_free_space free beside the old data directories",
-    "make space, for example with matriarchctl quarantine list and purge",
+    "free up space, for example with matriarchctl quarantine list and purge",
 );
 
 /// Notes the result of one part of the maintenance. Logs an error when it is new.
@@ -327,11 +329,11 @@ async fn watch_space(context: &JobContext, space_warned: bool, retries: &Retries
     retries.state(SPACE.0, is_short.then(|| format!("only {free} bytes are free")), SPACE.1);
     if is_short && !space_warned {
         tracing::error!(
-            "only {free} bytes are free where the quarantine is, and matriarch.min_free_space is {wanted}: make space, for example free \
-             old data directories (matriarchctl quarantine list and purge)"
+            "only {free} bytes are free for the quarantine, and matriarch.min_free_space is {wanted}: free \
+             up space, for example by purging old data directories (matriarchctl quarantine list and purge)"
         );
     } else if space_warned && !is_short {
-        tracing::info!("there is space again where the quarantine is");
+        tracing::info!("the quarantine has enough free space again");
     }
     is_short
 }

@@ -61,7 +61,9 @@ pub async fn reclone(
     let obstacle = run_blocking(move || {
         data_dir::check_without_stopping(&paths, &request).map_err(std::io::Error::other)?;
         match has_custom_method {
-            true => Ok(Some("create_replica_methods names commands that fill the place itself")),
+            true => {
+                Ok(Some("create_replica_methods names commands that write directly to the data directory"))
+            }
             false => data_dir::cannot_be_exchanged(&paths, &options),
         }
     });
@@ -178,7 +180,7 @@ async fn exchange(
     evidence::save_audit_position(context).await;
     let entry = exchanged?;
     tracing::warn!(
-        "a new copy has taken the place of the data directory; what was there is whole in {}",
+        "a new copy has replaced the data directory; the old one is kept intact in {}",
         entry.display()
     );
     Ok(JobEffect::DataReplaced)
@@ -256,7 +258,7 @@ pub async fn restore(
     };
     let aside = with_cluster_lock(context, Some(&cluster_lock), work).await?;
     tracing::warn!(
-        "{entry} was put back from the quarantine; what was in its place is whole in {}",
+        "{entry} was put back from the quarantine; the directory it replaced is kept intact in {}",
         aside.display()
     );
     Ok(JobEffect::DataReplaced)

@@ -257,15 +257,15 @@ async fn snapshot(
             Ok(entry)
         }
         Err(error) if own.rewind == RewindPolicy::Snapshot => anyhow::bail!(
-            "the data directory stays as it is: matriarch.rewind asks for a snapshot before anything is written over, and {error}. \
-             Write matriarch.snapshot_command, or matriarch.rewind: saved_wal if a copy of the WAL is enough"
+            "the data directory stays as it is: matriarch.rewind asks for a snapshot before anything is overwritten, and \
+             {error}. Write matriarch.snapshot_command, or matriarch.rewind: saved_wal if a copy of the WAL is enough"
         ),
         Err(error @ SnapshotError::NoDriver(_)) => {
             tracing::debug!("{error}");
             Ok(None)
         }
         Err(error) => {
-            tracing::warn!("there is no snapshot, only the copy of the log: {error}");
+            tracing::warn!("there is no snapshot, only the copy of the WAL: {error}");
             Ok(None)
         }
     }

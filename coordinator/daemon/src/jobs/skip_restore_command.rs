@@ -52,10 +52,10 @@ pub(super) async fn skip_if_unneeded(context: &JobContext, above: Timeline) -> O
         match tokio::time::timeout(time_limit, has_any(paths, &fetch, names)).await {
             Ok(Ok(true)) => return Ok(None),
             Ok(Ok(false)) => {}
-            Ok(Err(error)) => tracing::warn!("{error:#}; the promotion goes on without it"),
+            Ok(Err(error)) => tracing::warn!("{error:#}; the promotion continues without it"),
             Err(_) => tracing::warn!(
-                "the archive has not answered within {} s; the promotion goes on without it, and WAL that only \
-                 the archive has is not replayed",
+                "the archive has not answered within {} s; the promotion continues without it, and WAL that \
+                 only the archive has is not replayed",
                 time_limit.as_secs()
             ),
         }

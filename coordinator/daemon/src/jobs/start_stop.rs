@@ -163,7 +163,7 @@ async fn start(
                 "Postgres does not start with its present settings and runs with those of its last start: correct them with \
                  matriarchctl edit-config. {error:#}"
             );
-            let way_out = "correct them in this node's file or with matriarchctl edit-config; this message ends with the next restart of this member";
+            let way_out = "correct them in this node's file or with matriarchctl edit-config; this message clears at the next restart of this member";
             context.retries.state(NEW_SETTINGS, Some(format!("{error:#}")), way_out);
             Ok(effect)
         }

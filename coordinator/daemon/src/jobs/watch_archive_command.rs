@@ -113,7 +113,7 @@ async fn close_gap(
         let sent = sent?;
         if sent.code != Some(0) {
             // Without `restore_command`, only this refusal says that the archive has the segment.
-            ensure!(fetch.is_none(), "the archive does not take {name}: {}", sent.tail());
+            ensure!(fetch.is_none(), "the archive did not accept {name}: {}", sent.tail());
             break;
         }
         tracing::info!("archived {name}, which the lost leader may not have archived");

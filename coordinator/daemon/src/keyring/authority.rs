@@ -55,7 +55,7 @@ impl Authority {
         let mut certificates = parts.map(|part| format!("{BEGIN_CERTIFICATE}{}\n", part.trim_end()));
         let root = certificates.next().context("it has no certificate")?;
         let (der, id) = (CertificateDer::from_pem_slice(root.as_bytes())?, id(&key));
-        ensure!(der.windows(id.len()).any(|part| part == id.as_bytes()), "matriarch has not made it");
+        ensure!(der.windows(id.len()).any(|part| part == id.as_bytes()), "it was not created by matriarch");
         Ok(Self { key, root, cross: certificates.collect() })
     }
 

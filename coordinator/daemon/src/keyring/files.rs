@@ -99,7 +99,7 @@ pub fn renew(node: &NodeConfig, keyring: &Keyring) -> anyhow::Result<bool> {
     let end = now.saturating_add(config.lifetime).min(Duration::from_secs(u32::MAX.into()));
     let why = match std::fs::read_to_string(&file) {
         Ok(present) if authority.check(&present, &names, now).is_ok() => "the last one is renewed",
-        Ok(_) => "the last one has ended, is damaged, or is of another authority or address",
+        Ok(_) => "the last one has expired, is damaged, or is for another authority or address",
         Err(_) => "there was none",
     };
     write(&file, &(first_line + &authority.issue(node.name.as_str(), &names, end)?), 0o600)?;

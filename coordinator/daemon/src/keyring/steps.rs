@@ -35,7 +35,7 @@ pub async fn next_keyring(context: &JobContext, work: CredentialsChange) -> anyh
     let before = &context.settings.node.keyring.saved;
     ensure!(
         work.step == 0 || before.revision + 1 == work.revision,
-        "no member has the keyring of the step before"
+        "no member has the keyring of the previous step"
     );
     let mut next = Keyring { revision: work.revision, id: random()?, ..before.clone() };
     match work.step().context("this version does not know the step: upgrade it")? {
@@ -225,12 +225,12 @@ fn check_password_files(node: &NodeConfig) -> anyhow::Result<()> {
         let Some(own) = node.keyring.passwords.get(section) else { continue };
         ensure!(
             [old, new].iter().any(|known| own.value.reveal() == *known),
-            "{section}.password differs from that of the leader: write the same on all members"
+            "{section}.password differs from that of the leader: set the same one on all members"
         );
         ensure!(
             own.file.as_deref().is_some_and(files::is_writable),
-            "{section}.password is in no file that matriarch may replace: on each member, write it into a file in a folder \
-             of the user of Postgres, and name that as {section}.password_file instead"
+            "{section}.password is not in a file that matriarch may replace: on each member, write it into a \
+             file in a directory owned by the Postgres user, and name that as {section}.password_file instead"
         );
     }
     if let Some(StoreConfig::Raft(raft)) = &node.store {

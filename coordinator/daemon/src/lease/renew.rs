@@ -357,7 +357,7 @@ impl Renewer {
             Ok(_) => Ok(leadership.epoch()),
             Err(error) => {
                 if matches!(error, RenewError::Lost { .. }) {
-                    self.note_lost("another one wrote the leader key", LostKeyState::Taken);
+                    self.note_lost("another node wrote the leader key", LostKeyState::Taken);
                 }
                 Err(error)
             }
@@ -391,7 +391,7 @@ impl Renewer {
         if self.leadership.is_some() {
             match self.adopt().await {
                 Ok(true) => {}
-                Ok(false) => self.note_lost("another one holds it", LostKeyState::Taken),
+                Ok(false) => self.note_lost("another node holds it", LostKeyState::Taken),
                 Err(error) => {
                     if !self.moving {
                         tracing::warn!(error = %error_chain(&error), "the new ttl is not in force yet; trying again");

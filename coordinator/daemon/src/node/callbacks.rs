@@ -242,7 +242,7 @@ impl RunningCallback {
         if ended == Ok(0)
             && let Some(group) = i32::try_from(self.pid).ok().and_then(Pid::from_raw)
         {
-            tracing::info!("a callback still runs: it is ended for the next one");
+            tracing::info!("a callback is still running: terminating it to run the next one");
             // An error means that the program ended just now.
             let _ = kill_process_group(group, Signal::KILL);
         }

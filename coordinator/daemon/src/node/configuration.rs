@@ -157,7 +157,7 @@ impl Node {
         {
             matriarch_dcs::change_etcd(before, now);
             if before != now {
-                tracing::info!("etcd's settings have changed: every new connection follows them");
+                tracing::info!("etcd's settings have changed: new connections use them");
             }
         }
         let (old, new) = (&before.postgresql.roles, &node.postgresql.roles);
@@ -271,7 +271,7 @@ impl Node {
             Err(error) => {
                 // The next cycle tries again.
                 (self.config.must_apply, self.config.must_reload) = (true, must_reload);
-                let way_out = "make room on its disk, or give the files to the user of matriarch";
+                let way_out = "free up space on its disk, or make matriarch's user the owner of the files";
                 if self.retries.failed_with_new_cause(CONFIGURE, &error, way_out) {
                     tracing::error!("the configuration of Postgres was not written: {error}; {way_out}");
                 }
@@ -318,7 +318,7 @@ impl Node {
                     };
                     let names: Vec<_> = found.iter().map(describe).collect();
                     match names.is_empty() {
-                        true => tracing::info!("no restart is pending any more"),
+                        true => tracing::info!("a restart is no longer pending"),
                         false => tracing::info!("a restart is pending: {}", names.join(", ")),
                     }
                 }
@@ -327,7 +327,7 @@ impl Node {
                     now + now.since(self.config.reloaded_at).clamp(RELOAD_TIME, PENDING_CHECK_INTERVAL);
             }
             Err(error) => {
-                let way_out = "correct what Postgres says; it is tried again automatically";
+                let way_out = "fix the error that Postgres reports; it is tried again automatically";
                 if self.retries.failed_with_new_cause(PENDING_RESTARTS, &error, way_out) {
                     tracing::warn!("pending restarts cannot be read: {error}");
                 }
@@ -370,7 +370,7 @@ impl Node {
                     if self.decisions.log_limit.allows("fit", &text, now) {
                         tracing::warn!("{text}");
                     }
-                    self.retries.failed(FIT, &error, "correct this error of this host's Postgres (bin_dir)");
+                    self.retries.failed(FIT, &error, "fix this error in this host's Postgres (bin_dir)");
                     return;
                 }
             }

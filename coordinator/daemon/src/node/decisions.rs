@@ -337,8 +337,7 @@ const SAVE_STATE: &str = "save its state for the next start";
 const READ_STATE: &str = "read the state that it saved before the restart";
 
 /// What to do if the saved memory cannot be read.
-pub(crate) const UNREADABLE: &str =
-    "give this file to the user of matriarch; if it is damaged and no other member has newer data, delete it";
+pub(crate) const UNREADABLE: &str = "make matriarch's user the owner of this file; if it is damaged and no other member has newer data, delete it";
 
 const FENCER: &str = "run matriarch-fencer";
 
@@ -417,7 +416,7 @@ impl Node {
         self.retries.state(
             LOGIN,
             self.postgres.instance.locked_out(),
-            "correct what the server says, or postgresql.authentication.superuser and run matriarchctl reload; clients are served meanwhile",
+            "fix the reported error, or correct postgresql.authentication.superuser and run matriarchctl reload; clients are served meanwhile",
         );
         self.retries.state(FAILSAFE, self.failsafe.write_error(), "check whether the store takes writes");
         let kill_error = self.lease.state.borrow().kill_error.clone();
@@ -426,7 +425,7 @@ impl Node {
         self.retries.state(
             SAVE_STATE,
             failed.clone(),
-            "make room there, or give the folder to the user of matriarch",
+            "free up space there, or make matriarch's user the owner of the directory",
         );
         self.retries.state(READ_STATE, unreadable.clone(), UNREADABLE);
         let no_fencer = self.lease.state.borrow().no_fencer.clone();
@@ -436,7 +435,7 @@ impl Node {
             "put matriarch-fencer beside matriarch; without it this node does not lead",
         );
         let no_watchdog = self.lease.flags.fencer.without_watchdog();
-        self.retries.state(WATCHDOG, no_watchdog, "correct the section watchdog or the device's owner; while it is required this node does not lead");
+        self.retries.state(WATCHDOG, no_watchdog, "correct the watchdog section or the device's owner; while it is required this node does not lead");
         let no_firewall = self.lease.flags.fencer.without_firewall();
         self.retries.state(FIREWALL, no_firewall, "while it is required this node does not lead");
         let open = why_without_login(
@@ -449,7 +448,7 @@ impl Node {
                 "every client that reaches the REST port may change this cluster and run commands as the server's user: \
                  {cause}; {WAY_OUT}"
             ),
-            (None, true) => tracing::info!("REST takes changes with a login only from now on"),
+            (None, true) => tracing::info!("the REST API now requires a login for changes"),
             _ => {}
         }
         self.retries.state(REST, open, WAY_OUT);
@@ -483,12 +482,12 @@ fn advice(task: &Task) -> &'static str {
             "correct the cause; it is tried again automatically; matriarchctl reinit makes a new copy"
         }
         Task::Initdb | Task::FirstStart { .. } | Task::CloneRemote => {
-            "correct the cause in the section bootstrap or on this host, and start the daemon again"
+            "correct the cause in the bootstrap section or on this host, and start the daemon again"
         }
         Task::StartStandby { .. } | Task::RestartInPlace { .. } => {
-            "correct what Postgres's log says; a value from ALTER SYSTEM is in postgresql.auto.conf of the data directory, and wins over the settings; it is tried again automatically"
+            "fix the error in the Postgres log; a value from ALTER SYSTEM is in postgresql.auto.conf of the data directory, and overrides the settings; it is tried again automatically"
         }
-        _ => "correct what Postgres's log says; it is tried again automatically",
+        _ => "fix the error in the Postgres log; it is tried again automatically",
     }
 }
 
@@ -570,9 +569,9 @@ mod log_decision_tests {
 
     #[test]
     fn the_summary_of_a_log_is_its_fatal_line() {
-        let failure = "Postgres ended while starting. Its log says:\n2026-12-18 02:00:01 UTC [7] LOG:  starting\n\
+        let failure = "Postgres exited during startup. Its log says:\n2026-12-18 02:00:01 UTC [7] LOG:  starting\n\
                        2026-12-18 02:00:02 UTC [7] FATAL:  could not bind\n2026-12-18 02:00:02 UTC [7] LOG:  shut down";
-        assert_eq!(summary(failure), "Postgres ended while starting. Its log says: FATAL:  could not bind");
+        assert_eq!(summary(failure), "Postgres exited during startup. Its log says: FATAL:  could not bind");
         assert_eq!(summary("no room"), "no room");
     }
 

@@ -21,7 +21,7 @@ use crate::node::{Node, timeline_history};
 use crate::settings::source;
 
 /// Name of this work in the list of retries.
-const STEPS: &str = "do what it decided";
+const STEPS: &str = "carry out its decision";
 /// Delay before a failed step is tried again.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// How long a leader waits for one step. A write to the store may still succeed after that.
@@ -88,7 +88,7 @@ impl Node {
                 () = expired, if leads => "the leader lease has run out",
                 () = tokio::time::sleep(STEP_TIMEOUT), if leads => "it takes too long",
                 () = probe.until_hung(&settings), if needs_disk && !leads => "the disk does not answer",
-                () = ended => "Postgres has ended",
+                () = ended => "Postgres has exited",
             }
         }
     }
@@ -163,7 +163,7 @@ impl Node {
                     bail!("the leader key, the sync record or the settings have changed: looking again");
                 }
                 let why = match sync {
-                    Some(_) => "its host does not answer, and enough standbys are here to go on",
+                    Some(_) => "its host does not answer, and enough standbys are available to continue",
                     None => "its daemon does not act, and its fencer has killed Postgres",
                 };
                 tracing::warn!("deleted the leader key of {}: {why}", leader.name);
@@ -384,7 +384,7 @@ impl Node {
     /// Changes the upstream server, without a restart if possible.
     async fn follow(&mut self, upstream: Option<&Upstream>) -> anyhow::Result<()> {
         let settings = Arc::clone(&self.config.settings);
-        let postmaster = self.postgres.instance.postmaster().context("no postmaster runs")?;
+        let postmaster = self.postgres.instance.postmaster().context("no postmaster is running")?;
         if let Some(upstream) = upstream {
             let logins = settings.logins(upstream);
             let file = settings.paths.pgpass.clone();
@@ -467,7 +467,9 @@ impl Node {
         {
             let held = self.lease.state.borrow().held.context("this node does not lead")?;
             if !self.store.dcs.write_history(&rows, held.epoch).await? {
-                bail!("the leader key is not of this epoch any more: the history is its leader's to write");
+                bail!(
+                    "the leader key is no longer from this epoch: only the current leader may write the history"
+                );
             }
         }
         Ok(())
@@ -493,8 +495,8 @@ impl Node {
         let reply = match reply {
             RequestReply::ConditionsNotMet if unfiltered => CommandReply::text(
                 503,
-                "there is no running Postgres to restart: it is started by itself as soon as it may be, and matriarchctl why \
-                 says what it waits for",
+                "there is no running Postgres to restart: it is started automatically as soon as possible, \
+                 and matriarchctl why says what it waits for",
             ),
             RequestReply::ConditionsNotMet => CommandReply::text(503, "restart conditions are not satisfied"),
             RequestReply::Busy => {

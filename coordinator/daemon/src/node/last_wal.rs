@@ -35,7 +35,7 @@ impl Node {
         let view = self.store.watched.borrow().view.clone().unwrap_or_default();
         ensure!(
             view.leader.as_ref().is_some_and(|key| key.epoch == body.epoch),
-            "that leader is not the present one"
+            "that leader is not the current one"
         );
         let standby = instance.last_status().map(|(_, status)| status).filter(|status| status.in_recovery);
         let (status, postmaster) = standby.zip(instance.postmaster()).context("no standby runs here")?;
@@ -43,8 +43,8 @@ impl Node {
         ensure!(status.timeline == timeline, "this standby is on timeline {}", status.timeline);
         let bytes =
             key(settings, &view)?.open(&binding(status.system_id, &settings.node.name, body), &body.sealed);
-        let bytes = bytes
-            .context("it cannot be decrypted: the members need the same password of the replication user")?;
+        let bytes =
+            bytes.context("it cannot be decrypted: the members need the same replication password")?;
         let (replayed, startup) = (status.standby.replayed, status.activity.startup);
         let is_complete = start.0.saturating_add(bytes.len() as u64) >= end.0;
         // Replay waits for the WAL receiver, which may not notice for a minute that its server is gone.

@@ -107,7 +107,7 @@ impl LocalPostgres {
     }
 }
 
-const NOT_KNOWN: &str = "where the log of the stopped server ends is not known";
+const NOT_KNOWN: &str = "the end of the stopped server's WAL is not known";
 
 /// The time when the server ended, and if this node leads.
 type ServerStop = (Moment, bool);

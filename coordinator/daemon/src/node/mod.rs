@@ -248,7 +248,7 @@ impl Node {
     /// node may not step down in time.
     async fn task_ended(&mut self, part: &str) {
         tracing::error!(
-            "{part} has ended, which is a bug of matriarch: the daemon ends and must be restarted"
+            "{part} has stopped, which is a bug in matriarch: the daemon exits and must be restarted"
         );
         self.lease.flags.disarm_by_force(&self.config.settings.paths).await;
         self.requests.exit_code = Some(1);
@@ -257,7 +257,7 @@ impl Node {
     /// The embedded store has ended. Stop Postgres and exit, because this node cannot renew its
     /// lease.
     async fn embedded_store_ended(&mut self, why: &str) {
-        tracing::error!(target: log::CRITICAL, "the embedded store has ended in this process, so the daemon ends: {why}");
+        tracing::error!(target: log::CRITICAL, "the embedded store has stopped in this process, so the daemon exits: {why}");
         self.lease.flags.disarm_by_force(&self.config.settings.paths).await;
         self.requests.exit_code = Some(1);
     }
@@ -322,13 +322,13 @@ impl Node {
                 self.task_ended("the lease thread").await;
             },
             Some(_) = self.requests.waiting_clients.join_next() => {}
-            Some(_) = self.background.tasks.join_next() => self.task_ended("a part beside the loop").await,
+            Some(_) = self.background.tasks.join_next() => self.task_ended("a background task").await,
             why = self.store.connection.ended() => self.embedded_store_ended(&why).await,
             () = self.publisher.writes.written() => {}
             () = self.postgres.instance.exited() => {
                 let expected = self.jobs.expects_end();
                 if !expected {
-                    tracing::error!("the postmaster has ended on its own");
+                    tracing::error!("the postmaster exited unexpectedly");
                     // In a pause nothing starts it again, so clients must not wait.
                     if !self.config.settings.cluster.pause {
                         self.pgbouncers.note_crash();
@@ -429,7 +429,7 @@ impl Node {
         };
         self.note_job(&done.task, failure.as_deref());
         match &stop_refused {
-            Some(why) => tracing::error!("Postgres was not stopped and runs on: {why}"),
+            Some(why) => tracing::error!("Postgres was not stopped and is still running: {why}"),
             None if failure.is_none() => self.call_back_end(&done.task),
             None => {}
         }

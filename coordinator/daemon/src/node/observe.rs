@@ -357,7 +357,7 @@ impl Node {
             let cleared = run_blocking(move || UnfinishedWork::Rewind.clear(&paths));
             // If the disk hangs, the removal continues in the background.
             if let Ok(Err(error)) = tokio::time::timeout(MARKER_REMOVAL_TIMEOUT, cleared).await {
-                tracing::warn!("the mark of the rewind stays: {error}");
+                tracing::warn!("the rewind marker was not removed: {error}");
             }
         }
     }

@@ -112,7 +112,7 @@ impl Peers {
                 };
                 self.note(name, Peer { asked, answer });
             }
-            Some(Err(error)) => tracing::error!(%error, "a question to a member panicked"),
+            Some(Err(error)) => tracing::error!(%error, "a request to a member panicked"),
             None => std::future::pending().await,
         }
     }

@@ -193,7 +193,7 @@ impl SlotRetries {
         let cause = error.to_string();
         let before = list.get(&what);
         if before.is_none_or(|before| before.cause != cause) {
-            tracing::warn!("this node has not managed to {what}, and tries again: {cause}");
+            tracing::warn!("this node could not {what} and will retry: {cause}");
         }
         let tries = before.map_or(0, |before| before.tries).saturating_add(1);
         let pause = Duration::from_secs(1 << tries.min(6)).min(MAX_RETRY_DELAY);

@@ -84,7 +84,7 @@ impl Node {
             RestCommand::LeaveRunning => {
                 self.lengthen_lease().await;
                 self.begin_shutdown(RequestedAction::LeaveRunning);
-                CommandReply::text(202, "the daemon ends, Postgres goes on")
+                CommandReply::text(202, "the daemon is exiting, Postgres keeps running")
             }
             other => CommandReply::text(501, format!("{other:?} is not for the node's loop")),
         };
@@ -271,7 +271,7 @@ impl ReinitChecks {
                 Ok(Ok(())) => ReinitCheck::Given,
                 Ok(Err(error)) => ReinitCheck::Refused(format!("{error:#}")),
                 Err(_) => ReinitCheck::Refused(format!(
-                    "the check if this copy may be removed did not end within {} s; ask again",
+                    "the check whether this copy may be removed did not finish within {} s; ask again",
                     TIMEOUT.as_secs()
                 )),
             };

@@ -141,7 +141,7 @@ async fn read(context: &JobContext, last: &Statistics, counts_rows: bool) -> Sta
     let mut stats = Statistics { rows: last.rows.clone(), ..from_files.await.unwrap_or_default() };
     let now = matriarch_api::wall_clock::unix_time();
     let ended = stats.certificates.iter().find(|(_, end)| **end < now);
-    let cause = ended.map(|(file, _)| format!("the certificate in {file} has ended"));
+    let cause = ended.map(|(file, _)| format!("the certificate in {file} has expired"));
     let way_out = "replace it and reload, or correct the clock";
     if context.retries.alarm("use a valid certificate", cause.clone(), way_out) {
         tracing::error!("{}: {way_out}", cause.unwrap_or_default());

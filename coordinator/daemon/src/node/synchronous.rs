@@ -95,7 +95,7 @@ impl Node {
 
     /// Sets `synchronous_standby_names` and waits until the server uses it.
     pub(crate) async fn set_standby_names(&mut self, names: &str) -> anyhow::Result<()> {
-        let postmaster = self.postgres.instance.postmaster().context("no postmaster runs")?;
+        let postmaster = self.postgres.instance.postmaster().context("no postmaster is running")?;
         let session = self.postgres.instance.session().context("Postgres does not answer")?;
         let mut conf = self.config.settings.primary_conf();
         conf.kept.remove(STANDBY_NAMES);
@@ -121,7 +121,7 @@ impl Node {
         match tokio::time::timeout(APPLY_TIMEOUT, applied).await {
             Ok(done) => done?,
             Err(_) => bail!(
-                "the server does not take it over; ALTER SYSTEM RESET synchronous_standby_names if that was used to set it"
+                "the server has not applied it; ALTER SYSTEM RESET synchronous_standby_names if that was used to set it"
             ),
         }
         if let Err(error) = session.simple(REQUEST_REPLIES).await {

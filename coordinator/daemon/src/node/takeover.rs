@@ -307,7 +307,7 @@ fn configured_elsewhere(settings: &Settings, file: &Path) -> Option<String> {
 
 fn missing(role: &Credentials, rights: &str) -> String {
     format!(
-        "the role {} is missing: matriarch makes it when it takes the server over, else CREATE ROLE {} {rights} PASSWORD '...'",
+        "the role {} is missing: matriarch creates it when it takes the server over, else CREATE ROLE {} {rights} PASSWORD '...'",
         role.username,
         identifier(&role.username)
     )
@@ -389,14 +389,14 @@ pub async fn create_missing_roles(settings: &Settings) {
         if role(&session, &replication.username).await?.is_none() {
             let (name, password) = (&replication.username, replication.password.as_ref());
             initdb::create_or_alter_role(&session, name, password, &["REPLICATION"]).await?;
-            tracing::info!("made the role {name}, which the server did not have");
+            tracing::info!("created the role {name}, which the server did not have");
         }
         if let Some(rewind) = &postgresql.roles.rewind
             && role(&session, &rewind.username).await?.is_none()
         {
             initdb::create_or_alter_role(&session, &rewind.username, rewind.password.as_ref(), &[]).await?;
             initdb::grant_rewind(&session, &rewind.username).await?;
-            tracing::info!("made the role {}, which the server did not have", rewind.username);
+            tracing::info!("created the role {}, which the server did not have", rewind.username);
         }
         Ok::<_, QueryError>(())
     };

@@ -139,7 +139,7 @@ impl Node {
         let (why, way_out) = match why.as_str() {
             _ if is_paused => ("its replay is paused", "run select pg_wal_replay_resume() on this member"),
             why if why.contains("has already been removed") => (why, "matriarchctl reinit makes a new copy"),
-            why => (why, "correct what that line says; pg_hba.conf and max_wal_senders are the leader's"),
+            why => (why, "fix the error in that line; pg_hba.conf and max_wal_senders are the leader's"),
         };
         self.retries.state_since(RECEIVE, why, way_out, since);
     }

@@ -388,7 +388,7 @@ impl PgBouncerLink {
         let written = self.member_files.as_ref().and_then(|_| self.members.get(me));
         let wrong =
             ours.find(|(_, place)| written.map_or_else(|| others.contains(place), |own| own != place));
-        Ok(wrong.map(|(name, (host, _))| format!("its database {name} leads to {host}")))
+        Ok(wrong.map(|(name, (host, _))| format!("its database {name} points to {host}")))
     }
 
     /// Makes PgBouncer log in at once, also if its last login has failed. `check_pause` restores its own delay.
@@ -520,11 +520,14 @@ impl PgBouncerLink {
             return Ok(());
         }
         if current.server == LocalServerRole::Primary && self.points_here {
-            tracing::warn!("PgBouncer at {} was paused without a reason: its clients go on", self.address);
+            tracing::warn!(
+                "PgBouncer at {} was paused without a reason: its clients are resumed",
+                self.address
+            );
         } else {
             if self.has_paused_too_late(&current) {
                 tracing::info!(
-                    "another member is the primary now: clients of PgBouncer at {} go on",
+                    "another member is the primary now: clients of PgBouncer at {} are resumed",
                     self.address
                 );
             } else {
@@ -539,7 +542,7 @@ impl PgBouncerLink {
             if let Some((name, address)) = leader
                 && let Err(error) = self.set_address(console, &name, &address).await
             {
-                self.warn(&format!("PgBouncer at {} may lead to an old primary: {error:#}", self.address));
+                self.warn(&format!("PgBouncer at {} may point to an old primary: {error:#}", self.address));
             }
             self.pause.was_requested = true;
         }

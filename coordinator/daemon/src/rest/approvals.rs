@@ -132,7 +132,7 @@ impl CommandRunner {
             (Some(_), Some(_)) => {
                 return Err(CommandReply::text(
                     400,
-                    format!("{act} is about this node's own: leave object out"),
+                    format!("{act} applies to this node itself: omit object"),
                 ));
             }
             _ => {
@@ -271,7 +271,7 @@ impl CommandRunner {
                 Ok(format!("deletion protection is off here for {minutes} minutes"))
             }
             ProtectedAction::Lose => Ok(format!(
-                "what only this data directory has may go into the quarantine with it: within {minutes} minutes, by matriarchctl reinit"
+                "this data directory may be quarantined with data that exists nowhere else: within {minutes} minutes, by matriarchctl reinit"
             )),
             ProtectedAction::Forget => {
                 let who = json!({"by": [name(&request.requester), name(by)], "why": request.reason});

@@ -45,7 +45,7 @@ impl SecretTask {
                     Some(secret) if known.as_ref() != Some(secret) => {
                         if known.is_some() {
                             tracing::info!(
-                                "the secret of the members was replaced: only the new one opens REST"
+                                "the secret of the members was replaced: the REST API accepts only the new one"
                             );
                         }
                         self.apply(secret).await;
@@ -89,7 +89,7 @@ impl SecretTask {
         self.retries.state(
             FILE,
             failed,
-            "give its folder to the user of matriarch, or set restapi.authentication",
+            "make matriarch's user the owner of its directory, or set restapi.authentication",
         );
     }
 }

@@ -162,7 +162,7 @@ impl CommandRunner {
             }
             Ok(true) => CommandReply::text(
                 200,
-                "the request for a switchover was deleted; one that has begun goes on",
+                "the request for a switchover was deleted; one that has already begun continues",
             ),
             Ok(false) => CommandReply::text(409, ""),
             Err(error) => unreachable_store(&error),
@@ -550,7 +550,7 @@ mod tests {
         // A request without a schedule waits for a checkpoint, which can take long.
         fixture.put("failover", r#"{"leader": "a", "member": "b"}"#);
         let (code, said) = fixture.reply(RestCommand::CancelSwitchover).await;
-        assert!(code == 200 && said.contains("one that has begun goes on"), "{said}");
+        assert!(code == 200 && said.contains("one that has already begun continues"), "{said}");
         assert_eq!(fixture.reply(RestCommand::CancelSwitchover).await, none);
     }
 

@@ -431,15 +431,15 @@ pub fn hba_refusal(settings: &Settings, conf: &Conf, alone: bool) -> Option<Stri
             None => format!("local all {role} peer"),
         };
         return Some(format!(
-            "postgresql.pg_hba does not let {role} in, the role of matriarch itself: add a line such as \"{line}\""
+            "postgresql.pg_hba does not allow connections by {role}, matriarch's own role: add a line such as \"{line}\""
         ));
     }
     let allows_standbys =
         alone || conf.hba.iter().any(|lines| lines.contains("replication") || lines.contains("include"));
     (!allows_standbys).then(|| {
         format!(
-            "postgresql.pg_hba lets no standby in: add a line such as \"host replication {replication} 10.0.0.0/8 \
-             scram-sha-256\""
+            "postgresql.pg_hba allows no replication connections: add a line such as \"host replication \
+             {replication} 10.0.0.0/8 scram-sha-256\""
         )
     })
 }

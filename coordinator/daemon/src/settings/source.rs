@@ -199,8 +199,8 @@ fn keep_log(before: &NodeConfig, node: &mut NodeConfig) -> Option<String> {
     let kept = LogConfig { level, deduplicate_heartbeats, ..before.log.clone() };
     let is_refused = std::mem::replace(&mut node.log, kept.clone()) != kept;
     is_refused.then(|| {
-        "of the section log only level and deduplicate_heartbeat_logs change while the daemon runs: the rest stays as it \
-         is until the daemon is restarted"
+        "in the log section, only level and deduplicate_heartbeat_logs can change while the daemon runs: the \
+         rest stays as it is until the daemon is restarted"
             .to_owned()
     })
 }
@@ -263,7 +263,7 @@ fn describe_changes(old: &RaftConfig, new: &RaftConfig) -> String {
     ];
     let keys: Vec<&str> = keys.into_iter().filter(|(_, differs)| *differs).map(|(key, _)| key).collect();
     let members = match keys.contains(&"partner_addrs") {
-        true => "; the store's members change by matriarchctl store add and store remove alone",
+        true => "; the store's members change only through matriarchctl store add and store remove",
         false => "",
     };
     format!(

@@ -41,7 +41,7 @@ pub fn lock(paths: &Paths) -> anyhow::Result<File> {
             // Needed only for the message.
             let _ = file.read_to_string(&mut holder);
             bail!(
-                "another matriarch (process {}) works on the data directory {}: stop it, or give this node a \
+                "another matriarch (process {}) is using the data directory {}: stop it, or give this node a \
                  data directory of its own",
                 holder.trim(),
                 paths.data_dir.display()
@@ -101,7 +101,10 @@ pub async fn clean_up(paths: &Paths, quarantine: &Path, me: &NodeName) -> anyhow
     });
     if let Err(error) = removed.await {
         // A later initdb or clone tries again.
-        tracing::warn!("what an interrupted initdb or clone left stays for now: {}", error_chain(&error));
+        tracing::warn!(
+            "the leftovers of an interrupted initdb or clone are kept for now: {}",
+            error_chain(&error)
+        );
     }
     Ok(())
 }

@@ -74,7 +74,9 @@ pub async fn answer_health_checks(lease_end: Moment, config: Option<&Path>) -> a
     let port = io::stdin().as_fd().try_clone_to_owned()?;
     let listener = TcpListener::from(port.try_clone()?);
     listener.local_addr().context("only the daemon starts this command")?;
-    let FoundProcesses::Running(postmaster) = process::find(&paths)? else { bail!("Postgres does not run") };
+    let FoundProcesses::Running(postmaster) = process::find(&paths)? else {
+        bail!("Postgres is not running")
+    };
     let (_folder, socket) = FencerLaunch::new(&paths)?.socket_path(SOCKET)?;
     files::remove(&socket)?;
     let next_daemon = UnixListener::bind(&socket)?;

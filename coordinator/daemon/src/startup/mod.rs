@@ -103,7 +103,7 @@ async fn run_daemon(loaded: LoadedConfig, source: ConfigSource) -> anyhow::Resul
     if node.keyring.file.exists() {
         node = Arc::new(source.load().map_err(|problems| anyhow::anyhow!("{problems}"))?.node);
     }
-    let launch = FencerLaunch::new(&paths).context("finding the folder of this program")?;
+    let launch = FencerLaunch::new(&paths).context("finding the directory of this program")?;
     let (health_checks, kept_port) = HealthCheckProcess::connect(
         &launch,
         &matriarch_api::server::ServerSettings::from(&node.restapi).listen,
@@ -119,7 +119,7 @@ async fn run_daemon(loaded: LoadedConfig, source: ConfigSource) -> anyhow::Resul
     let is_new = crate::node::takeover::is_new(&paths, &node.scope);
     if is_new {
         tracing::info!(
-            "Postgres is already running here: it goes on as it is until this node can lead with it"
+            "Postgres is already running here: it is left as it is until this node can lead with it"
         );
     } else {
         crate::node::takeover::disable_debian_service(paths.clone()).await;
@@ -137,7 +137,7 @@ async fn run_daemon(loaded: LoadedConfig, source: ConfigSource) -> anyhow::Resul
                 wait_for_store::stop_primary(
                     &paths,
                     &node.scope,
-                    "the daemon ends and cannot lead",
+                    "the daemon is exiting and cannot lead",
                     &retries,
                 )
                 .await;
@@ -326,7 +326,7 @@ async fn start_lease_thread(
         ttl: settings.cluster.ttl,
         time_limit: settings.cluster.retry_timeout,
         paths: settings.paths.clone(),
-        fencer: FencerLaunch::new(&settings.paths).context("finding the folder of this program")?,
+        fencer: FencerLaunch::new(&settings.paths).context("finding the directory of this program")?,
     };
     let lease = LeaseHandle::start(terms, fencer)?;
     lease.wait_for_fencer(FENCER_TIMEOUT).await;
@@ -441,7 +441,7 @@ async fn run_node(node: Node, flags: &LeaseFlags, paths: Paths) -> i32 {
     let code = match running.join_next().await {
         Some(Ok(code)) => code,
         _ => {
-            tracing::error!("the node's loop panicked, which is a bug of matriarch: the daemon ends");
+            tracing::error!("the node's loop panicked, which is a bug in matriarch: the daemon exits");
             flags.disarm_by_force(&paths).await;
             1
         }

@@ -60,7 +60,7 @@ pub(super) async fn wait(
         let reply = tokio::select! {
             reached = &mut trying => {
                 if reached.is_err() && grace_end.is_some() {
-                    stop_primary(&paths, &scope, "the daemon ends and cannot lead", retries).await;
+                    stop_primary(&paths, &scope, "the daemon is exiting and cannot lead", retries).await;
                 }
                 return reached.map(Some);
             }
@@ -78,7 +78,7 @@ pub(super) async fn wait(
             signal = checks.signals.recv() => {
                 if signal != Some(Signal::Reload) {
                     if grace_end.is_some() {
-                        stop_primary(&paths, &scope, "the daemon ends and cannot hand over", retries).await;
+                        stop_primary(&paths, &scope, "the daemon is exiting and cannot hand over", retries).await;
                     }
                     return Ok(None);
                 }
@@ -184,8 +184,8 @@ async fn try_once(
     };
     let (dcs, view) = asked.await.map_err(|error| match error {
         StoreError::Auth(why) if why.contains("permission denied") => StoreObstacle::Permanent(format!(
-            "{store} lets this node in, and does not let it read its cluster's keys ({why}): give the user of the section {section} \
-             the rights (etcdctl role grant-permission ROLE --prefix=true readwrite {})",
+            "{store} accepts this node's login, but does not let it read its cluster's keys ({why}): give the user \
+             of the section {section} the rights (etcdctl role grant-permission ROLE --prefix=true readwrite {})",
             keys.prefix()
         )),
         StoreError::Auth(why) => StoreObstacle::Permanent(format!(

@@ -87,7 +87,10 @@ fn logins_are_tried_before_a_takeover() {
             0,
         );
         let found = takeover::check_logins(&closed).await.obstacles;
-        assert!(found.iter().any(|one| one.contains("pg_hba does not let admin in")), "{found:?}");
+        assert!(
+            found.iter().any(|one| one.contains("pg_hba does not allow connections by admin")),
+            "{found:?}"
+        );
 
         session.simple("CREATE ROLE replicator LOGIN").await.unwrap();
         let found = takeover::check_logins(&right).await;

@@ -40,7 +40,7 @@ pub fn install(place: &InstallRoot, config: &Path) -> anyhow::Result<ExitCode> {
     for (path, text, mode) in files.into_iter().chain([node_file]) {
         write_atomically(&path, &text, mode).with_context(|| format!("write {}", path.display()))?;
     }
-    println!("{} of {} is guarded in every login shell that begins from now on", node.name, node.scope);
+    println!("{} of {} is guarded in every new login shell", node.name, node.scope);
     if node.closed {
         println!(
             "its REST interface answers only clients with a certificate, and the prompt has none: its role will be shown as UNKNOWN"

@@ -23,7 +23,7 @@ use crate::paths::InstallRoot;
 
 const USAGE: &str = "\
 Usage: matriarch guard install CONFIG [--root DIR]   guard the shells of this host for the node of CONFIG
-       matriarch guard remove [--root DIR]           take away all that install has put in place
+       matriarch guard remove [--root DIR]           remove everything that install has set up
        matriarch guard status [--root DIR]           what is in force, and what each layer does not stop
        matriarch shell CONFIG [COMMAND...]           a shell in which nothing of the node's data can be removed";
 
@@ -39,7 +39,7 @@ fn main() -> ExitCode {
 
 fn run(mut arguments: Vec<OsString>) -> anyhow::Result<ExitCode> {
     if arguments.is_empty() {
-        bail!("say what to do\n{USAGE}");
+        bail!("no command given\n{USAGE}");
     }
     let verb = arguments.remove(0);
     if verb == "shell" {
@@ -68,6 +68,6 @@ fn run(mut arguments: Vec<OsString>) -> anyhow::Result<ExitCode> {
             println!("{USAGE}");
             Ok(ExitCode::SUCCESS)
         }
-        _ => bail!("that is not a command of the guard\n{USAGE}"),
+        _ => bail!("unknown guard command\n{USAGE}"),
     }
 }

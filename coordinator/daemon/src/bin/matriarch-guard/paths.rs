@@ -30,7 +30,7 @@ impl InstallRoot {
         let Some(at) = at else { return Ok(Self { root: PathBuf::from("/") }) };
         arguments.remove(at);
         let given = (at < arguments.len()).then(|| PathBuf::from(arguments.remove(at)));
-        let given = given.context("--root needs a folder")?;
+        let given = given.context("--root needs a directory")?;
         let root = given.canonicalize().with_context(|| format!("--root {}", given.display()))?;
         Ok(Self { root })
     }

@@ -93,7 +93,7 @@ pub fn banner(place: &InstallRoot) -> String {
         let advice = match role {
             ReportedRole::Primary => "takes every write of the cluster; its data cannot be replaced",
             ReportedRole::Replica => {
-                "follows the primary; to replace its data by a new copy, run matriarchctl reinit, never rm"
+                "follows the primary; to replace its data with a new copy, run matriarchctl reinit, never rm"
             }
             ReportedRole::Unknown => {
                 "its daemon does not report its role: treat it as the PRIMARY, see matriarchctl list"

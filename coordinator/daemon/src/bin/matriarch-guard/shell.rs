@@ -67,8 +67,8 @@ fn login(node: &GuardedNode) -> Command {
     let shell = PathBuf::from(std::env::var_os("SHELL").unwrap_or_else(|| "/bin/sh".into()));
     let name = shell.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
     eprintln!(
-        "Nothing of {name} of {scope} can be written or removed in this shell, also not by root. To replace a replica's data by a new copy, run: \
-         matriarchctl reinit {scope} NAME",
+        "Nothing of {name} of {scope} can be written or removed in this shell, not even by root. To replace \
+         a replica's data with a new copy, run: matriarchctl reinit {scope} NAME",
         name = node.name,
         scope = node.scope
     );
@@ -92,7 +92,7 @@ fn protected_paths(node: &GuardedNode) -> anyhow::Result<Vec<PathBuf>> {
     }
     if real.is_empty() {
         bail!(
-            "matriarch shell does not start: there is neither {} nor a folder for it",
+            "matriarch shell does not start: there is neither {} nor a directory for it",
             node.data_dir.display()
         );
     }

@@ -42,7 +42,7 @@ pub fn run(place: &InstallRoot, tool: &OsStr, given: &[OsString]) -> ExitCode {
         if tool == "mv" { check_mv(&parsed, &protected) } else { check_rm(&parsed.operands, &protected) };
     if let Some((operand, protected)) = refusal {
         eprintln!(
-            "{}: refused: {} is, holds or lies in {} {}; nothing was changed. Use `{}` instead",
+            "{}: refused: {} is, contains or is inside {} {}; nothing was changed. Use `{}` instead",
             tool.display(),
             operand.display(),
             protected.what,

@@ -69,10 +69,10 @@ fn evaluate(catalog: &BackupCatalog, now: u64) -> Vec<DoctorFinding> {
     let damage = catalog.damage();
     let backup = match catalog.backups.last() {
         _ if catalog.other_error().is_some() => problem(format!(
-            "the backups fail: {}. After the repair, run matriarchctl backup check",
+            "backups are failing: {}. After the repair, run matriarchctl backup check",
             catalog.error
         )),
-        None => warning("the leader knows no backup yet: run matriarchctl backup run"),
+        None => warning("the leader does not know of any backup yet: run matriarchctl backup run"),
         Some(last) if now > last.stop + BACKUP_LATE => {
             warning(format!("the last backup is {} hours old: run matriarchctl backup run", hours(last.stop)))
         }

@@ -31,7 +31,7 @@ pub(super) async fn check_store(
     node: &NodeConfig,
 ) -> (Option<ClusterView>, Option<Vec<Address>>, DoctorFinding) {
     let Some(store) = &node.store else {
-        let message = "the configuration names no store: write raft: or etcd3:, or matriarch: {single: true} for a node alone";
+        let message = "the configuration names no store: write raft: or etcd3:, or matriarch: {single: true} for a standalone node";
         return (None, None, problem(message));
     };
     let connection = StoreConnection::Network(Box::new(store.clone()));
@@ -107,7 +107,7 @@ pub(super) async fn check_unmanaged_server(
             "Postgres takes writes here without a daemon, and another member may be the leader: stop it, or start matriarch",
         ),
         _ => warning(
-            "the server runs without a daemon: start matriarch, which goes on with it, or stop the server",
+            "the server runs without a daemon: start matriarch, which takes it over, or stop the server",
         ),
     })
 }
@@ -245,8 +245,8 @@ pub(super) async fn check_archiving(settings: &Settings) -> Option<DoctorFinding
         fine("the primary archives the WAL")
     } else if is(&fails, "t") {
         problem(format!(
-            "WAL archiving fails, the last time at {} for {}: read the Postgres log and correct archive_command, because the WAL stays on this \
-             disk until then",
+            "WAL archiving is failing, most recently at {} for {}: read the Postgres log and correct \
+             archive_command, because the WAL stays on this disk until then",
             text(failed_at),
             text(failed)
         ))

@@ -134,12 +134,12 @@ fn check_configuration(path: Option<&Path>) -> Vec<DoctorFinding> {
     };
     let mut findings: Vec<DoctorFinding> = found.iter().map(finding).collect();
     if findings.is_empty() {
-        findings.push(fine("the configuration has no mistakes"));
+        findings.push(fine("the configuration has no errors"));
     }
     findings.extend(exposed.iter().map(finding));
     if rustix::process::geteuid().is_root() {
         findings.push(warning(
-            "this is root, and the daemon is not: what follows holds for its user when that user runs this \
+            "running as root, unlike the daemon: for results that apply to its user, run this as that user \
              (sudo -u postgres matriarch doctor FILE)",
         ));
     }
@@ -155,7 +155,7 @@ fn check_ports(settings: &Settings, daemon: Option<u32>) -> Vec<DoctorFinding> {
     let mut findings: Vec<DoctorFinding> = foreign
         .map(|(key, address)| {
             problem(format!(
-                "{key}: {address} is used by another program: stop what listens there, or write another port"
+                "{key}: {address} is used by another program: stop the process listening there, or choose another port"
             ))
         })
         .collect();
@@ -168,7 +168,7 @@ fn check_ports(settings: &Settings, daemon: Option<u32>) -> Vec<DoctorFinding> {
     }
     if findings.is_empty() {
         findings.push(match daemon {
-            Some(pid) => fine(format!("this node runs (process {pid}), and its ports are its own")),
+            Some(pid) => fine(format!("this node is running (process {pid}) and owns its ports")),
             None if server_runs => fine("the ports are free, except that of the running server"),
             None => fine("the ports are free"),
         });
@@ -263,11 +263,11 @@ impl ServiceLimits {
 fn check_fencer(paths: &Paths, service: &ServiceLimits) -> DoctorFinding {
     let program = match FencerLaunch::new(paths) {
         Ok(launch) => launch.program,
-        Err(error) => return problem(format!("the folder of this program is not known: {error}")),
+        Err(error) => return problem(format!("the directory of this program is not known: {error}")),
     };
     if !program.is_file() {
         return problem(format!(
-            "there is no {}: install matriarch-fencer in the same folder as matriarch",
+            "there is no {}: install matriarch-fencer in the same directory as matriarch",
             program.display()
         ));
     }
@@ -279,13 +279,13 @@ fn check_fencer(paths: &Paths, service: &ServiceLimits) -> DoctorFinding {
     if !effective.contains(CapabilitySet::IPC_LOCK)
         && !within(Resource::Memlock, "LimitMEMLOCK", LOCKED_MEMORY)
     {
-        missing.push("keep its memory (LimitMEMLOCK=64M)");
+        missing.push("lock its memory (LimitMEMLOCK=64M)");
     }
     if !effective.contains(CapabilitySet::SYS_NICE) && !within(Resource::Rtprio, "LimitRTPRIO", 1) {
         missing.push("take real-time priority (LimitRTPRIO=40)");
     }
     if missing.is_empty() {
-        return fine("matriarch-fencer is there, and may keep its memory and take real-time priority");
+        return fine("matriarch-fencer is installed, and may lock its memory and take real-time priority");
     }
     warning(format!(
         "matriarch-fencer started from here may not {}, so that a busy host can delay it: the service's unit should say so",
@@ -351,7 +351,10 @@ async fn check_space(settings: &Settings) -> Vec<DoctorFinding> {
 fn check_directories(settings: &Settings) -> Vec<DoctorFinding> {
     let (data, own) = (&settings.paths.data_dir, &settings.postgres.matriarch);
     let Some(parent) = data.parent().filter(|parent| parent.is_dir()) else {
-        return vec![warning(format!("{} does not exist yet, nor does the folder above it", data.display()))];
+        return vec![warning(format!(
+            "{} does not exist yet, nor does its parent directory",
+            data.display()
+        ))];
     };
     if let Err(error) = access(parent, Access::WRITE_OK | Access::EXEC_OK) {
         return vec![problem(format!(
@@ -380,7 +383,7 @@ fn check_directories(settings: &Settings) -> Vec<DoctorFinding> {
     findings.push(match data_dir::can_exchange(&settings.paths) {
         Ok(true) => fine("a new copy can take the data directory's place in one step"),
         Ok(false) => warning(
-            "this file system cannot exchange two directories (renameat2): a new copy takes the place in two steps",
+            "this file system cannot exchange two directories (renameat2): a new copy replaces the old one in two steps",
         ),
         Err(error) => problem(format!("files cannot be renamed in {}: {error}", parent.display())),
     });
@@ -404,8 +407,8 @@ fn check_free_space(settings: &Settings) -> io::Result<DoctorFinding> {
         )));
     }
     Ok(warning(format!(
-        "a copy beside the data directory needs {} MB (with matriarch.min_free_space), and {} are free: this node could not be \
-         cloned again; make space",
+        "a copy beside the data directory needs {} MB (with matriarch.min_free_space), and {} are free: this \
+         node could not be cloned again; free up space",
         megabytes(needed),
         megabytes(free)
     )))
@@ -434,9 +437,9 @@ async fn check_snapshots(settings: &Settings) -> DoctorFinding {
              write matriarch.snapshot_command, or matriarch.rewind: saved_wal"
         )),
         RewindPolicy::WalBackup if own.snapshot_command.is_some() => {
-            warning(format!("no snapshot is taken before a rewind ({errors}): only the log is copied"))
+            warning(format!("no snapshot is taken before a rewind ({errors}): only the WAL is copied"))
         }
-        RewindPolicy::WalBackup => fine("before a rewind the log is copied; snapshots cannot be taken here"),
+        RewindPolicy::WalBackup => fine("before a rewind the WAL is copied; snapshots cannot be taken here"),
         RewindPolicy::Never => fine("no server is ever rewound (matriarch.rewind: never)"),
     }
 }

@@ -14,10 +14,10 @@ use crate::settings::Settings;
 const RETEST_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The message if the kernel refuses the rules of a required firewall.
-pub const REFUSED: &str = "matriarch.lease_firewall is required, and the kernel does not take its rules";
+pub const REFUSED: &str = "matriarch.lease_firewall is required, but the kernel rejects its rules";
 /// The message if the kernel refuses the rules of a firewall that is not required.
-pub const UNPROTECTED: &str = "if the daemon and the fencer are frozen, clients can write here after the end of the lease, because the kernel does \
-     not take the rules of the lease firewall";
+pub const UNPROTECTED: &str = "if the daemon and the fencer are frozen, clients can write here after the end \
+     of the lease, because the kernel rejects the rules of the lease firewall";
 
 /// The configured firewall.
 #[derive(Debug, Clone, PartialEq, Eq)]

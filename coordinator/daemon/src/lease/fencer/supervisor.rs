@@ -123,7 +123,7 @@ async fn adopt_or_start(
             Ok(None) => {}
             Ok(Some(link)) => match wait_for_first_report(link, time_limit).await {
                 Ok(connected) => {
-                    tracing::info!("took over the fencer of the daemon before");
+                    tracing::info!("took over the fencer of the previous daemon");
                     return Ok(connected);
                 }
                 Err(error) => tracing::warn!("the fencer of the previous daemon is not taken over: {error}"),
@@ -184,12 +184,12 @@ async fn wait_for_first_report(link: FencerLink, time_limit: Duration) -> io::Re
     match tokio::time::timeout(time_limit, reports.recv(&mut buffer)).await {
         Ok(received) => {
             let report = buffer.get(..received?).and_then(FencerReport::decode);
-            let report = report.ok_or_else(|| io::Error::other("it ended the conversation"))?;
+            let report = report.ok_or_else(|| io::Error::other("it closed the connection"))?;
             Ok(ConnectedFencer { commands, reports, process, report })
         }
         Err(_) => {
             let _ = process.signal(Signal::KILL);
-            Err(io::Error::other(format!("it has said nothing for {time_limit:?} and was killed")))
+            Err(io::Error::other(format!("it was silent for {time_limit:?} and was killed")))
         }
     }
 }
@@ -237,8 +237,8 @@ async fn read_reports(
         let late = Duration::from_nanos(report.woke_worst);
         if report.woke_worst > last.woke_worst && late > MAX_WAKEUP_DELAY {
             tracing::warn!(
-                "matriarch-fencer woke {} ms later than it had to, more than the lease allows for: this host is overloaded, or \
-                 lets it have no real-time priority (LimitRTPRIO=40, or CAP_SYS_NICE)",
+                "matriarch-fencer woke {} ms late, more than the lease allows for: this host is overloaded, \
+                 or denies it real-time priority (LimitRTPRIO=40, or CAP_SYS_NICE)",
                 late.as_millis()
             );
         }
@@ -314,8 +314,8 @@ fn describe_kill(kill: &LastKill) -> String {
 fn describe_report(report: &FencerReport) -> String {
     let millis = |nanos: u64| Duration::from_nanos(nanos).as_secs_f64() * 1e3;
     format!(
-        "the fencer killed the instance: the leader lease had run out, or this daemon was stopped and a standby takes over. \
-         Every process had its signal {:.1} ms after the deadline, and none was left after {:.1} ms",
+        "the fencer killed the instance: the leader lease had run out, or this daemon was stopped and a standby \
+         takes over. Every process was signalled {:.1} ms after the deadline, and none was left after {:.1} ms",
         millis(report.signalled),
         millis(report.gone)
     )
@@ -325,7 +325,7 @@ fn describe_report(report: &FencerReport) -> String {
 #[derive(Debug, thiserror::Error)]
 pub enum FencerStartError {
     /// The program is missing.
-    #[error("there is no {0}: install matriarch-fencer in the same folder as matriarch")]
+    #[error("there is no {0}: install matriarch-fencer in the same directory as matriarch")]
     NoProgram(String),
     /// The working folder cannot be used.
     #[error("{folder}, where matriarch-fencer works, cannot be used: {cause}")]
@@ -361,7 +361,7 @@ pub fn create_folder(launch: &FencerLaunch) -> Result<(), FencerStartError> {
     }
     let found = fs::symlink_metadata(&launch.folder).map_err(failed)?;
     if !found.is_dir() || found.uid() != rustix::process::geteuid().as_raw() {
-        return Err(failed(io::Error::other("it is not a folder of this user")));
+        return Err(failed(io::Error::other("it is not a directory owned by this user")));
     }
     if found.mode() & 0o077 != 0 {
         fs::set_permissions(&launch.folder, fs::Permissions::from_mode(0o700)).map_err(failed)?;

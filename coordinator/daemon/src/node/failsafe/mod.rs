@@ -174,7 +174,7 @@ impl Node {
         if self.lease.extend_in_failsafe_mode(epoch, sent, granted) {
             if self.failsafe.active.is_none_or(|(of, _)| of != epoch) {
                 tracing::warn!(
-                    "the store does not answer: going on as leader, because enough members agree (failsafe_mode)"
+                    "the store does not answer: continuing as leader, because enough members agree (failsafe_mode)"
                 );
             }
             self.failsafe.active = Some((epoch, sent + span));
@@ -481,7 +481,7 @@ impl FailsafeCalls {
             }
             Some(Ok(_)) => {}
             Some(Err(error)) => {
-                tracing::error!(%error, "a question to a member panicked");
+                tracing::error!(%error, "a request to a member panicked");
                 // It is not known which member this was, so ask all open ones again.
                 self.known.retain(|_, answer| !answer.open);
             }

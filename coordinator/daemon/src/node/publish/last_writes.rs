@@ -64,8 +64,9 @@ pub(crate) enum WriteKind {
 }
 
 /// The message for a full store.
-const FULL: &str = "the store is full: leases are still renewed, so the leader goes on, but nothing can be written and no member could \
-                    take over. Make room (etcdctl compact, etcdctl defrag, a larger --quota-backend-bytes), then etcdctl alarm disarm";
+const FULL: &str = "the store is full: leases are still renewed, so the leader continues, but nothing can be \
+                    written and no member could take over. Free up space (etcdctl compact, etcdctl defrag, a \
+                    larger --quota-backend-bytes), then etcdctl alarm disarm";
 /// Name of this work in the list of retries.
 const WRITE: &str = "write this node's records into the store";
 /// After this time without a write, the store is asked if it accepts writes.
@@ -146,7 +147,7 @@ impl LastWrites {
         }
         let error = error_chain(&error);
         let way_out = if self.full {
-            "make room in the store, then etcdctl alarm disarm"
+            "free up space in the store, then etcdctl alarm disarm"
         } else {
             "correct the cause in the store"
         };
