@@ -106,6 +106,8 @@ impl CtlFixture {
             .env("HOME", self.home.path())
             .env("PATH", "/usr/bin:/bin")
             .env("TZ", "UTC")
+            // Tests search for whole sentences, so no line may be wrapped.
+            .env("COLUMNS", "10000")
             .env("MATRIARCHCTL_CONFIG_FILE", self.home.path().join("ctl.yml"))
             .args(args)
             .stdin(Stdio::piped())

@@ -135,7 +135,7 @@ def rolling_reboot(members, proxy, password):
     leader = healthy(members)[0]
     proxy.run("systemctl stop writer")
     assert set(proxy.read("/tmp/confirmed").split()) <= set(sql(leader, "select id from reboot").split())
-    narrow = leader.run("for command in list why history; do COLUMNS=80 matriarchctl $command; done")
+    narrow = leader.run("for command in list why history; do env -u COLUMNS matriarchctl $command; done")
     assert max(map(len, narrow.splitlines())) <= 80, narrow
     gap = sql(leader, "select max(gap) from (select at - lag(at) over (order by at) as gap from reboot) as gaps")
     print(f"rolling reboot: longest time without a write {gap}\n{narrow}")

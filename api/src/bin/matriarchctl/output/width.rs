@@ -1,21 +1,14 @@
-//! Fits text to the width of the terminal. Output to a pipe stays as it is, because scripts read it.
+//! Fits text for people to the width of the terminal. Scripts read JSON or TSV, which are never wrapped.
 
-use std::io::IsTerminal as _;
+/// The width of a pipe, and of a terminal that does not know its size. `ssh HOST COMMAND` and `| less` are pipes.
+const DEFAULT: usize = 80;
 
-/// Returns `COLUMNS`, or else the width of the terminal. Unlimited for a pipe.
+/// Returns `COLUMNS`, or else the width of the terminal, or else 80.
 #[must_use]
 pub fn columns() -> usize {
-    let stdout = std::io::stdout();
-    let of_terminal = || {
-        stdout
-            .is_terminal()
-            .then(|| rustix::termios::tcgetwinsize(&stdout).map_or(0, |size| size.ws_col.into()))
-    };
-    match std::env::var("COLUMNS").ok().and_then(|text| text.parse().ok()).or_else(of_terminal) {
-        // The terminal does not know its size.
-        Some(0) => 80,
-        width => width.unwrap_or(usize::MAX),
-    }
+    let of_terminal = || rustix::termios::tcgetwinsize(std::io::stdout()).ok().map(|size| size.ws_col.into());
+    let given = std::env::var("COLUMNS").ok().and_then(|text| text.parse().ok());
+    given.or_else(of_terminal).filter(|width| *width > 0).unwrap_or(DEFAULT)
 }
 
 /// True if no line is wider than `width`.
