@@ -25,14 +25,17 @@ pub fn unlogged_until(paths: &Paths, control: &ControlFile) -> io::Result<Option
     update(paths, control.wal_log_hints.then_some(control.checkpoint))
 }
 
-/// Keeps the file up to date, until hint bits are logged. If `pg_control` cannot be read, it stays as it is.
+/// Keeps the file up to date, until hint bits are logged. A new member has no `pg_control` yet, and may get the copy of
+/// such a server later.
 pub async fn watch(paths: Paths) {
-    while let Ok(control) = controldata::read(&paths).await {
-        let (paths, is_logged) = (paths.clone(), control.allows_rewind());
-        match run_blocking(move || unlogged_until(&paths, &control)).await {
-            Ok(_) if is_logged => return,
-            Ok(_) => {}
-            Err(error) => tracing::warn!("the file <data_dir>{SUFFIX} was not updated: {error}"),
+    loop {
+        if let Ok(control) = controldata::read(&paths).await {
+            let (paths, is_logged) = (paths.clone(), control.allows_rewind());
+            match run_blocking(move || unlogged_until(&paths, &control)).await {
+                Ok(_) if is_logged => return,
+                Ok(_) => {}
+                Err(error) => tracing::warn!("the file <data_dir>{SUFFIX} was not updated: {error}"),
+            }
         }
         tokio::time::sleep(INTERVAL).await;
     }
