@@ -21,7 +21,7 @@ use crate::documents::{
 };
 use crate::json_format::spaced;
 use crate::lenient::NumberOrText;
-use crate::overview::{self, MemberReport, OtherMembers, OverviewDocument};
+use crate::overview::{self, MemberReport, OverviewDocument};
 use crate::routes::{AllowedCallers, ErrorBody};
 use crate::state::Caller;
 use crate::status::NodeStatus;
@@ -367,11 +367,7 @@ async fn report(context: CallContext) -> TypedResponse<MemberReport> {
 }
 
 async fn overview(CallContext { node, .. }: CallContext) -> TypedResponse<OverviewDocument> {
-    let (view, name) = (node.view(), node.status.borrow().name.clone());
-    let others = match &view {
-        Some(view) => node.reports.others(view, &name).await,
-        None => OtherMembers::default(),
-    };
+    let (view, others) = (node.view(), node.other_members().await);
     let status = node.status.borrow().clone();
     let mut document = overview::document(&status, view.as_deref(), others, Moment::now());
     document.reports.iter_mut().take(1).for_each(|own| own.proxies.extend(node.proxies.names(Moment::now())));

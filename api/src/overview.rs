@@ -17,7 +17,7 @@ use crate::backups::{AFTER_DAMAGE, BackupCatalog, NOT_SET_UP};
 use crate::client::RestClient;
 use crate::documents::ClusterDocument;
 use crate::lenient::NumberOrText;
-use crate::statistics::Sample;
+use crate::statistics::{self, Sample};
 use crate::status::{NodeStatus, Retrying, WalPosition};
 use crate::{documents, health, metrics, wall_clock};
 
@@ -64,6 +64,8 @@ pub struct OverviewDocument {
     pub warnings: Vec<String>,
     /// The reports of the members that run matriarch. This member's is the first.
     pub reports: Vec<MemberReport>,
+    /// The samples of the last hour by member, also of lost ones. They are not repeated in the reports.
+    pub trends: BTreeMap<String, Vec<Sample>>,
 }
 
 /// What one member says about itself.
@@ -232,6 +234,12 @@ fn warnings(status: &NodeStatus) -> Vec<String> {
             "{name} is more than 5 s or 100 MB behind the leader. See Troubleshooting: A replica is behind, or gone."
         ));
     }
+    if status.store.silent_voters > 0 {
+        list.push(
+            "A witness or another voter of the embedded store does not answer: run matriarchctl store members."
+                .to_owned(),
+        );
+    }
     if stats.approvals > 0 {
         list.push(format!(
             "A request on {name} waits for a second person. Log in on the status page of {name}."
@@ -262,6 +270,25 @@ pub struct OtherMembers {
     pub reports: Vec<MemberReport>,
     /// The members that did not answer.
     pub silent: Vec<NodeName>,
+    /// Their samples of the last hour, also from earlier answers.
+    pub trends: BTreeMap<String, Vec<Sample>>,
+}
+
+impl OtherMembers {
+    /// Moves the samples of the reports to `trends`, behind those of `earlier` that a member has lost in a restart.
+    /// `now` is in seconds since 1970.
+    fn keep_trends(&mut self, earlier: BTreeMap<String, Vec<Sample>>, now: u64) {
+        self.trends = earlier;
+        for report in &mut self.reports {
+            let known = self.trends.entry(report.name.clone()).or_default();
+            known.retain(|sample| report.trend.first().is_none_or(|first| sample.at < first.at));
+            known.append(&mut report.trend);
+        }
+        self.trends.retain(|_, samples| {
+            samples.retain(|sample| sample.at.saturating_add(statistics::TREND) >= now);
+            !samples.is_empty()
+        });
+    }
 }
 
 /// Asks the other members for their reports, and keeps the answers for a short time.
@@ -308,6 +335,7 @@ impl ReportCache {
                 Err(_) => others.silent.push(name.clone()),
             }
         }
+        others.keep_trends(last.2.trends.clone(), wall_clock::unix_time());
         *last = (Moment::now() + pause, epoch, others.clone());
         others
     }
@@ -324,6 +352,8 @@ pub fn document(
     let names = |names: &[NodeName]| names.iter().map(NodeName::to_string).collect();
     let mut history = view.map(documents::history).unwrap_or_default();
     history.drain(..history.len().saturating_sub(PROMOTIONS));
+    let (mut own, mut trends) = (MemberReport::of(status, now), others.trends);
+    trends.insert(own.name.clone(), std::mem::take(&mut own.trend));
     OverviewDocument {
         name: status.name.to_string(),
         scope: status.scope.clone(),
@@ -337,6 +367,31 @@ pub fn document(
         store: status.settings.store.to_owned(),
         synchronous_mode: format!("{:?}", status.settings.synchronous_mode).to_lowercase(),
         warnings: Vec::new(),
-        reports: [MemberReport::of(status, now)].into_iter().chain(others.reports).collect(),
+        reports: [own].into_iter().chain(others.reports).collect(),
+        trends,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn samples_outlast_their_member_for_an_hour() {
+        let mut known = BTreeMap::new();
+        let mut poll = |times: Option<&[u64]>, now| {
+            let trend =
+                |times: &[u64]| times.iter().map(|at| Sample { at: *at, ..Sample::default() }).collect();
+            let report = times.map(|times| MemberReport { trend: trend(times), ..MemberReport::default() });
+            let mut others = OtherMembers { reports: Vec::from_iter(report), ..OtherMembers::default() };
+            others.keep_trends(std::mem::take(&mut known), now);
+            known = others.trends;
+            known.values().flatten().map(|sample| sample.at).collect::<Vec<_>>()
+        };
+        assert_eq!(poll(Some(&[60]), 60), [60]);
+        assert_eq!(poll(Some(&[60, 120]), 120), [60, 120]);
+        assert_eq!(poll(None, 180), [60, 120], "its host is lost");
+        assert_eq!(poll(Some(&[300]), 300), [60, 120, 300], "its daemon is back");
+        assert_eq!(poll(None, 3800), [300]);
     }
 }

@@ -296,8 +296,11 @@ impl RestServer {
     /// Runs the server until `shutdown` is true or its sender is dropped. Then waits for running
     /// requests.
     pub async fn run(self, shutdown: watch::Receiver<bool>) {
-        let router = router(&self.reload.api_state);
-        self.accept(router, shutdown).await;
+        let api_state = Arc::clone(&self.reload.api_state);
+        tokio::select! {
+            () = self.accept(router(&api_state), shutdown) => {}
+            never = api_state.collect_trends() => match never {},
+        }
     }
 
     /// Like [`Self::run`], but answers only health checks. All other requests get 503.

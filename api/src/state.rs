@@ -16,7 +16,7 @@ use crate::access::AccessRules;
 use crate::command::{CommandReply, PendingCommand, RestCommand};
 use crate::failed_logins::FailedLogins;
 use crate::invitations::Invitations;
-use crate::overview::ReportCache;
+use crate::overview::{OtherMembers, ReportCache};
 use crate::proxies::Proxies;
 use crate::recording::RecentDecisions;
 use crate::response::ResponseHeaders;
@@ -120,6 +120,22 @@ impl ApiState {
             signatures: SignatureChecker::new(),
             rendered: ArcSwap::from_pointee(rendered),
             starting,
+        }
+    }
+
+    /// Returns the reports of the other members.
+    pub(crate) async fn other_members(&self) -> OtherMembers {
+        let (Some(view), name) = (self.view(), self.status.borrow().name.clone()) else {
+            return OtherMembers::default();
+        };
+        self.reports.others(&view, &name).await
+    }
+
+    /// Asks the other members for each new sample, because a page is often opened only after one is lost.
+    pub(crate) async fn collect_trends(&self) -> std::convert::Infallible {
+        loop {
+            tokio::time::sleep(crate::statistics::INTERVAL).await;
+            self.other_members().await;
         }
     }
 

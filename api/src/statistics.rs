@@ -2,10 +2,15 @@
 //! a minute.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+/// Time between two readings.
+pub const INTERVAL: Duration = Duration::from_secs(60);
+/// How long a sample is kept, in seconds.
+pub const TREND: u64 = 3600;
 /// A forecast needs the readings of this many seconds.
 const MIN_TREND: u64 = 600;
 

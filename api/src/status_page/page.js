@@ -10,6 +10,8 @@ const DEADLINE = 8000;
 const PAUSE_OF_APPROVALS = 60000;
 const PAUSE_OF_ACTIVITY = 10000;
 const HOUR = 3600;
+// Samples that are more seconds apart than this are not connected: the member was down.
+const GAP = 90;
 
 const ENDED = "Your login is no longer valid. Nothing was changed. Log in again.";
 const CANNOT_WRITE = "See Troubleshooting: The application cannot write.";
@@ -18,7 +20,7 @@ const APPROVED = {
   unprotect: "For one hour, this data directory can be replaced, for example by reinit.",
   lose: "For one hour, reinit may move this data directory into the quarantine, although it may have the only copy of confirmed commits.",
   forget: "The records of this cluster can then be removed from the store.",
-  purge: "This entry of the quarantine is deleted at once. It cannot be brought back.",
+  purge: "This entry of the quarantine is deleted at once. This cannot be undone.",
 };
 
 let login = null;
@@ -170,7 +172,7 @@ function summary(needsAttention) {
   const replicas = all ? ` ${well} of ${all} replicas follow it.` : " There are no replicas.";
   if (!overview.store_answers) {
     const writer = overview.reports.find(report => report.writable);
-    const writes = writer?.failsafe ? `${writer.name} goes on taking writes in failsafe mode.` :
+    const writes = writer?.failsafe ? `${writer.name} keeps taking writes in failsafe mode.` :
       `${writer ? `${writer.name} still` : "No member that answers"} takes writes. The roles below are old.`;
     return ["bad", `This member cannot reach the store. ${writes} See Troubleshooting: The store is gone.`];
   }
@@ -194,12 +196,12 @@ function attention() {
   const list = [...overview.warnings];
   if (overview.cluster?.pause) list.push("The cluster is paused: there is no automatic failover.");
   for (const name of overview.missing) list.push(`${name} is gone: start matriarch on its host. See Troubleshooting: A replica is behind, or gone.`);
-  for (const name of overview.silent) list.push(`${name} does not answer: start matriarch on its host, or correct the network to its REST port.`);
+  for (const name of overview.silent) list.push(`${name} does not answer: start matriarch on its host, or fix the network connection to its REST port.`);
   for (const { name, retrying, warnings } of overview.reports) {
     list.push(...retrying.map(one => `${name} has tried since ${minute(one.since)} to ${one.what}: ${one.cause}. ${one.way_out}`), ...warnings);
   }
   for (const member of members()) {
-    if (member.pending_restart) list.push(`${member.name} must be restarted to use its new settings.`);
+    if (member.pending_restart) list.push(`${member.name} must be restarted to use new settings or a new version of PostgreSQL.`);
   }
   const replicas = members().filter(member => !leads(member));
   if (replicas.length && overview.store_answers && replicas.every(member => typeof obstacleOf(member) === "string")) {
@@ -208,7 +210,7 @@ function attention() {
   if (overview.operation) list.push(`Operation: ${overview.operation}. To watch or cancel it, run matriarchctl operation.`);
   const planned = overview.cluster?.scheduled_switchover;
   if (planned) list.push(`A switchover from ${planned.from ?? "the leader"} to ${planned.to ?? "the best replica"} is planned for ${planned.at}.`);
-  for (const one of approvals.list) list.push(`${one.by} asks to ${one.act} ${one.object}. Reason: ${one.reason}. It needs an approval until ${one.until}.`);
+  for (const one of approvals.list) list.push(`${one.by} asks to ${one.act} ${one.object}. Reason: ${one.reason}. It must be approved by ${one.until}.`);
   return list;
 }
 
@@ -269,7 +271,7 @@ function graphs({ trends, changes }) {
     const highest = Math.max(0, ...trends.flat().map(sample => sample[key] ?? 0));
     const top = key === "disk" ? 1 : highest || 1;
     const point = (sample, at, all) => sample[key] == null || sample.at < start ? "" :
-      `${all[at - 1]?.[key] == null || all[at - 1].at < start ? "M" : "L"}${sample.at - start},${100 - sample[key] / top * 100}h0`;
+      `${all[at - 1]?.[key] == null || all[at - 1].at < Math.max(start, sample.at - GAP) ? "M" : "L"}${sample.at - start},${100 - sample[key] / top * 100}h0`;
     const caption = `${title}: up to ${format(highest)}`;
     return parent("figure", [element("figcaption", caption), svg("svg",
       { viewBox: `0 0 ${HOUR} 100`, preserveAspectRatio: "none", role: "img", "aria-label": caption },
@@ -282,10 +284,9 @@ function showPictures() {
   fill("tree", tree(), branches);
   const proxies = [...new Set(overview.reports.flatMap(report => report.proxies))].sort().join(", ") || "none seen";
   fill("facts", [`Synchronous mode: ${overview.synchronous_mode}. Store: ${overview.store}. Proxies: ${proxies}.`], texts => texts);
-  const reports = [...overview.reports].sort((a, b) => a.name.localeCompare(b.name));
   const changes = overview.history.map(row => Date.parse(row[3]) / 1000).filter(Boolean);
-  fill("graphs", { trends: reports.map(report => report.trend), changes }, graphs);
-  fill("legend", reports.map(report => report.name), names => [
+  fill("graphs", { trends: Object.values(overview.trends), changes }, graphs);
+  fill("legend", Object.keys(overview.trends), names => [
     ...names.map((name, index) => element("b", `● ${name} `, { class: `line${index % 5}` })), "A dashed line is a failover or a switchover.",
   ]);
 }
@@ -487,7 +488,7 @@ async function run(action) {
     if (answer.status === 401) logOut(ENDED);
     else byId("answer").textContent = `${action.name}: ${answer.ok ? "done" : "refused"}. ${text}`;
   } catch (error) {
-    byId("answer").textContent = `${action.name}: no answer (${error.message}). Look at the members before you try again.`;
+    byId("answer").textContent = `${action.name}: no answer (${error.message}). Check the members before you try again.`;
   }
   approvals.due = 0;
   await refresh();
@@ -519,7 +520,7 @@ byId("login").addEventListener("submit", async event => {
     const answer = await request("login", { authorize: true, headers: { Authorization: header } });
     if (!answer.ok) return logOut(`The login was refused: ${answer.status === 401 ? "wrong user or password" : (await answer.text()).trim()}.`);
     const user = await answer.json();
-    if (user.role === "read") return logOut(`${user.name} has the role read: this user can only look.`);
+    if (user.role === "read") return logOut(`${user.name} has the role read: this user cannot change anything.`);
     login = { header, role: user.role };
     byId("login-name").textContent = `You are ${user.name ?? byId("user").value}, with the role ${user.role}.`;
     byId("login").hidden = true;
@@ -536,7 +537,7 @@ function tellProblem(error) {
   silentSince ??= new Date();
   const others = members().filter(member => member.name !== overview.name).map(pageOf).filter(Boolean);
   const text = error instanceof Told ? error.message :
-    `This member does not answer since ${silentSince.toLocaleTimeString()} (${error.message}). ` +
+    `This member has not answered since ${silentSince.toLocaleTimeString()} (${error.message}). ` +
     (others.length ? "Open the page of another member:" : "Run matriarchctl list on a database server.");
   fill("problem", { text, pages: error instanceof Told ? [] : others },
     ({ text, pages }) => [text, ...pages.flatMap(href => [" ", element("a", href, { href })])]);

@@ -221,7 +221,7 @@ async fn store_gone(person: &mut OnCall<'_>) {
     let (leader, replica, _) = person.reads("The store is gone").await;
     let ClusterStore::Etcd(etcd) = &person.cluster.store else { panic!("this cluster has etcd") };
     etcd.signal(Signal::KILL);
-    person.sees(replica, &format!("cannot reach the store. {} goes on taking writes", leader.name)).await;
+    person.sees(replica, &format!("cannot reach the store. {} keeps taking writes", leader.name)).await;
     person.runs(replica, LIST, "Leader").await;
     leader.sql("insert into orders values (0)").await.unwrap();
     person.plays("systemctl start etcd");

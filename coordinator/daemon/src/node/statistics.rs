@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use matriarch_api::statistics::{Sample, Statistics};
+use matriarch_api::statistics::{INTERVAL, Sample, Statistics, TREND};
 use matriarch_config::{NodeConfig, StoreConfig, SynchronousMode, TlsMode};
 use matriarch_dcs::Moment;
 use matriarch_postgres::query::{PostgresSession, QueryError, SessionTimeouts};
@@ -20,12 +20,8 @@ use x509_cert::der::Decode as _;
 use crate::data_dir::approvals;
 use crate::jobs::JobContext;
 
-/// Time between two readings.
-const READ_INTERVAL: Duration = Duration::from_secs(60);
 /// Dead rows are read in each database, which needs a connection to each. So read them less often.
 const ROWS_INTERVAL: Duration = Duration::from_secs(600);
-/// How long a sample is kept, in seconds.
-const TREND: u64 = 3600;
 /// Maximum number of databases in which rows are counted.
 const MAX_DATABASES: usize = 50;
 
@@ -66,7 +62,7 @@ pub struct StatisticsReader {
 impl Default for StatisticsReader {
     fn default() -> Self {
         let now = Moment::now();
-        Self { reading: JoinSet::new(), last: Arc::default(), due: now + READ_INTERVAL / 6, rows_due: now }
+        Self { reading: JoinSet::new(), last: Arc::default(), due: now + INTERVAL / 6, rows_due: now }
     }
 }
 
@@ -92,7 +88,7 @@ impl StatisticsReader {
     /// Begins a reading. A slow one is not repeated before it has ended.
     pub fn begin(&mut self, context: JobContext) {
         let now = Moment::now();
-        self.due = now + READ_INTERVAL;
+        self.due = now + INTERVAL;
         if !self.reading.is_empty() {
             return;
         }
