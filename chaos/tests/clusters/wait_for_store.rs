@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use matriarch_chaos::cluster::process;
 use matriarch_chaos::cluster::shared_memory::saved_deadline;
-use matriarch_chaos::{Cluster, HaProgram, Spec, until};
+use matriarch_chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
 use matriarch_dcs::Moment;
 use rustix::process::Signal;
 use serde_json::json;
@@ -13,16 +13,40 @@ use crate::custom_methods::as_operator;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
+/// Returns when the daemon waits for the store.
+async fn start_without_store(cluster: &Cluster, node: &ClusterNode) {
+    cluster.store.freeze().unwrap();
+    let before = node.log().len();
+    node.start().unwrap();
+    let waits = until(TIMEOUT, "the wait for the store", async || {
+        Ok(node.log().get(before..).is_some_and(|new| new.contains("waiting on")).then_some(()))
+    });
+    cluster.explain(waits.await).unwrap();
+}
+
+#[tokio::test]
+async fn after_a_power_loss_pg_ctl_starts_the_former_leader_as_a_standby() {
+    let cluster = Cluster::healthy(Spec::new(HaProgram::Matriarch, 1)).await.unwrap();
+    let node = &cluster.nodes[0];
+    node.sql("create table orders as select 7 as id").await.unwrap();
+    node.kill();
+    start_without_store(&cluster, node).await;
+    let (bin, data) = (cluster.tools.postgres.display(), node.data());
+    as_operator(&format!("{bin}/pg_ctl -D {0} -l {0}.log -w start", data.display())).await;
+    assert_eq!(node.cell("select pg_is_in_recovery()").await.unwrap(), "t");
+    cluster.store.thaw().unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
+    assert_eq!(node.cell("delete from orders returning id").await.unwrap(), "7");
+}
+
 /// For example, `postgresql.service` starts the old primary after a reboot. No fencer guards that server.
 #[tokio::test]
 async fn each_primary_that_another_program_starts_is_stopped() {
     let cluster = Cluster::healthy(Spec::new(HaProgram::Matriarch, 1)).await.unwrap();
     let node = &cluster.nodes[0];
     node.stop(TIMEOUT).await.unwrap();
-    // A power loss does not leave this file.
+    start_without_store(&cluster, node).await;
     std::fs::remove_file(node.data().join("standby.signal")).unwrap();
-    cluster.store.freeze().unwrap();
-    node.start().unwrap();
     let (bin, data) = (cluster.tools.postgres.display(), node.data());
     for stops in 1..=2 {
         as_operator(&format!("{bin}/pg_ctl -D {0} -l {0}.log -W start", data.display())).await;
@@ -41,11 +65,7 @@ async fn a_server_that_was_never_in_a_cluster_is_not_stopped() {
     let node = &cluster.nodes[0];
     let (bin, data) = (cluster.tools.postgres.display(), node.data());
     as_operator(&format!("{bin}/initdb -D {} --no-sync > /dev/null", data.display())).await;
-    cluster.store.freeze().unwrap();
-    node.start().unwrap();
-    let waits =
-        until(TIMEOUT, "the REST API", async || Ok((node.code("/liveness").await != 0).then_some(())));
-    cluster.explain(waits.await).unwrap();
+    start_without_store(&cluster, node).await;
     let options = format!("-c listen_addresses= -k {}", node.dir.display());
     as_operator(&format!("{bin}/pg_ctl -D {0} -l {0}.log -o '{options}' -w start", data.display())).await;
     let postmaster = node.postmaster();

@@ -35,7 +35,7 @@ pub fn disable_debian_service(root: &Path, paths: &Paths) -> io::Result<Vec<Path
     Ok(changed)
 }
 
-/// Writes `standby.signal` for a stopped primary. Call it when the daemon ends.
+/// Writes `standby.signal` for a stopped primary. Call it when the daemon ends, and when it starts after a power loss.
 ///
 /// # Errors
 /// If the file cannot be written.

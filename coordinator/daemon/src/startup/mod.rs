@@ -124,6 +124,10 @@ async fn run_daemon(loaded: LoadedConfig, source: ConfigSource) -> anyhow::Resul
     } else {
         crate::node::takeover::disable_debian_service(paths.clone()).await;
     }
+    if !cached.pause {
+        // After a power loss, the wait for the store may be long, and an operator may try `pg_ctl start`.
+        allow_only_standby(paths.clone()).await;
+    }
     let now = Moment::now();
     let grace = grace(cached.ttl.min(FIRST_ANSWER_TIMEOUT), former_deadline, now);
     let grace_end = (!cached.pause && !is_new).then(|| now + grace);
@@ -448,17 +452,20 @@ async fn run_node(node: Node, flags: &LeaseFlags, paths: Paths) -> i32 {
     };
     // In a pause the operator controls Postgres. After a failure, the data may be those of another cluster.
     if !status.borrow().settings.pause && (code != 1 || was_marked) {
-        let marked = run_blocking(move || match source::is_managed(&paths) {
-            true => foreign_start::allow_only_standby(&paths),
-            false => Ok(()),
-        });
-        if let Err(error) =
-            tokio::time::timeout(EXIT_TIMEOUT, marked).await.map_err(io::Error::other).flatten()
-        {
-            tracing::warn!("standby.signal was not written, so do not start this server by hand: {error}");
-        }
+        allow_only_standby(paths).await;
     }
     code
+}
+
+/// Lets other programs start a stopped primary of this member only as a standby.
+async fn allow_only_standby(paths: Paths) {
+    let marked = run_blocking(move || match source::is_managed(&paths) {
+        true => foreign_start::allow_only_standby(&paths),
+        false => Ok(()),
+    });
+    if let Err(error) = tokio::time::timeout(EXIT_TIMEOUT, marked).await.map_err(io::Error::other).flatten() {
+        tracing::warn!("standby.signal was not written, so do not start this server by hand: {error}");
+    }
 }
 
 /// Fails if another running node uses the same name (as in Patroni). Warns if this is not known.
