@@ -41,7 +41,7 @@ pub enum AccessDenied {
     )]
     NoLogin,
     /// 403: users are configured, and the certificate belongs to none of them.
-    #[error("this certificate belongs to no user of matriarch.users")]
+    #[error("this certificate does not belong to any user in matriarch.users")]
     UnknownCertificate,
     /// 403: the browser sent the call for a page of another site.
     #[error("cross-site requests are not allowed")]
@@ -56,7 +56,7 @@ pub enum AccessDenied {
     #[error("this user has read-only access: its role is read")]
     MayOnlyLook,
     /// 403: the call is not signed by a member.
-    #[error("only the members of the cluster make this call")]
+    #[error("only members of the cluster can make this call")]
     OnlyMembers,
     /// 403: another host sent a password without TLS, although the cluster uses TLS.
     #[error("this cluster uses TLS, and this password was sent in clear text: use https://")]

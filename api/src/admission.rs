@@ -214,7 +214,9 @@ impl Drop for LoggedCall {
         let changed = changed.0.get().map(|keys| format!(" ({keys})")).unwrap_or_default();
         let answer = match answered {
             Some(code) => format!("answered {code}"),
-            None => "the client left before the answer, and it may be done".to_owned(),
+            None => {
+                "the client disconnected before the response; the request may have been executed".to_owned()
+            }
         };
         tracing::info!("{what}{changed} was requested by {who}: {answer}");
     }

@@ -76,22 +76,22 @@ impl fmt::Display for AuditHead {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AuditFlaw {
     /// The line has an invalid format, or is incomplete.
-    #[error("it cannot be read: it was cut, or overwritten")]
+    #[error("it cannot be read: it was truncated or overwritten")]
     Unreadable,
     /// The hash does not match the content.
     #[error("it was changed after it was written: its hash does not match")]
     Altered,
     /// The line does not continue the line before.
-    #[error("it does not follow the line before it: lines were removed, inserted or exchanged")]
+    #[error("it does not follow the line before it: lines were removed, inserted or reordered")]
     Unchained,
     /// The line has no line end.
-    #[error("it has no end: it was cut, or a crash interrupted its writing")]
+    #[error("it is incomplete: it was truncated, or a crash interrupted the write")]
     Torn,
     /// The store knows a later line.
     #[error("lines are missing at the end: the store remembers line {0}")]
     Short(u64),
     /// The store knows another line with this number.
-    #[error("it is not the line that the store remembers under its number: the audit log was written again")]
+    #[error("it is not the line that the store remembers under its number: the audit log was rewritten")]
     Other,
 }
 

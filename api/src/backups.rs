@@ -66,7 +66,9 @@ pub const IN_SECOND: &str = " in the second repository";
 pub const AFTER_DAMAGE: &str = "make a new backup (matriarchctl backup run), repair or expire each backup that is named, and run matriarchctl backup verify";
 
 /// What to do if a backup has damaged pages.
-pub const AFTER_DAMAGED_PAGES: &str = "switch over to a member with a good copy and reinitialize the damaged one, or restore the table; then run matriarchctl backup run. No backup expires until a full one is without damage";
+pub const AFTER_DAMAGED_PAGES: &str = "switch over to a member with a good copy and reinitialize the damaged one, \
+    or restore the table; then run matriarchctl backup run. No backup expires until there is an undamaged full \
+    backup";
 
 impl BackupCatalog {
     /// Returns the state of each repository, with the words that name it at the end of a sentence.
@@ -283,7 +285,11 @@ pub struct ArchiveGap {
 impl std::fmt::Display for ArchiveGap {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let state = if self.is_damaged { "damaged" } else { "missing" };
-        write!(f, "the WAL segment {} is {state} in the archive, and no restore passes it", self.segment)
+        write!(
+            f,
+            "the WAL segment {} is {state} in the archive, and no restore can get past it",
+            self.segment
+        )
     }
 }
 

@@ -59,7 +59,7 @@ pub fn protects(settings: &Value) -> bool {
 pub fn keeps_protection(view: &ClusterView, after: &Value) -> Option<&'static str> {
     let before = view.config.as_ref().is_some_and(|config| protects(&config.value));
     (before && !protects(after) && view.protection.unprotected.is_none()).then_some(
-        "matriarch.deletion_protection is on, and two people switch it off: matriarchctl approvals ask, with the act forget; \
-         nothing was changed",
+        "matriarch.deletion_protection is on, and it takes two people to switch it off: run matriarchctl approvals \
+         ask with the action forget; nothing was changed",
     )
 }

@@ -50,8 +50,8 @@ pub(crate) static CALLS: &[&dyn AnyCall] = &[
     &health_check("/quorum", "A quorum standby."),
     &health_check("/read-only-sync", "The leader or a synchronous standby. Also /read-only-synchronous."),
     &health_check("/read-only-quorum", "The leader or a quorum standby."),
-    &health_check("/health", "Postgres runs, whatever its role."),
-    &RestCall::get("/liveness", CHECK, "The main loop of the daemon runs.", |context, NoBody| {
+    &health_check("/health", "Postgres is running, in any role."),
+    &RestCall::get("/liveness", CHECK, "The main loop of the daemon is running.", |context, NoBody| {
         liveness(context).boxed()
     }),
     &RestCall::get(
@@ -67,20 +67,18 @@ pub(crate) static CALLS: &[&dyn AnyCall] = &[
     &RestCall::get(
         "/patroni",
         &[200],
-        "What this node knows of itself. Under `patroni` matriarch adds its version and \
-         `known_timeline`, the highest timeline that it has read from the store, \
-         `replicates_from_epoch`, the epoch of the only leader that it replicates from (the leader \
-         key's create revision; 0 while there may be another), `silent_leader_epoch`, the epoch of \
-         the leader whose host does not answer to this node (0 if it does), `no_room` if nothing more \
-         fits where Postgres writes, `disk_hangs` if that disk did not answer during a failover, \
-         `low_settings` if Postgres would end at a promotion because its \
-         settings are lower than the primary's, `restored_backup` if its data directory was restored \
-         by a backup tool and has not recovered yet, `withheld` why this node may only follow, \
-         `untested` why clients must not use this new primary yet, and while a copy is made \
-         `copying`: how far it is, or what it waits for; `copy_failed` says why the last new copy was \
-         not made; `logical_slots` are the logical replication slots whose readers could go on if \
-         this member led; `retrying` lists what this node has tried for more than a minute without \
-         success: `what`, `since` (epoch seconds), `tries`, `cause`, `way_out`.",
+        "What this node knows of itself. Under `patroni` matriarch adds its version and `known_timeline`, the \
+         highest timeline that it has read from the store, `replicates_from_epoch`, the epoch of the only leader \
+         that it replicates from (the leader key's create revision; 0 while there may be another), \
+         `silent_leader_epoch`, the epoch of the leader whose host does not respond to this node (0 if it does), \
+         `no_room` if a disk that Postgres writes to is full, `disk_hangs` if that disk did not answer during a \
+         failover, `low_settings` if Postgres would shut down on promotion because its settings are lower than the \
+         primary's, `restored_backup` if its data directory was restored by a backup tool and has not recovered \
+         yet, `withheld` why this node may only follow, `untested` why clients must not use this new primary yet, \
+         and while a copy is made `copying`: its progress, or what it is waiting for; `copy_failed` says why the \
+         last new copy was not made; `logical_slots` are the logical replication slots whose consumers could \
+         continue if this member became the leader; `retrying` lists what this node has tried for more than a \
+         minute without success: `what`, `since` (epoch seconds), `tries`, `cause`, `way_out`.",
         |context, NoBody| patroni(context).boxed(),
     ),
     &RestCall::get(
@@ -144,7 +142,7 @@ pub(crate) static CALLS: &[&dyn AnyCall] = &[
     &RestCall::get(
         "/login",
         &[200],
-        "The name of the user who asks (null for the shared login), and the role.",
+        "The name of the calling user (null for the shared login), and the role.",
         |context, NoBody| login(context).boxed(),
     )
     .callers(AllowedCallers::Users),
@@ -182,7 +180,7 @@ pub static OVERVIEW: RestCall<NoBody, OverviewDocument> = RestCall::get(
 pub static BACKUPS: RestCall<NoBody, BackupCatalog> = RestCall::get(
     "/backups",
     &[200],
-    "The backups that the leader knows, what runs now, the last archived WAL, the last \
+    "The backups known to the leader, the running job, the last archived WAL, the last \
          verification and the last drill.",
     |context, NoBody| backups(context).boxed(),
 );
@@ -349,9 +347,9 @@ async fn why(context: CallContext) -> TypedResponse<WhyDocument> {
     let refuse = |text| TypedResponse::raw(response::text(400, text));
     let history = match (last, since) {
         (None, None) => None,
-        (Some(None), _) => return refuse("last must be a number from 1, such as ?last=20"),
+        (Some(None), _) => return refuse("last must be a positive integer, such as ?last=20"),
         (_, Some(None)) => {
-            return refuse("since must be a time with its zone, such as ?since=2026-11-20T09:04:00Z");
+            return refuse("since must be a timestamp with a time zone, such as ?since=2026-11-20T09:04:00Z");
         }
         (last, since) => Some(context.node.recent_decisions.latest(last.flatten(), since.flatten())),
     };

@@ -217,7 +217,7 @@ fn own(page: &mut MetricsPage, status: &NodeStatus, requests: u64, now: Moment) 
     );
     page.gauge(
         "matriarch_status_age_seconds",
-        "Seconds since Postgres was last looked at.",
+        "Seconds since Postgres was last checked.",
         format!("{:?}", now.since(status.postgres.checked_at).as_secs_f64()),
     );
     page.gauge(
@@ -248,7 +248,7 @@ fn own(page: &mut MetricsPage, status: &NodeStatus, requests: u64, now: Moment) 
     );
     page.gauge(
         "matriarch_foreign_walsender_longest_seconds",
-        "How long such a connection lived at most since the daemon started.",
+        "Longest duration of such a connection since the daemon started.",
         seconds(status.postgres.foreign_senders.longest),
     );
     page.counter("matriarch_http_requests_total", "Requests answered since the daemon started.", requests);
@@ -315,7 +315,7 @@ fn statistics(page: &mut MetricsPage, stats: &Statistics) {
         page.gauge("matriarch_connections", "Client connections in use.", stats.connections);
         page.gauge(
             "matriarch_connections_max",
-            "Client connections that are possible.",
+            "Maximum number of client connections.",
             stats.connections_max,
         );
         page.counter("matriarch_blocks_hit_total", "Blocks found in shared buffers.", stats.blocks_hit);
@@ -336,7 +336,7 @@ fn statistics(page: &mut MetricsPage, stats: &Statistics) {
         );
     }
     let slots = stats.slots.iter().map(|(name, bytes)| (name, bytes.to_string()));
-    page.series("matriarch_slot_retained_bytes", "WAL that a replication slot keeps.", "slot", slots);
+    page.series("matriarch_slot_retained_bytes", "WAL retained by a replication slot.", "slot", slots);
     let live = stats.rows.iter().map(|(name, (live, _))| (name, live.to_string()));
     page.series("matriarch_live_rows", "Live rows in all tables of a database.", "database", live);
     let dead = stats.rows.iter().map(|(name, (_, dead))| (name, dead.to_string()));
@@ -344,7 +344,12 @@ fn statistics(page: &mut MetricsPage, stats: &Statistics) {
     let disks = stats.disks.iter().map(|(path, used)| (path, format!("{used:.4}")));
     page.series("matriarch_disk_used_ratio", "The used part of the disk, from 0 to 1.", "path", disks);
     let ends = stats.certificates.iter().map(|(path, end)| (path, end.to_string()));
-    page.series("matriarch_certificate_end_time", "Epoch seconds at which a certificate ends.", "path", ends);
+    page.series(
+        "matriarch_certificate_end_time",
+        "Epoch seconds at which a certificate expires.",
+        "path",
+        ends,
+    );
     page.gauge("matriarch_approvals_waiting", "Requests that wait for a second person.", stats.approvals);
 }
 
@@ -385,7 +390,7 @@ fn backups(page: &mut MetricsPage, catalog: &BackupCatalog) {
         page.gauge("matriarch_drill_restore_seconds", help, format!("{seconds:.1}"));
     }
     if let Some(seconds) = drill.missing_seconds {
-        let help = "How long a write of the last drill needed to reach the archive.";
+        let help = "How long a write of the last drill took to reach the archive.";
         page.gauge("matriarch_drill_missing_seconds", help, format!("{seconds:.1}"));
     }
 }
@@ -397,7 +402,7 @@ fn retrying(page: &mut MetricsPage, status: &NodeStatus) {
         status.retrying.len(),
     );
     let name = "matriarch_retrying_since";
-    let help = "Epoch seconds since which one of them fails, with its cause and what a person can do.";
+    let help = "Epoch seconds at which one of them began to fail, with its cause and the remedy.";
     let _ = write!(page.text, "# HELP {name} {help}\n# TYPE {name} gauge\n");
     for one in &status.retrying {
         let labels = page.labels.trim_end_matches('}');
@@ -421,12 +426,12 @@ fn fencer(page: &mut MetricsPage, status: &NodeStatus) {
     );
     page.gauge(
         "matriarch_fencer_wakeup_seconds",
-        "How much later than asked the fencer last woke.",
+        "How late the fencer's last wakeup was.",
         seconds(fencer.woke),
     );
     page.gauge(
         "matriarch_fencer_wakeup_worst_seconds",
-        "How much later than asked the fencer woke at worst since it started.",
+        "Longest wakeup delay of the fencer since it started.",
         seconds(fencer.woke_worst),
     );
     page.counter(
@@ -436,7 +441,7 @@ fn fencer(page: &mut MetricsPage, status: &NodeStatus) {
     );
     page.gauge(
         "matriarch_watchdog_timeout_seconds",
-        "Without a ping the kernel's watchdog resets the host after so long, 0 if it is not active.",
+        "Time without a ping after which the kernel's watchdog resets the host, 0 if it is not active.",
         seconds(fencer.watchdog.unwrap_or_default()),
     );
     page.gauge(
@@ -452,12 +457,12 @@ fn fencer(page: &mut MetricsPage, status: &NodeStatus) {
     );
     page.gauge(
         "matriarch_fencer_kill_signalled_seconds",
-        "From that deadline until every process had its signal, 0 if there was none.",
+        "Time from that deadline until every process was signalled, 0 if there was none.",
         seconds(last.signalled),
     );
     page.gauge(
         "matriarch_fencer_kill_gone_seconds",
-        "From that deadline until no process of Postgres was left, 0 if there was none.",
+        "Time from that deadline until no Postgres process was left, 0 if there was none.",
         seconds(last.gone),
     );
     page.gauge(

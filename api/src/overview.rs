@@ -191,7 +191,8 @@ fn warnings(status: &NodeStatus) -> Vec<String> {
     }
     if stats.xid_age > 150_000_000 {
         list.push(format!(
-            "The oldest transaction ID on {name} is {} million old. See Troubleshooting: The application hangs.",
+            "The oldest transaction ID on {name} is {} million transactions old. See Troubleshooting: The \
+             application hangs.",
             stats.xid_age / 1_000_000
         ));
     }
@@ -240,8 +241,8 @@ fn warnings(status: &NodeStatus) -> Vec<String> {
     let now_seconds = wall_clock::unix_time();
     for (path, end) in stats.certificates.iter().filter(|(_, end)| **end < now_seconds + 30 * DAY) {
         let when = match end.checked_sub(now_seconds) {
-            Some(left) => format!("ends in {} days", left / DAY),
-            None => "has ended".to_owned(),
+            Some(left) => format!("expires in {} days", left / DAY),
+            None => "has expired".to_owned(),
         };
         list.push(format!(
             "The certificate {path} on {name} {when}. Replace it, and run matriarchctl reload."

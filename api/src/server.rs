@@ -157,8 +157,8 @@ pub enum ServerError {
     },
     /// The port is in use, or opening it is not allowed.
     #[error(
-        "cannot listen on {listen}: {cause}; another program has the port, or the address is not of \
-         this machine: change restapi.listen, or stop the other program"
+        "cannot listen on {listen}: {cause}; another program is using the port, or the address does not belong to \
+         this host: change restapi.listen, or stop the other program"
     )]
     Bind {
         /// The configured address.

@@ -209,7 +209,7 @@ impl ApiState {
         if self.node.try_send(PendingCommand { command, answer }).is_err() {
             return CommandReply::text(
                 503,
-                "the node is stopping, or too many requests wait for it; try again",
+                "the node is stopping, or too many requests are queued; try again",
             );
         }
         answered.await.unwrap_or_else(|_| {

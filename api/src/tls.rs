@@ -40,7 +40,9 @@ pub enum TlsError {
         why: String,
     },
     /// The key is encrypted in a format of very old OpenSSL versions.
-    #[error("the key in {0} is encrypted in OpenSSL's old way: convert it with openssl pkcs8 -topk8 -in {0}")]
+    #[error(
+        "the key in {0} is encrypted in OpenSSL's legacy format: convert it with openssl pkcs8 -topk8 -in {0}"
+    )]
     OldKey(PathBuf),
     /// Client certificates must be checked, but no CA is configured.
     #[error(
@@ -210,22 +212,23 @@ pub fn refused_certificate(error: &(dyn std::error::Error + 'static)) -> Option<
     };
     Some(match why {
         CertificateError::ExpiredContext { time, not_after } => format!(
-            "its certificate ended at {}, and the clock of this host says {}: correct the clock of the host that is wrong, or \
-             renew the certificate",
+            "its certificate expired at {}, and the clock of this host says {}: correct the clock of the host that \
+             is wrong, or renew the certificate",
             date(not_after),
             date(time)
         ),
         CertificateError::NotValidYetContext { time, not_before } => format!(
-            "its certificate begins at {}, and the clock of this host says {}: correct the clock of the host that is wrong",
+            "its certificate is not valid before {}, and the clock of this host says {}: correct the clock of the \
+             host that is wrong",
             date(not_before),
             date(time)
         ),
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-            "its certificate is of another authority (UnknownIssuer): check that it belongs to this cluster, and that \
-             ctl.cacert or sslrootcert names a copy of its root.crt"
+            "its certificate was issued by a different CA (UnknownIssuer): check that it belongs to this cluster, \
+             and that ctl.cacert or sslrootcert names a copy of its root.crt"
                 .to_owned()
         }
-        why => format!("its certificate is refused ({why}): replace it, or connect by a name that it has"),
+        why => format!("its certificate is refused ({why}): replace it, or connect with a host name that it covers"),
     })
 }
 

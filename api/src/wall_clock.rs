@@ -58,10 +58,10 @@ fn text(time: Timestamp, offset: Offset, between: char) -> String {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum BadSchedule {
     /// The text is not a time.
-    #[error("it is not a point in time")]
+    #[error("it is not a valid timestamp")]
     NotATime,
     /// The text has no time zone.
-    #[error("it names no time zone")]
+    #[error("it has no time zone")]
     NoZone,
 }
 

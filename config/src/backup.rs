@@ -336,7 +336,7 @@ pub(crate) fn problems(document: &YamlNode) -> Vec<Problem> {
         if first.is_none() {
             problems.push(Problem::error(&place, &path, "needs backups", "set backup.repository too"));
         } else if first == Repository::read(&text) {
-            problems.push(Problem::error(&place, &path, "is backup.repository", "write another place"));
+            problems.push(Problem::error(&place, &path, "is backup.repository", "use a different location"));
         }
     }
     let (options, second) = (read::texts(document, "backup.options"), given("backup.second_repository"));

@@ -128,7 +128,7 @@ impl<'a> DocumentChecker<'a> {
             return correct_place.advice;
         }
         match (nearest, canonical) {
-            (Some(name), _) if name != written => format!("did you mean {name}? It is ignored as it is"),
+            (Some(name), _) if name != written => format!("did you mean {name}? As written, it is ignored"),
             (_, ["postgresql", name]) if node.as_text().is_some() => format!(
                 "it is ignored: if it is a parameter of Postgres, write it as {prefix}postgresql.parameters.{name}"
             ),
@@ -203,7 +203,7 @@ impl<'a> DocumentChecker<'a> {
         };
         let mut advice = format!("write {}", kind.wanted());
         if kind.wrong_port(node).is_some() {
-            "ports go from 1 to 65535".clone_into(&mut advice);
+            "ports range from 1 to 65535".clone_into(&mut advice);
         } else if path.first() == Some(&"postgresql") {
             advice = advice.replace(":8008", ":5432");
         }

@@ -196,7 +196,7 @@ pub(crate) fn refusal(before: &Value, after: &Value) -> Option<String> {
         }
         if is_secret(&lower) && *change.after == HIDDEN {
             return Some(format!(
-                "{path} is {HIDDEN}, as shown to callers without a login: read the settings with one"
+                "{path} is {HIDDEN}, as shown to callers without a login: log in to read the settings"
             ));
         }
         let is_key = lower.strip_prefix("backup.options.").is_some_and(pgbackrest_options::is_secret);

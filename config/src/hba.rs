@@ -75,7 +75,7 @@ fn refusal_of_line(line: &str) -> Option<String> {
         return Some("has the method cert, which only hostssl connections can have".to_owned());
     }
     let bad_option = fields.find(|option| !option.contains('='))?;
-    Some(format!("has {bad_option:?} after its method, where only options such as map=name can stand"))
+    Some(format!("has {bad_option:?} after its method, where only options such as map=name are allowed"))
 }
 
 /// A role that must be able to log in.

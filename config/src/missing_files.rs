@@ -41,7 +41,7 @@ pub(crate) fn problems(tree: &YamlNode) -> Vec<Problem> {
         dir.join(name.unwrap_or_else(|| "postgres".to_owned()))
     });
     let program = program.filter(|program| !program.is_file()).map(|program| {
-        let found = format!("does not hold the program {}", program.display());
+        let found = format!("does not contain the program {}", program.display());
         let advice = "write the directory of PostgreSQL's programs, such as /usr/lib/postgresql/17/bin";
         Problem::error(&tree.place_of(key), key, found, advice)
     });

@@ -21,9 +21,9 @@ bootstrap:
 
 pub(crate) const COMMENTS: [(&str, &str); 5] = [
     ("scope", "The name of the cluster, and of this node in it."),
-    ("restapi", "The other members and HAProxy ask this address."),
+    ("restapi", "The other members and HAProxy connect to this address."),
     ("raft", "The members keep the records of the cluster themselves, in this store."),
-    ("bootstrap", "Read only when the cluster begins. Later use: matriarchctl edit-config."),
+    ("bootstrap", "Read only when the cluster is created. Afterwards, use matriarchctl edit-config."),
     ("postgresql", "The Postgres server of this node."),
 ];
 

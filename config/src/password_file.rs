@@ -55,7 +55,7 @@ fn insert_one(tree: &mut YamlNode, section: &str, credentials: Option<&str>) -> 
         return Err(wrong(format!("is set together with {password}"), "remove one of them"));
     }
     let Some(file) = located(file, credentials) else {
-        let found = format!("begins with {CREDENTIALS}, which only a service of systemd has");
+        let found = format!("begins with {CREDENTIALS}, which is only set for a systemd service");
         let advice =
             "write the path that other programs can read too: /run/credentials/matriarch.service/NAME";
         return Err(wrong(found, advice));
@@ -68,7 +68,7 @@ fn insert_one(tree: &mut YamlNode, section: &str, credentials: Option<&str>) -> 
     let text = text.trim_end_matches(['\r', '\n']);
     if text.is_empty() || text.contains('\n') {
         let found = format!("names {}, which is empty or has several lines", file.display());
-        return Err(wrong(found, "write the password alone into this file, in one line"));
+        return Err(wrong(found, "put only the password in this file, on a single line"));
     }
     tree.put(
         &password,

@@ -51,7 +51,7 @@ fn short_password(tree: &YamlNode) -> Option<Problem> {
 fn unchecked_members(tree: &YamlNode) -> Option<Problem> {
     let key = "ctl.cacert";
     let is_open = tree.at("restapi.certfile").is_some() && !CtlSection::from_tree(tree).checks_members;
-    let found = "is not set, so members do not check the certificates of each other: a host that takes the address of a \
+    let found = "is not set, so members do not check each other's certificates: a host that takes the address of a \
                  member can answer in its place";
     is_open.then(|| {
         Problem::warning(&tree.place_of(key), key, found, "name the authority of the members' certificates")
@@ -128,7 +128,8 @@ fn trusts(rule: &str) -> bool {
 
 fn trust(place: &ValueOrigin, path: &str, rule: &str) -> Problem {
     let rule = rule.trim();
-    let who = if rule.starts_with("local") { "every user of this host" } else { "every client from there" };
+    let who =
+        if rule.starts_with("local") { "every user of this host" } else { "every client from that address" };
     Problem::warning(
         place,
         path,
@@ -144,7 +145,12 @@ fn pgpass(tree: &YamlNode) -> Option<Problem> {
     let mode = std::fs::metadata(&folder).ok()?.permissions().mode();
     (mode & WRITE != 0).then(|| {
         let found = format!("is in {}, where every user of this host may write", folder.display());
-        Problem::warning(&tree.place_of(key), key, found, "name a file in a folder of the server's user")
+        Problem::warning(
+            &tree.place_of(key),
+            key,
+            found,
+            "use a file in a directory owned by the server's user",
+        )
     })
 }
 

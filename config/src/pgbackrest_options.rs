@@ -58,10 +58,10 @@ pub(crate) fn refusal(
         None if name == "resume" && is_on => {
             "remove it: an earlier leader may still write into its interrupted backup"
         }
-        Some((1, "path" | "s3-bucket")) => "write the place into backup.repository",
-        Some((2, "path" | "s3-bucket")) => "write the place into backup.second_repository",
+        Some((1, "path" | "s3-bucket")) => "set the location in backup.repository",
+        Some((2, "path" | "s3-bucket")) => "set the location in backup.second_repository",
         Some((2, _)) if !has_second => "set backup.second_repository too",
-        Some((0 | 3.., _)) => "remove it: there can be two repositories",
+        Some((0 | 3.., _)) => "remove it: at most two repositories are supported",
         Some((_, option)) if option.starts_with("host") => {
             "remove it: the leader makes the backups, so it must reach the storage without a repository host"
         }

@@ -123,7 +123,7 @@ pub(crate) fn check(tree: &YamlNode, problems: &mut Vec<Problem>) {
     let ways = ["address_file", "config_file", "command"];
     let given: Vec<&str> = ways.into_iter().filter(|key| read::text(section, key).is_some()).collect();
     if let [_, second, ..] = given.as_slice() {
-        let found = format!("is given beside {}", given.first().unwrap_or(second));
+        let found = format!("is set together with {}", given.first().unwrap_or(second));
         wrong(second, found, "keep one of the two: each tells PgBouncer the address of the primary");
     }
     if given.contains(&"address_file")
@@ -177,7 +177,7 @@ mod tests {
             (json!({"consoles": ["db1"]}), "which is not a host:port"),
             (json!({"consoles": ["a:1"], "address_file": "/x"}), "without databases"),
             (json!({"consoles": ["a:1"], "config_file": "/x"}), "has no {name}"),
-            (json!({"consoles": ["a:1"], "config_file": "/{name}", "command": "c"}), "beside config_file"),
+            (json!({"consoles": ["a:1"], "config_file": "/{name}", "command": "c"}), "with config_file"),
         ] {
             let problems = read(&section).1;
             assert!(problems.len() == 1 && problems[0].contains(said), "{section}: {problems:?}");

@@ -87,7 +87,7 @@ pub fn refusal(name: &str, value: &str) -> Option<(String, String)> {
                     true => format!("write {least} to {most}{}", in_words(unit)),
                     false => format!("write at least {least}"),
                 };
-                is_out_of_range.then(|| (format!("is {value:?}, which is out of its range"), range))
+                is_out_of_range.then(|| (format!("is {value:?}, which is out of range"), range))
             }
         },
     }

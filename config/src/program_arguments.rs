@@ -77,12 +77,17 @@ impl ToolArguments {
             let bare = name.split('=').next().unwrap_or_default();
             if name.starts_with('-') {
                 let advice = format!("write {:?}", name.trim_start_matches('-'));
-                problems.push(Problem::error(place, path, format!("holds {name:?} with its dashes"), advice));
+                problems.push(Problem::error(
+                    place,
+                    path,
+                    format!("contains {name:?} with leading dashes"),
+                    advice,
+                ));
             } else if tool.reserved().contains(&bare) {
                 problems.push(Problem::error(
                     place,
                     path,
-                    format!("gives {} the option {bare}, which matriarch decides itself", tool.name()),
+                    format!("gives {} the option {bare}, which matriarch sets itself", tool.name()),
                     "remove it",
                 ));
             } else if let Some(value) = value {

@@ -145,14 +145,14 @@ impl RaftConfig {
         let max_timeout = read::seconds(tree, "raft.max_timeout").unwrap_or(MAX_TIMEOUT.max(min_timeout * 2));
         if min_timeout < Duration::from_millis(100) || max_timeout < min_timeout + Duration::from_millis(50) {
             let found = format!("lets an election begin after {min_timeout:?} to {max_timeout:?}");
-            let advice = "write at least 0.1, and a max_timeout that is longer, best twice as long";
+            let advice = "write at least 0.1, and a max_timeout that is longer, ideally twice as long";
             wrong("raft.min_timeout", found, advice);
         }
         let bind_addr = address("raft.bind_addr");
         let password = read::secret(tree, "raft.password");
         let old_password = read::secret(tree, "raft.old_password");
         if old_password.is_some() && password.is_none() {
-            let found = "is there without raft.password".to_owned();
+            let found = "is set without raft.password".to_owned();
             wrong("raft.old_password", found, "write the new password as raft.password, or remove this one");
         }
         // Without a password, other users of this host could change the settings, and so run

@@ -84,7 +84,7 @@ fn authentication(tree: &YamlNode, problems: &mut Vec<Problem>) {
     if tree.at(rewind).is_some_and(YamlNode::is_section)
         && read::text(tree, &format!("{rewind}.username")).is_none()
     {
-        let advice = "write its username, or remove the section: the superuser is used then";
+        let advice = "write its username, or remove the section: the superuser is then used";
         problems.push(Problem::error(&tree.place_of(rewind), rewind, "has no username", advice));
     }
     let known = ["superuser", "replication", "rewind"];
@@ -131,7 +131,7 @@ fn certificates(tree: &YamlNode, problems: &mut Vec<Problem>) {
         problems.push(Problem::error(
             &tree.place_of("restapi.verify_client"),
             "restapi.verify_client",
-            "asks for client certificates, and no restapi.cafile says whose",
+            "asks for client certificates, but restapi.cafile is not set",
             "write cafile",
         ));
     }
@@ -195,7 +195,7 @@ fn ports(tree: &YamlNode, problems: &mut Vec<Problem>) {
         problems.push(Problem::error(
             &tree.place_of("restapi.listen"),
             "restapi.listen",
-            format!("uses port {}, on which Postgres is to listen too", rest.port),
+            format!("uses port {}, which Postgres also listens on", rest.port),
             "give them different ports: 8008 and 5432 are usual",
         ));
     }
@@ -220,7 +220,7 @@ fn programs(tree: &YamlNode, problems: &mut Vec<Problem>) {
             &place,
             "postgresql.custom_conf",
             "is relative to the directory of postgresql.conf",
-            "write an absolute path if that is not meant",
+            "write an absolute path if that is not intended",
         ));
     }
 }
@@ -277,7 +277,7 @@ fn recorder(tree: &YamlNode, problems: &mut Vec<Problem>) {
             &tree.place_of(key),
             key,
             "is within the data directory, which a clone replaces as a whole",
-            "name a directory outside, or leave it out: <data_dir>.decisions is used then",
+            "name a directory outside, or leave it out: the default is <data_dir>.decisions",
         ));
     }
 }
@@ -297,7 +297,8 @@ fn quarantine(tree: &YamlNode, problems: &mut Vec<Problem>) {
             key,
             "is within the data directory, which every backup and clone copies as a whole",
             format!(
-                "leave it out: <data_dir>.quarantine is used then. Only for a data directory that is a mount point itself, write {}",
+                "leave it out: the default is <data_dir>.quarantine. Only for a data directory that is a mount \
+                 point itself, write {}",
                 allowed.display()
             ),
         ));

@@ -39,7 +39,8 @@ const SKIPPED_PARAMETERS: [&str; 10] = [
 ];
 
 /// The comment in a configuration for a running server.
-const RUNNING_COMMENT: &str = "The server of this node, which is already running: each password is the one that the role has now; a role that is missing is made with it.";
+const RUNNING_COMMENT: &str = "The server of this node, which is already running: each password is the one that \
+    the role has now; a missing role is created with it.";
 
 /// What is known about the machine and its server.
 #[derive(Debug, Clone, PartialEq)]
@@ -242,17 +243,22 @@ pub(crate) fn list(items: &[String]) -> YamlNode {
 /// Writes the draft with its comments.
 fn lines(tree: &YamlNode, is_running: bool) -> String {
     let comments = [
-        ("scope", "The cluster, and this node in it: the same scope on every node, another name on each."),
+        (
+            "scope",
+            "The cluster, and this node in it: the same scope on every node, a different name on each.",
+        ),
         (
             "restapi",
-            "Where the other members and HAProxy ask this node. Every client with this login can run commands as the server's user.",
+            "Where the other members and HAProxy reach this node. Every client with this login can run commands as \
+             the server's user.",
         ),
-        ("etcd3", "Where the cluster agrees: every member of etcd."),
-        ("bootstrap", "Read once, when the cluster begins; later changes: matriarchctl edit-config."),
+        ("etcd3", "The store of the cluster: list every etcd member."),
+        ("bootstrap", "Read once, when the cluster is created; later changes: matriarchctl edit-config."),
         ("postgresql", if is_running { RUNNING_COMMENT } else { "The server of this node." }),
     ];
     format!(
-        "# Write what is missing in the place of every {PLACEHOLDER}. The passwords are the same on every node of the cluster.\n\n{}",
+        "# Replace every {PLACEHOLDER} with the missing value. The passwords are the same on every node of the \
+         cluster.\n\n{}",
         with_comments(tree, &comments)
     )
 }

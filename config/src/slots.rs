@@ -76,7 +76,7 @@ fn slot(name: &str, node: &YamlNode) -> Result<PermanentSlot, (&'static str, &'s
     let legal = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_';
     if name.is_empty() || name.len() > LONGEST || !name.chars().all(legal) {
         let advice = "use lower-case letters, digits and underscores, at most 63";
-        return Err(("is not a name that a replication slot can have", advice));
+        return Err(("is not a valid replication slot name", advice));
     }
     match &node.shape {
         YamlValue::Null | YamlValue::Map(_) => {}
@@ -121,7 +121,7 @@ pub(crate) fn ignored(tree: &YamlNode) -> (Vec<SlotMatcher>, Vec<Problem>) {
             problems.push(Problem::error(
                 &item.place,
                 "ignore_slots",
-                "does not say by what a slot is known",
+                "does not say which slots to match",
                 advice,
             ));
             matchers.push(SlotMatcher::default());
@@ -146,9 +146,9 @@ fn unclear(item: &YamlNode) -> Vec<Problem> {
     for entry in item.entries().iter().filter(|entry| !fields.contains(&&*entry.key)) {
         let advice = match keys::near(&entry.key, fields.into_iter()) {
             Some(suggestion) => format!("did you mean {suggestion}?"),
-            None => format!("slots are known by {}", fields.join(", ")),
+            None => format!("slots are matched by {}", fields.join(", ")),
         };
-        let found = format!("names {:?}, by which no slot is known", entry.key);
+        let found = format!("names {:?}, which is not a slot attribute", entry.key);
         problems.push(Problem::warning(&entry.place, path, found, advice));
     }
     if !item.entries().iter().any(|entry| fields.contains(&&*entry.key)) {

@@ -74,7 +74,7 @@ impl StoreConfig {
             let place = tree.place_of(key);
             problems.push(if section.is_some() {
                 let found = "is ignored, because this file also names a store that matriarch supports";
-                Problem::warning(&place, key, found, "remove the one that is not meant")
+                Problem::warning(&place, key, found, "remove the one that you do not use")
             } else {
                 Problem::error(
                     &place,
@@ -88,7 +88,7 @@ impl StoreConfig {
             problems.push(Problem::error(
                 &tree.place_of("raft"),
                 "raft",
-                "names a second store beside etcd, and a cluster uses only one",
+                "names a second store besides etcd, and a cluster uses only one",
                 "remove the one that the cluster does not use",
             ));
         }

@@ -24,7 +24,7 @@ pub(crate) fn adjust(config: &mut ClusterConfig, tree: &YamlNode, prefix: &str, 
             &tree.place_of("failure_timeout"),
             &format!("{prefix}failure_timeout"),
             format!(
-                "is {}, and a healthy network can be silent for longer than that, so 0.3 s is the least",
+                "is {}, and a healthy network can be silent for longer than that, so 0.3 s is the minimum",
                 shown(failure_timeout)
             ),
             "write at least 300ms, or 0 to always wait for the end of the lease",
@@ -116,7 +116,8 @@ fn leader_time_text(ttl: Duration) -> String {
     let stop = (ttl * 3 / 20).clamp(SECOND / 5, SECOND * 3 / 2);
     let left = ttl.saturating_sub(clock + kill + stop);
     format!(
-        "of {} a leader can write for {}: {} go for a store's clock that runs 10 % fast, {} for a stop, {} for a kill",
+        "of {} a leader can write for {}: {} is reserved for a store's clock that runs 10 % fast, {} for a stop, \
+         {} for a kill",
         shown(ttl),
         tenths(left),
         tenths(clock),
@@ -138,7 +139,7 @@ pub(crate) fn short_ttl(ttl: Duration, embedded: bool, place: &ValueOrigin, path
     let advice = match embedded {
         true => "write at least 2",
         false => {
-            "write at least 10 to ride out a change of etcd's leader; a Patroni member of the cluster counts with 20 s"
+            "write at least 10 to ride out a change of etcd's leader; a Patroni member of the cluster assumes 20 s"
         }
     };
     let found = format!("is {}: the leader is demoted by {cause} ({})", shown(ttl), leader_time_text(ttl));

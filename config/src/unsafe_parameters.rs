@@ -20,7 +20,7 @@ pub(crate) fn problem(
     let (found, advice) = match name {
         "fsync" | "full_page_writes" if is_off(value) => (
             format!(
-                "is {value}: when a host crashes, its data directory may be lost, acknowledged commits with it"
+                "is {value}: when a host crashes, its data directory may be lost, including acknowledged commits"
             ),
             "leave it on wherever the data matter",
         ),
@@ -28,7 +28,7 @@ pub(crate) fn problem(
             format!(
                 "is {value} although synchronous_mode is on: commits wait for no standby, and a failover may lose them"
             ),
-            "leave it on; a session may lower it for what may be lost",
+            "leave it on; a session can lower it for data that it can afford to lose",
         ),
         _ => return None,
     };

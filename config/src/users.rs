@@ -159,21 +159,21 @@ pub(crate) fn check(tree: &YamlNode, problems: &mut Vec<Problem>) {
         if text("certificate").is_some_and(|given| fingerprint(given).is_none()) {
             wrong(
                 "has a certificate that is not an SHA-256 fingerprint",
-                "write the output of openssl x509 -noout -fingerprint -sha256, behind its =",
+                "write the output of openssl x509 -noout -fingerprint -sha256, after the =",
             );
         }
         let automation = text("automation").and_then(quantity::boolean).unwrap_or(false);
         let is_user = |owner: &str| entries.iter().any(|other| other.key == owner);
         if text("owner").is_some_and(|owner| !automation || !is_user(owner)) {
             wrong(
-                "has an owner that is not a user, or is not an automation itself",
-                "write the user who has this program's password, beside automation: on",
+                "has an owner, but the owner is not a user or automation is not on",
+                "write the user who has this program's password, together with automation: on",
             );
         }
         if automation && text("role") == Some("approve") {
             wrong(
                 "is automation with the role approve",
-                "write role: operate: a program asks, a person agrees",
+                "write role: operate: a program requests, a person approves",
             );
         }
     }

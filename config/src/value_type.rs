@@ -147,7 +147,7 @@ impl ValueType {
                 "host and port such as 10.0.0.1:8008 or [fd00::1]:8008".to_owned()
             }
             Self::Listen => "addresses and a port such as 0.0.0.0:5432 or 10.0.0.1,127.0.0.1:5432".to_owned(),
-            Self::Names => "a list, or one text with commas".to_owned(),
+            Self::Names => "a list, or a comma-separated string".to_owned(),
             Self::Lines => "a list of lines, each beginning with a dash".to_owned(),
             Self::Format => "text, or a list of field names for json".to_owned(),
             Self::Texts => "a section of names and plain values".to_owned(),
@@ -179,7 +179,7 @@ impl ValueType {
             Self::Seconds(_) => "a valid duration",
             Self::Bytes(_) | Self::BytesOrOff => "a valid size",
             Self::Permissions => "a file mode",
-            Self::OneOf(_) | Self::Word(_) => "one of its words",
+            Self::OneOf(_) | Self::Word(_) => "one of the allowed values",
             Self::Address | Self::OwnAddress | Self::AddressOrHost => "a host and a port",
             Self::Listen => "addresses with a port",
             Self::Names | Self::Lines => "a list",

@@ -89,7 +89,7 @@ fn keep_the_last(tree: &mut YamlNode, duplicates: &mut Vec<Problem>) {
                 let Some((entry, _)) = after.split_first() else { continue };
                 if before.iter().any(|earlier| earlier.key == entry.key) {
                     let (found, advice) =
-                        ("is written twice in the same section", "the last one counts: remove the other");
+                        ("appears twice in the same section", "the last one counts: remove the other");
                     duplicates.push(Problem::warning(&entry.place, &entry.key, found, advice));
                 }
             }

@@ -478,7 +478,7 @@ fn options_become_arguments_and_forbidden_ones_are_named() {
     ] {
         let (arguments, problems) = ToolArguments::of(tool, &bad);
         assert_eq!((arguments.as_slice().len(), problems.len()), (0, 1), "{bad}");
-        assert!(problems[0].to_string().contains("which matriarch decides itself"), "{}", problems[0]);
+        assert!(problems[0].to_string().contains("which matriarch sets itself"), "{}", problems[0]);
     }
 }
 

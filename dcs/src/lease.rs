@@ -365,7 +365,7 @@ fn combine(
         // The key ends with its lease. If it is still there, try again: some versions of etcd do not find a
         // lease while their leader is behind. This does not extend authority.
         (Err(StoreError::LeaseGone), Ok(_)) => {
-            let why = "it does not find our lease, but it still has our leader key".to_owned();
+            let why = "it cannot find our lease, but it still has our leader key".to_owned();
             Err(RenewError::Store(StoreError::Refused(why)))
         }
         // Another leader also ends failsafe mode, so the caller must know of it.

@@ -29,7 +29,7 @@ impl LogLimit {
         self.logged.insert(text.to_owned(), now);
         Some(match std::mem::take(&mut self.left_out) {
             0 => text.to_owned(),
-            more => format!("{text} ({more} lines like this were left out before)"),
+            more => format!("{text} ({more} similar lines were suppressed)"),
         })
     }
 

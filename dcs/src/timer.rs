@@ -35,7 +35,9 @@ impl SuspendTimer {
         // The runtime has no type for such a timer. That of a pipe can wait for each descriptor, without unsafe code.
         let made = made.and_then(Receiver::from_owned_fd_unchecked);
         if let Err(error) = &made {
-            tracing::warn!("there is no timer that counts suspend ({error}): the clock is watched instead");
+            tracing::warn!(
+                "no timer is available that counts time spent in suspend ({error}): the clock is watched instead"
+            );
         }
         Self(made.ok())
     }

@@ -22,7 +22,7 @@ pub static SHOW_ACTIVITY: RestCall<NoBody, Activity> = RestCall::command(
 .query(&[(
     "only",
     "string",
-    "With the value sessions, only these are read. That is cheap enough for each second.",
+    "With the value sessions, only these are read. That is cheap enough to call every second.",
 )]);
 
 /// `POST /activity`.

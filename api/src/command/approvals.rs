@@ -22,7 +22,7 @@ pub static ASK: RestCall<AskBody, ApprovalRow> = RestCall::command(
     Method::POST,
     "/approvals",
     &[202, 400, 409, 411, 500],
-    "Asks for such an act (act, reason, object); it waits for an approval.",
+    "Requests such an action (act, reason, object), which then waits for approval.",
     |context, AskBody { act, reason, object }| {
         let (by, reason) = (context.caller(), reason.unwrap_or_default());
         Ok(RestCommand::Consult(ApprovalCommand::Ask { by, act, object, reason }))
@@ -37,8 +37,7 @@ pub static AGREE: RestCall<AgreeBody, ApprovalOutcome> = RestCall::command(
     Method::POST,
     "/approvals/agree",
     &[200, 400, 404, 409, 411, 500, 503],
-    "Agrees to one (ticket; act, place, object as shown; words), as a user of one's own; the act \
-     is done at once.",
+    "Approves a request (ticket; act, place, object as shown; words), with a personal login; the action runs at once.",
     |context, AgreeBody { ticket, act, place, object, words }| {
         let ticket = u128::from_str_radix(&ticket, 16)
             .map_err(|_| CommandReply::text(400, format!("invalid ticket: {AGREE_HINT}")))?;

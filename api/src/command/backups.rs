@@ -13,7 +13,7 @@ pub static BEGIN_WORK: RestCall<BackupBody, SentenceBody> = RestCall::command(
     Method::POST,
     "/backups",
     &[202, 400, 409, 411, 503],
-    "Begins work on the backups: full, incr, verify, check, drill or dump (work); restore makes a copy \
+    "Starts a backup job: full, incr, verify, check, drill or dump (work); restore makes a copy \
      of an earlier state beside the data directory, discard removes it. Ask the leader.",
     |_, BackupBody { work, restore }| {
         let request = match work.as_deref().unwrap_or("full") {

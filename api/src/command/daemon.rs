@@ -17,7 +17,7 @@ pub static HANDOVER: RestCall<NoBody, SentenceBody> = RestCall::command(
     Method::POST,
     "/matriarch/handover",
     &[200, 202, 503],
-    "Ends the daemon for an upgrade and leaves Postgres running.",
+    "Stops the daemon for an upgrade and leaves Postgres running.",
     |_, _| Ok(RestCommand::LeaveRunning),
 );
 

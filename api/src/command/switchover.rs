@@ -41,7 +41,7 @@ pub static FAILOVER: RestCall<FailoverBody, SentenceBody> = RestCall::command(
         SwitchoverBody { candidate, ..others }.check(true, context.node.paused())
     },
 )
-.hint(r#"send who should lead, {"candidate": "NAME"}"#);
+.hint(r#"send the new leader, {"candidate": "NAME"}"#);
 
 /// A request to hand over.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]

@@ -177,7 +177,7 @@ fn a_cluster_begins_and_ends_to_follow_another_one() {
     let (done, heard) = cluster.run(&demote, ok);
     assert_eq!(done.code, 1, "{done:?}");
     assert!(
-        done.err.contains("is not demoted") && done.err.contains("promote-cluster takes it back"),
+        done.err.contains("is not demoted") && done.err.contains("promote-cluster reverts this"),
         "{done:?}"
     );
     let source = json!({"host": "db9", "port": 5433, "primary_slot_name": "s"});
@@ -477,7 +477,7 @@ fn why_shows_what_happened() {
                "Steps": "acquire lease\nbegin promote", "Quiet cycles before": 4})
     };
     assert_eq!(rows, json!([row("node1"), row("node2")]), "{done:?}");
-    assert!(done.err.contains("2 decisions in this time were not recorded"), "{done:?}");
+    assert!(done.err.contains("2 decisions in this period were not recorded"), "{done:?}");
     let shown = cluster.stage.shown(&["why", "--since", "2026-11-20T02:00:02Z", "-m", "node1"]);
     assert!(shown.contains("2026-11-20 02:00:02.000") && !shown.contains("02:00:01"), "{shown}");
 

@@ -80,7 +80,7 @@ fn list_rounds_lags_and_hides_ports() {
 
     stage.put("initialize", "");
     assert!(stage.shown(&["list"]).starts_with("+ Cluster: batman (initializing) -"));
-    assert!(stage.refused(&["resume", "nosuch"]).contains("knows no cluster nosuch"));
+    assert!(stage.refused(&["resume", "nosuch"]).contains("has no cluster nosuch"));
     assert!(stage.shown(&["list", "nosuch"]).starts_with("+ Cluster: nosuch (uninitialized) -"));
 }
 

@@ -313,7 +313,7 @@ fn a_report_warns_only_above_the_limits() {
     };
     assert_eq!(warnings(read(80, 0.8, u64::MAX)), Vec::<String>::new());
     let told = warnings(read(81, 0.85, 5)).join("\n");
-    for part in ["is 85 % full", "81 of 100 connections", "/a.pem on node1 has ended"] {
+    for part in ["is 85 % full", "81 of 100 connections", "/a.pem on node1 has expired"] {
         assert!(told.contains(part), "{part}: {told}");
     }
 }

@@ -62,7 +62,8 @@ fn a_client_that_leaves_early_is_named() {
     let _asked = served.asked.blocking_recv().unwrap();
     drop(client);
     log.wait_for(
-        "PATCH /config (left_early) was requested by 127.0.0.1 with the login of restapi.authentication: the client left",
+        "PATCH /config (left_early) was requested by 127.0.0.1 with the login of restapi.authentication: the client \
+         disconnected",
     );
 }
 

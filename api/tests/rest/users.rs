@@ -93,7 +93,7 @@ async fn a_user_is_known_by_a_certificate() {
     assert_eq!(by, CallerIdentity { name, automation: false, owner: None, right: UserRight::Approve });
     assert_eq!((act.as_str(), reason.as_str()), ("unprotect", "a test"));
     let refused = client(others).ask("POST", &url, Some(&body), Duration::from_secs(10)).await.unwrap();
-    assert_eq!((refused.code, refused.text().contains("belongs to no user")), (403, true));
+    assert_eq!((refused.code, refused.text().contains("not belong to any user")), (403, true));
 }
 
 /// A request with missing fields is refused before it reaches the node.

@@ -178,14 +178,14 @@ async fn the_clusters_records_are_protected_until_two_people_agree() {
     wait_protected(&cluster, leader).await;
     let off = json!({"matriarch": {"deletion_protection": null}});
     let kept = leader.send("PATCH", "/config", &off).await.unwrap();
-    refused(&(kept.status, kept.body), 403, "two people switch it off");
+    refused(&(kept.status, kept.body), 403, "two people to switch it off");
     let put = leader.send("PUT", "/config", &json!({"ttl": 20})).await.unwrap();
-    refused(&(put.status, put.body), 403, "two people switch it off");
+    refused(&(put.status, put.body), 403, "two people to switch it off");
     let edited = cluster
         .matriarchctl(&["edit-config", SCOPE, "--force", "-s", "matriarch.deletion_protection=false"])
         .await
         .unwrap();
-    assert!(edited.code == Some(1) && edited.err.contains("two people switch it off"), "{}", edited.err);
+    assert!(edited.code == Some(1) && edited.err.contains("two people to switch it off"), "{}", edited.err);
     let removed = cluster.matriarchctl(&["remove", SCOPE]).await.unwrap();
     assert!(removed.code == Some(1) && removed.err.contains("nothing was removed"), "{}", removed.err);
     assert!(removed.err.contains("deletion_protection is on"), "{}", removed.err);
@@ -193,7 +193,7 @@ async fn the_clusters_records_are_protected_until_two_people_agree() {
     let asked = ["approvals", "ask", SCOPE, &leader.name, "forget", "--reason", "moving away"];
     let asked = cluster.matriarchctl_as(ALICE, &asked).await.unwrap();
     assert_eq!(asked.code, Some(0), "{}", asked.err);
-    assert!(asked.out.contains("waits for an approval until"), "{}", asked.out);
+    assert!(asked.out.contains("is waiting for approval until"), "{}", asked.out);
     let ticket = asked.out.split_whitespace().last().unwrap();
     let agreed = ["approvals", "agree", SCOPE, &leader.name, ticket, "--force"];
     let own = cluster.matriarchctl_as(ALICE, &agreed).await.unwrap();

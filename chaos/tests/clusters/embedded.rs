@@ -163,8 +163,8 @@ async fn a_first_start_says_who_is_missing_and_a_stop_ends_the_wait() {
     let missing = store_address(2, cluster.net());
     let said = until(TIMEOUT, "the missing member", async || {
         let log = first.log();
-        let named =
-            log.contains("it is founded only when all its members are there") && log.contains(&missing);
+        let named = log.contains("it is bootstrapped only when all its members are reachable")
+            && log.contains(&missing);
         Ok((named && log.contains("waiting on the embedded store: ")).then_some(()))
     });
     cluster.explain(said.await).unwrap();

@@ -83,7 +83,7 @@ async fn a_member_is_added_and_another_removed_under_writes() {
     let fourth =
         ClusterNode::prepare(&tree, HaProgram::Matriarch, exe, dir, &RunAs::choose().unwrap()).unwrap();
     fourth.start().unwrap();
-    wait_said(&cluster, &fourth, 0, &format!("let it in with matriarchctl store add {}", addresses[3])).await;
+    wait_said(&cluster, &fourth, 0, &format!("add it with matriarchctl store add {}", addresses[3])).await;
     assert_eq!(store_members(&cluster).await.unwrap().len(), 3, "it let itself in");
     let told = ctl(&cluster, &["store", "add", &addresses[3]]).await;
     assert!(told.contains("may join"), "{told}");

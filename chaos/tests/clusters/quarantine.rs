@@ -49,7 +49,7 @@ async fn rows(cluster: &Cluster, args: &[&str]) -> Vec<Value> {
 
 /// Waits until the store has the last line of the node's audit log.
 async fn wait_remembered(cluster: &Cluster, node: &ClusterNode) {
-    let words = format!("{}: whole, ", node.name);
+    let words = format!("{}: intact, ", node.name);
     let told = until(TIMEOUT, "a whole audit that the store remembers", async || {
         let ended = cluster.matriarchctl(&["audit", "verify", SCOPE, &node.name]).await?;
         let good = ended.code == Some(0)
@@ -248,7 +248,7 @@ pub async fn two_people_lose_it(cluster: &Cluster, node: &ClusterNode, entry: &s
     let folder = quarantine(node).join(entry);
     let purge = ["quarantine", "purge", SCOPE, &node.name, entry, "--reason", "they are not needed"];
     let asked = cluster.matriarchctl_as(ALICE, &purge).await?;
-    anyhow::ensure!(asked.code == Some(0) && asked.out.contains("waits for an approval"), "{asked:?}");
+    anyhow::ensure!(asked.code == Some(0) && asked.out.contains("is waiting for approval"), "{asked:?}");
     let ticket = asked.out.split_whitespace().last().unwrap_or_default();
     let agree = ["approvals", "agree", SCOPE, &node.name, ticket, "--force"];
     let own = cluster.matriarchctl_as(ALICE, &agree).await?;

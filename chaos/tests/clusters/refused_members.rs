@@ -168,7 +168,7 @@ async fn a_member_of_another_store_is_refused() {
         rename(&node.dir.join("raft"), &node.dir.join("foreign"));
         rename(&node.dir.join("own"), &node.dir.join("raft"));
     };
-    stays_outside(&["belongs to another embedded store", "cannot be merged"], damage, repair).await;
+    stays_outside(&["belongs to a different embedded store", "cannot be merged"], damage, repair).await;
 }
 
 /// Without password and certificates the store may listen only on loopback addresses.

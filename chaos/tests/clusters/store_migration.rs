@@ -164,7 +164,7 @@ async fn records_are_not_restored_beside_running_daemons() {
     replicas[0].kill();
     let done = load().await;
     assert_eq!(done.code, Some(0), "{done:?}");
-    assert!(done.err.contains("waiting until it has run out"), "{done:?}");
+    assert!(done.err.contains("waiting for it to expire"), "{done:?}");
     cluster.nodes.iter().try_for_each(ClusterNode::start).unwrap();
     cluster.wait_healthy(TIMEOUT).await.unwrap();
 }

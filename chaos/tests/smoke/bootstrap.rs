@@ -93,7 +93,7 @@ async fn a_start_logs_no_line_twice() {
     for node in &cluster.nodes {
         let settled = async || Ok(Some(node.whole_log()).filter(|log| log.contains("no action. I am")));
         let log = cluster.explain(until(TIMEOUT, "a settled member", settled).await).unwrap();
-        assert!(log.matches("can end leases too early").count() <= 1, "{log}");
+        assert!(log.matches("can expire leases too early").count() <= 1, "{log}");
     }
 }
 

@@ -45,13 +45,13 @@ pub(super) const KEYS: &[ConfigKey] = &[
         "maximum_lag_on_failover",
         ValueType::Bytes(0),
         "1048576",
-        "How many bytes a candidate may lack.",
+        "How many bytes a candidate may lag behind.",
     ),
     dynamic(
         "maximum_lag_on_syncnode",
         ValueType::BytesOrOff,
         "-1",
-        "How many bytes a synchronous standby may lack; -1 is any number.",
+        "How many bytes a synchronous standby may lag behind; -1 means no limit.",
     ),
     dynamic("max_timelines_history", COUNT, "0", "How many timelines the history keeps; 0 keeps all."),
     dynamic(
@@ -72,7 +72,7 @@ pub(super) const KEYS: &[ConfigKey] = &[
         "primary_race_backoff",
         ValueType::Seconds(0),
         "0",
-        "How long candidates wait while WAL still flows from a primary that lost its lease; 0 is not at all.",
+        "How long candidates wait while WAL still flows from a primary that lost its lease; 0 disables the wait.",
     ),
     dynamic(
         "failure_timeout",
@@ -123,7 +123,7 @@ pub(super) const KEYS: &[ConfigKey] = &[
         "slots",
         ValueType::Section,
         "",
-        "Replication slots that every node keeps that may lead, by name.",
+        "Replication slots, by name, that are kept on every node that can become leader.",
     ),
     dynamic("permanent_replication_slots", ValueType::Section, "", "An old name of slots."),
     dynamic("permanent_slots", ValueType::Section, "", "An old name of slots."),
@@ -141,7 +141,8 @@ pub(super) const KEYS: &[ConfigKey] = &[
         "standby_cluster.create_replica_methods",
         ValueType::Names,
         "",
-        "How the members are made, in order of preference; the first one from that server. Instead of postgresql.create_replica_methods.",
+        "How the members are created, in order of preference; the first one from that server. Instead of \
+         postgresql.create_replica_methods.",
     ),
     dynamic("standby_cluster.restore_command", ValueType::Text, "", "How its archived WAL is fetched."),
     dynamic(
@@ -185,7 +186,8 @@ pub(super) const KEYS: &[ConfigKey] = &[
         "backup.nice",
         ValueType::Integer(0, 19),
         "10",
-        "The CPU priority of backups, verifications and drills, as for nice -n. 0 is that of the clients.",
+        "The CPU priority of backups, verifications and drills, as for nice -n. 0 is the same priority as client \
+         sessions.",
     ),
     dynamic("backup.retention", ValueType::Seconds(86_400), "14d", "How long a full backup is kept."),
     dynamic(
@@ -217,7 +219,7 @@ pub(super) const KEYS: &[ConfigKey] = &[
         "backup.commands.archive",
         ValueType::Text,
         "",
-        "For another tool than pgBackRest, such as Barman or WAL-G: the shell command that archives the WAL file %p.",
+        "For a tool other than pgBackRest, such as Barman or WAL-G: the shell command that archives the WAL file %p.",
     ),
     dynamic("backup.commands.fetch", ValueType::Text, "", "The command that fetches the WAL file %f to %p."),
     dynamic("backup.commands.backup", ValueType::Text, "", "The command that makes a full backup."),
@@ -257,13 +259,13 @@ pub(super) const KEYS: &[ConfigKey] = &[
         "drill.max_duration",
         ValueType::Seconds(1),
         "15min",
-        "A drill is ended if its restore takes longer, or its checks do.",
+        "A drill is aborted if its restore or its checks take longer than this.",
     ),
     dynamic(
         "drill.max_loss",
         ValueType::Seconds(1),
         "5min",
-        "A drill fails if a write needs longer to reach the archive.",
+        "A drill fails if a write takes longer than this to reach the archive.",
     ),
     dynamic("drill.amcheck", ValueType::Bool, "on", "A drill checks all tables and indexes with pg_amcheck."),
     dynamic(
@@ -351,7 +353,7 @@ pub(super) const KEYS: &[ConfigKey] = &[
         "postgresql.create_replica_methods",
         ValueType::Names,
         "basebackup",
-        "How a replica is made, in order of preference.",
+        "How a replica is created, in order of preference.",
     ),
     both(
         "postgresql.create_replica_method",
@@ -380,7 +382,8 @@ pub(super) const KEYS: &[ConfigKey] = &[
         "postgresql.pg_ctl_timeout",
         ValueType::Seconds(0),
         "60",
-        "How long starting and stopping Postgres may take; a standby's start is waited for at most 5 s and watched from then on.",
+        "How long starting and stopping Postgres may take; for a standby, the daemon waits at most 5 s and then \
+         monitors the start.",
     ),
     // Matriarch's own.
     both(
@@ -411,7 +414,8 @@ pub(super) const KEYS: &[ConfigKey] = &[
         "matriarch.quarantine_retention",
         ValueType::Seconds(0),
         "7d",
-        "How long the quarantine keeps an old data directory of which other members have everything; what only it has is kept until two people free it.",
+        "How long the quarantine keeps an old data directory whose data other members also have; one with unique \
+         data is kept until two people delete it.",
     ),
     both(
         "matriarch.min_free_space",
@@ -423,7 +427,8 @@ pub(super) const KEYS: &[ConfigKey] = &[
         "matriarch.deletion_protection",
         ValueType::Bool,
         "off",
-        "Keep data directories where they are, whatever else allows to move them aside, until two people switch it off for an hour; for the cluster it covers matriarchctl remove too.",
+        "Keep data directories where they are, even if other settings allow moving them aside, until two people \
+         switch it off for an hour; for the cluster it covers matriarchctl remove too.",
     ),
     both(
         "matriarch.event_command",
@@ -476,14 +481,14 @@ pub(super) const KEYS: &[ConfigKey] = &[
         "matriarch.users.*.automation",
         ValueType::Bool,
         "off",
-        "This user is a program: it may ask to delete old data, and never agrees to it.",
+        "This user is a program: it can request the deletion of old data, but never approve it.",
     ),
     ConfigKey::new(
         KeyScope::Local,
         "matriarch.users.*.owner",
         ValueType::Text,
         "",
-        "The user who has this program's password, and so may not agree to what it asks for.",
+        "The user who has this program's password, and therefore cannot approve its requests.",
     ),
     ConfigKey::new(
         KeyScope::Local,
@@ -560,6 +565,6 @@ pub(super) const KEYS: &[ConfigKey] = &[
         "matriarch.recorder.size",
         ValueType::Bytes(0),
         "16MB",
-        "The largest size of these files. With 0, nothing is recorded. Read at the start.",
+        "The maximum size of these files. With 0, nothing is recorded. Read at the start.",
     ),
 ];

@@ -25,7 +25,7 @@ pub(super) const KEYS: &[ConfigKey] = &[
     key("namespace", ValueType::Text, "service", "The path above the cluster's keys in the store."),
     key("thread_pool_size", ValueType::Integer(5, i64::MAX), "5", "Threads for requests to other members.")
         .never(NO_THREADS),
-    key("thread_stack_size", ValueType::Bytes(65_536), "512kB", "Stack of each such thread.")
+    key("thread_stack_size", ValueType::Bytes(65_536), "512kB", "The stack size of each such thread.")
         .never(NO_THREADS),
     // How this node logs.
     key("log.type", ValueType::Word(&["plain", "json"]), "plain", "The format of log lines."),
@@ -34,10 +34,15 @@ pub(super) const KEYS: &[ConfigKey] = &[
         "log.traceback_level",
         ValueType::Word(LEVELS),
         "ERROR",
-        "From which level on stack traces are shown.",
+        "The lowest level at which stack traces are shown.",
     )
     .never("matriarch's errors carry their causes instead of stack traces"),
-    key("log.format", ValueType::Format, "%(asctime)s %(levelname)s: %(message)s", "What a line holds."),
+    key(
+        "log.format",
+        ValueType::Format,
+        "%(asctime)s %(levelname)s: %(message)s",
+        "The contents of a log line.",
+    ),
     key("log.dateformat", ValueType::Text, "", "How the time is written (strftime)."),
     key("log.static_fields", ValueType::Texts, "", "Fields added to every json line."),
     key("log.max_queue_size", COUNT, "1000", "Lines kept while the log cannot be written.")
@@ -45,8 +50,8 @@ pub(super) const KEYS: &[ConfigKey] = &[
     key("log.dir", ValueType::Path, "", "The directory of the log file; without it the log goes to stderr."),
     key("log.mode", ValueType::Permissions, "0644", "Permissions of the log file."),
     key("log.file_num", COUNT, "4", "How many rotated log files are kept."),
-    key("log.file_size", ValueType::Bytes(0), "25000000", "At which size the log file is rotated."),
-    key("log.loggers", ValueType::Texts, "", "Levels for single parts of the program.").later(),
+    key("log.file_size", ValueType::Bytes(0), "25000000", "The size at which the log file is rotated."),
+    key("log.loggers", ValueType::Texts, "", "Log levels for individual modules.").later(),
     key("log.deduplicate_heartbeat_logs", ValueType::Bool, "off", "Log an unchanged heartbeat only once."),
     // The REST interface.
     key("restapi.listen", ValueType::OwnAddress, "", "Where the REST interface listens."),
@@ -142,10 +147,10 @@ pub(super) const KEYS: &[ConfigKey] = &[
         "etcd3.use_proxies",
         ValueType::Bool,
         "off",
-        "Take hosts for proxies: the advertised members are not used.",
+        "Treat hosts as proxies: the advertised members are not used.",
     ),
     key("etcd3.protocol", ValueType::OneOf(&["http", "https"]), "http", "The scheme for host and hosts."),
-    key("etcd3.port", ValueType::Integer(1, 65_535), "2379", "The port where a host names none."),
+    key("etcd3.port", ValueType::Integer(1, 65_535), "2379", "The port for hosts that do not specify one."),
     key("etcd3.username", ValueType::Text, "", "The etcd user."),
     key("etcd3.password", ValueType::Secret, "", "The etcd user's password."),
     key("etcd3.password_file", ValueType::Path, "", PASSWORD_FILE),
@@ -199,7 +204,7 @@ pub(super) const KEYS: &[ConfigKey] = &[
         "",
         "The embedded store's other members at its first start, each host:port.",
     ),
-    key("raft.data_dir", ValueType::Path, "", "A directory of its own for this member's log."),
+    key("raft.data_dir", ValueType::Path, "", "A dedicated directory for this member's log."),
     key("raft.witness", ValueType::Bool, "off", "This host is only a voter of the store, without Postgres."),
     key(
         "raft.password",
@@ -236,12 +241,22 @@ pub(super) const KEYS: &[ConfigKey] = &[
     ),
     key("raft.connection_timeout", ValueType::Seconds(0), "", "How long a silent connection is kept.")
         .never(OWN_TRANSPORT),
-    key("raft.append_entries_period", ValueType::Seconds(0), "", "How often the leader is heard.")
-        .never(OWN_TRANSPORT),
+    key(
+        "raft.append_entries_period",
+        ValueType::Seconds(0),
+        "",
+        "The interval between the leader's heartbeats.",
+    )
+    .never(OWN_TRANSPORT),
     key("raft.connection_retry_time", ValueType::Seconds(0), "", "How long to wait before connecting again.")
         .never(OWN_TRANSPORT),
-    key("raft.leader_fallback_timeout", ValueType::Seconds(0), "", "How long a leader without quorum stays.")
-        .never(OWN_TRANSPORT),
+    key(
+        "raft.leader_fallback_timeout",
+        ValueType::Seconds(0),
+        "",
+        "How long a leader without a quorum remains the leader.",
+    )
+    .never(OWN_TRANSPORT),
     key(
         "citus",
         ValueType::Section,
@@ -263,9 +278,14 @@ pub(super) const KEYS: &[ConfigKey] = &[
         "",
         "Lines appended to pg_hba.conf of a new cluster. Those of initdb come first: give it {auth: scram-sha-256}.",
     ),
-    key("bootstrap.post_bootstrap", ValueType::Text, "", "A command run once after a new cluster was made."),
+    key(
+        "bootstrap.post_bootstrap",
+        ValueType::Text,
+        "",
+        "A command run once after a new cluster is created.",
+    ),
     key("bootstrap.post_init", ValueType::Text, "", "The same as post_bootstrap."),
-    key("bootstrap.users", ValueType::Anything, "", "Roles that Patroni made before 4.0.")
+    key("bootstrap.users", ValueType::Anything, "", "Roles that Patroni created before 4.0.")
         .never("Patroni 4.0 dropped it: create roles in bootstrap.post_bootstrap"),
     // Postgres on this machine.
     key("postgresql.listen", ValueType::Listen, "", "Where Postgres listens."),
@@ -287,7 +307,7 @@ pub(super) const KEYS: &[ConfigKey] = &[
         "postgresql.config_base_name",
         ValueType::Text,
         "postgresql",
-        "The name of postgresql.conf without its ending.",
+        "The name of postgresql.conf without its extension.",
     ),
     key("postgresql.custom_conf", ValueType::Path, "", "A file included instead of postgresql.base.conf."),
     key("postgresql.bin_dir", ValueType::Path, "PATH", "Where Postgres's programs are."),
@@ -356,13 +376,13 @@ pub(super) const KEYS: &[ConfigKey] = &[
         "postgresql.use_unix_socket",
         ValueType::Bool,
         "off",
-        "Connect to the own Postgres through its socket.",
+        "Connect to the local Postgres through its socket.",
     ),
     key(
         "postgresql.use_unix_socket_repl",
         ValueType::Bool,
         "off",
-        "Replicate from the own Postgres through its socket.",
+        "Replicate from the local Postgres through its socket.",
     )
     .never("matriarch opens no replication connection to its own Postgres"),
     // PgBouncer in front of the cluster.
@@ -370,7 +390,8 @@ pub(super) const KEYS: &[ConfigKey] = &[
         "pgbouncer.consoles",
         ValueType::Names,
         "",
-        "The admin consoles of PgBouncer, each host:port. Planned switchovers and restarts then fail no statement.",
+        "The admin consoles of PgBouncer, each host:port. With them, no statement fails during a planned \
+         switchover or restart.",
     ),
     both("pgbouncer.username", ValueType::Text, "pgbouncer", "One of PgBouncer's admin_users."),
     both("pgbouncer.password", ValueType::Secret, "", "The password of that user."),
@@ -428,7 +449,7 @@ pub(super) const KEYS: &[ConfigKey] = &[
         "pgbouncer.pause_timeout",
         ValueType::Seconds(1),
         "60",
-        "How long clients wait at most for the next primary. After that they get errors until there is one.",
+        "The longest time that clients wait for the next primary. After that they get errors until there is one.",
     ),
     // The watchdog.
     key(

@@ -48,10 +48,10 @@ pub struct Dump {
 #[derive(Debug, thiserror::Error)]
 pub enum DumpError {
     /// The file is not a backup.
-    #[error("this is not a file of matriarchctl store dump: {0}")]
+    #[error("this file was not written by matriarchctl store dump: {0}")]
     Form(String),
     /// The file was changed after it was written.
-    #[error("the file is damaged: its checksum is {found}, and {written} is written in it; use another copy")]
+    #[error("the file is damaged: its checksum is {found}, but {written} was expected; use another copy")]
     Damaged {
         /// The calculated checksum.
         found: String,
@@ -60,7 +60,7 @@ pub enum DumpError {
     },
     /// The backup has another scope or namespace.
     #[error(
-        "the file is of the cluster at {theirs}, and this is {ours}: check scope and namespace, or the file"
+        "the file belongs to the cluster at {theirs}, and this is {ours}: check scope and namespace, or the file"
     )]
     OtherName {
         /// The path in the file.
@@ -70,7 +70,7 @@ pub enum DumpError {
     },
     /// The backup has a different system identifier.
     #[error(
-        "the file is of the cluster with system identifier {theirs}, and the store has {ours}: nothing was written"
+        "the file belongs to the cluster with system identifier {theirs}, and the store has {ours}: nothing was written"
     )]
     OtherCluster {
         /// The identifier in the file.
@@ -156,8 +156,10 @@ impl Dump {
     pub fn read(text: &str) -> Result<Self, DumpError> {
         let dump: Self = serde_json::from_str(text).map_err(|error| DumpError::Form(error.to_string()))?;
         if dump.format != FORMAT || dump.version != VERSION {
-            let found =
-                format!("it says {:?} version {}, known is version {VERSION}", dump.format, dump.version);
+            let found = format!(
+                "it says {:?} version {}, but only version {VERSION} is supported",
+                dump.format, dump.version
+            );
             return Err(DumpError::Form(found));
         }
         let found = dump.compute_checksum();

@@ -166,7 +166,7 @@ impl BackendWatch {
                 self.repeated_batch = Some(batch.clone());
                 Ok(batch)
             }
-            Some(WatchFault::Cut) => Err(StoreError::Unreachable("the watch was cut".to_owned())),
+            Some(WatchFault::Cut) => Err(StoreError::Unreachable("the watch was interrupted".to_owned())),
             Some(WatchFault::Gap) => Err(StoreError::Gap("the watch missed events".to_owned())),
         }
     }

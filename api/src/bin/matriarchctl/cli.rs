@@ -107,12 +107,12 @@ pub enum RoleArg {
 pub struct RestoreArgs {
     #[command(flatten)]
     pub cluster: ClusterArg,
-    /// Make a copy of the cluster as it was at this time, and print how to look at it. The cluster is
+    /// Make a copy of the cluster as it was at this time, and print how to inspect it. The cluster is
     /// not changed. Write a time such as "2026-12-24 17:45" (local time, or add +01), 10min for ten
     /// minutes ago, an LSN, point:NAME for a restore point, or latest
     #[arg(long, value_name = "TARGET")]
     pub to: Option<String>,
-    /// Begin with this backup. Without --to, the copy is as at its end
+    /// Start from this backup. Without --to, the copy shows the state at the end of the backup
     #[arg(long, value_name = "ID")]
     pub backup: Option<String>,
     /// Make the copy in this directory of the leader's host
@@ -130,7 +130,7 @@ pub struct RestoreArgs {
     /// Move the copy to a later time, for example by 30s
     #[arg(long, value_name = "DURATION", conflicts_with_all = ["to", "backup", "accept", "undo"])]
     pub forward: Option<String>,
-    /// Replace the data of the cluster with this copy. The present data are kept
+    /// Replace the data of the cluster with this copy. The current data are kept
     #[arg(long, conflicts_with_all = ["to", "backup", "undo"])]
     pub accept: bool,
     /// Bring back the data that the last restore has replaced
@@ -204,7 +204,7 @@ pub struct ConnectionStringArgs {
     /// Database user [default: chosen by the driver]
     #[arg(short = 'U', long)]
     pub username: Option<String>,
-    /// Authority of the members' certificates, as a file on the application's host [default: root.crt of this host]
+    /// CA certificate of the members, as a file on the application's host [default: root.crt of this host]
     #[arg(long, value_name = "FILE")]
     pub ca_file: Option<PathBuf>,
 }
@@ -283,7 +283,7 @@ pub struct EditConfigArgs {
     /// Merge this YAML file into the settings; - is standard input
     #[arg(long, value_name = "FILE")]
     pub apply: Option<String>,
-    /// Replace the settings by this YAML file; - is standard input
+    /// Replace the settings with this YAML file; - is standard input
     #[arg(long, value_name = "FILE")]
     pub replace: Option<String>,
     #[command(flatten)]

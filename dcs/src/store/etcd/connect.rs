@@ -87,9 +87,9 @@ impl EtcdCredentials {
         let (added, _) = roots.add_parsable_certificates(trusted.iter().cloned());
         if added == 0 {
             return Err(match &self.cacert {
-                Some(path) => format!("{} holds no certificate that could sign etcd's", path.display()),
+                Some(path) => format!("{} contains no CA certificate to verify etcd with", path.display()),
                 None => {
-                    "this host trusts no authority: name the one that signed etcd's certificate as cacert"
+                    "this host has no trusted CA certificates: name the one that signed etcd's certificate as cacert"
                         .into()
                 }
             });

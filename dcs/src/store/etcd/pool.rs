@@ -106,7 +106,7 @@ impl KnownCluster {
         if let StoreError::Regressed { seen, now } = refused
             && self.regression.set((*seen, *now)).is_ok()
         {
-            tracing::error!("{refused}; until then nothing in it is believed");
+            tracing::error!("{refused}; until then its contents are not trusted");
         }
     }
 
@@ -167,7 +167,7 @@ impl EndpointPool {
     pub fn new(config: &EtcdConfig) -> Result<Self, StoreError> {
         EtcdCredentials::new(config)?;
         if matches!(&config.endpoints, Endpoints::Listed { urls, .. } if urls.is_empty()) {
-            return Err(StoreError::Settings("no etcd host is named".into()));
+            return Err(StoreError::Settings("no etcd host is configured".into()));
         }
         Ok(Self {
             config: config.clone(),
@@ -451,7 +451,7 @@ async fn check_version(client: &mut Client) {
     let Ok(Ok(status)) = tokio::time::timeout(MEMBER_LIST_TIMEOUT, client.status()).await else { return };
     if !has_lease_fixes(status.version()) {
         tracing::warn!(
-            "etcd {} can end leases too early when its leader stalls, which makes a healthy primary step down: \
+            "etcd {} can expire leases too early when its leader stalls, which makes a healthy primary step down: \
              upgrade it to 3.5.23, 3.6.5 or later",
             status.version()
         );

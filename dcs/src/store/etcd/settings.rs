@@ -86,7 +86,8 @@ pub(crate) fn set_members(cluster: u64, mut urls: Vec<String>) {
     }
     if !members.urls.is_empty() {
         tracing::info!(
-            "etcd's members have changed, they are now {}; a start of this daemon begins with those in its configuration",
+            "etcd's members have changed, they are now {}; after a restart, this daemon first uses those in its \
+             configuration",
             urls.join(", ")
         );
     }

@@ -229,7 +229,7 @@ pub(crate) struct RemoteWatch {
 impl RemoteWatch {
     pub async fn next(&mut self) -> Result<WatchBatch, StoreError> {
         // Take the connection while it is read. If the read is cancelled, the watch is over.
-        let over = || StoreError::Unreachable("the watch is over".to_owned());
+        let over = || StoreError::Unreachable("the watch ended".to_owned());
         let mut link = self.link.take().ok_or_else(over)?;
         // The member closes connections without data. Its messages come every two seconds, and each one
         // gets a ping. If this write fails, the read below returns the reason.

@@ -28,8 +28,8 @@ pub(crate) enum LinkError {
     #[error(transparent)]
     Io(#[from] std::io::Error),
     #[error(
-        "the certificates do not match ({0}): raft.cacert, raft.cert and raft.key must be of one authority on every member, and \
-         each cert must name its member's host"
+        "the certificates do not match ({0}): raft.cacert, raft.cert and raft.key must come from the same CA on \
+         every member, and each cert must name its member's host"
     )]
     Certificate(String),
     #[error(transparent)]
@@ -42,11 +42,13 @@ pub(crate) enum LinkError {
     )]
     Password,
     #[error(
-        "it has a password of the embedded store (raft.password) and this program has none: write the same for all"
+        "it has a password of the embedded store (raft.password) and this program has none: set the same password \
+         everywhere"
     )]
     Open,
     #[error(
-        "it has no password of the embedded store (raft.password) and this member has one: write the same for all"
+        "it has no password of the embedded store (raft.password) and this member has one: set the same password \
+         everywhere"
     )]
     Sealed,
     #[error(
@@ -55,7 +57,8 @@ pub(crate) enum LinkError {
     )]
     Version(u32),
     #[error(
-        "it belongs to another embedded store ({theirs:x}) than this member ({ours:x}); the two were created separately and cannot be merged: if one is a mistake, stop its members and move their data_dir away"
+        "it belongs to a different embedded store ({theirs:x}) than this member ({ours:x}); the two were created \
+         separately and cannot be merged: if one is a mistake, stop its members and move their data_dir away"
     )]
     Cluster { ours: u64, theirs: u64 },
     #[error(
@@ -63,7 +66,7 @@ pub(crate) enum LinkError {
          embedded store (raft), and each cluster needs a store of its own"
     )]
     Scope { connects: String, listens: String },
-    #[error("it has not heard yet which cluster it belongs to: it asks the members that it knows")]
+    #[error("it does not know yet which cluster it belongs to, and is asking the members that it knows")]
     Nameless,
     #[error("it refused: {0}")]
     Refused(String),
@@ -164,7 +167,7 @@ impl Security {
                 Frame::Control(ControlMessage::Welcome) => Ok(link),
                 Frame::Control(ControlMessage::Refuse(why)) => Err(LinkError::Refused(why)),
                 _ => {
-                    Err(FrameError::Garbage("it does not say whether this program is welcome".to_owned())
+                    Err(FrameError::Garbage("it neither accepted nor refused the connection".to_owned())
                         .into())
                 }
             }

@@ -141,7 +141,7 @@ impl EmbeddedMember {
                 Ok(Ok(())) => "it was stopped".to_owned(),
                 Ok(Err(error)) => error.to_string(),
                 Err(panic) => {
-                    format!("the embedded store found a contradiction in its own state: {}", text(&panic))
+                    format!("the embedded store found an inconsistency in its own state: {}", text(&panic))
                 }
             };
             // This waits for a write to the disk, and closes all connections.
@@ -196,7 +196,8 @@ impl EmbeddedMember {
     pub fn reload(&self, config: &RaftConfig) -> Result<(), StoreError> {
         let security = Security::of_member(config)?;
         if security.is_open() && !self.0.transport.security().is_open() {
-            let why = "the embedded store has a password or certificates: they can be changed, but not left out, while it runs";
+            let why = "the embedded store has a password or certificates: they can be changed, but not removed, \
+                while it is running";
             return Err(StoreError::Settings(why.to_owned()));
         }
         self.0.transport.set_security(security);
@@ -262,7 +263,7 @@ impl EmbeddedMember {
         time_limit: Duration,
     ) -> Result<RaftReply, StoreError> {
         if self.0.ended.borrow().is_some() {
-            return Err(StoreError::Unreachable("this member of the embedded store has ended".to_owned()));
+            return Err(StoreError::Unreachable("this member of the embedded store has stopped".to_owned()));
         }
         server::ask(&self.0.transport, request, None, time_limit).await
     }
@@ -350,7 +351,7 @@ async fn run_node(
         }
         let now = Moment::now();
         for (.., reply) in waiting.extract_if(.., |(_, _, end, _)| *end <= now) {
-            let why = format!("the embedded store is not founded yet: {}", transport.awaited());
+            let why = format!("the embedded store is not bootstrapped yet: {}", transport.awaited());
             let _ = reply.send(Err(StoreError::Unreachable(why)));
         }
     }
@@ -377,7 +378,7 @@ fn form(
         meta.set_conf_state(ConfState::from((voters, Vec::new())));
         log.create_store(identity, snapshot)?;
         let names: Vec<&str> = founders.values().map(String::as_str).collect();
-        tracing::info!("the embedded store {cluster:x} is founded by {}", names.join(", "));
+        tracing::info!("the embedded store {cluster:x} was bootstrapped by {}", names.join(", "));
     } else {
         log.set_identity(identity)?;
         tracing::info!("this member joins the embedded store {cluster:x}");

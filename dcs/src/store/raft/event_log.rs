@@ -109,7 +109,7 @@ impl Presence {
         match self {
             Self::Reachable => Ok(()),
             Self::Lost => Err(StoreError::Unreachable("the embedded store has no leader".to_owned())),
-            Self::Ended => Err(StoreError::Unreachable("this member has ended".to_owned())),
+            Self::Ended => Err(StoreError::Unreachable("this member has stopped".to_owned())),
         }
     }
 }
@@ -133,7 +133,7 @@ impl PrefixWatch {
             }
             presence.check()?;
             if self.changed.changed().await.is_err() {
-                return Err(StoreError::Unreachable("this member has ended".to_owned()));
+                return Err(StoreError::Unreachable("this member has stopped".to_owned()));
             }
         }
     }
@@ -141,7 +141,7 @@ impl PrefixWatch {
     fn ready(&mut self) -> Result<Option<WatchBatch>, StoreError> {
         let events = self.event_log.events();
         if self.from <= events.compacted && self.from <= events.revision {
-            return Err(StoreError::Gap(format!("revision {} is forgotten", self.from)));
+            return Err(StoreError::Gap(format!("revision {} has been compacted", self.from)));
         }
         let ours = |event: &WatchEvent| match event {
             WatchEvent::Put(record) => record.key.starts_with(&self.prefix),

@@ -107,7 +107,7 @@ impl Frame {
 /// Refuses messages that another member must not send. The Raft library panics on unknown message
 /// types, and local messages must come from this process.
 fn check(message: &Message) -> Result<(), String> {
-    let kind = MessageType::from_i32(message.msg_type).ok_or("its message is of no known kind")?;
+    let kind = MessageType::from_i32(message.msg_type).ok_or("its message has an unknown type")?;
     let is_local = matches!(
         kind,
         MessageType::MsgHup
@@ -123,13 +123,13 @@ fn check(message: &Message) -> Result<(), String> {
     }
     let known = |entry: &raft::eraftpb::Entry| EntryType::from_i32(entry.entry_type).is_some();
     if !message.entries.iter().all(known) {
-        return Err("its message has an entry of no known kind".to_owned());
+        return Err("its message has an entry of an unknown type".to_owned());
     }
     let mut follow = message.entries.iter().zip(1..);
     if kind == MessageType::MsgAppend
         && follow.any(|(entry, step)| message.index.checked_add(step) != Some(entry.index))
     {
-        return Err("its message has entries that do not follow each other".to_owned());
+        return Err("its message has entries that are not consecutive".to_owned());
     }
     if kind == MessageType::MsgSnapshot && message.get_snapshot().get_metadata().index == 0 {
         return Err("its message has an empty snapshot".to_owned());

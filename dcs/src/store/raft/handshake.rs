@@ -130,7 +130,8 @@ impl Preamble {
     /// Reads the other side's preamble, and compares it with this one. Checks the version first,
     /// because the rest may have another format.
     fn check(&self, theirs: &[u8]) -> Result<Self, LinkError> {
-        let garbage = |_| FrameError::Garbage("it does not begin as a member or client would".to_owned());
+        let garbage =
+            |_| FrameError::Garbage("it did not send the handshake of a member or client".to_owned());
         let Version { matriarch } = serde_json::from_slice(theirs).map_err(garbage)?;
         if matriarch != VERSION {
             return Err(LinkError::Version(matriarch));

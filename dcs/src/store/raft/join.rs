@@ -79,7 +79,7 @@ pub(crate) async fn find(transport: Arc<Transport>, partners: Vec<String>, not_a
         // Keep several messages, because an unreachable member can cause different errors in turn.
         logged.retain(|_, when| now.since(*when) < LOG_INTERVAL);
         logged.entry(waiting_for).or_insert_with_key(|waiting_for| {
-            tracing::warn!("the embedded store is not there yet: {waiting_for}");
+            tracing::warn!("the embedded store is not available yet: {waiting_for}");
             now
         });
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -123,7 +123,7 @@ fn evaluate(us: &Introduction, address: &str, answers: &Introductions) -> JoinDe
         if let Some(other) = stores.find(|other| other.cluster != store.cluster) {
             let (one, other) = (store.cluster, other.cluster);
             return JoinDecision::Wait(format!(
-                "partner_addrs names members of two stores ({one:x} and {other:x}), which are never joined"
+                "partner_addrs names members of two stores ({one:x} and {other:x}), which cannot be merged"
             ));
         }
         return JoinDecision::Formed { cluster: store.cluster, founders: store.founders.clone() };
@@ -135,7 +135,7 @@ fn evaluate(us: &Introduction, address: &str, answers: &Introductions) -> JoinDe
     if !missing.is_empty() {
         let missing = missing.join(", ");
         return JoinDecision::Wait(format!(
-            "it is founded only when all its members are there; missing: {missing}"
+            "it is bootstrapped only when all its members are reachable; missing: {missing}"
         ));
     }
     for (other, them) in answers {
@@ -155,7 +155,7 @@ fn evaluate(us: &Introduction, address: &str, answers: &Introductions) -> JoinDe
     let addresses: BTreeSet<&String> = founders.values().collect();
     if founders.len() != answers.len() + 1 || addresses.len() != founders.len() {
         return JoinDecision::Wait(
-            "two members have one identity: one data_dir is a copy of another".to_owned(),
+            "two members have the same identity: one data_dir is a copy of another".to_owned(),
         );
     }
     let mut context = Context::new(&SHA256);
@@ -194,12 +194,9 @@ async fn ask_to_join(transport: &Arc<Transport>, cluster: u64, answers: &Introdu
             };
             format!("none of its members answers: {}", answers.iter().map(why).collect::<Vec<_>>().join(", "))
         }
-        (_, true) => "this member is let in and catches up".to_owned(),
+        (_, true) => "this member was admitted and is catching up".to_owned(),
         (_, false) => {
-            format!(
-                "it does not know this member: let it in with matriarchctl store add {}",
-                transport.address
-            )
+            format!("it does not know this member: add it with matriarchctl store add {}", transport.address)
         }
     }
 }

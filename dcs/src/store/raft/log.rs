@@ -32,9 +32,9 @@ pub(crate) enum LogError {
     )]
     Busy(PathBuf),
     #[error(
-        "the log of this member in {} is damaged ({why}). It is not used, because it may have lost what the member promised to the \
-         others. If they are there, stop this member, move the directory away and start it again: it joins them under a \
-         new identity and copies everything from them", .dir.display()
+        "the log of this member in {} is damaged ({why}). It is not used, because it may have lost what the member \
+         promised to the others. If they are running, stop this member, move the directory away and start it \
+         again: it joins them under a new identity and copies everything from them", .dir.display()
     )]
     Damaged { dir: PathBuf, why: String },
     #[error("the log of this member in {} cannot be written: {why}; check the disk, then start it again", .dir.display())]
@@ -101,7 +101,7 @@ impl RaftLog {
         }
         // The redb library panics on some damage that its checksums do not detect.
         let reading = std::panic::catch_unwind(AssertUnwindSafe(|| Self::read(dir, &file, LogDirLock(lock))));
-        let why = "its pages contradict each other".to_owned();
+        let why = "its pages are inconsistent".to_owned();
         reading.unwrap_or_else(|_| Err(LogError::Damaged { dir: dir.to_owned(), why }))
     }
 
@@ -158,7 +158,9 @@ impl RaftLog {
         }
         let commit = log.hard.commit;
         if commit < after || commit > last {
-            return Err(damaged(format!("entry {commit} is committed, but it has {after} to {last}")));
+            return Err(damaged(format!(
+                "entry {commit} is committed, but the log covers {after} to {last}"
+            )));
         }
         if found.hard.is_none() && last > 0 {
             return Err(damaged("it has no vote".to_owned()));

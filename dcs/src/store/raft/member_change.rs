@@ -30,7 +30,7 @@ impl fmt::Display for MemberAction {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Admitted => "may join the embedded store",
-            Self::Joined => "has joined the embedded store and catches up",
+            Self::Joined => "has joined the embedded store and is catching up",
             Self::Votes => "votes in the embedded store from now on",
             Self::Removed => "was removed from the embedded store",
         })

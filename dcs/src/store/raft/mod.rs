@@ -203,5 +203,5 @@ impl Store for RaftStore {
 }
 
 fn unexpected_reply() -> StoreError {
-    StoreError::Unknown("the member of the embedded store answered something else".to_owned())
+    StoreError::Unknown("the member of the embedded store sent an unexpected response".to_owned())
 }

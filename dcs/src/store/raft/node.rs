@@ -346,10 +346,13 @@ impl RaftNode {
         let command = RaftCommand { asker, ..self.command(what) };
         let size = serde_json::to_vec(&command).map_or(usize::MAX, |bytes| bytes.len());
         if size > MAX_COMMAND_SIZE {
-            let why = format!("it has {size} bytes, and the embedded store takes {MAX_COMMAND_SIZE} at once");
+            let why = format!(
+                "it has {size} bytes, and the embedded store accepts at most {MAX_COMMAND_SIZE} per request"
+            );
             let _ = reply.send(Err(StoreError::Refused(why)));
         } else if self.pending.len() >= MAX_PENDING {
-            let _ = reply.send(Err(StoreError::Unreachable(format!("{MAX_PENDING} requests wait already"))));
+            let _ = reply
+                .send(Err(StoreError::Unreachable(format!("{MAX_PENDING} requests are already waiting"))));
         } else {
             let waiting =
                 PendingWrite { command: command.clone(), reply, end, proposed_at: None, proposals: 0 };

@@ -61,7 +61,8 @@ impl RaftPeer {
             let why = match self.connect().await {
                 Ok(link) => {
                     let connected_at = Moment::now();
-                    let back = format!("the member of the embedded store at {} is there", self.address);
+                    let back =
+                        format!("the member of the embedded store at {} is reachable again", self.address);
                     if std::mem::take(&mut lost)
                         && let Some(line) = log_limit.line_to_log(&back, connected_at)
                     {
@@ -103,7 +104,7 @@ impl RaftPeer {
         if link.them.member != self.member {
             let found = link.them.member;
             return Err(LinkError::Refused(format!(
-                "it is not member {:x} any more but {found:x}: its data_dir was replaced",
+                "it is no longer member {:x} but {found:x}: its data_dir was replaced",
                 self.member
             )));
         }

@@ -44,7 +44,7 @@ pub(crate) async fn serve(transport: Arc<Transport>, listener: TcpListener) {
         let (tcp, from) = match accepted {
             Ok((tcp, from)) => (tcp, from.ip()),
             Err(error) => {
-                warn(&log_limit, &format!("the embedded store cannot take a connection: {error}"));
+                warn(&log_limit, &format!("the embedded store cannot accept a connection: {error}"));
                 tokio::time::sleep(Duration::from_millis(100)).await;
                 continue;
             }
@@ -66,7 +66,7 @@ pub(crate) async fn serve(transport: Arc<Transport>, listener: TcpListener) {
             if let Err(error) = ended {
                 warn(
                     &task_log_limit,
-                    &format!("a connection to the embedded store from {from} was ended: {error}"),
+                    &format!("a connection to the embedded store from {from} was closed: {error}"),
                 );
             }
         });
@@ -74,7 +74,8 @@ pub(crate) async fn serve(transport: Arc<Transport>, listener: TcpListener) {
             warn(
                 &log_limit,
                 &format!(
-                    "too many connections to the embedded store show no password, most from {ended}: its oldest are ended"
+                    "too many unauthenticated connections to the embedded store, most from {ended}: closing its \
+                     oldest ones"
                 ),
             );
         }
@@ -96,7 +97,7 @@ async fn admit(
     permits: &Arc<Semaphore>,
 ) -> Result<(RaftConnection, OwnedSemaphorePermit), LinkError> {
     let mut link = transport.security().accept(tcp, transport.hello()).await?;
-    let full = || format!("it serves {MAX_CONNECTIONS} members and clients already");
+    let full = || format!("it is already serving {MAX_CONNECTIONS} members and clients");
     let permit = match refusal(transport, &link.them) {
         Some(why) => Err(why),
         None => Arc::clone(permits).try_acquire_owned().map_err(|_| full()),
@@ -192,7 +193,8 @@ impl IncomingConnection<'_> {
         tasks: &mut JoinSet<()>,
     ) -> Result<(), FrameError> {
         loop {
-            let silent = || std::io::Error::new(std::io::ErrorKind::TimedOut, "nothing was heard for 10 s");
+            let silent =
+                || std::io::Error::new(std::io::ErrorKind::TimedOut, "nothing was received for 10 s");
             let frame = tokio::time::timeout(IDLE_TIMEOUT, receiver.read()).await.map_err(|_| silent())??;
             // Remove finished tasks.
             while tasks.try_join_next().is_some() {}
@@ -274,10 +276,10 @@ pub(crate) async fn ask(
     let end = Moment::now() + time_limit;
     if transport.inputs.try_send(RaftInput::Request { request, asker, end, reply }).is_err() {
         return Err(StoreError::Unreachable(
-            "this member of the embedded store is overloaded or has ended".to_owned(),
+            "this member of the embedded store is overloaded or has stopped".to_owned(),
         ));
     }
-    let ended = || StoreError::Unknown("this member of the embedded store has ended".to_owned());
+    let ended = || StoreError::Unknown("this member of the embedded store has stopped".to_owned());
     // The Raft node checks the timeout itself. This second timeout is needed only while it waits for the
     // disk.
     let late = || StoreError::Unknown("this member of the embedded store did not answer in time".to_owned());
@@ -294,7 +296,9 @@ async fn open_watch(transport: &Transport, prefix: &str, from: i64) -> Result<Pr
             ask(transport, RaftRequest::Look(Txn::default()), None, REVISION_TIMEOUT).await?
         && from > now.revision.0 + 1
     {
-        return Err(StoreError::Gap(format!("revision {from} is not there yet: this is another store")));
+        return Err(StoreError::Gap(format!(
+            "revision {from} does not exist yet: this is a different store"
+        )));
     }
     transport.event_log.watch(prefix, from)
 }

@@ -144,7 +144,7 @@ impl Transport {
                 names: Mutex::new(names),
                 callers: Mutex::default(),
             },
-            awaited: Mutex::new("its members are not all there".to_owned()),
+            awaited: Mutex::new("not all of its members are reachable".to_owned()),
             cut: Mutex::default(),
         }
     }

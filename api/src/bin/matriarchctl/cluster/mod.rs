@@ -274,7 +274,7 @@ impl ClusterAccess {
             !view.members.is_empty() || view.config.is_some() || view.initialize != Initialize::Absent;
         if !known && !self.warned_unknown.replace(true) {
             note(format!(
-                "{} knows no cluster {}: check its name and the namespace",
+                "{} has no cluster {}: check its name and the namespace",
                 self.store_address, self.cluster
             ));
         }
@@ -476,7 +476,7 @@ impl ClusterAccess {
         if self.store.clear_failover(Some(revision)).await? {
             return Ok(());
         }
-        bail!("the scheduled switchover was changed meanwhile: look at matriarchctl list and try again")
+        bail!("the scheduled switchover was changed concurrently: check matriarchctl list and try again")
     }
 
     /// Deletes all records of the cluster.

@@ -40,7 +40,7 @@ impl MemberResponse {
         let is_health_check =
             || serde_json::from_str::<Value>(&self.body).is_ok_and(|body| body.get("patroni").is_some());
         match self.code {
-            200..300 => serde_json::from_str(&self.body).context("its answer has another format"),
+            200..300 => serde_json::from_str(&self.body).context("its response has an unexpected format"),
             code if code == 501 || is_health_check() => {
                 bail!("it does not know this call: it runs Patroni, or an older version")
             }
@@ -59,7 +59,7 @@ impl MemberResponse {
             (403, "client certificate required") => {
                 "; give ctl.certfile and ctl.keyfile in the configuration file"
             }
-            (403, "Access is denied") => "; do it on a host that restapi.allowlist of the members names",
+            (403, "Access is denied") => "; run this on a host listed in the members' restapi.allowlist",
             _ => "",
         }
     }

@@ -24,7 +24,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// What to do with approvals.
 #[derive(Debug, Subcommand)]
 pub enum ApprovalsCommand {
-    /// Show the requests on the members, who approved them, and which still wait
+    /// Show the requests on the members, who approved them, and which are still pending
     List {
         #[command(flatten)]
         members: MembersArgs,
@@ -100,7 +100,8 @@ pub async fn ask(access: &ClusterAccess, member: &ListedMember, body: &AskBody) 
     report::result(
         || json!(request),
         format!(
-            "{} waits for an approval until {}; another user must run: matriarchctl --user NAME approvals agree {} {} {}",
+            "{} is waiting for approval until {}; another user must run: matriarchctl --user NAME approvals agree \
+             {} {} {}",
             request.act,
             request.until,
             access.cluster(),
@@ -182,7 +183,7 @@ async fn agree(
     if request.takes == "confirm" {
         let question = format!("The three words that the log of {} shows", member.name);
         body.words = Some(prompt(&question, None, TYPE)?);
-    } else if !force.force && !confirm(&format!("Do you agree that {} does this?", member.name))? {
+    } else if !force.force && !confirm(&format!("Do you approve this action on {}?", member.name))? {
         bail!("not confirmed, so nothing was changed");
     }
     let answer = access.call(member, &AGREE, &body, TIMEOUT).await.with_context(|| member.name.clone())?;

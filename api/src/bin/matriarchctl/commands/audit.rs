@@ -63,7 +63,7 @@ pub async fn audit(settings: &CtlSettings, args: &AuditArgs) -> anyhow::Result<(
 
 async fn list(access: &ClusterAccess, names: &[String], format: OutputFormat) -> anyhow::Result<()> {
     let seen = access.read_state().await?;
-    let mut tally = FailureCount::new("reading the audit");
+    let mut tally = FailureCount::new("reading the audit log");
     let mut acts = Vec::new();
     for member in select::named(&seen.member_list, access.cluster(), names, RoleArg::Any)? {
         let log = fetch_log(access, member).await;
@@ -97,7 +97,7 @@ async fn verify(access: &ClusterAccess, names: &[String]) -> anyhow::Result<()> 
             "the store does not answer ({error:#}): it is not known if lines are missing at the end"
         ));
     }
-    let mut tally = FailureCount::new("checking the audit");
+    let mut tally = FailureCount::new("checking the audit log");
     for member in select::named(&seen.member_list, access.cluster(), names, RoleArg::Any)? {
         let is_intact = check(access, member, view.as_ref().ok()).await;
         tally.count(matches!(is_intact, Ok(true)));
@@ -117,7 +117,7 @@ async fn check(
     let stored_head =
         match view.and_then(|view| view.protection.audits.get(&NodeName::new(&member.name).ok()?)) {
             Some(text) => {
-                Some(AuditHead::read(text).context("what the store remembers of its audit cannot be read")?)
+                Some(AuditHead::read(text).context("the store's record of its audit log cannot be read")?)
             }
             None => None,
         };
@@ -130,7 +130,7 @@ async fn check(
     if is_intact {
         let count = verdict.acts.len();
         let known = if stored_head.is_some() { ", and the store remembers it" } else { "" };
-        say(format!("{}: whole, {count} lines{known}", member.name))?;
+        say(format!("{}: intact, {count} lines{known}", member.name))?;
     }
     Ok(is_intact)
 }

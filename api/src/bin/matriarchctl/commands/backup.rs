@@ -34,7 +34,7 @@ pub(super) const WORK_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// What to do with the backups.
 #[derive(Debug, Subcommand)]
 pub enum BackupCommand {
-    /// Show the backups, and between which times one can restore
+    /// Show the backups, and the time range that can be restored
     List {
         #[command(flatten)]
         cluster: ClusterArg,
@@ -70,7 +70,7 @@ pub enum BackupCommand {
         #[command(flatten)]
         cluster: ClusterArg,
     },
-    /// Archive a WAL segment, and look if it arrives in the repository
+    /// Archive a WAL segment, and check that it arrives in the repository
     Check {
         #[command(flatten)]
         cluster: ClusterArg,
@@ -163,7 +163,7 @@ pub async fn backup(access: &ClusterAccess, verb: &BackupCommand) -> anyhow::Res
         BackupCommand::Discard { .. } => {
             let copies = copies(access, &seen.member_list).await;
             if copies.is_empty() {
-                bail!("no member that answers has a copy: see matriarchctl backup list");
+                bail!("no reachable member has a copy: see matriarchctl backup list");
             }
             for (member, _) in copies {
                 discard(access, member).await?;
@@ -187,7 +187,7 @@ pub(super) async fn read(
         bail!("{} answered {answer}", member.name);
     }
     serde_json::from_str(&answer.body)
-        .context("the leader answered no list of backups: it runs Patroni, or an older version")
+        .context("the leader did not return a list of backups: it runs Patroni, or an older version")
 }
 
 /// Reads the backups. A new leader needs a moment to read the catalogue, and knows none until then.
@@ -304,7 +304,7 @@ fn time_left(since: u64, percent: f64) -> String {
 }
 
 fn progress(since: u64, percent: f64) -> String {
-    format!("{percent:.0} % are done{}", time_left(since, percent))
+    format!("{percent:.0} % done{}", time_left(since, percent))
 }
 
 /// Says how far the restore of a copy is, and why it stands.
@@ -342,7 +342,7 @@ fn outcome(drill: &DrillResult) -> String {
         return format!("failed: {}", drill.problems.join("; "));
     }
     format!(
-        "passed: {} was restored in {:.1} s, and a write needed {:.1} s to reach the archive",
+        "passed: {} was restored in {:.1} s, and a write took {:.1} s to reach the archive",
         drill.backup,
         drill.restore_seconds.unwrap_or_default(),
         drill.missing_seconds.unwrap_or_default()
@@ -368,7 +368,7 @@ async fn run(
                     });
                 }
                 None if state.error.is_empty() && state.read_at.is_none() => {
-                    bail!("the work was ended, because {} has stopped its primary: try again", leader.name)
+                    bail!("the job was aborted because {} has stopped its primary: try again", leader.name)
                 }
                 None if state.error.is_empty() => return Ok(state),
                 None if state.damage().as_ref() == Some(&state.error) => {
@@ -436,7 +436,7 @@ fn list(access: &ClusterAccess, state: &BackupCatalog, format: OutputFormat) -> 
     }
     if let Some(verified) = &state.verified {
         let found = match verified.problems.as_slice() {
-            [] => "all files are well".to_owned(),
+            [] => "all files are intact".to_owned(),
             problems => problems.join("; "),
         };
         say(format!("Verified at {}: {found}.", at(verified.at)))?;

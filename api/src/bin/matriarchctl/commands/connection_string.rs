@@ -84,7 +84,7 @@ impl ClientDriver {
         match self {
             Self::TokioPostgres => "copy it to the application's host, and give it to the TLS connector",
             Self::PostgresJs => "copy it to the application's host, and name it in NODE_EXTRA_CA_CERTS",
-            _ => "copy it to the application's host, or name its place there with --ca-file",
+            _ => "copy it to the application's host, or specify its path there with --ca-file",
         }
     }
 
@@ -92,7 +92,7 @@ impl ClientDriver {
     fn advice(self) -> &'static str {
         match self {
             Self::Libpq | Self::Psycopg | Self::TokioPostgres => "",
-            Self::Sqlalchemy => "give create_engine pool_pre_ping=True",
+            Self::Sqlalchemy => "pass pool_pre_ping=True to create_engine",
             Self::Asyncpg => "connect to them one after the other, each with timeout=1 and command_timeout=2",
             Self::Pgjdbc => {
                 "socketTimeout also ends every statement that takes longer than 2 s: raise it if yours do"
@@ -219,7 +219,11 @@ pub async fn connection_string(
     let text = target.write(args.driver);
     report::result(|| text.clone().into(), &text)?;
     if let Some(file) = own.filter(|_| args.ca_file.is_none()) {
-        note(format!("the authority of the servers is in {}: {}", file.display(), args.driver.tls_advice()));
+        note(format!(
+            "the CA certificate of the servers is in {}: {}",
+            file.display(),
+            args.driver.tls_advice()
+        ));
     }
     if !args.driver.advice().is_empty() {
         note(args.driver.advice());

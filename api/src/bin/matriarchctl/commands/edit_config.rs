@@ -140,7 +140,7 @@ fn changed(before: &Value, args: &EditConfigArgs) -> anyhow::Result<Option<Value
         };
         let value = parse(text).with_context(|| {
             format!(
-                "the value of {0} is not YAML; put a text into quotes, as in -s '{0}=\"TEXT\"'",
+                "the value of {0} is not YAML; put strings in quotes, as in -s '{0}=\"TEXT\"'",
                 path.trim()
             )
         })?;
@@ -237,7 +237,7 @@ fn in_editor(before: &Value, cluster: &str) -> anyhow::Result<Value> {
         Some(Err(error)) => return Err(error.context("nothing was changed")),
     }
     parse(&text.with_context(|| format!("{} cannot be read back", path.display()))?)
-        .context("what was written is not YAML, so nothing was changed")
+        .context("the edited text is not valid YAML, so nothing was changed")
 }
 
 /// Runs the editor. Returns `None` if it is not installed.

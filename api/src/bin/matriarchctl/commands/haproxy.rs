@@ -72,7 +72,7 @@ fn check_parameter(parameter: &str) -> Result<(), String> {
         ("lag" | "mode" | "replication_state", _) => Ok(()),
         (name, _) if name.starts_with("tag_") => Ok(()),
         (name, _) => {
-            Err(format!("a health check ignores {name:?}: take lag, tag_NAME, replication_state or mode"))
+            Err(format!("a health check ignores {name:?}: use lag, tag_NAME, replication_state or mode"))
         }
     }
 }
@@ -182,11 +182,13 @@ pub async fn haproxy(
         text += &tls(ca_file, args.cert.as_deref());
         match ca_file {
             None => {
-                note("HAProxy will not check the members' certificates: name their authority with --ca-file");
+                note(
+                    "HAProxy will not check the members' certificates: specify their CA certificate with --ca-file",
+                );
             }
             Some(file) if args.ca_file.is_none() => {
                 note(format!(
-                    "HAProxy needs {} on its host: copy it there, or name its place with --ca-file",
+                    "HAProxy needs {} on its host: copy it there, or specify its path with --ca-file",
                     file.display()
                 ));
             }

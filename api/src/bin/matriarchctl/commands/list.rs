@@ -32,7 +32,7 @@ impl WatchArgs {
                 let every = Duration::try_from_secs_f64(seconds);
                 every.map(Some).with_context(|| format!("{seconds} seconds is not a valid interval"))
             }
-            (Some(seconds), _) => bail!("--watch wants a number of seconds above 0, not {seconds}"),
+            (Some(seconds), _) => bail!("--watch requires a number of seconds above 0, not {seconds}"),
             (None, true) => Ok(Some(Duration::from_secs(2))),
             (None, false) => Ok(None),
         }
@@ -142,7 +142,7 @@ pub async fn dsn(access: &ClusterAccess, member_choice: &MemberChoice) -> anyhow
         member_choice.member.as_deref(),
     )?;
     let Some(host) = &member.host else {
-        bail!("{} publishes no address of its Postgres yet: look at its log", member.name);
+        bail!("{} has not published its Postgres address yet: check its log", member.name);
     };
     let port = member.port.unwrap_or(5432);
     report::result(|| json!({"host": host, "port": port}), format!("host={host} port={port}"))
@@ -201,7 +201,7 @@ pub async fn ask(
     if !answer.advice().is_empty() {
         bail!("it answered {answer}");
     }
-    serde_json::from_str(&answer.body).context("it answered no JSON")
+    serde_json::from_str(&answer.body).context("its response is not JSON")
 }
 
 /// Warns about members that are down. The store does not have their addresses, so a configuration for

@@ -26,7 +26,7 @@ const NO_LEADER: &str = "the cluster has no leader, so nothing was changed: see 
 /// The commands below `member`.
 #[derive(Debug, Subcommand)]
 pub enum MemberCommand {
-    /// Print the command with which a new host joins the cluster
+    /// Print the command that a new host runs to join the cluster
     Add {
         /// The name of the new member
         name: String,
@@ -90,7 +90,7 @@ async fn remove(access: &ClusterAccess, name: &NodeName, force: bool) -> anyhow:
         || list::absent_members(access, &listed, &["missing", "former"]).await.contains(&name.to_string());
     ensure!(
         is_known || !name.as_str().starts_with(WITNESS),
-        "a witness is only in the store: run matriarchctl store remove with its address"
+        "a witness is only a member of the store: run matriarchctl store remove with its address"
     );
     ensure!(is_known, "{}", select::unknown(&listed, access.cluster(), name.as_str()));
     if voters.iter().filter(|voter| voter.votes && !is_own(voter)).count() == 2 {
@@ -142,7 +142,8 @@ fn check_removal(name: &NodeName, view: &ClusterView, voters: &[StoreMember]) ->
     );
     ensure!(
         all == 0 || left > all / 2,
-        "without {name}, only {left} of {all} voters of the store would run, which is not a majority: start or add a member first"
+        "without {name}, only {left} of {all} voters of the store would be running, which is not a majority: start \
+         or add a member first"
     );
     let Some(member) = view.members.get(name) else { return Ok(()) };
     ensure!(!member.runs_patroni(), "{name} runs Patroni: stop it first");

@@ -119,7 +119,7 @@ pub enum CtlCommand {
     Operation {
         #[command(flatten)]
         cluster: ClusterArg,
-        /// End it before its next phase
+        /// Cancel it before its next phase
         #[arg(long)]
         cancel: bool,
     },
@@ -133,7 +133,7 @@ pub enum CtlCommand {
         #[command(flatten)]
         force: ForceArg,
     },
-    /// Replace the data of replicas by a new copy
+    /// Replace the data of replicas with a new copy
     Reinit {
         #[command(flatten)]
         members: MembersArgs,
@@ -379,7 +379,7 @@ async fn flush(
     match target.as_str() {
         "restart" => maintenance::flush_restart(&access, members, role, force).await,
         "switchover" => maintenance::flush_switchover(&access).await,
-        other => bail!("{other:?} cannot be flushed: the last word is restart or switchover"),
+        other => bail!("{other:?} cannot be flushed: the last argument must be restart or switchover"),
     }
 }
 

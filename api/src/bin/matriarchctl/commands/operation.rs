@@ -127,7 +127,8 @@ async fn wait_for_result(access: &ClusterAccess, id: u64) -> anyhow::Result<Oper
                 continue;
             }
             Err(error) => {
-                return Err(error).context("the operation may go on: run matriarchctl operation later");
+                return Err(error)
+                    .context("the operation may still be running: run matriarchctl operation later");
             }
         };
         answered = Moment::now();

@@ -45,7 +45,7 @@ pub enum QuarantineCommand {
         /// The name of the entry, as shown by quarantine list
         entry: String,
     },
-    /// Replace the member's data directory by an entry; the current directory is moved into the
+    /// Replace the member's data directory with an entry; the current directory is moved into the
     /// quarantine
     Restore {
         /// The cluster
@@ -157,7 +157,7 @@ async fn restore(access: &ClusterAccess, member: &ListedMember, entry: &str) -> 
         bail!("{} answered {answer}", member.name);
     }
     say(format!(
-        "{}: {entry} takes the place of the data directory; it is compared with the leader then. See matriarchctl list",
+        "{}: {entry} replaces the data directory and will then be compared with the leader. See matriarchctl list",
         member.name
     ))
 }

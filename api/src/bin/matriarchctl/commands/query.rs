@@ -75,7 +75,7 @@ impl QuerySession {
         let member =
             select::one(&seen.member_list, access.cluster(), role, args.member_choice.member.as_deref())?;
         let Some(host) = &member.host else {
-            bail!("{} publishes no address of its Postgres yet: look at its log", member.name);
+            bail!("{} has not published its Postgres address yet: check its log", member.name);
         };
         let user = args.username.clone().or_else(|| variable("PGUSER")).or_else(|| whoami::username().ok());
         let user = user.unwrap_or_else(|| "postgres".to_owned());

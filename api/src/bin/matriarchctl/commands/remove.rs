@@ -26,8 +26,8 @@ pub async fn remove(access: &ClusterAccess, format: OutputFormat) -> anyhow::Res
     let protected = view.config.as_ref().is_some_and(|config| matriarch_api::protects(&config.value));
     if protected && view.protection.unprotected.is_none() {
         bail!(
-            "matriarch.deletion_protection is on for the records of {cluster}, and two people switch it off: matriarchctl \
-             approvals ask, with the act forget; nothing was removed"
+            "matriarch.deletion_protection is on for the records of {cluster}, and it takes two people to switch \
+             it off: run matriarchctl approvals ask with the action forget; nothing was removed"
         );
     }
     let member_list = MemberList::from_view(&view);
@@ -35,7 +35,7 @@ pub async fn remove(access: &ClusterAccess, format: OutputFormat) -> anyhow::Res
     let alive = running_members(access, &member_list).await;
     if !alive.is_empty() {
         bail!(
-            "{} of {cluster} would write the records again at once: stop the daemon there first, and nothing was removed",
+            "{} of {cluster} would write the records again at once: stop the daemon there first; nothing was removed",
             alive.join(", ")
         );
     }

@@ -41,8 +41,8 @@ pub async fn restore(access: &ClusterAccess, args: &RestoreArgs) -> anyhow::Resu
         format!("the last restore{}", known.unwrap_or_default())
     };
     let question = format!(
-        "All changes since {since} leave the cluster on all members, and clients are disconnected. {} keeps them in \
-         its quarantine. Continue?",
+        "All changes since {since} will be removed from all members, and clients will be disconnected. {} keeps \
+         them in its quarantine. Continue?",
         leader.name
     );
     if !args.force.force && !confirm(&question)? {
@@ -139,7 +139,7 @@ async fn make_copy(
     };
     let copy = match tokio::time::timeout(WORK_TIMEOUT, ready)
         .await
-        .context("the restore takes more than a day")??
+        .context("the restore has been running for more than a day")??
     {
         Ok(copy) => copy,
         Err(file) => {
@@ -159,7 +159,7 @@ async fn make_copy(
         ))?;
     }
     say("It is removed after 12 hours, or by: matriarchctl backup discard")?;
-    say("To put it in the place of the cluster's data: matriarchctl restore --accept")
+    say("To replace the cluster's data with it: matriarchctl restore --accept")
 }
 
 /// Prints the progress of a restore: every 10 % of the files, then the WAL every 10 s, and why it stands.
@@ -202,7 +202,7 @@ fn target(to: &str, zone: &TimeZone) -> anyhow::Result<String> {
         let (earlier, later) = (found.earlier()?, found.later()?);
         if earlier != later {
             bail!(
-                "the clocks were changed at {to}, so it is not one time: write {} or {}",
+                "the clocks were changed at {to}, so this time is ambiguous: write {} or {}",
                 utc(earlier),
                 utc(later)
             );

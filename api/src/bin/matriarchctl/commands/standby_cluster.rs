@@ -89,11 +89,11 @@ impl ClusterRoleChange {
         match self {
             Self::Demote => {
                 "standby_cluster is set, so it takes no writes; matriarchctl why says what its leader waits for, and \
-                 matriarchctl promote-cluster takes it back"
+                 matriarchctl promote-cluster reverts this"
             }
             Self::Promote => {
-                "standby_cluster is removed, so its leader is promoted as soon as it can be; matriarchctl why says what \
-                 keeps it from that"
+                "standby_cluster is removed, so its leader is promoted as soon as it can be; matriarchctl why says \
+                 what prevents that"
             }
         }
     }

@@ -36,7 +36,7 @@ pub enum StoreCommand {
     Remove {
         /// Its address or id, as shown by store members
         member: String,
-        /// Remove it even if the remaining members that can be reached are no quorum: the store may
+        /// Remove it even if the remaining reachable members do not form a quorum: the store may
         /// then refuse writes
         #[arg(long)]
         below_quorum: bool,
@@ -52,7 +52,7 @@ pub enum StoreCommand {
         #[arg(long)]
         close: bool,
     },
-    /// Replace the cluster's records in the store by those in a file from store dump; the cluster
+    /// Replace the cluster's records in the store with those in a file from store dump; the cluster
     /// must have no leader
     Load {
         /// The file; - is standard input
@@ -101,7 +101,7 @@ pub async fn store(settings: &CtlSettings, verb: &StoreCommand) -> anyhow::Resul
                 bail!("{member} is not a member: matriarchctl store members shows all of them");
             };
             let question = format!(
-                "Are you sure you want to remove {} from the embedded store for good?",
+                "Are you sure you want to remove {} from the embedded store permanently?",
                 found.address
             );
             if !force.force && !confirm(&question)? {
@@ -165,13 +165,13 @@ async fn add(dcs: &Dcs, members: &[StoreMember], text: &str) -> anyhow::Result<(
         dcs.set_removed(name, None).await?;
     }
     say(format!(
-        "{address} may join. Start it with an empty raft.data_dir and the present members as raft.partner_addrs; it votes \
-         when it has caught up (matriarchctl store members)"
+        "{address} may join. Start it with an empty raft.data_dir and the current members as raft.partner_addrs; \
+         it votes when it has caught up (matriarchctl store members)"
     ))?;
     for voter in members.iter().filter(|member| member.votes && !member.reachable) {
         note(format!(
-            "{} is a voter that cannot be reached. A node that comes back at another address under the same name takes its place by \
-             itself; if it is gone for good otherwise, remove it: matriarchctl store remove {}",
+            "{} is a voter that cannot be reached. A node that comes back at another address under the same name \
+             replaces it automatically; otherwise, if it is gone for good, remove it: matriarchctl store remove {}",
             describe(voter),
             voter.address
         ));

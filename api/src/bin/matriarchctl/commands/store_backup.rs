@@ -103,7 +103,7 @@ pub async fn load(settings: &CtlSettings, file: &Path, force: bool) -> anyhow::R
     };
     let dcs = Dcs::connect(store, ClusterKeys::new(&settings.namespace, scope), STORE_TIMEOUT).await?;
     let question = format!(
-        "Are you sure you want to replace the records of cluster {scope} at {} by those of {}, taken {}?",
+        "Are you sure you want to replace the records of cluster {scope} at {} with those of {}, taken {}?",
         store.place(),
         file.display(),
         dump.taken
@@ -125,7 +125,7 @@ pub async fn load(settings: &CtlSettings, file: &Path, force: bool) -> anyhow::R
         refusal => anyhow::Error::new(refusal),
     })?;
     say(format!(
-        "{written} records of cluster {scope} were written. Start its daemons, the one that led last first"
+        "{written} records of cluster {scope} were written. Start its daemons, beginning with the last leader"
     ))
 }
 
@@ -144,7 +144,7 @@ async fn wait_for_leases(settings: &CtlSettings, dcs: &Dcs, leader: String) -> a
     let ttl = view.config.and_then(|config| config.value.get("ttl")?.as_u64()).unwrap_or(TTL);
     let limit = Duration::from_secs(ttl) + LEASE_MARGIN;
     note(format!(
-        "{leader} held the leader lease when its daemon was stopped: waiting until it has run out, at most {} s",
+        "{leader} held the leader lease when its daemon was stopped: waiting for it to expire, at most {} s",
         limit.as_secs()
     ));
     let deadline = Moment::now() + limit;

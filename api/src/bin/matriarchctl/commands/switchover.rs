@@ -135,8 +135,8 @@ pub async fn failover(
     }
     if let Some(restore) = seen.restore_lacking_on(&candidate) {
         note(format!(
-            "{candidate} still has the data from before the restore on {}. They come back, and all commits since the \
-             restore are lost.",
+            "{candidate} still has the data from before the restore on {}. Those data will come back, and all \
+             commits since the restore will be lost.",
             restore.member
         ));
     }
@@ -158,9 +158,9 @@ fn loss(seen: &ClusterSnapshot, candidate: &ListedMember) -> Option<String> {
     let known = candidate.wal.position.as_ref().and_then(|position| position.0.as_ref());
     let asynchronous = seen.modes.synchronous && !seen.is_synchronous(name);
     match known {
-        None => Some(format!("How much {name} lacks is not known: it has published no position.")),
+        None => Some(format!("The lag of {name} is unknown: it has not published its WAL position.")),
         Some((lsn, lag)) if *lag > 0 => Some(format!(
-            "{name} lacks at least {lag} bytes of the log that the leader has published ({name} is at {lsn}). \
+            "{name} lacks at least {lag} bytes of the WAL that the leader has published ({name} is at {lsn}). \
              Unless the leader can still send them, they are lost."
         )),
         Some((lsn, _)) if asynchronous => Some(format!(
@@ -218,7 +218,7 @@ fn candidate(
             let advice = match kind {
                 HandoverKind::Switchover => prompt::FORCE,
                 HandoverKind::Failover => {
-                    "say who should lead, and skip the questions: --candidate MEMBER --force"
+                    "name the new leader, and skip the questions: --candidate MEMBER --force"
                 }
             };
             Some(prompt::prompt(&format!("Candidate [{}]", shown.join(", ")), Some(""), advice)?)
@@ -333,7 +333,8 @@ fn accepted_text(kind: HandoverKind, answer: &MemberResponse) -> anyhow::Result<
     let advice = match code {
         412 => "; matriarchctl why says what keeps each member from leading",
         503 if text.contains("the request stands") => {
-            "; matriarchctl why says what it waits for, matriarchctl flush CLUSTER switchover takes it back, and matriarchctl failover does not wait"
+            "; matriarchctl why says what it waits for, matriarchctl flush CLUSTER switchover cancels it, and \
+             matriarchctl failover does not wait"
         }
         503 if text.contains("unknown") => "; matriarchctl list says who leads now",
         503 if text.ends_with("failed") => "; matriarchctl why --last 20 says what stood in the way",

@@ -58,7 +58,8 @@ pub async fn history(access: &ClusterAccess, args: &WhyArgs) -> anyhow::Result<(
     }
     if silent == asked {
         bail!(
-            "no member could say why; the files of a node that is dead: matriarchctl why --file DIRECTORY, on its machine, with its matriarch.recorder.dir"
+            "no member could say why; to read the files of a dead node, run matriarchctl why --file DIRECTORY on \
+             its host, with its matriarch.recorder.dir"
         );
     }
     let title = format!(" Cluster: {} ({}) ", access.cluster(), seen.member_list.identity);
@@ -94,7 +95,7 @@ fn show_history(mut decisions: Vec<MemberDecision>, args: &WhyArgs, title: Strin
     decisions.drain(..excess);
     let lost: u64 = decisions.iter().map(|(_, entry)| entry.lost).sum();
     if lost > 0 {
-        note(format!("{lost} decisions in this time were not recorded: they could not be written to disk"));
+        note(format!("{lost} decisions in this period were not recorded: they could not be written to disk"));
     }
     let pretty = args.format == OutputFormat::Pretty;
     let rows = decisions.into_iter().map(|(name, entry)| {
@@ -152,7 +153,8 @@ pub async fn why(access: &ClusterAccess, only: Option<&str>, format: OutputForma
 }
 
 /// What to do if a member does not answer.
-const SILENT: &str = "unknown, because it does not answer: start matriarch on its host, or correct the network to its REST port";
+const SILENT: &str = "unknown, because it does not answer: start matriarch on its host, or fix the network \
+    connection to its REST port";
 
 fn is_certificate_error(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref(), Some(matriarch_api::client::CallError::Certificate { .. }))

@@ -11,7 +11,7 @@ use crate::output::report;
 /// Advice for a command without a terminal, if `--force` answers the question.
 pub const FORCE: &str = "add --force to skip the questions";
 /// Advice for a command without a terminal, if `--force` does not answer the question.
-pub const TYPE: &str = "run it in a terminal, or write the answers to its standard input, a line each";
+pub const TYPE: &str = "run it in a terminal, or write the answers to its standard input, one per line";
 
 /// Lines about the progress, while a full-screen view is open. They would destroy it.
 static NOTES: Mutex<Option<Vec<String>>> = Mutex::new(None);

@@ -201,7 +201,7 @@ fn members(top: &TopState, width: usize, now: Moment) -> Vec<ScreenLine> {
         lines.extend(attention.into_iter().map(|text| ScreenLine::plain(format!("- {text}"))));
     }
     if !top.history.is_empty() {
-        lines.extend([ScreenLine::default(), title("LAST CHANGES OF THE LEADER")]);
+        lines.extend([ScreenLine::default(), title("RECENT LEADER CHANGES")]);
         lines.extend(top.history.iter().rev().take(8).map(|change| {
             let at = change.timestamp.as_deref().map_or("unknown time".to_owned(), time::local);
             let at = at.split('.').next().unwrap_or_default().to_owned();
@@ -231,7 +231,7 @@ fn slots_and_backups(report: &MemberReport) -> Vec<ScreenLine> {
             report.slots.iter().map(|(name, bytes)| format!("{name} {}", size(*bytes))).collect();
         lines.extend([
             ScreenLine::default(),
-            title("WAL THAT SLOTS KEEP"),
+            title("WAL RETAINED BY SLOTS"),
             ScreenLine::plain(slots.join(", ")),
         ]);
     }
@@ -347,6 +347,6 @@ fn confirm(top: &TopState, leader: &str, candidate: &str) -> Vec<ScreenLine> {
             "It will probably be refused, because of {candidate}: {obstacle}"
         )));
     }
-    lines.extend([ScreenLine::default(), title("Press y to do it, or any other key to change nothing.")]);
+    lines.extend([ScreenLine::default(), title("Press y to do it, or any other key to cancel.")]);
     lines
 }

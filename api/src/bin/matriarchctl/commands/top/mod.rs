@@ -81,7 +81,7 @@ impl Drop for Screen {
 pub async fn top(access: &ClusterAccess, batch: bool) -> anyhow::Result<()> {
     let has_terminal = std::io::stdout().is_terminal() && std::io::stdin().is_terminal();
     if report::is_on() {
-        bail!("top has no JSON: run matriarchctl list -f json --watch 2");
+        bail!("top has no JSON output: run matriarchctl list -f json --watch 2");
     }
     if !(batch || has_terminal) {
         bail!("top needs a terminal: run it in one, or run matriarchctl list");

@@ -124,7 +124,7 @@ fn waiting((member, body): (&ListedMember, &ApprovalListing)) -> Vec<String> {
     let requests = body.requests.iter().filter(|request| request.state == "waits");
     let line = |ApprovalRow { by, act, object, reason, until, .. }: &ApprovalRow| {
         let name = &member.name;
-        format!("{name}: {by} asks to {act} {object}. Reason: {reason}. It needs an approval until {until}")
+        format!("{name}: {by} asks to {act} {object}. Reason: {reason}. It must be approved by {until}")
     };
     requests.map(line).collect()
 }

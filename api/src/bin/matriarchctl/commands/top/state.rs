@@ -203,7 +203,7 @@ impl TopState {
             Some(member) if !member.is_leader() => {
                 Ok(Pane::Confirm { leader: leader.name.clone(), candidate: member.name.clone() })
             }
-            _ => Err("Select the replica that shall lead, with the arrow keys. Then press s.".to_owned()),
+            _ => Err("Select the replica to promote with the arrow keys. Then press s.".to_owned()),
         }
     }
 
@@ -257,7 +257,8 @@ impl TopState {
             let name = &member.name;
             if self.silent_since(member).is_some() {
                 list.push(format!(
-                    "{name} does not answer: start matriarch on its host, or correct the network to its REST port"
+                    "{name} does not answer: start matriarch on its host, or fix the network connection to its \
+                     REST port"
                 ));
             }
             let retrying = self.snapshot.answers.get(name).and_then(|document| document.get("retrying"));

@@ -64,7 +64,7 @@ n1 is the primary and takes writes. 2 of 2 replicas follow it.
   n2      replica  streaming  2   0 B   yes
   n3      replica  streaming  2   5 MB  no: it is 5 MB behind
 
-LAST CHANGES OF THE LEADER";
+RECENT LEADER CHANGES";
     assert!(shown.starts_with(expected), "{shown}");
     assert!(shown.contains("n1  timeline 2\n"), "{shown}");
     assert!(shown.ends_with("w why   s switchover   e events   ? help   q quit"), "{shown}");
