@@ -34,7 +34,7 @@ async fn after_a_power_loss_pg_ctl_starts_the_former_leader_as_a_standby() {
     let (bin, data) = (cluster.tools.postgres.display(), node.data());
     as_operator(&format!("{bin}/pg_ctl -D {0} -l {0}.log -w start", data.display())).await;
     assert_eq!(node.cell("select pg_is_in_recovery()").await.unwrap(), "t");
-    cluster.store.thaw().unwrap();
+    cluster.store.thaw();
     cluster.wait_healthy(TIMEOUT).await.unwrap();
     assert_eq!(node.cell("delete from orders returning id").await.unwrap(), "7");
 }

@@ -171,7 +171,7 @@ impl RemovalRefusal {
             Self::AtRisk { .. } => {
                 "first inspect the data that only this server has (start a copy of the directory without \
                  matriarch); then two people must approve moving it to the quarantine (matriarchctl \
-                 approvals ask, with the act lose), and matriarchctl reinit makes a new copy"
+                 approvals ask, with the action lose), and matriarchctl reinit makes a new copy"
             }
             Self::SpaceUnknown => "check that the quarantine's file system and the leader answer",
             Self::NoSpace { .. } => {
@@ -183,7 +183,7 @@ impl RemovalRefusal {
             }
             Self::Stale(_) => "it is tried again with fresh evidence",
             Self::Protected => {
-                "two people switch deletion protection off for an hour: matriarchctl approvals ask, with the act unprotect"
+                "two people switch deletion protection off for an hour: matriarchctl approvals ask, with the action unprotect"
             }
             Self::Paused => "resume the cluster (matriarchctl resume), or reinitialize this node by name",
             Self::Setting(_) => {
