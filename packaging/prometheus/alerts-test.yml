@@ -15,7 +15,7 @@ tests:
         exp_alerts:
           - exp_labels: {scope: long, severity: critical}
             exp_annotations:
-              summary: "long has no leader: it takes no writes"
+              summary: "long has no leader: it does not accept writes"
               action: "Run: matriarchctl why"
   - name: Two servers that take writes. A switchover between two scrapes is not an alert.
     interval: 15s
@@ -30,7 +30,7 @@ tests:
         exp_alerts:
           - exp_labels: {scope: two, severity: critical}
             exp_annotations:
-              summary: "2 servers of two take writes"
+              summary: "2 servers of two accept writes"
               action: "Run: matriarchctl list. Stop the clients of the server that is not the leader"
   - name: A replica far behind. The leader has no lag.
     interval: 15s
@@ -47,7 +47,7 @@ tests:
           - exp_labels: {scope: a, name: n2, severity: critical}
             exp_annotations:
               summary: "n2 (a) is 40s behind the leader"
-              action: "Run: matriarchctl list. A replica far behind cannot take over without a loss"
+              action: "Run: matriarchctl list. A lagging replica cannot take over without data loss"
   - name: Disk, connections and WAL that is not archived.
     interval: 1m
     input_series:
@@ -62,7 +62,7 @@ tests:
           - exp_labels: {scope: a, name: n1, path: /data, severity: critical}
             exp_annotations:
               summary: "The disk of /data on n1 is 93% full"
-              action: "Make space now. A full disk stops the primary"
+              action: "Free disk space now. A full disk stops the primary"
       - eval_time: 10m
         alertname: ConnectionsExhausted
         exp_alerts:
@@ -86,7 +86,7 @@ tests:
         exp_alerts:
           - exp_labels: {scope: b, severity: warning}
             exp_annotations:
-              summary: "b has changed its leader 3 times in an hour"
+              summary: "b has changed leaders 3 times in an hour"
               action: "Run: matriarchctl history"
 
   - name: The disk fills, blocks are not in the cache, and rows are dead. Few dead rows, or those of a replica, are no alert.
@@ -113,18 +113,18 @@ tests:
         exp_alerts:
           - exp_labels: {scope: a, name: n1, severity: info}
             exp_annotations:
-              summary: "Only 97% of the blocks come from the cache of n1"
+              summary: "Only 97% of the blocks are read from the cache on n1"
               action: "Look for new queries that read whole tables, or raise shared_buffers"
           - exp_labels: {scope: a, name: n2, severity: info}
             exp_annotations:
-              summary: "Only 90% of the blocks come from the cache of n2"
+              summary: "Only 90% of the blocks are read from the cache on n2"
               action: "Look for new queries that read whole tables, or raise shared_buffers"
       - eval_time: 100m
         alertname: CacheMuchTooSmall
         exp_alerts:
           - exp_labels: {scope: a, name: n2, severity: warning}
             exp_annotations:
-              summary: "Only 90% of the blocks come from the cache of n2"
+              summary: "Only 90% of the blocks are read from the cache on n2"
               action: "Look for new queries that read whole tables, or raise shared_buffers"
       - eval_time: 100m
         alertname: DeadRows
@@ -132,25 +132,25 @@ tests:
           - exp_labels: {scope: a, name: n1, database: shop, severity: warning}
             exp_annotations:
               summary: "15% of the rows in database shop (a) are dead"
-              action: "Look for old transactions, and at the settings of autovacuum"
+              action: "Check for old transactions, and review the autovacuum settings"
           - exp_labels: {scope: a, name: n1, database: old, severity: warning}
             exp_annotations:
               summary: "40% of the rows in database old (a) are dead"
-              action: "Look for old transactions, and at the settings of autovacuum"
+              action: "Check for old transactions, and review the autovacuum settings"
       - eval_time: 100m
         alertname: ManyDeadRows
         exp_alerts:
           - exp_labels: {scope: a, name: n1, database: old, severity: critical}
             exp_annotations:
               summary: "40% of the rows in database old (a) are dead"
-              action: "Look for old transactions, and at the settings of autovacuum"
+              action: "Check for old transactions, and review the autovacuum settings"
       - eval_time: 100m
         alertname: DiskFills
         exp_alerts:
           - exp_labels: {scope: a, name: n1, path: /data, severity: warning}
             exp_annotations:
               summary: "The disk of /data on n1 is 85% full"
-              action: "Make space. See Troubleshooting: the disk fills"
+              action: "Free disk space. See Troubleshooting: the disk fills"
       - eval_time: 100m
         alertname: DiskNearlyFull
         exp_alerts: []
@@ -167,7 +167,7 @@ tests:
         exp_alerts:
           - exp_labels: {scope: a, name: n1, path: /old.pem, severity: warning}
             exp_annotations:
-              summary: "/old.pem on n1 ends in 20d 0h 0m 0s"
+              summary: "/old.pem on n1 expires in 20d 0h 0m 0s"
               action: "Replace the certificate, and run: matriarchctl reload"
       - eval_time: 1m
         alertname: CertificateEndsSoon
@@ -177,7 +177,7 @@ tests:
         exp_alerts:
           - exp_labels: {scope: a, name: n2, severity: warning}
             exp_annotations:
-              summary: "A request on n2 (a) waits for a second person"
+              summary: "A request on n2 (a) awaits a second person's approval"
               action: "Log in on the status page of that member"
   - name: One backup is 40 hours old, another one 30 hours. The test begins at the time 0.
     interval: 1m
@@ -255,7 +255,7 @@ tests:
         exp_alerts:
           - exp_labels: {scope: a, name: n1, severity: warning}
             exp_annotations:
-              summary: "A session on n1 (a) has been idle in a transaction for 5 minutes"
+              summary: "A session on n1 (a) has been idle in transaction for 5 minutes"
               action: "Run: matriarchctl activity"
   - name: Wraparound fires only beyond its limit.
     interval: 1m
@@ -295,4 +295,4 @@ tests:
           - exp_labels: {scope: a, name: n1, severity: warning}
             exp_annotations:
               summary: "The disk of n1 (a) will be full within 12 hours"
-              action: "Run: matriarchctl top. Look at the slots and the archive"
+              action: "Run: matriarchctl top. Check the slots and the archive"

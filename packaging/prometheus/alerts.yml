@@ -8,53 +8,53 @@ groups:
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.scope }} has no leader: it takes no writes"
+          summary: "{{ $labels.scope }} has no leader: it does not accept writes"
           action: "Run: matriarchctl why"
       - alert: TwoPrimaries
         expr: sum by (scope) (matriarch_writable) > 1
         for: 45s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value }} servers of {{ $labels.scope }} take writes"
+          summary: "{{ $value }} servers of {{ $labels.scope }} accept writes"
           action: "Run: matriarchctl list. Stop the clients of the server that is not the leader"
       - alert: MemberGone
         expr: up{job="matriarch"} == 0
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "matriarch on {{ $labels.instance }} does not answer"
-          action: "Look at that host: systemctl status matriarch"
+          summary: "matriarch on {{ $labels.instance }} is not responding"
+          action: "Check that host: systemctl status matriarch"
       - alert: PostgresDown
         expr: patroni_postgres_running == 0
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "PostgreSQL of {{ $labels.name }} ({{ $labels.scope }}) does not run"
+          summary: "PostgreSQL on {{ $labels.name }} ({{ $labels.scope }}) is not running"
           action: "Run: matriarchctl why"
       - alert: NeedsAPerson
         expr: matriarch_retrying > 0
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.name }} ({{ $labels.scope }}) tries something again and again without success"
-          action: "Run: matriarchctl why. It says the cause and what to do"
+          summary: "{{ $labels.name }} ({{ $labels.scope }}) keeps retrying something without success"
+          action: "Run: matriarchctl why. It shows the cause and the fix"
       - alert: ApprovalWaits
         expr: matriarch_approvals_waiting > 0
         labels: {severity: warning}
         annotations:
-          summary: "A request on {{ $labels.name }} ({{ $labels.scope }}) waits for a second person"
+          summary: "A request on {{ $labels.name }} ({{ $labels.scope }}) awaits a second person's approval"
           action: "Log in on the status page of that member"
       - alert: CertificateEnds
         expr: matriarch_certificate_end_time - time() < 30 * 86400
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.path }} on {{ $labels.name }} ends in {{ $value | humanizeDuration }}"
+          summary: "{{ $labels.path }} on {{ $labels.name }} expires in {{ $value | humanizeDuration }}"
           action: "Replace the certificate, and run: matriarchctl reload"
       - alert: CertificateEndsSoon
         expr: matriarch_certificate_end_time - time() < 7 * 86400
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.path }} on {{ $labels.name }} ends in {{ $value | humanizeDuration }}"
+          summary: "{{ $labels.path }} on {{ $labels.name }} expires in {{ $value | humanizeDuration }}"
           action: "Replace the certificate, and run: matriarchctl reload"
       - alert: ReplicaLags
         expr: >-
@@ -71,13 +71,13 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.name }} ({{ $labels.scope }}) is {{ $value | humanizeDuration }} behind the leader"
-          action: "Run: matriarchctl list. A replica far behind cannot take over without a loss"
+          action: "Run: matriarchctl list. A lagging replica cannot take over without data loss"
       - alert: ManyFailovers
         # The timeline is 0 while Postgres does not run. That is not a failover.
         expr: changes(max by (scope) (patroni_postgres_timeline > 0)[1h:15s]) >= 3
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.scope }} has changed its leader {{ $value }} times in an hour"
+          summary: "{{ $labels.scope }} has changed leaders {{ $value }} times in an hour"
           action: "Run: matriarchctl history"
       - alert: Paused
         expr: max by (scope) (patroni_is_paused) == 1
@@ -91,14 +91,14 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The store of {{ $labels.scope }} is full: no other member could take over"
-          action: "Free space in etcd. The log of the leader says how"
+          action: "Free space in etcd. The leader's log says how"
       - alert: FencerGone
         expr: matriarch_fencer_running == 0
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "The fencer of {{ $labels.name }} ({{ $labels.scope }}) does not run: this member cannot lead"
-          action: "Look at the log of matriarch on that host"
+          summary: "The fencer on {{ $labels.name }} ({{ $labels.scope }}) is not running: this member cannot lead"
+          action: "Check the matriarch log on that host"
 
   - name: postgresql
     rules:
@@ -107,22 +107,22 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "Slot {{ $labels.slot }} on {{ $labels.name }} ({{ $labels.scope }}) keeps {{ $value | humanize1024 }}B of WAL"
-          action: "Start the reader of the slot again, or drop the slot"
+          summary: "Slot {{ $labels.slot }} on {{ $labels.name }} ({{ $labels.scope }}) retains {{ $value | humanize1024 }}B of WAL"
+          action: "Restart the slot's consumer, or drop the slot"
       - alert: DiskFills
         expr: matriarch_disk_used_ratio > 0.8
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "The disk of {{ $labels.path }} on {{ $labels.name }} is {{ $value | humanizePercentage }} full"
-          action: "Make space. See Troubleshooting: the disk fills"
+          action: "Free disk space. See Troubleshooting: the disk fills"
       - alert: DiskNearlyFull
         expr: matriarch_disk_used_ratio > 0.9
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: "The disk of {{ $labels.path }} on {{ $labels.name }} is {{ $value | humanizePercentage }} full"
-          action: "Make space now. A full disk stops the primary"
+          action: "Free disk space now. A full disk stops the primary"
       - alert: ManyConnections
         expr: matriarch_connections / matriarch_connections_max > 0.8
         for: 5m
@@ -144,7 +144,7 @@ groups:
         for: 30m
         labels: {severity: info}
         annotations:
-          summary: "Only {{ $value | humanizePercentage }} of the blocks come from the cache of {{ $labels.name }}"
+          summary: "Only {{ $value | humanizePercentage }} of the blocks are read from the cache on {{ $labels.name }}"
           action: "Look for new queries that read whole tables, or raise shared_buffers"
       - alert: CacheMuchTooSmall
         expr: >-
@@ -153,7 +153,7 @@ groups:
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: "Only {{ $value | humanizePercentage }} of the blocks come from the cache of {{ $labels.name }}"
+          summary: "Only {{ $value | humanizePercentage }} of the blocks are read from the cache on {{ $labels.name }}"
           action: "Look for new queries that read whole tables, or raise shared_buffers"
       - alert: DeadRows
         # A replica can still have the numbers of the time when it was the primary.
@@ -164,7 +164,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the rows in database {{ $labels.database }} ({{ $labels.scope }}) are dead"
-          action: "Look for old transactions, and at the settings of autovacuum"
+          action: "Check for old transactions, and review the autovacuum settings"
       - alert: ManyDeadRows
         expr: >-
           matriarch_dead_rows / (matriarch_live_rows + matriarch_dead_rows) > 0.2 and matriarch_dead_rows > 100e3
@@ -173,7 +173,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the rows in database {{ $labels.database }} ({{ $labels.scope }}) are dead"
-          action: "Look for old transactions, and at the settings of autovacuum"
+          action: "Check for old transactions, and review the autovacuum settings"
       - alert: BackupLate
         expr: time() - matriarch_last_backup_time > 36 * 3600
         labels: {severity: critical}
@@ -198,7 +198,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $value }} WAL segments of {{ $labels.name }} ({{ $labels.scope }}) are not archived"
-          action: "Look at the log of PostgreSQL for errors of archive_command"
+          action: "Check the PostgreSQL log for archive_command errors"
       - alert: LockWaits
         expr: matriarch_longest_lock_wait_seconds > 30
         labels: {severity: warning}
@@ -215,7 +215,7 @@ groups:
         expr: matriarch_idle_in_transaction_seconds > 300
         labels: {severity: warning}
         annotations:
-          summary: "A session on {{ $labels.name }} ({{ $labels.scope }}) has been idle in a transaction for 5 minutes"
+          summary: "A session on {{ $labels.name }} ({{ $labels.scope }}) has been idle in transaction for 5 minutes"
           action: "Run: matriarchctl activity"
       - alert: Wraparound
         expr: matriarch_transaction_id_age > 150e6
@@ -234,4 +234,4 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The disk of {{ $labels.name }} ({{ $labels.scope }}) will be full within 12 hours"
-          action: "Run: matriarchctl top. Look at the slots and the archive"
+          action: "Run: matriarchctl top. Check the slots and the archive"

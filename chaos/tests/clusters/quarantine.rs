@@ -215,7 +215,7 @@ pub async fn diverge<'a>(cluster: &'a Cluster, kind: &str) -> anyhow::Result<(&'
 /// would be lost.
 pub async fn look_into(cluster: &Cluster, node: &ClusterNode, entry: &str) -> anyhow::Result<()> {
     let page = include_str!("../../../docs/src/concepts/data-directory.md");
-    let section = page.split("## Look into an entry").nth(1).unwrap_or_default();
+    let section = page.split("## Inspect an entry").nth(1).unwrap_or_default();
     let commands = section.split("```").nth(1).and_then(|block| block.strip_prefix("sh\n"));
     let (copy, programs) = (node.dir.join("old"), cluster.tools.postgres.display().to_string());
     let there = |text: &str| {
