@@ -197,21 +197,21 @@ fn warnings(status: &NodeStatus) -> Vec<String> {
     }
     if let Some(hours) = stats.hours_until_full().filter(|hours| *hours < 12.0) {
         list.push(format!(
-            "The disk of {name} will be full in {hours:.1} hours. See Troubleshooting: The disk fills."
+            "The disk of {name} will be full in {hours:.1} hours. See Troubleshooting: The disk is filling up."
         ));
     }
     let fullest = stats.disks.values().copied().fold(0.0, f64::max);
     if status.postgres.disk_full {
-        list.push(format!("The disk of {name} is full. See Troubleshooting: The disk fills."));
+        list.push(format!("The disk of {name} is full. See Troubleshooting: The disk is filling up."));
     } else if fullest > 0.8 {
         list.push(format!(
-            "The disk of {name} is {:.0} % full. See Troubleshooting: The disk fills.",
+            "The disk of {name} is {:.0} % full. See Troubleshooting: The disk is filling up.",
             fullest * 100.0
         ));
     }
     if stats.unarchived > 10 {
         list.push(format!(
-            "{} WAL segments on {name} are not archived. See Troubleshooting: The disk fills.",
+            "{} WAL segments on {name} are not archived. See Troubleshooting: The disk is filling up.",
             stats.unarchived
         ));
     }
@@ -224,12 +224,12 @@ fn warnings(status: &NodeStatus) -> Vec<String> {
     let position = status.postgres.server.as_ref().map(|server| &server.position);
     if matches!(position, Some(WalPosition::Standby { paused: true, .. })) {
         list.push(format!(
-            "The replay of WAL on {name} is paused. See Troubleshooting: A replica is behind, or gone."
+            "The replay of WAL on {name} is paused. See Troubleshooting: A replica is lagging or down."
         ));
     } else if metrics::replay_lag(status).is_some_and(|(bytes, seconds)| bytes > 100_000_000 || seconds > 5.0)
     {
         list.push(format!(
-            "{name} is more than 5 s or 100 MB behind the leader. See Troubleshooting: A replica is behind, or gone."
+            "{name} is more than 5 s or 100 MB behind the leader. See Troubleshooting: A replica is lagging or down."
         ));
     }
     if stats.approvals > 0 {

@@ -150,7 +150,7 @@ tests:
           - exp_labels: {scope: a, name: n1, path: /data, severity: warning}
             exp_annotations:
               summary: "The disk of /data on n1 is 85% full"
-              action: "Free disk space. See Troubleshooting: the disk fills"
+              action: "Free disk space. See Troubleshooting: the disk is filling up"
       - eval_time: 100m
         alertname: DiskNearlyFull
         exp_alerts: []

@@ -115,7 +115,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The disk of {{ $labels.path }} on {{ $labels.name }} is {{ $value | humanizePercentage }} full"
-          action: "Free disk space. See Troubleshooting: the disk fills"
+          action: "Free disk space. See Troubleshooting: the disk is filling up"
       - alert: DiskNearlyFull
         expr: matriarch_disk_used_ratio > 0.9
         for: 1m

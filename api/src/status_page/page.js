@@ -172,12 +172,12 @@ function summary(needsAttention) {
     const writer = overview.reports.find(report => report.writable);
     const writes = writer?.failsafe ? `${writer.name} goes on taking writes in failsafe mode.` :
       `${writer ? `${writer.name} still` : "No member that answers"} takes writes. The roles below are old.`;
-    return ["bad", `This member cannot reach the store. ${writes} See Troubleshooting: The store is gone.`];
+    return ["bad", `This member cannot reach the store. ${writes} See Troubleshooting: The store is down.`];
   }
   if (!leader) return ["bad", `There is no leader: the cluster takes no writes. ${CANNOT_WRITE}`];
   const [second] = secondPrimaries();
   if (second) {
-    return ["bad", `${second.name} takes writes, but ${leader.name} is the leader. See Troubleshooting: Two servers say that they are the primary.`];
+    return ["bad", `${second.name} takes writes, but ${leader.name} is the leader. See Troubleshooting: Two primaries (split brain).`];
   }
   if (isSilent(leader)) return ["bad", `${leader.name} is the leader, but it does not answer. If its host is gone, a replica takes over. ${CANNOT_WRITE}`];
   if (!isWell(leader)) return ["bad", `${leader.name} is the leader, but its PostgreSQL is ${leader.state}. ${CANNOT_WRITE}`];
@@ -193,7 +193,7 @@ function summary(needsAttention) {
 function attention() {
   const list = [...overview.warnings];
   if (overview.cluster?.pause) list.push("The cluster is paused: there is no automatic failover.");
-  for (const name of overview.missing) list.push(`${name} is gone: start matriarch on its host. See Troubleshooting: A replica is behind, or gone.`);
+  for (const name of overview.missing) list.push(`${name} is gone: start matriarch on its host. See Troubleshooting: A replica is lagging or down.`);
   for (const name of overview.silent) list.push(`${name} does not answer: start matriarch on its host, or correct the network to its REST port.`);
   for (const { name, retrying, warnings } of overview.reports) {
     list.push(...retrying.map(one => `${name} has tried since ${minute(one.since)} to ${one.what}: ${one.cause}. ${one.way_out}`), ...warnings);

@@ -134,7 +134,7 @@ async fn no_writes_then_why(person: &mut OnCall<'_>) {
     person.runs(replica, "matriarchctl history", "ran out").await;
     person.runs(replica, "matriarchctl why --since 12h", "begin promote").await;
 
-    person.part = "A replica is behind, or gone";
+    person.part = "A replica is lagging or down";
     person.sees(replica, &format!("{} is gone", old.name)).await;
     assert!(!person.runs(replica, LIST, "Leader").await.contains(&format!("| {} ", old.name)));
     person.plays("systemctl start matriarch");
@@ -157,7 +157,7 @@ async fn no_writes_then_why(person: &mut OnCall<'_>) {
 }
 
 async fn two_primaries(person: &mut OnCall<'_>) {
-    let (leader, second, third) = person.reads("Two servers say that they are the primary").await;
+    let (leader, second, third) = person.reads("Two primaries (split brain)").await;
     person.cluster.matriarchctl(&["pause", "--wait"]).await.unwrap();
     second.sql("select pg_promote()").await.unwrap();
     second.sql("insert into orders values (-2)").await.unwrap();
@@ -218,7 +218,7 @@ async fn no_failover(person: &mut OnCall<'_>) {
 }
 
 async fn store_gone(person: &mut OnCall<'_>) {
-    let (leader, replica, _) = person.reads("The store is gone").await;
+    let (leader, replica, _) = person.reads("The store is down").await;
     let ClusterStore::Etcd(etcd) = &person.cluster.store else { panic!("this cluster has etcd") };
     etcd.signal(Signal::KILL);
     person.sees(replica, &format!("cannot reach the store. {} goes on taking writes", leader.name)).await;
@@ -314,7 +314,7 @@ async fn connections_exhausted(person: &mut OnCall<'_>) {
 }
 
 async fn disk_fills(person: &mut OnCall<'_>) {
-    let (old, replica, _) = person.reads("The disk fills").await;
+    let (old, replica, _) = person.reads("The disk is filling up").await;
     let slot = "select pg_create_physical_replication_slot('forgotten', true)";
     old.sql(slot).await.unwrap();
     person.runs(old, "df -h DATA_DIR", "%").await;

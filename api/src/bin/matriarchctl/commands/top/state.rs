@@ -269,7 +269,7 @@ impl TopState {
         for report in &self.snapshot.reports {
             if report.writable && self.leader().is_some_and(|leader| leader.name != report.name) {
                 list.push(format!(
-                    "{} takes writes, but it is not the leader. See Troubleshooting: Two servers say that they are the primary.",
+                    "{} takes writes, but it is not the leader. See Troubleshooting: Two primaries (split brain).",
                     report.name
                 ));
             }
