@@ -57,7 +57,7 @@ pub async fn change(settings: &CtlSettings, change: KeyringChange, args: &Change
         && access.store_members().await.iter().any(|member| member.name.is_empty())
     {
         note(
-            "raft.password stays, because a witness cannot receive the new one: see Change the password of the store in the manual",
+            "raft.password stays, because a witness cannot receive the new one: see Choosing a store in the manual",
         );
     }
     let (question, afterwards) = match change {
