@@ -2,7 +2,7 @@
 
 from book import Page, play
 from hosts import until
-from steps import DATA, FILE, healthy, make_leader, new_cluster, runbook, sql
+from steps import DATA, FILE, MAJOR, healthy, make_leader, new_cluster, runbook, sql
 
 
 def run(machine):
@@ -17,7 +17,11 @@ def run(machine):
         until("a new daemon", lambda: host.run(f"systemctl -q is-active matriarch; {daemon}") != before[1])
         healthy(members)
         assert host.run(postmaster) == before[0], "Postgres was restarted"
+    # dpkg replaces a program in this way.
+    n2.run(f"cd /usr/lib/postgresql/{MAJOR}/bin; cp postgres postgres.dpkg-new; mv postgres.dpkg-new postgres; cd /tmp")
+    until("a pending restart", lambda: "server_version" in n1.run("matriarchctl list"))
     play(n1, upgrades.block("restart"), "Success")
+    until("no pending restart", lambda: "server_version" not in n1.run("matriarchctl list"))
 
     password = f"PGPASSWORD={n1.read('/etc/matriarch/passwords/superuser').strip()}"
     (proxy,) = machine.boot(proxy=21)
