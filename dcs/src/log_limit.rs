@@ -49,7 +49,7 @@ mod tests {
         let at = |millis| Moment::default() + Duration::from_millis(millis);
         let same = (0..120_000).filter(|millis| said.line_to_log("refused", at(*millis)).is_some()).count();
         assert_eq!(same, 2);
-        assert!(said.line_to_log("refused", at(120_000)).unwrap().contains("(59999 lines"));
+        assert!(said.line_to_log("refused", at(120_000)).unwrap().contains("(59999 similar lines"));
         // Many different texts, as connections from many addresses would cause.
         said.forget();
         let many = (0..60_000).filter(|n| said.line_to_log(&n.to_string(), at(*n)).is_some()).count();

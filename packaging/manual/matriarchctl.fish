@@ -49,7 +49,7 @@ complete -c matriarchctl -n "__fish_matriarchctl_needs_command" -f -a "failover"
 complete -c matriarchctl -n "__fish_matriarchctl_needs_command" -f -a "restart" -d 'Restart Postgres on members; without their names, as a rolling restart'
 complete -c matriarchctl -n "__fish_matriarchctl_needs_command" -f -a "operation" -d 'Watch the open operation, such as a rolling restart, or show the result of the last one'
 complete -c matriarchctl -n "__fish_matriarchctl_needs_command" -f -a "reload" -d 'Reload the configuration of members'
-complete -c matriarchctl -n "__fish_matriarchctl_needs_command" -f -a "reinit" -d 'Replace the data of replicas by a new copy'
+complete -c matriarchctl -n "__fish_matriarchctl_needs_command" -f -a "reinit" -d 'Replace the data of replicas with a new copy'
 complete -c matriarchctl -n "__fish_matriarchctl_needs_command" -f -a "pause" -d 'Disable automatic failover'
 complete -c matriarchctl -n "__fish_matriarchctl_needs_command" -f -a "resume" -d 'Enable automatic failover again'
 complete -c matriarchctl -n "__fish_matriarchctl_needs_command" -f -a "demote-cluster" -d 'Make this cluster a standby cluster of another one: it becomes read-only'
@@ -129,7 +129,7 @@ node-postgres\t'Node.js, the package pg'
 postgres.js\t'Node.js, the package postgres'"
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand connection-string" -s d -l dbname -d 'Database' -r
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand connection-string" -s U -l username -d 'Database user [default: chosen by the driver]' -r
-complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand connection-string" -l ca-file -d 'Authority of the members\' certificates, as a file on the application\'s host [default: root.crt of this host]' -r -F
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand connection-string" -l ca-file -d 'CA certificate of the members, as a file on the application\'s host [default: root.crt of this host]' -r -F
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand connection-string" -s f -l format -d 'Output format' -r -f -a "text\t''
 json\t''"
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand connection-string" -s h -l help -d 'Print help (see more with \'--help\')'
@@ -167,7 +167,7 @@ complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand show-config" -
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand edit-config" -s s -l set -d 'Set one value, as a.b.c=value; an empty value removes the key' -r
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand edit-config" -s p -l pg -d 'Set one Postgres parameter' -r
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand edit-config" -l apply -d 'Merge this YAML file into the settings; - is standard input' -r
-complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand edit-config" -l replace -d 'Replace the settings by this YAML file; - is standard input' -r
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand edit-config" -l replace -d 'Replace the settings with this YAML file; - is standard input' -r
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand edit-config" -s f -l format -d 'Output format' -r -f -a "text\t''
 json\t''"
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand edit-config" -s q -l quiet -d 'Do not show the changes'
@@ -211,7 +211,7 @@ complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand restart" -l fo
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand restart" -s h -l help -d 'Print help (see more with \'--help\')'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand operation" -s f -l format -d 'Output format' -r -f -a "text\t''
 json\t''"
-complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand operation" -l cancel -d 'End it before its next phase'
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand operation" -l cancel -d 'Cancel it before its next phase'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand operation" -s h -l help -d 'Print help'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand reload" -s r -l role -d 'Only members with this role' -r -f -a "leader\t'Holds the leader lease'
 primary\t'Leads and accepts writes'
@@ -264,7 +264,7 @@ json\t''"
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand handover" -l force -l yes -d 'Do not ask'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand handover" -s h -l help -d 'Print help'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand member; and not __fish_seen_subcommand_from add remove help" -s h -l help -d 'Print help'
-complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand member; and not __fish_seen_subcommand_from add remove help" -f -a "add" -d 'Print the command with which a new host joins the cluster'
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand member; and not __fish_seen_subcommand_from add remove help" -f -a "add" -d 'Print the command that a new host runs to join the cluster'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand member; and not __fish_seen_subcommand_from add remove help" -f -a "remove" -d 'Stop a member, and remove it from the store, the slots and the alerts; its data directory stays'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand member; and not __fish_seen_subcommand_from add remove help" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand member; and __fish_seen_subcommand_from add" -s f -l format -d 'Output format' -r -f -a "text\t''
@@ -274,7 +274,7 @@ complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand member; and __
 json\t''"
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand member; and __fish_seen_subcommand_from remove" -l force -l yes -d 'Do not ask'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand member; and __fish_seen_subcommand_from remove" -s h -l help -d 'Print help'
-complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand member; and __fish_seen_subcommand_from help" -f -a "add" -d 'Print the command with which a new host joins the cluster'
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand member; and __fish_seen_subcommand_from help" -f -a "add" -d 'Print the command that a new host runs to join the cluster'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand member; and __fish_seen_subcommand_from help" -f -a "remove" -d 'Stop a member, and remove it from the store, the slots and the alerts; its data directory stays'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand member; and __fish_seen_subcommand_from help" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand store; and not __fish_seen_subcommand_from members add remove dump load new-secret help" -s h -l help -d 'Print help'
@@ -282,7 +282,7 @@ complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand store; and not
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand store; and not __fish_seen_subcommand_from members add remove dump load new-secret help" -f -a "add" -d 'Add a new member to the store; then start it with an empty raft.data_dir'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand store; and not __fish_seen_subcommand_from members add remove dump load new-secret help" -f -a "remove" -d 'Remove a member permanently'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand store; and not __fish_seen_subcommand_from members add remove dump load new-secret help" -f -a "dump" -d 'Write the cluster\'s records to a file'
-complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand store; and not __fish_seen_subcommand_from members add remove dump load new-secret help" -f -a "load" -d 'Replace the cluster\'s records in the store by those in a file from store dump; the cluster must have no leader'
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand store; and not __fish_seen_subcommand_from members add remove dump load new-secret help" -f -a "load" -d 'Replace the cluster\'s records in the store with those in a file from store dump; the cluster must have no leader'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand store; and not __fish_seen_subcommand_from members add remove dump load new-secret help" -f -a "new-secret" -d 'Replace the secret of the members: a removed host still knows the old one'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand store; and not __fish_seen_subcommand_from members add remove dump load new-secret help" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand store; and __fish_seen_subcommand_from members" -s f -l format -d 'Output format' -r -f -a "pretty\t'A table for people'
@@ -295,7 +295,7 @@ json\t''"
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand store; and __fish_seen_subcommand_from add" -s h -l help -d 'Print help'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand store; and __fish_seen_subcommand_from remove" -s f -l format -d 'Output format' -r -f -a "text\t''
 json\t''"
-complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand store; and __fish_seen_subcommand_from remove" -l below-quorum -d 'Remove it even if the remaining members that can be reached are no quorum: the store may then refuse writes'
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand store; and __fish_seen_subcommand_from remove" -l below-quorum -d 'Remove it even if the remaining reachable members do not form a quorum: the store may then refuse writes'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand store; and __fish_seen_subcommand_from remove" -l force -l yes -d 'Do not ask'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand store; and __fish_seen_subcommand_from remove" -s h -l help -d 'Print help'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand store; and __fish_seen_subcommand_from dump" -s f -l format -d 'Output format' -r -f -a "text\t''
@@ -313,17 +313,17 @@ complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand store; and __f
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand store; and __fish_seen_subcommand_from help" -f -a "add" -d 'Add a new member to the store; then start it with an empty raft.data_dir'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand store; and __fish_seen_subcommand_from help" -f -a "remove" -d 'Remove a member permanently'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand store; and __fish_seen_subcommand_from help" -f -a "dump" -d 'Write the cluster\'s records to a file'
-complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand store; and __fish_seen_subcommand_from help" -f -a "load" -d 'Replace the cluster\'s records in the store by those in a file from store dump; the cluster must have no leader'
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand store; and __fish_seen_subcommand_from help" -f -a "load" -d 'Replace the cluster\'s records in the store with those in a file from store dump; the cluster must have no leader'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand store; and __fish_seen_subcommand_from help" -f -a "new-secret" -d 'Replace the secret of the members: a removed host still knows the old one'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand store; and __fish_seen_subcommand_from help" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand backup; and not __fish_seen_subcommand_from list run verify drill dump discard check help" -s h -l help -d 'Print help'
-complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand backup; and not __fish_seen_subcommand_from list run verify drill dump discard check help" -f -a "list" -d 'Show the backups, and between which times one can restore'
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand backup; and not __fish_seen_subcommand_from list run verify drill dump discard check help" -f -a "list" -d 'Show the backups, and the time range that can be restored'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand backup; and not __fish_seen_subcommand_from list run verify drill dump discard check help" -f -a "run" -d 'Make a backup now, and wait until it is complete'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand backup; and not __fish_seen_subcommand_from list run verify drill dump discard check help" -f -a "verify" -d 'Read all files of the repository, and name the damaged ones'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand backup; and not __fish_seen_subcommand_from list run verify drill dump discard check help" -f -a "drill" -d 'Restore the newest backup as a test, check the copy, and remove it'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand backup; and not __fish_seen_subcommand_from list run verify drill dump discard check help" -f -a "dump" -d 'Dump all databases and the roles now, and wait until that is complete'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand backup; and not __fish_seen_subcommand_from list run verify drill dump discard check help" -f -a "discard" -d 'Remove the copy that matriarchctl restore has made'
-complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand backup; and not __fish_seen_subcommand_from list run verify drill dump discard check help" -f -a "check" -d 'Archive a WAL segment, and look if it arrives in the repository'
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand backup; and not __fish_seen_subcommand_from list run verify drill dump discard check help" -f -a "check" -d 'Archive a WAL segment, and check that it arrives in the repository'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand backup; and not __fish_seen_subcommand_from list run verify drill dump discard check help" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand backup; and __fish_seen_subcommand_from list" -s f -l format -d 'Output format' -r -f -a "pretty\t'A table for people'
 tsv\t'Tab-separated values, with a line of column names'
@@ -349,16 +349,16 @@ complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand backup; and __
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand backup; and __fish_seen_subcommand_from check" -s f -l format -d 'Output format' -r -f -a "text\t''
 json\t''"
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand backup; and __fish_seen_subcommand_from check" -s h -l help -d 'Print help'
-complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand backup; and __fish_seen_subcommand_from help" -f -a "list" -d 'Show the backups, and between which times one can restore'
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand backup; and __fish_seen_subcommand_from help" -f -a "list" -d 'Show the backups, and the time range that can be restored'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand backup; and __fish_seen_subcommand_from help" -f -a "run" -d 'Make a backup now, and wait until it is complete'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand backup; and __fish_seen_subcommand_from help" -f -a "verify" -d 'Read all files of the repository, and name the damaged ones'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand backup; and __fish_seen_subcommand_from help" -f -a "drill" -d 'Restore the newest backup as a test, check the copy, and remove it'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand backup; and __fish_seen_subcommand_from help" -f -a "dump" -d 'Dump all databases and the roles now, and wait until that is complete'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand backup; and __fish_seen_subcommand_from help" -f -a "discard" -d 'Remove the copy that matriarchctl restore has made'
-complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand backup; and __fish_seen_subcommand_from help" -f -a "check" -d 'Archive a WAL segment, and look if it arrives in the repository'
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand backup; and __fish_seen_subcommand_from help" -f -a "check" -d 'Archive a WAL segment, and check that it arrives in the repository'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand backup; and __fish_seen_subcommand_from help" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
-complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand restore" -l to -d 'Make a copy of the cluster as it was at this time, and print how to look at it. The cluster is not changed. Write a time such as "2026-12-24 17:45" (local time, or add +01), 10min for ten minutes ago, an LSN, point:NAME for a restore point, or latest' -r
-complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand restore" -l backup -d 'Begin with this backup. Without --to, the copy is as at its end' -r
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand restore" -l to -d 'Make a copy of the cluster as it was at this time, and print how to inspect it. The cluster is not changed. Write a time such as "2026-12-24 17:45" (local time, or add +01), 10min for ten minutes ago, an LSN, point:NAME for a restore point, or latest' -r
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand restore" -l backup -d 'Start from this backup. Without --to, the copy shows the state at the end of the backup' -r
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand restore" -l into -d 'Make the copy in this directory of the leader\'s host' -r
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand restore" -l table -d 'Write only this table into a dump file on the leader\'s host, and remove the copy' -r
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand restore" -l database -d 'The database of --table [default: the one that has such a table]' -r
@@ -366,14 +366,14 @@ complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand restore" -l ba
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand restore" -l forward -d 'Move the copy to a later time, for example by 30s' -r
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand restore" -s f -l format -d 'Output format' -r -f -a "text\t''
 json\t''"
-complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand restore" -l accept -d 'Replace the data of the cluster with this copy. The present data are kept'
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand restore" -l accept -d 'Replace the data of the cluster with this copy. The current data are kept'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand restore" -l undo -d 'Bring back the data that the last restore has replaced'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand restore" -l force -l yes -d 'Do not ask'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand restore" -s h -l help -d 'Print help'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand quarantine; and not __fish_seen_subcommand_from list show restore purge help" -s h -l help -d 'Print help'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand quarantine; and not __fish_seen_subcommand_from list show restore purge help" -f -a "list" -d 'Show the entries of every member\'s quarantine'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand quarantine; and not __fish_seen_subcommand_from list show restore purge help" -f -a "show" -d 'Show one entry: its ticket, what was known when it was made, its size'
-complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand quarantine; and not __fish_seen_subcommand_from list show restore purge help" -f -a "restore" -d 'Replace the member\'s data directory by an entry; the current directory is moved into the quarantine'
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand quarantine; and not __fish_seen_subcommand_from list show restore purge help" -f -a "restore" -d 'Replace the member\'s data directory with an entry; the current directory is moved into the quarantine'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand quarantine; and not __fish_seen_subcommand_from list show restore purge help" -f -a "purge" -d 'Delete an entry permanently. If other members have all its data, one person types the three words that the member\'s log shows; otherwise two people must agree'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand quarantine; and not __fish_seen_subcommand_from list show restore purge help" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand quarantine; and __fish_seen_subcommand_from list" -s f -l format -d 'Output format' -r -f -a "pretty\t'A table for people'
@@ -394,7 +394,7 @@ json\t''"
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand quarantine; and __fish_seen_subcommand_from purge" -s h -l help -d 'Print help'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand quarantine; and __fish_seen_subcommand_from help" -f -a "list" -d 'Show the entries of every member\'s quarantine'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand quarantine; and __fish_seen_subcommand_from help" -f -a "show" -d 'Show one entry: its ticket, what was known when it was made, its size'
-complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand quarantine; and __fish_seen_subcommand_from help" -f -a "restore" -d 'Replace the member\'s data directory by an entry; the current directory is moved into the quarantine'
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand quarantine; and __fish_seen_subcommand_from help" -f -a "restore" -d 'Replace the member\'s data directory with an entry; the current directory is moved into the quarantine'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand quarantine; and __fish_seen_subcommand_from help" -f -a "purge" -d 'Delete an entry permanently. If other members have all its data, one person types the three words that the member\'s log shows; otherwise two people must agree'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand quarantine; and __fish_seen_subcommand_from help" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand audit; and not __fish_seen_subcommand_from verify help" -s f -l format -d 'Output format' -r -f -a "pretty\t'A table for people'
@@ -410,7 +410,7 @@ complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand audit; and __f
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand audit; and __fish_seen_subcommand_from help" -f -a "verify" -d 'Check that no entry was changed, removed or inserted; exits with 1 if one was'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand audit; and __fish_seen_subcommand_from help" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand approvals; and not __fish_seen_subcommand_from list ask agree help" -s h -l help -d 'Print help'
-complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand approvals; and not __fish_seen_subcommand_from list ask agree help" -f -a "list" -d 'Show the requests on the members, who approved them, and which still wait'
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand approvals; and not __fish_seen_subcommand_from list ask agree help" -f -a "list" -d 'Show the requests on the members, who approved them, and which are still pending'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand approvals; and not __fish_seen_subcommand_from list ask agree help" -f -a "ask" -d 'Request an action, which another user must approve within 15 minutes: unprotect (switch off the deletion protection of the member\'s data directory), lose (let reinit move this directory into the quarantine, although it may hold the only copy of acknowledged commits) or forget (switch off the protection of the cluster\'s records)'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand approvals; and not __fish_seen_subcommand_from list ask agree help" -f -a "agree" -d 'Approve the request of another user; the action starts at once'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand approvals; and not __fish_seen_subcommand_from list ask agree help" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
@@ -427,7 +427,7 @@ complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand approvals; and
 json\t''"
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand approvals; and __fish_seen_subcommand_from agree" -l force -l yes -d 'Do not ask'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand approvals; and __fish_seen_subcommand_from agree" -s h -l help -d 'Print help'
-complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand approvals; and __fish_seen_subcommand_from help" -f -a "list" -d 'Show the requests on the members, who approved them, and which still wait'
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand approvals; and __fish_seen_subcommand_from help" -f -a "list" -d 'Show the requests on the members, who approved them, and which are still pending'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand approvals; and __fish_seen_subcommand_from help" -f -a "ask" -d 'Request an action, which another user must approve within 15 minutes: unprotect (switch off the deletion protection of the member\'s data directory), lose (let reinit move this directory into the quarantine, although it may hold the only copy of acknowledged commits) or forget (switch off the protection of the cluster\'s records)'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand approvals; and __fish_seen_subcommand_from help" -f -a "agree" -d 'Approve the request of another user; the action starts at once'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand approvals; and __fish_seen_subcommand_from help" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
@@ -482,7 +482,7 @@ complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and not 
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and not __fish_seen_subcommand_from list topology top activity history version dsn connection-string haproxy query show-config edit-config why switchover failover restart operation reload reinit pause resume demote-cluster promote-cluster flush handover member store backup restore quarantine audit approvals tls new-passwords hash-password remove help" -f -a "restart" -d 'Restart Postgres on members; without their names, as a rolling restart'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and not __fish_seen_subcommand_from list topology top activity history version dsn connection-string haproxy query show-config edit-config why switchover failover restart operation reload reinit pause resume demote-cluster promote-cluster flush handover member store backup restore quarantine audit approvals tls new-passwords hash-password remove help" -f -a "operation" -d 'Watch the open operation, such as a rolling restart, or show the result of the last one'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and not __fish_seen_subcommand_from list topology top activity history version dsn connection-string haproxy query show-config edit-config why switchover failover restart operation reload reinit pause resume demote-cluster promote-cluster flush handover member store backup restore quarantine audit approvals tls new-passwords hash-password remove help" -f -a "reload" -d 'Reload the configuration of members'
-complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and not __fish_seen_subcommand_from list topology top activity history version dsn connection-string haproxy query show-config edit-config why switchover failover restart operation reload reinit pause resume demote-cluster promote-cluster flush handover member store backup restore quarantine audit approvals tls new-passwords hash-password remove help" -f -a "reinit" -d 'Replace the data of replicas by a new copy'
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and not __fish_seen_subcommand_from list topology top activity history version dsn connection-string haproxy query show-config edit-config why switchover failover restart operation reload reinit pause resume demote-cluster promote-cluster flush handover member store backup restore quarantine audit approvals tls new-passwords hash-password remove help" -f -a "reinit" -d 'Replace the data of replicas with a new copy'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and not __fish_seen_subcommand_from list topology top activity history version dsn connection-string haproxy query show-config edit-config why switchover failover restart operation reload reinit pause resume demote-cluster promote-cluster flush handover member store backup restore quarantine audit approvals tls new-passwords hash-password remove help" -f -a "pause" -d 'Disable automatic failover'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and not __fish_seen_subcommand_from list topology top activity history version dsn connection-string haproxy query show-config edit-config why switchover failover restart operation reload reinit pause resume demote-cluster promote-cluster flush handover member store backup restore quarantine audit approvals tls new-passwords hash-password remove help" -f -a "resume" -d 'Enable automatic failover again'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and not __fish_seen_subcommand_from list topology top activity history version dsn connection-string haproxy query show-config edit-config why switchover failover restart operation reload reinit pause resume demote-cluster promote-cluster flush handover member store backup restore quarantine audit approvals tls new-passwords hash-password remove help" -f -a "demote-cluster" -d 'Make this cluster a standby cluster of another one: it becomes read-only'
@@ -501,27 +501,27 @@ complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and not 
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and not __fish_seen_subcommand_from list topology top activity history version dsn connection-string haproxy query show-config edit-config why switchover failover restart operation reload reinit pause resume demote-cluster promote-cluster flush handover member store backup restore quarantine audit approvals tls new-passwords hash-password remove help" -f -a "hash-password" -d 'Ask for a new password and print its hash, for matriarch.users.NAME.password'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and not __fish_seen_subcommand_from list topology top activity history version dsn connection-string haproxy query show-config edit-config why switchover failover restart operation reload reinit pause resume demote-cluster promote-cluster flush handover member store backup restore quarantine audit approvals tls new-passwords hash-password remove help" -f -a "remove" -d 'Delete all keys of a cluster from the store; Postgres and its data stay'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and not __fish_seen_subcommand_from list topology top activity history version dsn connection-string haproxy query show-config edit-config why switchover failover restart operation reload reinit pause resume demote-cluster promote-cluster flush handover member store backup restore quarantine audit approvals tls new-passwords hash-password remove help" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
-complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and __fish_seen_subcommand_from member" -f -a "add" -d 'Print the command with which a new host joins the cluster'
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and __fish_seen_subcommand_from member" -f -a "add" -d 'Print the command that a new host runs to join the cluster'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and __fish_seen_subcommand_from member" -f -a "remove" -d 'Stop a member, and remove it from the store, the slots and the alerts; its data directory stays'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and __fish_seen_subcommand_from store" -f -a "members" -d 'Show the members of the embedded store'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and __fish_seen_subcommand_from store" -f -a "add" -d 'Add a new member to the store; then start it with an empty raft.data_dir'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and __fish_seen_subcommand_from store" -f -a "remove" -d 'Remove a member permanently'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and __fish_seen_subcommand_from store" -f -a "dump" -d 'Write the cluster\'s records to a file'
-complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and __fish_seen_subcommand_from store" -f -a "load" -d 'Replace the cluster\'s records in the store by those in a file from store dump; the cluster must have no leader'
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and __fish_seen_subcommand_from store" -f -a "load" -d 'Replace the cluster\'s records in the store with those in a file from store dump; the cluster must have no leader'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and __fish_seen_subcommand_from store" -f -a "new-secret" -d 'Replace the secret of the members: a removed host still knows the old one'
-complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and __fish_seen_subcommand_from backup" -f -a "list" -d 'Show the backups, and between which times one can restore'
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and __fish_seen_subcommand_from backup" -f -a "list" -d 'Show the backups, and the time range that can be restored'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and __fish_seen_subcommand_from backup" -f -a "run" -d 'Make a backup now, and wait until it is complete'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and __fish_seen_subcommand_from backup" -f -a "verify" -d 'Read all files of the repository, and name the damaged ones'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and __fish_seen_subcommand_from backup" -f -a "drill" -d 'Restore the newest backup as a test, check the copy, and remove it'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and __fish_seen_subcommand_from backup" -f -a "dump" -d 'Dump all databases and the roles now, and wait until that is complete'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and __fish_seen_subcommand_from backup" -f -a "discard" -d 'Remove the copy that matriarchctl restore has made'
-complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and __fish_seen_subcommand_from backup" -f -a "check" -d 'Archive a WAL segment, and look if it arrives in the repository'
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and __fish_seen_subcommand_from backup" -f -a "check" -d 'Archive a WAL segment, and check that it arrives in the repository'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and __fish_seen_subcommand_from quarantine" -f -a "list" -d 'Show the entries of every member\'s quarantine'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and __fish_seen_subcommand_from quarantine" -f -a "show" -d 'Show one entry: its ticket, what was known when it was made, its size'
-complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and __fish_seen_subcommand_from quarantine" -f -a "restore" -d 'Replace the member\'s data directory by an entry; the current directory is moved into the quarantine'
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and __fish_seen_subcommand_from quarantine" -f -a "restore" -d 'Replace the member\'s data directory with an entry; the current directory is moved into the quarantine'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and __fish_seen_subcommand_from quarantine" -f -a "purge" -d 'Delete an entry permanently. If other members have all its data, one person types the three words that the member\'s log shows; otherwise two people must agree'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and __fish_seen_subcommand_from audit" -f -a "verify" -d 'Check that no entry was changed, removed or inserted; exits with 1 if one was'
-complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and __fish_seen_subcommand_from approvals" -f -a "list" -d 'Show the requests on the members, who approved them, and which still wait'
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and __fish_seen_subcommand_from approvals" -f -a "list" -d 'Show the requests on the members, who approved them, and which are still pending'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and __fish_seen_subcommand_from approvals" -f -a "ask" -d 'Request an action, which another user must approve within 15 minutes: unprotect (switch off the deletion protection of the member\'s data directory), lose (let reinit move this directory into the quarantine, although it may hold the only copy of acknowledged commits) or forget (switch off the protection of the cluster\'s records)'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and __fish_seen_subcommand_from approvals" -f -a "agree" -d 'Approve the request of another user; the action starts at once'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and __fish_seen_subcommand_from tls" -f -a "on" -d 'Give each member a certificate, and use TLS for REST and replication'

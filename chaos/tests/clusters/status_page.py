@@ -127,7 +127,7 @@ with sync_playwright() as playwright:
     expect(page.locator("#user")).to_be_visible()
 
     ask("kill this member")
-    expect(page.get_by_role("alert")).to_contain_text("This member does not answer")
+    expect(page.get_by_role("alert")).to_contain_text("This member has not answered")
     expect(summary).to_contain_text("is old")
     assert page.locator("#problem a").count() == 2, "it names the pages of the other members"
 

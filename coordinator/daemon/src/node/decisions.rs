@@ -460,10 +460,10 @@ impl Node {
 fn advice_for_wait(reason: &Reason) -> &'static str {
     match reason {
         Reason::Promoting => {
-            "look at the disk, restore_command and pre_promote on this host, because one of them may hang; matriarchctl failover --candidate NAME lets another member lead"
+            "check the disk, restore_command and pre_promote on this host, because one of them may hang; matriarchctl failover --candidate NAME lets another member lead"
         }
         Reason::StartingHere => {
-            "look at Postgres's log and at restore_command on this host, because it may hang; after a change run matriarchctl restart"
+            "check Postgres's log and restore_command on this host, because it may hang; after a change run matriarchctl restart"
         }
         Reason::ReadLeaderHistory(_) => {
             "let this member log in to the leader's Postgres, as the rewind user or the superuser"

@@ -333,6 +333,7 @@ mod tests {
             ListedMember { name: "node2".to_owned(), retrying: vec![retrying], ..ListedMember::default() };
         let member_list = MemberList { members: vec![member], ..MemberList::default() };
         let table = write(&member_list, "batman", false, ListLayout::Rows(OutputFormat::Pretty));
+        let table = table.replace("\n    ", " ");
         let below = table.lines().last().unwrap();
         assert!(below.starts_with(" node2 has tried since 2026-1"), "{below}");
         let rest = "(7 times) to reach the store, without success: connection refused. Solution: start etcd";
