@@ -24,7 +24,7 @@ use crate::requirements::require;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Starts three nodes. In a synchronous mode, waits until a standby may lead.
-async fn start(spec: Spec, mode: &str) -> FaultedCluster {
+pub async fn start(spec: Spec, mode: &str) -> FaultedCluster {
     let cluster = Cluster::healthy(spec.dcs(&json!({"synchronous_mode": mode}))).await.unwrap();
     let ready = until(TIMEOUT, "a standby in the sync record", async || {
         let record = cluster.store.get(&cluster.key("sync")).await?;
@@ -133,7 +133,7 @@ async fn fails_over_without_last_wal(change: fn(File) -> std::io::Result<()>) {
 }
 
 /// Stops the server processes of this type with a signal.
-async fn suspend(node: &ClusterNode, backend_type: &str) {
+pub async fn suspend(node: &ClusterNode, backend_type: &str) {
     let pids = format!("select pid from pg_stat_activity where backend_type = '{backend_type}'");
     let pids = node.sql(&pids).await.unwrap();
     pids.iter().flatten().for_each(|pid| process::signal(pid.parse().unwrap(), Signal::STOP));
@@ -235,12 +235,7 @@ async fn a_leader_whose_disk_hangs_is_replaced() {
     let leader = cluster.roles().await.unwrap().0;
     leader.sql("create table empty (id int); checkpoint").await.unwrap();
     let repair = hit_leader(&faulted, Fault::DiskStalls).await;
-    let replaced = [leader.name.as_str()];
-    let next = tokio::select! {
-        next = cluster.wait_leader(&replaced, TIMEOUT) => next,
-        // The statement ends with an error, or not at all.
-        Ok(_) = leader.sql("insert into empty values (1)") => panic!("a commit returned"),
-    };
+    let next = replaces(cluster, leader, "insert into empty values (1)").await;
     fault::undo(&faulted, repair).await.unwrap();
     cluster.explain(next).unwrap();
 }
@@ -320,17 +315,22 @@ async fn a_leader_that_no_standby_followed_rejoins_without_an_operator() {
     cluster.explain(nothing_is_lost(cluster, workload).await).unwrap();
 }
 
-/// Moves a directory of a standby to a volume of its own, and freezes that when the standby may lead again.
-async fn freeze_directory(cluster: &Cluster, standby: &ClusterNode, directory: &str) {
+/// Moves a directory of a node to a volume of its own, and freezes that when both standbys may lead again. With
+/// `as_leader`, the node leads by then.
+async fn freeze_directory(cluster: &Cluster, node: &ClusterNode, directory: &str, as_leader: bool) {
     require("volumes", disk::works());
-    standby.stop(TIMEOUT).await.unwrap();
-    let (volume, link) = (standby.dir.join("volume"), standby.data().join(directory));
+    node.stop(TIMEOUT).await.unwrap();
+    let (volume, link) = (node.dir.join("volume"), node.data().join(directory));
     let moved = volume.join("moved");
     disk::make(&volume, disk::FileSystem::Ext4, 256 << 20, &RunAs::choose().unwrap()).await.unwrap();
     disk::tool("mv", &[link.to_str().unwrap(), moved.to_str().unwrap()]).await.unwrap();
     std::os::unix::fs::symlink(moved, link).unwrap();
-    standby.start().unwrap();
-    let leader = cluster.wait_healthy(TIMEOUT).await.unwrap();
+    node.start().unwrap();
+    let mut leader = cluster.wait_healthy(TIMEOUT).await.unwrap();
+    if as_leader {
+        cluster.switch_over(leader, &json!({"leader": leader.name, "candidate": node.name})).await.unwrap();
+        leader = cluster.wait_healthy(TIMEOUT).await.unwrap();
+    }
     let are_listed = async || {
         let listed = leader.get("/cluster").await?.json().to_string();
         let names =
@@ -349,7 +349,7 @@ async fn a_standby_whose_wal_volume_hangs_holds_up_no_failover() {
     let cluster = &faulted.cluster;
     let (leader, standbys) = cluster.roles().await.unwrap();
     let (hung, healthy) = (standbys[0], standbys[1]);
-    freeze_directory(cluster, hung, "pg_wal").await;
+    freeze_directory(cluster, hung, "pg_wal", false).await;
     leader.sql("create table confirmed as select 1").await.unwrap();
     leader.kill();
     let leads = async || Ok((healthy.code("/primary").await == 200).then_some(()));
@@ -372,7 +372,7 @@ async fn a_candidate_whose_tablespace_hangs_gives_the_lease_back() {
     leader.sql("create tablespace apart location ''").await.unwrap();
     let oid = leader.cell("select oid from pg_tablespace where spcname = 'apart'").await.unwrap();
     cluster.wait_answer(hung, "select count(*) from pg_tablespace", "3", TIMEOUT).await.unwrap();
-    freeze_directory(cluster, hung, &format!("pg_tblspc/{oid}")).await;
+    freeze_directory(cluster, hung, &format!("pg_tblspc/{oid}"), false).await;
     leader.sql("create table confirmed tablespace apart as select 1").await.unwrap();
     let request = json!({"leader": leader.name, "candidate": hung.name});
     leader.send("POST", "/switchover", &request).await.unwrap();
@@ -381,6 +381,60 @@ async fn a_candidate_whose_tablespace_hangs_gives_the_lease_back() {
     assert_eq!(cluster.explain(next).unwrap().cell("select count(*) from confirmed").await.unwrap(), "1");
     assert!(hung.whole_log().contains("the disk of this standby does not answer"), "{}", hung.log());
     cluster.wait_healthy(TIMEOUT).await.unwrap();
+}
+
+/// Other clients still commit, so WAL is flushed.
+#[tokio::test]
+#[cfg_attr(skip = "volumes", ignore = "MATRIARCH_SKIP")]
+async fn a_leader_whose_tablespace_hangs_is_replaced() {
+    let in_place = json!({"postgresql": {"parameters": {"allow_in_place_tablespaces": "on"}}});
+    let faulted = start(Spec::matriarch(3).dcs(&in_place), "quorum").await;
+    let cluster = &faulted.cluster;
+    let (leader, standbys) = cluster.roles().await.unwrap();
+    let hung = standbys[0];
+    leader.sql("create tablespace apart location ''").await.unwrap();
+    leader.sql("create table orders tablespace apart as select 1 as id").await.unwrap();
+    let oid = leader.cell("select oid from pg_tablespace where spcname = 'apart'").await.unwrap();
+    cluster.wait_answer(hung, "select count(*) from orders", "1", TIMEOUT).await.unwrap();
+    freeze_directory(cluster, hung, &format!("pg_tblspc/{oid}"), true).await;
+    let workload = under_writes(cluster, CommitSafety::Wait).await.unwrap();
+    let next = replaces(cluster, hung, "insert into orders select generate_series(2, 10000)").await;
+    disk::thaw(&hung.dir);
+    cluster.explain(next).unwrap();
+    cluster.explain(nothing_is_lost(cluster, workload).await).unwrap();
+}
+
+/// The backend waits for the pipe to the logging collector, as when the volume of the log hangs.
+#[tokio::test]
+async fn a_leader_whose_log_hangs_is_replaced() {
+    let collector = json!({"postgresql": {"parameters": {"logging_collector": "on"}}});
+    let faulted = start(Spec::matriarch(3).dcs(&collector), "quorum").await;
+    let cluster = &faulted.cluster;
+    let leader = cluster.roles().await.unwrap().0;
+    let children = format!("/proc/{0}/task/{0}/children", leader.postmaster().unwrap());
+    let is_logger = |pid: &&str| {
+        std::fs::read_to_string(format!("/proc/{pid}/cmdline")).is_ok_and(|title| title.contains("logger"))
+    };
+    let children = std::fs::read_to_string(children).unwrap();
+    process::signal(children.split(' ').find(is_logger).unwrap().parse().unwrap(), Signal::STOP);
+    let next = replaces(
+        cluster,
+        leader,
+        "do $$ begin raise log '%', repeat('x', 2000000); perform pg_sleep(600); end $$",
+    )
+    .await;
+    cluster.explain(next).unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
+}
+
+/// Runs a statement that hangs on the leader, and waits until another member leads.
+async fn replaces(cluster: &Cluster, leader: &ClusterNode, statement: &str) -> anyhow::Result<()> {
+    let replaced = [leader.name.as_str()];
+    tokio::select! {
+        next = cluster.wait_leader(&replaced, TIMEOUT) => next.map(drop),
+        // The statement ends with an error, or not at all.
+        Ok(_) = leader.sql(statement) => anyhow::bail!("the statement returned"),
+    }
 }
 
 /// Its WAL sender blocks when it reports the first SIGTERM to the reader, and no timeout ends it then.

@@ -18,6 +18,8 @@ use matriarch_fencing::process_table::{
     DataDirIdentity, DirectoryMatch, ProcessScan, ProcessStat, is_exiting, is_frozen,
 };
 use matriarch_os::pidfd::Pidfd;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::fs::{Mode, OFlags};
 use rustix::process::Signal;
 use tokio::net::unix::pipe;
 
@@ -140,6 +142,19 @@ impl Postmaster {
             });
         // This makes a new reading end, also from the link of the writing end.
         pipe::OpenOptions::new().open_receiver(second_end?).ok()
+    }
+
+    /// Returns true if the pipe to its logging collector is full. A process that logs then waits, with no wait event.
+    pub fn is_log_full(&self) -> bool {
+        let stderr = PathBuf::from(format!("/proc/{}/fd/2", self.pid));
+        // A log file is not opened, because its disk may hang.
+        if !fs::read_link(&stderr).is_ok_and(|target| target.to_string_lossy().starts_with("pipe:")) {
+            return false;
+        }
+        let flags = OFlags::WRONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
+        rustix::fs::open(&stderr, flags, Mode::empty()).is_ok_and(|pipe| {
+            poll(&mut [PollFd::new(&pipe, PollFlags::OUT)], Some(&Timespec::default())) == Ok(0)
+        })
     }
 
     /// Returns true if it has begun to exit, or is gone: on a busy host it may be reaped before this is asked.
@@ -325,15 +340,25 @@ impl Scheduling {
     }
 }
 
-/// Kills the programs that a shell of the instance has started, if its command contains this word.
-/// The shell goes on, so it decides which status Postgres sees.
-pub fn kill_programs_of_shell(paths: &Paths, word: &str) -> Result<(), ProcessError> {
-    let scan = scan(paths, &BTreeSet::new())?;
+/// Returns the shells of the instance whose command contains this word.
+fn shells(scan: &ProcessScan, word: &str) -> BTreeSet<u32> {
     let has_word = |pid: &u32| {
         fs::read(format!("/proc/{pid}/cmdline"))
             .is_ok_and(|line| String::from_utf8_lossy(&line).contains(word))
     };
-    let shells: BTreeSet<u32> = scan.members.difference(&scan.servers).copied().filter(has_word).collect();
+    scan.members.difference(&scan.servers).copied().filter(has_word).collect()
+}
+
+/// Returns true if the instance runs a shell whose command contains this word.
+pub fn has_shell(paths: &Paths, word: &str) -> Result<bool, ProcessError> {
+    Ok(!shells(&scan(paths, &BTreeSet::new())?, word).is_empty())
+}
+
+/// Kills the programs that a shell of the instance has started, if its command contains this word.
+/// The shell goes on, so it decides which status Postgres sees.
+pub fn kill_programs_of_shell(paths: &Paths, word: &str) -> Result<(), ProcessError> {
+    let scan = scan(paths, &BTreeSet::new())?;
+    let shells = shells(&scan, word);
     for pid in scan.members.difference(&shells) {
         let parents = std::iter::successors(Some(*pid), |pid| Some(scan.all.get(pid)?.parent));
         if parents.take(scan.members.len()).any(|parent| shells.contains(&parent)) {

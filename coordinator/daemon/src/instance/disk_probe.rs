@@ -1,5 +1,5 @@
-//! Tells a disk that hangs from one that is slow, while a step, a promotion or a change of upstream waits. An idle
-//! node is not probed, because it must write nothing.
+//! Tells a disk that hangs from one that is slow, while a step, a promotion, a change of upstream or a backend waits.
+//! An idle node is not probed, because it must write nothing.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read as _};

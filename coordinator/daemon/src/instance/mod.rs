@@ -355,10 +355,9 @@ impl Instance {
         self.postmaster.as_ref().is_some_and(|postmaster| Some(postmaster.pid()) == stopping)
     }
 
-    /// Since when a process of the primary has waited for the disk without running, while no WAL was flushed.
-    pub fn blocked_since(&self) -> Option<Moment> {
-        // Without a login, the last status is old.
-        self.wal.blocked.since().filter(|_| self.health.locked_out.is_none())
+    /// The processes of the primary that wait for the disk. `None` without a login, because the last status is old.
+    pub fn blocked(&self) -> Option<&BlockedProcesses> {
+        self.health.locked_out.is_none().then_some(&self.wal.blocked)
     }
 
     /// Returns true if a shutdown waits too long for a standby that does not answer.
@@ -499,7 +498,11 @@ impl Instance {
         self.health.last_asked = now;
         self.wal.timeline.correct(&settings.paths.wal(), &mut server_status).await;
         let streams = server_status.standby.is_streaming();
-        let is_blocked = self.wal.blocked.update(&server_status, self.session.as_deref(), now).await;
+        let is_blocked = self
+            .wal
+            .blocked
+            .update(&server_status, self.postmaster.as_deref(), self.session.as_deref(), now)
+            .await;
         self.wal.unchanged =
             self.status.is_some() && self.wal.last_flush == server_status.position() && !is_blocked;
         self.wal.last_flush = server_status.position();

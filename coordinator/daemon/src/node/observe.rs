@@ -42,7 +42,12 @@ impl Node {
         let no_client_since =
             self.no_client_since(seen.view.as_deref(), lease.leading().map(|held| held.epoch)).await;
         if let Some(running) = &mut postgres.running {
-            running.progress.blocked_since = self.postgres.instance.blocked_since();
+            let blocked = self.postgres.instance.blocked();
+            if blocked.is_some_and(|blocked| blocked.needs_probe()) {
+                self.postgres.disk_probe.begin(&self.config.settings);
+            }
+            running.progress.blocked_since =
+                blocked.and_then(|blocked| blocked.since(hangs, self.config.settings.cluster.ttl));
             running.progress.no_client_since = no_client_since;
             running.settings_too_low = self.are_settings_too_low().await;
             running.stuck_before = self.postgres.stuck_before();
