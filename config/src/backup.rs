@@ -26,8 +26,6 @@ const ARCHIVE_TIMEOUT: &str = "50s";
 /// a backup on a host that is always busy would hardly advance.
 const NICE: u8 = 10;
 const DAY: Duration = Duration::from_secs(24 * 3600);
-/// The name of the shell function in `restore_command` that looks for [`promotion_file`].
-pub const UNLESS_PROMOTING: &str = "unless_promoting";
 
 /// The backups of a cluster.
 #[derive(Debug, Clone, PartialEq)]
@@ -221,11 +219,6 @@ impl BackupConfig {
         add("archive_mode", "on".to_owned());
         add("archive_timeout", ARCHIVE_TIMEOUT.to_owned());
         add("archive_command", archive);
-        // The trap sets the status 1 if a promotion has killed the tool. Postgres would stop otherwise.
-        let file = quoted(&promotion_file(data_dir).display().to_string()).replace('%', "%%");
-        let name = UNLESS_PROMOTING;
-        let restore =
-            format!("{name}() {{ test ! -e {file} || exit 1; }}; {name}; trap {name} EXIT; {restore}");
         recovery.entry("restore_command".to_owned()).or_insert(restore);
     }
 
@@ -276,14 +269,8 @@ pub fn pgbackrest_file(data_dir: &Path) -> PathBuf {
     backup_folder(data_dir).join("pgbackrest.conf")
 }
 
-/// While this file exists, `restore_command` fails at once. A promotion creates it.
-#[must_use]
-pub fn promotion_file(data_dir: &Path) -> PathBuf {
-    backup_folder(data_dir).join("promoting")
-}
-
 /// Quotes a word for the shell.
-fn quoted(word: &str) -> String {
+pub(crate) fn quoted(word: &str) -> String {
     shlex::try_quote(word).map_or_else(|_| word.to_owned(), std::borrow::Cow::into_owned)
 }
 
@@ -435,25 +422,6 @@ mod tests {
             let problems = problems(&YamlNode::from_json(&document, &ValueOrigin::Document));
             assert!(problems.len() == 1 && problems[0].path == ARCHIVE_MODE, "{problems:?}");
         }
-    }
-
-    #[test]
-    fn restore_command_has_the_status_of_the_tool_except_during_a_promotion() {
-        let dir = tempfile::tempdir().unwrap();
-        let data_dir = dir.path().join("my data");
-        std::fs::create_dir(backup_folder(&data_dir)).unwrap();
-        let status = |fetch: &str| {
-            let commands =
-                json!({"archive": "a", "fetch": fetch, "backup": "b", "list": "l", "restore": "r"});
-            let backup = read(&json!({"repository": "/b", "commands": commands})).0.unwrap();
-            let mut recovery = BTreeMap::new();
-            backup.add_parameters(&data_dir, &mut BTreeMap::new(), &mut recovery);
-            let mut shell = std::process::Command::new("sh");
-            shell.args(["-c", &recovery["restore_command"]]).current_dir(backup_folder(&data_dir));
-            shell.output().unwrap().status.code().unwrap()
-        };
-        assert_eq!([status("true"), status("sh -c 'exit 74'")], [0, 74]);
-        assert_eq!([status("sh -c 'touch promoting; kill -9 $$'"), status("rm promoting")], [1, 1]);
     }
 
     #[test]

@@ -45,6 +45,7 @@ mod raft;
 mod read;
 mod reference;
 mod rest;
+pub mod restore_command;
 mod role;
 mod rules;
 mod sample_config;
@@ -68,8 +69,7 @@ mod yaml;
 pub use crate::ctl::{CtlConfig, NODE_FILE, SECRET_FILE, load_ctl};
 pub use address::{Address, Listen};
 pub use backup::{
-    BackupCommands, BackupConfig, CronSchedule, Repository, SecondRepository, UNLESS_PROMOTING,
-    backup_folder, pgbackrest_file, promotion_file,
+    BackupCommands, BackupConfig, CronSchedule, Repository, SecondRepository, backup_folder, pgbackrest_file,
 };
 pub use bootstrap::{BootstrapConfig, BootstrapMethod};
 pub use cluster::{

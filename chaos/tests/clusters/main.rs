@@ -27,6 +27,7 @@ mod backup_repositories;
 mod backup_restores;
 mod backup_s3;
 mod backup_settings;
+mod blocked_replay;
 mod bootstrap;
 mod cgroup;
 #[path = "../common/mod.rs"]

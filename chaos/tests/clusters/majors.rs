@@ -165,7 +165,8 @@ async fn recovery_parameters_follow(cluster: &Cluster, major: u32) {
             cluster.explain(written.await).unwrap();
             assert_eq!(replica.send("POST", "/restart", &json!({})).await.unwrap().status, 200);
         }
-        cluster.wait_answer(replica, "show restore_command", command, TIMEOUT).await.unwrap();
+        let unwrapped = "select split_part(current_setting('restore_command'), ' EXIT; ', 2)";
+        cluster.wait_answer(replica, unwrapped, command, TIMEOUT).await.unwrap();
     }
     cluster.wait_healthy(TIMEOUT).await.unwrap();
     let after: Vec<_> = replicas.iter().map(|node| node.postmaster()).collect();

@@ -140,6 +140,11 @@ impl Paths {
         self.data_dir.join("recovery.signal")
     }
 
+    /// While this file exists, the `restore_command` of a standby fails at once.
+    pub fn skip_archive(&self) -> PathBuf {
+        self.beside(".skip-archive")
+    }
+
     /// Returns a path beside the data directory: its name with `suffix` appended.
     pub fn beside(&self, suffix: &str) -> PathBuf {
         beside(&self.data_dir, suffix)

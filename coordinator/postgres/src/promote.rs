@@ -75,7 +75,7 @@ pub async fn promote(
                 break;
             }
             if attempt % CHECKS_BEFORE_ENDING_READERS == CHECKS_BEFORE_ENDING_READERS - 1 {
-                ended += session.simple(END_READERS).await.map_or(0, |rows| rows.len());
+                ended += end_readers(session).await;
             }
         }
         Ok(())
@@ -99,6 +99,11 @@ pub async fn promote(
         Err(_) => tracing::warn!("{} could not be removed in time", request.display()),
     }
     done
+}
+
+/// Terminates the sessions that block replay now. Returns their number, which is 0 after an error.
+pub async fn end_readers(session: &PostgresSession) -> usize {
+    session.simple(END_READERS).await.map_or(0, |rows| rows.len())
 }
 
 /// Returns when no WAL was replayed for this time.

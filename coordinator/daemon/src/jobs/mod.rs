@@ -13,14 +13,13 @@ pub mod purge;
 pub(crate) mod quarantine_worker;
 mod reclone;
 pub(crate) mod rewind;
-mod skip_restore_command;
+pub(crate) mod skip_restore_command;
 mod slots;
 mod start_stop;
 mod wal_senders;
 mod watch_archive_command;
 
 pub use evidence::record_in_store;
-pub use skip_restore_command::SkippedArchive;
 
 use std::sync::Arc;
 

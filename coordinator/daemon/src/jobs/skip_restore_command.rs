@@ -1,15 +1,18 @@
-//! Keeps a promotion from waiting for the archive of the section `backup`. Postgres would ask it for
-//! several files that do not exist, one after the other. matriarch asks for all of them at the same
-//! time, with a time limit. If the archive has none, `restore_command` fails at once until the end of
-//! the promotion (docs/src/decisions/0131-backups.md).
+//! Keeps a failover from waiting for the archive (docs/src/decisions/0131-backups.md). Postgres asks it for several
+//! files that do not exist, one after the other. While the archive is skipped, `restore_command` fails at once.
+//!
+//! For the archive of the section `backup`, a promotion asks for all these files at the same time. An operator's
+//! command may work only as Postgres calls it, so it is skipped only when it hangs.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use matriarch_dcs::Timeline;
+use matriarch_config::restore_command::WRAPPER;
+use matriarch_dcs::{Lsn, Moment, Timeline};
 use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
+use matriarch_postgres::status_query::ServerStatus;
 use matriarch_postgres::{Paths, files, process, run_blocking, waldump};
 use tokio::task::JoinSet;
 
@@ -21,6 +24,8 @@ const TIMEOUT_IF_CURRENT: Duration = Duration::from_secs(3);
 const TIMEOUT_IF_LAGGING: Duration = Duration::from_secs(60);
 /// Time between two checks for a `restore_command` that still runs.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Time between two checks whether one hangs. Most promotions have ended before the first.
+const HANG_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The file that makes `restore_command` fail at once. Dropping this value removes it.
 pub struct SkippedArchive {
@@ -30,7 +35,21 @@ pub struct SkippedArchive {
 impl SkippedArchive {
     /// The file of this server. It may not exist.
     pub fn of(paths: &Paths) -> Self {
-        Self { file: matriarch_config::promotion_file(&paths.data_dir) }
+        Self { file: paths.skip_archive() }
+    }
+
+    async fn begin(paths: &Paths) -> std::io::Result<Self> {
+        // No sync: the next daemon removes the file anyway.
+        let file = paths.skip_archive();
+        run_blocking(move || std::fs::write(file, "")).await.map(|()| Self::of(paths))
+    }
+
+    /// Kills each `restore_command` that has begun before. Returns only after an error.
+    async fn enforce(self, paths: &Paths) -> anyhow::Result<()> {
+        loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            process::kill_programs_of_shell(paths, WRAPPER)?;
+        }
     }
 }
 
@@ -48,22 +67,14 @@ pub(super) async fn skip_if_unneeded(context: &JobContext, above: Timeline) -> O
     let paths = &context.settings.paths;
     let fetch = context.settings.postgres.backup.as_ref()?.archive_commands(&paths.data_dir).1;
     let skipped = async {
-        let Some((names, time_limit)) = wanted_files(context, above).await? else { return Ok(None) };
+        let Some((names, time_limit)) = wanted_files(context, &fetch, above).await? else { return Ok(None) };
         match tokio::time::timeout(time_limit, has_any(paths, &fetch, names)).await {
             Ok(Ok(true)) => return Ok(None),
             Ok(Ok(false)) => {}
             Ok(Err(error)) => tracing::warn!("{error:#}; the promotion continues without it"),
-            Err(_) => tracing::warn!(
-                "the archive has not answered within {} s; the promotion continues without it, and WAL that \
-                 only the archive has is not replayed",
-                time_limit.as_secs()
-            ),
+            Err(_) => warn_about_timeout(time_limit),
         }
-        let skipped = SkippedArchive::of(paths);
-        // No sync: the next daemon removes the file anyway.
-        let file = skipped.file.clone();
-        run_blocking(move || std::fs::write(file, "")).await?;
-        anyhow::Ok(Some(skipped))
+        anyhow::Ok(Some(SkippedArchive::begin(paths).await?))
     };
     skipped.await.unwrap_or_else(|error| {
         tracing::warn!("the promotion may have to wait for the archive: {error:#}");
@@ -76,13 +87,14 @@ pub(super) async fn skip_if_unneeded(context: &JobContext, above: Timeline) -> O
 /// `restore_command`.
 async fn wanted_files(
     context: &JobContext,
+    fetch: &str,
     above: Timeline,
 ) -> anyhow::Result<Option<(BTreeSet<String>, Duration)>> {
     let session = PostgresSession::open(&context.settings.local(), SessionTimeouts::default()).await?;
     let sql = "SELECT current_setting('restore_command'), pg_size_bytes(current_setting('wal_segment_size'))";
     let rows = session.simple(sql).await?;
     let column = |at: usize| rows.first().and_then(|row| row.get(at)?.clone()).unwrap_or_default();
-    if !column(0).contains(matriarch_config::UNLESS_PROMOTING) {
+    if !(column(0).contains(WRAPPER) && column(0).contains(fetch)) {
         return Ok(None);
     }
     let (size, server_status) = (column(1).parse::<u64>()?.max(1), session.status().await?);
@@ -94,12 +106,14 @@ async fn wanted_files(
     let segments =
         [own, newest].map(|tli| waldump::segment_name(tli, server_status.position().0 / size, size));
     let histories = [newest, newest.max(above)].map(|tli| history(tli.0.saturating_add(1)));
+    Ok(Some((segments.into_iter().chain(histories).collect(), archive_timeout(context, &server_status))))
+}
+
+/// Returns how long a promotion waits for an answer of the archive.
+fn archive_timeout(context: &JobContext, status: &ServerStatus) -> Duration {
     let published = context.view.status.optime.unwrap_or_default();
-    let has_streamed = server_status.standby.received >= published.max(server_status.standby.replayed);
-    Ok(Some((
-        segments.into_iter().chain(histories).collect(),
-        if has_streamed { TIMEOUT_IF_CURRENT } else { TIMEOUT_IF_LAGGING },
-    )))
+    let has_streamed = status.standby.received >= published.max(status.standby.replayed);
+    if has_streamed { TIMEOUT_IF_CURRENT } else { TIMEOUT_IF_LAGGING }
 }
 
 /// Returns true as soon as the archive has delivered one of the files.
@@ -120,21 +134,66 @@ async fn has_any(paths: &Paths, fetch: &str, names: BTreeSet<String>) -> anyhow:
     answer
 }
 
-/// Runs the promotion. If the archive is skipped, kills a `restore_command` that has begun before.
+/// Runs the promotion. Unless the archive is `skipped` already, it is skipped as soon as it hangs.
 pub(super) async fn run_promotion<T>(
     skipped: Option<SkippedArchive>,
-    paths: &Paths,
+    context: &JobContext,
     promotion: impl Future<Output = T>,
 ) -> T {
+    let paths = &context.settings.paths;
+    let skip = async {
+        let skipped = match skipped {
+            Some(skipped) => skipped,
+            None => {
+                wait_until_hung(context).await?;
+                SkippedArchive::begin(paths).await?
+            }
+        };
+        skipped.enforce(paths).await
+    };
     tokio::pin!(promotion);
-    while skipped.is_some() {
-        if let Ok(promoted) = tokio::time::timeout(POLL_INTERVAL, &mut promotion).await {
-            return promoted;
-        }
-        if let Err(error) = process::kill_programs_of_shell(paths, matriarch_config::UNLESS_PROMOTING) {
-            tracing::warn!("the promotion may have to wait for the archive: {error}");
-            break;
-        }
+    tokio::select! {
+        promoted = &mut promotion => return promoted,
+        Err(error) = skip => tracing::warn!("the promotion may have to wait for the archive: {error:#}"),
     }
     promotion.await
+}
+
+/// Returns when `restore_command` runs, and no WAL was replayed for the time that the archive gets.
+async fn wait_until_hung(context: &JobContext) -> anyhow::Result<()> {
+    let session = context.session.as_ref().context("Postgres does not answer")?;
+    let (mut replayed, mut since) = (Lsn(0), Moment::now());
+    loop {
+        tokio::time::sleep(HANG_POLL_INTERVAL).await;
+        let Ok(status) = session.status().await else { continue };
+        if std::mem::replace(&mut replayed, status.standby.replayed) != replayed {
+            since = Moment::now();
+        }
+        let time_limit = archive_timeout(context, &status);
+        if Moment::now().since(since) >= time_limit && process::has_shell(&context.settings.paths, WRAPPER)? {
+            warn_about_timeout(time_limit);
+            return Ok(());
+        }
+    }
+}
+
+fn warn_about_timeout(time_limit: Duration) {
+    tracing::warn!(
+        "the archive has not answered within {} s; the promotion continues without it, and WAL that only the archive \
+         has is not replayed",
+        time_limit.as_secs()
+    );
+}
+
+/// Skips the archive as soon as `restore_command` runs, until the future is dropped. Postgres then tries to stream.
+pub async fn skip_if_running(paths: &Paths) {
+    let skip = async {
+        while !process::has_shell(paths, WRAPPER)? {
+            tokio::time::sleep(HANG_POLL_INTERVAL).await;
+        }
+        SkippedArchive::begin(paths).await?.enforce(paths).await
+    };
+    if let Err(error) = skip.await {
+        tracing::warn!("streaming may have to wait for the archive: {error:#}");
+    }
 }

@@ -333,7 +333,7 @@ pub async fn promote(context: &JobContext, epoch: Epoch, above: Timeline) -> any
     }));
     let still_leader = || context.lease.leads_in(epoch);
     let promotion = promote::promote(&settings.paths, postmaster, session, PROMOTION_TIMEOUT, still_leader);
-    let promoted = skip_restore_command::run_promotion(skipped, &settings.paths, promotion).await;
+    let promoted = skip_restore_command::run_promotion(skipped, context, promotion).await;
     // Clients and health checks must not wait for the disk.
     if promoted.is_ok() && !context.untested {
         context.pgbouncers.note_writable(postmaster);

@@ -13,6 +13,7 @@ use crate::data_dir::deletion_watch::DeletionWatch;
 use crate::instance::Instance;
 use crate::instance::disk_probe::DiskProbe;
 use crate::jobs::last_wal::ReceivedWal;
+use crate::jobs::skip_restore_command::SkippedArchive;
 use crate::lease::error_chain;
 use crate::node::replication_slots::{LogicalSlots, SlotSyncAttempts};
 use crate::node::statistics::StatisticsReader;
@@ -33,6 +34,8 @@ pub struct LocalPostgres {
     pub final_status: Option<ServerStatus>,
     /// Since when this standby has not streamed from a leader that runs, and when it was last woken.
     pub reconnecting: Option<(Moment, Moment)>,
+    /// Ends what keeps this standby from streaming, until it streams.
+    pub unblocking: JoinSet<()>,
     /// The PID of the WAL receiver that ran when the upstream was changed, and the time of that change.
     pub former_receiver: Option<(u32, Moment)>,
     /// WAL position that a rewound server must reach before it may lead.
@@ -68,8 +71,8 @@ impl LocalPostgres {
     /// Starts with nothing known about the server. `is_new` is true if a server runs that matriarch
     /// does not manage yet.
     pub fn new(paths: &Paths, is_new: bool) -> Self {
-        // An earlier daemon may have died during a promotion.
-        drop(crate::jobs::SkippedArchive::of(paths));
+        // An earlier daemon may have died during a failover.
+        drop(SkippedArchive::of(paths));
         Self {
             instance: Instance::default(),
             wal_end: WalEnd::default(),
@@ -77,6 +80,7 @@ impl LocalPostgres {
             disk_probe: DiskProbe::default(),
             final_status: None,
             reconnecting: None,
+            unblocking: JoinSet::new(),
             former_receiver: None,
             minimum_position: None,
             leader_history: None,

@@ -1,6 +1,7 @@
 //! The main loop of the node: wait for an event, observe, call `matriarch_core::decide`, execute the
 //! steps.
 
+mod blocked_replay;
 pub(crate) mod callbacks;
 mod closed_port;
 pub(crate) mod configuration;
@@ -303,6 +304,7 @@ impl Node {
         self.note_progress(&decision);
         self.end_former_receiver();
         self.wake_standby_without_receiver();
+        self.unblock_replay();
         self.watch_stream(&decision.because).await;
         self.publisher.writes.note_admission(observation.store.view.is_some(), &decision);
         let obstacles = matriarch_core::obstacles(&observation, &decision.memory);

@@ -310,6 +310,9 @@ impl Settings {
         });
         let followed = source.as_ref().map(|(conninfo, slot)| (conninfo, *slot));
         let mut recovery = self.postgres.recovery.standby.clone();
+        if let Some(command) = recovery.get_mut("restore_command").filter(|command| !command.is_empty()) {
+            *command = matriarch_config::restore_command::wrap(command, &self.paths.skip_archive());
+        }
         // All members use the archive of the other cluster (P271). Only the leader uses its other
         // recovery settings, such as the delay and the cleanup command.
         let leads = upstream.is_some_and(|upstream| upstream.member.is_none());
