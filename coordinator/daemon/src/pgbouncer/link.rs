@@ -343,9 +343,9 @@ impl PgBouncerLink {
                 done.context("pgbouncer.command did not succeed")?;
             }
         }
-        let deadline = Moment::now() + RELOAD_TIMEOUT;
+        let began = Moment::now();
         loop {
-            console.run("RELOAD").await.with_context(|| format!("look at its log and at {files}"))?;
+            console.run("RELOAD").await.with_context(|| format!("check its log and {files}"))?;
             // PgBouncer 1.18 reports no error if it cannot read its file.
             let mut wrong = self.database_with_other_address(console, name, server).await?;
             if let Some(member_files) = self.member_files.as_ref().filter(|_| wrong.is_some()) {
@@ -354,10 +354,11 @@ impl PgBouncerLink {
             }
             let Some(wrong) = wrong else { return Ok(()) };
             ensure!(
-                Moment::now() < deadline,
-                "{wrong} and not to {server}, after a RELOAD: look at its log and at {files}"
+                Moment::now().since(began) < RELOAD_TIMEOUT,
+                "{wrong} and not to {server}, after a RELOAD: check its log and {files}"
             );
-            tokio::time::sleep(POLL_INTERVAL).await;
+            // The pause grows, because a missing file would flood PgBouncer's log.
+            tokio::time::sleep(POLL_INTERVAL.max(Moment::now().since(began) / 4)).await;
         }
     }
 

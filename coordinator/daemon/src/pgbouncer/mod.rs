@@ -313,8 +313,9 @@ impl PgBouncers {
 /// Returns the role of the local server now. A primary that only does not answer stays the primary.
 fn server_role(status: &NodeStatus, before: LocalServerRole) -> LocalServerRole {
     let state = status.postgres.state;
-    let leads =
-        status.lease.is_some() || (status.settings.pause && status.postgres.role == PostgresRole::Primary);
+    // In a pause, a primary may have no lease. It must not take the clients of a leader.
+    let is_only_primary = status.postgres.role == PostgresRole::Primary && !status.store.leader_known;
+    let leads = status.lease.is_some() || (status.settings.pause && is_only_primary);
     let stops = matches!(state, PostgresState::Stopping | PostgresState::Restarting);
     let runs = matches!(state, PostgresState::Running | PostgresState::Unknown | PostgresState::Starting);
     match before {
@@ -389,6 +390,12 @@ mod tests {
         );
         let lost = NodeStatus { lease: None, ..status.clone() };
         assert_eq!(of(&lost, PostgresState::Running, LocalServerRole::Primary), LocalServerRole::Other);
+        let mut paused = lost.clone();
+        (paused.settings.pause, paused.postgres.role) = (true, PostgresRole::Primary);
+        for (leader_known, role) in [(false, LocalServerRole::Primary), (true, LocalServerRole::Other)] {
+            paused.store.leader_known = leader_known;
+            assert_eq!(of(&paused, PostgresState::Running, LocalServerRole::Other), role);
+        }
         silent.settings.standby_cluster = true;
         assert_eq!(of(&silent, PostgresState::Running, LocalServerRole::Other), LocalServerRole::Other);
     }
