@@ -77,6 +77,23 @@ async fn a_stopped_leader_starts_as_a_standby_and_its_promotion_is_reported() {
     prints(&cluster, "list", &format!("Postgres on {} takes writes without a daemon", old.name)).await;
 }
 
+/// In a pause, the daemon would not stop a second primary.
+#[tokio::test]
+async fn after_a_power_loss_and_a_pause_the_former_leader_starts_as_a_standby() {
+    let cluster = Cluster::healthy(Spec::tested(3)).await.unwrap();
+    let old = cluster.wait_healthy(TIMEOUT).await.unwrap();
+    old.kill();
+    cluster.wait_leader(&[&old.name], TIMEOUT).await.unwrap();
+    cluster.patch_config(&serde_json::json!({"pause": true})).await.unwrap();
+    old.start().unwrap();
+    cluster.wait_log(old, "PAUSE", TIMEOUT).await.unwrap();
+    let (bin, data) = (cluster.tools.postgres.display(), old.data());
+    as_operator(&format!("{bin}/pg_ctl -D {0} -l {0}.log -w start", data.display())).await;
+    assert_eq!(old.cell("select pg_is_in_recovery()").await.unwrap(), "t");
+    cluster.patch_config(&serde_json::json!({"pause": null})).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
+}
+
 #[tokio::test]
 async fn the_maintenance_window_does_a_pending_restart() {
     let cluster = Cluster::healthy(Spec::tested(2)).await.unwrap();

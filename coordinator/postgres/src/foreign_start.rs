@@ -35,7 +35,7 @@ pub fn disable_debian_service(root: &Path, paths: &Paths) -> io::Result<Vec<Path
     Ok(changed)
 }
 
-/// Writes `standby.signal` for a stopped primary. Call it when the daemon ends, and when it starts after a power loss.
+/// Writes `standby.signal` for a stopped primary. Call it whenever the daemon would not stop that server.
 ///
 /// # Errors
 /// If the file cannot be written.
@@ -47,13 +47,17 @@ pub fn allow_only_standby(paths: &Paths) -> io::Result<()> {
 }
 
 /// Removes that file again, unless a server has started with it. The daemon then finds the data as it left them.
-/// Returns true if it was removed.
 ///
 /// # Errors
 /// If the file cannot be removed.
-pub fn restore_role(paths: &Paths) -> io::Result<bool> {
-    let is_ours = fs::read(paths.standby_signal()).is_ok_and(|text| text == FORMER_PRIMARY);
-    Ok(is_ours && is_stopped_primary(paths) && files::remove(&paths.standby_signal())?)
+pub fn restore_role(paths: &Paths) -> io::Result<()> {
+    if is_marked(paths) { files::remove(&paths.standby_signal()).map(drop) } else { Ok(()) }
+}
+
+/// True if [`allow_only_standby`] has written the file, and no server has started since.
+#[must_use]
+pub fn is_marked(paths: &Paths) -> bool {
+    fs::read(paths.standby_signal()).is_ok_and(|text| text == FORMER_PRIMARY) && is_stopped_primary(paths)
 }
 
 fn is_stopped_primary(paths: &Paths) -> bool {

@@ -63,6 +63,8 @@ pub struct LocalPostgres {
     pub deletion_watch: DeletionWatch,
     /// Takeover of a server that was started without matriarch.
     pub takeover: Takeover,
+    /// Whether a stopped primary gets `standby.signal`. `None` before the first cycle.
+    pub is_standby_only: Option<bool>,
     /// Values for alerts.
     pub statistics: StatisticsReader,
 }
@@ -94,6 +96,7 @@ impl LocalPostgres {
             foreign_senders: ForeignWalSenders::default(),
             deletion_watch: DeletionWatch::new(paths),
             takeover: Takeover::new(is_new),
+            is_standby_only: None,
             statistics: StatisticsReader::default(),
         }
     }

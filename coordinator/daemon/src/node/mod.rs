@@ -269,6 +269,7 @@ impl Node {
         self.extend_systemd_timeout();
         self.load_cluster_settings();
         self.stop_if_removed();
+        self.update_standby_signal().await;
         self.postgres.instance.refresh(&self.config.settings).await;
         if self.postgres.instance.is_new(&self.config.settings) {
             // An operator may have started the server.

@@ -25,6 +25,8 @@ use crate::settings::{Settings, hba_refusal, source};
 
 /// Delay before failed logins are tested again, because each one writes a line to the server log.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
+/// Time limit for writing or removing `standby.signal`.
+const SIGNAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns true if a running server was never managed by matriarch or Patroni. A managed server may
 /// have to be stopped, because another member can be leader now.
@@ -50,6 +52,37 @@ pub async fn disable_debian_service(paths: Paths) {
         }
         Err(error) => {
             tracing::error!("Debian's service could start a second primary: write \"disabled\" into {error}");
+        }
+    }
+}
+
+/// Decides whether other programs can start a stopped primary of this member only as a standby.
+pub async fn set_standby_only(paths: Paths, is_on: bool) {
+    let set = run_blocking(move || match is_on {
+        true if source::is_managed(&paths) => foreign_start::allow_only_standby(&paths),
+        true => Ok(()),
+        false => foreign_start::restore_role(&paths),
+    });
+    match tokio::time::timeout(SIGNAL_TIMEOUT, set).await.map_err(std::io::Error::other).flatten() {
+        Ok(()) => {}
+        Err(error) if is_on => {
+            tracing::warn!("standby.signal was not written, so do not start this server by hand: {error}");
+        }
+        Err(error) => tracing::warn!("standby.signal of the last stop was not removed: {error}"),
+    }
+}
+
+impl Node {
+    /// Keeps `standby.signal` for a stopped primary only in a pause while another member leads. Otherwise this daemon
+    /// stops a primary without the lease, and must find the data as it left them.
+    pub(crate) async fn update_standby_signal(&mut self) {
+        let (settings, view) = (&self.config.settings, self.store.watched.borrow().view.clone());
+        let follows =
+            view.is_some_and(|view| view.leader.as_ref().is_some_and(|key| key.name != settings.node.name));
+        let is_on = settings.cluster.pause && follows;
+        if self.postgres.is_standby_only.replace(is_on) != Some(is_on) {
+            set_standby_only(settings.paths.clone(), is_on).await;
+            self.postgres.instance.invalidate();
         }
     }
 }

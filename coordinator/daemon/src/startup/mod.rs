@@ -36,6 +36,7 @@ use crate::node::configuration::Configuration;
 use crate::node::decisions::{Decisions, SavedMemory};
 use crate::node::failsafe::Promises;
 use crate::node::requests::Requests;
+use crate::node::takeover::set_standby_only;
 use crate::node::{Node, NodeParts, peers};
 use crate::recorder::Recorder;
 use crate::rest::member_secret;
@@ -126,7 +127,7 @@ async fn run_daemon(loaded: LoadedConfig, source: ConfigSource) -> anyhow::Resul
     }
     if !cached.pause {
         // After a power loss, the wait for the store may be long, and an operator may try `pg_ctl start`.
-        allow_only_standby(paths.clone()).await;
+        set_standby_only(paths.clone(), true).await;
     }
     let now = Moment::now();
     let grace = grace(cached.ttl.min(FIRST_ANSWER_TIMEOUT), former_deadline, now);
@@ -436,10 +437,7 @@ impl RestParts<'_> {
 /// Runs the node. If it panics, stops a writable Postgres, because the node cannot step down in
 /// time (F28).
 async fn run_node(node: Node, flags: &LeaseFlags, paths: Paths) -> i32 {
-    let was_marked = foreign_start::restore_role(&paths).unwrap_or_else(|error| {
-        tracing::warn!("standby.signal of the last stop was not removed: {error}");
-        false
-    });
+    let was_marked = foreign_start::is_marked(&paths);
     let (mut running, status) = (JoinSet::new(), node.publisher.status.subscribe());
     running.spawn(node.run());
     let code = match running.join_next().await {
@@ -452,20 +450,9 @@ async fn run_node(node: Node, flags: &LeaseFlags, paths: Paths) -> i32 {
     };
     // In a pause the operator controls Postgres. After a failure, the data may be those of another cluster.
     if !status.borrow().settings.pause && (code != 1 || was_marked) {
-        allow_only_standby(paths).await;
+        set_standby_only(paths, true).await;
     }
     code
-}
-
-/// Lets other programs start a stopped primary of this member only as a standby.
-async fn allow_only_standby(paths: Paths) {
-    let marked = run_blocking(move || match source::is_managed(&paths) {
-        true => foreign_start::allow_only_standby(&paths),
-        false => Ok(()),
-    });
-    if let Err(error) = tokio::time::timeout(EXIT_TIMEOUT, marked).await.map_err(io::Error::other).flatten() {
-        tracing::warn!("standby.signal was not written, so do not start this server by hand: {error}");
-    }
 }
 
 /// Fails if another running node uses the same name (as in Patroni). Warns if this is not known.

@@ -18,7 +18,7 @@ use matriarch_api::wall_clock;
 use matriarch_config::{SECRET_FILE, Secret, StoreConfig};
 use matriarch_core::Reason;
 use matriarch_dcs::{ClusterKeys, ClusterView, Dcs, Moment, StoreError, WatchedView};
-use matriarch_os::systemd::Signal;
+use matriarch_os::systemd::{self, Signal, SystemdState};
 use matriarch_postgres::controldata::{self, DbState};
 use matriarch_postgres::process::{self, FoundProcesses};
 use matriarch_postgres::start_stop::{self, ShutdownMode};
@@ -36,6 +36,8 @@ use crate::store::StoreConnection;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Timeout for one try.
 const TIMEOUT: Duration = Duration::from_secs(5);
+/// After this time without the store, systemd is told that the daemon has started. The boot of the host waits for that.
+const READY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time between two checks for a primary, while the store does not answer.
 const PRIMARY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Name of this work in the list of retries.
@@ -56,8 +58,14 @@ pub(super) async fn wait(
     let mut trying = std::pin::pin!(keep_trying(&keys, checks.connection.clone(), &rest));
     let mut serving = std::pin::pin!(rest.serve());
     let mut demoting = std::pin::pin!(stop_primaries(&paths, &scope, grace_end, retries));
+    let mut announcing = std::pin::pin!(async {
+        tokio::time::sleep(READY_TIMEOUT).await;
+        systemd::notify(SystemdState::Ready);
+        std::future::pending::<Infallible>().await
+    });
     loop {
         let reply = tokio::select! {
+            never = &mut announcing => match never {},
             reached = &mut trying => {
                 if reached.is_err() && grace_end.is_some() {
                     stop_primary(&paths, &scope, "the daemon is exiting and cannot lead", retries).await;
