@@ -19,6 +19,8 @@ async fn a_token_works_once_and_only_a_spare_member_is_removed() {
     let (free, taken) = (cluster.net().address(9).to_string(), lost.postgres.ip().to_string());
     refused(&cluster, &["member", "add", &lost.name, &free], "is already a member").await;
     refused(&cluster, &["member", "add", "n4", &taken], "is already the address").await;
+    refused(&cluster, &["member", "add", "n4", &lost.name], "is already the address").await;
+    refused(&cluster, &["member", "add", "n 4", &free], "contains a space").await;
     refused(&cluster, &["member", "add", "witness", &free], "store add").await;
     let added = cluster.matriarchctl(&["member", "add", "n4", &free, "-f", "json"]).await.unwrap();
     let added: Value = serde_json::from_str(&added.out).unwrap();

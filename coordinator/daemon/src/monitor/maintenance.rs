@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use anyhow::ensure;
+use anyhow::{bail, ensure};
 use jiff::tz::TimeZone;
 use matriarch_api::wall_clock;
 use matriarch_core::operation;
-use matriarch_dcs::{Operation, RestartFilter, Revision, RollingRestart, Work};
+use matriarch_dcs::{ClusterView, Operation, RestartFilter, Revision, RollingRestart, Work};
+use matriarch_os::url::call_url;
 
 use super::Monitor;
 
@@ -25,6 +26,13 @@ impl Monitor {
                 "correct this, or wait for the next window",
             );
         }
+    }
+
+    /// Returns the first warning of `/overview` about a proxy. `None` also if there is no answer.
+    async fn proxy_warning(&self, view: &ClusterView) -> Option<String> {
+        let url = call_url(view.leader_member()?.api_url.as_deref()?, "overview");
+        let overview = self.client.ask("GET", &url, None, INTERVAL).await.ok()?.json()?;
+        overview.pointer("/warnings/0")?.as_str().map(str::to_owned)
     }
 
     async fn restart_if_due(&self) -> anyhow::Result<()> {
@@ -49,6 +57,10 @@ impl Monitor {
         let missing =
             status.why.missing.iter().chain(&status.why.former).map(ToString::to_string).collect::<Vec<_>>();
         ensure!(missing.is_empty(), "a member is down and was not removed: {}", missing.join(", "));
+        // The restart ends with a switchover, perhaps to a new member that a proxy does not know yet.
+        if let Some(warning) = self.proxy_warning(&view).await {
+            bail!(warning);
+        }
         let restart = RollingRestart {
             filter: RestartFilter { pending: true, ..RestartFilter::default() },
             ..RollingRestart::default()

@@ -50,22 +50,32 @@ async fn make_token(
 ) -> anyhow::Result<JoinToken> {
     let (member, view, node) = (command.member, context.dcs.load().await?, &context.settings.node);
     let voters = match &node.store {
-        Some(StoreConfig::Raft(raft)) => {
-            let is_remote = !Address { host: member.address.clone(), port: 0 }.is_loopback();
-            ensure!(
-                !(is_remote && raft.self_addr.as_ref().is_some_and(Address::is_loopback)),
-                "other hosts cannot reach the store of {}: set raft.self_addr to its address, and restart its daemon",
-                node.name
-            );
-            context.dcs.store_members().await?
-        }
+        Some(StoreConfig::Raft(_)) => context.dcs.store_members().await?,
         _ => Vec::new(),
     };
     ensure!(
         !member.name.starts_with(WITNESS),
         "this would give a witness all data and passwords: run matriarchctl store add instead, as in Add a witness in the manual"
     );
+    let (own, new) = (&context.settings.server.address, Address { host: member.address.clone(), port: 0 });
+    ensure!(
+        own.is_loopback() || !new.is_loopback(),
+        "the other members cannot reach {}: give the new host's address on their network",
+        new.host
+    );
+    ensure!(
+        !member.name.contains(char::is_whitespace),
+        "{:?} contains a space: choose another name",
+        member.name
+    );
     check_unused(&member, &view, &voters)?;
+    if let Some(StoreConfig::Raft(raft)) = &node.store {
+        ensure!(
+            new.is_loopback() || !raft.self_addr.as_ref().is_some_and(Address::is_loopback),
+            "other hosts cannot reach the store of {}: set raft.self_addr to its address, and restart its daemon",
+            node.name
+        );
+    }
     if let Some(open) = view.open_operation().filter(|open| matches!(open.work, Work::Credentials(_))) {
         bail!("{open}: wait until it has finished");
     }
@@ -113,8 +123,8 @@ fn check_unused(new: &NewMember, view: &ClusterView, voters: &[StoreMember]) -> 
         );
         let owner = if name.is_empty() { "a witness" } else { name };
         ensure!(
-            host.as_ref() != Some(&new.address),
-            "{} is already the address of {owner}: give that of the new host",
+            host.as_ref() != Some(&new.address) && name != new.address,
+            "{} is already the address of {owner}: give the new host's address",
             new.address
         );
     }
