@@ -42,7 +42,7 @@ async fn a_leader_with_a_full_disk_hands_over() {
     std::fs::remove_file(volume.join("filler")).unwrap();
     cluster.explain(cluster.wait_healthy(LONG).await).unwrap();
     let verdict = workload.verdict(next.postgres).await.unwrap();
-    assert!(verdict.lost.is_empty() && verdict.phantom.is_empty(), "{verdict:?}");
+    assert!(verdict.lost.is_empty() && verdict.phantom.is_empty(), "{verdict:?}\n{}", leader.log());
 }
 
 /// The vote of a standby with a full disk is needed. It must leave the old leader, and not lead itself.

@@ -181,7 +181,10 @@ async fn writes_go_on_while_the_store_is_frozen() {
     let cascades = until(LONG, "a replica that streams from the other one", async || {
         let (there, here) =
             (format!("select active {}", of(others[1])), format!("select not active {}", of(others[1])));
-        Ok((others[0].cell(&there).await? == "t" && leader.cell(&here).await? == "t").then_some(()))
+        // The other members learn of the tag only from the store.
+        let is_published = leader.get("/cluster").await?.body.contains("replicatefrom");
+        Ok((is_published && others[0].cell(&there).await? == "t" && leader.cell(&here).await? == "t")
+            .then_some(()))
     });
     cluster.explain(cascades.await).unwrap();
     cluster.store.freeze().unwrap();

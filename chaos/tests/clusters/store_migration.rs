@@ -131,8 +131,10 @@ async fn no_standby_is_promoted_beside_a_primary_in_the_old_store() {
     cluster.explain(resumed.await).unwrap();
     // The other standby may see first that this one has more WAL.
     let why = format!("{} answers as a primary", leader.name);
-    let waits =
-        until(TIMEOUT, &why, async || Ok(others.iter().any(|node| node.log().contains(&why)).then_some(())));
+    let waits = until(TIMEOUT, &why, async || {
+        let have_asked = others.iter().all(|node| node.log().contains("following a different leader"));
+        Ok((have_asked && others.iter().any(|node| node.log().contains(&why))).then_some(()))
+    });
     cluster.explain(waits.await).unwrap();
     // Between its two stores, the daemon of the primary does not answer.
     assert_eq!(leader.stop(TIMEOUT).await.unwrap(), Some(0));
