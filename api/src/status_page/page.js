@@ -302,7 +302,7 @@ function activitySections({ sessions, statements, tables, xid_ages, notes }) {
     ["Oldest transactions", sessions.filter(one => one.transaction_seconds != null).map(one => `${one.transaction_seconds} s old: ${line(one)}`)],
     ["Idle in transaction", sessions.filter(one => one.state.startsWith("idle in")).map(line)],
     ["Connections by user and application", largest([...counts])],
-    ["Slowest statements", statements.map(one => `${one.mean_ms.toFixed(1)} ms, ${one.calls} calls: ${one.query}`)],
+    ["Slowest statements", statements.map(one => `${one.mean_ms.toFixed(1)} ms (calls: ${one.calls}): ${one.query}`)],
     ["Dead rows", tables.map(one => `${one.table}: ${one.dead} dead, ${one.live} live`)],
     ["Transaction ID age", largest(Object.entries(xid_ages))],
     ["Notes", notes],

@@ -178,7 +178,7 @@ impl fmt::Display for Reason {
             Self::RecoverFirst => f.write_str("doing crash recovery in single-user mode before comparing histories"),
             Self::CannotRejoin(why) => write!(f, "cannot rejoin: {why}"),
             Self::RejoinFailed(why) => write!(f, "rejoining failed and will be tried again: {why}"),
-            Self::Paused => f.write_str("PAUSE: no action; the promise of one writer is suspended"),
+            Self::Paused => f.write_str("PAUSE: no action; there is no failover and no fencing"),
             Self::PausedDown => f.write_str("PAUSE: Postgres is down here, and in pause only you can start it: matriarchctl restart CLUSTER NODE, or end the pause (matriarchctl resume)"),
             Self::PausedTakeLease => f.write_str("PAUSE: acquiring the free lease, I am the primary"),
             Self::PausedReleaseLease => f.write_str("PAUSE: releasing the lease, I am not a primary"),

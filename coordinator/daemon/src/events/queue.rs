@@ -260,14 +260,13 @@ impl EventQueue {
         let seconds = outage.map(|outage| outage.duration(now).as_secs_f64());
         let reason = outage.map(Outage::reason);
         let is_planned = outage.is_some_and(|outage| outage.planned);
+        let change = match from == me {
+            true => format!("{me} is the leader of {} again", self.scope),
+            false => format!("{me} is now the leader of {}, replacing {from}", self.scope),
+        };
         let text = match (&reason, seconds) {
-            (Some(reason), Some(seconds)) => {
-                format!(
-                    "{me} is now the leader of {}, replacing {from}: {reason}. It took {seconds:.1} s.",
-                    self.scope
-                )
-            }
-            _ => format!("{me} is now the leader of {}, replacing {from}.", self.scope),
+            (Some(reason), Some(seconds)) => format!("{change}: {reason}. It took {seconds:.1} s."),
+            _ => format!("{change}."),
         };
         let kind = if is_planned { "switchover" } else { "failover" };
         let details = json!({

@@ -115,6 +115,11 @@ fn blocker(activity: &Activity, pid: i32) -> String {
     }
 }
 
+/// Returns the session that has been in its state longest. Of equal ones it is always the same.
+fn longest_unchanged<'a>(group: &[&'a Session]) -> Option<&'a Session> {
+    group.iter().copied().max_by_key(|one| (one.state_seconds, Reverse(one.pid)))
+}
+
 /// Returns the sessions that a person should look at now, one line each.
 pub fn suspects(activity: &Activity) -> Vec<String> {
     let mut blockers = activity.blockers();
@@ -127,7 +132,7 @@ pub fn suspects(activity: &Activity) -> Vec<String> {
     let groups = activity.connections();
     let used = groups.iter().map(Vec::len).sum::<usize>() as u64;
     if let Some(largest) = groups.first().filter(|_| used * 10 > activity.connections_max * 8) {
-        let oldest = largest.iter().max_by_key(|one| one.state_seconds);
+        let oldest = longest_unchanged(largest);
         lines.extend(oldest.map(|one| {
             format!(
                 "{used} of {} connections are in use, {} of them like {one}",
@@ -157,14 +162,14 @@ pub fn sections(activity: &Activity) -> Vec<(String, Vec<String>)> {
         .filter_map(|one| Some(format!("{} s old: {}", one.transaction_seconds?, with_query(one))));
     let groups = activity.connections();
     let connections = groups.iter().filter_map(|group| {
-        let (Session { user, application, .. }, idle) =
-            (group.first()?, group.iter().filter(|one| one.state == "idle").count());
-        Some(format!("{:>4} ({idle} idle)  {user}  {application}", group.len()))
+        let (Session { user, application, pid, .. }, idle) =
+            (longest_unchanged(group)?, group.iter().filter(|one| one.state == "idle").count());
+        Some(format!("{:>4} ({idle} idle)  {user}  {application}  such as session {pid}", group.len()))
     });
     let statements = activity
         .statements
         .iter()
-        .map(|one| format!("{:.1} ms, {} calls: {}", one.mean_ms, one.calls, one.query));
+        .map(|one| format!("{:.1} ms (calls: {}): {}", one.mean_ms, one.calls, one.query));
     let mut ages = Vec::from_iter(&activity.xid_ages);
     ages.sort_by_key(|(_, age)| Reverse(**age));
     let all = [
