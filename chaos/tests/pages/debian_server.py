@@ -41,10 +41,20 @@ def run(machine):
     for start in [*starts, f"systemctl restart postgresql@{MAJOR}-main", f"pg_ctlcluster {MAJOR} main start"]:
         n1.run(f"{start} || true; test ! -e {data}/postmaster.pid")
     settings = f"--config-file=/etc/postgresql/{MAJOR}/main/postgresql.conf"
-    n1.run(f"/usr/lib/postgresql/{MAJOR}/bin/pg_ctl -D {data} -o {settings} start", user="postgres")
-    assert sql(n1, "select pg_is_in_recovery()") == "t"
-    n1.run("systemctl start matriarch")
-    make_leader(members, n1)
+
+    def start_by_hand():
+        n1.run(f"/usr/lib/postgresql/{MAJOR}/bin/pg_ctl -D {data} -o {settings} start", user="postgres")
+        assert sql(n1, "select pg_is_in_recovery()") == "t"
+        n1.run("systemctl start matriarch")
+        make_leader(members, n1)
+
+    start_by_hand()
+    # No daemon runs after a power loss.
+    until("a standby that may lead", lambda: "quorum_standby" in n1.run("curl -fs localhost:8008/cluster"))
+    n1.run("systemctl disable matriarch")
+    n1.reboot(power_loss=True)
+    until("the failover", lambda: n2.run("curl -fs localhost:8008/primary"))
+    start_by_hand()
 
     for host in [n2, witness, n1]:
         play(host, install.block("disable --now matriarch"))

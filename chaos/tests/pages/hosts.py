@@ -4,6 +4,7 @@ import contextlib
 import os
 import pathlib
 import shutil
+import signal
 import stat
 import subprocess
 import sys
@@ -94,9 +95,12 @@ class Host:
                 preexec_fn=lambda: [(group / "cgroup.procs").write_text("0") for group in self.groups],
             )
 
-    def reboot(self):
-        """Shuts the host down in order, and returns when it has booted again."""
-        self.container.terminate()
+    def reboot(self, power_loss=False):
+        """Shuts the host down in order, or kills it. Returns when it has booted again."""
+        if power_loss:
+            os.kill(int(self.init), signal.SIGKILL)
+        else:
+            self.container.terminate()
         self.container.wait(TIMEOUT)
         # A control group that has passed controllers to its children takes no process.
         self.groups = [group / "again" for group in self.groups]
@@ -167,7 +171,7 @@ class Machine:
         self.dir, self.cgroups, self.clone, self.patroni, self.hosts = directory, cgroups, clone, patroni, []
         self.package, self.shared = directory / "package", directory / "shared"
         files = {f"usr/bin/{name}": built / name for name in PROGRAMS}
-        files["usr/lib/systemd/system/matriarch.service"] = clone / "packaging/matriarch.service"
+        files |= {f"usr/lib/systemd/system/{unit.name}": unit for unit in clone.glob("packaging/matriarch*.service")}
         drop_in = "usr/lib/systemd/system/postgresql@.service.d/matriarch.conf"
         files[drop_in] = clone / "packaging/debian/postgresql-service.conf"
         files["usr/share/matriarch/postinst"] = clone / "packaging/debian/postinst"

@@ -89,6 +89,9 @@ enum DaemonCommand {
     /// Internal: answer health checks until the next daemon runs
     #[command(hide = true)]
     HealthChecks { lease_end: u64, configfile: Option<PathBuf> },
+    /// Internal: let a stopped primary start only as a standby, while no daemon runs
+    #[command(hide = true)]
+    StandbyOnly { state_directories: Vec<PathBuf> },
     /// Print a JSON schema of the configuration, for editors
     Schema,
     /// Check this host: print what the daemon lacks here and how to correct it; changes nothing
@@ -139,6 +142,9 @@ fn main() -> ExitCode {
                 matriarch_dcs::Moment(lease_end),
                 configfile.as_deref(),
             ))
+        }
+        Some(DaemonCommand::StandbyOnly { state_directories }) => {
+            node::foreign_start::protect_without_daemon(&state_directories).map(|()| 0)
         }
         Some(DaemonCommand::Schema) => {
             println!("{:#}", matriarch_config::schema());

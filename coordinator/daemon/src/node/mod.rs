@@ -9,6 +9,7 @@ mod cut_off;
 pub(crate) mod decisions;
 pub(crate) mod execute;
 pub(crate) mod failsafe;
+pub(crate) mod foreign_start;
 mod host_contact;
 mod keyring;
 mod last_wal;

@@ -13,20 +13,18 @@ use matriarch_dcs::Moment;
 use matriarch_os::program::Program;
 use matriarch_postgres::query::{PostgresSession, QueryError, SessionTimeouts};
 use matriarch_postgres::{
-    ConnectTarget, Conninfo, Paths, conf, foreign_start, initdb, parameters, process, run_blocking,
-    start_check,
+    ConnectTarget, Conninfo, Paths, conf, initdb, parameters, process, run_blocking, start_check,
 };
 use tokio::task::JoinSet;
 
 use crate::lease::error_chain;
 use crate::node::Node;
 use crate::node::decisions::SavedMemory;
+use crate::node::foreign_start::disable_debian_service;
 use crate::settings::{Settings, hba_refusal, source};
 
 /// Delay before failed logins are tested again, because each one writes a line to the server log.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
-/// Time limit for writing or removing `standby.signal`.
-const SIGNAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns true if a running server was never managed by matriarch or Patroni. A managed server may
 /// have to be stopped, because another member can be leader now.
@@ -41,50 +39,6 @@ pub fn is_new(paths: &Paths, scope: &str) -> bool {
     let options = std::fs::read_to_string(paths.data_dir.join("postmaster.opts")).unwrap_or_default();
     let started = options.contains(&format!("\"--cluster_name={scope}\""));
     runs && !started && !source::is_managed(paths) && !led()
-}
-
-/// Keeps Debian's own service from starting this server, at a reboot or an upgrade of its package.
-pub async fn disable_debian_service(paths: Paths) {
-    let root = Path::new(foreign_start::DEBIAN_CLUSTERS);
-    match run_blocking(move || foreign_start::disable_debian_service(root, &paths)).await {
-        Ok(changed) => {
-            changed.iter().for_each(|file| tracing::info!("wrote \"disabled\" into {}", file.display()));
-        }
-        Err(error) => {
-            tracing::error!("Debian's service could start a second primary: write \"disabled\" into {error}");
-        }
-    }
-}
-
-/// Decides whether other programs can start a stopped primary of this member only as a standby.
-pub async fn set_standby_only(paths: Paths, is_on: bool) {
-    let set = run_blocking(move || match is_on {
-        true if source::is_managed(&paths) => foreign_start::allow_only_standby(&paths),
-        true => Ok(()),
-        false => foreign_start::restore_role(&paths),
-    });
-    match tokio::time::timeout(SIGNAL_TIMEOUT, set).await.map_err(std::io::Error::other).flatten() {
-        Ok(()) => {}
-        Err(error) if is_on => {
-            tracing::warn!("standby.signal was not written, so do not start this server by hand: {error}");
-        }
-        Err(error) => tracing::warn!("standby.signal of the last stop was not removed: {error}"),
-    }
-}
-
-impl Node {
-    /// Keeps `standby.signal` for a stopped primary only in a pause while another member leads. Otherwise this daemon
-    /// stops a primary without the lease, and must find the data as it left them.
-    pub(crate) async fn update_standby_signal(&mut self) {
-        let (settings, view) = (&self.config.settings, self.store.watched.borrow().view.clone());
-        let follows =
-            view.is_some_and(|view| view.leader.as_ref().is_some_and(|key| key.name != settings.node.name));
-        let is_on = settings.cluster.pause && follows;
-        if self.postgres.is_standby_only.replace(is_on) != Some(is_on) {
-            set_standby_only(settings.paths.clone(), is_on).await;
-            self.postgres.instance.invalidate();
-        }
-    }
 }
 
 /// The state of the takeover.

@@ -35,8 +35,8 @@ use crate::log::retries::Retries;
 use crate::node::configuration::Configuration;
 use crate::node::decisions::{Decisions, SavedMemory};
 use crate::node::failsafe::Promises;
+use crate::node::foreign_start::{disable_debian_service, save_data_dir_path, set_standby_only};
 use crate::node::requests::Requests;
-use crate::node::takeover::set_standby_only;
 use crate::node::{Node, NodeParts, peers};
 use crate::recorder::Recorder;
 use crate::rest::member_secret;
@@ -123,8 +123,9 @@ async fn run_daemon(loaded: LoadedConfig, source: ConfigSource) -> anyhow::Resul
             "Postgres is already running here: it is left as it is until this node can lead with it"
         );
     } else {
-        crate::node::takeover::disable_debian_service(paths.clone()).await;
+        disable_debian_service(paths.clone()).await;
     }
+    save_data_dir_path(paths.clone()).await;
     if !cached.pause {
         // After a power loss, the wait for the store may be long, and an operator may try `pg_ctl start`.
         set_standby_only(paths.clone(), true).await;
