@@ -68,6 +68,8 @@ struct RecordedLeader {
     state: String,
     /// Since when its server does not run.
     down_since: Option<Moment>,
+    /// Since when no member has answered as the primary. Without a quorum of the store, no lease ends.
+    no_primary_since: Option<Moment>,
     /// Its server did the work of a leader.
     served: bool,
     /// The history has the row of its promotion, or it leads without a promotion.
@@ -97,12 +99,14 @@ impl RecordedLeader {
         let expired = !view.members.contains_key(&self.name);
         let shutdown =
             self.shutdown.then(|| format!("matriarch on {} was stopped, as for a reboot", self.name));
+        let at = self.down_since.unwrap_or(now);
+        let estimate = if expired && self.down_since.is_none() { ttl } else { Duration::ZERO };
         Outage {
             planned: self.shutdown || self.request.as_ref().is_some_and(is_due),
             request_reason: self.request.and_then(|request| request.reason).or(shutdown),
             has_answered: false,
-            at: self.down_since.unwrap_or(now),
-            unnoticed: if expired && self.down_since.is_none() { ttl } else { Duration::ZERO },
+            at,
+            unnoticed: estimate.max(at.since(self.no_primary_since.unwrap_or(at))),
             from: self.name,
             state: self.state,
             expired,
@@ -146,6 +150,7 @@ impl LastLeader {
                 epoch: leader.epoch,
                 state: RUNNING.to_owned(),
                 down_since: None,
+                no_primary_since: None,
                 served: false,
                 in_history: false,
                 request: None,
@@ -153,6 +158,11 @@ impl LastLeader {
             };
             self.leading.get_or_insert_with(new).update(view, now);
         }
+    }
+
+    /// Notes since when no member has answered as the primary. `None` if one does.
+    pub fn note_no_primary(&mut self, since: Option<Moment>) {
+        self.leading.iter_mut().for_each(|leading| leading.no_primary_since = since);
     }
 
     /// Notes when the old leader last answered. An answer after the promotion of its successor says nothing of the
@@ -223,6 +233,15 @@ mod tests {
         let outage = last.outage().unwrap();
         assert_eq!(outage.duration(at(22)), Duration::from_secs(12));
         assert!(outage.reason().contains("lease of n1 ran out") && !outage.planned, "{}", outage.reason());
+    }
+
+    #[test]
+    fn the_time_without_a_quorum_of_the_store_counts() {
+        let mut last = LastLeader::default();
+        last.update(&view(Some(("n1", 1)), &[("n1", "running"), ("n2", "running")]), TTL, at(0));
+        last.note_no_primary(Some(at(5)));
+        last.update(&view(None, &[("n2", "running")]), TTL, at(37));
+        assert_eq!(last.outage().unwrap().duration(at(38)), Duration::from_secs(33));
     }
 
     #[test]

@@ -133,6 +133,11 @@ impl Events {
         });
     }
 
+    /// Notes since when no member has answered as the primary, for the duration of a failover.
+    pub fn note_no_primary(&self, since: Option<Moment>) {
+        self.last_leader.send_modify(|last| last.note_no_primary(since));
+    }
+
     /// Notes the last answers of the members. They show if the old leader is alive.
     pub fn note_answers(&self, me: &NodeName, answers: &BTreeMap<NodeName, Peer>) {
         let answered_at = |name: &NodeName| match answers.get(name).map(|peer| &peer.answer) {

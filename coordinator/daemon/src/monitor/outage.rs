@@ -58,6 +58,7 @@ impl Monitor {
                     });
                 }
             }
+            self.events.note_no_primary(since);
         }
     }
 
