@@ -69,6 +69,17 @@ async fn a_restore_command_that_hangs_holds_up_no_failover() {
 }
 
 #[tokio::test]
+async fn a_restore_command_that_hangs_holds_up_no_rejoin() {
+    let recovery = json!({"recovery_conf": {"restore_command": "test ! -e ../hang || sleep 600; exit 1"}});
+    let faulted = start(Spec::matriarch(2).dcs(&json!({"postgresql": recovery})), "off").await;
+    let cluster = &faulted.cluster;
+    let (old, standbys) = cluster.roles().await.unwrap();
+    std::fs::write(old.data().join("../hang"), "").unwrap();
+    cluster.switch_over(old, &json!({"leader": old.name, "candidate": standbys[0].name})).await.unwrap();
+    cluster.wait_healthy(TIMEOUT * 2).await.unwrap();
+}
+
+#[tokio::test]
 async fn a_stopped_startup_process_holds_up_no_failover() {
     let faulted = start(strict(&json!({})), "quorum").await;
     let cluster = &faulted.cluster;

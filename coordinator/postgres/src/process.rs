@@ -349,9 +349,9 @@ fn shells(scan: &ProcessScan, word: &str) -> BTreeSet<u32> {
     scan.members.difference(&scan.servers).copied().filter(has_word).collect()
 }
 
-/// Returns true if the instance runs a shell whose command contains this word.
-pub fn has_shell(paths: &Paths, word: &str) -> Result<bool, ProcessError> {
-    Ok(!shells(&scan(paths, &BTreeSet::new())?, word).is_empty())
+/// Returns the PID of a shell of the instance whose command contains this word.
+pub fn find_shell(paths: &Paths, word: &str) -> Result<Option<u32>, ProcessError> {
+    Ok(shells(&scan(paths, &BTreeSet::new())?, word).pop_first())
 }
 
 /// Kills the programs that a shell of the instance has started, if its command contains this word.

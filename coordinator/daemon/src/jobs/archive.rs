@@ -355,7 +355,7 @@ async fn fetch_history(paths: &Paths, command: &str, number: u32) -> io::Result<
     let (file, removed) = (paths.data_dir.join(SKIP_HISTORY), paths.data_dir.join(SKIP_HISTORY));
     run_blocking(move || files::remove(&removed)).await?;
     let fetched =
-        shell(paths, command, &format!("{number:08X}.history"), SKIP_HISTORY).run(TIMEOUT_PER_FILE).await;
+        shell(paths, command, &format!("{number:08X}.history"), SKIP_HISTORY).run(HANG_TIMEOUT).await;
     if !fetched.is_ok_and(|output| output.code == Some(0)) {
         return Ok(None);
     }
@@ -396,6 +396,9 @@ fn with_size_check(command: &str, size: u64) -> String {
 
 /// Time limit for one archive or restore command.
 pub(super) const COMMAND_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// How long a standby that starts waits for one answer of the archive. It may be able to stream instead.
+pub(super) const HANG_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Time limit for `postgres -C`.
 const READ_PARAMETER_TIMEOUT: Duration = Duration::from_secs(10);

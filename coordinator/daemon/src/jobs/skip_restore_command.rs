@@ -5,6 +5,7 @@
 //! command may work only as Postgres calls it, so it is skipped only when it hangs.
 
 use std::collections::BTreeSet;
+use std::convert::Infallible;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -22,6 +23,8 @@ use crate::jobs::{JobContext, archive};
 const TIMEOUT_IF_CURRENT: Duration = Duration::from_secs(3);
 /// Time to wait for the archive otherwise. It probably has WAL that this standby lacks.
 const TIMEOUT_IF_LAGGING: Duration = Duration::from_secs(60);
+/// A standby that does not stream from a new leader after this time may need the archive to catch up.
+const FIRST_SKIP_TIME: Duration = Duration::from_secs(5);
 /// Time between two checks for a `restore_command` that still runs.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Time between two checks whether one hangs. Most promotions have ended before the first.
@@ -170,7 +173,9 @@ async fn wait_until_hung(context: &JobContext) -> anyhow::Result<()> {
             since = Moment::now();
         }
         let time_limit = archive_timeout(context, &status);
-        if Moment::now().since(since) >= time_limit && process::has_shell(&context.settings.paths, WRAPPER)? {
+        if Moment::now().since(since) >= time_limit
+            && process::find_shell(&context.settings.paths, WRAPPER)?.is_some()
+        {
             warn_about_timeout(time_limit);
             return Ok(());
         }
@@ -185,15 +190,41 @@ fn warn_about_timeout(time_limit: Duration) {
     );
 }
 
-/// Skips the archive as soon as `restore_command` runs, until the future is dropped. Postgres then tries to stream.
-pub async fn skip_if_running(paths: &Paths) {
-    let skip = async {
-        while !process::has_shell(paths, WRAPPER)? {
-            tokio::time::sleep(HANG_POLL_INTERVAL).await;
+/// Skips the archive whenever it hangs, until the future is dropped. Postgres then replays its own WAL, and tries to
+/// stream. With `at_once`, it also skips one that merely runs in the first seconds, because commits may wait.
+pub async fn skip_until_streaming(paths: &Paths, at_once: bool) {
+    let skip = async || SkippedArchive::begin(paths).await?.enforce(paths).await;
+    let watch = async {
+        if at_once {
+            let first = async {
+                wait_for_long_command(paths, Duration::ZERO).await?;
+                skip().await
+            };
+            tokio::time::timeout(FIRST_SKIP_TIME, first).await.unwrap_or(Ok(()))?;
         }
-        SkippedArchive::begin(paths).await?.enforce(paths).await
+        // The limit grows, because a standby may need an archive that is only slow.
+        let mut limit = archive::HANG_TIMEOUT;
+        loop {
+            wait_for_long_command(paths, limit).await?;
+            tracing::warn!("restore_command has not returned for {limit:?}: trying to stream without it");
+            tokio::time::timeout(limit * 3, skip()).await.unwrap_or(Ok(()))?;
+            limit = (limit * 2).min(archive::COMMAND_TIMEOUT);
+        }
     };
-    if let Err(error) = skip.await {
-        tracing::warn!("streaming may have to wait for the archive: {error:#}");
+    let Err(error): anyhow::Result<Infallible> = watch.await;
+    tracing::warn!("streaming may have to wait for the archive: {error:#}");
+}
+
+/// Returns when one call of `restore_command` has run for this time.
+async fn wait_for_long_command(paths: &Paths, limit: Duration) -> anyhow::Result<()> {
+    let (mut shell, mut since) = (None, Moment::now());
+    loop {
+        if std::mem::replace(&mut shell, process::find_shell(paths, WRAPPER)?) != shell {
+            since = Moment::now();
+        }
+        if shell.is_some() && Moment::now().since(since) >= limit {
+            return Ok(());
+        }
+        tokio::time::sleep(HANG_POLL_INTERVAL.max(limit / 5)).await;
     }
 }

@@ -17,8 +17,6 @@ use crate::node::Node;
 
 /// A standby usually streams from a new leader within this time. The leader waits 3 s for it.
 const USUAL_RECONNECT_TIME: Duration = Duration::from_millis(500);
-/// How long the archive is skipped. A standby that does not stream by then may need the archive to catch up.
-const SKIP_TIME: Duration = Duration::from_secs(5);
 /// Pause between two checks for sessions that block replay.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -28,7 +26,9 @@ impl Node {
     pub(crate) fn unblock_replay(&mut self) {
         let (settings, instance) = (&self.config.settings, &self.postgres.instance);
         let is_late = |(since, _): (Moment, Moment)| Moment::now().since(since) >= USUAL_RECONNECT_TIME;
-        let lacks_stream = self.postgres.reconnecting.is_some_and(is_late)
+        let is_starting =
+            instance.postmaster().is_some() && !instance.has_answered() && self.other_leader_runs();
+        let lacks_stream = (is_starting || self.postgres.reconnecting.is_some_and(is_late))
             && !settings.node.tags.nostream
             && !settings.cluster.pause;
         let is_promoting = self.jobs.running().is_some_and(|job| matches!(job.task, Task::Promote { .. }));
@@ -44,8 +44,8 @@ impl Node {
         } else if self.postgres.unblocking.is_empty() {
             let context = self.context();
             self.postgres.unblocking.spawn(async move {
-                let skip = skip_restore_command::skip_if_running(&context.settings.paths);
-                drop(tokio::join!(tokio::time::timeout(SKIP_TIME, skip), end_readers(&context)));
+                let skip = skip_restore_command::skip_until_streaming(&context.settings.paths, !is_starting);
+                tokio::join!(skip, end_readers(&context));
             });
         }
     }

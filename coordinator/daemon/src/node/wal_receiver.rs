@@ -30,6 +30,13 @@ impl Node {
         self.postgres.instance.last_status()?.1.standby.receiver.as_ref().map(|receiver| receiver.pid)
     }
 
+    /// True if another member leads, and its server runs.
+    pub(crate) fn other_leader_runs(&self) -> bool {
+        let view = self.store.watched.borrow().view.clone().unwrap_or_default();
+        view.leader.as_ref().is_some_and(|key| key.name != self.config.settings.node.name)
+            && view.leader_member().is_some_and(|leader| leader.state == "running")
+    }
+
     /// Remembers the WAL receiver that must end, because the upstream changes.
     pub(crate) fn note_former_receiver(&mut self) {
         let before = self.postgres.former_receiver;
@@ -68,9 +75,7 @@ impl Node {
             // It fails only if the postmaster has ended, and the main loop notices that.
             let _ = start_stop::wake(&postmaster);
         }
-        let view = self.store.watched.borrow().view.clone().unwrap_or_default();
-        let follows = view.leader.as_ref().is_some_and(|key| key.name != self.config.settings.node.name);
-        if !follows || view.leader_member().is_none_or(|leader| leader.state != "running") {
+        if !self.other_leader_runs() {
             return;
         }
         let (since, mut woken) = before.unwrap_or((now, Moment::default()));
