@@ -60,6 +60,9 @@ pub struct PeerReplay {
     /// True if it has just started, and may have more WAL than it reports. Only with matriarch.
     #[serde(default)]
     pub has_more_wal: bool,
+    /// True if it has confirmed WAL that it cannot replay. Only with matriarch.
+    #[serde(default)]
+    pub wal_damaged: bool,
 }
 
 /// What may keep the member from becoming leader.
@@ -128,6 +131,7 @@ impl PeerAnswer {
                 delayed: flag("delayed")
                     || xlog.and_then(|xlog| xlog.get("paused")) == Some(&Value::Bool(true)),
                 has_more_wal: flag("has_more_wal"),
+                wal_damaged: flag("wal_damaged"),
             },
             timeline: body.get("timeline").and_then(timeline),
             streaming: body.get("replication_state").and_then(Value::as_str) == Some("streaming"),

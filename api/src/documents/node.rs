@@ -206,6 +206,9 @@ pub struct ReplayFields {
     /// It has just started, and may have more WAL than it reports.
     #[serde(skip_serializing_if = "is_false")]
     pub has_more_wal: bool,
+    /// It has confirmed WAL that it cannot replay.
+    #[serde(skip_serializing_if = "is_false")]
+    pub wal_damaged: bool,
 }
 
 /// What may keep a node from becoming leader.
@@ -317,6 +320,7 @@ fn daemon(status: &NodeStatus) -> DaemonDocument {
         replay: ReplayFields {
             delayed: status.replication.replay.delayed,
             has_more_wal: status.replication.replay.has_more_wal,
+            wal_damaged: status.replication.replay.wal_damaged,
         },
         untested: status.postgres.untested.clone(),
         copying: status.replication.copying.clone(),

@@ -249,6 +249,10 @@ impl World {
         let ends = self.daemon(name).job.as_ref().map(|(_, ends)| *ends);
         let server = &mut self.node(name).server;
         server.faults.start_error = proof.err();
+        if matches!(task, Task::Promote { .. }) && server.sickness.received_damage == Some(false) {
+            server.sickness.received_damage = Some(true);
+            server.faults.start_error = Some("the received WAL is damaged".into());
+        }
         if let (Task::Promote { epoch, above }, Some(ends), None, false) =
             (task, ends, &server.faults.start_error, fails)
         {

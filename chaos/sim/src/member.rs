@@ -120,6 +120,7 @@ impl SimNode {
             replay: PeerReplay {
                 delayed: self.config.delayed || self.server.standby.replay_paused,
                 has_more_wal: false,
+                wal_damaged: self.server.sickness.received_damage == Some(true),
             },
             matriarch: true,
             known: Some(self.known().timeline),

@@ -344,6 +344,7 @@ impl SimNode {
             streaming: self.server.standby.streaming,
             paused: self.server.standby.replay_paused,
             delayed: self.config.delayed,
+            wal_damaged: self.server.sickness.received_damage == Some(true),
         });
         Some(RunningPostgres {
             at: now,

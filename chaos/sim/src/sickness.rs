@@ -30,6 +30,8 @@ pub struct Sickness {
     pub archive_hangs: bool,
     /// True if the last WAL of a crashed primary cannot be read.
     pub wal_damaged: bool,
+    /// Set if a standby cannot replay the last WAL that it has received. True after a promotion has found that.
+    pub received_damage: Option<bool>,
 }
 
 impl Sickness {
@@ -70,6 +72,7 @@ impl World {
             }
             "hang-archive" => sickness.archive_hangs = true,
             "damage-wal" => sickness.wal_damaged = true,
+            "damage-received" => sickness.received_damage = Some(false),
             "cure" => *sickness = Sickness::default(),
             "delay" => node.config.delayed = true,
             "snapshot" => {

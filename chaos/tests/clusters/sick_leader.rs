@@ -166,6 +166,79 @@ async fn the_last_wal_is_sent_before_the_first_checkpoint_of_a_new_leader() {
     assert!(!leader.whole_log().contains("running pg_rewind"), "{}", leader.log());
 }
 
+/// Confirms 1,000 rows in the table `t`. Returns a function that damages their WAL on a server.
+async fn write_rows_to_damage(leader: &ClusterNode) -> impl Fn(&ClusterNode) + use<> {
+    leader.sql("create table t (id int); checkpoint").await.unwrap();
+    let place = "select * from pg_walfile_name_offset(pg_current_wal_insert_lsn())";
+    let place = leader.sql(place).await.unwrap();
+    leader.sql("insert into t select generate_series(1, 1000)").await.unwrap();
+    move |node| {
+        let file = File::options().write(true).open(node.data().join("pg_wal").join(&place[0][0])).unwrap();
+        file.write_all_at(&[0x55; 64], place[0][1].parse::<u64>().unwrap() + 1000).unwrap();
+    }
+}
+
+/// Both standbys have received the same position, but the promotion of one would end at the damage.
+#[tokio::test]
+async fn a_standby_with_damaged_wal_votes_but_does_not_lead() {
+    let faulted = start(Spec::matriarch(3), "quorum").await;
+    let cluster = &faulted.cluster;
+    let (leader, standbys) = cluster.roles().await.unwrap();
+    let (damaged, intact) = (standbys[0], standbys[1]);
+    damaged.edit(&json!({"tags": {"failover_priority": 2}})).unwrap();
+    damaged.signal(Signal::HUP);
+    let is_ready = async || {
+        let listed = leader.get("/cluster").await?.body;
+        Ok((listed.contains("failover_priority") && listed.matches("quorum_standby").count() == 2)
+            .then_some(()))
+    };
+    cluster.explain(until(TIMEOUT, "the tag and the quorum", is_ready).await).unwrap();
+    suspend(damaged, "startup").await;
+    let damage = write_rows_to_damage(leader).await;
+    let flushed = "select count(*) from pg_stat_replication where flush_lsn = pg_current_wal_flush_lsn()";
+    cluster.wait_answer(leader, flushed, "2", TIMEOUT).await.unwrap();
+    leader.kill();
+    damage(damaged);
+    let next = cluster.explain(cluster.wait_leader(&[&leader.name], TIMEOUT).await).unwrap();
+    assert_eq!(next.cell("select count(*) from t").await.unwrap(), "1000", "{}", cluster.report());
+    assert_eq!(next.name, intact.name);
+    // It may lead again with a new copy.
+    let copy = async || damaged.reinitialize(&json!({})).await.map(Some);
+    cluster.explain(until(TIMEOUT, "a new copy", copy).await).unwrap();
+    cluster.wait_answer(damaged, "select count(*) from t", "1000", TIMEOUT).await.unwrap();
+    let is_cured = async || Ok((!damaged.get("/patroni").await?.body.contains("wal_damaged")).then_some(()));
+    cluster.explain(until(TIMEOUT, "the end of the damage", is_cured).await).unwrap();
+}
+
+/// Replication is asynchronous, and the standby has no stream when the leader stops.
+#[tokio::test]
+async fn a_leader_that_stops_sends_the_wal_that_no_standby_has() {
+    for is_clean in [true, false] {
+        let faulted = start(Spec::matriarch(2).dcs(&json!({"ttl": 30})), "off").await;
+        let cluster = &faulted.cluster;
+        let (leader, standbys) = cluster.roles().await.unwrap();
+        let role = leader.cell("select usename from pg_stat_replication").await.unwrap();
+        leader.sql(&format!("alter role {role} nologin")).await.unwrap();
+        let senders = "select count(pg_terminate_backend(pid)) from pg_stat_replication";
+        cluster.wait_answer(leader, senders, "0", TIMEOUT).await.unwrap();
+        leader.sql("create table unsent as select generate_series(1, 1000)").await.unwrap();
+        if is_clean {
+            leader.signal(Signal::TERM);
+        } else {
+            // Postgres crashes in its checkpoint, and the standby answers late, as on an overloaded host.
+            suspend(leader, "checkpointer").await;
+            leader.signal(Signal::TERM);
+            cluster.wait_log(leader, "an operator stopped the daemon", TIMEOUT).await.unwrap();
+            standbys[0].signal(Signal::STOP);
+            leader.kill_postmaster();
+            tokio::time::sleep(Duration::from_secs(4)).await;
+            standbys[0].signal(Signal::CONT);
+        }
+        let next = cluster.explain(cluster.wait_leader(&[&leader.name], TIMEOUT).await).unwrap();
+        assert_eq!(cluster.explain(next.cell("select count(*) from unsent").await).unwrap(), "1000");
+    }
+}
+
 /// Crash recovery would end at the damage, without the confirmed commits after it.
 #[tokio::test]
 async fn a_leader_does_not_restart_on_damaged_wal() {
@@ -173,10 +246,7 @@ async fn a_leader_does_not_restart_on_damaged_wal() {
         let faulted = start(Spec::matriarch(3), "quorum").await;
         let cluster = &faulted.cluster;
         let mut leader = cluster.roles().await.unwrap().0;
-        leader.sql("create table t (id int); checkpoint").await.unwrap();
-        let place =
-            leader.sql("select * from pg_walfile_name_offset(pg_current_wal_insert_lsn())").await.unwrap();
-        leader.sql("insert into t select generate_series(1, 1000)").await.unwrap();
+        let damage = write_rows_to_damage(leader).await;
         for _ in 0..segments_after_damage {
             leader.sql("insert into t values (null); select pg_switch_wal()").await.unwrap();
         }
@@ -196,9 +266,7 @@ async fn a_leader_does_not_restart_on_damaged_wal() {
             }
         };
         set_nofailover(true).await;
-        let file = leader.data().join("pg_wal").join(&place[0][0]);
-        let file = std::fs::OpenOptions::new().write(true).open(file).unwrap();
-        file.write_all_at(&[0x55; 64], place[0][1].parse::<u64>().unwrap() + 1000).unwrap();
+        damage(leader);
         leader.kill_postmaster();
         let says_so = async || Ok(leader.whole_log().contains("damaged").then_some(()));
         cluster.explain(until(TIMEOUT, "a message about the damage", says_so).await).unwrap();

@@ -49,6 +49,7 @@ pub use election::remote_fencing::fencer_permission;
 pub use election::silent_leader::is_replaceable;
 pub use failsafe::voter;
 pub use failure::{Failure, is_rejoin};
+pub use leader::last_wal::LAST_WAL_TIMEOUT;
 pub use leader::stall::disk_timeout;
 pub use memory::{
     ActiveNames, BootstrapMemory, ClosedServer, ElectionMemory, KnownStore, LeaderMemory, LeaseMemory,

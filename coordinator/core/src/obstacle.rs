@@ -79,6 +79,8 @@ pub enum Obstacle {
     /// Its settings, such as `max_connections`, are lower than the primary's. Postgres would end at
     /// a promotion.
     LowSettings,
+    /// It has confirmed WAL that it cannot replay.
+    DamagedWal,
     /// Another member answers as a primary.
     PrimaryAlive(NodeName),
     /// Another member answered as a primary, is silent now, and still sends WAL.
@@ -157,6 +159,9 @@ impl fmt::Display for Obstacle {
             ),
             Self::LowSettings => f.write_str(
                 "its settings, such as max_connections, are lower than the primary's, so Postgres would exit on promotion: restart it first (matriarchctl restart)",
+            ),
+            Self::DamagedWal => f.write_str(
+                "its WAL is damaged, and a promotion would lose the commits after the damage; to accept their loss, fail over to it by name (matriarchctl failover)",
             ),
             Self::PrimaryAlive(member) => write!(f, "{member} answers as a primary"),
             Self::PrimarySilent(member) => {

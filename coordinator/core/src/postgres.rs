@@ -163,6 +163,9 @@ pub struct Standby {
     /// Replay is delayed by `recovery_min_apply_delay`.
     #[serde(default)]
     pub delayed: bool,
+    /// A promotion has found damage between `replayed` and `received`.
+    #[serde(default)]
+    pub wal_damaged: bool,
 }
 
 /// The server that a standby streams from.
@@ -286,6 +289,14 @@ impl ControlData {
     pub const fn ran_as_standby(&self) -> bool {
         self.standby_signal
             || matches!(self.state, ControlState::ShutDownInRecovery | ControlState::InArchiveRecovery)
+    }
+
+    /// Returns the position that shows that a standby has all WAL of this stopped primary. `None` if it is unknown.
+    /// After a clean stop, any position after the start of the checkpoint does.
+    #[must_use]
+    pub fn required_position(&self) -> Option<Lsn> {
+        let is_clean = self.state == ControlState::ShutDown;
+        self.end.or(is_clean.then_some(Lsn(self.checkpoint.0.saturating_add(1))))
     }
 
     /// Returns true if these are the files of a running primary.

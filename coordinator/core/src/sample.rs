@@ -44,6 +44,7 @@ pub fn standby(settings: ClusterConfig, view: ClusterView, slots: Vec<Replicatio
         streaming: true,
         paused: false,
         delayed: false,
+        wal_damaged: false,
     };
     let running = RunningPostgres {
         at: NOW,

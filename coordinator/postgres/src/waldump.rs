@@ -142,7 +142,7 @@ pub async fn damage_before_tail(paths: &Paths, control: &ControlFile, written: L
 
 /// Returns the end of the last record that is complete at the end of this page. `None` if no page ends at
 /// `last`, or the WAL cannot be read.
-async fn complete_until(paths: &Paths, control: &ControlFile, last: Lsn) -> Option<Lsn> {
+pub async fn complete_until(paths: &Paths, control: &ControlFile, last: Lsn) -> Option<Lsn> {
     if !last.0.is_multiple_of(control.wal_block_size) {
         return None;
     }

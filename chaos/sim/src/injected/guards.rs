@@ -73,6 +73,10 @@ impl World {
             InjectedBug::LagForgotten => {
                 Arc::make_mut(&mut seen.settings).failover.maximum_lag = u64::MAX;
             }
+            InjectedBug::DamageForgotten => {
+                let standby = seen.postgres.running.iter_mut().flat_map(|running| &mut running.standby);
+                standby.for_each(|standby| standby.wal_damaged = false);
+            }
             InjectedBug::FloorForgotten => seen.postgres.catch_up_to = None,
             InjectedBug::RemnantsForgotten if seen.postgres.process == ProcessState::Leftovers => {
                 seen.postgres.process = ProcessState::Gone;

@@ -185,6 +185,8 @@ pub enum InjectedBug {
     CheckpointerAssumed,
     /// A crashed leader releases the lease without sending its last WAL.
     LastWalNotSent,
+    /// A standby forgets that its WAL is damaged.
+    DamageForgotten,
     /// The first sync record of a new leader names no standby, nor does the next one for a while.
     QuorumNotCarried,
     /// WAL that no standby has confirmed counts as lag.
@@ -226,7 +228,7 @@ pub const FOUND_AT_RANDOM: [InjectedBug; 22] = [
 ];
 
 /// Each fault, a script or scenario that shows it, and the expected message.
-pub const PLANTED: [(InjectedBug, &str, &str); 85] = [
+pub const PLANTED: [(InjectedBug, &str, &str); 86] = [
     (InjectedBug::HungDiskIgnored, "scenario sick-disk-hangs", "it is not so"),
     (InjectedBug::HungStandbyIgnored, "scenario sick-voter-disk-hangs", "it is not so"),
     (InjectedBug::HungStandbyIgnored, "scenario sick-candidate-disk-hangs", "it is not so"),
@@ -234,6 +236,7 @@ pub const PLANTED: [(InjectedBug, &str, &str); 85] = [
     (InjectedBug::ClosedPortIgnored, "scenario sick-port-closed", "it is not so"),
     (InjectedBug::CheckpointerAssumed, "scenario sick-checkpointer-stopped", "it is not so"),
     (InjectedBug::LastWalNotSent, "scenario last-wal", "it is not so"),
+    (InjectedBug::DamageForgotten, "scenario standby-wal-damaged-alone", "it is not so"),
     (InjectedBug::QuorumNotCarried, "scenario synchronous-new-leader-dies", "it is not so"),
     (InjectedBug::UnconfirmedWalCounts, "scenario synchronous-bulk-load", "it is not so"),
     (InjectedBug::WalNotCompared, "scenario leader-from-a-snapshot", "lacks a commit"),

@@ -186,7 +186,8 @@ pub fn better_candidate(seen: &Observation, view: &ClusterView) -> Option<Obstac
         if !candidate::must_compare_with(seen, view, name) {
             continue;
         }
-        let is_broken = answer.limits.watchdog_failed || answer.limits.disk_hangs;
+        let is_broken =
+            answer.limits.watchdog_failed || answer.limits.disk_hangs || answer.replay.wal_damaged;
         if forbids_leading(&member.tags) || forbids_leading(&answer.tags) || is_broken {
             continue;
         }

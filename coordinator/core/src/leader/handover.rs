@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use matriarch_config::NodeName;
-use matriarch_dcs::{Lsn, Moment, Revision};
+use matriarch_dcs::{Moment, Revision};
 
 use crate::decision::Decision;
 use crate::election::candidates::members_with_wal;
@@ -88,7 +88,7 @@ pub fn next_step(
     }
     let stopped = seen.jobs.ended.as_ref().map_or(since, |ended| ended.at).max(since);
     if seen.now.since(stopped) >= CONFIRM_TIMEOUT || no_member_to_ask(seen) {
-        return without_confirmation(seen, memory, revision, control.checkpoint);
+        return without_confirmation(seen, memory, revision, control);
     }
     if let Some(StopIntent::HandOver { since, .. }) = &mut memory.intent
         && seen.jobs.ended.is_some()
@@ -104,7 +104,7 @@ pub fn next_step(
 /// Returns a member that can lead and has this server's last checkpoint: the named candidate, or
 /// the preferred member.
 fn successor(seen: &Observation, control: &ControlData, candidate: Option<&str>) -> Option<NodeName> {
-    let end = control.end.unwrap_or(Lsn(control.checkpoint.0.saturating_add(1)));
+    let end = control.required_position()?;
     let mut holders = members_with_wal(seen, control.timeline, end).into_iter();
     holders.find(|holder| candidate.is_none_or(|name| holder.as_str() == name))
 }
@@ -172,21 +172,24 @@ fn after_unclean_stop(
 ) -> Decision {
     match revision {
         None => last_wal::fail_over(seen, &memory, control, true)
+            .or_else(|| last_wal::last_attempt(seen, &memory, control))
             .unwrap_or_else(|| step_down::release_unpromoted(seen, memory, because)),
         Some(revision) => abandon(seen, memory, revision, "Postgres did not shut down cleanly"),
     }
 }
 
-/// No member confirmed the last checkpoint. Abandons a switchover. A shutdown writes its position
-/// to the store and releases the lease, so that the election measures each member's lag from there.
+/// No member confirmed the last checkpoint. Abandons a switchover. If a shutdown cannot send the WAL either, it
+/// writes its position to the store and releases the lease, so that the election measures each lag from there.
 fn without_confirmation(
     seen: &Observation,
     memory: Memory,
     revision: Option<Revision>,
-    checkpoint: Lsn,
+    control: &ControlData,
 ) -> Decision {
     match revision {
-        None => step_down::release(seen, memory, reason_without_request(seen), Some(checkpoint)),
+        None => last_wal::last_attempt(seen, &memory, control).unwrap_or_else(|| {
+            step_down::release(seen, memory, reason_without_request(seen), Some(control.checkpoint))
+        }),
         Some(revision) => abandon(seen, memory, revision, "no candidate has the last checkpoint"),
     }
 }

@@ -28,10 +28,12 @@ use crate::task::Task;
 const FAILOVER_TIME: Duration = Duration::from_millis(750);
 /// How long to wait for the end of the local WAL. The daemon reads it when the last process has ended.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
-/// The same if a failover without that WAL would lose commits.
-const PATIENT_READ_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long to wait for that end, or for a standby, if a failover without the last WAL would lose commits.
+pub const LAST_WAL_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long to wait for other members when one can take over. Their host may be dead.
 const LATE_ANSWER_TIMEOUT: Duration = Duration::from_millis(200);
+/// Pause before a member that is late is asked again.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The most WAL that is sent, in bytes.
 const MAX_SIZE: u64 = 256 << 20;
 const END_UNKNOWN: &str = "its end was not found, so it may be damaged";
@@ -61,7 +63,7 @@ pub fn fail_over(
     // Only a synchronous standby has every confirmed commit without the last WAL.
     let is_lossless = primary::mode(seen) != SynchronousMode::Off;
     let until = match &successor {
-        _ if is_reading && !is_lossless => Some(since + PATIENT_READ_TIMEOUT.min(restart_time)),
+        _ if is_reading && !is_lossless => Some(since + LAST_WAL_TIMEOUT.min(restart_time)),
         _ if is_reading => Some(since + READ_TIMEOUT),
         _ if unasked.is_empty() => None,
         Some((end, (_, answer))) if sent.is_none() || answer.position >= Some(*end) => {
@@ -79,10 +81,7 @@ pub fn fail_over(
         (Some((end, (name, answer))), _) if answer.position >= Some(end) => {
             return Some(release_for(seen, memory, name));
         }
-        (Some((end, (to, answer))), None) => {
-            let task = Task::SendWal { to: to.clone(), start: answer.position.unwrap_or_default(), end };
-            return Some(Decision::act(seen, memory.clone(), Reason::SendLastWal(to), [Step::Begin(task)]));
-        }
+        (Some((end, successor)), None) => return Some(send(seen, memory, successor, end)),
         // It is not sent to a second standby, because it may be what crashes a server.
         (_, Some(sent)) => {
             sent.failure.clone().unwrap_or_else(|| String::from("the standby that got it is gone"))
@@ -91,8 +90,40 @@ pub fn fail_over(
         (None, None) => String::from("no standby can take it"),
     };
     let leaves = must_leave || (is_lossless && restart_time > crash::MAX_RESTART_TIME);
-    (leaves && candidates::has_candidate(seen))
-        .then(|| give_up(seen, memory.clone(), Reason::WithoutLastWal(why)))
+    (leaves && candidates::has_candidate(seen)).then(|| {
+        last_attempt(seen, memory, control)
+            .unwrap_or_else(|| give_up(seen, memory.clone(), Reason::WithoutLastWal(why)))
+    })
+}
+
+fn send(seen: &Observation, memory: &Memory, (to, answer): (NodeName, &PeerAnswer), end: Lsn) -> Decision {
+    let task = Task::SendWal { to: to.clone(), start: answer.position.unwrap_or_default(), end };
+    Decision::act(seen, memory.clone(), Reason::SendLastWal(to), [Step::Begin(task)])
+}
+
+/// Returns what a stopped primary does before it releases the lease although no standby has all of its WAL. With
+/// asynchronous replication that loses commits, so it sends the WAL, or waits for a standby that is late.
+pub fn last_attempt(seen: &Observation, memory: &Memory, control: &ControlData) -> Option<Decision> {
+    let is_needed = primary::mode(seen) == SynchronousMode::Off && !control.ran_as_standby();
+    let is_possible = memory.leader.sent_wal.is_none() && seen.store.reachable;
+    let end = control.required_position().filter(|_| is_needed && is_possible)?;
+    if let Some(successor) = successor(seen, control.wal_end_timeline(), end) {
+        return (successor.1.position < Some(end)).then(|| send(seen, memory, successor, end));
+    }
+    let view = seen.view();
+    // A server that has missed one status query has the state `unknown`.
+    let is_late = |name: &NodeName| match candidates::obstacle_of_peer(seen, &view, name, true) {
+        Some(Obstacle::NotRunning(state)) => state == "unknown",
+        Some(obstacle) => matches!(obstacle, Obstacle::NotAsked | Obstacle::Unreachable),
+        None => !peers::answered_recently(seen, name),
+    };
+    let mut others = view.members.iter().filter(|(name, member)| **name != seen.me.name && !member.shutdown);
+    let waits = seen.now < peers::stopped_at(seen) + LAST_WAL_TIMEOUT
+        && others.any(|(name, member)| member.api_url.is_some() && is_late(name));
+    waits.then(|| {
+        Decision::act(seen, memory.clone(), Reason::WaitForCandidate, peers::ask_again(seen, POLL_INTERVAL))
+            .wake_by(seen.now + POLL_INTERVAL)
+    })
 }
 
 /// Returns what comes before a restart in place, if anything. Crash recovery ends in silence where the WAL is
@@ -102,7 +133,7 @@ pub fn compare_before_restart(seen: &Observation, memory: &Memory) -> Option<Dec
     let (view, since) = (seen.view(), peers::stopped_at(seen));
     let unasked = peers::without_recent_answer(seen, &view, since);
     let is_reading = seen.postgres.is_reading_wal;
-    let until = since + if is_reading { PATIENT_READ_TIMEOUT } else { READ_TIMEOUT };
+    let until = since + if is_reading { LAST_WAL_TIMEOUT } else { READ_TIMEOUT };
     let member = match old_copy::compare(seen, &view, since) {
         WalComparison::Incomplete(Obstacle::OldCopy { member, .. }) if is_reading && seen.now < until => {
             member

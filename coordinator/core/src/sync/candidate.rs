@@ -15,7 +15,7 @@ use crate::postgres::{ControlData, DataDirState, ProcessState};
 use crate::step::Step;
 use crate::sync::primary;
 use crate::tags::is_true;
-use crate::timeline;
+use crate::{peers, timeline};
 
 /// Returns the sync record if it restricts who may lead: a synchronous mode is on and a leader has
 /// written it. An old record from a store restore does not restrict the node that led last.
@@ -53,10 +53,20 @@ pub fn loss_accepted(view: &ClusterView, name: &str) -> bool {
     view.failover.as_ref().is_some_and(|failover| asked(&failover.value))
 }
 
-/// Returns an obstacle if the sync record does not allow this member to lead.
+/// Returns an obstacle if the sync record does not allow this member to lead, or if the member cannot replay the
+/// commits that the record counts on.
 #[must_use]
 pub fn membership_obstacle(seen: &Observation, view: &ClusterView, name: &NodeName) -> Option<Obstacle> {
-    let record = sync_record(seen, view)?;
+    let record = sync_record(seen, view).filter(|_| !loss_accepted(view, name.as_str()))?;
+    let is_damaged = match *name == seen.me.name {
+        true => seen.standby().is_some_and(|(_, standby)| standby.wal_damaged),
+        false => {
+            peers::answered_recently(seen, name) && answer(seen, name).is_some_and(|it| it.replay.wal_damaged)
+        }
+    };
+    if is_damaged {
+        return Some(Obstacle::DamagedWal);
+    }
     // A former leader is a standby in the record. It leads again only by a promotion, which needs votes.
     // With restored data, it lacks commits that the record counts on.
     let is_listed =
@@ -64,8 +74,7 @@ pub fn membership_obstacle(seen: &Observation, view: &ClusterView, name: &NodeNa
             true => is_leader_in_record(record, name.as_str()),
             false => is_in_record(record, name.as_str()),
         };
-    let is_allowed = is_listed || loss_accepted(view, name.as_str());
-    (!is_allowed).then(|| Obstacle::NotSynchronous { leader: record.leader.clone().unwrap_or_default() })
+    (!is_listed).then(|| Obstacle::NotSynchronous { leader: record.leader.clone().unwrap_or_default() })
 }
 
 /// True if the local server is a primary, or would start as one. In a pause the operator may have promoted it.
@@ -143,7 +152,7 @@ pub fn has_led(seen: &Observation, view: &ClusterView, name: &NodeName) -> bool 
     sync_record(seen, view).is_some_and(|record| is_leader_in_record(record, name.as_str()))
 }
 
-/// True if this member is the last leader, and has less of its own WAL than the local standby has replayed,
+/// True if this member is the last leader, and has less of its own WAL than a standby has replayed,
 /// or than it has published. Its vote then proves nothing.
 #[must_use]
 pub fn is_old_copy(seen: &Observation, view: &ClusterView, name: &NodeName) -> bool {
@@ -154,7 +163,10 @@ pub fn is_old_copy(seen: &Observation, view: &ClusterView, name: &NodeName) -> b
     let reserved = timeline::highest_in_view(view, seen.lease.map(|held| held.epoch));
     let is_its_wal = has_led(seen, view, name) && running.timeline >= reserved;
     let theirs = answer.timeline.zip(answer.position).filter(|_| !answer.replay.has_more_wal);
-    let replayed = is_its_wal.then_some((running.timeline, standby.replayed));
+    let others = seen.peers.keys().filter_map(|other| self::answer(seen, other));
+    let others = others.filter(|other| other.timeline == Some(running.timeline));
+    let replayed = others.filter_map(|other| other.replayed).fold(standby.replayed, Ord::max);
+    let replayed = is_its_wal.then_some((running.timeline, replayed));
     let written = replayed.max(published_by(view, name).map(|wal| (wal.timeline, wal.lsn)));
     theirs.is_some() && theirs < written
 }

@@ -34,6 +34,7 @@ impl Instance {
         let mut status = session.status().await?;
         ensure!(status.in_recovery, "it was promoted");
         self.wal.timeline.correct(&settings.paths.wal(), &mut status).await;
+        self.keep_confirmed_position(settings, &mut status);
         status.standby.receiver = None;
         Ok(status)
     }

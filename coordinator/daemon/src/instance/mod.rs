@@ -9,6 +9,7 @@ mod standby_timeline;
 use std::sync::Arc;
 use std::time::Duration;
 
+use matriarch_config::SynchronousMode;
 use matriarch_core::{ProcessState, Upstream};
 use matriarch_dcs::{Lsn, Moment, Timeline};
 use matriarch_postgres::connection_test::{self, ConnectionTest};
@@ -23,6 +24,7 @@ use matriarch_postgres::{controldata, process, start_stop};
 use crate::instance::blocked::BlockedProcesses;
 use crate::instance::data_dir::DataDirReader;
 use crate::instance::standby_timeline::StandbyTimeline;
+use crate::jobs::damaged_wal::DamagedWal;
 use crate::lease::error_chain;
 use crate::log::RateLimit;
 use crate::settings::Settings;
@@ -70,6 +72,8 @@ pub struct Instance {
     ending: ServerEnding,
     /// How far the server has written or replayed its WAL.
     wal: WalProgress,
+    /// WAL that this standby has confirmed, but cannot replay. It is kept over restarts of Postgres.
+    pub damaged_wal: Option<DamagedWal>,
     control: Option<ControlFile>,
     /// The upstream server in the configuration files.
     upstream: Option<Option<Upstream>>,
@@ -275,6 +279,7 @@ impl Instance {
         *self = Self {
             ending: ServerEnding { crashed, down, ..ServerEnding::default() },
             wal: WalProgress { last_flush, rate: self.wal.rate, ..WalProgress::default() },
+            damaged_wal: self.damaged_wal.take(),
             disk,
             log_limit,
             ..Self::default()
@@ -316,6 +321,11 @@ impl Instance {
     /// The last status, with its time.
     pub fn last_status(&self) -> Option<&(Moment, ServerStatus)> {
         self.status.as_ref()
+    }
+
+    /// The last status of this postmaster, even if it does not answer now.
+    pub fn known_status(&self) -> Option<&ServerStatus> {
+        self.status.as_ref().map(|(_, status)| status).or(self.known.as_ref())
     }
 
     /// The state of the processes.
@@ -387,6 +397,22 @@ impl Instance {
     pub fn may_have_more_wal(&self) -> bool {
         (!self.wal.drained || self.wal.timeline.is_unknown)
             && self.status.as_ref().is_some_and(|(_, server_status)| server_status.in_recovery)
+    }
+
+    /// Returns the timeline of this standby, unless its WAL is known to be damaged.
+    pub fn unchecked_timeline(&self) -> Option<Timeline> {
+        self.damaged_wal.is_none().then_some(self.wal.timeline.highest)
+    }
+
+    /// Lets a standby with damaged WAL vote with the position that it has confirmed, until it has replayed that.
+    /// Postgres forgets it in a restart, and a member that lacks those commits could then be elected.
+    fn keep_confirmed_position(&mut self, settings: &Settings, status: &mut ServerStatus) {
+        let votes = status.in_recovery && settings.cluster.synchronous.mode != SynchronousMode::Off;
+        let replayed = (status.timeline, status.standby.replayed);
+        self.damaged_wal.take_if(|damage| !votes || replayed >= (damage.timeline, damage.end));
+        if let Some(damage) = &self.damaged_wal {
+            status.standby.received = status.standby.received.max(damage.end);
+        }
     }
 
     /// Returns the segment without which this standby cannot go on to the next timeline.
@@ -497,6 +523,7 @@ impl Instance {
         }
         self.health.last_asked = now;
         self.wal.timeline.correct(&settings.paths.wal(), &mut server_status).await;
+        self.keep_confirmed_position(settings, &mut server_status);
         let streams = server_status.standby.is_streaming();
         let is_blocked = self
             .wal

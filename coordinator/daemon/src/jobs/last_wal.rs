@@ -1,4 +1,4 @@
-//! Sends the last WAL of a crashed primary to a standby. `node/last_wal.rs` receives it
+//! Sends the last WAL of a stopped primary to a standby. `node/last_wal.rs` receives it
 //! (docs/src/decisions/0153-last-wal.md).
 
 use std::time::Duration;
@@ -6,12 +6,13 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use matriarch_api::command::peers::LastWalBody;
 use matriarch_api::sealing::SealingKey;
-use matriarch_config::NodeName;
+use matriarch_config::{NodeName, SynchronousMode};
+use matriarch_core::LAST_WAL_TIMEOUT;
 use matriarch_dcs::{ClusterView, Lsn, Moment, SystemId, Timeline};
 use matriarch_os::url::call_url;
-use matriarch_postgres::controldata::ControlFile;
+use matriarch_postgres::controldata::{ControlFile, DbState};
 use matriarch_postgres::last_wal::WalFiles;
-use matriarch_postgres::{controldata, run_blocking};
+use matriarch_postgres::{controldata, run_blocking, waldump};
 use serde_json::json;
 
 use crate::jobs::{JobContext, JobEffect};
@@ -51,14 +52,17 @@ pub fn binding(system_id: SystemId, to: &NodeName, body: &LastWalBody) -> String
 pub async fn send(context: &JobContext, to: &NodeName, start: Lsn, end: Lsn) -> anyhow::Result<JobEffect> {
     let paths = &context.settings.paths;
     let control = controldata::read(paths).await?.on_last_timeline();
-    let files = WalFiles::new(paths, &control, control.timeline);
+    // After a clean stop, only the start of the last record is known.
+    let is_clean = control.state == DbState::ShutDown;
+    let end = if is_clean { waldump::end_of_checkpoint(paths, &control).await? } else { end };
+    let (files, timeout) = (WalFiles::new(paths, &control, control.timeline), stall_timeout(context));
     if let Some(damage) = files.find_damage(start, end).await? {
         bail!("it is damaged: {damage}");
     }
     let mut at = start;
     while at < end {
         let (files, until) = (files.clone(), files.piece_end(at, end.min(Lsn(at.0 + PIECE_SIZE))));
-        let read = tokio::time::timeout(STALL_TIMEOUT, run_blocking(move || files.read(at, until)));
+        let read = tokio::time::timeout(timeout, run_blocking(move || files.read(at, until)));
         let bytes = read.await.context("the disk does not answer")?.context("it cannot be read")?;
         send_piece(context, &control, to, (at, end), bytes).await?;
         at = until;
@@ -73,9 +77,15 @@ pub async fn send(context: &JobContext, to: &NodeName, start: Lsn, end: Lsn) -> 
         if replayed > advanced.0 {
             advanced = (replayed, Moment::now());
         }
-        ensure!(Moment::now().since(advanced.1) < STALL_TIMEOUT, "the replay on {to} is stuck at {replayed}");
+        ensure!(Moment::now().since(advanced.1) < timeout, "the replay on {to} is stuck at {replayed}");
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Returns how long one step may take. Without a synchronous standby, giving up may lose commits.
+fn stall_timeout(context: &JobContext) -> Duration {
+    let is_lossless = context.settings.cluster.synchronous.mode != SynchronousMode::Off;
+    if is_lossless { STALL_TIMEOUT } else { LAST_WAL_TIMEOUT }
 }
 
 /// Sends one piece. Returns how far the standby has replayed.
@@ -98,7 +108,7 @@ async fn send_piece(
     };
     let sealed = key(&context.settings, &context.view)?.seal(&binding(control.system_id, to, &body), bytes);
     body.sealed = sealed.context("the system provides no random numbers")?;
-    let answer = context.client.ask("POST", &url, Some(&json!(body)), STALL_TIMEOUT).await?;
+    let answer = context.client.ask("POST", &url, Some(&json!(body)), stall_timeout(context)).await?;
     ensure!(answer.code == 200, "{to} did not accept it: {} {}", answer.code, answer.text());
     let replayed = answer.headers.get("lsn").and_then(|lsn| lsn.to_str().ok()?.parse().ok());
     Ok(Lsn(replayed.unwrap_or_default()))

@@ -4,6 +4,7 @@
 pub mod archive;
 mod before_handover;
 mod bootstrap;
+pub(crate) mod damaged_wal;
 mod dropped_wal;
 mod evidence;
 mod initdb_clone;
@@ -58,6 +59,9 @@ pub struct JobContext {
     pub progress: watch::Sender<CloneProgress>,
     /// True if the last promotion of this server failed.
     pub has_promotion_failed: bool,
+    /// The timeline of the WAL that a promotion must check. `None` if its damage is known: a promotion is then only
+    /// decided if the loss is accepted.
+    pub unchecked_timeline: Option<matriarch_dcs::Timeline>,
     /// The PgBouncers in front of the cluster.
     pub pgbouncers: PgBouncers,
     /// True if an operator asked for this stop or restart, so it may be refused.

@@ -18,8 +18,8 @@ use matriarch_postgres::{
 };
 
 use crate::jobs::{
-    JobContext, JobEffect, archive, before_handover, last_wal, point_in_time, skip_restore_command,
-    wal_senders,
+    JobContext, JobEffect, archive, before_handover, damaged_wal, last_wal, point_in_time,
+    skip_restore_command, wal_senders,
 };
 
 /// Time limit for killing all processes of the instance.
@@ -318,6 +318,11 @@ pub async fn promote(context: &JobContext, epoch: Epoch, above: Timeline) -> any
             PostgresSession::open(&settings.local(), SessionTimeouts::default()).await?.status().await?
         }
     };
+    if let Some(timeline) = context.unchecked_timeline.map(|known| known.max(status.timeline))
+        && let Some(damage) = damaged_wal::find(&settings.paths, session, &status, timeline).await
+    {
+        return Err(damage.into());
+    }
     let begun = Promotion { from: status.timeline, at: status.standby.replayed..=status.position() };
     let paths = settings.paths.clone();
     run_blocking(move || {

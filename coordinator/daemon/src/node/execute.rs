@@ -16,6 +16,7 @@ use matriarch_postgres::{conninfo, replication, run_blocking, slots};
 use serde_json::json;
 
 use crate::jobs::archive::standby_conf;
+use crate::jobs::damaged_wal::DamagedWal;
 use crate::jobs::{FinishedJob, JobContext, JobEffect};
 use crate::node::{Node, timeline_history};
 use crate::settings::source;
@@ -266,6 +267,7 @@ impl Node {
                 .memory
                 .last_failure(|task| matches!(task, Task::Promote { .. }))
                 .is_some(),
+            unchecked_timeline: self.postgres.instance.unchecked_timeline(),
             pgbouncers: self.pgbouncers.clone(),
             refusable: false,
             missing_segment: self.postgres.instance.missing_segment(),
@@ -552,13 +554,17 @@ pub fn apply_job_result(node: &mut Node, done: &FinishedJob) {
         Ok(JobEffect::Stopped) => node.postgres.instance.note_end(true),
         Ok(JobEffect::DataReplaced) => {
             node.postgres.received_wal = None;
+            node.postgres.instance.damaged_wal = None;
             node.postgres.instance.note_end(true);
             node.background.quarantine_worker.start_round_now();
         }
         // These tasks do not affect the server.
         Err(_) if matches!(done.task, Task::Checkpoint | Task::SendWal { .. }) => {}
         // The state is unknown: observe it again.
-        Err(_) => {
+        Err(error) => {
+            if let Some(damage) = error.downcast_ref::<DamagedWal>() {
+                node.postgres.instance.damaged_wal = Some(damage.clone());
+            }
             node.postgres.instance.note_failed_job();
             node.postgres.wal_end.forget();
         }

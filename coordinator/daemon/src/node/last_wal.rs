@@ -37,7 +37,8 @@ impl Node {
             view.leader.as_ref().is_some_and(|key| key.epoch == body.epoch),
             "that leader is not the current one"
         );
-        let standby = instance.last_status().map(|(_, status)| status).filter(|status| status.in_recovery);
+        // On a loaded host, Postgres may miss a status query.
+        let standby = instance.known_status().filter(|status| status.in_recovery);
         let (status, postmaster) = standby.zip(instance.postmaster()).context("no standby runs here")?;
         let (timeline, start, end) = (Timeline(body.timeline), Lsn(body.start), Lsn(body.end));
         ensure!(status.timeline == timeline, "this standby is on timeline {}", status.timeline);

@@ -51,6 +51,9 @@ impl Node {
             running.progress.no_client_since = no_client_since;
             running.settings_too_low = self.are_settings_too_low().await;
             running.stuck_before = self.postgres.stuck_before();
+            if let Some(standby) = &mut running.standby {
+                standby.wal_damaged = self.postgres.instance.damaged_wal.is_some();
+            }
         }
         let timeline = match (&postgres.running, &data) {
             (Some(running), _) => running.timeline,
@@ -381,6 +384,7 @@ fn running(at: Moment, server_status: &ServerStatus, commit: Option<&str>) -> Ru
         streaming: server_status.standby.is_streaming(),
         paused: server_status.standby.replay_paused,
         delayed: server_status.standby.replay_delayed,
+        wal_damaged: false,
     });
     let checkpointer = server_status.activity.idle_checkpointer.and_then(Scheduling::read);
     RunningPostgres {

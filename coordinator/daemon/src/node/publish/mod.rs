@@ -438,7 +438,11 @@ impl Node {
         let delayed = instance
             .last_status()
             .is_some_and(|(_, status)| status.in_recovery && status.standby.replay_delayed);
-        PeerReplay { delayed, has_more_wal: instance.may_have_more_wal() }
+        PeerReplay {
+            delayed,
+            has_more_wal: instance.may_have_more_wal(),
+            wal_damaged: instance.damaged_wal.is_some(),
+        }
     }
 
     /// Writes the leader's position and slots. Replicas calculate their lag from it.

@@ -1,0 +1,68 @@
+//! Keeps a standby with damaged WAL from a promotion. Postgres reports and confirms WAL without checking it, and a
+//! promotion ends at the first invalid record, without an error (docs/src/decisions/0153-last-wal.md).
+
+use std::time::Duration;
+
+use matriarch_dcs::{Lsn, Moment, Timeline};
+use matriarch_postgres::last_wal::WalFiles;
+use matriarch_postgres::status_query::ServerStatus;
+use matriarch_postgres::{Paths, PostgresSession, controldata, waldump};
+
+/// Replay usually reaches the end within this time. That is cheaper than `pg_waldump`, and the promotion needs it too.
+const USUAL_REPLAY_TIME: Duration = Duration::from_millis(200);
+/// Time without progress after which replay is taken to have stopped at the damage.
+const STALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// Pause between two looks at the replay.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// WAL that a standby has received, but cannot replay.
+#[derive(Debug, Clone, thiserror::Error)]
+#[error("the received WAL is damaged before {end}, so the promotion would lose commits: {cause}")]
+pub struct DamagedWal {
+    /// Its timeline.
+    pub timeline: Timeline,
+    /// The end of the last record that was received.
+    pub end: Lsn,
+    /// The error of `pg_waldump`.
+    cause: String,
+}
+
+/// Checks the WAL that this standby has not replayed yet. `None` if it is intact, or cannot be checked.
+pub(super) async fn find(
+    paths: &Paths,
+    session: &PostgresSession,
+    status: &ServerStatus,
+    timeline: Timeline,
+) -> Option<DamagedWal> {
+    let (mut replayed, mut end) = (status.standby.replayed, status.position());
+    if replayed >= end {
+        return None;
+    }
+    let control = controldata::ControlFile { timeline, ..controldata::read(paths).await.ok()? };
+    // A stream ends with a record or with a page. A record that is cut off there was not confirmed.
+    if end.0.is_multiple_of(control.wal_block_size) {
+        end = waldump::complete_until(paths, &control, end).await?;
+    }
+    replayed = watch_replay(session, replayed, end, USUAL_REPLAY_TIME).await?;
+    let files = WalFiles::new(paths, &control, timeline);
+    loop {
+        let cause = files.find_damage(replayed, end).await.ok()??;
+        // Postgres has the last word: it may be past the damage, or find a good copy in the archive.
+        let before = replayed;
+        replayed = watch_replay(session, before, end, STALL_TIMEOUT).await?;
+        if replayed == before {
+            return Some(DamagedWal { timeline, end, cause });
+        }
+    }
+}
+
+/// Returns the replayed position after this time, or `None` as soon as it is `end`.
+async fn watch_replay(session: &PostgresSession, mut replayed: Lsn, end: Lsn, time: Duration) -> Option<Lsn> {
+    let began = Moment::now();
+    while replayed < end && Moment::now().since(began) < time {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let rows = session.simple("SELECT pg_catalog.pg_last_wal_replay_lsn()").await.unwrap_or_default();
+        replayed = rows.iter().flatten().flatten().find_map(|lsn| lsn.parse().ok()).unwrap_or(replayed);
+    }
+    (replayed < end).then_some(replayed)
+}
