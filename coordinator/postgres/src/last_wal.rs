@@ -44,8 +44,8 @@ impl WalFiles {
         let before = Lsn(own.0.saturating_sub(self.segment_size));
         let is_early = start.0 - own.0 < self.segment_size / 16;
         let from = if is_early && self.segment(before).exists() { before } else { own };
-        let arguments = ["--quiet".to_owned(), format!("--start={from}"), format!("--end={end}")];
-        let output = waldump(&self.paths, self.timeline).args(arguments).run(READ_TIMEOUT).await?;
+        let program = waldump(&self.paths, "--quiet", self.timeline, self.segment_size, (from, Some(end)));
+        let output = program.run(READ_TIMEOUT).await?;
         Ok((output.code != Some(0)).then(|| output.tail()))
     }
 
@@ -101,8 +101,8 @@ impl WalFiles {
         if !self.segment(at).exists() {
             return Ok(false);
         }
-        let arguments = ["--limit=1".to_owned(), format!("--start={at}")];
-        Ok(waldump(&self.paths, self.timeline).args(arguments).run(READ_TIMEOUT).await?.code == Some(0))
+        let program = waldump(&self.paths, "--limit=1", self.timeline, self.segment_size, (at, None));
+        Ok(program.run(READ_TIMEOUT).await?.code == Some(0))
     }
 
     /// Overwrites the WAL from `start` to `end` with zeros. The server must be stopped.

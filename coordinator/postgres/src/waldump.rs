@@ -35,10 +35,10 @@ pub enum WaldumpError {
 /// depends on the version, so ask `pg_waldump` for two records: its error shows where the second
 /// would begin.
 pub async fn end_of_checkpoint(paths: &Paths, control: &ControlFile) -> Result<Lsn, WaldumpError> {
-    let output = waldump(paths, control.timeline)
-        .args(["-n".to_owned(), "2".to_owned(), "-s".to_owned(), control.checkpoint.to_string()])
-        .run(READ_TIMEOUT)
-        .await?;
+    let output =
+        waldump(paths, "--limit=2", control.timeline, control.wal_segment_size, (control.checkpoint, None))
+            .run(READ_TIMEOUT)
+            .await?;
     let (records, errors) = (output.text(), output.errors());
     read_end(&records, &errors, control.checkpoint)
         .ok_or_else(|| WaldumpError::End { at: control.checkpoint, said: format!("{records}{errors}") })
@@ -84,8 +84,7 @@ async fn end_on_timeline(
     // A write that ends with a page may end within a record.
     let written = complete_until(paths, control, written).await.unwrap_or(written);
     let from = start_of_tail(control, written);
-    let output = waldump(paths, control.timeline)
-        .args(["--quiet".to_owned(), format!("--start={from}"), format!("--end={last}")])
+    let output = waldump(paths, "--quiet", control.timeline, control.wal_segment_size, (from, Some(last)))
         .run(READ_TIMEOUT)
         .await?;
     if output.code == Some(0) {
@@ -131,8 +130,8 @@ pub async fn damage_before_tail(paths: &Paths, control: &ControlFile, written: L
         ranges.push((last.timeline, last.redo, Lsn(tail.0 + size)));
     }
     for (timeline, start, end) in ranges.into_iter().filter(|(_, start, end)| start < end) {
-        let range = ["--quiet".to_owned(), format!("--start={start}"), format!("--end={end}")];
-        let output = waldump(paths, timeline).args(range).run(READ_TIMEOUT).await.ok()?;
+        let output =
+            waldump(paths, "--quiet", timeline, size, (start, Some(end))).run(READ_TIMEOUT).await.ok()?;
         if output.code.is_some_and(|code| code != 0) {
             return Some(output.errors().trim().to_owned());
         }
@@ -199,8 +198,8 @@ async fn end_of_record(
     control: &ControlFile,
     start: Lsn,
 ) -> Result<Option<Lsn>, WaldumpError> {
-    let arguments = ["--limit=1".to_owned(), format!("--start={start}")];
-    let record = waldump(paths, control.timeline).args(arguments).run(READ_TIMEOUT).await?.text();
+    let program = waldump(paths, "--limit=1", control.timeline, control.wal_segment_size, (start, None));
+    let record = program.run(READ_TIMEOUT).await?.text();
     let end = record_length(&record)
         .map(|length| add_length(start, length, control.wal_block_size, control.wal_segment_size));
     let is_switch = record.contains("rmgr: XLOG ") && record.contains("desc: SWITCH");
@@ -228,9 +227,12 @@ fn add_length(start: Lsn, mut length: u64, page_size: u64, segment_size: u64) ->
 
 /// Returns the end of the last segment that follows the redo point without a gap.
 pub fn end_of_segments(paths: &Paths, control: &ControlFile) -> Option<Lsn> {
-    let size = control.wal_segment_size.max(1);
-    let exists = |number: &u64| paths.wal().join(segment_name(control.timeline, *number, size)).exists();
-    let last = (control.redo.0 / size..).take_while(exists).last()?;
+    end_of_files(paths, control.timeline, control.wal_segment_size, control.redo)
+}
+
+fn end_of_files(paths: &Paths, timeline: Timeline, size: u64, start: Lsn) -> Option<Lsn> {
+    let exists = |number: &u64| paths.wal().join(segment_name(timeline, *number, size)).exists();
+    let last = (start.0 / size.max(1)..).take_while(exists).last()?;
     Some(Lsn((last + 1) * size))
 }
 
@@ -254,12 +256,25 @@ pub fn read_unwritten(errors: &str) -> Option<Lsn> {
     position.split([':', '\n']).next()?.trim().parse().ok()
 }
 
-/// Prepares `pg_waldump` for one timeline of the local WAL.
-pub fn waldump(paths: &Paths, timeline: Timeline) -> Program {
+/// Prepares `pg_waldump` for one timeline of the local WAL, from `start` to `end` or to the last segment. `size` is
+/// that of a segment, in bytes.
+///
+/// The first segment is named, because otherwise `pg_waldump` takes that size from any file, and fails on one that
+/// Postgres has preallocated (findings/pg_waldump-preallocated-segment.sh).
+pub(crate) fn waldump(
+    paths: &Paths,
+    option: &str,
+    timeline: Timeline,
+    size: u64,
+    (start, end): (Lsn, Option<Lsn>),
+) -> Program {
+    let name = |at: u64| segment_name(timeline, at / size.max(1), size);
+    let end = end.or_else(|| end_of_files(paths, timeline, size, start)).unwrap_or(start);
     Program::new(paths.program("pg_waldump"))
-        .arg("-p")
+        .args([option, "-p"])
         .arg(paths.wal())
-        .args(["-t".to_owned(), timeline.to_string()])
+        .args([format!("--start={start}"), format!("--end={end}")])
+        .args([name(start.0), name(end.0.saturating_sub(1))])
         .in_c_locale()
 }
 
