@@ -15,12 +15,16 @@ fn strict(postgresql: &Value) -> Spec {
     Spec::matriarch(3).dcs(&json!({"synchronous_mode_strict": true, "postgresql": postgresql}))
 }
 
-/// Kills the leader when both standbys may lead, and waits for a commit on the next one.
-async fn commits_after_failover(cluster: &Cluster, leader: &ClusterNode) {
+async fn wait_for_quorum(cluster: &Cluster, leader: &ClusterNode) {
     let are_listed = async || {
         Ok((leader.get("/cluster").await?.body.matches("quorum_standby").count() == 2).then_some(()))
     };
     cluster.explain(until(TIMEOUT, "both standbys in the quorum", are_listed).await).unwrap();
+}
+
+/// Kills the leader when both standbys may lead, and waits for a commit on the next one.
+async fn commits_after_failover(cluster: &Cluster, leader: &ClusterNode) {
+    wait_for_quorum(cluster, leader).await;
     leader.kill();
     let next = cluster.explain(cluster.wait_leader(&[&leader.name], TIMEOUT).await).unwrap();
     let session = SqlSession::open(next.postgres, TIMEOUT).await.unwrap();
@@ -87,5 +91,15 @@ async fn a_stopped_startup_process_holds_up_no_failover() {
     for standby in standbys {
         suspend(standby, "startup").await;
     }
+    commits_after_failover(cluster, leader).await;
+}
+
+#[tokio::test]
+async fn a_stopped_wal_receiver_holds_up_no_failover() {
+    let faulted = start(strict(&json!({})), "quorum").await;
+    let cluster = &faulted.cluster;
+    let (leader, standbys) = cluster.roles().await.unwrap();
+    wait_for_quorum(cluster, leader).await;
+    suspend(standbys[0], "walreceiver").await;
     commits_after_failover(cluster, leader).await;
 }

@@ -210,7 +210,33 @@ async fn a_standby_with_damaged_wal_votes_but_does_not_lead() {
     cluster.explain(until(TIMEOUT, "the end of the damage", is_cured).await).unwrap();
 }
 
-/// Replication is asynchronous, and the standby has no stream when the leader stops.
+/// Adds empty segments, as a checkpoint does, until one is listed first (findings/pg_waldump-preallocated-segment.sh).
+fn preallocate_segments(node: &ClusterNode) {
+    let wal = node.data().join("pg_wal");
+    for name in (0..256).map(|number| format!("0000000100000001{number:08X}")) {
+        File::create(wal.join(&name)).unwrap().set_len(16 << 20).unwrap();
+        let mut names = wal.read_dir().unwrap().map(|entry| entry.unwrap().file_name());
+        if names.find(|name| name.len() == 24).is_some_and(|first| first == *name) {
+            return;
+        }
+    }
+}
+
+/// Postgres would wait for the standbys for `wal_sender_timeout`.
+#[tokio::test]
+async fn a_leader_that_stops_does_not_wait_for_a_stalled_stream() {
+    let patient = json!({"postgresql": {"pg_ctl_timeout": 600, "parameters": {"wal_sender_timeout": 0}}});
+    let faulted = start(Spec::matriarch(2).local(&patient), "off").await;
+    let cluster = &faulted.cluster;
+    let (leader, standbys) = cluster.roles().await.unwrap();
+    suspend(standbys[0], "walreceiver").await;
+    leader.sql("create table unsent as select generate_series(1, 1000)").await.unwrap();
+    leader.signal(Signal::TERM);
+    let next = cluster.explain(cluster.wait_leader(&[&leader.name], TIMEOUT).await).unwrap();
+    assert_eq!(cluster.explain(next.cell("select count(*) from unsent").await).unwrap(), "1000");
+}
+
+/// Replication is asynchronous, and the paused standby has no stream when the leader stops.
 #[tokio::test]
 async fn a_leader_that_stops_sends_the_wal_that_no_standby_has() {
     for is_clean in [true, false] {
@@ -222,6 +248,8 @@ async fn a_leader_that_stops_sends_the_wal_that_no_standby_has() {
         let senders = "select count(pg_terminate_backend(pid)) from pg_stat_replication";
         cluster.wait_answer(leader, senders, "0", TIMEOUT).await.unwrap();
         leader.sql("create table unsent as select generate_series(1, 1000)").await.unwrap();
+        preallocate_segments(leader);
+        standbys[0].sql("select pg_wal_replay_pause()").await.unwrap();
         if is_clean {
             leader.signal(Signal::TERM);
         } else {

@@ -182,6 +182,13 @@ impl Postmaster {
         })
     }
 
+    /// Asks a child to exit, even if a signal has stopped it. Returns true if the request was sent.
+    pub fn terminate_child(&self, pid: u32) -> bool {
+        let is_sent = self.signal_child(pid, Signal::TERM);
+        self.signal_child(pid, Signal::CONT);
+        is_sent
+    }
+
     /// Opens a process that was started or found as the postmaster.
     pub(super) fn open(pid: u32) -> io::Result<Self> {
         let (pidfd, stat_file) = (Pidfd::open(pid)?, fs::File::open(format!("/proc/{pid}/stat"))?);

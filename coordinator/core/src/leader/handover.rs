@@ -137,7 +137,7 @@ pub fn while_stopping(seen: &Observation, memory: &Memory, job: &Job) -> Option<
         Some(to) => {
             step_down::release(seen, memory.clone(), Reason::HandOverLease { to }, Some(control.checkpoint))
         }
-        None if is_switchover_stuck(seen, memory, job) => {
+        None if is_stuck(seen, memory, job, control) => {
             let steps = [Step::Cancel, Step::Begin(Task::KillRemnants)];
             Decision::act(seen, memory.clone(), Reason::WaitForCandidate, steps)
         }
@@ -149,10 +149,11 @@ pub fn while_stopping(seen: &Observation, memory: &Memory, job: &Job) -> Option<
     })
 }
 
-/// True if the shutdown for a switchover waits for a standby that takes nothing. Postgres would wait for
-/// `wal_sender_timeout`, and it cannot start here again before its last process has ended.
-fn is_switchover_stuck(seen: &Observation, memory: &Memory, job: &Job) -> bool {
-    matches!(memory.intent, Some(StopIntent::HandOver { revision: Some(_), .. }))
+/// True if the shutdown waits for a standby that takes nothing, as Postgres does for `wal_sender_timeout`. When its
+/// last process has ended, a switchover can be abandoned, and any other handover can send the WAL itself.
+fn is_stuck(seen: &Observation, memory: &Memory, job: &Job, control: &ControlData) -> bool {
+    matches!(memory.intent, Some(StopIntent::HandOver { revision, .. })
+        if revision.is_some() || last_wal::last_resort(seen, control).is_some())
         && job.task != Task::KillRemnants
         && seen.postgres.waits_for_standbys
         && seen
@@ -188,7 +189,9 @@ fn without_confirmation(
 ) -> Decision {
     match revision {
         None => last_wal::last_attempt(seen, &memory, control).unwrap_or_else(|| {
-            step_down::release(seen, memory, reason_without_request(seen), Some(control.checkpoint))
+            let failure = memory.leader.sent_wal.as_ref().and_then(|sent| sent.failure.clone());
+            let because = failure.map_or_else(|| reason_without_request(seen), Reason::WithoutLastWal);
+            step_down::release(seen, memory, because, Some(control.checkpoint))
         }),
         Some(revision) => abandon(seen, memory, revision, "no candidate has the last checkpoint"),
     }

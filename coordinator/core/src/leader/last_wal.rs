@@ -101,16 +101,19 @@ fn send(seen: &Observation, memory: &Memory, (to, answer): (NodeName, &PeerAnswe
     Decision::act(seen, memory.clone(), Reason::SendLastWal(to), [Step::Begin(task)])
 }
 
-/// Returns what a stopped primary does before it releases the lease although no standby has all of its WAL. With
-/// asynchronous replication that loses commits, so it sends the WAL, or waits for a standby that is late.
+/// Returns what a stopped primary does before it releases the lease although no standby has all of its WAL. Without a
+/// synchronous standby only this WAL has the last commits, so it sends the WAL, or waits for a standby that is late.
 pub fn last_attempt(seen: &Observation, memory: &Memory, control: &ControlData) -> Option<Decision> {
-    let is_needed = primary::mode(seen) == SynchronousMode::Off && !control.ran_as_standby();
-    let is_possible = memory.leader.sent_wal.is_none() && seen.store.reachable;
-    let end = control.required_position().filter(|_| is_needed && is_possible)?;
-    if let Some(successor) = successor(seen, control.wal_end_timeline(), end) {
-        return (successor.1.position < Some(end)).then(|| send(seen, memory, successor, end));
-    }
     let view = seen.view();
+    let is_needed = primary::mode(seen) == SynchronousMode::Off || leads_alone(seen, &view);
+    let is_possible = !control.ran_as_standby() && seen.store.reachable;
+    let end = control.required_position().filter(|_| is_needed && is_possible)?;
+    match last_resort(seen, control) {
+        Some((name, answer)) if answer.position >= Some(end) => return Some(release_for(seen, memory, name)),
+        _ if memory.leader.sent_wal.is_some() => return None,
+        Some(successor) => return Some(send(seen, memory, successor, end)),
+        None => {}
+    }
     // A server that has missed one status query has the state `unknown`.
     let is_late = |name: &NodeName| match candidates::obstacle_of_peer(seen, &view, name, true) {
         Some(Obstacle::NotRunning(state)) => state == "unknown",
@@ -168,13 +171,27 @@ pub const fn is_failover(because: &Reason) -> bool {
 /// Returns the member that is to lead with the WAL up to `end`, and its answer. One that has it already comes
 /// first, unless its disk is full or it is delayed.
 pub fn successor(seen: &Observation, timeline: Timeline, end: Lsn) -> Option<(NodeName, &PeerAnswer)> {
+    best_member(seen, timeline, end, |answer| !answer.limits.disk_full && !answer.replay.delayed)
+}
+
+/// Returns the member for [`last_attempt`], even one that may be slow to replay the WAL.
+pub fn last_resort<'a>(seen: &'a Observation, control: &ControlData) -> Option<(NodeName, &'a PeerAnswer)> {
+    best_member(seen, control.wal_end_timeline(), control.required_position()?, |_| true)
+}
+
+fn best_member(
+    seen: &Observation,
+    timeline: Timeline,
+    end: Lsn,
+    may_receive: fn(&PeerAnswer) -> bool,
+) -> Option<(NodeName, &PeerAnswer)> {
     let mut view = ClusterView::clone(&seen.view());
     if leads_alone(seen, &view) {
         view.sync = None;
     }
     let can_take_it = |(name, answer): &(NodeName, &PeerAnswer)| {
         let missing = end.ahead_of(answer.position.unwrap_or_default());
-        let can_receive = answer.matriarch && !answer.limits.disk_full && !answer.replay.delayed;
+        let can_receive = answer.matriarch && may_receive(answer);
         peers::answered_recently(seen, name) && (missing == 0 || (can_receive && missing <= MAX_SIZE))
     };
     let successors = candidates::successors(seen, &view, timeline, end).into_iter().filter(can_take_it);

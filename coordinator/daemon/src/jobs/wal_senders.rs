@@ -7,7 +7,6 @@ use std::time::Duration;
 use matriarch_dcs::Moment;
 use matriarch_postgres::status_query::ServerStatus;
 use matriarch_postgres::{PostgresSession, Postmaster};
-use rustix::process::Signal;
 
 /// How long readers may catch up before the stop, while clients still work.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
@@ -70,7 +69,7 @@ pub(super) async fn end_remaining(
 }
 
 fn end(postmaster: &Postmaster, pid: i32, reader: &str) {
-    if postmaster.signal_child(pid.unsigned_abs(), Signal::TERM) {
+    if postmaster.terminate_child(pid.unsigned_abs()) {
         tracing::warn!(
             "ended the WAL sender of {reader}: it does not keep up, and the shutdown would wait for it"
         );

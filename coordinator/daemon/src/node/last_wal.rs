@@ -5,7 +5,7 @@ use matriarch_api::command::CommandReply;
 use matriarch_api::command::peers::LastWalBody;
 use matriarch_dcs::{Lsn, Timeline};
 use matriarch_postgres::last_wal::WalFiles;
-use matriarch_postgres::{controldata, run_blocking};
+use matriarch_postgres::{controldata, promote, run_blocking};
 use rustix::process::Signal;
 use tokio::sync::oneshot;
 
@@ -50,6 +50,9 @@ impl Node {
         let is_complete = start.0.saturating_add(bytes.len() as u64) >= end.0;
         // Replay waits for the WAL receiver, which may not notice for a minute that its server is gone.
         let receiver = status.activity.receiver.filter(|_| is_complete && replayed < end);
+        // This standby is about to be promoted, which would end a pause and these readers too.
+        let session = instance.session().filter(|_| bytes.is_empty() && replayed < end);
+        let is_paused = status.standby.replay_paused;
         if !bytes.is_empty() {
             let earlier =
                 self.postgres.received_wal.filter(|known| (known.timeline, known.end) == (timeline, end));
@@ -62,11 +65,18 @@ impl Node {
                 let files = WalFiles::new(&paths, &controldata::read(&paths).await?, timeline);
                 run_blocking(move || files.write(start, &bytes)).await.context("writing it to pg_wal")?;
             }
+            if let Some(receiver) = receiver {
+                postmaster.terminate_child(receiver);
+            }
             // `SIGHUP` ends the pause of `wal_retrieve_retry_interval`.
-            for (pid, signal) in
-                [receiver.zip(Some(Signal::TERM)), startup.zip(Some(Signal::HUP))].into_iter().flatten()
-            {
-                postmaster.signal_child(pid, signal);
+            if let Some(startup) = startup {
+                postmaster.signal_child(startup, Signal::HUP);
+            }
+            match session {
+                // After an error, the next request tries again.
+                Some(session) if is_paused => drop(session.simple("SELECT pg_wal_replay_resume()").await),
+                Some(session) => drop(promote::end_readers(&session).await),
+                None => {}
             }
             Ok(replayed)
         })

@@ -56,7 +56,7 @@ impl Node {
         };
         let now = Moment::now();
         if now.since(since) >= LEAVE_TIMEOUT && self.receiver_pid().is_some() {
-            postmaster.signal_child(pid, Signal::TERM);
+            postmaster.terminate_child(pid);
             self.postgres.disk_probe.begin(&self.config.settings);
         }
         self.wakeup.at = self.wakeup.at.min(now + LEAVE_TIMEOUT / 4);
