@@ -25,6 +25,13 @@ pub enum ConnectionTest {
     Failed,
 }
 
+/// Returns the time between two tests of a healthy server. Each test costs Postgres a process, which is about 6 ms of
+/// CPU time with 500 connections. A longer `ttl` allows a later failover.
+#[must_use]
+pub fn interval(ttl: Duration) -> Duration {
+    (ttl.saturating_sub(Duration::from_secs(3)) / 2).clamp(Duration::from_secs(1), Duration::from_secs(4))
+}
+
 /// Tests the socket of `host` and `port`, and after half of the `timeout` also that of `other_host`. A host
 /// is a name, an IP address, or the absolute path of a socket directory.
 pub async fn test(host: &str, port: u16, other_host: Option<&str>, timeout: Duration) -> ConnectionTest {

@@ -41,8 +41,6 @@ const QUERY_TIMEOUT: Duration = Duration::from_millis(400);
 /// After this time without accepting connections, a primary counts as silent. Its open sessions may
 /// still answer while no client can connect (F38). Two connection tests fail in this time.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
-/// How often the connection to a primary is tested.
-const CONNECTION_TEST_INTERVAL: Duration = Duration::from_millis(300);
 /// How long the last status of a primary is valid without an event: almost two checks.
 const MAX_STATUS_AGE: Duration = Duration::from_millis(1900);
 /// The same if nothing is written: almost two checks at `IDLE_QUERY_INTERVAL`.
@@ -542,16 +540,21 @@ impl Instance {
         (self.ending.crashed, self.ending.down) = (None, None);
     }
 
-    /// The last time at which the server accepted a new connection, at most `now`.
+    /// Tests the connection if that is due. Returns until when the server counts as accepting new ones, at most `now`.
     async fn test_connection(&mut self, settings: &Settings, now: Moment) -> Moment {
-        if now.since(self.health.last_connected) >= CONNECTION_TEST_INTERVAL {
+        // Without a login, this test is the only sign of life.
+        let interval = match self.health.locked_out {
+            Some(_) => QUERY_INTERVAL_AFTER_FAILURE / 2,
+            None => connection_test::interval(settings.cluster.ttl),
+        };
+        if now.since(self.health.last_connected) >= interval {
             if self.try_sockets(settings).await == ConnectionTest::Failed {
                 self.health.refusing_since.get_or_insert(now);
             } else {
                 (self.health.last_connected, self.health.refusing_since) = (now, None);
             }
         }
-        self.health.last_connected.min(now)
+        (self.health.last_connected + interval).min(now)
     }
 
     async fn try_sockets(&self, settings: &Settings) -> ConnectionTest {

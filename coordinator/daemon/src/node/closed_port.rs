@@ -2,9 +2,11 @@
 //! the port and publishes the result. The leader then looks if clients still reach it.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use matriarch_config::VersionFeature;
 use matriarch_dcs::{ClusterView, Epoch, Moment};
+use matriarch_postgres::connection_test;
 use tokio::sync::{Notify, watch};
 
 use crate::node::Node;
@@ -12,7 +14,7 @@ use crate::node::host_contact::{self, HostPorts};
 
 /// The attempts of a standby to reach the port of the leader.
 pub struct LeaderPort {
-    target: watch::Sender<Option<(Epoch, HostPorts)>>,
+    target: watch::Sender<Option<(Epoch, HostPorts, Duration)>>,
     closed: watch::Receiver<Option<Epoch>>,
     /// On the leader: the last signs of clients, and since when they have not changed.
     clients: Option<([i64; 2], Moment)>,
@@ -22,7 +24,7 @@ impl LeaderPort {
     /// Starts without a leader. The returned future must run as long as the daemon. It starts a cycle with
     /// `refresh` when the result changes.
     pub fn new(refresh: Arc<Notify>) -> (Self, impl Future<Output = ()> + Send + use<>) {
-        let (target, mut wanted) = watch::channel(None::<(Epoch, HostPorts)>);
+        let (target, mut wanted) = watch::channel(None::<(Epoch, HostPorts, Duration)>);
         let (publish, closed) = watch::channel(None);
         let attempts = async move {
             let report = |closed| {
@@ -34,9 +36,11 @@ impl LeaderPort {
                 report(None);
                 let target = wanted.borrow_and_update().clone();
                 let attempts = async {
-                    let Some((epoch, host)) = &target else { return std::future::pending().await };
-                    host_contact::watch_postgres_port(host, |is_closed| report(is_closed.then_some(*epoch)))
-                        .await;
+                    let Some((epoch, host, interval)) = &target else { return std::future::pending().await };
+                    host_contact::watch_postgres_port(host, *interval, |is_closed| {
+                        report(is_closed.then_some(*epoch))
+                    })
+                    .await;
                 };
                 tokio::select! {
                     () = attempts => {}
@@ -68,7 +72,11 @@ impl Node {
         let wanted = view.filter(|_| is_standby && !self.config.settings.cluster.pause).and_then(|view| {
             let leader =
                 view.leader_member().filter(|leader| leader.takes_writes() && leader.state == "running")?;
-            Some((view.leader.as_ref()?.epoch, HostPorts::of(leader)?))
+            Some((
+                view.leader.as_ref()?.epoch,
+                HostPorts::of(leader)?,
+                connection_test::interval(self.config.settings.cluster.ttl),
+            ))
         });
         self.members
             .leader_port

@@ -160,15 +160,16 @@ async fn run(
     }
 }
 
-/// Tries the Postgres port of a host once a second, without end. Reports if two attempts in a row have failed.
-pub async fn watch_postgres_port(host: &HostPorts, report: impl Fn(bool)) {
-    const INTERVAL: Duration = Duration::from_secs(1);
+/// Tries the Postgres port of a host without end: after `interval` while it is open, and otherwise once a second.
+/// Reports if two attempts in a row have failed.
+pub async fn watch_postgres_port(host: &HostPorts, interval: Duration, report: impl Fn(bool)) {
+    const RETRY_DELAY: Duration = Duration::from_millis(300);
     const CONNECT_TIMEOUT: Duration = Duration::from_millis(700);
     let (found, known) = watch::channel(BTreeMap::new());
     let attempts = async {
         let mut was_open = true;
         loop {
-            sleep(if was_open { INTERVAL } else { INTERVAL - CONNECT_TIMEOUT }).await;
+            sleep(if was_open { interval } else { RETRY_DELAY }).await;
             let is_open = timeout(CONNECT_TIMEOUT, accepts(&host.postgres, &known)).await.unwrap_or(false);
             report(!is_open && !was_open);
             was_open = is_open;
