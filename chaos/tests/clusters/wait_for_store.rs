@@ -39,6 +39,21 @@ async fn after_a_power_loss_pg_ctl_starts_the_former_leader_as_a_standby() {
     assert_eq!(node.cell("delete from orders returning id").await.unwrap(), "7");
 }
 
+#[tokio::test]
+async fn after_a_kill_by_the_fencer_pg_ctl_starts_the_former_leader_as_a_standby() {
+    let cluster = Cluster::healthy(Spec::new(HaProgram::Matriarch, 1)).await.unwrap();
+    let node = &cluster.nodes[0];
+    node.signal(Signal::KILL);
+    let (bin, data) = (cluster.tools.postgres.display(), node.data());
+    let is_marked = async || Ok(data.join("standby.signal").exists().then_some(()));
+    cluster.explain(until(TIMEOUT, "standby.signal", is_marked).await).unwrap();
+    // The killed postmaster may not be reaped yet.
+    std::fs::remove_file(data.join("postmaster.pid")).unwrap();
+    let options = "-o --unix_socket_directories=";
+    as_operator(&format!("{bin}/pg_ctl -D {0} -l {0}.log {options} -w start", data.display())).await;
+    assert_eq!(node.cell("select pg_is_in_recovery()").await.unwrap(), "t");
+}
+
 /// For example, `postgresql.service` starts the old primary after a reboot. No fencer guards that server.
 #[tokio::test]
 async fn each_primary_that_another_program_starts_is_stopped() {

@@ -3,6 +3,7 @@
 
 pub mod cgroup;
 pub mod deadline;
+pub mod former_primary;
 pub mod kill;
 pub mod last_kill;
 pub mod process_table;

@@ -4,6 +4,8 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use matriarch_fencing::former_primary;
+
 use crate::controldata::{self, DbState};
 use crate::{FoundProcesses, Paths, files, original_conf, process};
 
@@ -12,8 +14,6 @@ pub const DEBIAN_CLUSTERS: &str = "/etc/postgresql";
 /// With `manual`, `pg_ctlcluster` and a unit that systemd already knows would still start the server.
 const START_CONF: &str =
     "# matriarch starts this server. See \"Uninstall\" in its manual before you change this.\ndisabled\n";
-/// The text of a `standby.signal` that the next daemon removes.
-const FORMER_PRIMARY: &[u8] = b"matriarch stopped this primary. Another member may be the primary now.\n";
 
 /// Disables each cluster of Debian's `postgresql-common` below `root` that has this data directory. Returns the changed
 /// files.
@@ -40,10 +40,7 @@ pub fn disable_debian_service(root: &Path, paths: &Paths) -> io::Result<Vec<Path
 /// # Errors
 /// If the file cannot be written.
 pub fn allow_only_standby(paths: &Paths) -> io::Result<()> {
-    if is_stopped_primary(paths) && !paths.standby_signal().exists() && !paths.recovery_signal().exists() {
-        files::write(&paths.standby_signal(), FORMER_PRIMARY, files::mode_for(&paths.data_dir))?;
-    }
-    Ok(())
+    if is_stopped_primary(paths) { former_primary::mark(&paths.data_dir) } else { Ok(()) }
 }
 
 /// Removes that file again, unless a server has started with it. The daemon then finds the data as it left them.
@@ -57,7 +54,8 @@ pub fn restore_role(paths: &Paths) -> io::Result<()> {
 /// True if [`allow_only_standby`] has written the file, and no server has started since.
 #[must_use]
 pub fn is_marked(paths: &Paths) -> bool {
-    fs::read(paths.standby_signal()).is_ok_and(|text| text == FORMER_PRIMARY) && is_stopped_primary(paths)
+    fs::read(paths.standby_signal()).is_ok_and(|text| text == former_primary::TEXT)
+        && is_stopped_primary(paths)
 }
 
 fn is_stopped_primary(paths: &Paths) -> bool {

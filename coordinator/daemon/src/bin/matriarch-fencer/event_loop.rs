@@ -24,6 +24,7 @@ use crate::remote::RemotePort;
 use crate::rest_port::RestPort;
 use crate::watchdog::Watchdog;
 use matriarch_fencing::deadline::{Deadline, Now};
+use matriarch_fencing::former_primary;
 use matriarch_fencing::kill::{Killed, kill};
 use matriarch_fencing::last_kill::{FILE, LastKill};
 use matriarch_fencing::process_table::{DataDirIdentity, DirectoryMatch, ProcessScan, ProcessStat};
@@ -427,7 +428,7 @@ impl FencerState {
     fn record_kill(&mut self, due: Deadline, killed: Killed, daemon: Option<&OwnedFd>) {
         // Either clock may have ended the deadline. The first one also counts suspend.
         let from = due.boot.min(killed.signalled);
-        self.armed = None;
+        let armed = self.armed.take();
         self.postmaster = None;
         self.remote.note_kill(Moment::now());
         self.report.kills += 1;
@@ -446,6 +447,9 @@ impl FencerState {
             daemon: daemon.is_some(),
         };
         // Write to the disk last, because it may hang.
+        if let Some((_, data_dir)) = armed.filter(|_| daemon.is_none()) {
+            let _ = former_primary::mark(&data_dir.path);
+        }
         let _ = std::fs::write(FILE, record.line());
         self.send_report(daemon);
     }
