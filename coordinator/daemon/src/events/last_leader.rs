@@ -125,6 +125,9 @@ fn is_due(request: &Failover) -> bool {
 pub(super) struct LastLeader {
     leading: Option<RecordedLeader>,
     outage: Option<Outage>,
+    /// The local server has not streamed or taken writes since this daemon started. After a power loss, the store
+    /// still shows a leader that ended long ago.
+    pub is_starting: bool,
 }
 
 impl LastLeader {
@@ -134,7 +137,7 @@ impl LastLeader {
         if let Some(ended) = self.leading.take_if(|leading| Some(leading.epoch) != epoch) {
             // A leader that was never ready does not end the outage before it.
             if ended.served || self.outage.is_none() {
-                self.outage = Some(ended.end(view, ttl, now));
+                self.outage = Some(ended.end(view, ttl, now)).filter(|end| end.planned || !self.is_starting);
             }
         }
         if let Some(outage) = &mut self.outage
@@ -242,6 +245,14 @@ mod tests {
         last.note_no_primary(Some(at(5)));
         last.update(&view(None, &[("n2", "running")]), TTL, at(37));
         assert_eq!(last.outage().unwrap().duration(at(38)), Duration::from_secs(33));
+    }
+
+    #[test]
+    fn no_cause_is_known_for_a_leader_from_before_a_power_loss() {
+        let mut last = LastLeader { is_starting: true, ..LastLeader::default() };
+        last.update(&view(Some(("n1", 1)), &[("n1", "stopped"), ("n2", "running")]), TTL, at(0));
+        last.update(&view(Some(("n2", 2)), &[("n2", "running")]), TTL, at(3));
+        assert_eq!(last.cause(), None);
     }
 
     #[test]

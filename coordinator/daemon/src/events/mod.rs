@@ -113,6 +113,12 @@ pub struct Events {
 impl Events {
     /// Notes the settings and the state of this node. Called after each cycle; it never waits.
     pub fn note(&self, settings: &Settings, status: &NodeStatus) {
+        let follows = status
+            .postgres
+            .server
+            .as_ref()
+            .is_some_and(|server| server.replication_state.as_deref() == Some("streaming"));
+        self.last_leader.send_modify(|last| last.is_starting &= !follows && !status.postgres.writable);
         let current =
             LocalState { writes: self.local.borrow().writes.clone(), ..LocalState::of(settings, status) };
         self.local.send_if_modified(|local| {
@@ -155,6 +161,7 @@ impl Events {
 
     /// Runs as long as the daemon.
     pub async fn run(self, mut seen: watch::Receiver<WatchedView>, paths: Paths, retries: Retries) {
+        self.last_leader.send_modify(|last| last.is_starting = true);
         let mut changes = self.local.subscribe();
         let mut dispatcher: Option<EventDispatcher> = None;
         loop {

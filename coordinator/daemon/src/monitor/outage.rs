@@ -32,6 +32,8 @@ impl Monitor {
                 drop(input.wait_for(|input| input.settings.postgres.hooks.has_receiver()).await);
             }
             let (status, view, asked) = (self.status(), self.view(), Moment::now());
+            // A failover may end before the question to a dead leader has timed out.
+            self.events.note_no_primary(since.or(Some(asked)));
             let answers = self.ask_members(&status, &view).await;
             let sessions = &status.postgres.sessions;
             let is_expected = !status.settings.standby_cluster && view.initialize.system_id().is_some();
