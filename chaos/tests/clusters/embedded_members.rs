@@ -190,7 +190,7 @@ async fn a_member_that_lost_its_disk_is_a_new_one() {
     let from = node.log().len();
     node.start().unwrap();
     wait_said(&cluster, node, from, "this member was removed from the embedded store").await;
-    node.stop(TIMEOUT).await.unwrap();
+    node.wait_end(TIMEOUT).await.unwrap();
     put_away(node, "old-disk");
     put_back(node, "new-disk");
     node.start().unwrap();

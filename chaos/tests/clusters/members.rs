@@ -20,6 +20,7 @@ async fn a_token_works_once_and_only_a_spare_member_is_removed() {
     refused(&cluster, &["member", "add", &lost.name, &free], "is already a member").await;
     refused(&cluster, &["member", "add", "n4", &taken], "is already the address").await;
     refused(&cluster, &["member", "add", "n4", &lost.name], "is already the address").await;
+    refused(&cluster, &["member", "add", "n4", "127.0.0.999"], "is not an IP address").await;
     refused(&cluster, &["member", "add", "n 4", &free], "contains a space").await;
     refused(&cluster, &["member", "add", "witness", &free], "store add").await;
     let added = cluster.matriarchctl(&["member", "add", "n4", &free, "-f", "json"]).await.unwrap();

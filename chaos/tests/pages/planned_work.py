@@ -113,6 +113,8 @@ def fourth_member(machine, members, proxy, clients):
     play(n4, page.block("matriarch join"), "is starting", fill={"URL": url, "TOKEN": token})
     healthy([*members, n4])
     until("a warning", lambda: "cannot reach n4" in n1.run("matriarchctl list"))
+    # Without an answer to its question, it does nothing.
+    assert "cannot reach n4" in n1.run("! matriarchctl switchover --candidate n4")
     proxy.run("cat > /etc/haproxy/haproxy.cfg; systemctl reload haproxy", n1.run("matriarchctl haproxy 2>/dev/null"))
     proxy.run("sed s/10.0.0.1/10.0.0.4/ /etc/pgbouncer/n1.ini > /etc/pgbouncer/n4.ini")
     until("the end of the warning", lambda: "cannot reach n4" not in n1.run("matriarchctl list"))

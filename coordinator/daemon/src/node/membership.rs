@@ -68,6 +68,12 @@ async fn make_token(
         "{:?} contains a space: choose another name",
         member.name
     );
+    let is_numeric = new.host.chars().all(|letter| letter.is_ascii_digit() || letter == '.');
+    ensure!(
+        !is_numeric || new.host.parse::<std::net::Ipv4Addr>().is_ok(),
+        "{} is not an IP address: give the new host's address",
+        new.host
+    );
     check_unused(&member, &view, &voters)?;
     if let Some(StoreConfig::Raft(raft)) = &node.store {
         ensure!(

@@ -15,7 +15,7 @@ mod keyring;
 mod last_wal;
 pub(crate) mod leader_silence;
 pub(crate) mod local_postgres;
-mod membership;
+pub(crate) mod membership;
 pub(crate) mod observe;
 pub(crate) mod peers;
 pub(crate) mod publish;

@@ -201,7 +201,14 @@ struct StartupChecks {
 }
 
 async fn with_store(mut checks: StartupChecks, retries: Retries) -> anyhow::Result<i32> {
-    let Some((dcs, view)) = wait_for_store::wait(&mut checks, &retries).await? else { return Ok(0) };
+    let (dcs, view) = match wait_for_store::wait(&mut checks, &retries).await {
+        Ok(Some(reached)) => reached,
+        Ok(None) => return Ok(0),
+        Err(error) => {
+            tracing::warn!("{}", error.downcast::<wait_for_store::MemberRemoved>()?);
+            return Ok(crate::node::membership::REMOVED);
+        }
+    };
     let StartupChecks {
         node,
         connection,

@@ -158,6 +158,9 @@ async fn keep_trying(
         };
         match reached {
             Ok(reached) => return Ok(reached),
+            Err(_) if matches!(&connection, StoreConnection::Member(own) if own.is_refused_as_removed()) => {
+                return Err(MemberRemoved.into());
+            }
             Err(StoreObstacle::Permanent(why)) => bail!(why),
             Err(StoreObstacle::Temporary(why)) => {
                 rest.note_wait(&why, connection.way_out());
@@ -171,6 +174,14 @@ async fn keep_trying(
         tokio::time::sleep(RETRY_DELAY).await;
     }
 }
+
+/// This member was removed while its daemon did not run.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "this member was removed from the embedded store, so the daemon stops: disable its service, or see Remove a node \
+     in the manual to bring it back"
+)]
+pub(super) struct MemberRemoved;
 
 /// Why the store cannot be used.
 enum StoreObstacle {

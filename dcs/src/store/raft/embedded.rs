@@ -172,6 +172,12 @@ impl EmbeddedMember {
         self.0.transport.faults().into_iter().filter_map(line).collect()
     }
 
+    /// True if another member refuses this one because it was removed. It may have been off at that time.
+    #[must_use]
+    pub fn is_refused_as_removed(&self) -> bool {
+        self.0.transport.faults().values().any(|(why, _)| why.contains(super::members::REMOVED))
+    }
+
     /// Returns the next membership change while this member is the Raft leader. Waits forever after
     /// its end.
     pub async fn member_change(&self) -> MemberChange {

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use crate::cli::{ForceArg, SwitchoverArgs};
 use crate::cluster::members::ListedMember;
 use crate::cluster::rest::MemberResponse;
-use crate::cluster::{ClusterAccess, ClusterSnapshot, progress, select};
+use crate::cluster::{ClusterAccess, ClusterSnapshot, from_members, progress, select};
 use crate::commands::list_rows;
 use crate::output::prompt::{note, say};
 use crate::output::{OutputFormat, prompt, report, time};
@@ -63,7 +63,10 @@ impl HandoverPlan {
 /// # Errors
 /// If it was refused or failed, or if the result is unknown.
 pub async fn switchover(access: &ClusterAccess, args: &SwitchoverArgs) -> anyhow::Result<()> {
-    let seen = show(access).await?;
+    let mut seen = show(access).await?;
+    // The clients of a proxy are cut off if a member leads that it does not know.
+    from_members::complete(access.rest(), &mut seen.member_list).await;
+    seen.member_list.warnings.iter().for_each(|warning| note(format!("Warning: {warning}")));
     let Some(leader) = seen.member_list.leader() else {
         bail!("This cluster has no leader: use matriarchctl failover --candidate MEMBER");
     };
