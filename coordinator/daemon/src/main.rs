@@ -144,7 +144,7 @@ fn main() -> ExitCode {
             ))
         }
         Some(DaemonCommand::StandbyOnly { state_directories }) => {
-            node::foreign_start::protect_without_daemon(&state_directories).map(|()| 0)
+            commands::standby_only::run(&state_directories).map(|()| 0)
         }
         Some(DaemonCommand::Schema) => {
             println!("{:#}", matriarch_config::schema());

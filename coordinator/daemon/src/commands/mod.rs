@@ -6,6 +6,7 @@ pub(crate) mod generate_config;
 pub(crate) mod join;
 mod new_files;
 mod running_server;
+pub(crate) mod standby_only;
 pub(crate) mod witness;
 
 /// Returns the systemd unit of the package that reads this configuration.

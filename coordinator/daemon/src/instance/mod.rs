@@ -1,6 +1,7 @@
 //! Observes the local Postgres: its postmaster, the monitoring session, and the last status.
 
 mod blocked;
+pub(crate) mod damaged_wal;
 pub(crate) mod data_dir;
 pub(crate) mod disk_probe;
 mod final_status;
@@ -9,7 +10,6 @@ mod standby_timeline;
 use std::sync::Arc;
 use std::time::Duration;
 
-use matriarch_config::SynchronousMode;
 use matriarch_core::{ProcessState, Upstream};
 use matriarch_dcs::{Lsn, Moment, Timeline};
 use matriarch_postgres::connection_test::{self, ConnectionTest};
@@ -22,9 +22,9 @@ use matriarch_postgres::timeline_switch::MissingSegment;
 use matriarch_postgres::{controldata, process, start_stop};
 
 use crate::instance::blocked::BlockedProcesses;
+use crate::instance::damaged_wal::DamagedWal;
 use crate::instance::data_dir::DataDirReader;
 use crate::instance::standby_timeline::StandbyTimeline;
-use crate::jobs::damaged_wal::DamagedWal;
 use crate::lease::error_chain;
 use crate::log::RateLimit;
 use crate::settings::Settings;
@@ -395,22 +395,6 @@ impl Instance {
     pub fn may_have_more_wal(&self) -> bool {
         (!self.wal.drained || self.wal.timeline.is_unknown)
             && self.status.as_ref().is_some_and(|(_, server_status)| server_status.in_recovery)
-    }
-
-    /// Returns the timeline of this standby, unless its WAL is known to be damaged.
-    pub fn unchecked_timeline(&self) -> Option<Timeline> {
-        self.damaged_wal.is_none().then_some(self.wal.timeline.highest)
-    }
-
-    /// Lets a standby with damaged WAL vote with the position that it has confirmed, until it has replayed that.
-    /// Postgres forgets it in a restart, and a member that lacks those commits could then be elected.
-    fn keep_confirmed_position(&mut self, settings: &Settings, status: &mut ServerStatus) {
-        let votes = status.in_recovery && settings.cluster.synchronous.mode != SynchronousMode::Off;
-        let replayed = (status.timeline, status.standby.replayed);
-        self.damaged_wal.take_if(|damage| !votes || replayed >= (damage.timeline, damage.end));
-        if let Some(damage) = &self.damaged_wal {
-            status.standby.received = status.standby.received.max(damage.end);
-        }
     }
 
     /// Returns the segment without which this standby cannot go on to the next timeline.

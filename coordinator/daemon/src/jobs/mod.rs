@@ -4,7 +4,6 @@
 pub mod archive;
 mod before_handover;
 mod bootstrap;
-pub(crate) mod damaged_wal;
 mod dropped_wal;
 mod evidence;
 mod initdb_clone;

@@ -17,9 +17,10 @@ use matriarch_postgres::{
     progress, promote, run_blocking, start_check, start_stop, timeline_switch, waldump,
 };
 
+use crate::instance::damaged_wal;
 use crate::jobs::{
-    JobContext, JobEffect, archive, before_handover, damaged_wal, last_wal, point_in_time,
-    skip_restore_command, wal_senders,
+    JobContext, JobEffect, archive, before_handover, last_wal, point_in_time, skip_restore_command,
+    wal_senders,
 };
 
 /// Time limit for killing all processes of the instance.

@@ -15,8 +15,8 @@ use matriarch_postgres::replication::UpstreamChange;
 use matriarch_postgres::{conninfo, replication, run_blocking, slots};
 use serde_json::json;
 
+use crate::instance::damaged_wal::DamagedWal;
 use crate::jobs::archive::standby_conf;
-use crate::jobs::damaged_wal::DamagedWal;
 use crate::jobs::{FinishedJob, JobContext, JobEffect};
 use crate::node::{Node, timeline_history};
 use crate::settings::source;

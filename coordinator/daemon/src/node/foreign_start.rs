@@ -1,24 +1,21 @@
 //! Decides when other programs may start this member's server only as a standby
 //! (docs/src/decisions/0156-day-two.md).
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
-use std::{env, fs, io};
+use std::{env, io};
 
-use anyhow::Context as _;
-use matriarch_config::ClusterConfig;
 use matriarch_postgres::{Paths, files, foreign_start, run_blocking};
 
 use crate::node::Node;
 use crate::settings::source;
-use crate::startup::data_dir_lock;
 
 /// Time limit for writing or removing `standby.signal`.
 const SIGNAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The file in the service's `StateDirectory` that has the path of the data directory.
-const DATA_DIR_FILE: &str = "data_dir";
+pub const DATA_DIR_FILE: &str = "data_dir";
 
-/// Saves the path of the data directory for [`protect_without_daemon`], if systemd runs this daemon.
+/// Saves the path of the data directory for `matriarch standby-only`, if systemd runs this daemon.
 pub async fn save_data_dir_path(paths: Paths) {
     let Some(directory) = env::var_os("STATE_DIRECTORY") else { return };
     let file = Path::new(&directory).join(DATA_DIR_FILE);
@@ -27,29 +24,6 @@ pub async fn save_data_dir_path(paths: Paths) {
         let directory = directory.display();
         tracing::warn!("{directory} is not writable, so a power loss may leave no standby.signal: {error}");
     }
-}
-
-/// Writes `standby.signal` for the stopped primaries of these state directories. Reads no configuration, because an
-/// error in it may be why no daemon runs.
-///
-/// # Errors
-/// The first one, after all directories were tried.
-pub fn protect_without_daemon(directories: &[PathBuf]) -> anyhow::Result<()> {
-    let protect = |directory: &PathBuf| {
-        let file = directory.join(DATA_DIR_FILE);
-        let paths = match fs::read_to_string(&file) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-            read => Paths::new(read.with_context(|| format!("reading {}", file.display()))?),
-        };
-        let (cached, _) = ClusterConfig::from_document(&source::cached_document(&paths).unwrap_or_default());
-        let has_daemon = data_dir_lock::holder(&paths).is_some_and(|pid| pid != std::process::id());
-        if !source::is_managed(&paths) || cached.pause || has_daemon {
-            return Ok(());
-        }
-        foreign_start::allow_only_standby(&paths)
-            .with_context(|| format!("writing {}", paths.standby_signal().display()))
-    };
-    directories.iter().map(protect).reduce(Result::and).unwrap_or(Ok(()))
 }
 
 async fn within_timeout<T: Send + 'static>(

@@ -3,10 +3,14 @@
 
 use std::time::Duration;
 
+use matriarch_config::SynchronousMode;
 use matriarch_dcs::{Lsn, Moment, Timeline};
 use matriarch_postgres::last_wal::WalFiles;
 use matriarch_postgres::status_query::ServerStatus;
 use matriarch_postgres::{Paths, PostgresSession, controldata, waldump};
+
+use crate::instance::Instance;
+use crate::settings::Settings;
 
 /// Replay usually reaches the end within this time. That is cheaper than `pg_waldump`, and the promotion needs it too.
 const USUAL_REPLAY_TIME: Duration = Duration::from_millis(200);
@@ -20,15 +24,33 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 #[error("the received WAL is damaged before {end}, so the promotion would lose commits: {cause}")]
 pub struct DamagedWal {
     /// Its timeline.
-    pub timeline: Timeline,
+    timeline: Timeline,
     /// The end of the last record that was received.
-    pub end: Lsn,
+    end: Lsn,
     /// The error of `pg_waldump`.
     cause: String,
 }
 
+impl Instance {
+    /// Returns the timeline of this standby, unless its WAL is known to be damaged.
+    pub fn unchecked_timeline(&self) -> Option<Timeline> {
+        self.damaged_wal.is_none().then_some(self.wal.timeline.highest)
+    }
+
+    /// Lets a standby with damaged WAL vote with the position that it has confirmed, until it has replayed that.
+    /// Postgres forgets it in a restart, and a member that lacks those commits could then be elected.
+    pub(super) fn keep_confirmed_position(&mut self, settings: &Settings, status: &mut ServerStatus) {
+        let votes = status.in_recovery && settings.cluster.synchronous.mode != SynchronousMode::Off;
+        let replayed = (status.timeline, status.standby.replayed);
+        self.damaged_wal.take_if(|damage| !votes || replayed >= (damage.timeline, damage.end));
+        if let Some(damage) = &self.damaged_wal {
+            status.standby.received = status.standby.received.max(damage.end);
+        }
+    }
+}
+
 /// Checks the WAL that this standby has not replayed yet. `None` if it is intact, or cannot be checked.
-pub(super) async fn find(
+pub async fn find(
     paths: &Paths,
     session: &PostgresSession,
     status: &ServerStatus,
