@@ -109,7 +109,7 @@ pub fn promote_if_allowed(seen: &Observation, mut memory: Memory, epoch: Epoch) 
         PromotionCheck::Wait => Decision::wait(seen, memory, Reason::PromoteWithLease),
         PromotionCheck::AskMembers => {
             let ask_step = peers::ask_again(seen, Duration::from_secs(1));
-            Decision::act(seen, memory, Reason::AskOthers, ask_step)
+            Decision::act(seen, memory, Reason::PromoteWithLease, ask_step)
                 .wake_by(seen.now + Duration::from_millis(500))
         }
         PromotionCheck::WaitForVoters(mut voters) => {
