@@ -38,7 +38,7 @@ impl LeaderPort {
                 let attempts = async {
                     let Some((epoch, host, interval)) = &target else { return std::future::pending().await };
                     host_contact::watch_postgres_port(host, *interval, |is_closed| {
-                        report(is_closed.then_some(*epoch))
+                        report(is_closed.then_some(*epoch));
                     })
                     .await;
                 };
