@@ -100,6 +100,9 @@ async fn a_stopped_wal_receiver_holds_up_no_failover() {
     let cluster = &faulted.cluster;
     let (leader, standbys) = cluster.roles().await.unwrap();
     wait_for_quorum(cluster, leader).await;
-    suspend(standbys[0], "walreceiver").await;
+    // One holds up a vote, and the other one the promotion.
+    for standby in standbys {
+        suspend(standby, "walreceiver").await;
+    }
     commits_after_failover(cluster, leader).await;
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use matriarch_config::SynchronousMode;
 use matriarch_core::Task;
 use matriarch_dcs::{Member, Moment};
-use matriarch_postgres::process::Scheduling;
+use matriarch_postgres::process::{Postmaster, Scheduling};
 use matriarch_postgres::promote;
 use rustix::process::Signal;
 use tokio::task::JoinSet;
@@ -21,8 +21,8 @@ const USUAL_RECONNECT_TIME: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 impl Node {
-    /// Resumes a stopped startup process. For a standby without a stream it also ends what blocks replay, as the job of
-    /// a promotion does.
+    /// Resumes a stopped startup process, and the WAL receiver, which that waits for. For a standby without a stream it
+    /// also ends what blocks replay, as the job of a promotion does.
     pub(crate) fn unblock_replay(&mut self) {
         let (settings, instance) = (&self.config.settings, &self.postgres.instance);
         let is_late = |(since, _): (Moment, Moment)| Moment::now().since(since) >= USUAL_RECONNECT_TIME;
@@ -32,12 +32,11 @@ impl Node {
             && !settings.node.tags.nostream
             && !settings.cluster.pause;
         let is_promoting = self.jobs.running().is_some_and(|job| matches!(job.task, Task::Promote { .. }));
-        if let Some(startup) = instance.last_status().and_then(|(_, status)| status.activity.startup)
+        if let Some(((_, status), postmaster)) = instance.last_status().zip(instance.postmaster())
             && (lacks_stream || is_promoting)
-            && Scheduling::read(startup).is_some_and(|found| found.state == 'T')
-            && instance.postmaster().is_some_and(|postmaster| postmaster.signal_child(startup, Signal::CONT))
         {
-            tracing::warn!("the startup process was stopped by a signal, and has been resumed");
+            resume(&postmaster, "startup process", status.activity.startup);
+            resume(&postmaster, "WAL receiver", status.activity.receiver);
         }
         if !lacks_stream {
             self.postgres.unblocking = JoinSet::new();
@@ -48,6 +47,14 @@ impl Node {
                 tokio::join!(skip, end_readers(&context));
             });
         }
+    }
+}
+
+/// Resumes a child process if a signal has stopped it.
+fn resume(postmaster: &Postmaster, name: &str, pid: Option<u32>) {
+    let stopped = pid.filter(|pid| Scheduling::read(*pid).is_some_and(|found| found.state == 'T'));
+    if stopped.is_some_and(|pid| postmaster.signal_child(pid, Signal::CONT)) {
+        tracing::warn!("the {name} was stopped by a signal, and has been resumed");
     }
 }
 
