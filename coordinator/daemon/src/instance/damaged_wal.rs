@@ -1,6 +1,7 @@
 //! Keeps a standby with damaged WAL from a promotion. Postgres reports and confirms WAL without checking it, and a
 //! promotion ends at the first invalid record, without an error (docs/src/decisions/0153-last-wal.md).
 
+use std::fmt::Display;
 use std::time::Duration;
 
 use matriarch_config::SynchronousMode;
@@ -49,7 +50,8 @@ impl Instance {
     }
 }
 
-/// Checks the WAL that this standby has not replayed yet. `None` if it is intact, or cannot be checked.
+/// Checks the WAL that this standby has not replayed yet. `None` if it is intact. If it cannot be checked, the
+/// promotion goes on with a warning: damage is rare, and all members may lack `pg_waldump`.
 pub async fn find(
     paths: &Paths,
     session: &PostgresSession,
@@ -60,15 +62,17 @@ pub async fn find(
     if replayed >= end {
         return None;
     }
-    let control = controldata::ControlFile { timeline, ..controldata::read(paths).await.ok()? };
+    let control = controldata::ControlFile { timeline, ..or_warn(controldata::read(paths).await)? };
     // A stream ends with a record or with a page. A record that is cut off there was not confirmed.
     if end.0.is_multiple_of(control.wal_block_size) {
-        end = waldump::complete_until(paths, &control, end).await?;
+        end = or_warn(
+            waldump::complete_until(paths, &control, end).await.ok_or("its last page cannot be read"),
+        )?;
     }
     replayed = watch_replay(session, replayed, end, USUAL_REPLAY_TIME).await?;
     let files = WalFiles::new(paths, &control, timeline);
     loop {
-        let cause = files.find_damage(replayed, end).await.ok()??;
+        let cause = or_warn(files.find_damage(replayed, end).await)??;
         // Postgres has the last word: it may be past the damage, or find a good copy in the archive.
         let before = replayed;
         replayed = watch_replay(session, before, end, STALL_TIMEOUT).await?;
@@ -76,6 +80,10 @@ pub async fn find(
             return Some(DamagedWal { timeline, end, cause });
         }
     }
+}
+
+fn or_warn<T>(result: Result<T, impl Display>) -> Option<T> {
+    result.inspect_err(|error| tracing::warn!("promoting without a check of the received WAL: {error}")).ok()
 }
 
 /// Returns the replayed position after this time, or `None` as soon as it is `end`.
