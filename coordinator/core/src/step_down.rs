@@ -5,6 +5,7 @@ use core::time::Duration;
 use matriarch_dcs::Lsn;
 
 use crate::decision::Decision;
+use crate::leader::last_wal;
 use crate::memory::{Memory, StopIntent};
 use crate::observation::Observation;
 use crate::postgres::ProcessState;
@@ -40,13 +41,15 @@ pub fn is_frozen_too_long(seen: &Observation) -> bool {
     since.is_some_and(|since| seen.now.since(since) >= FROZEN_TIMEOUT)
 }
 
-/// Stops Postgres, then releases the lease. The order matters because the next leader may promote
-/// at once.
+/// Stops Postgres, hands over its last WAL if commits need that, then releases the lease. The order matters because
+/// the next leader may promote at once.
 pub fn give_up(seen: &Observation, mut memory: Memory, because: Reason) -> Decision {
     // Keep the intent until the lease is released, because a release can fail.
     memory.intent = Some(StopIntent::GiveUp(because.clone()));
     if seen.postgres.process == ProcessState::Gone {
-        return release_unpromoted(seen, memory, because);
+        return last_wal::owed(seen, &because)
+            .and_then(|control| last_wal::before_release(seen, &memory, control))
+            .unwrap_or_else(|| release_unpromoted(seen, memory, because));
     }
     stop(seen, memory, because, StopMode::Immediate)
 }

@@ -15,7 +15,7 @@ use crate::election::candidates::members_with_wal;
 use crate::leader::{last_wal, stall};
 use crate::memory::{Memory, StopIntent};
 use crate::observation::{Job, Observation};
-use crate::peers::{ask, ask_again, no_member_to_ask, without_recent_answer};
+use crate::peers::{ask, ask_again, no_member_to_ask, stopped_at, without_recent_answer};
 use crate::postgres::{ControlData, ControlState, DataDirState, ProcessState, WritesEnded};
 use crate::reason::Reason;
 use crate::step::Step;
@@ -126,7 +126,9 @@ pub fn while_stopping(seen: &Observation, memory: &Memory, job: &Job) -> Option<
         (StopIntent::GiveUp(because), WritesEnded::Killed)
             if memory.sync.replaced_record.is_none() || seen.storage.disk.hangs =>
         {
-            return Some(step_down::release(seen, memory.clone(), because.clone(), None));
+            let sends_wal = last_wal::owed(seen, because).is_some()
+                && seen.now < stopped_at(seen) + last_wal::LAST_WAL_TIMEOUT;
+            return (!sends_wal).then(|| step_down::release(seen, memory.clone(), because.clone(), None));
         }
         (StopIntent::GiveUp(_), WritesEnded::ShutDown) => None,
         (StopIntent::HandOver { candidate, .. }, WritesEnded::ShutDown) => candidate.as_deref(),
@@ -172,8 +174,7 @@ fn after_unclean_stop(
     because: Reason,
 ) -> Decision {
     match revision {
-        None => last_wal::fail_over(seen, &memory, control, true)
-            .or_else(|| last_wal::last_attempt(seen, &memory, control))
+        None => last_wal::before_release(seen, &memory, control)
             .unwrap_or_else(|| step_down::release_unpromoted(seen, memory, because)),
         Some(revision) => abandon(seen, memory, revision, "Postgres did not shut down cleanly"),
     }

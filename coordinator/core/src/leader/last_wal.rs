@@ -101,13 +101,31 @@ fn send(seen: &Observation, memory: &Memory, (to, answer): (NodeName, &PeerAnswe
     Decision::act(seen, memory.clone(), Reason::SendLastWal(to), [Step::Begin(task)])
 }
 
+/// True if confirmed commits may be only in the WAL of this primary.
+fn is_only_copy(seen: &Observation) -> bool {
+    primary::mode(seen) == SynchronousMode::Off || leads_alone(seen, &seen.view())
+}
+
+/// Returns the control data if a leader that gives up for this reason must hand over its WAL first: its server has
+/// failed, but neither its disk, nor its data, nor its right to lead.
+pub fn owed<'a>(seen: &'a Observation, because: &Reason) -> Option<&'a ControlData> {
+    let DataDirState::Present(control) = &seen.storage.data else { return None };
+    let has_failed = matches!(because, Reason::PrimarySilent | Reason::CannotStart(_));
+    let is_own_wal = !control.ran_as_standby() && !control.backup_label && !control.recovery_signal;
+    (has_failed && is_own_wal && !seen.storage.disk.hangs && is_only_copy(seen)).then_some(control)
+}
+
+/// Takes the next step of a stopped primary that does not start again. `None` if it can only release the lease.
+pub fn before_release(seen: &Observation, memory: &Memory, control: &ControlData) -> Option<Decision> {
+    fail_over(seen, memory, control, true).or_else(|| last_attempt(seen, memory, control))
+}
+
 /// Returns what a stopped primary does before it releases the lease although no standby has all of its WAL. Without a
 /// synchronous standby only this WAL has the last commits, so it sends the WAL, or waits for a standby that is late.
 pub fn last_attempt(seen: &Observation, memory: &Memory, control: &ControlData) -> Option<Decision> {
     let view = seen.view();
-    let is_needed = primary::mode(seen) == SynchronousMode::Off || leads_alone(seen, &view);
     let is_possible = !control.ran_as_standby() && seen.store.reachable;
-    let end = control.required_position().filter(|_| is_needed && is_possible)?;
+    let end = control.required_position().filter(|_| is_possible && is_only_copy(seen))?;
     match last_resort(seen, control) {
         Some((name, answer)) if answer.position >= Some(end) => return Some(release_for(seen, memory, name)),
         _ if memory.leader.sent_wal.is_some() => return None,
