@@ -320,6 +320,11 @@ async fn sessions_through_haproxy_outlive_the_daemon() {
     let session = session.await.unwrap();
     let backend = session.rows("select pg_backend_pid()", TIMEOUT).await.unwrap();
 
+    let valid = std::fs::read(leader.file()).unwrap();
+    std::fs::write(leader.file(), "scope: [").unwrap();
+    let refused = leader.send("POST", "/matriarch/handover", &json!({})).await.unwrap();
+    assert!(refused.status == 503 && refused.body.contains("could not start"), "{}", refused.body);
+    std::fs::write(leader.file(), valid).unwrap();
     let answer = leader.send("POST", "/matriarch/handover", &json!({})).await.unwrap();
     assert_eq!(answer.status, 202, "{answer:?}");
     leader.wait_end(TIMEOUT).await.unwrap();

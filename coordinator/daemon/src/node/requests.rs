@@ -81,11 +81,7 @@ impl Node {
                 self.publisher.status.send_modify(|status| Arc::make_mut(status).backups = backups);
                 reply
             }
-            RestCommand::LeaveRunning => {
-                self.lengthen_lease().await;
-                self.begin_shutdown(RequestedAction::LeaveRunning);
-                CommandReply::text(202, "the daemon is exiting, Postgres keeps running")
-            }
+            RestCommand::LeaveRunning => self.leave_running().await,
             other => CommandReply::text(501, format!("{other:?} is not for the node's loop")),
         };
         // The client may have closed the connection.
@@ -113,6 +109,19 @@ impl Node {
             }
         };
         begun.err().unwrap_or_else(|| CommandReply::text(202, "started: GET /backups shows the progress"))
+    }
+
+    /// Exits for the next daemon, unless that could not start. The fencer would then kill a primary.
+    async fn leave_running(&mut self) -> CommandReply {
+        if let Err(problems) = self.config.source.load() {
+            return CommandReply::text(
+                503,
+                format!("the next daemon could not start, so this one goes on: {problems}"),
+            );
+        }
+        self.lengthen_lease().await;
+        self.begin_shutdown(RequestedAction::LeaveRunning);
+        CommandReply::text(202, "the daemon is exiting, Postgres keeps running")
     }
 
     /// Moves the leader key to a longer lease, because the next daemon could not start within a short
