@@ -187,6 +187,12 @@ pub struct SlotRow {
     pub synced: bool,
 }
 
+/// `pg_stat_activity` as `b`, without the sessions that wait for their client, a lock or a timer. Most sessions do, and
+/// with 500 of them their rows would take half of the statement's time.
+const WORKING_PROCESSES: &str = "pg_stat_get_backend_idset() AS id, \
+     pg_stat_get_activity(coalesce(pg_stat_get_backend_pid(id), 0)) AS b WHERE pg_stat_get_backend_dbid(id) = 0 \
+     OR coalesce(pg_stat_get_backend_wait_event_type(id), '') NOT IN ('Client', 'Lock', 'Timeout')";
+
 /// Returns the statement for this Postgres version.
 pub(super) fn statement(version: u32) -> String {
     let failover = match VersionFeature::SyncsSlots.of(version) {
@@ -215,7 +221,7 @@ pub(super) fn statement(version: u32) -> String {
              AND b.wait_event_type = 'IO' AND b.wait_event ~* '^(DataFile|SLRU)'))[1:16], '{{}}'), \
            'without_wait_event', coalesce((array_agg(b.pid) FILTER (WHERE b.backend_type = 'client backend' \
              AND b.wait_event IS NULL AND b.pid <> pg_backend_pid()))[1:16], '{{}}'))::text \
-           FROM pg_stat_get_activity(NULL) AS b) AS activity, \
+           FROM {WORKING_PROCESSES}) AS activity, \
          current_setting('recovery_min_apply_delay') <> '0' AS replay_delayed, \
          CASE WHEN pg_is_in_recovery() THEN 0 ELSE \
            ('x' || substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8))::bit(32)::int4 END AS timeline, \
