@@ -10,6 +10,7 @@ use rustix::process::Signal;
 use serde_json::json;
 
 use crate::custom_methods::as_operator;
+use crate::events::{event, listen};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -30,12 +31,16 @@ async fn after_a_power_loss_pg_ctl_starts_the_former_leader_as_a_standby() {
     let node = &cluster.nodes[0];
     node.sql("create table orders as select 7 as id").await.unwrap();
     node.kill();
+    listen(node);
     start_without_store(&cluster, node).await;
     let (bin, data) = (cluster.tools.postgres.display(), node.data());
     as_operator(&format!("{bin}/pg_ctl -D {0} -l {0}.log -w start", data.display())).await;
     assert_eq!(node.cell("select pg_is_in_recovery()").await.unwrap(), "t");
+    let told = event(&cluster, node, "no_writes").await;
+    assert!(told["reason"].as_str().unwrap().contains("has not reached the store"), "{told}");
     cluster.store.thaw();
     cluster.wait_healthy(TIMEOUT).await.unwrap();
+    event(&cluster, node, "writes_again").await;
     assert_eq!(node.cell("delete from orders returning id").await.unwrap(), "7");
 }
 

@@ -159,6 +159,15 @@ impl Events {
         self.last_leader.borrow().cause()
     }
 
+    /// Reports an outage while the daemon waits for the store at its start. The main loop reports its end.
+    pub async fn run_without_store(settings: &Settings, writes: WriteState, retries: Retries) {
+        let status = NodeStatus::unknown(settings.node.scope.clone(), settings.node.name.clone());
+        let (events, no_view) = (Self::default(), watch::Sender::default());
+        events.note(settings, &status);
+        events.note_writes(writes);
+        events.run(no_view.subscribe(), settings.paths.clone(), retries).await;
+    }
+
     /// Runs as long as the daemon.
     pub async fn run(self, mut seen: watch::Receiver<WatchedView>, paths: Paths, retries: Retries) {
         self.last_leader.send_modify(|last| last.is_starting = true);

@@ -15,7 +15,7 @@ use matriarch_api::recording::RecentDecisions;
 use matriarch_api::server::{RestServer, ServerInputs, ServerSettings};
 use matriarch_api::status::{NodeStatus, PostgresRole, PostgresState, StoreStatus};
 use matriarch_api::wall_clock;
-use matriarch_config::{SECRET_FILE, Secret, StoreConfig};
+use matriarch_config::{ClusterConfig, NodeConfig, SECRET_FILE, Secret, StoreConfig};
 use matriarch_core::Reason;
 use matriarch_dcs::{ClusterKeys, ClusterView, Dcs, Moment, StoreError, WatchedView};
 use matriarch_os::systemd::{self, Signal, SystemdState};
@@ -27,9 +27,11 @@ use tokio::sync::{mpsc, watch};
 
 use super::StartupChecks;
 use super::health_checks::HealthCheckProcess;
+use crate::events::{Events, WriteState};
 use crate::lease::error_chain;
 use crate::log::RateLimit;
 use crate::log::retries::{Retries, STORE};
+use crate::settings::{Settings, source};
 use crate::store::StoreConnection;
 
 /// Pause between two tries.
@@ -38,6 +40,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// After this time without the store, systemd is told that the daemon has started. The boot of the host waits for that.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
+/// After this time without the store, the event `no_writes` is sent. An election in the store is shorter.
+const OUTAGE_DELAY: Duration = Duration::from_secs(10);
 /// Time between two checks for a primary, while the store does not answer.
 const PRIMARY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Name of this work in the list of retries.
@@ -58,6 +62,7 @@ pub(super) async fn wait(
     let mut trying = std::pin::pin!(keep_trying(&keys, checks.connection.clone(), &rest));
     let mut serving = std::pin::pin!(rest.serve());
     let mut demoting = std::pin::pin!(stop_primaries(&paths, &scope, grace_end, retries));
+    let mut reporting = std::pin::pin!(report_outage(checks.node.clone(), checks.version, &paths, retries));
     let mut announcing = std::pin::pin!(async {
         tokio::time::sleep(READY_TIMEOUT).await;
         systemd::notify(SystemdState::Ready);
@@ -73,6 +78,7 @@ pub(super) async fn wait(
                 return reached.map(Some);
             }
             never = &mut demoting => match never {},
+            never = &mut reporting => match never {},
             never = &mut serving => match never {},
             Some(pending) = inbox.recv() => {
                 if pending.command != RestCommand::Reload {
@@ -102,6 +108,26 @@ pub(super) async fn wait(
             });
         }
     }
+}
+
+/// Sends the event `no_writes` if the wait lasts. After a power loss of all hosts, no other daemon would.
+async fn report_outage(node: Arc<NodeConfig>, version: u32, paths: &Paths, retries: &Retries) -> Infallible {
+    tokio::time::sleep(OUTAGE_DELAY).await;
+    let paths = paths.clone();
+    // A node without this file has not been a member yet.
+    if let Ok(Some(document)) = run_blocking(move || Ok(source::cached_document(&paths))).await
+        && let (cluster, _) = ClusterConfig::from_document(&document)
+        && cluster.standby_cluster.is_none()
+    {
+        let cause = format!(
+            "{} has not reached the store since its start, so it may only be cut off itself",
+            node.name
+        );
+        let settings = Settings::new(node, Arc::new(cluster), version);
+        let writes = WriteState::Stopped { cause, duration: OUTAGE_DELAY };
+        Events::run_without_store(&settings, writes, retries.clone()).await;
+    }
+    std::future::pending().await
 }
 
 /// Stops a primary at `grace_end`, and then each one that another program starts. Does nothing without it.
