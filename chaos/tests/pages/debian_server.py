@@ -5,6 +5,15 @@ from hosts import until
 from steps import MAJOR, install, make_leader, sql, trust
 
 
+def add_pgdg_unit(machine, host, data):
+    """Adds a unit like that of PGDG's packages for Red Hat, with the drop-in of our rpm."""
+    unit = f"[Service]\nUser=postgres\nEnvironment=PGDATA={data}\nExecStart=/usr/lib/postgresql/{MAJOR}/bin/postgres\n"
+    host.write(f"/etc/systemd/system/postgresql-{MAJOR}.service", unit)
+    drop_in = (machine.clone / "packaging/postgresql-service.conf").read_text()
+    folder = "/etc/systemd/system/postgresql-.service.d"
+    host.run(f"mkdir {folder}; cat > {folder}/matriarch.conf; systemctl daemon-reload", drop_in)
+
+
 def run(machine):
     hosts = n1, n2, witness = machine.boot(n1=1, n2=2, witness=3)
     members, data = [n1, n2], f"/var/lib/postgresql/{MAJOR}/main"
@@ -40,6 +49,9 @@ def run(machine):
     starts = [f"dpkg-reconfigure -f noninteractive postgresql-{MAJOR}", "systemctl restart postgresql"]
     for start in [*starts, f"systemctl restart postgresql@{MAJOR}-main", f"pg_ctlcluster {MAJOR} main start"]:
         n1.run(f"{start} || true; test ! -e {data}/postmaster.pid")
+    add_pgdg_unit(machine, n1, data)
+    n1.run(f"if systemctl start postgresql-{MAJOR}; then false; fi")
+    until("the refusal", lambda: f"matriarch manages {data}" in n1.run("journalctl -o cat"))
     settings = f"--config-file=/etc/postgresql/{MAJOR}/main/postgresql.conf"
 
     def start_by_hand():

@@ -17,6 +17,8 @@ PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 EMPTY = """etc/systemd/system etc/postgresql etc/matriarch root home
            var/lib/postgresql var/lib/matriarch var/lib/etcd var/log/journal"""
 PROGRAMS = ["matriarch", "matriarchctl", "matriarch-fencer", "matriarch-guard", "matriarch-chaos"]
+# A .deb that the hosts install, in place of the files of the build.
+PACKAGE = os.environ.get("MATRIARCH_PACKAGE")
 
 
 class Failed(Exception):
@@ -124,7 +126,8 @@ class Host:
     def prepare(self):
         """Waits for systemd, and does what the installation of the packages does."""
         self.wait_for_boot()
-        self.run("chown postgres: /var/lib/postgresql /etc/postgresql; sh /usr/share/matriarch/postinst configure")
+        self.run("chown postgres: /var/lib/postgresql /etc/postgresql")
+        self.run("dpkg -i /usr/src/matriarch.deb" if PACKAGE else "sh /usr/share/matriarch/postinst configure")
 
     def run(self, command, typed="", user="root"):
         """Runs a command line in bash, and returns its output. Variables and directory stay for the next one.
@@ -175,6 +178,8 @@ class Machine:
         drop_in = "usr/lib/systemd/system/postgresql@.service.d/matriarch.conf"
         files[drop_in] = clone / "packaging/debian/postgresql-service.conf"
         files["usr/share/matriarch/postinst"] = clone / "packaging/debian/postinst"
+        if PACKAGE:
+            files = {"usr/src/matriarch.deb": PACKAGE, "usr/bin/matriarch-chaos": built / "matriarch-chaos"}
         for path, source in files.items():
             (self.package / path).parent.mkdir(parents=True, exist_ok=True)
             shutil.copy(source, self.package / path)

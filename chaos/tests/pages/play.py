@@ -2,7 +2,7 @@
 
 Usage: play.py BUILT PATRONI [PART]
 BUILT is the directory of the built programs, PATRONI the program of Patroni. Without a PART, all parts are played, and
-each command of the pages for operators must then have run.
+each command of the pages for operators must then have run. With MATRIARCH_PACKAGE=FILE.deb, the hosts install that.
 """
 
 import concurrent.futures
