@@ -538,7 +538,7 @@ pub fn apply_job_result(node: &mut Node, done: &FinishedJob) {
         Ok(JobEffect::Unchanged | JobEffect::NotStopped(_)) => {}
         Ok(JobEffect::Started(postmaster, upstream) | JobEffect::Starting(postmaster, upstream)) => {
             node.postgres.received_wal = None;
-            node.postgres.logical_slots.tries.end_pauses();
+            node.postgres.logical_slots.tries.clear(&node.retries);
             // A standby that restarted may have kept an upstream that was not known. Then read it.
             node.postgres.instance.note_start(Arc::clone(postmaster), upstream.clone().map(Some));
             Arc::make_mut(&mut node.config.settings).read_address();

@@ -168,10 +168,10 @@ impl SlotRetries {
         list.get(&retry_name(change)).is_none_or(|failing| now >= failing.retry_at)
     }
 
-    /// Ends all pauses. A server that has started may have new settings, such as `wal_level`.
-    pub fn end_pauses(&self) {
+    /// Forgets all failures. A server that has started may have new settings, such as `wal_level`.
+    pub fn clear(&self, retries: &Retries) {
         let mut list = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        list.values_mut().for_each(|failing| (failing.tries, failing.retry_at) = (0, Moment::default()));
+        std::mem::take(&mut *list).keys().for_each(|what| retries.succeeded(what));
     }
 
     /// Notes the result of a try. Logs a failure if it is the first one or has a new cause.
@@ -236,10 +236,12 @@ mod tests {
         assert_eq!(told.len(), 1);
         assert_eq!(told[0].what, "create the replication slot cdc");
         assert!(!tries.may_try(&create, now));
-        tries.end_pauses();
+        tries.clear(&retries);
         assert!(tries.may_try(&create, now), "after a restart of Postgres");
+        assert!(!retries.is_known(&told[0].what), "a standby would not try it again");
+        tries.note(&create, &Err::<(), _>("all replication slots are in use"), &retries, now);
         tries.note(&create, &Ok::<_, &str>(()), &retries, now);
         assert!(tries.may_try(&create, now));
-        assert!(retries.reported(Moment::now() + Duration::from_secs(61)).is_empty());
+        assert!(!retries.is_known(&told[0].what));
     }
 }
