@@ -1,9 +1,12 @@
-//! Features of a single node: `post_bootstrap`, the Unix socket and a scheduled restart.
+//! Features of a single node: `post_bootstrap`, the Unix socket, a scheduled restart and a smart shutdown.
 
 use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
+use matriarch_chaos::cluster::process;
+use matriarch_chaos::cluster::sql::SqlSession;
 use matriarch_chaos::{Cluster, Spec, until};
+use rustix::process::Signal;
 use serde_json::json;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -100,4 +103,17 @@ async fn a_scheduled_restart_waits_for_its_time() {
     cluster.explain(restarted.await).unwrap();
     cluster.wait_healthy(TIMEOUT).await.unwrap();
     assert_eq!(ask("DELETE", json!({})).await.0, 404);
+}
+
+#[tokio::test]
+async fn a_smart_shutdown_does_not_wait_for_idle_clients() {
+    let cluster = Cluster::healthy(Spec::matriarch(1)).await.unwrap();
+    let node = &cluster.nodes[0];
+    let (_idle, before) = (SqlSession::open(node.postgres, TIMEOUT).await.unwrap(), node.postmaster());
+    process::signal(before.unwrap(), Signal::TERM);
+    let is_back = async || {
+        node.sql("create table if not exists orders ()").await?;
+        Ok((node.postmaster() != before).then_some(()))
+    };
+    cluster.explain(until(TIMEOUT, "a write on the next server", is_back).await).unwrap();
 }

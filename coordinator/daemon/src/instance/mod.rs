@@ -135,13 +135,17 @@ impl Instance {
             self.find_processes(settings);
         }
         self.health.frozen = self.postmaster.as_ref().is_some_and(|postmaster| postmaster.is_frozen());
+        if self.is_stopping() {
+            // A smart shutdown would wait for this session, which still answers.
+            self.session = None;
+        }
         let has_session = self.session.as_ref().is_some_and(|session| session.is_usable());
         if !has_session {
             self.disk.refresh(&settings.paths, true).await;
         }
         // Open sessions of a frozen server may still answer, but no client can connect (F38). A server that
         // stops may let a new connection wait until it has ended.
-        if self.health.frozen || (!has_session && self.is_stopping()) {
+        if self.health.frozen || self.is_stopping() {
             self.note_no_answer(Moment::now());
         } else if self.postmaster.is_some() {
             self.query_status(settings).await;

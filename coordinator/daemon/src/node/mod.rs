@@ -307,6 +307,7 @@ impl Node {
         self.end_former_receiver();
         self.wake_standby_without_receiver();
         self.unblock_replay();
+        self.end_smart_shutdown();
         self.watch_stream(&decision.because).await;
         self.publisher.writes.note_admission(observation.store.view.is_some(), &decision);
         let obstacles = matriarch_core::obstacles(&observation, &decision.memory);
