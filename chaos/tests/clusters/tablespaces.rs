@@ -79,6 +79,45 @@ async fn tablespaces_and_wal_elsewhere_go_where_the_data_directory_goes() {
     cluster.explain(ended).unwrap();
 }
 
+/// Replaces a directory with an empty one, as if its volume were not mounted.
+#[allow(clippy::disallowed_methods, reason = "the test plays the fault")]
+fn unmount(node: &ClusterNode) {
+    std::fs::rename(node.dir.join("space"), node.dir.join("volume")).unwrap();
+    folder(node, "space");
+}
+
+#[tokio::test]
+async fn a_leader_without_its_tablespace_does_not_start_again() {
+    let cluster = Cluster::in_slot(Spec::matriarch(2).local(&users())).await.unwrap();
+    let [n1, n2] = &cluster.nodes[..] else { panic!("two nodes") };
+    for (from, to) in [(n1, n2), (n2, n1)] {
+        let mapping = format!("{}={}", folder(from, "space").display(), to.dir.join("space").display());
+        to.edit(&json!({"postgresql": {"basebackup": [{"tablespace-mapping": mapping}]}})).unwrap();
+    }
+    let whole = async {
+        n1.start()?;
+        cluster.wait_leader(&[], TIMEOUT).await?;
+        n1.sql(&format!("create tablespace apart location '{}/space'", n1.dir.display())).await?;
+        n1.sql("create table apart tablespace apart as select 1 as id").await?;
+        n2.start()?;
+        cluster.wait_healthy(TIMEOUT).await?;
+        n1.sql("checkpoint; insert into apart values (2)").await?;
+        unmount(n1);
+        let restart = n1.send("POST", "/restart", &json!({})).await?;
+        anyhow::ensure!(restart.body.contains("mount its volume"), "{}", restart.body);
+        n1.kill_postmaster();
+        cluster.wait_leader(&[&n1.name], TIMEOUT).await?;
+        has_rows(n2, "1 2").await?;
+        cluster.wait_log(n1, "will be tried again: the tablespace directory", TIMEOUT).await?;
+        anyhow::ensure!(n1.dir.join("space").read_dir()?.next().is_none(), "recovery has created files");
+        let is_asked =
+            async || Ok((n1.send("POST", "/reinitialize", &json!({})).await?.status == 200).then_some(()));
+        until(TIMEOUT, "a new copy", is_asked).await?;
+        has_rows(n1, "1 2").await
+    };
+    cluster.explain(whole.await).unwrap();
+}
+
 /// A new file system has a directory `lost+found` that `pg_basebackup` cannot read.
 /// If it can, the copy has one too.
 fn make_readable(volume: &Path) {

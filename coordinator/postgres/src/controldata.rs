@@ -181,6 +181,8 @@ fn parse(text: &str) -> Result<ControlFile, ControlError> {
 pub struct ControlFileHead {
     /// The system identifier.
     pub system_id: SystemId,
+    /// The version of the system catalogs, such as 202209061.
+    pub catalog_version: u32,
     /// The state of the server.
     pub state: DbState,
     /// Position of the latest checkpoint record.
@@ -206,6 +208,7 @@ pub fn head(data_dir: &Path) -> Option<ControlFileHead> {
     }
     Some(ControlFileHead {
         system_id: SystemId(long(0)?),
+        catalog_version: word(12)?,
         state: DbState::from_number(word(16)?)?,
         checkpoint: Lsn(long(32)?),
         redo: Lsn(long(40)?),

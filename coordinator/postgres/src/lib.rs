@@ -30,6 +30,7 @@ pub mod start_check;
 pub mod start_stop;
 pub mod status_query;
 pub mod subscriptions;
+pub mod tablespaces;
 pub mod timeline_switch;
 pub mod unfinished;
 pub mod waiting_commits;

@@ -15,7 +15,7 @@ use matriarch_os::program::Program;
 use crate::conf::Conf;
 use crate::parameters::ConfigErrorMessage;
 use crate::query::{PostgresSession, SessionTimeouts};
-use crate::{ConnectTarget, Paths, conf, run_blocking};
+use crate::{ConnectTarget, Paths, conf, run_blocking, tablespaces};
 
 /// Time limit for `postgres -C`.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -29,6 +29,9 @@ pub async fn obstacle(
     session: Option<&PostgresSession>,
     server: &ConnectTarget,
 ) -> Option<String> {
+    if let Err(missing) = tablespaces::check(paths).await {
+        return Some(missing.to_string());
+    }
     let program = Program::new(paths.program("postgres"))
         .args(["-C", "shared_preload_libraries"])
         .args(paths.server_arguments(&paths.conf()))

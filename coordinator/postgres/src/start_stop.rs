@@ -19,6 +19,7 @@ use rustix::process::Signal;
 use crate::paths::{note_places, remove_stale_locks};
 use crate::process::{PidFile, ProcessError};
 use crate::progress::{ShutdownTimeout, wait_for_archive_timeout, wait_for_standby_timeout};
+use crate::tablespaces::{self, MissingTablespace};
 use crate::{Paths, Postmaster, Stopped, files, process, promote, run_blocking};
 
 /// Pause between two checks of a starting or stopping server.
@@ -54,6 +55,9 @@ pub enum RunError {
         /// The cause.
         cause: io::Error,
     },
+    /// A start would damage the tables of a tablespace.
+    #[error(transparent)]
+    Tablespace(#[from] MissingTablespace),
     /// The program could not be started.
     #[error(transparent)]
     Command(#[from] CommandError),
@@ -107,6 +111,7 @@ pub async fn start(
     command_line: &BTreeMap<String, String>,
     still_leader: impl FnOnce() -> bool,
 ) -> Result<Postmaster, RunError> {
+    tablespaces::check(paths).await?;
     let prepare_paths = paths.clone();
     let log = run_blocking(move || prepare(&prepare_paths, start).map(|()| open_log(&prepare_paths)))
         .await

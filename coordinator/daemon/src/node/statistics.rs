@@ -10,7 +10,7 @@ use matriarch_api::statistics::{INTERVAL, Sample, Statistics, TREND};
 use matriarch_config::{NodeConfig, StoreConfig, SynchronousMode, TlsMode};
 use matriarch_dcs::Moment;
 use matriarch_postgres::query::{PostgresSession, QueryError, SessionTimeouts};
-use matriarch_postgres::{ConnectTarget, run_blocking, subscriptions};
+use matriarch_postgres::{ConnectTarget, run_blocking, subscriptions, tablespaces};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use tokio::task::JoinSet;
@@ -141,6 +141,12 @@ async fn read(context: &JobContext, last: &Statistics, counts_rows: bool) -> Sta
     let way_out = "replace it and reload, or correct the clock";
     if context.retries.alarm("use a valid certificate", cause.clone(), way_out) {
         tracing::error!("{}: {way_out}", cause.unwrap_or_default());
+    }
+    let missing = tablespaces::check(&context.settings.paths).await.err();
+    let cause =
+        missing.map(|missing| format!("{} is missing, so Postgres cannot be started", missing.0.display()));
+    if context.retries.alarm("use a tablespace", cause.clone(), tablespaces::WAY_OUT) {
+        tracing::error!("{}: {}", cause.unwrap_or_default(), tablespaces::WAY_OUT);
     }
     let Some(session) = &context.session else { return stats };
     if let Err(error) = read_server(session, &mut stats).await {
