@@ -109,7 +109,8 @@ with sync_playwright() as playwright:
     done(page, "Restart PostgreSQL", "All its connections end.")
     page.get_by_role("button", name="Pause").focus()
     ask("request an approval")
-    expect(page.get_by_role("button", name="Approve: unprotect")).to_be_visible()
+    # The page may read the requests only once a minute.
+    expect(page.get_by_role("button", name="Approve: unprotect")).to_be_visible(timeout=90_000)
     expect(page.get_by_role("button", name="Pause"), "a new button takes the focus from none").to_be_focused()
     done(page, "Pause", "NO replica takes over")
     expect(page.locator("#waiting")).to_contain_text("The cluster is paused")
