@@ -57,6 +57,10 @@ async fn a_failover_is_told_although_the_daemon_is_killed_before_it_could() {
     first.kill();
     let second = cluster.wait_leader(&[&first.name], TIMEOUT).await.unwrap();
     cluster.wait_log(second, "the mail server is down", TIMEOUT).await.unwrap();
+    // After a slow failover, the event that has failed first is `no_writes`.
+    let queue = second.data().with_extension("events");
+    let is_saved = async || Ok(std::fs::read_to_string(&queue)?.contains(r#""failover""#).then_some(()));
+    cluster.explain(until(TIMEOUT, "the saved event", is_saved).await).unwrap();
     second.kill_coordinator();
     std::fs::remove_file(second.dir.join("refuse")).unwrap();
     second.start().unwrap();
