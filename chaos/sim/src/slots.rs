@@ -94,6 +94,9 @@ impl World {
             return Err(format!("{from} does not take writes"));
         }
         let there = self.nodes[from].server.slots.clone();
+        if !wanted.iter().any(|slot| there.contains_key(slot)) {
+            return Err(format!("{from} does not have these slots"));
+        }
         let copies = wanted.iter().filter_map(|slot| there.get(slot).cloned()).filter(|slot| !slot.physical);
         self.node(name).server.slots.extend(copies.map(|slot| (slot.name.clone(), slot)));
         Ok(())

@@ -203,9 +203,8 @@ fn copy_slots(seen: &Observation, memory: &Memory, name: &NodeName, view: &Clust
     {
         return None;
     }
-    if let Some(decision) = leave::before_stopping(seen, memory) {
-        return Some(decision);
-    }
+    // It stays in the sync record, and commits wait for the restart. All standbys copy a new slot at the same time, so
+    // the leader would otherwise confirm commits alone.
     let upstream = seen.postgres.upstream.clone();
     let task = Task::CopySlots { from: name.clone(), slots, upstream };
     Some(Decision::act(seen, memory.clone(), Reason::CopySlots(name.clone()), [Step::Begin(task)]))
