@@ -141,6 +141,8 @@ fn samples() -> Vec<Reason> {
         Reason::PausedReleaseLease,
         Reason::Restart,
         Reason::Operation("rolling restart".into()),
+        Reason::OldStandby(17),
+        Reason::ObsoleteData(18),
         Reason::Reinitialize,
         Reason::CheckBeforeReinit,
         Reason::Declined(why()),

@@ -4,6 +4,7 @@
 
 mod address;
 mod backup;
+pub mod bin_dirs;
 mod bootstrap;
 mod check;
 mod check_postgresql;

@@ -36,7 +36,7 @@ fn login_file_keys(tree: &YamlNode) -> Vec<String> {
 /// Returns one problem for each missing file.
 pub(crate) fn problems(tree: &YamlNode) -> Vec<Problem> {
     let key = "postgresql.bin_dir";
-    let program = read::path(tree, key).map(|dir| {
+    let program = crate::bin_dirs::in_force(tree).map(|dir| {
         let name = read::text(tree, "postgresql.bin_name.postgres");
         dir.join(name.unwrap_or_else(|| "postgres".to_owned()))
     });

@@ -183,7 +183,7 @@ impl PostgresConfig {
                 custom_conf: read::path(tree, "postgresql.custom_conf"),
             },
             programs: PostgresPrograms {
-                bin_dir: read::path(tree, "postgresql.bin_dir"),
+                bin_dir: crate::bin_dirs::in_force(tree),
                 bin_name: read::texts(tree, "postgresql.bin_name"),
             },
             pgpass,

@@ -64,6 +64,8 @@ pub enum RecordKey {
     Restores,
     /// `matriarch/operation`: the open or the last operation (only matriarch).
     Operation,
+    /// `matriarch/upgrade`: the last major upgrade (only matriarch).
+    Upgrade,
 }
 
 impl ClusterKeys {
@@ -116,6 +118,7 @@ impl ClusterKeys {
             RecordKey::Repositories => format!("{base}/matriarch/repositories"),
             RecordKey::BackupResults => format!("{base}/matriarch/backup_results"),
             RecordKey::Restores => format!("{base}/matriarch/restores"),
+            RecordKey::Upgrade => format!("{base}/matriarch/upgrade"),
             RecordKey::Operation => format!("{base}/matriarch/operation"),
             RecordKey::Audit(name) => format!("{base}/matriarch/audit/{name}"),
             RecordKey::Removed(name) => format!("{base}/matriarch/removed/{name}"),
@@ -147,6 +150,7 @@ impl ClusterKeys {
             "matriarch/repositories" => RecordKey::Repositories,
             "matriarch/backup_results" => RecordKey::BackupResults,
             "matriarch/restores" => RecordKey::Restores,
+            "matriarch/upgrade" => RecordKey::Upgrade,
             "matriarch/operation" => RecordKey::Operation,
             other => match other.rsplit_once('/')? {
                 ("members", name) => RecordKey::Member(NodeName::new(name).ok()?),
@@ -204,6 +208,7 @@ mod tests {
             RecordKey::Repositories,
             RecordKey::BackupResults,
             RecordKey::Restores,
+            RecordKey::Upgrade,
             RecordKey::Operation,
         ] {
             assert_eq!(keys.place(&keys.path(&place)), Some(place));

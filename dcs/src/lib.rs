@@ -20,6 +20,7 @@ pub mod tls;
 pub use client_network::client_network;
 pub use cluster::acquire::{AcquireResult, TimelineClaim};
 pub use cluster::backup::{Dump, DumpError};
+pub use cluster::upgrade::UpgradeChange;
 pub use cluster::watched_view::WatchedView;
 pub use cluster::{Dcs, GuardedWrite};
 pub use keys::{ClusterKeys, RecordKey};
@@ -29,8 +30,9 @@ pub use log_limit::LogLimit;
 pub use lsn::{BadLsn, Lsn, SystemId, Timeline};
 pub use moment::{Moment, format_duration};
 pub use operation::{
-    CredentialsChange, KeyringChange, KeyringStep, MemberKeyring, MemberTurn, Operation, OperationResult,
-    RestartFilter, RestartPhase, Restore, RestorePhase, RestoreSource, RollingRestart, TurnResult, Work,
+    CredentialsChange, KeyringChange, KeyringStep, MajorUpgrade, MemberKeyring, MemberTurn, Operation,
+    OperationResult, RestartFilter, RestartPhase, Restore, RestorePhase, RestoreSource, RollingRestart,
+    TurnResult, Upgrade, UpgradeAction, UpgradePhase, UpgradeReport, Work,
 };
 pub use records::{
     ClaimRecord, ClusterView, Epoch, Failover, FailsafeRecords, FlushedWal, HistoryRow, Initialize,

@@ -8,7 +8,7 @@ use matriarch_config::{NodeName, Secret};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::{Lsn, MemberKeyring, Operation, SystemId, Timeline, Work};
+use crate::{Lsn, MajorUpgrade, MemberKeyring, Operation, SystemId, Timeline, Upgrade, Work};
 
 /// A revision of the store. Each write has a higher revision than the one before.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
@@ -73,6 +73,9 @@ pub struct ClusterView {
     /// The open operation, or the last one with its result.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub operation: Option<Versioned<Operation>>,
+    /// The last major upgrade.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub upgrade: Option<MajorUpgrade>,
 }
 
 /// A restore of the cluster to another time, or its undo.
@@ -181,6 +184,21 @@ impl ClusterView {
     #[must_use]
     pub fn open_operation(&self) -> Option<&Operation> {
         self.operation.as_ref().map(|record| &record.value).filter(|operation| operation.result.is_none())
+    }
+
+    /// The open operation, if it is part of a major upgrade.
+    #[must_use]
+    pub fn open_upgrade(&self) -> Option<&Upgrade> {
+        match &self.open_operation()?.work {
+            Work::Upgrade(work) => Some(work),
+            _ => None,
+        }
+    }
+
+    /// True from the undo of a major upgrade until a member takes the lease.
+    #[must_use]
+    pub fn is_undo_pending(&self) -> bool {
+        self.upgrade.as_ref().is_some_and(|upgrade| upgrade.undone == Some(self.claim.timeline))
     }
 
     /// False if the store has no records of this cluster.

@@ -121,6 +121,9 @@ _matriarchctl() {
             matriarchctl,topology)
                 cmd="matriarchctl__subcmd__topology"
                 ;;
+            matriarchctl,upgrade)
+                cmd="matriarchctl__subcmd__upgrade"
+                ;;
             matriarchctl,version)
                 cmd="matriarchctl__subcmd__version"
                 ;;
@@ -315,6 +318,9 @@ _matriarchctl() {
                 ;;
             matriarchctl__subcmd__help,topology)
                 cmd="matriarchctl__subcmd__help__subcmd__topology"
+                ;;
+            matriarchctl__subcmd__help,upgrade)
+                cmd="matriarchctl__subcmd__help__subcmd__upgrade"
                 ;;
             matriarchctl__subcmd__help,version)
                 cmd="matriarchctl__subcmd__help__subcmd__version"
@@ -521,7 +527,7 @@ _matriarchctl() {
 
     case "${cmd}" in
         matriarchctl)
-            opts="-c -d -k -h -V --config-file --dcs --dcs-url --insecure --url --user --help --version list topology top activity history version dsn connection-string haproxy query show-config edit-config why switchover failover restart operation reload reinit pause resume demote-cluster promote-cluster flush handover member store backup restore quarantine audit approvals tls new-passwords hash-password remove help"
+            opts="-c -d -k -h -V --config-file --dcs --dcs-url --insecure --url --user --help --version list topology top activity history version dsn connection-string haproxy query show-config edit-config why switchover failover restart operation reload reinit pause resume demote-cluster promote-cluster flush handover member store backup restore quarantine audit approvals tls upgrade new-passwords hash-password remove help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 1 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -1457,7 +1463,7 @@ _matriarchctl() {
             return 0
             ;;
         matriarchctl__subcmd__help)
-            opts="list topology top activity history version dsn connection-string haproxy query show-config edit-config why switchover failover restart operation reload reinit pause resume demote-cluster promote-cluster flush handover member store backup restore quarantine audit approvals tls new-passwords hash-password remove help"
+            opts="list topology top activity history version dsn connection-string haproxy query show-config edit-config why switchover failover restart operation reload reinit pause resume demote-cluster promote-cluster flush handover member store backup restore quarantine audit approvals tls upgrade new-passwords hash-password remove help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -2311,6 +2317,20 @@ _matriarchctl() {
             return 0
             ;;
         matriarchctl__subcmd__help__subcmd__topology)
+            opts=""
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarchctl__subcmd__help__subcmd__upgrade)
             opts=""
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
@@ -3568,6 +3588,40 @@ _matriarchctl() {
                     return 0
                     ;;
                 -w)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --format)
+                    COMPREPLY=($(compgen -W "text json" -- "${cur}"))
+                    return 0
+                    ;;
+                -f)
+                    COMPREPLY=($(compgen -W "text json" -- "${cur}"))
+                    return 0
+                    ;;
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarchctl__subcmd__upgrade)
+            opts="-f -h --to --check --bin-dir --keep --all-standbys --undo --finish --release-backup --yes --force --format --help"
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                --to)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --bin-dir)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --keep)
                     COMPREPLY=($(compgen -f "${cur}"))
                     return 0
                     ;;

@@ -49,6 +49,7 @@ pub(crate) static CALLS: &[&dyn AnyCall] = &[
     &activity::END_SESSION,
     &peers::DETACH,
     &peers::LAST_WAL,
+    &peers::BUNDLE,
     &peers::KEYRING,
     &quarantine::LIST_ENTRIES,
     &quarantine::SHOW_ENTRY,
@@ -125,6 +126,8 @@ pub enum RestCommand {
     },
     /// `POST /matriarch/wal`.
     LastWal(peers::LastWalBody),
+    /// `POST /matriarch/upgrade`.
+    Bundle(peers::BundleBody),
     /// `GET /matriarch/keyring`.
     Keyring,
     /// Stops the daemon and leaves PostgreSQL running (`matriarchctl handover`, `POST
@@ -152,6 +155,7 @@ impl RestCommand {
             | Self::Reinitialize { .. }
             | Self::DetachRequest { .. }
             | Self::LastWal(_)
+            | Self::Bundle(_)
             | Self::Keyring
             | Self::Invite(_)
             | Self::ShowActivity { .. }

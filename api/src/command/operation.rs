@@ -2,8 +2,10 @@
 //! because the state is in the store.
 
 use http::Method;
+use matriarch_config::NodeName;
 use matriarch_dcs::{
-    KeyringChange, Operation, OperationResult, RestartFilter, RestoreSource, RollingRestart,
+    KeyringChange, MajorUpgrade, Operation, OperationResult, RestartFilter, RestoreSource, RollingRestart,
+    Upgrade, UpgradeAction,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -22,6 +24,9 @@ pub static BEGIN_OPERATION: RestCall<OperationRequest, OperationStatus> = RestCa
     |context, request| {
         if let OperationRequest::Credentials { change } = &request {
             context.require_approver(&format!("the {}", change.title()))?;
+        }
+        if matches!(&request, OperationRequest::MajorUpgrade(upgrade) if upgrade.bin_dir.is_some()) {
+            context.require_approver("an upgrade with other programs than the usual ones")?;
         }
         Ok(RestCommand::BeginOperation { by: context.caller(), request })
     },
@@ -65,6 +70,34 @@ pub enum OperationRequest {
         #[schemars(with = "String")]
         change: KeyringChange,
     },
+    /// Changes the major version of PostgreSQL, or takes that back.
+    MajorUpgrade(UpgradeRequest),
+}
+
+/// A part of a major upgrade.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+#[schemars(inline)]
+pub struct UpgradeRequest {
+    /// `check` (the default), `upgrade`, `check_undo`, `undo`, `finish` or `release_backup`.
+    #[schemars(with = "String")]
+    pub action: UpgradeAction,
+    /// The new major version, for `check` and `upgrade`.
+    pub to: u32,
+    /// The directory of its programs. Default: the usual places.
+    pub bin_dir: Option<String>,
+    /// The standby that stays on the old version.
+    #[schemars(with = "Option<String>")]
+    pub keep: Option<NodeName>,
+    /// No standby stays on the old version.
+    pub all_standbys: bool,
+}
+
+impl From<UpgradeRequest> for Upgrade {
+    fn from(UpgradeRequest { action, to, bin_dir, keep, all_standbys }: UpgradeRequest) -> Self {
+        let plan = MajorUpgrade { to, bin_dir, ..MajorUpgrade::default() };
+        Self { action, plan, keep, all_standbys, ..Self::default() }
+    }
 }
 
 /// The conditions of a rolling restart. All of them can be left out.

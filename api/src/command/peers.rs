@@ -48,6 +48,17 @@ pub static LAST_WAL: RestCall<LastWalBody, SentenceBody> = RestCall::command(
 .callers(AllowedCallers::Members)
 .hint("only the leader can make this call");
 
+/// `POST /matriarch/upgrade`.
+pub static BUNDLE: RestCall<BundleBody, SentenceBody> = RestCall::command(
+    Method::POST,
+    "/matriarch/upgrade",
+    &[200, 400, 409, 411, 503],
+    "In a major upgrade, a standby fetches a piece of the leader's new catalogs. The answer is encrypted.",
+    |_, body| Ok(RestCommand::Bundle(body)),
+)
+.callers(AllowedCallers::Members)
+.hint("only a standby can make this call");
+
 /// `GET /matriarch/keyring`.
 pub static KEYRING: RestCall<NoBody, SentenceBody> = RestCall::command(
     Method::GET,
@@ -57,6 +68,16 @@ pub static KEYRING: RestCall<NoBody, SentenceBody> = RestCall::command(
     |_, NoBody| Ok(RestCommand::Keyring),
 )
 .callers(AllowedCallers::Members);
+
+/// A request for a piece of the upgraded catalogs. Only members send it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "CatalogPiece")]
+pub struct BundleBody {
+    /// The number of the operation.
+    pub id: u64,
+    /// The position of the first byte.
+    pub offset: u64,
+}
 
 /// A piece of the last WAL of a crashed leader. Only members send it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]

@@ -272,6 +272,7 @@ impl World {
             self.run(step);
             if self.now >= people {
                 self.name_new_leader();
+                self.finish_upgrade();
                 people = self.now + OPERATOR_DELAY;
             }
             // A daemon that was told to stop before the faults ended is started again.

@@ -374,7 +374,7 @@ impl World {
         self.store.records.operation = None;
         self.checks.commits.forgot = self.checks.commits.forgot.max(Some(self.store.records.claimed.1));
         self.store.records.claimed = Default::default();
-        self.store.records.last_restore = None;
+        (self.store.records.last_restore, self.store.records.upgrade) = (None, None);
         self.store_forgets_restore();
         self.store.records.status = matriarch_dcs::StatusRecord::default();
         self.store.commit();

@@ -43,6 +43,9 @@ pub fn script_name(task: &Task) -> &'static str {
         Task::Restart { .. } => "restart",
         Task::ReplaceData { .. } => "replace-data",
         Task::RecordRestore => "record-restore",
+        Task::UpgradePrimary => "pg-upgrade",
+        Task::AbortUpgrade => "abort-upgrade",
+        Task::InstallUpgrade => "install-upgrade",
     }
 }
 
@@ -78,7 +81,8 @@ impl World {
             Task::CopySlots { .. } => 300,
             Task::RecoverCrash => 300,
             Task::Rewind { .. } => 1000,
-            Task::Retire { .. } | Task::RecordRestore => 20,
+            Task::Retire { .. } | Task::RecordRestore | Task::AbortUpgrade | Task::InstallUpgrade => 20,
+            Task::UpgradePrimary => 400,
             Task::Restart { .. } | Task::ReplaceData { .. } => 250,
         };
         Duration::from_millis(millis + self.chances.roll(RandomPurpose::Disk, 50))
@@ -123,7 +127,7 @@ impl World {
             }
             Task::ReplaceData { source } => self.begin_restore(name, *source),
             // The server stops first; this is short.
-            Task::Restart { .. } | Task::CopySlots { .. } => {
+            Task::Restart { .. } | Task::CopySlots { .. } | Task::UpgradePrimary => {
                 self.note_unread_wal(name);
                 self.stop_cleanly(name);
                 self.node(name).server.down = Some(self.clock(name));
@@ -206,6 +210,9 @@ impl World {
                 return self.retire(name, *removal_reason, leader.as_ref());
             }
             Task::ReplaceData { source } => return self.end_restore(name, *source),
+            Task::UpgradePrimary => return self.end_pg_upgrade(name),
+            Task::InstallUpgrade => return self.install_upgrade(name),
+            Task::AbortUpgrade => {}
             Task::RecordRestore => return self.record_restore(name).map(drop),
             Task::Restart { standby, closed, .. } => match standby {
                 Some(upstream) => self.start_standby(name, upstream.clone())?,
@@ -328,6 +335,7 @@ impl World {
         if !connected || !ours {
             return Err("the lease cannot be proven".into());
         }
+        self.check_version(name);
         self.revoke_answers(name)
     }
 
@@ -410,6 +418,14 @@ impl World {
         let source = self.source(name, from)?;
         if !self.nodes[from].server.primary {
             return Err(format!("{from} is in recovery"));
+        }
+        if self.nodes[name]
+            .server
+            .dir
+            .as_ref()
+            .is_some_and(|dir| self.version_of(&dir.wal) != self.version_of(&source.wal))
+        {
+            return Err("the major versions differ".into());
         }
         // After a restore of the cluster, the leader's WAL may end long before that of this server.
         let limit = if self.checks.exchanged.is_some() { source.wal.end } else { u64::MAX };

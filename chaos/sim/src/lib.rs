@@ -56,6 +56,7 @@ mod store;
 mod suspended;
 mod synchronous;
 mod target;
+mod upgrade;
 
 use std::collections::BTreeSet;
 use std::mem::Discriminant;
@@ -136,6 +137,8 @@ pub struct CheckState {
     pub stays: Option<String>,
     both_since: Option<Moment>,
     operation: operation::OperationChecks,
+    /// The `mint` of each timeline that a major upgrade has begun.
+    upgrades: Vec<u64>,
 }
 
 /// What the simulation has found so far.
@@ -339,6 +342,7 @@ impl World {
         }
         woken |= self.arrivals(name) | self.receive_answers(name);
         self.continue_restore(name);
+        self.do_upgrade_duty(name);
         let daemon = self.daemon(name);
         if let Some((job, _)) = daemon.job.take_if(|(_, ends)| *ends <= now) {
             let failure = self.job_ends(name, &job.task).err();

@@ -451,6 +451,7 @@ impl SimNode {
                 },
                 timelines: Timelines {
                     leader: daemon.members.history.clone(),
+                    in_control_file: self.server.dir.as_ref().map(|dir| dir.wal.timeline()),
                     own: self.server.dir.as_ref().map(|dir| dir.wal.switches()).unwrap_or_default(),
                 },
             },

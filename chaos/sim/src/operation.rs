@@ -30,6 +30,7 @@ impl World {
     pub(super) fn operation_verb(&mut self, words: &[&str]) -> Option<CommandResult> {
         Some(match words {
             ["rolling-restart", options @ ..] => self.rolling_restart(options),
+            ["upgrade", options @ ..] => self.request_upgrade(options),
             ["newer-operation"] => {
                 let (work, id) =
                     (Work::Unknown(serde_json::json!({"kind": "upgrade"})), self.now.0 / 1_000_000);
@@ -98,11 +99,11 @@ impl World {
         }
     }
 
-    fn put_operation(&mut self, value: Operation) {
+    pub(super) fn put_operation(&mut self, value: Operation) {
         self.store.records.operation = Some(Versioned { value, revision: self.store.commit() });
     }
 
-    fn open_operation(&self) -> Option<&Operation> {
+    pub(super) fn open_operation(&self) -> Option<&Operation> {
         self.store.records.operation.as_ref().map(|record| &record.value).filter(|open| open.result.is_none())
     }
 

@@ -6,6 +6,7 @@ use super::random::RandomSequence;
 use super::random_restores::with_restores;
 use super::random_sickness::with_sickness;
 use super::script;
+use super::upgrade::with_upgrades;
 
 /// Names in scripts. Lines for nodes that the cluster does not have are ignored.
 pub(super) const NODES: [&str; 4] = ["n1", "n2", "n3", "n4"];
@@ -529,7 +530,7 @@ pub(super) fn after_pauses(
 pub fn script(seed: u64, minutes: u64) -> String {
     let script =
         with_divided_voters(&with_absences(&with_silences(&faults(seed, minutes), seed), seed), seed);
-    with_sickness(&with_restores(&with_rolling_restarts(&script, seed), seed), seed)
+    with_upgrades(&with_sickness(&with_restores(&with_rolling_restarts(&script, seed), seed), seed), seed)
 }
 
 fn faults(seed: u64, minutes: u64) -> String {

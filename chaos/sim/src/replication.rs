@@ -123,7 +123,9 @@ impl World {
         }
         // Postgres compares only timeline numbers.
         let (own, leads) = (mine.timeline(), theirs.timeline());
-        let possible = if own == leads {
+        let possible = if self.version_of(mine) != self.version_of(theirs) {
+            false
+        } else if own == leads {
             mine.end <= theirs.end
         } else {
             theirs.switches().iter().any(|(past, at)| *past == own && Lsn(mine.end) <= *at)

@@ -53,7 +53,9 @@ impl World {
         let server = self.nodes.get(&name).map(|node| &node.server).filter(|server| server.writable());
         let dir = server.and_then(|server| server.dir.clone()).ok_or("the leader takes no writes")?;
         let (timeline, mut wal) = (dir.wal.timeline().max(self.store.records.claimed.1).0 + 1, dir.wal);
-        wal.cut(wal.end.saturating_sub(position(back)?).max(OLDEST));
+        let upgrade = wal.branches.iter().find(|branch| Some(branch.mint) == self.version_of(&wal));
+        let oldest = OLDEST + upgrade.map_or(0, |branch| branch.from);
+        wal.cut(wal.end.saturating_sub(position(back)?).max(oldest));
         self.mints += 1;
         Arc::make_mut(&mut wal.branches).push(WalBranch { timeline, mint: self.mints, from: wal.end });
         wal.end += 0x30;
@@ -71,7 +73,12 @@ impl World {
 
     /// Begins the job: checks the source, and reserves the timeline of a copy.
     pub(super) fn begin_restore(&mut self, name: &NodeName, source: RestoreSource) {
-        let incoming = self.incoming_data(name, source);
+        let present = self.nodes[name].server.dir.as_ref().and_then(|dir| self.version_of(&dir.wal));
+        let incoming =
+            self.incoming_data(name, source).and_then(|dir| match self.version_of(&dir.wal) == present {
+                true => Ok(dir),
+                false => Err("these data are of another major version".to_owned()),
+            });
         let files = &mut self.node(name).server.restore;
         (files.error, files.incoming) = (incoming.clone().err(), incoming.ok());
     }

@@ -171,6 +171,7 @@ pub struct SimServer {
     pub dir: Option<SimDataDir>,
     /// The data beside the data directory.
     pub restore: SimRestoreFiles,
+    pub linked: Option<super::upgrade::LinkedDataDir>,
     /// Faults of the disk and of the data directory.
     pub disk: SimDisk,
     /// Faults of the running server.

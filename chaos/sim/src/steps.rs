@@ -152,6 +152,9 @@ impl World {
             Step::WriteSync { .. } | Step::DeleteSync { .. } | Step::SetStandbyNames(_) => {
                 self.synchronous(name, step)?;
             }
+            Step::WriteUpgrade { operation, guard, change } => {
+                self.write_upgrade(name, (operation, *guard), change)?;
+            }
             Step::WriteOperation { operation, guard, switchover } => {
                 self.write_operation(name, operation, *guard, switchover.as_ref())?;
             }

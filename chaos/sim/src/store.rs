@@ -80,6 +80,7 @@ pub struct SimRecords {
     pub claimed: (Revision, Timeline),
     /// The last restore of the cluster.
     pub last_restore: Option<LastRestore>,
+    pub upgrade: Option<matriarch_dcs::MajorUpgrade>,
     pub operation: Option<Versioned<Operation>>,
 }
 
@@ -126,6 +127,7 @@ impl SimStore {
             return view.clone();
         }
         let view = Arc::new(ClusterView {
+            upgrade: self.records.upgrade.clone(),
             last_restore: self.records.last_restore.clone(),
             removed: BTreeMap::new(),
             operation: self.records.operation.clone(),

@@ -1,7 +1,7 @@
 //! A cluster with all that makes real ones difficult. Each operation runs on it, and must change nothing else.
 
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use matriarch_chaos::cluster::hosts::netns;
@@ -45,7 +45,7 @@ const STATE: &str = "select pg_xact_commit_timestamp(xmin)::text from orders whe
 /// The cluster, and a server outside of it that is its publisher and its subscriber.
 pub struct DifficultCluster {
     pub cluster: Cluster,
-    outside: Cluster,
+    pub outside: Cluster,
     /// The same path on all hosts. Each node sees its own directory there.
     volumes: PathBuf,
     /// What [`Self::state`] has returned at the beginning.
@@ -61,14 +61,15 @@ fn conninfo(nodes: &[ClusterNode]) -> String {
 }
 
 /// Lets the node run in a mount namespace in which `volumes` is a directory of its own.
-fn give_own_volumes(cluster: &Cluster, node: &ClusterNode, volumes: &std::path::Path) {
+fn give_own_volumes(cluster: &Cluster, node: &ClusterNode, volumes: &Path, programs: Option<&Path>) {
     let own = directory(cluster, &format!("{}/volumes", node.name));
     for name in ["early", "late"] {
         directory(cluster, &format!("{}/volumes/{name}", node.name));
     }
     let (script, daemon) = (node.dir.join("in-namespace"), cluster.binary("matriarch"));
+    let path = programs.map(|dir| format!("PATH={}:$PATH ", dir.display())).unwrap_or_default();
     let text = format!(
-        "#!/bin/sh\nexec unshare -Urm sh -c 'mount --bind {} {} && exec \"$@\"' - \
+        "#!/bin/sh\n{path}exec unshare -Urm sh -c 'mount --bind {} {} && exec \"$@\"' - \
          unshare --map-user=$(id -u) --map-group=$(id -g) {} \"$@\"\n",
         own.display(),
         volumes.display(),
@@ -83,13 +84,18 @@ fn give_own_volumes(cluster: &Cluster, node: &ClusterNode, volumes: &std::path::
 impl DifficultCluster {
     /// Starts it, makes a backup, and then adds a tablespace and changes limits, rules and passwords.
     pub async fn start() -> Self {
+        Self::start_as(two_nodes().local(&users()), None).await
+    }
+
+    /// Like [`Self::start`], with these nodes. They look for programs in `programs` first.
+    pub async fn start_as(spec: Spec, programs: Option<&Path>) -> Self {
         require("namespaces", netns::works().await);
         let parameters = json!({"wal_level": "logical", "wal_retrieve_retry_interval": "200ms"});
-        let cluster = Cluster::in_slot(two_nodes().local(&users())).await.unwrap();
+        let cluster = Cluster::in_slot(spec).await.unwrap();
         let outside = Cluster::start(Spec::tested(1).dcs(&json!({"postgresql": {"parameters": parameters}})));
         let (outside, volumes) = (outside.await.unwrap(), directory(&cluster, "volumes"));
         for node in &cluster.nodes {
-            give_own_volumes(&cluster, node, &volumes);
+            give_own_volumes(&cluster, node, &volumes, programs);
             let wal = json!({"waldir": volumes.join("wal")});
             let rules = ["host all all all scram-sha-256", "host replication all all scram-sha-256"];
             let initdb = json!([{"locale": "C"}, {"encoding": "UTF8"}, "data-checksums", wal]);
@@ -194,7 +200,7 @@ impl DifficultCluster {
         self.cluster.explain(self.cluster.wait_answer(node, sql, "1", TIMEOUT).await).unwrap();
     }
 
-    async fn state(&self, node: &ClusterNode) -> anyhow::Result<String> {
+    pub async fn state(&self, node: &ClusterNode) -> anyhow::Result<String> {
         let rows = node.sql(STATE).await?.concat().join("\n");
         Ok(format!("{rows}\n{}", std::fs::read_link(node.data().join("pg_wal"))?.display()))
     }

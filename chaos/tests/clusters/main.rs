@@ -103,6 +103,7 @@ mod timeline_switch;
 mod tls;
 mod top;
 mod ttl_change;
+mod upgrade;
 mod upstream;
 mod wait_for_store;
 mod watchdog;

@@ -19,8 +19,8 @@ import hosts
 PARTS = ["backups", "planned_work", "repairs", "stores", "running_server", "debian_server", "tutorial"]
 # The chaos harness checks times, so it runs alone.
 LAST_PART = "breaking"
-# clusters/symptoms.rs causes the faults of this page, and plays its commands.
-SYMPTOMS = "operate/symptoms.md"
+# clusters/symptoms.rs and clusters/upgrade.rs play the commands of these pages.
+ELSEWHERE = ["operate/symptoms.md", "operate/major-upgrade.md"]
 PLAYED = "played: "
 REASON = "reason: "
 
@@ -58,7 +58,7 @@ def play_all():
         sys.exit("".join(logs))
     files = [*book.SOURCE.glob("operate/*.md"), *book.SOURCE.glob("concepts/*.md"), book.SOURCE / "tutorial.md"]
     pages = [book.Page(str(file.relative_to(book.SOURCE))) for file in sorted(files)]
-    missing = [f"{page.name}: {command}" for page in pages if page.name != SYMPTOMS for command in page.unplayed()]
+    missing = [f"{page.name}: {command}" for page in pages if page.name not in ELSEWHERE for command in page.unplayed()]
     if missing:
         sys.exit("No part plays these commands. Add them to one:\n" + "\n".join(missing))
     print(f"{len(book.PLAYED)} different commands of {len(pages)} pages were played")

@@ -17,8 +17,8 @@ use crate::step::Step;
 use crate::sync::detach;
 use crate::task::Task;
 use crate::{
-    election, failsafe, hung_standby, leader, operation, replica, store_rollback, update_memory,
-    without_store,
+    election, failsafe, hung_standby, leader, obsolete_data, operation, replica, store_rollback,
+    update_memory, without_store,
 };
 
 /// Decides what this node does next.
@@ -46,7 +46,7 @@ type SpecialCase = fn(&Observation, &Memory) -> Option<Decision>;
 
 /// The special cases. They are checked in this order, and the first that applies decides. If none
 /// does, the leader key decides.
-const SPECIAL_CASES: [SpecialCase; 11] = [
+const SPECIAL_CASES: [SpecialCase; 12] = [
     // A running server that was not started by this cluster serves until it can be taken over.
     takeover::decide,
     // The killed processes of a crashed leader are still ending.
@@ -59,6 +59,8 @@ const SPECIAL_CASES: [SpecialCase; 11] = [
     promote::stop_failed_promotion,
     // Processes of a crashed server are left.
     leftover_processes,
+    // The data are of another major version than the cluster.
+    obsolete_data::decide,
     // An operator asked for something.
     operator_request,
     // The data directory was not read yet, or was deleted while the server ran.

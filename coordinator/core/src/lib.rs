@@ -18,6 +18,7 @@ mod hung_standby;
 mod leader;
 mod memory;
 mod observation;
+mod obsolete_data;
 mod obstacle;
 pub mod operation;
 mod operator;

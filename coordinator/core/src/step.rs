@@ -9,7 +9,8 @@ use core::time::Duration;
 
 use matriarch_config::NodeName;
 use matriarch_dcs::{
-    Epoch, Failover, Leader, Lsn, Moment, Operation, Revision, SyncState, SystemId, TimelineClaim, Versioned,
+    Epoch, Failover, Leader, Lsn, Moment, Operation, Revision, SyncState, SystemId, TimelineClaim,
+    UpgradeChange, Versioned,
 };
 use serde::{Deserialize, Serialize};
 
@@ -66,6 +67,15 @@ pub enum Step {
         guard: Revision,
         /// A request for the `failover` key, in the same transaction.
         switchover: Option<Failover>,
+    },
+    /// Write the next phase of the operation, and the record of the major upgrade.
+    WriteUpgrade {
+        /// The record of the operation.
+        operation: Box<Operation>,
+        /// The revision that its key must still have.
+        guard: Revision,
+        /// What is written in the same transaction.
+        change: Box<UpgradeChange>,
     },
     /// Ask these members for their status.
     Ask(BTreeSet<NodeName>),
@@ -150,6 +160,7 @@ impl fmt::Display for Step {
             Self::Release { position: None } => f.write_str("release lease"),
             Self::ClearFailover { .. } => f.write_str("clear failover"),
             Self::WriteOperation { operation, .. } => write!(f, "write operation ({operation})"),
+            Self::WriteUpgrade { operation, .. } => write!(f, "write upgrade ({operation})"),
             Self::Ask(names) => {
                 f.write_str("ask")?;
                 names.iter().try_for_each(|name| write!(f, " {name}"))

@@ -130,6 +130,12 @@ pub enum Task {
     },
     /// Record a restore in the store, because its job has ended right after the exchange.
     RecordRestore,
+    /// Stop the primary, and build a data directory of the new major version beside its own, which stays usable.
+    UpgradePrimary,
+    /// End the servers of a `pg_upgrade` that was cancelled, so that the old data can start.
+    AbortUpgrade,
+    /// Put the data directory of the new major version in the place of the old one.
+    InstallUpgrade,
 }
 
 impl Task {
@@ -173,6 +179,8 @@ pub enum RemovalReason {
     /// A restore has put these data in place, and another member was promoted without them. The data from before
     /// the restore come back, and these return to the quarantine.
     FailedRestore,
+    /// The data are of a major version that the cluster has left, by an upgrade or its undo.
+    OtherVersion,
 }
 
 impl fmt::Display for Task {
@@ -207,6 +215,9 @@ impl fmt::Display for Task {
             Self::Retire { .. } => f.write_str("moving the data directory aside"),
             Self::Restart { .. } => f.write_str("restart"),
             Self::ReplaceData { .. } | Self::RecordRestore => f.write_str("restore"),
+            Self::UpgradePrimary => f.write_str("pg_upgrade"),
+            Self::AbortUpgrade => f.write_str("aborting pg_upgrade"),
+            Self::InstallUpgrade => f.write_str("installing the upgraded data directory"),
         }
     }
 }

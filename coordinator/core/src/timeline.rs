@@ -119,7 +119,7 @@ fn acquire_step(seen: &Observation, memory: &Memory) -> Step {
 
 /// Returns the number that a claim with the leader key must exceed. This includes the numbers seen before a
 /// store reset. Otherwise other members would take the claim for old data.
-fn highest_before_claim(seen: &Observation, memory: &Memory) -> Timeline {
+pub fn highest_before_claim(seen: &Observation, memory: &Memory) -> Timeline {
     highest_used(seen, memory, None).max(memory.store.known.timeline)
 }
 

@@ -23,6 +23,7 @@ mod startup;
 mod store;
 #[cfg(test)]
 mod tests;
+mod upgrade;
 
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt as _;

@@ -389,7 +389,7 @@ fn render(paths: &Paths, conf: &Conf) -> String {
 
 /// Returns the lines of a `postgresql.conf` in another directory: an include of the operator's
 /// file, and these parameters.
-pub(super) fn lines(paths: &Paths, conf: &Conf, parameters: &BTreeMap<String, String>) -> String {
+pub fn lines(paths: &Paths, conf: &Conf, parameters: &BTreeMap<String, String>) -> String {
     let include = paths.config_dir().join(conf.custom_conf.clone().unwrap_or_else(|| paths.base_conf_name()));
     let mut text = String::new();
     if include.exists() {

@@ -33,6 +33,7 @@ pub mod subscriptions;
 pub mod tablespaces;
 pub mod timeline_switch;
 pub mod unfinished;
+pub mod upgrade;
 pub mod waiting_commits;
 pub mod waldump;
 

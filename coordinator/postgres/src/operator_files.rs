@@ -34,11 +34,16 @@ pub fn copy(from: &Path, to: &Path, parameters: &BTreeMap<String, String>) -> io
         let (name, path) = (entry.file_name(), entry.path());
         let text = name.to_string_lossy();
         if !path.is_dir() {
-            return !STATE.iter().any(|start| text.starts_with(start));
+            return !is_state(&text);
         }
         let has_conf = |folder: fs::ReadDir| folder.flatten().any(|entry| is_conf(&entry.file_name()));
         named.contains(&name) || (!text.starts_with("pg_") && fs::read_dir(path).is_ok_and(has_conf))
     })
+}
+
+/// True if a file with this name has the state of a server.
+pub fn is_state(name: &str) -> bool {
+    STATE.iter().any(|start| name.starts_with(start))
 }
 
 fn is_conf(name: &OsStr) -> bool {

@@ -311,6 +311,11 @@ pub async fn installed_version(paths: &Paths) -> anyhow::Result<u32> {
         .with_context(|| format!("{} --version printed {:?}", program.display(), output.text()))
 }
 
+/// Returns the major version of a data directory. `None` if `PG_VERSION` cannot be read.
+pub fn major_of_data(data_dir: &std::path::Path) -> Option<u32> {
+    std::fs::read_to_string(data_dir.join("PG_VERSION")).ok()?.trim().parse().ok()
+}
+
 /// Returns an error message if the installed programs have another major version than the data.
 pub fn version_mismatch(paths: &Paths, installed: u32) -> Option<String> {
     let of_data = std::fs::read_to_string(paths.data_dir.join("PG_VERSION")).ok()?;

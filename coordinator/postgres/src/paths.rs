@@ -69,6 +69,16 @@ impl Paths {
         }
     }
 
+    /// Returns the directory of the programs. `None` if `PATH` has no server.
+    pub fn program_dir(&self) -> Option<PathBuf> {
+        self.bin_dir.clone().or_else(|| {
+            let path = std::env::var_os("PATH")?;
+            let server = std::env::split_paths(&path)
+                .find_map(|dir| dir.join(self.server_name()).canonicalize().ok())?;
+            server.parent().map(Path::to_owned)
+        })
+    }
+
     /// Returns the file name by which server processes are recognised.
     pub fn server_name(&self) -> &str {
         self.bin_names.get("postgres").map_or("postgres", String::as_str)

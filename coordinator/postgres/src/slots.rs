@@ -296,7 +296,7 @@ pub fn synced(state: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// Calculates the CRC-32C checksum that Postgres uses.
-fn crc32c(bytes: &[u8]) -> u32 {
+pub(crate) fn crc32c(bytes: &[u8]) -> u32 {
     let bit = |crc: u32, _| if crc & 1 == 1 { (crc >> 1) ^ 0x82F6_3B78 } else { crc >> 1 };
     !bytes.iter().fold(u32::MAX, |crc, byte| (0..8).fold(crc ^ u32::from(*byte), bit))
 }

@@ -25,11 +25,18 @@ pub async fn check(paths: &Paths) -> Result<(), MissingTablespace> {
     missing.map(MissingTablespace).map_or(Ok(()), Err)
 }
 
+/// Returns the name of this server's directory in each tablespace (`TABLESPACE_VERSION_DIRECTORY`).
+///
+/// # Errors
+/// If `PG_VERSION` or the control file cannot be read.
+pub fn version_directory(data_dir: &Path) -> io::Result<String> {
+    let head =
+        controldata::head(data_dir).ok_or_else(|| io::Error::other("the control file cannot be read"))?;
+    Ok(format!("PG_{}_{}", fs::read_to_string(data_dir.join("PG_VERSION"))?.trim(), head.catalog_version))
+}
+
 fn find_missing(data_dir: &Path) -> io::Result<Option<PathBuf>> {
-    let Some(head) = controldata::head(data_dir) else { return Ok(None) };
-    // `TABLESPACE_VERSION_DIRECTORY` in `common/relpath.h`.
-    let name =
-        format!("PG_{}_{}", fs::read_to_string(data_dir.join("PG_VERSION"))?.trim(), head.catalog_version);
+    let name = version_directory(data_dir)?;
     let tablespaces = paths::links(data_dir)?.into_iter().filter(|(link, _)| !link.ends_with("pg_wal"));
     Ok(tablespaces
         .map(|(_, target)| target.join(&name))

@@ -134,12 +134,12 @@ impl Dcs {
         Write::Put { key: self.path(&RecordKey::Epoch), value: me.to_string(), lease: 0 }
     }
 
-    fn put_claim(&self, me: &NodeName, claim: TimelineClaim) -> Write {
+    pub(super) fn put_claim(&self, me: &NodeName, claim: TimelineClaim) -> Write {
         let value = format!("{} {me}", claim.timeline.0);
         Write::Put { key: self.path(&RecordKey::Claim), value, lease: 0 }
     }
 
-    fn unclaimed(&self, claim: TimelineClaim) -> Condition {
+    pub(super) fn unclaimed(&self, claim: TimelineClaim) -> Condition {
         Condition::Modified(self.path(&RecordKey::Claim), claim.after.0)
     }
 }

@@ -7,6 +7,7 @@ mod connect;
 pub(crate) mod lock;
 pub(crate) mod protection;
 pub(crate) mod space_check;
+pub(crate) mod upgrade;
 pub(crate) mod watched_view;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -330,6 +331,10 @@ impl Dcs {
         guard: Revision,
         switchover: Option<&Failover>,
     ) -> Result<bool, StoreError> {
+        Ok(self.commit(&self.operation_txn(operation, guard, switchover)).await?.held)
+    }
+
+    fn operation_txn(&self, operation: &Operation, guard: Revision, switchover: Option<&Failover>) -> Txn {
         let key = self.path(&RecordKey::Operation);
         let when = vec![Condition::Modified(key.clone(), guard.0)];
         let mut then = vec![put(key, operation.text())];
@@ -337,7 +342,7 @@ impl Dcs {
             switchover
                 .map(|request| put(self.path(&RecordKey::Failover), json::failover_text(Some(request)))),
         );
-        Ok(self.commit(&Txn { when, then, read: None }).await?.held)
+        Txn { when, then, read: None }
     }
 
     /// Writes the synchronous standbys. Guard: the record has mod revision `guard`; with `None`, it

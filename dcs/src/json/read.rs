@@ -47,6 +47,7 @@ pub(crate) fn view<'a>(
         match keys.place(&record.key) {
             None | Some(RecordKey::ClusterLock | RecordKey::Repositories | RecordKey::BackupResults) => {}
             Some(RecordKey::Restores) => view.last_restore = last_restore(value),
+            Some(RecordKey::Upgrade) => view.upgrade = serde_json::from_str(value).ok(),
             Some(RecordKey::Operation) => view.operation = Some(versioned(Operation::read(value), record)),
             Some(RecordKey::Bootstrap) => view.founder = NodeName::new(value).ok(),
             Some(RecordKey::Epoch) => view.epoch = Some(Epoch(record.modified)),
@@ -93,6 +94,8 @@ pub(crate) fn view<'a>(
     if voters_at != view.failsafe.revision {
         view.failsafe.voters.clear();
     }
+    view.upgrade =
+        crate::MajorUpgrade::or_from_history(view.upgrade, view.history.as_deref().unwrap_or_default());
     view
 }
 

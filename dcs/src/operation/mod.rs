@@ -4,6 +4,7 @@
 mod credentials;
 mod restore;
 mod rolling_restart;
+mod upgrade;
 
 use std::fmt;
 
@@ -14,6 +15,7 @@ use crate::Timeline;
 pub use credentials::{CredentialsChange, KeyringChange, KeyringStep, MemberKeyring};
 pub use restore::{Restore, RestorePhase, RestoreSource};
 pub use rolling_restart::{MemberTurn, RestartFilter, RestartPhase, RollingRestart, TurnResult};
+pub use upgrade::{MajorUpgrade, Upgrade, UpgradeAction, UpgradePhase, UpgradeReport};
 
 /// An operation. The record stays with its result until the next operation replaces it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -60,6 +62,9 @@ pub enum Work {
     Restore(Restore),
     /// Changes the certificates or the passwords.
     Credentials(CredentialsChange),
+    /// Changes the major version of Postgres.
+    #[serde(rename = "major_upgrade")]
+    Upgrade(Upgrade),
     /// A kind or a phase of a newer version, or a damaged record. It is kept as it was read.
     #[serde(untagged)]
     Unknown(Value),
@@ -67,7 +72,7 @@ pub enum Work {
 
 impl Work {
     /// The kinds that this version knows. Each member publishes them.
-    pub const KINDS: &[&str] = &["rolling_restart", "restore", "credentials"];
+    pub const KINDS: &[&str] = &["rolling_restart", "restore", "credentials", "major_upgrade"];
 
     /// The name of the kind, as in the record.
     #[must_use]
@@ -76,6 +81,7 @@ impl Work {
             Self::RollingRestart(_) => "rolling_restart",
             Self::Restore(_) => "restore",
             Self::Credentials(_) => "credentials",
+            Self::Upgrade(_) => "major_upgrade",
             Self::Unknown(work) => work.get("kind").and_then(Value::as_str).unwrap_or("unreadable"),
         }
     }
@@ -86,7 +92,7 @@ impl Work {
         match self {
             Self::RollingRestart(restart) => restart.phase != RestartPhase::Requested,
             Self::Restore(restore) => restore.phase != RestorePhase::Requested,
-            Self::Credentials(_) | Self::Unknown(_) => true,
+            Self::Credentials(_) | Self::Upgrade(_) | Self::Unknown(_) => true,
         }
     }
 
@@ -96,6 +102,7 @@ impl Work {
         match self {
             Self::Unknown(_) => format!("operation {:?}", self.kind()),
             Self::Credentials(work) => work.change.title().to_owned(),
+            Self::Upgrade(work) => work.action.title().to_owned(),
             known => known.kind().replace('_', " "),
         }
     }
@@ -108,6 +115,7 @@ impl fmt::Display for Work {
             Self::RollingRestart(restart) => restart.fmt(f),
             Self::Restore(restore) => restore.fmt(f),
             Self::Credentials(work) => work.fmt(f),
+            Self::Upgrade(work) => work.fmt(f),
             Self::Unknown(_) => {
                 f.write_str("this version of matriarch does not know it, and leaves it alone")
             }
@@ -161,6 +169,10 @@ impl fmt::Display for Operation {
                 write!(f, "{title} ends after this phase: {phase}")
             }
             (None, None) => write!(f, "{title} in progress: {phase}"),
+        }?;
+        match &self.work {
+            Work::Upgrade(work) if self.result.is_some() => write!(f, ". {}", work.outcome()),
+            _ => Ok(()),
         }
     }
 }

@@ -25,6 +25,9 @@ impl World {
                     control.standby_signal = true;
                 }
             }
+            InjectedBug::UpgradeIgnored => {
+                seen.store.view.iter_mut().for_each(|view| Arc::make_mut(view).upgrade = None);
+            }
             InjectedBug::TurnIgnored => {
                 let record = seen.store.view.as_mut().and_then(|view| Arc::make_mut(view).operation.as_mut());
                 if let Some(Work::RollingRestart(restart)) = record.map(|record| &mut record.value.work)

@@ -13,6 +13,8 @@ use super::World;
 /// A fault that the simulation contains on purpose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum InjectedBug {
+    /// No member notices that the major version has changed.
+    UpgradeIgnored,
     /// A member writes that it was restarted, and has not begun the restart.
     RestartOnlyWritten,
     /// Every member takes the turn of another member for its own.
@@ -228,7 +230,8 @@ pub const FOUND_AT_RANDOM: [InjectedBug; 22] = [
 ];
 
 /// Each fault, a script or scenario that shows it, and the expected message.
-pub const PLANTED: [(InjectedBug, &str, &str); 86] = [
+pub const PLANTED: [(InjectedBug, &str, &str); 87] = [
+    (InjectedBug::UpgradeIgnored, "scenario upgrade", "on the old version"),
     (InjectedBug::HungDiskIgnored, "scenario sick-disk-hangs", "it is not so"),
     (InjectedBug::HungStandbyIgnored, "scenario sick-voter-disk-hangs", "it is not so"),
     (InjectedBug::HungStandbyIgnored, "scenario sick-candidate-disk-hangs", "it is not so"),

@@ -209,7 +209,10 @@ fn clone_source(
     // An operator who asks for a copy of the leader gets one from its server, not from a backup
     // (P197).
     let asked = matches!(memory.intent, Some(StopIntent::Reinitialize { from_leader: true, .. }));
-    match asked || is_in_sync_record(seen, view) {
+    // The newest backup may still be of the other major version.
+    let is_upgraded =
+        view.upgrade.as_ref().is_some_and(|it| it.old_standby().is_some()) || view.open_upgrade().is_some();
+    match asked || is_upgraded || is_in_sync_record(seen, view) {
         true => (leader.clone(), true),
         false => (preferred_source(seen, view, leader), false),
     }

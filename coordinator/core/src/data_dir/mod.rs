@@ -55,7 +55,11 @@ pub fn check_removal(evidence: &Evidence) -> Result<(), RemovalRefusal> {
     check_other_leader(evidence)?;
     check_new_copy(evidence)?;
     // Restored data that were never promoted have confirmed nothing since they left the quarantine.
-    if evidence.permission.removal_reason != RemovalReason::FailedRestore {
+    // An upgrade loses no commit, and the operator has agreed to the loss by its undo.
+    if !matches!(
+        evidence.permission.removal_reason,
+        RemovalReason::FailedRestore | RemovalReason::OtherVersion
+    ) {
         unreplicated::check_no_commit_lost(evidence)?;
     }
     free_space::check_space(evidence)?;

@@ -141,6 +141,10 @@ pub fn obstacles(seen: &Observation, memory: &Memory) -> BTreeMap<NodeName, Opti
     let mut all = candidates::obstacles_of_others(seen, &view);
     let own = if seen.holds_lease() { None } else { own_obstacle(seen, memory, &view) };
     all.insert(seen.me.name.clone(), own);
+    if let Some(old) = view.upgrade.as_ref().and_then(|upgrade| all.get_mut(upgrade.old_standby()?)) {
+        *old =
+            Some(Obstacle::NotRunning("stopped on the old version, for matriarchctl upgrade --undo".into()));
+    }
     if let Some(leader) = &view.leader {
         all.insert(leader.name.clone(), None);
     }

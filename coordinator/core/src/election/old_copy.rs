@@ -111,9 +111,14 @@ fn time_to_start(seen: &Observation, view: &ClusterView, name: &NodeName, answer
     let is_rewound = forbids_leading(&answer.tags)
         && is_true(answer.tags.get("nosync"))
         && answer.limits.withheld.is_none();
+    // The old standby of an upgrade has no WAL of the new version, and no member has before its first start.
+    let is_before_upgrade = view.upgrade.as_ref().is_some_and(|upgrade| {
+        upgrade.old_standby() == Some(name)
+            || (view.open_upgrade().is_some() && view.timeline() < upgrade.timeline)
+    });
     let settings = &seen.settings;
     match candidate::sync_record(seen, view) {
-        _ if is_rewound || answer.system_id.is_none() => Duration::ZERO,
+        _ if is_rewound || is_before_upgrade || answer.system_id.is_none() => Duration::ZERO,
         Some(record) if !candidate::is_in_record(record, name.as_str()) => Duration::ZERO,
         Some(_) if is_starting(answer) => settings.failover.primary_start_timeout.max(settings.ttl),
         None if is_starting(answer) => settings.ttl,

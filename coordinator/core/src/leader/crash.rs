@@ -4,7 +4,7 @@
 use alloc::string::String;
 use core::time::Duration;
 
-use matriarch_dcs::Epoch;
+use matriarch_dcs::{Epoch, Work};
 
 use crate::decision::Decision;
 use crate::election::restored_backup::RESTORED;
@@ -87,6 +87,9 @@ pub fn handle_stopped_server(seen: &Observation, memory: Memory, epoch: Epoch) -
     }
     let because = match is_recovery_too_slow(seen, &memory, control) {
         true => Reason::NoOtherCandidate { obstacles: candidates::obstacles_text(seen) },
+        false if is_stopped_by_upgrade(seen, control) => {
+            Reason::Busy(String::from("the start after pg_upgrade"))
+        }
         false => Reason::CrashRestart { to_recover: control.to_recover },
     };
     let start = match control.state {
@@ -98,6 +101,12 @@ pub fn handle_stopped_server(seen: &Observation, memory: Memory, epoch: Epoch) -
     };
     let steps = [Step::Begin(start)].into_iter().chain(ask_step);
     Decision::act(seen, memory, because, steps)
+}
+
+fn is_stopped_by_upgrade(seen: &Observation, control: &ControlData) -> bool {
+    let is_upgrade =
+        seen.view().operation.as_ref().is_some_and(|last| matches!(last.value.work, Work::Upgrade(_)));
+    is_upgrade && control.state == ControlState::ShutDown && seen.postgres.crashed.is_none()
 }
 
 /// Restarts a standby that stopped before its promotion. Restores the old sync record, so that the

@@ -93,7 +93,7 @@ pub fn ask_members_as_primary(seen: &Observation, memory: &Memory) -> Option<Dec
 
 /// Releases a key that this node must not use. The node's own session may keep the key alive, so it
 /// might never expire.
-fn release_key(seen: &Observation, memory: Memory, view: &ClusterView, because: Reason) -> Decision {
+pub fn release_key(seen: &Observation, memory: Memory, view: &ClusterView, because: Reason) -> Decision {
     let Some(leader) = &view.leader else { return Decision::wait(seen, memory, because) };
     let mut decision = release(seen, memory, because, None);
     if !decision.steps.is_empty() {

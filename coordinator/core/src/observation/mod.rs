@@ -88,6 +88,9 @@ pub struct Timelines {
     /// Past timelines of the local server and the positions where they ended, ascending. Empty on
     /// the first timeline, or if unknown.
     pub own: Vec<(Timeline, Lsn)>,
+    /// The timeline in the control file. It is known after an interrupted rewind too.
+    #[serde(default)]
+    pub in_control_file: Option<Timeline>,
 }
 
 /// Long work of this node.

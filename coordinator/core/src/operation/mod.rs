@@ -6,6 +6,7 @@ mod credentials;
 mod request;
 mod restore;
 mod rolling_restart;
+mod upgrade;
 
 use alloc::boxed::Box;
 use alloc::format;
@@ -13,7 +14,7 @@ use alloc::string::{String, ToString};
 use core::time::Duration;
 
 use matriarch_config::NodeName;
-use matriarch_dcs::{Failover, Moment, Operation, OperationResult, Versioned, Work};
+use matriarch_dcs::{Failover, Moment, Operation, OperationResult, UpgradeChange, Versioned, Work};
 
 use crate::decision::Decision;
 use crate::memory::{OperationMemory, PhaseMemory, TaskState};
@@ -24,6 +25,7 @@ use crate::sync::leave;
 use crate::task::Task;
 pub use credentials::{first_step, keyring_source};
 pub use request::{NO_LEADER, begin, cancel, why_too_late};
+pub use upgrade::{UPGRADE_WORK_TIMEOUT, UpgradeDuty, first_upgrade_phase, upgrade_duty};
 
 /// How long a phase waits for a member that is gone or busy. A scheduled operation may begin this late.
 const PHASE_TIMEOUT: Duration = Duration::from_secs(90);
@@ -43,6 +45,7 @@ struct Turn<'a> {
 }
 
 /// What comes next on this node.
+#[allow(clippy::large_enum_variant, reason = "there is one for each decision")]
 enum Next {
     /// Run this task as soon as the other rules have nothing to do. A synchronous standby first asks
     /// to be released. The result comes back in [`Turn::task`].
@@ -55,6 +58,10 @@ enum Next {
     Phase(Work),
     /// Write the next phase, and request a switchover from this node in the same transaction.
     Switchover(Work),
+    /// Write the next phase or the result, and the record of the major upgrade in the same transaction.
+    Upgrade(UpgradeChange, Work, Option<OperationResult>),
+    /// Run this step, and stay in the phase.
+    Step(Step),
     /// Write the result.
     End(Work, OperationResult),
 }
@@ -126,6 +133,7 @@ pub(crate) fn decide(seen: &Observation, mut rules: Decision) -> Decision {
         (Work::RollingRestart(restart), _) => rolling_restart::next(seen, &turn, restart),
         (Work::Restore(work), _) => restore::next(seen, &turn, work),
         (Work::Credentials(work), _) => credentials::next(seen, &turn, work),
+        (Work::Upgrade(work), _) => upgrade::next(seen, &turn, work),
     };
     let mut absent_since = None;
     let next = match next {
@@ -199,6 +207,16 @@ fn carry_out(seen: &Observation, mut rules: Decision, record: &Versioned<Operati
         Next::WaitFor(_) => return rules,
         Next::Wait => return rules.wake_by(seen.now + POLL_INTERVAL),
         Next::Run(task) => return run(seen, rules, &record.value.work, task),
+        Next::Step(step) => {
+            rules.steps.push(step);
+            return rules.wake_by(seen.now + POLL_INTERVAL);
+        }
+        Next::Upgrade(change, work, result) => {
+            let (operation, change) =
+                (Box::new(Operation { work, result, ..record.value.clone() }), Box::new(change));
+            rules.steps.push(Step::WriteUpgrade { operation, guard: record.revision, change });
+            return rules;
+        }
         Next::Phase(work) => (work, None, None),
         Next::End(work, result) => (work, Some(result), None),
         Next::Switchover(work) => {

@@ -4,7 +4,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 
 use matriarch_config::NodeName;
-use matriarch_dcs::{ClusterView, Member, Operation, OperationResult, Work};
+use matriarch_dcs::{ClusterView, Member, Operation, OperationResult, UpgradeAction, UpgradePhase, Work};
 
 /// Why no operation begins without a leader.
 pub const NO_LEADER: &str = "the cluster has no leader: see matriarchctl why";
@@ -21,7 +21,10 @@ pub fn begin(
     scheduled_at: Option<String>,
     now: u64,
 ) -> Result<Operation, String> {
-    if let Some(open) = view.open_operation() {
+    // An undo must be possible if the new version does not start.
+    let is_undo = matches!(&work, Work::Upgrade(work) if work.action == UpgradeAction::Undo);
+    let replaces = is_undo && view.open_upgrade().is_some_and(|open| open.phase >= UpgradePhase::Start);
+    if let Some(open) = view.open_operation().filter(|_| !replaces) {
         let cancel =
             if why_too_late(view).is_none() { ", or run matriarchctl operation --cancel" } else { "" };
         return Err(format!("another operation is open ({open}): wait for it{cancel}"));
@@ -29,7 +32,11 @@ pub fn begin(
     if is_paused {
         return Err("the cluster is paused: run matriarchctl resume first".to_string());
     }
-    if view.leader_member().is_none() {
+    let reminder = view.upgrade.as_ref().and_then(matriarch_dcs::MajorUpgrade::reminder);
+    if let (Some(reminder), Work::Credentials(_) | Work::RollingRestart(_)) = (reminder, &work) {
+        return Err(format!("the {} needs all members. {reminder}", work.title()));
+    }
+    if view.leader_member().is_none() && !is_undo {
         return Err(NO_LEADER.to_string());
     }
     if let Some(why) = view.members.iter().find_map(|(name, member)| why_unable(name, member, &work)) {
@@ -64,6 +71,9 @@ pub fn why_too_late(view: &ClusterView) -> Option<String> {
             "it is too late to cancel the {} ({work}): wait until it has finished",
             work.title()
         ));
+    }
+    if matches!(work, Work::Upgrade(upgrade) if upgrade.plan.undone.is_some()) && !view.is_undo_pending() {
+        return Some("it is too late to cancel the undo: the old standby has become the leader".to_string());
     }
     (matches!(work, Work::Restore(_)) && work.has_begun()).then(|| {
         format!("it is too late to cancel the restore ({work}): wait until it has finished, then run matriarchctl restore --undo")

@@ -33,6 +33,17 @@ pub fn decide(seen: &Observation, memory: &Memory) -> Option<Decision> {
     if let Some(decision) = handover::while_stopping(seen, memory, job) {
         return Some(decision);
     }
+    if job.task == Task::UpgradePrimary
+        && (!seen.holds_lease() || seen.requests.shutdown.is_some() || seen.view().open_upgrade().is_none())
+    {
+        let abort = Task::AbortUpgrade;
+        return Some(Decision::act(
+            seen,
+            memory.clone(),
+            Reason::Busy(abort.to_string()),
+            [Step::Cancel, Step::Begin(abort)],
+        ));
+    }
     let has_stopped = seen.postgres.writes_ended.is_some()
         || (matches!(job.task, Task::Stop(_)) && seen.postgres.process == ProcessState::Gone);
     if needs_lease(&job.task) && !seen.settings.pause && !seen.holds_lease() && !has_stopped {

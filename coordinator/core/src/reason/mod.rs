@@ -353,6 +353,10 @@ pub enum Reason {
     Restart,
     /// It is the turn of this node in the operation that an operator has requested.
     Operation(String),
+    /// This standby stays on the major version from before the upgrade, for an undo.
+    OldStandby(u32),
+    /// The cluster is on this major version, and the local data are not.
+    ObsoleteData(u32),
     /// An operator requested a new copy of the data.
     Reinitialize,
     /// An operator requested a new copy, and this node checks first if the old data may be removed.
@@ -410,6 +414,7 @@ impl Reason {
             | Self::HandOverImpossible(_)
             | Self::StaleFailover(_)
             | Self::FailsafeLeads
+            | Self::OldStandby(_)
             | Self::Paused
             | Self::PausedTakeLease
             | Self::PausedReleaseLease

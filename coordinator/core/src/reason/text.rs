@@ -184,6 +184,8 @@ impl fmt::Display for Reason {
             Self::PausedReleaseLease => f.write_str("PAUSE: releasing the lease, I am not a primary"),
             Self::Restart => f.write_str("restart in progress, an operator asked for it"),
             Self::Operation(title) => write!(f, "{title} in progress, and this node is next"),
+            Self::OldStandby(major) => write!(f, "this standby stays stopped on PostgreSQL {major}, until matriarchctl upgrade --finish or --undo"),
+            Self::ObsoleteData(major) => write!(f, "the cluster is on PostgreSQL {major} and these data are not: replacing them"),
             Self::Reinitialize => f.write_str("reinitialize in progress, an operator asked for it"),
             Self::CheckBeforeReinit => f.write_str("an operator asked for a new copy: checking that the old one may be replaced"),
             Self::Declined(why) => write!(f, "what an operator asked for is not done: {why}"),

@@ -150,7 +150,12 @@ impl LeaderWork<'_> {
             .options
             .get("expire-auto")
             .is_none_or(|value| !["n", "false"].contains(&value.as_str()));
-        if is_good && is_allowed && !self.was_restored(present) { tool.expire().await } else { Ok(()) }
+        let keeps_old = self.context.view.upgrade.as_ref().is_some_and(|upgrade| upgrade.keeps_backup);
+        if is_good && is_allowed && !self.was_restored(present) {
+            tool.expire(keeps_old).await
+        } else {
+            Ok(())
+        }
     }
 
     /// Does the work.

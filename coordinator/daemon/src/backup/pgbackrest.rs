@@ -50,6 +50,8 @@ pub(super) struct PgBackRest {
     login: (String, String),
     /// The priority of backups and verifications.
     background: CpuPriority,
+    /// The major version of the local server, if there is one.
+    major: Option<String>,
 }
 
 /// An entry in the output of `repo-ls`. A folder has no time.
@@ -93,6 +95,7 @@ impl PgBackRest {
             number,
             login: (login.user.clone(), database),
             superuser: login,
+            major: Some((settings.version / 10_000).to_string()),
             background: CpuPriority(backup.nice),
             ..Self::for_reading(file, backup.stanza.clone(), place(settings, backup, is_second))
         }
@@ -101,7 +104,16 @@ impl PgBackRest {
     /// Returns the tool for a repository without a server. `repository` names it in messages.
     pub(super) fn for_reading(file: PathBuf, stanza: String, repository: String) -> Self {
         let (login, background) = (Default::default(), CpuPriority::NORMAL);
-        Self { file, number: 1, stanza, superuser: PostgresLogin::default(), repository, login, background }
+        Self {
+            file,
+            number: 1,
+            stanza,
+            superuser: PostgresLogin::default(),
+            repository,
+            login,
+            background,
+            major: None,
+        }
     }
 
     /// Returns the same tool for settings whose options begin with `repo2-`.
@@ -256,9 +268,27 @@ impl PgBackRest {
             .transpose()
     }
 
-    /// Removes the backups that are too old, and their WAL.
-    pub(super) async fn expire(&self) -> anyhow::Result<()> {
-        require_success(&self.in_repository("expire", self.background).run(LONG_TIMEOUT).await?, "the expiry")
+    /// Removes the backups that are too old, and their WAL. With `keeps_old`, the last full backup of each earlier
+    /// major version stays. pgBackRest counts those in the same retention, so each other one is expired by its name.
+    pub(super) async fn expire(&self, keeps_old: bool) -> anyhow::Result<()> {
+        let expire = async |options: &[&str]| {
+            let output =
+                self.in_repository("expire", self.background).args(options).run(LONG_TIMEOUT).await?;
+            require_success(&output, "the expiry").map(|()| output.text())
+        };
+        if !keeps_old {
+            return expire(&[]).await.map(drop);
+        }
+        let plan = expire(&["--dry-run", "--log-level-console=info"]).await?;
+        for label in self.read_stanza().await?.iter().flat_map(Stanza::replaceable_backups) {
+            if plan
+                .lines()
+                .any(|line| line.contains("remove expired backup") && line.trim_end().ends_with(label))
+            {
+                expire(&[&format!("--set={label}")]).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Returns the complete backups, oldest first. Creates the stanza if this cluster has never used
@@ -269,7 +299,7 @@ impl PgBackRest {
         known: &anyhow::Result<Repositories>,
         cluster: SystemId,
     ) -> anyhow::Result<Vec<BackupEntry>> {
-        let found = match self.read_stanza().await? {
+        let mut found = match self.read_stanza().await? {
             Some(found) if ![NO_STANZA, NO_INFO_FILE].contains(&found.status.code) => found,
             absent => {
                 let known = known.as_ref().map_err(|error| {
@@ -292,6 +322,10 @@ impl PgBackRest {
         };
         if let Some(owner) = found.owner().filter(|owner| owner.system_id != cluster.0) {
             return Err(other_cluster(&self.repository, &owner.system_id.to_string(), cluster));
+        }
+        if found.owner().zip(self.major.as_ref()).is_some_and(|(owner, major)| owner.version != *major) {
+            require_success(&self.command("stanza-upgrade").run(SHORT_TIMEOUT).await?, "stanza-upgrade")?;
+            found = self.read_stanza().await?.context("its stanza is gone")?;
         }
         let backups = found.backups()?;
         // While the store is down, the backups go on.

@@ -137,6 +137,13 @@ impl Stanza {
         self.db.iter().max_by_key(|owner| owner.id)
     }
 
+    /// Returns the labels of the full backups that are not the last one of their major version.
+    pub(super) fn replaceable_backups(&self) -> impl Iterator<Item = &str> {
+        let full = self.backup.iter().filter(|backup| backup.kind == "full");
+        let pairs = full.clone().zip(full.skip(1));
+        pairs.filter(|(one, next)| one.database.id == next.database.id).map(|(one, _)| one.label.as_str())
+    }
+
     /// Says why the repository cannot be read. With a wrong pass phrase, the message of pgBackRest has binary data.
     pub(super) fn why_unreadable(&self) -> Option<String> {
         if matches!(self.status.code, 0 | NO_BACKUP) {

@@ -291,9 +291,9 @@ fn set(document: &mut Value, keys: &[&str], value: Value) {
 
 /// Chooses the programs of the major version of the backups, and returns the paths of the node.
 async fn choose_programs(node: &mut NewNode, version: &str) -> anyhow::Result<Paths> {
-    let usual = [format!("/usr/lib/postgresql/{version}/bin"), format!("/usr/pgsql-{version}/bin")];
+    let usual = crate::settings::programs::usual_directories(version);
     let named = std::env::var_os("PATRONI_POSTGRESQL_BIN_DIR").map(|dir| vec![Some(PathBuf::from(dir))]);
-    let usual = || [node.bin_dir.clone()].into_iter().chain(usual.map(|dir| Some(dir.into()))).collect();
+    let usual = || [node.bin_dir.clone()].into_iter().chain(usual.map(Some)).collect();
     for bin_dir in named.unwrap_or_else(usual) {
         let paths = Paths { bin_dir, ..Paths::new(&node.data_dir) };
         if parameters::installed_version(&paths)

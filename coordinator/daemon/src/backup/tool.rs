@@ -82,10 +82,14 @@ impl BackupTool {
         }
     }
 
-    /// Removes the backups that are too old.
-    pub(super) async fn expire(&self) -> anyhow::Result<()> {
+    /// Removes the backups that are too old. With `keeps_old`, the last one from before a major upgrade stays.
+    pub(super) async fn expire(&self, keeps_old: bool) -> anyhow::Result<()> {
         match self {
-            Self::PgBackRest(tool) => tool.expire().await,
+            Self::PgBackRest(tool) => tool.expire(keeps_old).await,
+            Self::Commands(_) if keeps_old => {
+                tracing::warn!("no backup expires until matriarchctl upgrade --release-backup");
+                Ok(())
+            }
             Self::Commands(tool) => tool.expire().await,
         }
     }

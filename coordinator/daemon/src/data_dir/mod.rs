@@ -21,6 +21,7 @@ mod restore_mark;
 pub mod restored_data;
 pub mod snapshot;
 mod test_hooks;
+pub mod upgrade;
 mod wal_backup;
 
 pub use cluster_lock::LockAttempt;
@@ -54,6 +55,11 @@ pub enum DataDirError {
     /// A safety check refused to use or delete an entry of the quarantine.
     #[error("{0}")]
     Kept(PurgeObstacle),
+    /// An entry of the quarantine is from the other side of a major upgrade.
+    #[error(
+        "these data are of PostgreSQL {0}, and the cluster is not: read them with the programs of that version"
+    )]
+    OtherVersion(u32),
     /// The permit has expired.
     #[error("the permit for moving {} aside has expired; it is tried again with fresh evidence", path.display())]
     Expired {

@@ -9,6 +9,7 @@ use matriarch_core::data_dir as checks;
 use matriarch_core::data_dir::PurgeObstacle;
 use matriarch_dcs::{Lsn, Moment, SystemId};
 use matriarch_postgres::Paths;
+use matriarch_postgres::parameters::major_of_data;
 use matriarch_postgres::paths::{links, outside_links};
 use serde::{Deserialize, Serialize};
 
@@ -38,6 +39,11 @@ fn steps(
 ) -> Result<Option<Vec<PlannedMove>>, DataDirError> {
     let data = purge::data_directory(entry);
     let (found, ticket) = purge::read_entry(paths, entry, &data, identity(&data).ok());
+    if let (Some(theirs), Some(ours)) = (major_of_data(&data), major_of_data(&paths.data_dir))
+        && theirs != ours
+    {
+        return Err(DataDirError::OtherVersion(theirs));
+    }
     let linked = |data: &Path| !outside_links(data).is_ok_and(|links| links.is_empty());
     let is_whole = found.is_whole;
     let needs_steps = is_mount_point(&paths.data_dir) || linked(&paths.data_dir) || linked(&data);

@@ -55,8 +55,8 @@ pub struct DataDirReading {
     pub bootstrap: Option<UnfinishedMark>,
     /// The marker file of a deletion under a running primary.
     pub deletion_mark: Option<UnfinishedMark>,
-    /// `PG_VERSION` exists.
-    pub version: bool,
+    /// The major version in `PG_VERSION`.
+    pub version: Option<u32>,
     /// A socket or named pipe in the directory.
     pub special_file: Option<String>,
     /// Free space for Postgres.
@@ -176,7 +176,7 @@ fn read(paths: &Paths, before: FreeSpace) -> DataDirReading {
         bootstrap,
         // An unreadable marker is ignored here, because it is no reason to stop a healthy primary.
         deletion_mark: UnfinishedWork::Vanished.read(paths).ok().flatten(),
-        version: paths.data_dir.join("PG_VERSION").exists(),
+        version: matriarch_postgres::parameters::major_of_data(&paths.data_dir),
         special_file: paths::special_file(&paths.data_dir),
         free_space: FreeSpace::refresh(paths, before),
     }
@@ -264,6 +264,13 @@ impl Instance {
     /// The last read of the data directory.
     pub fn disk(&self) -> &DataDirReader {
         &self.disk
+    }
+
+    /// Returns the major version of the data, or `of_cluster` if there are none yet.
+    pub async fn major(&mut self, settings: &Settings, of_cluster: u32) -> Option<u32> {
+        self.disk.refresh(&settings.paths, self.postmaster.is_none()).await;
+        let found = self.disk.last_result()?;
+        found.version.or((found.contents == DataDirContents::Nothing).then_some(of_cluster))
     }
 
     /// Discards the last read, because files have changed.

@@ -205,7 +205,8 @@ pub fn audit_event(context: &JobContext, what: &str, removal_reason: RemovalReas
         RemovalReason::UnfinishedBootstrap
         | RemovalReason::FailedRewind
         | RemovalReason::Diverged
-        | RemovalReason::FailedRestore => event.who.clone(),
+        | RemovalReason::FailedRestore
+        | RemovalReason::OtherVersion => event.who.clone(),
     };
     AuditEvent {
         who,

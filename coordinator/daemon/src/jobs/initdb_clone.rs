@@ -336,7 +336,7 @@ pub(super) async fn retire_of(
             };
             anyhow::Ok((leadership, process::kill_all(&settings.paths, KILL_TIMEOUT).await?))
         };
-        if removal_reason != RemovalReason::UnfinishedBootstrap {
+        if !matches!(removal_reason, RemovalReason::UnfinishedBootstrap | RemovalReason::OtherVersion) {
             verify_and_stop().await?;
             archive::archive_before_replacement(context).await;
         }

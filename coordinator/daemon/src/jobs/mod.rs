@@ -16,6 +16,7 @@ pub(crate) mod rewind;
 pub(crate) mod skip_restore_command;
 mod slots;
 mod start_stop;
+pub(crate) mod upgrade;
 mod wal_senders;
 mod watch_archive_command;
 
@@ -189,7 +190,13 @@ async fn perform(task: &Task, context: &JobContext) -> anyhow::Result<JobEffect>
                 None => reclone::reclone(context, *removal_reason, leader, from, *plain).await,
             }
         }
+        Task::UpgradePrimary => upgrade::upgrade_primary(context).await,
+        Task::InstallUpgrade => upgrade::install(context).await,
+        Task::AbortUpgrade => upgrade::repair(&context.settings.paths).await.map(|()| JobEffect::Stopped),
         Task::Retire { removal_reason, leader } => {
+            if *removal_reason == RemovalReason::OtherVersion {
+                upgrade::discard(&context.settings.paths, None).await?;
+            }
             initdb_clone::retire(context, *removal_reason, leader.as_ref()).await
         }
         Task::ReplaceData { source } => point_in_time::replace(context, *source).await,
@@ -290,6 +297,7 @@ impl JobRunner {
                 Task::Stop(_)
                     | Task::Restart { .. }
                     | Task::ReplaceData { .. }
+                    | Task::UpgradePrimary
                     | Task::CopySlots { .. }
                     | Task::KillRemnants
                     | Task::FirstStart { .. }

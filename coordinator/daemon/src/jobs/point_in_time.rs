@@ -12,7 +12,7 @@ use matriarch_api::backups::BackupEntry;
 use matriarch_api::wall_clock::unix_time;
 use matriarch_config::quoting;
 use matriarch_core::{RemovalReason, StopMode};
-use matriarch_dcs::{Dcs, Lsn, RecordKey, RestoreSource, Timeline, TimelineClaim};
+use matriarch_dcs::{Dcs, Lsn, MajorUpgrade, RecordKey, RestoreSource, Timeline, TimelineClaim};
 use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
 use matriarch_postgres::{
     Paths, controldata, files, operator_files, process, replication, run_blocking, subscriptions,
@@ -55,7 +55,10 @@ impl Ancestry {
         let (wal, timeline) = (paths.wal(), server_status.timeline);
         let history = run_blocking(move || replication::local_history(&wal, timeline)).await;
         let history = history.context("reading the timeline history")?.unwrap_or_default();
-        let switches = history.iter().map(|switch| (switch.timeline.0, switch.at.0)).collect();
+        // No recovery leads across a major upgrade.
+        let history = history.rsplit(|switch| switch.reason.starts_with(MajorUpgrade::HISTORY_REASON)).next();
+        let switches =
+            history.unwrap_or_default().iter().map(|switch| (switch.timeline.0, switch.at.0)).collect();
         Ok(Self { timeline: timeline.0, switches })
     }
 

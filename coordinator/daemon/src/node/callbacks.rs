@@ -69,7 +69,8 @@ impl CallbackState {
         process: ProcessState,
         job: Option<&Task>,
     ) -> Option<CallbackEvent> {
-        self.restarting |= matches!(job, Some(Task::Restart { .. } | Task::ReplaceData { .. }));
+        self.restarting |=
+            matches!(job, Some(Task::Restart { .. } | Task::ReplaceData { .. } | Task::UpgradePrimary));
         let Some(role) = role.and_then(role_name) else {
             // A server that only does not answer still runs.
             self.up &= process == ProcessState::Postmaster || self.restarting;

@@ -198,6 +198,16 @@ impl Node {
                     tracing::info!("{operation}");
                 }
             }
+            Step::WriteUpgrade { operation, guard, change } => {
+                if self
+                    .store
+                    .dcs
+                    .write_upgrade(&self.config.settings.node.name, (operation, *guard), change)
+                    .await?
+                {
+                    tracing::info!("{operation}");
+                }
+            }
             Step::Ask(names) => self.members.peers.ask(names, None),
             Step::AskToDetach(names) => {
                 let held = self.lease.state.borrow().leading();
@@ -295,6 +305,9 @@ impl Node {
             Task::ReplaceData { .. } => true,
             _ => false,
         };
+        if task == Task::UpgradePrimary {
+            self.backups.interrupt();
+        }
         let mut released_copy = None;
         if let Task::ReplaceData { source } = task {
             self.backups.interrupt();

@@ -28,6 +28,7 @@ pub(crate) mod statistics;
 pub(crate) mod synchronous;
 pub(crate) mod takeover;
 pub(crate) mod timeline_history;
+mod upgrade;
 pub(crate) mod wakeup;
 mod wal_receiver;
 
@@ -103,6 +104,7 @@ pub struct Node {
 pub struct BackgroundWork {
     pub(crate) quarantine_worker: QuarantineWorker,
     pub(crate) monitor: watch::Sender<MonitorInput>,
+    upgrade: upgrade::UpgradeWorker,
     /// Tasks that must run as long as the daemon.
     tasks: JoinSet<()>,
 }
@@ -212,6 +214,7 @@ impl Node {
             background: BackgroundWork {
                 quarantine_worker: parts.quarantine_worker,
                 monitor,
+                upgrade: upgrade::UpgradeWorker::default(),
                 tasks: background,
             },
             failsafe: Failsafe::new(parts.promises, client),
@@ -271,7 +274,7 @@ impl Node {
         self.load_cluster_settings();
         self.stop_if_removed();
         self.update_standby_signal().await;
-        self.postgres.instance.refresh(&self.config.settings).await;
+        self.refresh_instance().await;
         if self.postgres.instance.is_new(&self.config.settings) {
             // An operator may have started the server.
             Arc::make_mut(&mut self.config.settings).read_address();
@@ -314,6 +317,7 @@ impl Node {
         self.check_slots(&observation).await;
         self.decisions.recorder.record(observation, memory, &decision);
         self.execute(&decision.steps).await;
+        self.continue_upgrade();
         self.decisions.last = Some(decision);
         self.publish(&obstacles).await;
     }

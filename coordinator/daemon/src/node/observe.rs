@@ -104,7 +104,16 @@ impl Node {
                     full: self.postgres.instance.disk().is_full(),
                     hangs,
                 },
-                timelines: Timelines { leader: self.postgres.leader_history.clone(), own: own_history },
+                timelines: Timelines {
+                    leader: self.postgres.leader_history.clone(),
+                    own: own_history,
+                    in_control_file: self
+                        .postgres
+                        .instance
+                        .disk()
+                        .last_result()
+                        .and_then(|found| Some(found.head?.timeline)),
+                },
             },
             takeover: self.postgres.takeover.state(),
             jobs: JobsState { running: self.running_job(), ended: self.jobs.outcome.clone() },
@@ -239,7 +248,7 @@ impl Node {
     /// them and Postgres does not run.
     fn deleted_files(&self) -> Option<String> {
         let found = self.postgres.instance.disk().last_result()?;
-        let is_complete = found.version && found.head.is_some();
+        let is_complete = found.version.is_some() && found.head.is_some();
         let is_restored = is_complete && self.postgres.instance.process() == ProcessState::Gone;
         found.deletion_mark.as_ref().filter(|_| !is_restored).map(|mark| mark.what.clone())
     }

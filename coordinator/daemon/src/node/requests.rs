@@ -61,6 +61,10 @@ impl Node {
                 CommandReply::text(200, "heard")
             }
             RestCommand::LastWal(body) => return self.receive_last_wal(&body, answer),
+            RestCommand::Bundle(piece) => {
+                let reply = crate::upgrade::standby::send_piece(self.context(), piece);
+                return self.requests.answer_later(answer, reply);
+            }
             RestCommand::Invite(command) => {
                 let reply = membership::invite(self.context(), self.config.source.without_server(), command);
                 return self.requests.answer_later(answer, reply);

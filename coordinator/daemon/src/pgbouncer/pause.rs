@@ -29,6 +29,24 @@ const POLL_INTERVAL: Duration = Duration::from_millis(4);
 pub struct OpenTransactions(Duration);
 
 impl PgBouncers {
+    /// True from [`Self::pause`] until the primary has stopped.
+    pub fn is_paused_for_stop(&self) -> bool {
+        self.state.borrow().is_paused_for_stop
+    }
+
+    /// Returns how long clients can wait without an error, and the setting that says so. `None` without PgBouncer.
+    pub async fn longest_pause(&self) -> Option<(Duration, String)> {
+        let config = self.state.borrow().config.clone()?;
+        let mut limits = vec![(config.pause_timeout, "pgbouncer.pause_timeout".to_owned())];
+        for address in &config.consoles {
+            let read = async { Console::open(&config, address).await?.setting("query_wait_timeout").await };
+            let limit = read.await.ok().and_then(|text| Duration::try_from_secs_f64(text.parse().ok()?).ok());
+            let setting = format!("query_wait_timeout of PgBouncer at {address}");
+            limits.extend(limit.filter(|limit| !limit.is_zero()).map(|limit| (limit, setting)));
+        }
+        limits.into_iter().min()
+    }
+
     /// Lets the clients of all PgBouncers wait, if the local server is the primary. A PgBouncer that
     /// cannot be paused is only logged: its clients get errors. The pause ends when a server takes
     /// writes, also if this one just goes on. `session` leads to the local server.

@@ -23,12 +23,19 @@ pub(super) fn show(view: &ClusterView) -> CommandReply {
 }
 
 /// Returns the first phase of the requested operation, and its scheduled time.
-fn work_of(request: OperationRequest, view: &ClusterView) -> Result<(Work, Option<String>), CommandReply> {
+fn work_of(
+    request: OperationRequest,
+    view: &ClusterView,
+    now: u64,
+) -> Result<(Work, Option<String>), CommandReply> {
     match request {
         OperationRequest::RollingRestart(request) => {
             request.check().map(|(restart, at)| (Work::RollingRestart(restart), at))
         }
         OperationRequest::Credentials { change } => Ok((operation::first_step(view, change), None)),
+        OperationRequest::MajorUpgrade(request) => operation::first_upgrade_phase(view, request.into(), now)
+            .map(|work| (work, None))
+            .map_err(|why| CommandReply::text(409, why)),
         OperationRequest::Restore { source } => {
             let leader = view.leader.as_ref().ok_or_else(|| CommandReply::text(409, operation::NO_LEADER))?;
             Ok((Work::Restore(Restore::new(leader.name.clone(), source)), None))
@@ -46,7 +53,7 @@ impl CommandRunner {
     ) -> CommandReply {
         let now = u64::try_from(wall_clock::now().as_millisecond()).unwrap_or_default();
         let begun = self.write_operation(view, |view| {
-            let (work, at) = work_of(request.clone(), view)?;
+            let (work, at) = work_of(request.clone(), view, now)?;
             operation::begin(
                 view,
                 matriarch_api::paused(view),

@@ -83,6 +83,7 @@ fn rename_former_quarantine(paths: &Paths, quarantine: &Path) -> std::io::Result
 /// # Errors
 /// If a directory is partly moved and the move cannot be finished. Postgres must not start on it.
 pub async fn clean_up(paths: &Paths, quarantine: &Path, me: &NodeName) -> anyhow::Result<()> {
+    crate::jobs::upgrade::repair(paths).await?;
     let (owned, quarantine, me) = (paths.clone(), quarantine.to_owned(), me.to_string());
     let moved = run_blocking(move || {
         rename_former_quarantine(&owned, &quarantine)?;

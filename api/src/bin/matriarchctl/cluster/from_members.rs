@@ -84,7 +84,7 @@ pub async fn complete(rest: &MemberClient, member_list: &mut MemberList) {
         MemberReport::read(&report.document().ok()?, &member.name)
     });
     let reports: Vec<_> = join_all(requests).await.into_iter().flatten().collect();
-    member_list.warnings = overview::proxy_warnings(&reports);
+    member_list.warnings.extend(overview::proxy_warnings(&reports));
 }
 
 /// Returns the status that a member reports.

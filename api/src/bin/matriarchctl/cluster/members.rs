@@ -131,7 +131,7 @@ impl MemberList {
             },
             members: members.collect(),
             pause: modes.pause,
-            warnings: Vec::new(),
+            warnings: view.upgrade.iter().filter_map(matriarch_dcs::MajorUpgrade::reminder).collect(),
             operation: view.open_operation().map(ToString::to_string),
             switchover: view.failover.as_ref().and_then(|failover| {
                 let request = &failover.value;

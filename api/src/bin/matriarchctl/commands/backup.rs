@@ -207,6 +207,37 @@ async fn catalog(access: &ClusterAccess, leader: &members::ListedMember) -> anyh
     bail!("{} has not read the backups yet: run matriarchctl backup check", leader.name)
 }
 
+/// Waits for the first backup on this timeline or a later one, and returns its label. `None` if no backups are set up.
+///
+/// # Errors
+/// If the backup fails, or does not begin.
+pub(super) async fn wait_for_timeline(
+    access: &ClusterAccess,
+    timeline: u32,
+) -> anyhow::Result<Option<String>> {
+    if access.settings_document().await?.is_none_or(|settings| settings.get("backup").is_none()) {
+        return Ok(None);
+    }
+    let seen = access.read_state().await?;
+    let (leader, mut report) =
+        (select::one(&seen.member_list, access.cluster(), None, None)?, PercentReport::default());
+    crate::output::prompt::note("waiting for a full backup; after Ctrl-C the leader goes on");
+    let mut idle = Duration::ZERO;
+    loop {
+        let state = read(access, leader).await?;
+        match (state.backups.last().filter(|newest| newest.timeline >= timeline), &state.running) {
+            (Some(newest), _) => return Ok(Some(newest.label.clone())),
+            (None, Some(running)) => {
+                report
+                    .print(running.percent, || progress(running.since, running.percent.unwrap_or_default()));
+            }
+            (None, None) if idle < Duration::from_secs(90) => idle += POLL_INTERVAL,
+            (None, None) => bail!("none has begun. {}", state.why_unread.unwrap_or(state.error)),
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
 /// Prints which times cannot be restored.
 fn print_gaps(verified: &BackupVerification) -> anyhow::Result<()> {
     verified.gaps.iter().try_for_each(|gap| {

@@ -24,6 +24,7 @@ pub(crate) mod store;
 pub(crate) mod store_backup;
 pub(crate) mod switchover;
 pub(crate) mod top;
+mod upgrade;
 pub(crate) mod why;
 
 use anyhow::{Context, bail};
@@ -206,6 +207,8 @@ pub enum CtlCommand {
         #[command(subcommand)]
         verb: TlsCommand,
     },
+    /// Upgrade Postgres to another major version, or go back
+    Upgrade(upgrade::UpgradeArgs),
     /// Replace the passwords that the members share, on all of them
     NewPasswords(ChangeArgs),
     /// Ask for a new password and print its hash, for matriarch.users.NAME.password
@@ -359,6 +362,7 @@ pub async fn run_command(settings: &CtlSettings, command: &CtlCommand) -> anyhow
         CtlCommand::Approvals { verb } => approvals::approvals(settings, verb).await,
         CtlCommand::Tls { verb } => credentials::tls(settings, verb).await,
         CtlCommand::NewPasswords(args) => credentials::change(settings, KeyringChange::Passwords, args).await,
+        CtlCommand::Upgrade(args) => upgrade::upgrade(settings, args).await,
         CtlCommand::HashPassword => hash_password(),
         CtlCommand::Remove { cluster, format } => {
             remove::remove(&open(&Some(cluster.clone())).await?, *format).await

@@ -151,7 +151,11 @@ async fn wait_for_result(access: &ClusterAccess, id: u64) -> anyhow::Result<Oper
 
 /// Returns one line for each part of the work that is finished.
 fn finished_parts(work: &Work) -> Vec<String> {
-    let Work::RollingRestart(restart) = work else { return Vec::new() };
+    let restart = match work {
+        Work::RollingRestart(restart) => restart,
+        Work::Upgrade(upgrade) => return upgrade.notes.iter().map(|note| format!("{note}.")).collect(),
+        _ => return Vec::new(),
+    };
     let line = |MemberTurn { member, result }: &MemberTurn| match result {
         TurnResult::Restarted => format!("Success: restart on member {member}"),
         TurnResult::Skipped => format!("Skipped: member {member}, restart conditions are not satisfied"),

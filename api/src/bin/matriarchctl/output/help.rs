@@ -7,7 +7,10 @@ use crate::output::width;
 const GROUPS: [(&str, &str); 7] = [
     ("Monitoring", "list topology top activity why history version"),
     ("Applications", "connection-string haproxy dsn query"),
-    ("Switchover and maintenance", "switchover failover restart operation flush pause resume handover"),
+    (
+        "Switchover and maintenance",
+        "switchover failover restart upgrade operation flush pause resume handover",
+    ),
     ("Configuration", "show-config edit-config reload"),
     ("Members and sites", "member reinit store demote-cluster promote-cluster remove"),
     ("Backup and recovery", "backup restore quarantine"),

@@ -296,6 +296,9 @@ impl Node {
                 Task::Restart { .. } | Task::CopySlots { .. } | Task::ReplaceData { .. } => {
                     return PostgresState::Restarting;
                 }
+                Task::UpgradePrimary if !answers || self.pgbouncers.is_paused_for_stop() => {
+                    return PostgresState::Restarting;
+                }
                 Task::Stop(_) => return PostgresState::Stopping,
                 Task::StartStandby { .. } | Task::RestartInPlace { .. } if !answers => {
                     return PostgresState::Starting;

@@ -1,0 +1,401 @@
+//! Major upgrades with real programs: the way there, the way back, refusals, and faults in each phase.
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use matriarch_chaos::cluster::pgbouncer::{PgBouncer, section};
+use matriarch_chaos::cluster::spec::SUPERUSER_PASSWORD;
+use matriarch_chaos::cluster::sql::SqlSession;
+use matriarch_chaos::cluster::user::RunAs;
+use matriarch_chaos::cluster::{disk, packages, process};
+use matriarch_chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
+use matriarch_dcs::Moment;
+use rustix::process::Signal;
+use serde_json::json;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+use crate::backups::{directory, done, moment, restored, shell, size_of_run};
+use crate::difficult::DifficultCluster;
+use crate::requirements::require;
+
+const PAGE: &str = include_str!("../../../docs/src/operate/major-upgrade.md");
+const TIMEOUT: Duration = Duration::from_secs(600);
+
+fn programs(major: u32) -> PathBuf {
+    require(
+        &format!("postgres-{major}"),
+        packages::find_major(major).ok_or(format!("Postgres {major} is missing")),
+    )
+}
+
+/// These nodes in quorum mode. On a busy machine, a short lease would end an upgrade.
+fn on_version(spec: Spec, major: u32) -> Spec {
+    Spec { postgres: Some(programs(major)), ..spec }.dcs(&json!({"synchronous_mode": "quorum", "ttl": 15}))
+}
+
+/// Runs `matriarchctl upgrade`. Returns whether it has succeeded, and what it has printed.
+async fn upgrade(cluster: &Cluster, options: &str) -> (bool, String) {
+    let mut args: Vec<&str> = ["upgrade", "--force"].into_iter().chain(options.split(' ')).collect();
+    let to = options.strip_prefix("--to ").and_then(|rest| packages::find_major(rest[..2].parse().ok()?));
+    args.extend(to.iter().flat_map(|dir| ["--bin-dir", dir.to_str().unwrap()]));
+    let command = cluster.controlling(&cluster.binary("matriarchctl"), &args).unwrap();
+    let ended = cluster.explain(process::end_of(command, TIMEOUT).await).unwrap();
+    println!("upgrade {options}\n{}{}", ended.err, ended.out);
+    (ended.code == Some(0), ended.err + &ended.out)
+}
+
+/// Runs a command of the page, which must succeed and print these words.
+async fn succeeds(cluster: &Cluster, options: &str, words: &[&str]) {
+    let line = format!("\nmatriarchctl upgrade {}\n", options.replace("19", "18"));
+    assert!(PAGE.contains(&line), "{line}");
+    let (is_done, text) = upgrade(cluster, options).await;
+    assert!(
+        is_done && words.iter().all(|words| text.contains(words)),
+        "{words:?}: {text}\n{}",
+        cluster.report()
+    );
+}
+
+async fn fails(cluster: &Cluster, options: &str, words: &[&str]) {
+    let (is_done, text) = upgrade(cluster, options).await;
+    assert!(
+        !is_done && words.iter().all(|words| text.contains(words)),
+        "{words:?}: {text}\n{}",
+        cluster.report()
+    );
+}
+
+fn major(node: &ClusterNode) -> String {
+    std::fs::read_to_string(node.data().join("PG_VERSION")).unwrap().trim().to_owned()
+}
+
+/// Waits until all members run this version, have this many rows in `counted`, and no files of an upgrade.
+async fn all_have(cluster: &Cluster, version: u32, rows: u32) -> &ClusterNode {
+    let limit = crate::backups::TIMEOUT;
+    let leader = cluster.explain(cluster.wait_healthy(limit).await).unwrap();
+    let sql = "select current_setting('server_version_num')::int / 10000, count(*) from counted";
+    for node in &cluster.nodes {
+        cluster.explain(cluster.wait_answer(node, sql, &format!("{version},{rows}"), limit).await).unwrap();
+        let is_gone = async || Ok((!node.data().with_extension("upgrade").exists()).then_some(()));
+        cluster.explain(until(limit, "the removal of the old files", is_gone).await).unwrap();
+    }
+    leader
+}
+
+/// A client that inserts into `counted`. No statement may fail.
+struct Writer(watch::Sender<()>, JoinSet<u32>);
+
+impl Writer {
+    async fn start(server: SocketAddr) -> Self {
+        let (session, (stop, stopped)) =
+            (SqlSession::open(server, TIMEOUT).await.unwrap(), watch::channel(()));
+        let writes = async move {
+            let (mut rows, mut longest) = (0, Duration::ZERO);
+            while stopped.has_changed().is_ok() {
+                let began = Moment::now();
+                session.rows("insert into counted default values", TIMEOUT).await.unwrap();
+                (rows, longest) = (rows + 1, longest.max(Moment::now().since(began)));
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+            println!("{rows} rows, longest wait {longest:?}");
+            rows
+        };
+        Self(stop, JoinSet::from_iter([writes]))
+    }
+
+    async fn end(self) -> u32 {
+        drop(self.0);
+        self.1.join_all().await[0]
+    }
+}
+
+/// Reads the first backup with the commands of the page. Returns the number of its rows in `orders`.
+async fn rows_in_old_backup(cluster: &Cluster, node: &ClusterNode, old: &Path, pgbackrest: &Path) -> String {
+    let mut script =
+        PAGE.split("```").find_map(|block| block.strip_prefix("sh\npgbackrest")).unwrap().to_owned();
+    let label = shell(cluster.dir(), "basename $(ls -d backups/backup/*/*F | head -1)");
+    for (word, path) in
+        [("DATA_DIR", node.data()), ("EMPTY", directory(cluster, "old")), ("OLD_BIN_DIR", old.into())]
+    {
+        script = script.replace(word, path.to_str().unwrap());
+    }
+    let script = script.replace("CLUSTER", &cluster.spec.scope).replace("LABEL", &label);
+    let mut command = std::process::Command::new("sh");
+    RunAs::choose().unwrap().apply(&mut command);
+    command
+        .current_dir(&node.dir)
+        .args(["-ec", &format!("PATH={}:$PATH; pgbackrest{script}", pgbackrest.display())]);
+    let started = process::run(command, TIMEOUT).await;
+    assert!(started.is_ok(), "{started:?} {}", shell(cluster.dir(), "cat old/log || true"));
+    let session = SqlSession::open(SocketAddr::new(node.postgres.ip(), 5555), TIMEOUT).await.unwrap();
+    session.rows("select count(*) from orders", TIMEOUT).await.unwrap().concat().concat()
+}
+
+const COUNTED: &str = "create table counted (id serial primary key)";
+
+/// `MATRIARCH_TEST_UPGRADE_FROM` sets the old version. Postgres 15.20 cannot be upgraded to 18.6.
+#[tokio::test]
+#[cfg_attr(
+    any(skip = "namespaces", skip = "postgres-16", skip = "postgres-18", skip = "postgres-19"),
+    ignore = "MATRIARCH_SKIP"
+)]
+async fn a_difficult_cluster_is_upgraded_without_a_failed_statement() {
+    let from = size_of_run("MATRIARCH_TEST_UPGRADE_FROM", 16);
+    // The packages of Postgres 19 come with a pgBackRest that knows 18.
+    let newer = programs(19).ancestors().nth(4).unwrap().join("bin");
+    let difficult =
+        DifficultCluster::start_as(on_version(Spec::new(HaProgram::Matriarch, 3), from), Some(&newer)).await;
+    let (cluster, leader) = (&difficult.cluster, difficult.check("the start", "1").await);
+    leader.sql("rollback prepared 'undecided'").await.unwrap();
+    let extra = "alter role all set lock_timeout = '77s'; create extension amcheck; create statistics both_ids on id, (-id) from late;
+        select pg_replication_origin_create('own'), pg_replication_origin_advance('own', '1/23')";
+    leader.sql(&format!("{COUNTED}; {extra}")).await.unwrap();
+    let bouncer = PgBouncer::start(cluster, 0, None, "query_wait_timeout = 600").await.unwrap();
+    let mut section = section(cluster, &[bouncer.address]);
+    section["pause_timeout"] = json!(600);
+    crate::pgbouncer::configure(cluster, &[section], &[&bouncer]).await;
+    let (before, writer) = (difficult.state(leader).await.unwrap(), Writer::start(bouncer.address).await);
+
+    let words = ["commit timestamps", "Writes will wait", "pg_stat_statements 1.10 to", "The full backup"];
+    succeeds(cluster, "--to 18", &words).await;
+    let old: Vec<_> = cluster.nodes.iter().filter(|node| major(node) != "18").collect();
+    assert!(
+        old.len() == 1
+            && old[0].postmaster().is_none()
+            && done(cluster, &["list"]).await.contains("--finish")
+    );
+    let psql = format!(
+        "PGPASSWORD={SUPERUSER_PASSWORD} psql postgres://postgres@{} -c '\\echo :SERVER_VERSION_NUM'",
+        bouncer.address
+    );
+    assert!(shell(cluster.dir(), &psql).starts_with("18"), "PgBouncer tells the old version");
+    succeeds(cluster, "--finish", &[]).await;
+    let rows = writer.end().await;
+    all_have(cluster, 18, rows).await;
+    let kept = "select current_setting('lock_timeout') || ' ' || (pg_replication_origin_progress('own', false) = '1/23')
+        || ' ' || count(*) from pg_statistic_ext_data";
+    assert_eq!(leader.cell(kept).await.unwrap(), "77s true 1");
+    for node in &cluster.nodes {
+        let after =
+            until(TIMEOUT, "an answer", async || Ok(Some(difficult.state(node).await?))).await.unwrap();
+        assert_eq!(after.split_once('\n').unwrap().1, before.split_once('\n').unwrap().1);
+        assert_eq!(shell(&node.dir, &format!("ls volumes/* | grep -e PG_{from} -e retired || true")), "");
+    }
+    difficult.write(2, "1 2").await;
+    difficult.outside.nodes[0].sql("insert into prices values (8)").await.unwrap();
+    cluster.explain(cluster.wait_answer(leader, "select sum(id) from prices", "15", TIMEOUT).await).unwrap();
+
+    let confirmed = "select confirmed_flush_lsn from pg_replication_slots where slot_name = 'orders'";
+    let is_synchronized = format!("select ({confirmed}) >= '{}'", leader.cell(confirmed).await.unwrap());
+    cluster.explain(cluster.wait_answer(old[0], &is_synchronized, "t", TIMEOUT).await).unwrap();
+
+    let time = moment(leader).await;
+    leader.sql("insert into counted default values").await.unwrap();
+    assert_eq!(restored(cluster, &["--to", &time], "select count(*) from counted").await, rows.to_string());
+    cluster.patch_config(&json!({"backup": {"options": {"repo1-retention-full": "1"}}})).await.unwrap();
+    let full_backups = async || {
+        done(cluster, &["backup", "run"]).await;
+        shell(cluster.dir(), "ls -d backups/backup/*/*F | wc -l")
+    };
+    done(cluster, &["backup", "verify"]).await;
+    assert_eq!(full_backups().await, "2", "one of each version");
+    assert_eq!(rows_in_old_backup(cluster, leader, &programs(from), &newer).await, "1");
+    succeeds(cluster, "--release-backup", &[]).await;
+    assert_eq!(full_backups().await, "1");
+
+    for next in cluster.others(leader) {
+        let present = cluster.wait_healthy(TIMEOUT).await.unwrap();
+        cluster.switch_over(present, &json!({"leader": present.name, "candidate": next.name})).await.unwrap();
+        all_have(cluster, 18, rows + 1).await;
+        let check = format!(
+            "{}/pg_amcheck --heapallindexed --parent-check postgres://postgres@{} && echo intact",
+            programs(18).display(),
+            next.postgres
+        );
+        assert_eq!(shell(cluster.dir(), &format!("PGPASSWORD={SUPERUSER_PASSWORD} {check}")), "intact");
+    }
+}
+
+#[tokio::test]
+#[cfg_attr(any(skip = "postgres-18", skip = "postgres-19"), ignore = "MATRIARCH_SKIP")]
+async fn an_upgrade_is_undone_and_a_late_standby_is_copied() {
+    let cluster = &Cluster::in_slot(on_version(Spec::embedded(3), 18)).await.unwrap();
+    // Both versions write into one archive, and the standbys read from it.
+    let archive = directory(cluster, "archive").display().to_string();
+    let parameters = json!({"archive_mode": "on", "archive_command": format!("cp %p {archive}/%f.new && mv {archive}/%f.new {archive}/%f")});
+    let postgresql = json!({"parameters": parameters, "recovery_conf": {"restore_command": format!("cp {archive}/%f %p")}});
+    crate::backups::start_with(cluster, &json!({"postgresql": postgresql, "backup": null})).await;
+    let (leader, standbys) = cluster.roles().await.unwrap();
+    let (old, late) = (standbys[0], standbys[1]);
+    let delay = |delay: &str| {
+        late.edit(&json!({"postgresql": {"recovery_conf": {"recovery_min_apply_delay": delay}}})).unwrap();
+        late.signal(Signal::HUP);
+    };
+    delay("1h");
+    cluster.wait_answer(late, "show recovery_min_apply_delay", "1h", TIMEOUT).await.unwrap();
+    leader.sql(&format!("{COUNTED}; insert into counted default values")).await.unwrap();
+
+    succeeds(cluster, "--to 19", &[&format!("{} has not linked its files", late.name)]).await;
+    delay("0");
+    leader
+        .sql("insert into counted default values; select pg_stat_force_next_flush(), pg_switch_wal()")
+        .await
+        .unwrap();
+    cluster.wait_answer(late, "select count(*) from counted", "2", TIMEOUT).await.unwrap();
+    assert_eq!([leader, late, old].map(major), ["19", "19", "18"]);
+    assert_ne!(
+        cluster.matriarchctl(&["failover", "--candidate", &old.name, "--force"]).await.unwrap().code,
+        Some(0)
+    );
+
+    succeeds(cluster, "--undo", &["will be lost", "1 rows of public.counted"]).await;
+    assert_eq!(all_have(cluster, 18, 1).await.name, old.name);
+    assert_eq!(shell(&leader.dir, "cat $(find . -path '*-otherversion/data/PG_VERSION')"), "19");
+}
+
+/// Starts the daemon again, so that it dies at this step.
+async fn dies_at(cluster: &Cluster, node: &ClusterNode, step: &str) {
+    node.kill_coordinator();
+    let dies = [("MATRIARCH_TEST_DIES_AT".to_owned(), format!("upgrade-{step}"))];
+    node.start_with(&[node.file().display().to_string()], &dies).unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
+}
+
+/// Requests an upgrade to 18 without `matriarchctl`.
+async fn request(cluster: &Cluster) {
+    let body = json!({"kind": "major_upgrade", "action": "upgrade", "to": 18, "bin_dir": programs(18)});
+    let answer =
+        cluster.wait_healthy(TIMEOUT).await.unwrap().send("POST", "/operation", &body).await.unwrap();
+    assert_eq!(answer.status, 202, "{}", answer.body);
+}
+
+/// Waits for the end of the operation, and returns its result.
+async fn result(cluster: &Cluster) -> String {
+    let command = cluster.controlling(&cluster.binary("matriarchctl"), &["operation"]).unwrap();
+    let ended = process::end_of(command, TIMEOUT).await.unwrap();
+    ended.err + &ended.out
+}
+
+/// `MATRIARCH_TEST_UPGRADE_STEPS=6` kills the leader's daemon at all steps before the change of the version.
+#[tokio::test]
+#[cfg_attr(any(skip = "postgres-17", skip = "postgres-18"), ignore = "MATRIARCH_SKIP")]
+async fn a_killed_upgrade_ends_on_one_version() {
+    let logical = json!({"postgresql": {"parameters": {"wal_level": "logical"}}});
+    let cluster =
+        &Cluster::healthy(on_version(Spec::new(HaProgram::Matriarch, 3).dcs(&logical), 17)).await.unwrap();
+    cluster
+        .roles()
+        .await
+        .unwrap()
+        .0
+        .sql(&format!("{COUNTED}; insert into counted default values"))
+        .await
+        .unwrap();
+    let steps = ["linked", "pg_upgrade", "prepared", "stopped", "packed", "while pg_upgrade runs"];
+    for step in steps.into_iter().take(size_of_run("MATRIARCH_TEST_UPGRADE_STEPS", 1) as usize) {
+        let leader = all_have(cluster, 17, 1).await;
+        dies_at(cluster, leader, step).await;
+        request(cluster).await;
+        if step.contains("pg_upgrade") {
+            let is_private = async || {
+                Ok(std::fs::read_to_string(leader.data().join("postmaster.pid"))?
+                    .contains("\n50432\n")
+                    .then_some(()))
+            };
+            until(TIMEOUT, "the old server of pg_upgrade", is_private).await.unwrap();
+            if step == "pg_upgrade" {
+                shell(cluster.dir(), &format!("pkill -KILL -P {} pg_upgrade", leader.pid().unwrap()));
+                assert!(result(cluster).await.contains("pg_upgrade was killed"));
+                continue;
+            }
+            leader.kill_coordinator();
+        }
+        cluster.explain(leader.wait_end(TIMEOUT).await).unwrap();
+        leader.start().unwrap();
+        let text = result(cluster).await;
+        assert!(text.contains("stays on PostgreSQL 17"), "{step}: {text}");
+    }
+
+    // The leader's host dies right after the change, and a standby's daemon between its two renames.
+    let leader = all_have(cluster, 17, 1).await;
+    let slots = json!({"feed": {"type": "logical", "database": "postgres", "plugin": "test_decoding"}});
+    cluster.patch_config(&json!({"slots": slots})).await.unwrap();
+    let has_slot = "select count(*) from pg_replication_slots where slot_name = 'feed' and not temporary";
+    for node in &cluster.nodes {
+        cluster.explain(cluster.wait_answer(node, has_slot, "1", TIMEOUT).await).unwrap();
+    }
+    let mut consumer = tokio::process::Command::new(programs(17).join("pg_recvlogical"));
+    consumer.args(["--start", "--slot=feed", "--file=-", "-s1", "-F1", "-n", "-d"]);
+    consumer
+        .arg(format!("postgres://postgres@{}/postgres", leader.postgres))
+        .env("PGPASSWORD", SUPERUSER_PASSWORD);
+    let _consumer = consumer.stdout(std::process::Stdio::null()).kill_on_drop(true).spawn().unwrap();
+    let (next, old) = (cluster.others(leader)[0], cluster.others(leader)[1]);
+    dies_at(cluster, leader, "decided").await;
+    dies_at(cluster, next, "moved").await;
+    request(cluster).await;
+    cluster.explain(leader.wait_end(TIMEOUT).await).unwrap();
+    leader.kill();
+    cluster.explain(next.wait_end(TIMEOUT).await).unwrap();
+    next.start().unwrap();
+    let text = result(cluster).await;
+    assert!(text.contains("done. The cluster is on PostgreSQL 18"), "{text}\n{}", cluster.report());
+    next.sql("insert into counted default values").await.unwrap();
+    let inserts =
+        "select count(*) from pg_logical_slot_get_changes('feed', null, null) where data ~ 'INSERT'";
+    assert_eq!(next.cell(inserts).await.unwrap(), "1");
+    leader.start().unwrap();
+    old.kill();
+    old.start().unwrap();
+    succeeds(cluster, "--finish", &[]).await;
+    all_have(cluster, 18, 2).await;
+    assert!(cluster.nodes.iter().all(|node| !node.whole_log().contains("moving the data directory aside")));
+}
+
+#[tokio::test]
+#[cfg_attr(any(skip = "volumes", skip = "postgres-16", skip = "postgres-18"), ignore = "MATRIARCH_SKIP")]
+async fn bad_input_is_refused_before_anything_stops() {
+    require("volumes", disk::works());
+    let parameters =
+        json!({"postgresql": {"parameters": {"max_prepared_transactions": 1, "wal_level": "logical"}}});
+    let spec = Spec { volumes: Some(disk::FileSystem::Ext4), ..Spec::matriarch(1) }.dcs(&parameters);
+    let cluster = &Cluster::healthy(on_version(spec, 16)).await.unwrap();
+    let (node, pid) = (&cluster.nodes[0], cluster.nodes[0].postmaster());
+    let run = async |statements: &[&str]| {
+        for sql in statements {
+            node.sql(sql).await.unwrap();
+        }
+    };
+    fails(cluster, "--to 16", &["name version 17 or later"]).await;
+    fails(cluster, "--to 99", &["PostgreSQL 99 is not in", "Nothing was changed"]).await;
+    fails(cluster, "--undo", &["no standby has stayed"]).await;
+
+    run(&[
+        "select pg_create_logical_replication_slot('pg_unread', 'pgoutput')",
+        "begin; prepare transaction 'open'",
+    ])
+    .await;
+    shell(&node.dir, "fallocate -l $(($(df -B1 --output=avail disk | tail -1) - 150000000)) disk/filler");
+    fails(cluster, "--to 18", &["prepared (open)", "no consumer (pg_unread)", "free up space"]).await;
+    shell(&node.dir, "rm disk/filler");
+    run(&[
+        "rollback prepared 'open'",
+        "select pg_drop_replication_slot('pg_unread')",
+        "alter system set old_snapshot_threshold = -1",
+    ])
+    .await;
+    fails(cluster, "--to 18", &["old_snapshot_threshold"]).await;
+    run(&["alter system reset all", "create extension adminpack"]).await;
+    fails(cluster, "--to 18", &["lacks extensions", "adminpack"]).await;
+    run(&[
+        "drop extension adminpack",
+        "create view monitoring as select checkpoints_timed from pg_stat_bgwriter",
+    ])
+    .await;
+    fails(cluster, "--to 18", &["the rehearsal failed", "VIEW monitoring"]).await;
+    run(&["drop view monitoring", COUNTED]).await;
+    succeeds(cluster, "--to 18 --check", &["only a backup leads back"]).await;
+    assert_eq!(all_have(cluster, 16, 0).await.postmaster(), pid);
+}

@@ -1,0 +1,250 @@
+//! Checks that this member can be upgraded, with scratch servers of the new version. The leader also rehearses
+//! `pg_upgrade` on a copy of the schema, because `pg_upgrade --check` misses objects that cannot be restored.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context as _, anyhow, ensure};
+use matriarch_core::operation::UPGRADE_WORK_TIMEOUT;
+use matriarch_dcs::{Moment, Upgrade, UpgradeReport};
+use matriarch_os::program::Program;
+use matriarch_postgres::parameters::{self, ParameterCatalog};
+use matriarch_postgres::upgrade::private_server::{PrivateAccess, PrivateServer};
+use matriarch_postgres::upgrade::{self, ClusterTemplate, inspection};
+use matriarch_postgres::{Paths, PostgresSession, conf, controldata, operator_files, run_blocking};
+
+use super::client;
+use crate::data_dir::{self, upgrade as workspace};
+use crate::jobs::upgrade::paths_of;
+use crate::jobs::{self, JobContext};
+use crate::settings::{Settings, programs};
+
+/// From this version on, `pg_upgrade` keeps the numbers of files, databases and tablespaces.
+const OLDEST_TARGET: u32 = 15;
+const PROGRAMS: &str = "initdb pg_upgrade pg_ctl pg_controldata pg_resetwal pg_dump pg_dumpall pg_restore psql vacuumdb \
+    pg_basebackup pg_rewind pg_waldump";
+/// What clients wait besides `pg_upgrade`: the stop, the standbys and the start.
+const OVERHEAD: Duration = Duration::from_secs(2);
+/// What `pg_upgrade` needs for each large object. The rehearsal has none.
+const LARGE_OBJECT_TIME: Duration = Duration::from_micros(140);
+
+/// Adds what is refused and what will be lost to the report. After a recent rehearsal, only the quick checks are made.
+pub(super) async fn run(
+    context: &JobContext,
+    work: &Upgrade,
+    report: &mut UpgradeReport,
+) -> anyhow::Result<()> {
+    let (settings, server, to) = (&*context.settings, context.settings.local(), work.plan.to);
+    let session = upgrade::connect(&server, &server.database).await;
+    let session = session.context(
+        "Postgres does not answer: repair this member, or stop its daemon to get a new copy later",
+    )?;
+    let (from, leads) = (session.version() / 10_000, work.leader.as_ref() == Some(&settings.node.name));
+    if to <= from || to < OLDEST_TARGET {
+        ensure!(
+            !leads,
+            "PostgreSQL {from} runs: name version {} or later with --to",
+            OLDEST_TARGET.max(from + 1)
+        );
+        return Ok(());
+    }
+    match leads {
+        true => report.problems.extend(inspection::refusals(&server).await?),
+        false => check_standby(context, &session, report).await?,
+    }
+    let bin_dir = programs::find(settings, to, work.plan.bin_dir.as_deref(), true).await?;
+    let new = Paths { bin_dir: Some(bin_dir.clone()), ..settings.paths.clone() };
+    let missing: Vec<&str> = PROGRAMS.split(' ').filter(|name| !new.program(name).is_file()).collect();
+    ensure!(
+        missing.is_empty(),
+        "{} lacks {}: install all programs of that version",
+        bin_dir.display(),
+        missing.join(", ")
+    );
+    jobs::upgrade::begin(&settings.paths, &work.plan).await?;
+    check_space(settings, &session).await?;
+    if work.pause_millis.is_some() {
+        report.notes.clear();
+        return Ok(());
+    }
+    let template = ClusterTemplate::read(&session).await?;
+    let scratch = Scratch {
+        settings,
+        access: PrivateAccess::new(&template.superuser)?,
+        template,
+        bin_dir: &bin_dir,
+        from,
+        to,
+    };
+    scratch.check_settings(session.hba_file(), report).await?;
+    if settings.paths.data_dir.starts_with(format!("/var/lib/postgresql/{from}")) {
+        report.notes.push(format!(
+            "The data stay in {}. Never purge the package postgresql-{from}, because that deletes them: only remove it",
+            settings.paths.data_dir.display()
+        ));
+    }
+    if leads && work.reports.values().chain([&*report]).all(|report| report.problems.is_empty()) {
+        let members: Vec<&str> = context.view.members.keys().map(|name| name.as_str()).collect();
+        report.notes.extend(inspection::losses(&server, &members).await?);
+        let pause = scratch.rehearse().await? + OVERHEAD;
+        report.pause_millis = u64::try_from(pause.as_millis()).ok();
+        match context.pgbouncers.longest_pause().await {
+            Some((limit, setting)) => ensure!(
+                pause * 3 / 2 <= limit,
+                "writes would wait about {} s, and {setting} is {} s: set it to {} or more",
+                pause.as_secs(),
+                limit.as_secs(),
+                pause.as_secs() * 2 + 2
+            ),
+            None => report.notes.push("Without PgBouncer, clients get errors during the upgrade".to_owned()),
+        }
+    }
+    jobs::upgrade::discard(&settings.paths, None).await
+}
+
+async fn check_standby(
+    context: &JobContext,
+    session: &PostgresSession,
+    report: &mut UpgradeReport,
+) -> anyhow::Result<()> {
+    let (node, standby) = (&context.settings.node, session.status().await?.standby);
+    let sql = "SELECT 1 FROM pg_settings WHERE name = 'recovery_min_apply_delay' AND setting <> '0'";
+    if node.tags.nostream || !session.simple(sql).await?.is_empty() {
+        report.notes.push(format!("{} replays with a delay, so it will get a new copy", node.name));
+        report.needs_copy = true;
+        return Ok(());
+    }
+    ensure!(
+        standby.is_streaming() && !standby.replay_paused,
+        "Postgres does not stream or replay: repair this member, or stop its daemon to get a new copy later"
+    );
+    Ok(())
+}
+
+/// The catalogs and the transaction status need room in each scratch server or in the bundle, and in their WAL.
+async fn check_space(settings: &Settings, session: &PostgresSession) -> anyhow::Result<()> {
+    let catalogs = "SELECT sum(pg_total_relation_size(oid)) FROM pg_class
+        WHERE oid < 16384 AND relkind = 'r' AND relname <> 'pg_largeobject'";
+    let status = "SELECT count(*) * 262144 + 2 * pg_size_bytes(current_setting('wal_segment_size'))
+        FROM unnest('{pg_xact,pg_multixact/members,pg_multixact/offsets}'::text[]) AS folder, pg_ls_dir(folder)";
+    let mut sizes = upgrade::rows(session, status).await?;
+    sizes.extend(
+        upgrade::in_each_database(&settings.local(), catalogs).await?.into_iter().map(|(_, size)| size),
+    );
+    let needed = 4 * sizes.iter().filter_map(|[size]| size.parse::<u64>().ok()).sum::<u64>();
+    let directory = settings.paths.data_dir.clone();
+    let free = run_blocking(move || data_dir::free_space(&directory)).await?;
+    ensure!(
+        free >= needed,
+        "the upgrade needs {} MB beside the data directory, and {} MB are free: free up space",
+        needed >> 20,
+        free >> 20
+    );
+    Ok(())
+}
+
+/// What the scratch servers have in common.
+struct Scratch<'a> {
+    settings: &'a Settings,
+    template: ClusterTemplate,
+    access: PrivateAccess,
+    bin_dir: &'a Path,
+    from: u32,
+    to: u32,
+}
+
+impl Scratch<'_> {
+    /// Starts the new version with this member's settings and access rules, and loads the extensions.
+    async fn check_settings(&self, hba_file: Option<&str>, report: &mut UpgradeReport) -> anyhow::Result<()> {
+        let (Self { settings, to, .. }, [part, ..]) = (self, workspace::SCRATCH);
+        let paths = paths_of(&settings.paths, part, Some(self.bin_dir));
+        self.template.initdb(&paths, *to).await?;
+        ensure!(
+            controldata::head(&paths.data_dir).is_some(),
+            "matriarch does not know PostgreSQL {to}: upgrade matriarch first"
+        );
+        report.problems.extend(self.check_pgbackrest(&paths).await.err().map(|error| format!("{error:#}")));
+        let version = parameters::installed_version(&paths).await?;
+        let mut wanted =
+            Settings::new(settings.node.clone(), settings.cluster.clone(), version).primary_conf();
+        let changes =
+            ParameterCatalog::read(&paths).await?.make_valid(&paths, &mut wanted.parameters).await?;
+        report.notes.extend(changes.iter().map(|change| format!("With PostgreSQL {to}: {change}")));
+        let (real, scratch) = (settings.paths.clone(), paths.clone());
+        run_blocking(move || {
+            operator_files::copy(&real.data_dir, &scratch.data_dir, &wanted.parameters)?;
+            // The copy may be a link to the real file.
+            matriarch_postgres::files::remove(&scratch.conf())?;
+            std::fs::write(scratch.conf(), conf::lines(&real, &wanted, &wanted.parameters))
+        })
+        .await?;
+        let mut overrides = self.access.settings(*to);
+        overrides.extend(["archive_mode", "fsync"].map(|name| (name, "off".to_owned())));
+        let refused = |error| {
+            anyhow!(
+                "PostgreSQL {to} does not start with these settings and access rules: correct them. {error:#}"
+            )
+        };
+        let server = PrivateServer::start(&paths, &overrides).await.map_err(refused)?;
+        report.problems.extend(inspection::missing_extensions(&settings.local(), &self.access.server).await?);
+        server.stop().await?;
+        overrides.extend(hba_file.map(|file| ("hba_file", file.to_owned())));
+        PrivateServer::start(&paths, &overrides).await.map_err(refused)?.stop().await
+    }
+
+    /// Lets pgBackRest create a stanza for the scratch server, if it archives the WAL.
+    async fn check_pgbackrest(&self, paths: &Paths) -> anyhow::Result<()> {
+        if self.settings.postgres.backup.as_ref().is_none_or(|backup| backup.commands.is_some()) {
+            return Ok(());
+        }
+        let folder = &self.access.server.host;
+        let program = Program::new("pgbackrest")
+            .args(["--no-config", "--no-online", "--stanza=check", "--log-level-file=off"])
+            .args([format!("--repo1-path={folder}"), format!("--lock-path={folder}")])
+            .args([&format!("--pg1-path={}", paths.data_dir.display()), "stanza-create"]);
+        let done = program.succeed(Duration::from_secs(60)).await;
+        done.map(drop)
+            .with_context(|| format!("pgBackRest does not know PostgreSQL {}: upgrade it first", self.to))
+    }
+
+    /// Returns how long `pg_upgrade` will take.
+    async fn rehearse(&self) -> anyhow::Result<Duration> {
+        let (Self { settings, access, from, to, .. }, [_, old, new]) = (self, workspace::SCRATCH);
+        let (real, server) = (&settings.paths, settings.local());
+        let (old, new) =
+            (paths_of(real, old, real.bin_dir.as_deref()), paths_of(real, new, Some(self.bin_dir)));
+        let schema = workspace::path(real, "schema.sql");
+        let dump = client(real, "pg_dumpall", "--dbname", (&server, settings.version))
+            .args([
+                "--schema-only",
+                "--no-tablespaces",
+                "--no-subscriptions",
+                "--no-role-passwords",
+                "--no-sync",
+            ])
+            .args(["--lock-wait-timeout=60s", "--file"]);
+        dump.arg(&schema).succeed(UPGRADE_WORK_TIMEOUT).await?;
+        self.template.initdb(&old, *from).await?;
+        let scratch = PrivateServer::start(&old, &access.settings(*from)).await?;
+        // Errors are ignored, because the script also creates the superuser.
+        let load = client(real, "psql", "--dbname", (&access.server, settings.version)).args([
+            "--no-psqlrc",
+            "--quiet",
+            "--file",
+        ]);
+        load.arg(&schema).succeed(UPGRADE_WORK_TIMEOUT).await?;
+        scratch.stop().await?;
+        self.template.initdb(&new, *to).await?;
+        let began = Moment::now();
+        upgrade::pg_upgrade((&old, *from), &new, access, UPGRADE_WORK_TIMEOUT).await.map_err(|error| {
+            anyhow!("the rehearsal failed: change or drop the object, or install the newest minor release of PostgreSQL {to}. {error:#}")
+        })?;
+        let took = Moment::now().since(began);
+        let counts =
+            upgrade::in_each_database(&server, "SELECT count(*) FROM pg_largeobject_metadata").await?;
+        let large_objects =
+            counts.iter().filter_map(|(_, [count])| count.parse().ok()).fold(0, u32::saturating_add);
+        // Postgres 19 no longer restores them one by one.
+        Ok(took + LARGE_OBJECT_TIME * if *to < 19 { large_objects } else { 0 })
+    }
+}

@@ -1,0 +1,111 @@
+//! The parts of a major upgrade that run beside the main loop, while Postgres serves clients. Each member writes its
+//! result into the record of the operation.
+
+mod check;
+pub mod standby;
+
+use std::time::Duration;
+
+use anyhow::Context as _;
+use matriarch_api::wall_clock::unix_time;
+use matriarch_core::operation::{UPGRADE_WORK_TIMEOUT, UpgradeDuty};
+use matriarch_dcs::{Upgrade, UpgradeReport, Work};
+use matriarch_os::program::Program;
+use matriarch_postgres::upgrade::inspection;
+use matriarch_postgres::{ConnectTarget, Conninfo, Paths, query};
+
+use crate::data_dir::reached;
+use crate::jobs::{self, JobContext};
+
+/// Pause before a report is written again. The end of the phase ends the tries.
+const REPORT_DELAY: Duration = Duration::from_millis(200);
+
+/// Does the duty of this member, and reports its result.
+pub async fn run(duty: UpgradeDuty, context: JobContext) {
+    let (mut report, server) = (UpgradeReport::default(), context.settings.local());
+    let done = match (duty, context.view.open_upgrade()) {
+        (UpgradeDuty::CleanUp, _) | (_, None) => return clean_up(&context).await,
+        (UpgradeDuty::Checkpoint, _) => return standby::make_restart_points(&context).await,
+        (UpgradeDuty::Check, Some(work)) => check::run(&context, work, &mut report).await,
+        (UpgradeDuty::Link, Some(work)) => {
+            standby::link(&context, work).await.map(|note| report.notes.push(note))
+        }
+        (UpgradeDuty::Analyze, Some(work)) => analyze(&context, work, &mut report).await,
+        (UpgradeDuty::CountWrites, _) => {
+            inspection::writes_since_upgrade(&server).await.map(|notes| report.notes = notes)
+        }
+    };
+    report.problems.extend(done.err().map(|error| format!("{error:#}")));
+    report.problems.iter().for_each(|problem| tracing::warn!("major upgrade: {problem}"));
+    report.at = unix_time();
+    reached(&format!("upgrade-{duty:?}").to_lowercase());
+    loop {
+        match write_report(&context, &report).await {
+            Ok(true) => return,
+            Ok(false) => {}
+            Err(_) => tokio::time::sleep(REPORT_DELAY).await,
+        }
+    }
+}
+
+/// Adds the report to the record, unless its phase is over. Returns false if another member wrote at the same time.
+async fn write_report(context: &JobContext, report: &UpgradeReport) -> anyhow::Result<bool> {
+    let view = context.dcs.load().await?;
+    let phase =
+        |view: &matriarch_dcs::ClusterView| Some((view.open_operation()?.id, view.open_upgrade()?.phase));
+    let is_current = phase(&view) == phase(&context.view);
+    let Some(mut record) = view.operation.filter(|_| is_current) else { return Ok(true) };
+    if let Work::Upgrade(work) = &mut record.value.work {
+        work.reports.insert(context.settings.node.name.clone(), report.clone());
+    }
+    Ok(context.dcs.write_operation(&record.value, record.revision, None).await?)
+}
+
+async fn clean_up(context: &JobContext) {
+    let me = &context.settings.node.name;
+    let pending = context
+        .view
+        .upgrade
+        .as_ref()
+        .filter(|upgrade| upgrade.undone.is_none() && upgrade.linked.contains(me));
+    if let Err(error) =
+        jobs::upgrade::discard(&context.settings.paths, pending.map(|upgrade| upgrade.id)).await
+    {
+        tracing::warn!("{error:#}; it is tried again at the next start of the daemon");
+    }
+}
+
+/// Returns a client program of Postgres that logs in to this server. `option` takes the connection string.
+fn client(paths: &Paths, name: &str, option: &str, (server, version): (&ConnectTarget, u32)) -> Program {
+    let conninfo = Conninfo::to(server, None)
+        .with_long_timeouts()
+        .with("options", &query::options(0, true))
+        .text(version);
+    let program = Program::new(paths.program(name)).args(["--no-password", option, &conninfo]).in_c_locale();
+    match server.login.current_password() {
+        Some(password) => program.env("PGPASSWORD", password.reveal()),
+        None => program,
+    }
+}
+
+/// Collects the statistics that `pg_upgrade` has not kept, and names the extensions that can be updated.
+async fn analyze(context: &JobContext, work: &Upgrade, report: &mut UpgradeReport) -> anyhow::Result<()> {
+    let (settings, server) = (&context.settings, context.settings.local());
+    report.notes.extend(inspection::outdated_extensions(&server).await?);
+    let vacuumdb = || {
+        client(&settings.paths, "vacuumdb", "--maintenance-db", (&server, settings.version))
+            .args(["--all", "--jobs=2"])
+    };
+    let done = async {
+        if work.plan.to < 18 {
+            return vacuumdb().arg("--analyze-in-stages").succeed(UPGRADE_WORK_TIMEOUT).await;
+        }
+        vacuumdb()
+            .args(["--analyze-in-stages", "--missing-stats-only"])
+            .succeed(UPGRADE_WORK_TIMEOUT)
+            .await?;
+        // Autovacuum does not know the dead rows of before until a table is analyzed.
+        vacuumdb().arg("--analyze-only").succeed(UPGRADE_WORK_TIMEOUT).await
+    };
+    done.await.map(drop).context("the statistics are incomplete: run vacuumdb --all --analyze-only")
+}

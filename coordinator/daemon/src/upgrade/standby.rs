@@ -1,0 +1,135 @@
+//! Upgrades a standby without a copy: it fetches the bundle from the leader, and links its own files.
+
+use std::fs::File;
+use std::io::{Read as _, Seek as _, SeekFrom, Write as _};
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use matriarch_api::command::CommandReply;
+use matriarch_api::command::peers::BundleBody;
+use matriarch_config::MergedSettings;
+use matriarch_dcs::{Lsn, Moment, Upgrade, UpgradePhase};
+use matriarch_os::url::call_url;
+use matriarch_postgres::upgrade::bundle::{LastCheckpoint, OpenBundle};
+use matriarch_postgres::{PostgresSession, controldata, run_blocking, upgrade};
+use serde_json::json;
+
+use crate::data_dir::upgrade as workspace;
+use crate::jobs::{self, JobContext, last_wal};
+
+/// The bytes in one answer.
+const PIECE_SIZE: u64 = 2 << 20;
+/// Time limit for one piece, and for a restart point.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// How long clients wait for a replay that does not advance.
+const REPLAY_TIMEOUT: Duration = Duration::from_millis(500);
+
+fn binding(piece: &BundleBody) -> String {
+    format!("upgrade {} {}", piece.id, piece.offset)
+}
+
+/// Answers `POST /matriarch/upgrade` on the leader. The piece is encrypted, because the catalogs have passwords.
+pub async fn send_piece(context: JobContext, piece: BundleBody) -> CommandReply {
+    let sealed = async {
+        // A standby may see the phase before the leader does.
+        let is_open = |work: &Upgrade| work.plan.id == piece.id && work.phase <= UpgradePhase::Link;
+        ensure!(context.view.open_upgrade().is_some_and(is_open), "no upgrade waits for its standbys");
+        let (key, file) = (
+            last_wal::key(&context.settings, &context.view)?,
+            workspace::path(&context.settings.paths, workspace::BUNDLE),
+        );
+        let sealed = run_blocking(move || {
+            let (mut file, mut bytes) = (File::open(file)?, Vec::new());
+            file.seek(SeekFrom::Start(piece.offset))?;
+            file.take(PIECE_SIZE).read_to_end(&mut bytes)?;
+            Ok(key.seal(&binding(&piece), bytes))
+        });
+        sealed.await?.context("the system provides no random numbers")
+    };
+    sealed.await.map_or_else(
+        |error| CommandReply::text(409, format!("{error:#}")),
+        |text| CommandReply::text(200, text),
+    )
+}
+
+async fn open_session(context: &JobContext) -> anyhow::Result<PostgresSession> {
+    let server = context.settings.local();
+    Ok(upgrade::connect(&server, &server.database).await?)
+}
+
+/// Writes the buffers of this standby while the leader runs `pg_upgrade`. [`link`] reports a failure.
+pub(super) async fn make_restart_points(context: &JobContext) {
+    let Ok(session) = open_session(context).await else { return };
+    while session.checkpoint(TIMEOUT).await.is_ok() {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+}
+
+/// Builds the new data directory while the old server still answers reads. Returns a sentence for the operator.
+pub(super) async fn link(context: &JobContext, work: &Upgrade) -> anyhow::Result<String> {
+    let paths = context.settings.paths.clone();
+    jobs::upgrade::begin(&paths, &work.plan).await?;
+    let size = fetch(context, work).await.context("the catalogs of the leader cannot be fetched")?;
+    let file = workspace::path(&paths, workspace::BUNDLE);
+    // Without a name, the file is not synced with the others.
+    let bundle = run_blocking(move || {
+        OpenBundle::open(&file).and_then(|open| std::fs::remove_file(file).map(|()| open))
+    })
+    .await?;
+    let (session, wanted) = (open_session(context).await?, bundle.manifest.checkpoint);
+    let mut advanced = (Lsn(0), Moment::now());
+    while advanced.0 <= wanted.at && Moment::now().since(advanced.1) < REPLAY_TIMEOUT {
+        match session.status().await?.standby.replayed {
+            replayed if replayed > advanced.0 => advanced = (replayed, Moment::now()),
+            _ => tokio::time::sleep(Duration::from_millis(10)).await,
+        }
+    }
+    session.checkpoint(TIMEOUT).await?;
+    let own = LastCheckpoint::from(&controldata::read(&paths).await?);
+    ensure!(own.checksums == wanted.checksums, "data checksums are not set as on the leader");
+    ensure!(own == wanted, "the last checkpoint is at {}, and that of the leader at {}", own.at, wanted.at);
+    let merged = MergedSettings::of(&context.settings.node, &context.settings.cluster, work.plan.to);
+    let syncs_slots = merged.parameters.get("sync_replication_slots").is_some_and(|value| value == "on")
+        || session.status().await?.standby.syncs_slots;
+    let linked = run_blocking(move || {
+        let _lock = workspace::lock();
+        bundle.unpack(&paths.data_dir, &workspace::path(&paths, workspace::NEW), syncs_slots)?;
+        workspace::complete(&paths)
+    });
+    linked.await.context("the files cannot be linked")?;
+    Ok(format!(
+        "{} has fetched {} MB of catalogs, and linked its own files",
+        context.settings.node.name,
+        size >> 20
+    ))
+}
+
+/// Fetches the bundle. Returns its size in bytes.
+async fn fetch(context: &JobContext, work: &Upgrade) -> anyhow::Result<u64> {
+    let leader = work.leader.as_ref().and_then(|name| context.view.members.get(name)?.api_url.as_deref());
+    let url = call_url(leader.context("it has no REST address")?, "matriarch/upgrade");
+    let mut piece = BundleBody { id: work.plan.id, offset: 0 };
+    loop {
+        let answer = context.client.ask("POST", &url, Some(&json!(piece)), TIMEOUT).await?;
+        ensure!(answer.code == 200, "{} {}", answer.code, answer.text());
+        let (key, file) = (
+            last_wal::key(&context.settings, &context.view)?,
+            workspace::path(&context.settings.paths, workspace::BUNDLE),
+        );
+        let written = run_blocking(move || {
+            let bytes = key.open(&binding(&piece), &answer.text());
+            let bytes = bytes.ok_or_else(|| std::io::Error::other("the replication passwords differ"))?;
+            File::options()
+                .create(true)
+                .append(true)
+                .open(file)?
+                .write_all(&bytes)
+                .map(|()| bytes.len() as u64)
+        });
+        let written = written.await?;
+        piece.offset += written;
+        if written < PIECE_SIZE {
+            return Ok(piece.offset);
+        }
+    }
+}

@@ -1,0 +1,131 @@
+//! Servers that only this daemon and `pg_upgrade` can reach, and in which nothing writes by itself.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::time::Duration;
+
+use anyhow::{Context as _, bail, ensure};
+use matriarch_os::program::{CommandError, Output, Program};
+use tempfile::TempDir;
+use tokio::task::JoinSet;
+
+use super::TIMEOUT;
+use crate::process::{self, PidFile};
+use crate::start_stop::{self, ShutdownMode};
+use crate::{ConnectTarget, FoundProcesses, Paths, PostgresLogin};
+
+/// The port that `pg_upgrade` uses. It is only part of the name of a socket.
+const PORT: u16 = 50432;
+/// How long a private server may run.
+const LIFETIME: Duration = Duration::from_secs(24 * 3600);
+
+/// A directory for the socket that only this user can enter, with a `pg_hba.conf` that asks for no password.
+#[derive(Debug)]
+pub struct PrivateAccess {
+    directory: TempDir,
+    /// The server, with the superuser.
+    pub server: ConnectTarget,
+}
+
+impl PrivateAccess {
+    /// Creates it below the temporary directory, because the path of a socket must be short.
+    ///
+    /// # Errors
+    /// If that directory is not writable.
+    pub fn new(superuser: &str) -> anyhow::Result<Self> {
+        let made = tempfile::Builder::new()
+            .prefix("matriarch-upgrade-")
+            .permissions(fs::Permissions::from_mode(0o700))
+            .tempdir();
+        let directory = made.context("creating a temporary directory")?;
+        fs::write(directory.path().join("hba"), "local all all trust\n")?;
+        let options = [("require_auth".to_owned(), String::new())].into();
+        let login = PostgresLogin { user: superuser.to_owned(), options, ..PostgresLogin::default() };
+        let (host, database) = (directory.path().display().to_string(), "template1".to_owned());
+        Ok(Self { directory, server: ConnectTarget { host, port: PORT, database, login } })
+    }
+
+    /// The settings that override those of a server with at least this major version. Without workers, no subscription
+    /// and no extension can change a table while the standbys are cut off.
+    pub fn settings(&self, major: u32) -> BTreeMap<&'static str, String> {
+        let fixed = [
+            (0, "listen_addresses", ""),
+            (0, "max_worker_processes", "0"),
+            (0, "max_logical_replication_workers", "0"),
+            (0, "autovacuum", "off"),
+            (0, "synchronous_standby_names", ""),
+            (0, "archive_command", ""),
+            (0, "logging_collector", "off"),
+            (0, "log_destination", "stderr"),
+            (0, "shared_buffers", "128MB"),
+            (0, "huge_pages", "off"),
+            (0, "jit", "off"),
+            (15, "archive_library", ""),
+            (17, "event_triggers", "off"),
+            (17, "summarize_wal", "off"),
+        ];
+        let known = fixed.into_iter().filter(|(since, ..)| *since <= major);
+        let file = |name| self.directory.path().join(name).display().to_string();
+        let own = [("hba_file", file("hba")), ("external_pid_file", file("pid")), ("port", PORT.to_string())];
+        let socket = ("unix_socket_directories", self.server.host.clone());
+        known.map(|(_, name, value)| (name, value.to_owned())).chain(own).chain([socket]).collect()
+    }
+}
+
+/// A running private server. It is killed when this is dropped.
+#[derive(Debug)]
+pub struct PrivateServer {
+    paths: Paths,
+    running: JoinSet<Result<Output, CommandError>>,
+}
+
+impl PrivateServer {
+    /// Starts it with these settings, and waits until it accepts connections.
+    ///
+    /// # Errors
+    /// With the end of its log.
+    pub async fn start(paths: &Paths, settings: &BTreeMap<&str, String>) -> anyhow::Result<Self> {
+        let program = Program::new(paths.program("postgres"))
+            .args(paths.server_arguments(&paths.conf()))
+            .in_dir(&paths.data_dir);
+        let mut running = JoinSet::new();
+        running.spawn(
+            program.args(settings.iter().map(|(name, value)| format!("--{name}={value}"))).run(LIFETIME),
+        );
+        let ready = async {
+            while PidFile::read(&paths.pid_file()).is_none_or(|file| file.status != "ready") {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+        };
+        tokio::select! {
+            ready = tokio::time::timeout(TIMEOUT, ready) => ready.context("Postgres did not start in time")?,
+            Some(ended) = running.join_next() => bail!("{}", ended??.tail()),
+        }
+        Ok(Self { paths: paths.clone(), running })
+    }
+
+    /// Stops it cleanly.
+    ///
+    /// # Errors
+    /// If it had to be killed, or had ended.
+    pub async fn stop(mut self) -> anyhow::Result<()> {
+        stop(&self.paths).await?;
+        let output = self.running.join_next().await.context("Postgres has not run")???;
+        ensure!(output.code == Some(0), "Postgres did not stop cleanly: {}", output.tail());
+        Ok(())
+    }
+}
+
+/// Stops the server of this data directory if it is a private one. Those of `pg_upgrade` outlive it.
+///
+/// # Errors
+/// If processes are left.
+pub async fn stop(paths: &Paths) -> anyhow::Result<()> {
+    if PidFile::read(&paths.pid_file()).is_some_and(|file| file.port == Some(PORT) && file.listen.is_none())
+        && let FoundProcesses::Running(postmaster) = process::find(paths)?
+    {
+        start_stop::stop(paths, &postmaster, ShutdownMode::Fast, Duration::from_secs(30)).await?;
+    }
+    Ok(())
+}
