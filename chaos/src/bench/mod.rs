@@ -15,6 +15,7 @@ pub mod load;
 mod round;
 mod slow_faults;
 pub mod table;
+mod upgrade;
 
 use table::Measurements;
 
@@ -57,6 +58,9 @@ pub struct BenchArgs {
     /// The kind of hosts [default: namespaces, if this machine supports them]
     #[arg(long, value_enum)]
     hosts: Option<HostKind>,
+    /// Measure a major upgrade to this version, in place of the faults.
+    #[arg(long, value_name = "VERSION", requires = "busy")]
+    upgrade: Option<u32>,
     #[command(flatten)]
     sizes: busy::BusyArgs,
 }
@@ -167,6 +171,13 @@ impl BenchCase {
 /// # Errors
 /// If the first run of a program fails.
 pub async fn run(args: &BenchArgs) -> anyhow::Result<()> {
+    if let Some(to) = args.upgrade {
+        for run in 1..=args.runs {
+            println!("upgrade to {to}, run {run} of {}", args.runs);
+            upgrade::play(args, to).await?;
+        }
+        return Ok(());
+    }
     if args.store == StoreSpec::Embedded && args.program.contains(&HaProgram::Patroni) {
         anyhow::bail!("only matriarch has an embedded store: write --program matriarch too");
     }
