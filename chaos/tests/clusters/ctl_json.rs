@@ -47,6 +47,7 @@ const COMMANDS: &[(&str, &str, i32)] = &[
     ("restart", "CLUSTER REPLICA --force", 0),
     ("operation", "", 0),
     ("operation", "--cancel", 1),
+    ("upgrade", "--to 99 --check", 1),
     ("reload", "--force", 0),
     ("reinit", "CLUSTER REPLICA --wait --force", 0),
     ("pause", "--wait", 0),
