@@ -148,6 +148,8 @@ async fn a_difficult_cluster_is_upgraded_without_a_failed_statement() {
     let difficult =
         DifficultCluster::start_as(on_version(Spec::new(HaProgram::Matriarch, 3), from), Some(&newer)).await;
     let (cluster, leader) = (&difficult.cluster, difficult.check("the start", "1").await);
+    // With a client that writes, a short timeout fills a segment every few seconds.
+    cluster.patch_config(&json!({"postgresql": {"parameters": {"archive_timeout": null}}})).await.unwrap();
     leader.sql("rollback prepared 'undecided'").await.unwrap();
     let extra = "alter role all set lock_timeout = '77s'; create extension amcheck; create statistics both_ids on id, (-id) from late;
         select pg_replication_origin_create('own'), pg_replication_origin_advance('own', '1/23')";

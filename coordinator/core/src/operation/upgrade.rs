@@ -28,8 +28,8 @@ use crate::{obsolete_data, timeline};
 
 /// How long a rehearsal is valid, in milliseconds.
 const REHEARSAL_LIFETIME: u64 = 3_600_000;
-/// How long clients wait for a standby to link its files, besides the time that the rehearsal took.
-const LINK_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long clients wait for a standby to link its files, besides twice the time of the rehearsal.
+const LINK_TIMEOUT: Duration = Duration::from_secs(25);
 /// How long the operation waits for a primary after the version has changed.
 const PRIMARY_TIMEOUT: Duration = Duration::from_secs(300);
 /// Time limit for the rehearsal and for the statistics. Clients work meanwhile.
@@ -280,7 +280,7 @@ fn upgrade_primary(seen: &Observation, turn: &Turn<'_>, work: &Upgrade) -> Next 
 /// if this host dies at once.
 fn change_version(seen: &Observation, turn: &Turn<'_>, work: &Upgrade) -> Next {
     let view = seen.view();
-    let limit = LINK_TIMEOUT + Duration::from_millis(work.pause_millis.unwrap_or_default());
+    let limit = LINK_TIMEOUT + Duration::from_millis(work.pause_millis.unwrap_or_default()) * 2;
     let is_early = late_standby(&view, work).is_some() || seen.storage.data == DataDirState::NotRead;
     let is_stopped = seen.postgres.process == ProcessState::Gone;
     if is_stopped && is_early && turn.waited < limit {

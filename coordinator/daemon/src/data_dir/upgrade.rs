@@ -7,7 +7,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::{fs, io};
 
 use matriarch_api::audit::AuditEvent;
-use matriarch_dcs::{Lsn, MajorUpgrade};
+use matriarch_dcs::{Lsn, MajorUpgrade, Timeline};
 use matriarch_postgres::parameters::major_of_data;
 use matriarch_postgres::upgrade::reenable;
 use matriarch_postgres::{Paths, Stopped, controldata, files, operator_files, paths};
@@ -172,7 +172,7 @@ pub fn install(
         rename(&file, &new.join(file.file_name().unwrap_or_default()))?;
     }
     if let Ok(target) = fs::read_link(paths.wal()) {
-        share_wal_directory(paths, &target)?;
+        share_wal_directory(paths, &target, journal.upgrade.timeline)?;
     }
     rename(data_dir, &old)?;
     reached("upgrade-moved");
@@ -184,17 +184,28 @@ pub fn install(
     Ok(())
 }
 
+/// Returns the files in this folder that are named after a segment from before the timeline `first`.
+fn old_wal_files(folder: &Path, first: Timeline) -> io::Result<Vec<PathBuf>> {
+    let first = format!("{:08X}", first.0);
+    let is_segment = |name: &str| name.bytes().take_while(u8::is_ascii_hexdigit).count() == 24;
+    entries(folder, |name| is_segment(name) && *name < *first)
+}
+
 /// Copies the new WAL into the WAL directory on another volume, and links to that. The names are of a new timeline.
-fn share_wal_directory(paths: &Paths, target: &Path) -> io::Result<()> {
+fn share_wal_directory(paths: &Paths, target: &Path, first: Timeline) -> io::Result<()> {
     let own = path(paths, NEW).join("pg_wal");
     if own.is_symlink() {
         return Ok(());
     }
     if own.try_exists()? {
-        // The new version can neither archive nor summarize old segments.
-        for folder in ["archive_status", "summaries"] {
-            entries(&paths.wal().join(folder), |_| true)?.iter().try_for_each(fs::remove_file)?;
+        // The new version cannot archive old segments. A checkpoint would ask for that with each one that is not done.
+        let status = paths.wal().join("archive_status");
+        for segment in old_wal_files(&paths.wal(), first)? {
+            let marker = status.join(segment.file_name().unwrap_or_default());
+            fs::write(paths::beside(&marker, ".done"), b"")?;
+            files::remove(&paths::beside(&marker, ".ready"))?;
         }
+        entries(&paths.wal().join("summaries"), |_| true)?.iter().try_for_each(fs::remove_file)?;
         for folder in ["", "archive_status"] {
             for file in entries(&own.join(folder), |_| true)?.iter().filter(|file| file.is_file()) {
                 let copy = paths.wal().join(folder).join(file.file_name().unwrap_or_default());
@@ -237,10 +248,9 @@ pub fn discard(paths: &Paths, pending: Option<u64>) -> io::Result<()> {
         })?);
     }
     if is_installed && unused.is_some() {
-        let first = format!("{:08X}", upgrade.timeline.0);
-        doomed.extend(entries(&paths.wal(), |name| {
-            name.len() >= 24 && name.starts_with('0') && *name < *first
-        })?);
+        for folder in ["", "archive_status"] {
+            doomed.extend(old_wal_files(&paths.wal().join(folder), upgrade.timeline)?);
+        }
     }
     doomed.extend(entries(&root(paths), |name| name != JOURNAL)?);
     for path in doomed.into_iter().chain([root(paths)]) {
@@ -250,4 +260,27 @@ pub fn discard(paths: &Paths, pending: Option<u64>) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn old_segments_in_a_shared_wal_directory_are_never_archived() {
+        let dir = tempfile::tempdir().unwrap();
+        let paths = Paths::new(dir.path().join("data"));
+        let status = paths.wal().join("archive_status");
+        fs::create_dir_all(&status).unwrap();
+        fs::create_dir_all(path(&paths, "new/pg_wal")).unwrap();
+        let (old, new) = ("000000010000000000000007", "000000020000000000000009");
+        for file in
+            [paths.wal().join(old), status.join(format!("{old}.ready")), path(&paths, "new/pg_wal").join(new)]
+        {
+            fs::write(file, b"").unwrap();
+        }
+        share_wal_directory(&paths, &paths.wal(), Timeline(2)).unwrap();
+        assert_eq!(entries(&status, |_| true).unwrap(), [status.join(format!("{old}.done"))]);
+        assert!(paths.wal().join(new).exists());
+    }
 }
