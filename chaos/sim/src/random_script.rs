@@ -528,9 +528,8 @@ pub(super) fn after_pauses(
 /// Creates a script for about this many minutes. One in thirty has no faults.
 #[must_use]
 pub fn script(seed: u64, minutes: u64) -> String {
-    let script =
-        with_divided_voters(&with_absences(&with_silences(&faults(seed, minutes), seed), seed), seed);
-    with_upgrades(&with_sickness(&with_restores(&with_rolling_restarts(&script, seed), seed), seed), seed)
+    let text = with_divided_voters(&with_absences(&with_silences(&faults(seed, minutes), seed), seed), seed);
+    with_upgrades(&with_sickness(&with_restores(&with_rolling_restarts(&text, seed), seed), seed), seed)
 }
 
 fn faults(seed: u64, minutes: u64) -> String {
