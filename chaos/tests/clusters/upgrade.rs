@@ -10,7 +10,7 @@ use matriarch_chaos::cluster::sql::SqlSession;
 use matriarch_chaos::cluster::user::RunAs;
 use matriarch_chaos::cluster::{disk, packages, process};
 use matriarch_chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
-use matriarch_dcs::Moment;
+use matriarch_dcs::{Moment, Operation, UpgradePhase, Work};
 use rustix::process::Signal;
 use serde_json::json;
 use tokio::sync::watch;
@@ -280,7 +280,7 @@ async fn result(cluster: &Cluster) -> String {
     ended.err + &ended.out
 }
 
-/// `MATRIARCH_TEST_UPGRADE_STEPS=6` kills the leader's daemon at all steps before the change of the version.
+/// `MATRIARCH_TEST_UPGRADE_STEPS=4` kills the leader's daemon at all steps before the change of the version.
 #[tokio::test]
 #[cfg_attr(any(skip = "postgres-17", skip = "postgres-18"), ignore = "MATRIARCH_SKIP")]
 async fn a_killed_upgrade_ends_on_one_version() {
@@ -295,25 +295,11 @@ async fn a_killed_upgrade_ends_on_one_version() {
         .sql(&format!("{COUNTED}; insert into counted default values"))
         .await
         .unwrap();
-    let steps = ["linked", "pg_upgrade", "prepared", "stopped", "packed", "while pg_upgrade runs"];
+    let steps = ["linked", "prepared", "stopped", "packed"];
     for step in steps.into_iter().take(size_of_run("MATRIARCH_TEST_UPGRADE_STEPS", 1) as usize) {
         let leader = all_have(cluster, 17, 1).await;
         dies_at(cluster, leader, step).await;
         request(cluster).await;
-        if step.contains("pg_upgrade") {
-            let is_private = async || {
-                Ok(std::fs::read_to_string(leader.data().join("postmaster.pid"))?
-                    .contains("\n50432\n")
-                    .then_some(()))
-            };
-            until(TIMEOUT, "the old server of pg_upgrade", is_private).await.unwrap();
-            if step == "pg_upgrade" {
-                shell(cluster.dir(), &format!("pkill -KILL -P {} pg_upgrade", leader.pid().unwrap()));
-                assert!(result(cluster).await.contains("pg_upgrade was killed"));
-                continue;
-            }
-            leader.kill_coordinator();
-        }
         cluster.explain(leader.wait_end(TIMEOUT).await).unwrap();
         leader.start().unwrap();
         let text = result(cluster).await;
@@ -354,6 +340,104 @@ async fn a_killed_upgrade_ends_on_one_version() {
     succeeds(cluster, "--finish", &[]).await;
     all_have(cluster, 18, 2).await;
     assert!(cluster.nodes.iter().all(|node| !node.whole_log().contains("moving the data directory aside")));
+}
+
+/// Waits until the upgrade is in this phase, and in the first two until `pg_upgrade` has started a server.
+async fn reach(cluster: &Cluster, leader: &ClusterNode, phase: UpgradePhase) {
+    let data = match phase {
+        UpgradePhase::Check => leader.data().with_extension("upgrade").join("schema"),
+        _ => leader.data(),
+    };
+    loop {
+        let record = cluster.store.get(&cluster.key("matriarch/operation")).await.unwrap();
+        let record = record.map(|key| key.value).unwrap_or_default();
+        let pid_file = std::fs::read_to_string(data.join("postmaster.pid")).unwrap_or_default();
+        if let Ok(Operation { work: Work::Upgrade(work), result: None, .. }) = serde_json::from_str(&record)
+            && work.phase == phase
+            && (phase > UpgradePhase::Primary
+                || pid_file.contains("\n50432\n") && signal_pg_upgrade(leader, "0"))
+        {
+            return;
+        }
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}
+
+fn signal_pg_upgrade(leader: &ClusterNode, signal: &str) -> bool {
+    shell(&leader.dir, &format!("pkill -{signal} -P {} pg_upgrade || echo none", leader.pid().unwrap()))
+        .is_empty()
+}
+
+/// Kills `matriarchctl` and one other program in this phase, while a client writes.
+async fn kill_in(phase: UpgradePhase, victim: &str) {
+    let cluster = &Cluster::healthy(on_version(Spec::matriarch(3), 17)).await.unwrap();
+    let (leader, standbys) = cluster.roles().await.unwrap();
+    leader.sql(COUNTED).await.unwrap();
+    let mut confirmed = Vec::new();
+    let writes = async {
+        for node in cluster.nodes.iter().cycle() {
+            confirmed.extend(node.cell("insert into counted default values returning id").await);
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    let upgrades = async {
+        let new = programs(18).display().to_string();
+        let mut args = vec!["upgrade", "--force", "--to", "18", "--bin-dir", &new];
+        // Only with --finish does the last phase take long enough.
+        if phase == UpgradePhase::Follow {
+            assert!(upgrade(cluster, &format!("--to 18 --keep {}", standbys[0].name)).await.0);
+            args.splice(2.., ["--finish"]);
+        }
+        let command = cluster.controlling(&cluster.binary("matriarchctl"), &args).unwrap();
+        tokio::select! {
+            ended = process::end_of(command, TIMEOUT) => panic!("{phase:?} was not seen: {ended:?}"),
+            () = reach(cluster, leader, phase) => {}
+        }
+        if victim == "pg_upgrade" {
+            assert!(signal_pg_upgrade(leader, "KILL"));
+        } else {
+            let node = if victim == "leader" { leader } else { standbys[0] };
+            node.kill_coordinator();
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            node.start().unwrap();
+        }
+        let text = result(cluster).await;
+        upgrade(cluster, "--finish").await;
+        text
+    };
+    let text = tokio::select! { text = upgrades => text, () = writes => unreachable!() };
+    let leader = cluster.explain(cluster.wait_healthy(crate::backups::TIMEOUT).await).unwrap();
+    let (version, rows) = (major(leader), leader.sql("select id from counted").await.unwrap().concat());
+    println!(
+        "{victim} killed in {phase:?}: {} rows on {version}. {}",
+        confirmed.len(),
+        text.lines().last().unwrap()
+    );
+    assert!(!confirmed.is_empty() && confirmed.iter().all(|id| rows.contains(id)), "rows are lost");
+    let is_unchanged = version == "17" && text.contains("Nothing was changed");
+    assert!(is_unchanged || text.contains(&format!("on PostgreSQL {version}")), "{text}");
+    all_have(cluster, version.parse().unwrap(), rows.len() as u32).await;
+}
+
+macro_rules! killed_in {
+    ($($name:ident: $phase:ident $victims:tt),*) => {$(
+        #[tokio::test]
+        #[ignore = "takes minutes: cargo test-clusters -- --ignored upgrade::killed_in"]
+        async fn $name() {
+            for victim in $victims {
+                kill_in(UpgradePhase::$phase, victim).await;
+            }
+        }
+    )*};
+}
+
+killed_in! {
+    killed_in_check: Check ["leader", "standby", "pg_upgrade"],
+    killed_in_primary: Primary ["leader", "standby", "pg_upgrade"],
+    killed_in_link: Link ["leader", "standby"],
+    killed_in_start: Start ["leader", "standby"],
+    killed_in_analyze: Analyze ["leader", "standby"],
+    killed_in_follow: Follow ["leader", "standby"]
 }
 
 #[tokio::test]

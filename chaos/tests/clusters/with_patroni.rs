@@ -99,6 +99,8 @@ async fn stream_through_their_slots(cluster: &Cluster) -> anyhow::Result<()> {
 async fn a_matriarch_node_is_a_replica_among_patronis() {
     let cluster = lend(0).await.unwrap();
     stream_through_their_slots(&cluster).await.unwrap();
+    let upgrade = cluster.matriarchctl(&["upgrade", "--to", "18", "--force"]).await.unwrap();
+    assert!(upgrade.code == Some(1) && upgrade.err.contains("upgrade it first"), "{upgrade:?}");
     let list = cluster.patronictl(&["list", "-f", "json"]).await.unwrap();
     let list: Vec<Value> = serde_json::from_str(&list.out).unwrap();
     let told: Vec<_> = list.iter().map(|it| (&it["Member"], &it["Role"], &it["State"], &it["TL"])).collect();
