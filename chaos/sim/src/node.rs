@@ -355,6 +355,7 @@ impl SimNode {
             position: Lsn(dir.wal.end),
             slots: self.server.slots.values().cloned().collect(),
             syncs_slots: false,
+            temporary_copies: Vec::new(),
             senders: Vec::new(),
             standby_names: self.server.commits.names.text.clone(),
             is_checkpointer_idle: !self.checkpoints() && !self.server.sickness.checkpointer_stopped,

@@ -89,6 +89,9 @@ pub struct RunningPostgres {
     /// Postgres 17 copies the primary's failover slots to this standby (`sync_replication_slots`).
     #[serde(default)]
     pub syncs_slots: bool,
+    /// The slots of which Postgres has made only a temporary copy, which a promotion drops.
+    #[serde(default)]
+    pub temporary_copies: Vec<String>,
     /// The standbys and other clients that stream from it.
     pub senders: Vec<WalSender>,
     /// `synchronous_standby_names`, as the server has read it.

@@ -55,6 +55,7 @@ pub fn standby(settings: ClusterConfig, view: ClusterView, slots: Vec<Replicatio
         position: Lsn(100),
         slots,
         syncs_slots: true,
+        temporary_copies: Vec::new(),
         senders: Vec::new(),
         standby_names: String::new(),
         rejects_clients: false,

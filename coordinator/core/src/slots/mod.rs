@@ -338,9 +338,11 @@ pub fn to_copy(seen: &Observation, memory: &Memory) -> BTreeSet<String> {
         return BTreeSet::new();
     }
     let missing = |name: &str| {
-        // Postgres 17 synchronizes the slot without a restart, unless it was not read since this
-        // standby was created.
-        let will_sync = running.syncs_slots && view.status.failover_slots.contains(name);
+        // Postgres 17 synchronizes the slot without a restart. But if a transaction has committed since the slot's
+        // position, the copy stays temporary until the consumer has read past a later snapshot.
+        let will_sync = running.syncs_slots
+            && view.status.failover_slots.contains(name)
+            && running.temporary_copies.iter().all(|copy| copy != name);
         let since = memory.slots.missing_since.get(name);
         let late = since.is_some_and(|since| seen.now.since(*since) >= SLOT_SYNC_TIMEOUT);
         running.slots.iter().all(|slot| slot.name != name) && (!will_sync || late)

@@ -104,9 +104,11 @@ fn a_slot_of_the_settings_is_copied_by_postgres_or_by_us_and_never_by_both() {
     let (name, database) = ("app".to_string(), "postgres".to_string());
     assert_eq!(logical(&old), vec![SlotChange::AdvanceLogical { name, database, to: Lsn(80) }]);
 
-    let missing = standby(newer(), vec![]);
+    let mut missing = standby(newer(), vec![]);
     assert!(to_copy(&missing, &Memory::default()).is_empty(), "Postgres brings it");
     assert_eq!(to_copy(&missing, &memory()).len(), 1, "it did not in time");
+    missing.postgres.running.as_mut().unwrap().temporary_copies.push("app".to_string());
+    assert_eq!(to_copy(&missing, &Memory::default()).len(), 1, "its copy would not survive a failover");
 }
 
 #[test]

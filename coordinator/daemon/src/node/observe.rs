@@ -423,6 +423,10 @@ fn running(at: Moment, server_status: &ServerStatus, commit: Option<&str>) -> Ru
             })
             .collect(),
         syncs_slots: server_status.standby.syncs_slots,
+        temporary_copies: (server_status.slots.iter())
+            .filter(|slot| slot.temporary && slot.synced)
+            .map(|slot| slot.name.clone())
+            .collect(),
         senders: server_status
             .senders
             .iter()

@@ -17,17 +17,17 @@ use crate::log::retries::Retries;
 use crate::node::Node;
 use crate::settings::Settings;
 
-/// Delay before Postgres is told again to synchronise slots.
-const REMINDER_INTERVAL: Duration = Duration::from_secs(3);
+/// First delay before the result is read, and Postgres is told again to synchronise slots. It doubles each time.
+const REMINDER_INTERVAL: Duration = Duration::from_millis(300);
 /// How often Postgres is told for the same missing slot. After that, the slot waits for its
 /// consumer on the leader.
-const REMINDERS: u8 = 4;
+const REMINDERS: u32 = 6;
 
-/// How often, and when, Postgres was told to synchronise slots.
+/// How often Postgres was told to synchronise slots, and when it is told again.
 #[derive(Debug, Default)]
 pub struct SlotSyncAttempts {
-    last: Moment,
-    times: u8,
+    next: Moment,
+    times: u32,
 }
 
 impl Node {
@@ -77,15 +77,18 @@ impl Node {
             self.postgres.slot_reminders = SlotSyncAttempts::default();
             return;
         }
-        let now = Moment::now();
-        if self.postgres.slot_reminders.times >= REMINDERS
-            || now.since(self.postgres.slot_reminders.last) < REMINDER_INTERVAL
-        {
+        let (now, attempts) = (Moment::now(), &mut self.postgres.slot_reminders);
+        if attempts.times >= REMINDERS {
             return;
         }
-        self.postgres.slot_reminders =
-            SlotSyncAttempts { last: now, times: self.postgres.slot_reminders.times + 1 };
-        if let Some(session) = self.postgres.instance.session()
+        let is_due = now >= attempts.next;
+        if is_due {
+            attempts.next = now + REMINDER_INTERVAL * (1 << attempts.times);
+            attempts.times += 1;
+        }
+        self.wakeup.at = self.wakeup.at.min(attempts.next);
+        if is_due
+            && let Some(session) = self.postgres.instance.session()
             && let Err(error) = session.simple("SELECT pg_reload_conf()").await
         {
             tracing::warn!("Postgres could not be reloaded to look for the leader's slots: {error}");
