@@ -26,9 +26,11 @@ impl SimNode {
         if self.config.tags.nofailover || !self.config.withheld.is_empty() || minimum_lsn {
             tags.insert("nofailover".to_owned(), true.into());
         }
-        let leaving = self.daemon.as_ref().is_some_and(|daemon| daemon.memory.sync.leaving.is_some());
-        if leaving || self.config.tags.nosync || !self.config.withheld.is_empty() || minimum_lsn {
+        if self.config.tags.nosync || !self.config.withheld.is_empty() || minimum_lsn {
             tags.insert("nosync".to_owned(), true.into());
+        }
+        if let Some(daemon) = &self.daemon {
+            matriarch_core::sync::leave::announce(&daemon.memory, &mut tags);
         }
         if let Some(priority) = self.config.tags.sync_priority {
             tags.insert("sync_priority".to_owned(), priority.into());

@@ -13,8 +13,7 @@ use crate::observation::{Observation, PeerReply};
 use crate::obstacle::Obstacle;
 use crate::postgres::{ControlData, DataDirState, ProcessState};
 use crate::step::Step;
-use crate::sync::primary;
-use crate::tags::is_true;
+use crate::sync::{leave, primary};
 use crate::{peers, timeline};
 
 /// Returns the sync record if it restricts who may lead: a synchronous mode is on and a leader has
@@ -138,9 +137,7 @@ pub fn voters<'a>(seen: &'a Observation, view: &'a ClusterView) -> impl Iterator
         let (Some(own), Some(answer)) = (running, answer(seen, name)) else { return false };
         let (Some(position), Some(timeline)) = (answer.position, answer.timeline) else { return false };
         let nothing_more = timeline < own.timeline || (timeline == own.timeline && position <= own.position);
-        // A member with `nosync` may have been rewound or cloned, and so lost commits that it had
-        // acknowledged.
-        nothing_more && !is_true(answer.tags.get("nosync")) && !is_old_copy(seen, view, name)
+        nothing_more && leave::may_vote(&answer.tags) && !is_old_copy(seen, view, name)
     };
     let others = view.members.keys().filter(|name| **name != seen.me.name);
     others.filter(move |name| record.is_some_and(|record| is_in_record(record, name.as_str()))).filter(votes)

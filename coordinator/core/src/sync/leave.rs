@@ -1,6 +1,9 @@
 //! Before a synchronous standby stops, it publishes `nosync`, so that no commit waits for it (as in
 //! Patroni). It stops when the sync record no longer names it, or after a timeout.
 
+use alloc::collections::BTreeMap;
+use alloc::string::String;
+
 use matriarch_config::NodeName;
 use matriarch_dcs::{Member, Moment};
 
@@ -8,8 +11,27 @@ use crate::decision::Decision;
 use crate::memory::{LeavingStandby, Memory};
 use crate::observation::Observation;
 use crate::reason::Reason;
+use crate::step::Step;
 use crate::sync::candidate;
 use crate::tags::is_true;
+
+/// The tag of a standby that has `nosync` only because it will stop.
+const LEAVING: &str = "leaving";
+
+/// Adds the tags of a standby that will stop. Call it after all other reasons for `nosync`.
+pub fn announce(memory: &Memory, tags: &mut BTreeMap<String, serde_json::Value>) {
+    tags.remove(LEAVING);
+    if memory.sync.leaving.is_some() && !is_true(tags.insert("nosync".into(), true.into()).as_ref()) {
+        tags.insert(LEAVING.into(), true.into());
+    }
+}
+
+/// True if a member with these tags still has all commits that it has acknowledged. One with `nosync` may have been
+/// rewound or cloned.
+#[must_use]
+pub fn may_vote(tags: &BTreeMap<String, serde_json::Value>) -> bool {
+    !is_true(tags.get("nosync")) || is_true(tags.get(LEAVING))
+}
 
 /// Returns a decision to wait before this node stops its Postgres. `None` if it may stop now.
 pub fn before_stopping(seen: &Observation, memory: &Memory) -> Option<Decision> {
@@ -36,5 +58,12 @@ pub fn before_stopping(seen: &Observation, memory: &Memory) -> Option<Decision> 
     }
     let mut memory = memory.clone();
     memory.sync.leaving = Some(LeavingStandby { since, wanted: seen.now });
-    Some(Decision::wait(seen, memory, Reason::AskRelease).wake_by(until))
+    // If the leader has stopped too, its successor needs this vote.
+    let is_replaced = view.leader.as_ref().is_some_and(|leader| {
+        !candidate::is_leader_in_record(record, leader.name.as_str())
+            && seen.postgres.upstream.as_ref().is_some_and(|from| from.member.as_ref() != Some(&leader.name))
+    });
+    let detach =
+        (is_replaced && !seen.settings.pause && seen.standby().is_some()).then_some(Step::Follow(None));
+    Some(Decision::act(seen, memory, Reason::AskRelease, detach).wake_by(until))
 }

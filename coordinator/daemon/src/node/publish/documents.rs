@@ -386,8 +386,8 @@ impl Node {
         if by_quorum && self.postgres.instance.may_have_more_wal() {
             tags.published.insert("nosync".into(), Value::Bool(true));
         }
+        matriarch_core::sync::leave::announce(&self.decisions.memory, &mut tags.published);
         if self.decisions.memory.sync.leaving.is_some() {
-            tags.published.insert("nosync".into(), Value::Bool(true));
             tags.published.insert("sync_priority".into(), 0.into());
         }
         tags
