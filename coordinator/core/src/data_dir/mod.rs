@@ -129,7 +129,9 @@ fn check_other_leader(evidence: &Evidence) -> Result<(), RemovalRefusal> {
     if found.is_some_and(|found| found.leader == found.me) {
         return Err(RemovalRefusal::IamLeader);
     }
-    check_leader(found, evidence.directory.system_id, evidence.now)
+    // An unfinished bootstrap never has the system identifier of the cluster (`check_never_served`).
+    let was_member = evidence.permission.removal_reason != RemovalReason::UnfinishedBootstrap;
+    check_leader(found, evidence.directory.system_id.filter(|_| was_member), evidence.now)
 }
 
 /// Proof 3, for a restore of the cluster: this node is the leader, and took writes until it was

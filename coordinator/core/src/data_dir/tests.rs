@@ -342,6 +342,8 @@ fn without_a_leader_only_a_bootstrap_of_our_own_goes() {
     assert_eq!(check_removal(&evidence), Err(RemovalRefusal::KnownToTheStore));
     evidence.directory.system_id = Some(SystemId(8));
     assert_eq!(check_removal(&evidence), Ok(()));
+    let beside_leader = Evidence { leadership: in_order().leadership, ..evidence.clone() };
+    assert_eq!(check_removal(&beside_leader), Ok(()), "another member has created the cluster");
     evidence.registered = Some(RegisteredCluster { at: seconds(60), initialize: Initialize::Absent });
     assert_eq!(check_removal(&evidence), Err(RemovalRefusal::Stale("the check of the store")));
     evidence.registered = knows(Initialize::Absent);
