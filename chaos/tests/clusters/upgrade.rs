@@ -419,25 +419,17 @@ async fn kill_in(phase: UpgradePhase, victim: &str) {
     all_have(cluster, version.parse().unwrap(), rows.len() as u32).await;
 }
 
-macro_rules! killed_in {
-    ($($name:ident: $phase:ident $victims:tt),*) => {$(
-        #[tokio::test]
-        #[ignore = "takes minutes: cargo test-clusters -- --ignored upgrade::killed_in"]
-        async fn $name() {
-            for victim in $victims {
-                kill_in(UpgradePhase::$phase, victim).await;
-            }
-        }
-    )*};
-}
-
-killed_in! {
-    killed_in_check: Check ["leader", "standby", "pg_upgrade"],
-    killed_in_primary: Primary ["leader", "standby", "pg_upgrade"],
-    killed_in_link: Link ["leader", "standby"],
-    killed_in_start: Start ["leader", "standby"],
-    killed_in_analyze: Analyze ["leader", "standby"],
-    killed_in_follow: Follow ["leader", "standby"]
+/// `MATRIARCH_TEST_UPGRADE_KILLS=14` kills each program in each phase. That takes ten minutes.
+#[tokio::test]
+#[cfg_attr(any(skip = "postgres-17", skip = "postgres-18"), ignore = "MATRIARCH_SKIP")]
+async fn a_kill_in_any_phase_loses_no_row() {
+    use UpgradePhase::{Analyze, Check, Follow, Link, Primary, Start};
+    let daemons =
+        [Check, Primary, Link, Start, Analyze, Follow].map(|phase| [(phase, "leader"), (phase, "standby")]);
+    let kills = [(Check, "pg_upgrade"), (Primary, "pg_upgrade")].into_iter().chain(daemons.concat());
+    for (phase, victim) in kills.take(size_of_run("MATRIARCH_TEST_UPGRADE_KILLS", 1) as usize) {
+        kill_in(phase, victim).await;
+    }
 }
 
 #[tokio::test]

@@ -113,6 +113,9 @@ pub struct MajorUpgrade {
     pub bin_dir: Option<String>,
     /// The first timeline of the new version.
     pub timeline: Timeline,
+    /// The first timeline after the change of the version before this one. A member may have missed that too.
+    #[serde(default)]
+    pub from_timeline: Timeline,
     /// A time between the last write of the old version and the first of the new one, in seconds since 1970. 0 without
     /// standbys.
     pub at: u64,
@@ -152,7 +155,14 @@ impl MajorUpgrade {
     /// True if data on this timeline are of the version that the cluster has left.
     #[must_use]
     pub fn is_obsolete(&self, timeline: Timeline) -> bool {
-        self.undone.map_or(timeline < self.timeline, |last| (self.timeline..=last).contains(&timeline))
+        let is_restored = self.undone.is_some() && (self.from_timeline..self.timeline).contains(&timeline);
+        timeline < self.first_timeline() && !is_restored
+    }
+
+    /// The first timeline after the upgrade, or after its undo.
+    #[must_use]
+    pub fn first_timeline(&self) -> Timeline {
+        self.undone.map_or(self.timeline, |last| Timeline(last.0.saturating_add(1)))
     }
 
     /// The standby to which an undo would go back.

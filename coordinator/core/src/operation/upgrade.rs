@@ -216,6 +216,7 @@ fn check(seen: &Observation, turn: &Turn<'_>, work: &Upgrade) -> Next {
     next.pause_millis = own.pause_millis.or(work.pause_millis);
     (next.plan.id, next.plan.from) = (turn.operation.id, running.version / 10_000);
     (next.plan.timeline, next.plan.kept) = (unused_timeline(seen, turn), kept);
+    next.plan.from_timeline = view.upgrade.as_ref().map(MajorUpgrade::first_timeline).unwrap_or_default();
     match work.action {
         UpgradeAction::Upgrade => {
             Next::Phase(Work::Upgrade(Upgrade { phase: UpgradePhase::Primary, ..next }))
