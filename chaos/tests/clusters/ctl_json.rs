@@ -96,6 +96,40 @@ fn documented() -> BTreeSet<&'static str> {
     titles.filter(|title| title.starts_with(|letter: char| letter.is_ascii_lowercase())).collect()
 }
 
+/// Returns each field with its type, such as `.members[].name: string`.
+fn fields(path: &str, value: &Value) -> BTreeSet<String> {
+    let kind = match value {
+        Value::Object(all) => {
+            return all.iter().flat_map(|(name, one)| fields(&format!("{path}.{name}"), one)).collect();
+        }
+        Value::Array(all) => return all.iter().flat_map(|one| fields(&format!("{path}[]"), one)).collect(),
+        Value::Null => return BTreeSet::new(),
+        Value::Bool(_) => "boolean",
+        Value::Number(_) => "number",
+        Value::String(_) => "string",
+    };
+    [format!("{path}: {kind}")].into()
+}
+
+/// Checks that REST and the commands still have the fields of version 0.1.0. Some appear only after a while.
+async fn has_the_fields_of_the_last_release(cluster: &Cluster) {
+    let samples: Value = serde_json::from_str(include_str!("../formats/0.1.0/answers.json")).unwrap();
+    let leader = cluster.wait_healthy(TIMEOUT).await.unwrap();
+    for (request, sample) in samples.as_object().unwrap() {
+        let has_all = async || {
+            let words: Vec<&str> = request.split(' ').chain(["--format", "json"]).collect();
+            let answer = match request.starts_with('/') {
+                true => leader.get(request).await?.json(),
+                false => serde_json::from_str(&cluster.matriarchctl(&words).await?.out)?,
+            };
+            let missing = &fields("", sample) - &fields("", &answer);
+            anyhow::ensure!(missing.is_empty(), "{missing:?} are not in {answer}");
+            Ok(Some(()))
+        };
+        until(TIMEOUT, request, has_all).await.unwrap();
+    }
+}
+
 #[tokio::test]
 async fn every_command_prints_json() {
     assert_eq!(COMMANDS.iter().map(|(name, ..)| *name).collect::<BTreeSet<_>>(), documented());
@@ -134,6 +168,7 @@ async fn every_command_prints_json() {
         assert_eq!(told["ok"], *status == 0, "{what}");
         assert_eq!(told["error"].is_null(), *status == 0, "{what}");
     }
+    has_the_fields_of_the_last_release(&cluster).await;
     let settings = cluster.matriarchctl(&["show-config", "-f", "json"]).await.unwrap();
     let settings: Value = serde_json::from_str(&settings.out).unwrap();
     assert_eq!(settings["result"]["maximum_lag_on_failover"], 2_097_152);

@@ -17,7 +17,7 @@ mod recovery;
 mod repository;
 mod restore_from;
 mod restored_copy;
-mod saved_settings;
+pub(crate) mod saved_settings;
 mod schedule;
 mod scratch;
 mod target;

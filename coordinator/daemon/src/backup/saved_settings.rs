@@ -21,7 +21,7 @@ const SIZES: &str =
 
 /// The settings of a cluster, as they are saved.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(super) struct SavedSettings {
+pub(crate) struct SavedSettings {
     /// The shared settings.
     pub document: serde_json::Value,
     /// The rules in `pg_hba.conf` of the leader.
@@ -36,7 +36,7 @@ pub(super) struct SavedSettings {
     pub wal_dir: Option<PathBuf>,
     /// The size of a WAL segment, in bytes.
     pub segment_size: u64,
-    pub timelines: ClusterTimelines,
+    pub(super) timelines: ClusterTimelines,
     /// The bytes in each tablespace, by its place. The data directory has an empty place.
     pub sizes: BTreeMap<String, u64>,
 }

@@ -13,7 +13,7 @@ mod new_copy;
 mod outside_parts;
 mod permit;
 pub mod purge;
-mod quarantine;
+pub(crate) mod quarantine;
 mod rename;
 pub mod reserved_space;
 pub mod restore;

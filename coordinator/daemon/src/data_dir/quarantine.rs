@@ -37,7 +37,7 @@ impl PlaceIsFree {
 
 /// The ticket: the record of one move into the quarantine.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Ticket {
+pub(crate) struct Ticket {
     /// ID of the quarantine's file system when the ticket was written.
     #[serde(default)]
     pub(super) home: u64,

@@ -56,7 +56,7 @@ impl Decisions {
 
 /// The content of the file.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-struct MemoryFile {
+pub(crate) struct MemoryFile {
     /// Name of the cluster. The file is ignored in another cluster.
     #[serde(default)]
     scope: String,

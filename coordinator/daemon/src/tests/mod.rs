@@ -3,6 +3,7 @@
 
 mod data_dir_removal;
 mod directories;
+mod formats;
 mod lifecycle;
 #[allow(dead_code, reason = "these tests need only Postgres")]
 #[path = "../../../../chaos/src/cluster/packages.rs"]

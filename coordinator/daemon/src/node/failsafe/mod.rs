@@ -1,7 +1,7 @@
 //! Failsafe mode in the daemon: the promises and votes of this node, its questions to the members,
 //! and the record of members. The rules are in `matriarch_core::failsafe`.
 
-mod promise;
+pub(crate) mod promise;
 
 pub use promise::{Promises, last_server_state, read_request};
 

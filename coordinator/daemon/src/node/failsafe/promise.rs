@@ -36,7 +36,7 @@ pub struct Promises {
 
 /// The promise and the vote in the format of the file.
 #[derive(Debug, Default, Serialize, Deserialize)]
-struct PromiseFile {
+pub(crate) struct PromiseFile {
     /// Empty if there is no promise.
     leader: String,
     epoch: Option<i64>,
