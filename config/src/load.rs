@@ -219,7 +219,7 @@ fn parse_file(file: Arc<PathBuf>, problems: &mut Vec<Problem>) -> Result<YamlNod
     require_map(tree)
 }
 
-fn require_map(tree: YamlNode) -> Result<YamlNode, Problem> {
+pub(crate) fn require_map(tree: YamlNode) -> Result<YamlNode, Problem> {
     use crate::tree::YamlValue;
     match tree.shape {
         YamlValue::Map(_) => Ok(tree),

@@ -172,7 +172,31 @@ impl NewNode {
     /// # Errors
     /// If the common settings cannot be read.
     pub fn write(&self, variables: impl Iterator<Item = (String, String)>) -> Result<String, Problem> {
-        let Environment { tree: given, .. } = environment::read(variables);
+        Ok(with_comments(&self.tree(environment::read(variables).tree)?, &COMMENTS))
+    }
+
+    /// Like [`Self::write`], with the YAML of `MATRIARCH_CONFIGURATION` merged in. `pg_hba` becomes a setting of the
+    /// cluster, because nobody can edit this file.
+    ///
+    /// # Errors
+    /// If that variable cannot be read.
+    pub fn write_for_container(
+        &self,
+        variables: impl Iterator<Item = (String, String)>,
+    ) -> Result<String, Problem> {
+        let Environment { tree: given, whole, .. } = environment::read(variables);
+        let mut tree = self.tree(given)?;
+        if let Some(rules) = tree.take_at("postgresql.pg_hba") {
+            tree.put("bootstrap.dcs.postgresql.pg_hba", rules);
+        }
+        if let Some(text) = whole {
+            let (more, _) = yaml::parse(&text, &YamlSource::Variable("MATRIARCH_CONFIGURATION".into()))?;
+            tree.merge(crate::load::require_map(more)?);
+        }
+        Ok(with_comments(&tree, &COMMENTS))
+    }
+
+    fn tree(&self, given: YamlNode) -> Result<YamlNode, Problem> {
         let (mut tree, _) = yaml::parse(COMMON, &YamlSource::Variable("the common settings".into()))?;
         put(&mut tree, "scope", &self.scope);
         put(&mut tree, "name", &self.name);
@@ -247,7 +271,7 @@ impl NewNode {
             put(&mut tree, "raft.witness", "true");
         }
         tree.merge(given);
-        Ok(with_comments(&tree, &COMMENTS))
+        Ok(tree)
     }
 }
 

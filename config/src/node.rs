@@ -155,6 +155,8 @@ pub struct MatriarchConfig {
     pub remote_fencing: bool,
     /// Whether callbacks keep the daemon's `CAP_NET_ADMIN`.
     pub callbacks_net_admin: bool,
+    /// The StatefulSet of this pod.
+    pub statefulset: Option<String>,
     /// The keys of [`SHARED`] that the node's file sets.
     local: [bool; SHARED.len()],
 }
@@ -308,6 +310,7 @@ impl MatriarchConfig {
             remote_fencing: read::text(tree, "matriarch.remote_fencing")
                 .and_then(|word| quantity::boolean(&word))
                 != Some(false),
+            statefulset: read::text(tree, "matriarch.statefulset"),
             callbacks_net_admin: read::boolean(tree, "matriarch.callbacks_net_admin", false),
             local,
         };

@@ -19,6 +19,9 @@ _matriarch() {
             matriarch,check)
                 cmd="matriarch__subcmd__check"
                 ;;
+            matriarch,container)
+                cmd="matriarch__subcmd__container"
+                ;;
             matriarch,doctor)
                 cmd="matriarch__subcmd__doctor"
                 ;;
@@ -45,6 +48,9 @@ _matriarch() {
                 ;;
             matriarch__subcmd__help,check)
                 cmd="matriarch__subcmd__help__subcmd__check"
+                ;;
+            matriarch__subcmd__help,container)
+                cmd="matriarch__subcmd__help__subcmd__container"
                 ;;
             matriarch__subcmd__help,doctor)
                 cmd="matriarch__subcmd__help__subcmd__doctor"
@@ -77,7 +83,7 @@ _matriarch() {
 
     case "${cmd}" in
         matriarch)
-            opts="-i -p -h --version --validate-config --ignore-listen-port --print --generate-sample-config --generate-config --dsn --members --name --scope --restore-from --to --backup --stop-at-gap --credentials-file --stanza --repository-time --help run witness join check schema doctor guard shell help"
+            opts="-i -p -h --version --validate-config --ignore-listen-port --print --generate-sample-config --generate-config --dsn --members --name --scope --to --backup --stop-at-gap --credentials-file --stanza --repository-time --restore-from --help run container witness join check schema doctor guard shell help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 1 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -96,6 +102,66 @@ _matriarch() {
                     return 0
                     ;;
                 --scope)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --to)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --backup)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --credentials-file)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --stanza)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --repository-time)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --restore-from)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarch__subcmd__check)
+            opts="-h --help"
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarch__subcmd__container)
+            opts="-h --members --statefulset --restore-from --to --backup --stop-at-gap --credentials-file --stanza --repository-time --help"
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                --members)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --statefulset)
                     COMPREPLY=($(compgen -f "${cur}"))
                     return 0
                     ;;
@@ -123,20 +189,6 @@ _matriarch() {
                     COMPREPLY=($(compgen -f "${cur}"))
                     return 0
                     ;;
-                *)
-                    COMPREPLY=()
-                    ;;
-            esac
-            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
-            return 0
-            ;;
-        matriarch__subcmd__check)
-            opts="-h --help"
-            if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
-                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
-                return 0
-            fi
-            case "${prev}" in
                 *)
                     COMPREPLY=()
                     ;;
@@ -173,7 +225,7 @@ _matriarch() {
             return 0
             ;;
         matriarch__subcmd__help)
-            opts="run witness join check schema doctor guard shell help"
+            opts="run container witness join check schema doctor guard shell help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -187,6 +239,20 @@ _matriarch() {
             return 0
             ;;
         matriarch__subcmd__help__subcmd__check)
+            opts=""
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarch__subcmd__help__subcmd__container)
             opts=""
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )

@@ -506,6 +506,13 @@ pub(super) const KEYS: &[ConfigKey] = &[
     ),
     ConfigKey::new(
         KeyScope::Local,
+        "matriarch.statefulset",
+        ValueType::Text,
+        "",
+        "The StatefulSet of this pod. The daemon then updates the label role, and the Service with this name and -primary. Read at the start.",
+    ),
+    ConfigKey::new(
+        KeyScope::Local,
         "matriarch.remote_fencing",
         ValueType::Bool,
         "on",

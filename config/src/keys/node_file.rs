@@ -184,7 +184,7 @@ pub(super) const KEYS: &[ConfigKey] = &[
         "kubernetes",
         ValueType::Section,
         "",
-        "The store of a cluster on Kubernetes, which matriarch does not support.",
+        "The Kubernetes API as the store, which matriarch does not support. See matriarch.statefulset.",
     ),
     key(
         "raft.self_addr",

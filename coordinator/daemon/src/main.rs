@@ -8,6 +8,7 @@ mod events;
 mod instance;
 mod jobs;
 mod keyring;
+mod kubernetes;
 mod lease;
 mod log;
 #[cfg(test)]
@@ -35,6 +36,7 @@ use clap::{Parser, Subcommand};
 /// Keeps a PostgreSQL cluster available: the daemon beside one Postgres server.
 #[derive(Parser)]
 #[command(name = "matriarch", disable_version_flag = true, args_conflicts_with_subcommands = true)]
+#[command(mut_arg("restore_from", |option| option.requires_all(["members", "configfile"])))]
 struct DaemonCli {
     #[command(subcommand)]
     command: Option<DaemonCommand>,
@@ -74,6 +76,8 @@ enum DaemonCommand {
         /// The configuration: a YAML file, or a directory of them
         configfile: Option<PathBuf>,
     },
+    /// Run the daemon in a container, with a configuration from the environment
+    Container(commands::container::ContainerArgs),
     /// Run a witness: a voting member of the embedded store, without Postgres
     Witness {
         /// A configuration with the section raft: a YAML file, or a directory of them
@@ -131,6 +135,7 @@ fn main() -> ExitCode {
         {
             commands::witness::check(config_file(configfile).as_deref())
         }
+        Some(DaemonCommand::Container(args)) => run(commands::container::run(&args)),
         Some(DaemonCommand::Join(args)) => run(commands::join::run(&args)),
         Some(DaemonCommand::Check { configfile }) => {
             run(commands::check::run(config_file(configfile).as_deref()))

@@ -25,9 +25,8 @@ use crate::data_dir::{device_of, free_space, is_empty};
 /// The options of the command line.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct RestoreFromArgs {
-    /// With --generate-config: the new cluster gets the data and the settings of the backups in this directory or
-    /// s3://BUCKET/PATH
-    #[arg(long, requires_all = ["members", "configfile"], value_name = "REPOSITORY", value_parser = repository)]
+    /// A new cluster gets the data and the settings of the backups in this directory or s3://BUCKET/PATH
+    #[arg(long, value_name = "REPOSITORY", value_parser = repository)]
     pub restore_from: Option<Repository>,
     /// With --restore-from: a time with its zone, an LSN or point:NAME [default: the end of the archive]
     #[arg(long, requires = "restore_from", value_name = "TARGET")]

@@ -293,7 +293,7 @@ fn significant_lines(file: &Path) -> anyhow::Result<Vec<String>> {
 }
 
 /// The name of the cluster if `--scope` is not given.
-const DEFAULT_SCOPE: &str = "main";
+pub(super) const DEFAULT_SCOPE: &str = "main";
 
 /// The command line options for a new cluster.
 #[derive(Debug, Clone, Default, clap::Args)]
@@ -321,12 +321,12 @@ impl NewClusterArgs {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct NewMember {
-    name: String,
-    host: String,
+pub(super) struct NewMember {
+    pub name: String,
+    pub host: String,
 }
 
-fn member(text: &str) -> Result<NewMember, String> {
+pub(super) fn member(text: &str) -> Result<NewMember, String> {
     let found = matriarch_config::named_address(text).map(|(name, host)| NewMember { name, host });
     found.ok_or_else(|| "write the name and the address without a port, such as n1=10.0.0.1".to_owned())
 }
@@ -420,7 +420,7 @@ pub async fn of_new_cluster(
 
 /// With `--restore-from`: writes the settings of pgBackRest beside `file`, and completes the node. After an error no
 /// file is left.
-async fn prepare_restore(
+pub(super) async fn prepare_restore(
     file: &Path,
     owner: &FileOwner,
     options: &RestoreFromArgs,

@@ -55,7 +55,7 @@ fn from_level(level: LogLevel) -> Targets {
     };
     // At level `debug`, these libraries log every connection.
     let quiet = ["h2", "hyper", "rustls", "tower", "tokio_postgres"].map(|name| (name, LevelFilter::WARN));
-    Targets::new().with_default(level).with_targets(quiet)
+    Targets::new().with_default(level).with_targets(quiet).with_target("kube_client", LevelFilter::OFF)
 }
 
 /// Starts logging with the configured format and target.

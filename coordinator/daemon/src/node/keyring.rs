@@ -98,7 +98,7 @@ fn log_replacement(source: &NodeName, own: &Keyring, new: &Keyring) {
             "the leader {source} uses no TLS, so this node does not either: run matriarchctl tls on"
         ),
         _ => tracing::warn!(
-            "this node had no certificate authority or that of another cluster, and takes that of the leader {source}"
+            "this node lacks the certificate authority of the cluster, and takes that of the leader {source}"
         ),
     }
 }

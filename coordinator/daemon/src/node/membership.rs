@@ -49,6 +49,10 @@ async fn make_token(
     command: InviteCommand,
 ) -> anyhow::Result<JoinToken> {
     let (member, view, node) = (command.member, context.dcs.load().await?, &context.settings.node);
+    ensure!(
+        node.matriarch.statefulset.is_none(),
+        "the members are the pods of a StatefulSet: run kubectl scale"
+    );
     let voters = match &node.store {
         Some(StoreConfig::Raft(_)) => context.dcs.store_members().await?,
         _ => Vec::new(),

@@ -47,6 +47,7 @@ use tokio::task::JoinSet;
 use crate::backup::BackupWorker;
 use crate::jobs::quarantine_worker::QuarantineWorker;
 use crate::jobs::{JobEffect, JobRunner};
+use crate::kubernetes::Router;
 use crate::lease::LeaseHandle;
 use crate::log;
 use crate::log::retries::Retries;
@@ -195,6 +196,11 @@ impl Node {
             events: publisher.events.clone(),
             retries: retries.clone(),
         };
+        if let Some(set) = settings.node.matriarch.statefulset.clone() {
+            let (me, status) = (settings.node.name.clone(), publisher.status.subscribe());
+            let (watched, dcs) = (checks.watched.clone(), checks.dcs.clone());
+            background.spawn(Router { set, me, status, watched, dcs, retries: retries.clone() }.run());
+        }
         background.spawn(checks.run());
         Self {
             postgres: LocalPostgres::new(&settings.paths, parts.is_new),

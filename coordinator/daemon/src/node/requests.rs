@@ -26,6 +26,12 @@ const HANDOVER_TTL: Duration = Duration::from_secs(10);
 /// Time limit for moving the leader key to that lease.
 const LENGTHEN_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// True if the first process is this program too, and ends with the daemon (`startup/pid1.rs`).
+fn ends_container() -> bool {
+    let program = |process: &str| std::fs::read_link(format!("/proc/{process}/exe")).ok();
+    std::os::unix::process::parent_id() == 1 && program("1") == program("self")
+}
+
 impl Node {
     /// Handles a command: answers it, or stores it for the next decision.
     pub(crate) async fn handle_command(&mut self, pending: PendingCommand) {
@@ -121,6 +127,12 @@ impl Node {
             return CommandReply::text(
                 503,
                 format!("the next daemon could not start, so this one goes on: {problems}"),
+            );
+        }
+        if ends_container() {
+            return CommandReply::text(
+                503,
+                "Postgres would end with this container: restart the container instead",
             );
         }
         self.lengthen_lease().await;

@@ -226,6 +226,7 @@ async fn with_store(mut checks: StartupChecks, retries: Retries) -> anyhow::Resu
     if rest_port.is_none() {
         refuse_duplicate(&node, &view, &client).await?;
     }
+    crate::kubernetes::rejoin(&node, &dcs, &view).await?;
     // A node with data may be the primary, so it starts. The main loop then reports the problem.
     if let Some(shared) = matriarch_core::slots::shared_slot(&view, &node.name)
         && matches!(paths.data_dir.join("PG_VERSION").try_exists(), Ok(false))

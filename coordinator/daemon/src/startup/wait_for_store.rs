@@ -63,6 +63,8 @@ pub(super) async fn wait(
     let mut serving = std::pin::pin!(rest.serve());
     let mut demoting = std::pin::pin!(stop_primaries(&paths, &scope, grace_end, retries));
     let mut reporting = std::pin::pin!(report_outage(checks.node.clone(), checks.version, &paths, retries));
+    let node = checks.node.clone();
+    let mut scaling = std::pin::pin!(crate::kubernetes::watch_replicas(&node, retries));
     let mut announcing = std::pin::pin!(async {
         tokio::time::sleep(READY_TIMEOUT).await;
         systemd::notify(SystemdState::Ready);
@@ -79,6 +81,7 @@ pub(super) async fn wait(
             }
             never = &mut demoting => match never {},
             never = &mut reporting => match never {},
+            never = &mut scaling => match never {},
             never = &mut serving => match never {},
             Some(pending) = inbox.recv() => {
                 if pending.command != RestCommand::Reload {

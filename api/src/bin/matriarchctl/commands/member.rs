@@ -75,6 +75,11 @@ async fn add(access: &ClusterAccess, new: NewMember) -> anyhow::Result<()> {
 
 /// Each step can be repeated, so a second run finishes an interrupted one.
 async fn remove(access: &ClusterAccess, name: &NodeName, force: bool) -> anyhow::Result<()> {
+    // Kubernetes would start the pod again, and the store would refuse it for good.
+    ensure!(
+        std::env::var_os("MATRIARCH_STATEFULSET").is_none(),
+        "the members are the pods of a StatefulSet: run kubectl scale"
+    );
     let read = async || {
         let view = access.view().await?;
         let voters =

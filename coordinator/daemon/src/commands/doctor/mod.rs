@@ -31,6 +31,11 @@ use crate::settings::{Settings, source};
 use crate::startup::data_dir_lock;
 use crate::{data_dir, settings};
 
+const RESTRICTED_POD: &str = "a pod without capabilities (Pod Security level \"restricted\") has no lease firewall, and \
+    its fencer has no real-time priority. So a frozen or throttled leader can be stopped late, and clients of a leader \
+    that is cut off wait until their own timeout: keep synchronous_mode on, so that it confirms no commit, set no CPU \
+    limit, and give clients a tcp_user_timeout";
+
 /// The result of one check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct DoctorFinding {
@@ -105,10 +110,17 @@ async fn examine(path: Option<&Path>, loaded: LoadedConfig) -> Vec<DoctorFinding
     findings.extend(postgres);
     findings.extend(super::check::check_files(&settings).into_iter().map(problem));
     let service = ServiceLimits::read(path).await;
-    findings.push(check_fencer(&paths, &service));
-    findings.extend(check_watchdog(&settings.node.watchdog));
-    findings
+    let mut fencing = vec![check_fencer(&paths, &service)];
+    fencing.extend(check_watchdog(&settings.node.watchdog));
+    fencing
         .extend(check_lease_firewall(settings.node.matriarch.lease_firewall, &paths, daemon, &service).await);
+    // The advice of these warnings is for systemd.
+    let is_warning = |finding: &DoctorFinding| finding.severity == FindingSeverity::Warning;
+    if settings.node.matriarch.statefulset.is_some() && fencing.iter().any(is_warning) {
+        fencing.retain(|finding| !is_warning(finding));
+        fencing.push(warning(RESTRICTED_POD));
+    }
+    findings.extend(fencing);
     findings.extend(check_space(&settings).await);
     findings.push(store);
     findings.extend(cluster::check_members(&settings.node, view.as_ref(), voters).await);
