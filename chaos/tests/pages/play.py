@@ -19,8 +19,8 @@ import hosts
 PARTS = ["backups", "planned_work", "repairs", "stores", "running_server", "debian_server", "tutorial"]
 # The chaos harness checks times, so it runs alone.
 LAST_PART = "breaking"
-# clusters/symptoms.rs and clusters/upgrade.rs play the commands of these pages.
-ELSEWHERE = ["operate/symptoms.md", "operate/major-upgrade.md"]
+# clusters/symptoms.rs, clusters/upgrade.rs, chaos/kubernetes and the part automation play the commands of these pages.
+ELSEWHERE = [f"operate/{name}.md" for name in ["symptoms", "major-upgrade", "containers", "kubernetes", "automation"]]
 PLAYED = "played: "
 REASON = "reason: "
 

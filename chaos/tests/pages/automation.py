@@ -1,0 +1,66 @@
+"""Makes one cluster with Ansible and one with cloud-init, and adds a host to each.
+
+Needs MATRIARCH_PACKAGE, ansible-playbook, cloud-init and tofu, so it is played only by its name.
+"""
+
+import hashlib
+import json
+import pathlib
+import secrets
+import shutil
+import subprocess
+
+import hosts
+from book import Page, play
+from steps import healthy, trust
+
+PAGE = Page("operate/automation.md")
+PACKAGE = "/usr/src/matriarch.deb"
+
+
+def uninstall(members):
+    for host in members:
+        host.run("dpkg -P matriarch && rm -rf /etc/matriarch /var/lib/postgresql/*")
+
+
+def ansible(machine, members):
+    first = members[0]
+    trust(first, members)
+    shutil.copytree(machine.clone / "packaging/ansible", machine.shared / "ansible")
+    first.run("cd /srv/backups/ansible; export ANSIBLE_PIPELINING=1")
+    for count, unchanged in [(3, 0), (3, 3), (4, 3)]:
+        if count == 4:
+            first.run("echo n4 ansible_host=10.0.0.4 >>inventory.ini")
+        printed = first.run(PAGE.block("ansible-playbook")[0].replace("FILE", PACKAGE) + " -v")
+        assert printed.count("changed=0") == unchanged, printed
+        assert first.read("/etc/matriarch/passwords/raft").strip() not in printed and "matriarch join" not in printed
+        healthy(members[:count])
+
+
+def cloud_init(machine, members):
+    module = shutil.copytree(machine.clone / "packaging/terraform", machine.dir / "terraform")
+    package = {"url": f"file://{PACKAGE}", "sha256": hashlib.sha256(pathlib.Path(hosts.PACKAGE).read_bytes()).hexdigest()}
+    passwords = {name: secrets.token_hex() + "#$%&:{" for name in ["superuser", "replication", "restapi", "raft"]}
+    for old, new in [([], members[:3]), (members[:3], members[3:])]:
+        addresses = {host.name: host.address for host in old + new}
+        variables = {"members": addresses, "package": package, "passwords": passwords}
+        (module / "terraform.tfvars.json").write_text(json.dumps(variables))
+        apply = "tofu apply -auto-approve >/dev/null && tofu output -json user_data"
+        user_data = json.loads(subprocess.check_output(apply, shell=True, cwd=module, timeout=hosts.TIMEOUT))
+        for host in new:
+            host.write("/run/user-data", user_data[host.name])
+            host.run("cloud-init schema -c /run/user-data")
+            host.write("/etc/cloud/cloud.cfg.d/test.cfg", user_data[host.name] + "datasource_list: [None]\n")
+            # The hosts have Postgres already, and no network for the module that installs packages.
+            host.run("for name in write_files runcmd scripts_user; do cloud-init single --name $name; done")
+        if old:
+            play(old[0], PAGE.block("store add"))
+        healthy(old + new)
+
+
+def run(machine):
+    members = machine.boot(n1=1, n2=2, n3=3, n4=4)
+    for tool in [ansible, cloud_init]:
+        uninstall(members)
+        tool(machine, members)
+        print(f"{tool.__name__}: passed")
