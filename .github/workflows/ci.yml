@@ -62,7 +62,7 @@ jobs:
             MATRIARCH_SKIP+=,postgres-$major
           done
           echo "MATRIARCH_SKIP=$MATRIARCH_SKIP" >>"$GITHUB_ENV"
-      - run: cargo test-clusters -- majors:: failover_slots:: archive:: store_rollback::
+      - run: "cargo test-clusters -- majors:: failover_slots:: archive:: store_rollback::"
 
   simulation:
     runs-on: ubuntu-latest
