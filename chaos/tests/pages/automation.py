@@ -16,6 +16,10 @@ from steps import healthy, trust
 
 PAGE = Page("operate/automation.md")
 PACKAGE = "/usr/src/matriarch.deb"
+SEED = "/var/lib/cloud/seed/nocloud-net"
+# The hosts have Postgres already, and no network for the module that installs packages.
+CLOUD_INIT = """{datasource_list: [NoCloud], network: {config: disabled},
+    cloud_init_modules: [write_files], cloud_config_modules: [runcmd, scripts_user]}"""
 
 
 def uninstall(members):
@@ -48,11 +52,11 @@ def cloud_init(machine, members):
         apply = "tofu apply -auto-approve >/dev/null && tofu output -json user_data"
         user_data = json.loads(subprocess.check_output(apply, shell=True, cwd=module, timeout=hosts.TIMEOUT))
         for host in new:
-            host.write("/run/user-data", user_data[host.name])
-            host.run("cloud-init schema -c /run/user-data")
-            host.write("/etc/cloud/cloud.cfg.d/test.cfg", user_data[host.name] + "datasource_list: [None]\n")
-            # The hosts have Postgres already, and no network for the module that installs packages.
-            host.run("for name in write_files runcmd scripts_user; do cloud-init single --name $name; done")
+            host.run(f"mkdir -p {SEED} && echo instance-id: {host.name} >{SEED}/meta-data")
+            host.write(f"{SEED}/user-data", user_data[host.name])
+            host.write("/etc/cloud/cloud.cfg.d/test.cfg", CLOUD_INIT)
+            host.run(f"cloud-init schema -c {SEED}/user-data; cloud-init init; cloud-init modules")
+            host.run("test -f /etc/matriarch/matriarch.yml")
         if old:
             play(old[0], PAGE.block("store add"))
         healthy(old + new)
