@@ -176,7 +176,7 @@ impl NewNode {
     }
 
     /// Like [`Self::write`], with the YAML of `MATRIARCH_CONFIGURATION` merged in. `pg_hba` becomes a setting of the
-    /// cluster, because nobody can edit this file.
+    /// cluster, because each start of the container overwrites this file.
     ///
     /// # Errors
     /// If that variable cannot be read.
