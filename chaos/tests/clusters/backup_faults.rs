@@ -6,7 +6,7 @@ use std::time::Duration;
 use matriarch_chaos::cluster::disk::{self, FileSystem};
 use matriarch_chaos::cluster::process;
 use matriarch_chaos::cluster::user::RunAs;
-use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
+use matriarch_chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -191,4 +191,29 @@ async fn a_backup_whose_manifest_cannot_be_read_does_not_count() {
     cluster.wait_healthy(TIMEOUT).await.unwrap();
     has_backup(&cluster, node).await;
     refused(&cluster, &["backup", "run"], "the manifest of the backup").await;
+}
+
+/// Each attempt of an asynchronous `archive-push` holds this lock for a moment.
+#[tokio::test]
+async fn the_stanza_waits_for_the_lock_of_the_archive() {
+    let cluster = Cluster::in_slot(Spec::new(HaProgram::Matriarch, 1)).await.unwrap();
+    let (repository, locks) = (directory(&cluster, "backups"), directory(&cluster, "locks"));
+    // The second name is that of newer versions.
+    let held = ["archive", "archive-1"].map(|name| {
+        let path = locks.join(format!("{}-{name}.lock", cluster.spec.scope));
+        let file = std::fs::File::create(&path).unwrap();
+        RunAs::choose().unwrap().own(&path).unwrap();
+        file.lock().unwrap();
+        file
+    });
+    let logs = directory(&cluster, "logs");
+    let options = json!({"lock-path": locks, "log-path": logs, "log-level-file": "error"});
+    start_with(&cluster, &json!({"backup": {"repository": repository, "options": options}})).await;
+    let has_failed = async || {
+        let log = std::fs::read_to_string(logs.join(format!("{}-stanza-create.log", cluster.spec.scope)))?;
+        Ok(log.contains("unable to acquire lock").then_some(()))
+    };
+    cluster.explain(until(TIMEOUT, "a first attempt", has_failed).await).unwrap();
+    drop(held);
+    has_backup(&cluster, &cluster.nodes[0]).await;
 }

@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use matriarch_api::backups::{BackupEntry, ReplicaFiles};
 use matriarch_config::{BackupConfig, private_text};
-use matriarch_dcs::{Lsn, SystemId};
+use matriarch_dcs::{Lsn, Moment, SystemId};
 use matriarch_os::program::{Output, Program, tail};
 use matriarch_postgres::PostgresLogin;
 use matriarch_postgres::{ConnectTarget, conninfo, controldata, files, run_blocking};
@@ -35,6 +36,9 @@ const PROBE_TIMEOUT: u32 = 5;
 /// If this many WAL files wait for a second repository that fails, they go only to the first one. Otherwise a
 /// storage in another place could fill the disk of the primary.
 const MAX_BACKLOG: usize = 16;
+/// The exit code of a command whose lock another process holds.
+const LOCK_ERROR: i32 = 50;
+const LOCK_RETRY_DELAY: Duration = Duration::from_millis(300);
 
 /// pgBackRest with the settings of this cluster, for one repository.
 #[derive(Clone)]
@@ -312,10 +316,7 @@ impl PgBackRest {
                     }
                     checked => checked?,
                 }
-                self.command("stanza-create")
-                    .succeed(SHORT_TIMEOUT)
-                    .await
-                    .context("preparing the repository")?;
+                self.change_stanza("stanza-create").await.context("preparing the repository")?;
                 let created = self.read_stanza().await?;
                 created.with_context(|| format!("pgBackRest does not show the stanza {}", self.stanza))?
             }
@@ -324,7 +325,7 @@ impl PgBackRest {
             return Err(other_cluster(&self.repository, &owner.system_id.to_string(), cluster));
         }
         if found.owner().zip(self.major.as_ref()).is_some_and(|(owner, major)| owner.version != *major) {
-            require_success(&self.command("stanza-upgrade").run(SHORT_TIMEOUT).await?, "stanza-upgrade")?;
+            self.change_stanza("stanza-upgrade").await?;
             found = self.read_stanza().await?.context("its stanza is gone")?;
         }
         let backups = found.backups()?;
@@ -336,6 +337,19 @@ impl PgBackRest {
             known.check_history(&self.repository, &self.history().await?)?;
         }
         Ok(backups)
+    }
+
+    /// Runs `stanza-create` or `stanza-upgrade`. They do not wait for the lock of the archive, which each attempt of
+    /// an asynchronous `archive-push` takes. Those attempts fail until the stanza is right.
+    async fn change_stanza(&self, command: &str) -> anyhow::Result<()> {
+        let deadline = Moment::now() + SHORT_TIMEOUT;
+        loop {
+            let output = self.command(command).run(SHORT_TIMEOUT).await?;
+            if output.code != Some(LOCK_ERROR) || Moment::now() >= deadline {
+                return require_success(&output, command);
+            }
+            tokio::time::sleep(LOCK_RETRY_DELAY).await;
+        }
     }
 
     /// Returns when each backup was complete, also one that was expired since, in seconds since 1970.
