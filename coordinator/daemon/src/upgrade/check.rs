@@ -23,8 +23,9 @@ use crate::settings::{Settings, programs};
 const OLDEST_TARGET: u32 = 15;
 const PROGRAMS: &str = "initdb pg_upgrade pg_ctl pg_controldata pg_resetwal pg_dump pg_dumpall pg_restore psql vacuumdb \
     pg_basebackup pg_rewind pg_waldump";
-/// What clients wait besides `pg_upgrade`: the stop, the standbys and the start.
-const OVERHEAD: Duration = Duration::from_secs(2);
+/// What clients wait besides `pg_upgrade`, in multiples of the time of `initdb`: the stop, the standbys and the start.
+/// Like `initdb`, these steps start servers and write catalogs, so they are slower by the same factor on a busy host.
+const OVERHEAD: u32 = 2;
 /// What `pg_upgrade` needs for each large object. The rehearsal has none.
 const LARGE_OBJECT_TIME: Duration = Duration::from_micros(140);
 
@@ -86,7 +87,7 @@ pub(super) async fn run(
     if leads && work.reports.values().chain([&*report]).all(|report| report.problems.is_empty()) {
         let members: Vec<&str> = context.view.members.keys().map(|name| name.as_str()).collect();
         report.notes.extend(inspection::losses(&server, &members).await?);
-        let pause = scratch.rehearse().await? + OVERHEAD;
+        let pause = scratch.rehearse().await?;
         report.pause_millis = u64::try_from(pause.as_millis()).ok();
         match context.pgbouncers.longest_pause().await {
             Some((limit, setting)) => ensure!(
@@ -207,7 +208,7 @@ impl Scratch<'_> {
             .with_context(|| format!("pgBackRest does not know PostgreSQL {}: upgrade it first", self.to))
     }
 
-    /// Returns how long `pg_upgrade` will take.
+    /// Returns how long writes will wait.
     async fn rehearse(&self) -> anyhow::Result<Duration> {
         let (Self { settings, access, from, to, .. }, [_, old, new]) = (self, workspace::SCRATCH);
         let (real, server) = (&settings.paths, settings.local());
@@ -234,12 +235,13 @@ impl Scratch<'_> {
         ]);
         load.arg(&schema).succeed(UPGRADE_WORK_TIMEOUT).await?;
         scratch.stop().await?;
+        let before = Moment::now();
         self.template.initdb(&new, *to).await?;
         let began = Moment::now();
         upgrade::pg_upgrade((&old, *from), &new, access, UPGRADE_WORK_TIMEOUT).await.map_err(|error| {
             anyhow!("the rehearsal failed: change or drop the object, or install the newest minor release of PostgreSQL {to}. {error:#}")
         })?;
-        let took = Moment::now().since(began);
+        let took = Moment::now().since(began) + began.since(before) * OVERHEAD;
         let counts =
             upgrade::in_each_database(&server, "SELECT count(*) FROM pg_largeobject_metadata").await?;
         let large_objects =
