@@ -34,6 +34,7 @@ pub mod routes;
 pub mod sealing;
 pub mod server;
 mod signature;
+pub mod sites;
 mod state;
 pub mod statistics;
 pub mod status;

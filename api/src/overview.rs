@@ -17,6 +17,7 @@ use crate::backups::{AFTER_DAMAGE, BackupCatalog, NOT_SET_UP};
 use crate::client::RestClient;
 use crate::documents::ClusterDocument;
 use crate::lenient::NumberOrText;
+use crate::sites::{SiteLayout, SiteReport};
 use crate::statistics::{self, Sample};
 use crate::status::{NodeStatus, Retrying, WalPosition};
 use crate::{documents, health, metrics, wall_clock};
@@ -60,6 +61,8 @@ pub struct OverviewDocument {
     pub store: String,
     /// off, on or quorum.
     pub synchronous_mode: String,
+    /// What the loss of each site means.
+    pub sites: SiteReport,
     /// What only a comparison of the reports shows.
     pub warnings: Vec<String>,
     /// The reports of the members that run matriarch. This member's is the first.
@@ -367,6 +370,7 @@ pub fn document(
         silent: names(&others.silent),
         store: status.settings.store.to_owned(),
         synchronous_mode: format!("{:?}", status.settings.synchronous_mode).to_lowercase(),
+        sites: view.map(|view| SiteLayout::of(view, &status.store.voters).report()).unwrap_or_default(),
         warnings: Vec::new(),
         reports: [own].into_iter().chain(others.reports).collect(),
         trends,

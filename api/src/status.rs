@@ -208,6 +208,8 @@ pub struct PostgresStatus {
 /// The settings in force that answers need.
 #[derive(Debug, Clone)]
 pub struct PublishedSettings {
+    /// This node's site.
+    pub site: Option<String>,
     /// This node's tags.
     pub tags: Tags,
     /// True if the cluster is paused.
@@ -277,6 +279,8 @@ pub struct StoreStatus {
     pub full: bool,
     /// Voters of the embedded store that have been silent for a minute, if this node leads the store.
     pub silent_voters: usize,
+    /// The members of the embedded store. Empty with etcd, or if no member has a site.
+    pub voters: Vec<matriarch_dcs::StoreMember>,
     /// True if the daemon has started and the store has not answered yet. The node then knows too
     /// little for elections.
     pub never_answered: bool,
@@ -344,6 +348,7 @@ impl NodeStatus {
             },
             lease: None,
             settings: PublishedSettings {
+                site: None,
                 tags: Tags::default(),
                 pause: false,
                 standby_cluster: false,
@@ -372,6 +377,7 @@ impl NodeStatus {
                 known_timeline: Timeline(0),
                 full: false,
                 silent_voters: 0,
+                voters: Vec::new(),
                 never_answered: false,
             },
             failover: FailoverStatus {

@@ -39,6 +39,8 @@ enum ChaosCommand {
         #[arg(long, value_enum)]
         store: Option<StoreSpec>,
     },
+    /// Runs the example of the page "Sharding": two shards and a router, and a failover of one shard under writes.
+    Shards,
     /// Measures clusters of matriarch and Patroni: what they cost, and the outages that the same
     /// faults cause for the same clients.
     Bench(BenchArgs),
@@ -147,6 +149,7 @@ async fn run_command(command: ChaosCommand) -> anyhow::Result<ExitCode> {
                 false => live::watch(program, store).await,
             }?;
         }
+        ChaosCommand::Shards => demo::shards::run().await.map(drop)?,
         ChaosCommand::Bench(asked) => tokio::select! {
             done = bench::run(&asked) => done,
             _ = tokio::signal::ctrl_c() => anyhow::bail!("interrupted; everything is being stopped"),

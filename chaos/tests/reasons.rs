@@ -40,6 +40,8 @@ fn samples() -> Vec<Reason> {
         Reason::StandbyLeading,
         Reason::FollowRemote,
         Reason::DemoteCluster,
+        Reason::WaitForPartner("it has not answered yet".into()),
+        Reason::PartnerLeads(Timeline(22)),
         Reason::WaitForBootstrap,
         Reason::MayNotBootstrap,
         Reason::DataElsewhere(n1()),

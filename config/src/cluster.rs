@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 use crate::check::{self, CheckedDocument, DocumentKind};
 use crate::problem::{Problem, Severity, ValueOrigin};
 use crate::tree::YamlNode;
-use crate::{PermanentSlot, SlotMatcher, StandbyCluster, StoreConfig};
+use crate::{CrossSite, PermanentSlot, SlotMatcher, StandbyCluster, StoreConfig};
 use crate::{backup, check_postgresql, load, quantity, read, slots, standby, timing};
 
 /// The settings in force for the whole cluster.
@@ -40,6 +40,9 @@ pub struct ClusterConfig {
     pub failsafe_mode: bool,
     /// The source of a standby cluster (`standby_cluster`).
     pub standby_cluster: Option<StandbyCluster>,
+    /// The cluster that takes over if this one is lost (`partner_cluster`). It has a host.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub partner_cluster: Option<StandbyCluster>,
     /// `postgresql.use_pg_rewind`.
     pub use_pg_rewind: bool,
     /// Safety settings that cannot be read and have no last valid value. While there are any, the
@@ -75,6 +78,9 @@ pub struct FailoverSettings {
     pub failure_timeout: Duration,
     /// Refuse candidates on an older timeline (`check_timeline`).
     pub check_timeline: bool,
+    /// The site that gets the leader back in the maintenance window (`preferred_site`).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub preferred_site: Option<String>,
 }
 
 /// Replication slots.
@@ -110,6 +116,9 @@ pub struct SynchronousSettings {
     /// (`maximum_lag_on_syncnode`).
     #[serde(rename = "maximum_lag_on_syncnode")]
     pub maximum_lag: Option<u64>,
+    /// The sites whose standbys confirm commits (`synchronous_cross_site`).
+    #[serde(rename = "synchronous_cross_site", default)]
+    pub cross_site: CrossSite,
 }
 
 /// Which commits wait for standbys.
@@ -125,11 +134,13 @@ pub enum SynchronousMode {
 }
 
 /// Settings that must be readable before a node becomes leader.
-const SAFETY: [&str; 5] = [
+const SAFETY: [&str; 7] = [
     "synchronous_mode",
     "synchronous_mode_strict",
     "failsafe_mode",
+    "synchronous_cross_site",
     "standby_cluster.host",
+    "partner_cluster.host",
     "postgresql.pre_promote",
 ];
 
@@ -159,6 +170,7 @@ impl Default for ClusterConfig {
                 primary_race_backoff: Duration::ZERO,
                 failure_timeout: Duration::from_secs(1),
                 check_timeline: false,
+                preferred_site: None,
             },
             max_timelines_history: 0,
             pause: false,
@@ -173,9 +185,11 @@ impl Default for ClusterConfig {
                 strict: false,
                 node_count: 1,
                 maximum_lag: None,
+                cross_site: CrossSite::Any,
             },
             failsafe_mode: false,
             standby_cluster: None,
+            partner_cluster: None,
             use_pg_rewind: false,
             unreadable: Vec::new(),
             document: Value::Object(Map::new()),
@@ -312,6 +326,7 @@ impl ClusterConfig {
                 failure_timeout: read::seconds(tree, "failure_timeout")
                     .unwrap_or(default.failover.failure_timeout),
                 check_timeline: flag("check_timeline", default.failover.check_timeline),
+                preferred_site: read::text(tree, "preferred_site"),
             },
             max_timelines_history: history.unwrap_or(default.max_timelines_history),
             pause: flag("pause", default.pause),
@@ -329,9 +344,11 @@ impl ClusterConfig {
                     .unwrap_or(default.synchronous.node_count)
                     .max(1),
                 maximum_lag: read::bytes(tree, "maximum_lag_on_syncnode").filter(|limit| *limit > 0),
+                cross_site: CrossSite::read(&read::text(tree, "synchronous_cross_site").unwrap_or_default()),
             },
             failsafe_mode: flag("failsafe_mode", default.failsafe_mode),
-            standby_cluster: standby::read(tree),
+            standby_cluster: standby::read(tree, "standby_cluster"),
+            partner_cluster: standby::read(tree, "partner_cluster").filter(|partner| partner.host.is_some()),
             use_pg_rewind: flag("postgresql.use_pg_rewind", default.use_pg_rewind),
             ..default
         }

@@ -24,7 +24,7 @@ pub(crate) struct Environment {
     pub(crate) credentials: Option<String>,
 }
 
-const TOP_LEVEL: &[&str] = &["name", "namespace", "scope", "thread_pool_size", "thread_stack_size"];
+const TOP_LEVEL: &[&str] = &["name", "namespace", "scope", "site", "thread_pool_size", "thread_stack_size"];
 
 const SECTIONS: &[(&str, &[&str])] = &[
     (

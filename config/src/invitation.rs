@@ -15,7 +15,8 @@ use crate::{
 };
 
 /// Settings that belong to one member.
-const NOT_COPIED: [&str; 7] = [
+const NOT_COPIED: [&str; 8] = [
+    "site",
     "tags",
     "bootstrap",
     "postgresql.proxy_address",
@@ -47,7 +48,7 @@ impl Invitation {
     /// # Errors
     /// If that configuration or one of its passwords cannot be read.
     pub fn new(
-        (name, host): (&str, &str),
+        (name, host, site): (&str, &str, Option<&str>),
         leader: &NodeConfig,
         voters: &[String],
         path: Option<&Path>,
@@ -60,6 +61,15 @@ impl Invitation {
         }
         NOT_COPIED.iter().for_each(|key| drop(tree.take_at(key)));
         put(&mut tree, "name", name);
+        match (site, &leader.site) {
+            (Some(site), _) => put(&mut tree, "site", site),
+            (None, Some(own)) => {
+                let advice =
+                    format!("this cluster has sites, so name that of the new member, such as --site {own}");
+                return Err(Problem::error(&ValueOrigin::Missing, "site", "is missing", advice));
+            }
+            (None, None) => {}
+        }
         let at = |port| Address { host: host.to_owned(), port };
         let (rest, postgres) = (&leader.restapi, &leader.postgresql);
         let is_ipv4 = host.parse::<std::net::Ipv4Addr>().is_ok();

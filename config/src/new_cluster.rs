@@ -42,6 +42,8 @@ pub struct NewNode {
     pub scope: String,
     /// The name of the node.
     pub name: String,
+    /// Its site. The members of a cluster with sites confirm commits across them.
+    pub site: Option<String>,
     /// Its host name or address. An IPv6 address is in brackets.
     pub host: String,
     /// The host names or addresses of the other members.
@@ -200,6 +202,10 @@ impl NewNode {
         let (mut tree, _) = yaml::parse(COMMON, &YamlSource::Variable("the common settings".into()))?;
         put(&mut tree, "scope", &self.scope);
         put(&mut tree, "name", &self.name);
+        if let Some(site) = &self.site {
+            put(&mut tree, "site", site);
+            put(&mut tree, "bootstrap.dcs.synchronous_cross_site", "prefer_remote");
+        }
         let [rest, postgres, raft] = PORTS.map(|(_, port)| port);
         let (ip, listen) = (self.ip(), self.listen());
         for (section, port) in [("restapi", rest), ("postgresql", postgres)] {
@@ -295,6 +301,7 @@ mod tests {
         NewNode {
             scope: "demo".to_owned(),
             name: "n1".to_owned(),
+            site: None,
             host: "10.0.0.1".to_owned(),
             others: vec!["10.0.0.2".to_owned(), "db3".to_owned()],
             bin_dir: None,

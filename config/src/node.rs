@@ -26,6 +26,8 @@ pub struct NodeConfig {
     pub name: NodeName,
     /// The name of the cluster.
     pub scope: String,
+    /// The data center of this node.
+    pub site: Option<String>,
     /// The path above the cluster's keys in the store, as written (default `service`).
     pub namespace: String,
     /// The store.
@@ -205,6 +207,7 @@ impl NodeConfig {
                 problems.push(Problem::error(&tree.place_of(key), key, found, "write a plain word"));
             }
         }
+        let site = crate::site::read(tree, problems);
         let store = StoreConfig::from_tree(tree, problems);
         if store.is_none() && !StoreConfig::is_unsupported(tree) {
             problems.push(Problem::warning(
@@ -225,6 +228,7 @@ impl NodeConfig {
         let node = Self {
             name: name?,
             scope: scope?,
+            site,
             namespace,
             store,
             restapi: RestApiConfig::from_tree(tree, listen, connect_address),

@@ -35,6 +35,8 @@ pub struct RaftConfig {
     pub scope: Option<String>,
     /// The name of this node. If it returns with another address, it replaces its old entry.
     pub name: Option<String>,
+    /// The data center of this node. The other members use it to tell what the loss of a site means.
+    pub site: Option<String>,
     /// TLS with certificates on both sides.
     pub tls: Option<RaftTls>,
     /// The shortest time without a leader before a follower starts an election.
@@ -78,6 +80,7 @@ impl RaftConfig {
             data_dir,
             scope: read::text(tree, "scope"),
             name: read::text(tree, "name"),
+            site: read::text(tree, "site"),
             tls: None,
             min_timeout: MIN_TIMEOUT,
             max_timeout: MAX_TIMEOUT,
@@ -169,6 +172,7 @@ impl RaftConfig {
             password_file: data_dir.as_ref().filter(|_| generates_password).map(|dir| dir.join(PASSWORD)),
             scope: read::text(tree, "scope"),
             name: read::text(tree, "name"),
+            site: read::text(tree, "site"),
             data_dir: data_dir.unwrap_or_default(),
             self_addr,
             partner_addrs,

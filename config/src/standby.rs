@@ -25,9 +25,9 @@ pub struct StandbyCluster {
 pub(crate) const RECOVERY: [&str; 3] =
     ["restore_command", "archive_cleanup_command", "recovery_min_apply_delay"];
 
-/// Reads the section if it names a source.
-pub(crate) fn read(tree: &YamlNode) -> Option<StandbyCluster> {
-    let section = tree.get("standby_cluster")?;
+/// Reads the section `standby_cluster` or `partner_cluster` if it names a source.
+pub(crate) fn read(tree: &YamlNode, name: &str) -> Option<StandbyCluster> {
+    let section = tree.get(name)?;
     let names_source =
         ["host", "port", "restore_command"].iter().any(|key| read::text(section, key).is_some());
     let port = read::integer(section, "port").and_then(|port| u16::try_from(port).ok());

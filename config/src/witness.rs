@@ -32,6 +32,7 @@ pub fn load_witness(
     let tree = load::merge_sources(path, environment::read(environment), &mut problems)?;
     problems.extend(check::check(&tree, DocumentKind::Local, &load::methods(&tree)).problems);
     problems.retain(|problem| ["raft", "log"].contains(&problem.path.split('.').next().unwrap_or_default()));
+    crate::site::read(&tree, &mut problems);
     let config = WitnessConfig {
         // Ignore the name, because it belongs to the node whose file the witness reads.
         raft: RaftConfig { name: None, ..RaftConfig::from_tree(&tree, &mut problems) },

@@ -33,6 +33,9 @@ struct SessionLease {
 }
 
 impl StoreSession {
+    /// Minimum time between the start of a failed renewal and the next attempt.
+    pub const RETRY_DELAY: Duration = Duration::from_millis(200);
+
     /// The store's id of the lease.
     #[must_use]
     pub fn lease(&self) -> i64 {
@@ -61,6 +64,12 @@ impl StoreSession {
     #[must_use]
     pub fn renewal_interval(&self) -> Duration {
         self.retry_interval() * 2
+    }
+
+    /// Pause between two renewals of a member that does not lead: ttl/3.
+    #[must_use]
+    pub fn replica_interval(&self) -> Duration {
+        self.0.ttl / 3
     }
 }
 

@@ -294,6 +294,9 @@ pub struct Member {
     pub conn_url: Option<String>,
     /// `http[s]://host:port/patroni`.
     pub api_url: Option<String>,
+    /// Its data center.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub site: Option<String>,
     /// `proxy_url`, if published.
     pub proxy_url: Option<String>,
     /// Patroni's state text, such as `running`.
@@ -447,7 +450,7 @@ impl Member {
     pub fn equal_for_other_members(&self, other: &Self) -> bool {
         (&self.state, &self.role, self.wal.timeline, self.checkpoint_pending)
             == (&other.state, &other.role, other.wal.timeline, other.checkpoint_pending)
-            && self.keyring == other.keyring
+            && (&self.keyring, &self.site) == (&other.keyring, &other.site)
             && self.wal.leader_port_closed == other.wal.leader_port_closed
             && (&self.conn_url, &self.api_url, &self.tags) == (&other.conn_url, &other.api_url, &other.tags)
     }
@@ -465,6 +468,9 @@ pub struct StatusRecord {
     /// WAL that the primary has on its disk. Patroni does not write this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub flushed: Option<FlushedWal>,
+    /// The site of the leader. A failover stays there if it can.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub current_site: Option<String>,
     /// Slot name → position.
     pub slots: BTreeMap<String, Lsn>,
     /// Slots to keep for members that were active recently.
@@ -497,12 +503,32 @@ pub struct Failover {
     pub leader: Option<String>,
     /// The member that becomes leader.
     pub candidate: Option<String>,
+    /// The site that gets the leader, if no member is named.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub site: Option<String>,
     /// The scheduled time, as ISO 8601 with offset.
     pub scheduled_at: Option<String>,
     /// Why a member asks for it itself. `None` for the request of an operator. Patroni does not
     /// write this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
+}
+
+impl Failover {
+    /// True if the request allows this member to become the leader.
+    #[must_use]
+    pub fn allows(&self, name: &NodeName, member: &Member) -> bool {
+        match &self.candidate {
+            Some(candidate) => candidate == name.as_str(),
+            None => self.site.is_none() || self.site == member.site,
+        }
+    }
+
+    /// The member or the site that gets the leader, for people (as in Patroni).
+    #[must_use]
+    pub fn target(&self) -> Option<String> {
+        self.candidate.clone().or_else(|| Some(format!("site {}", self.site.as_ref()?)))
+    }
 }
 
 /// The `sync` key.

@@ -467,6 +467,7 @@ async fn records_round_trip(fixture: StoreFixture) {
     written(|| async { dcs.write_member(&me, &published, &session).await }).await;
     let slots: BTreeMap<_, _> = [("n1".to_owned(), Lsn(9))].into();
     let status = StatusRecord {
+        current_site: Some("east".to_owned()),
         optime: Some(Lsn(9)),
         confirmed: Some(Lsn(8)),
         flushed: Some(matriarch_dcs::FlushedWal { member: "n1".into(), timeline: Timeline(2), lsn: Lsn(9) }),

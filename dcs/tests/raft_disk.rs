@@ -79,6 +79,7 @@ async fn this_program_is_a_member_when_told_so() {
     let parts: Vec<&str> = told.split(';').collect();
     let address = |text: &str| Address::parse(text).unwrap();
     let config = RaftConfig {
+        site: None,
         self_addr: Some(address(parts[0])),
         bind_addr: None,
         partner_addrs: parts[1].split(',').filter(|text| !text.is_empty()).map(address).collect(),

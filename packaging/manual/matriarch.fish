@@ -25,7 +25,7 @@ function __fish_matriarch_using_subcommand
 end
 
 complete -c matriarch -n "__fish_matriarch_needs_command" -l dsn -d 'With --generate-config: how to connect to that server as a superuser [default: libpq\'s variables]' -r
-complete -c matriarch -n "__fish_matriarch_needs_command" -l members -d 'With --generate-config: all members of a new cluster, also this one, such as n1=10.0.0.1,n2=10.0.0.2,n3=10.0.0.3. A name that begins with witness is a host without Postgres. A server that runs on this host is taken over' -r
+complete -c matriarch -n "__fish_matriarch_needs_command" -l members -d 'With --generate-config: all members of a new cluster, also this one, such as n1=10.0.0.1,n2=10.0.0.2,n3=10.0.0.3. A name that begins with witness is a host without Postgres. With sites, write n1=10.0.0.1@east. A server that runs on this host is taken over' -r
 complete -c matriarch -n "__fish_matriarch_needs_command" -l name -d 'With --members: the name of this node [default: the member that has an address of this host]' -r
 complete -c matriarch -n "__fish_matriarch_needs_command" -l scope -d 'With --members: the name of the cluster [default: main]' -r
 complete -c matriarch -n "__fish_matriarch_needs_command" -l to -d 'With --restore-from: a time with its zone, an LSN or point:NAME [default: the end of the archive]' -r

@@ -1399,12 +1399,20 @@ _matriarchctl() {
             return 0
             ;;
         matriarchctl__subcmd__haproxy)
-            opts="-f -h --listen --write --read --ca-file --cert --format --help"
+            opts="-f -h --port-step --site --listen --write --read --ca-file --cert --format --help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
             fi
             case "${prev}" in
+                --port-step)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --site)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
                 --listen)
                     COMPREPLY=($(compgen -f "${cur}"))
                     return 0
@@ -2395,12 +2403,24 @@ _matriarchctl() {
             return 0
             ;;
         matriarchctl__subcmd__list)
-            opts="-e -t -f -W -w -h --extended --timestamp --format --watch --help"
+            opts="-e -t -f -W -w -h --all --addresses --listen --site --extended --timestamp --format --watch --help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
             fi
             case "${prev}" in
+                --addresses)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --listen)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --site)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
                 --format)
                     COMPREPLY=($(compgen -W "pretty tsv json yaml" -- "${cur}"))
                     return 0
@@ -2439,12 +2459,16 @@ _matriarchctl() {
             return 0
             ;;
         matriarchctl__subcmd__member__subcmd__add)
-            opts="-f -h --format --help"
+            opts="-f -h --site --format --help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
             fi
             case "${prev}" in
+                --site)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
                 --format)
                     COMPREPLY=($(compgen -W "text json" -- "${cur}"))
                     return 0
@@ -3367,7 +3391,7 @@ _matriarchctl() {
             return 0
             ;;
         matriarchctl__subcmd__switchover)
-            opts="-f -h --primary --leader --candidate --scheduled --yes --force --format --help"
+            opts="-f -h --primary --leader --candidate --site --to-cluster --scheduled --yes --force --format --help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -3382,6 +3406,14 @@ _matriarchctl() {
                     return 0
                     ;;
                 --candidate)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --site)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --to-cluster)
                     COMPREPLY=($(compgen -f "${cur}"))
                     return 0
                     ;;
@@ -3555,12 +3587,16 @@ _matriarchctl() {
             return 0
             ;;
         matriarchctl__subcmd__top)
-            opts="-b -f -h --batch --format --help"
+            opts="-b -f -h --all --addresses --batch --format --help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
             fi
             case "${prev}" in
+                --addresses)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
                 --format)
                     COMPREPLY=($(compgen -W "text json" -- "${cur}"))
                     return 0

@@ -39,7 +39,7 @@ complete -c matriarchctl -n "__fish_matriarchctl_needs_command" -f -a "history" 
 complete -c matriarchctl -n "__fish_matriarchctl_needs_command" -f -a "version" -d 'Show the versions of matriarchctl, of the members and of their Postgres'
 complete -c matriarchctl -n "__fish_matriarchctl_needs_command" -f -a "dsn" -d 'Print host and port of a member, by default of the leader'
 complete -c matriarchctl -n "__fish_matriarchctl_needs_command" -f -a "connection-string" -d 'Print a connection string for an application, which finds the primary itself'
-complete -c matriarchctl -n "__fish_matriarchctl_needs_command" -f -a "haproxy" -d 'Print an HAProxy configuration for this cluster'
+complete -c matriarchctl -n "__fish_matriarchctl_needs_command" -f -a "haproxy" -d 'Print an HAProxy configuration for one or more clusters'
 complete -c matriarchctl -n "__fish_matriarchctl_needs_command" -f -a "query" -d 'Run SQL on a member, by default on the leader'
 complete -c matriarchctl -n "__fish_matriarchctl_needs_command" -f -a "show-config" -d 'Show the settings of the whole cluster'
 complete -c matriarchctl -n "__fish_matriarchctl_needs_command" -f -a "edit-config" -d 'Change the settings of the whole cluster; opens $EDITOR if no change is given'
@@ -69,11 +69,15 @@ complete -c matriarchctl -n "__fish_matriarchctl_needs_command" -f -a "new-passw
 complete -c matriarchctl -n "__fish_matriarchctl_needs_command" -f -a "hash-password" -d 'Ask for a new password and print its hash, for matriarch.users.NAME.password'
 complete -c matriarchctl -n "__fish_matriarchctl_needs_command" -f -a "remove" -d 'Delete all keys of a cluster from the store; Postgres and its data stay'
 complete -c matriarchctl -n "__fish_matriarchctl_needs_command" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand list" -l addresses -d 'With --all: ask these members in place of the store, such as http://db1:8008,http://shop1:8008' -r
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand list" -l listen -d 'With --all: serve the table as a web page at this address, such as 127.0.0.1:8080' -r
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand list" -l site -d 'Only the members of this site' -r
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand list" -s f -l format -d 'Output format' -r -f -a "pretty\t'A table for people'
 tsv\t'Tab-separated values, with a line of column names'
 json\t'A JSON array of objects'
 yaml\t'A YAML list of mappings'"
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand list" -s w -l watch -d 'Repeat at this interval' -r
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand list" -l all -d 'Show one line for each cluster of the store\'s namespace, the worst first'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand list" -s e -l extended -d 'Always show pending and scheduled restarts and tags'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand list" -s t -l timestamp -d 'Print the time first'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand list" -s W -d 'Repeat every 2 seconds'
@@ -83,8 +87,10 @@ complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand topology" -s f
 json\t''"
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand topology" -s W -d 'Repeat every 2 seconds'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand topology" -s h -l help -d 'Print help'
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand top" -l addresses -d 'With --all: ask these members in place of the store, such as http://db1:8008,http://shop1:8008' -r
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand top" -s f -l format -d 'Output format' -r -f -a "text\t''
 json\t''"
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand top" -l all -d 'Show one line for each cluster of the store\'s namespace, the worst first'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand top" -s b -l batch -d 'For programs: print the view and a form feed each time it changes, and read keys from standard input until it ends'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand top" -s h -l help -d 'Print help'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand activity" -s r -l role -d 'A member with this role' -r -f -a "leader\t'Holds the leader lease'
@@ -134,6 +140,8 @@ complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand connection-str
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand connection-string" -s f -l format -d 'Output format' -r -f -a "text\t''
 json\t''"
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand connection-string" -s h -l help -d 'Print help (see more with \'--help\')'
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand haproxy" -l port-step -d 'The ports of each further cluster are higher by this number' -r
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand haproxy" -l site -d 'Send reads to other sites only if no server of this site passes the check' -r
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand haproxy" -l listen -d 'Address on which HAProxy listens' -r
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand haproxy" -l write -d 'Port that leads to the primary' -r
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand haproxy" -l read -d 'Port for reads, and the health check that selects its servers, such as \'5002=/replica?lag=10MB&tag_site=east\'; can be given several times' -r
@@ -185,6 +193,8 @@ yaml\t'A YAML list of mappings'"
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand why" -s h -l help -d 'Print help (see more with \'--help\')'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand switchover" -l leader -l primary -d 'The current leader' -r
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand switchover" -l candidate -d 'The new leader [default: the best replica]' -r
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand switchover" -l site -d 'The site of the new leader [default: that of the current one, if possible]' -r
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand switchover" -l to-cluster -d 'Change places with the standby cluster. Name it by the REST URL of a member, a configuration file, or its name in this store [default: partner_cluster, or the cluster that streams from this one]' -r
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand switchover" -l scheduled -d 'The time, in ISO 8601 with a time zone, or "now"' -r
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand switchover" -s f -l format -d 'Output format' -r -f -a "text\t''
 json\t''"
@@ -268,6 +278,7 @@ complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand member; and no
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand member; and not __fish_seen_subcommand_from add remove help" -f -a "add" -d 'Print the command that a new host runs to join the cluster'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand member; and not __fish_seen_subcommand_from add remove help" -f -a "remove" -d 'Stop a member, and remove it from the store, the slots and the alerts; its data directory stays'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand member; and not __fish_seen_subcommand_from add remove help" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand member; and __fish_seen_subcommand_from add" -l site -d 'Its site, if the cluster has sites' -r
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand member; and __fish_seen_subcommand_from add" -s f -l format -d 'Output format' -r -f -a "text\t''
 json\t''"
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand member; and __fish_seen_subcommand_from add" -s h -l help -d 'Print help'
@@ -485,7 +496,7 @@ complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and not 
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and not __fish_seen_subcommand_from list topology top activity history version dsn connection-string haproxy query show-config edit-config why switchover failover restart operation reload reinit pause resume demote-cluster promote-cluster flush handover member store backup restore quarantine audit approvals tls upgrade new-passwords hash-password remove help" -f -a "version" -d 'Show the versions of matriarchctl, of the members and of their Postgres'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and not __fish_seen_subcommand_from list topology top activity history version dsn connection-string haproxy query show-config edit-config why switchover failover restart operation reload reinit pause resume demote-cluster promote-cluster flush handover member store backup restore quarantine audit approvals tls upgrade new-passwords hash-password remove help" -f -a "dsn" -d 'Print host and port of a member, by default of the leader'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and not __fish_seen_subcommand_from list topology top activity history version dsn connection-string haproxy query show-config edit-config why switchover failover restart operation reload reinit pause resume demote-cluster promote-cluster flush handover member store backup restore quarantine audit approvals tls upgrade new-passwords hash-password remove help" -f -a "connection-string" -d 'Print a connection string for an application, which finds the primary itself'
-complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and not __fish_seen_subcommand_from list topology top activity history version dsn connection-string haproxy query show-config edit-config why switchover failover restart operation reload reinit pause resume demote-cluster promote-cluster flush handover member store backup restore quarantine audit approvals tls upgrade new-passwords hash-password remove help" -f -a "haproxy" -d 'Print an HAProxy configuration for this cluster'
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and not __fish_seen_subcommand_from list topology top activity history version dsn connection-string haproxy query show-config edit-config why switchover failover restart operation reload reinit pause resume demote-cluster promote-cluster flush handover member store backup restore quarantine audit approvals tls upgrade new-passwords hash-password remove help" -f -a "haproxy" -d 'Print an HAProxy configuration for one or more clusters'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and not __fish_seen_subcommand_from list topology top activity history version dsn connection-string haproxy query show-config edit-config why switchover failover restart operation reload reinit pause resume demote-cluster promote-cluster flush handover member store backup restore quarantine audit approvals tls upgrade new-passwords hash-password remove help" -f -a "query" -d 'Run SQL on a member, by default on the leader'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and not __fish_seen_subcommand_from list topology top activity history version dsn connection-string haproxy query show-config edit-config why switchover failover restart operation reload reinit pause resume demote-cluster promote-cluster flush handover member store backup restore quarantine audit approvals tls upgrade new-passwords hash-password remove help" -f -a "show-config" -d 'Show the settings of the whole cluster'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and not __fish_seen_subcommand_from list topology top activity history version dsn connection-string haproxy query show-config edit-config why switchover failover restart operation reload reinit pause resume demote-cluster promote-cluster flush handover member store backup restore quarantine audit approvals tls upgrade new-passwords hash-password remove help" -f -a "edit-config" -d 'Change the settings of the whole cluster; opens $EDITOR if no change is given'

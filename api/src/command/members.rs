@@ -14,12 +14,15 @@ pub static INVITE: RestCall<NewMember, JoinToken> = RestCall::command(
     "/matriarch/members",
     &[200, 400, 409, 411, 503],
     "Returns a token with which a new host can fetch the configuration and the passwords of this member, once.",
-    |context, NewMember { name, address }| {
+    |context, NewMember { name, address, site }| {
         context.require_approver("adding a member")?;
         let Some((name, host)) = matriarch_config::named_address(&format!("{name}={address}")) else {
             return Err(CommandReply::text(400, "give a name, and an address without a port, such as n4 and 10.0.0.4"));
         };
-        let member = NewMember { name, address: host.trim_matches(['[', ']']).to_owned() };
+        if !site.as_deref().is_none_or(matriarch_config::is_site_name) {
+            return Err(CommandReply::text(400, "the site has no name: give one, such as east"));
+        }
+        let member = NewMember { name, address: host.trim_matches(['[', ']']).to_owned(), site };
         Ok(RestCommand::Invite(InviteCommand { member, invitations: context.node.invitations.clone() }))
     },
 )
@@ -32,6 +35,9 @@ pub struct NewMember {
     pub name: String,
     /// Its host name or address, without a port.
     pub address: String,
+    /// Its site. It is required if the leader has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub site: Option<String>,
 }
 
 /// The answer to an invitation.

@@ -54,6 +54,9 @@ pub struct SwitchoverBody {
     /// The next leader. Default: the best replica.
     #[serde(skip_serializing_if = "Lenient::is_missing")]
     pub candidate: Lenient<Option<String>>,
+    /// The site of the next leader, if there is no candidate. Default: that of the leader, if possible.
+    #[serde(skip_serializing_if = "Lenient::is_missing")]
+    pub site: Lenient<Option<String>>,
     /// Patroni's earlier name of `candidate`.
     #[schemars(skip)]
     #[serde(skip_serializing_if = "Lenient::is_missing")]
@@ -83,6 +86,8 @@ pub struct SwitchoverRequest {
     pub leader: Option<String>,
     /// The member that becomes leader.
     pub candidate: Option<String>,
+    /// The site that gets the leader, if no member is named.
+    pub site: Option<String>,
     /// The scheduled time in Unix seconds (UTC), and its original text.
     pub scheduled_at: Option<(i64, String)>,
 }
@@ -117,7 +122,8 @@ impl SwitchoverBody {
         if leader.is_some() && leader == candidate {
             return refuse("Switchover target and source are the same");
         }
-        Ok(RestCommand::Switchover(SwitchoverRequest { leader, candidate, scheduled_at }))
+        let site = name(&self.site, "site")?.filter(|_| candidate.is_none());
+        Ok(RestCommand::Switchover(SwitchoverRequest { leader, candidate, site, scheduled_at }))
     }
 }
 
@@ -128,9 +134,10 @@ fn is_given(value: &Value) -> bool {
 fn name<T>(field: &Lenient<T>, key: &str) -> Result<Option<String>, CommandReply> {
     match field.value() {
         Some(Value::String(name)) if !name.is_empty() => Ok(Some(name.clone())),
-        Some(value) if is_given(value) => {
-            Err(CommandReply::text(400, format!("{key} should be the name of a member")))
-        }
+        Some(value) if is_given(value) => Err(CommandReply::text(
+            400,
+            format!("{key} should be the name of a {}", if key == "site" { key } else { "member" }),
+        )),
         _ => Ok(None),
     }
 }

@@ -48,7 +48,7 @@ pub struct ScheduledSwitchoverDocument {
     /// The leader that hands over.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub from: Option<String>,
-    /// The next leader; the best replica if it is missing.
+    /// The next leader or its site; the best replica if it is missing.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
 }
@@ -83,6 +83,9 @@ pub struct MemberDocument {
     /// The tags.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub tags: BTreeMap<String, Value>,
+    /// The site.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub site: Option<String>,
     /// Missing for the leader.
     #[serde(flatten)]
     pub lags: Option<MemberLagFields>,
@@ -132,7 +135,7 @@ impl Serialize for MemberLagFields {
 pub fn cluster(view: &ClusterView, scope: &str) -> ClusterDocument {
     let scheduled_switchover = view.failover.as_ref().map(|failover| &failover.value).and_then(|request| {
         let at = request.scheduled_at.clone()?;
-        Some(ScheduledSwitchoverDocument { at, from: request.leader.clone(), to: request.candidate.clone() })
+        Some(ScheduledSwitchoverDocument { at, from: request.leader.clone(), to: request.target() })
     });
     ClusterDocument {
         members: members(view).members,
@@ -173,6 +176,7 @@ fn member(view: &ClusterView, name: &str, member: &Member) -> MemberDocument {
         },
         scheduled_restart: Lenient::unchecked(member.restart.scheduled.clone()),
         tags: member.tags.clone(),
+        site: member.site.clone(),
         lags: (!leads).then(|| lags(member, view.status.optime.unwrap_or_default())),
     }
 }

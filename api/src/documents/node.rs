@@ -42,6 +42,9 @@ pub struct NodeDocument {
     /// The tags of the node.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub tags: BTreeMap<String, Value>,
+    /// The site of the node.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub site: Option<String>,
     /// The system identifier of its data.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub database_system_identifier: Option<String>,
@@ -284,6 +287,7 @@ pub fn patroni(status: &NodeStatus, now: Moment) -> NodeDocument {
         failsafe_mode_is_active: health::failsafe_is_active(status, now),
         dcs_last_seen: status.store.last_answer.map_or(0, |(_, epoch)| epoch),
         tags: status.settings.tags.published.clone(),
+        site: status.settings.site.clone(),
         database_system_identifier: status.postgres.system_id.map(|id| id.to_string()),
         restart: PendingRestartFields {
             pending_restart,

@@ -193,7 +193,7 @@ function summary(needsAttention) {
 }
 
 function attention() {
-  const list = [...overview.warnings];
+  const list = [...overview.warnings, ...overview.sites.warnings];
   if (overview.cluster?.pause) list.push("The cluster is paused: there is no automatic failover.");
   for (const name of overview.missing) list.push(`${name} is gone: start matriarch on its host. See Troubleshooting: A replica is lagging or down.`);
   for (const name of overview.silent) list.push(`${name} does not answer: start matriarch on its host, or fix the network connection to its REST port.`);
@@ -241,7 +241,7 @@ function tree() {
       found.push({
         name: member.name, role: member.state === "lost" ? "lost" : roleOf(member),
         kind: isDown(member) ? "down" : leads(member) ? "leader" : "",
-        facts: [member.host && `${member.host}:${member.port}`, report?.versions].filter(Boolean).join(", "),
+        facts: [member.site && `site ${member.site}`, member.host && `${member.host}:${member.port}`, report?.versions].filter(Boolean).join(", "),
         below: take(other => report?.standbys.includes(other.name)),
       });
     }
@@ -373,6 +373,8 @@ function show() {
   fill("waiting-list", list, items);
   fill("member-rows", [...members(), ...lostMembers()].map(memberCells), rows => rows.map(memberRow));
   showPictures();
+  byId("sites").hidden = !overview.sites.losses.length;
+  table("site", overview.sites.losses.map(one => ({ Site: one.site, Hosts: one.hosts.join(", "), "What happens": one.outcome, Loses: one.loss })), "");
   showActivity();
   fill("because", overview.reports.map(report => `${report.name}: ${report.because}`).sort(), items);
   const leader = reportOf(members().find(leads)?.name);

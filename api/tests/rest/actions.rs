@@ -41,6 +41,7 @@ fn passes(served: &mut RestFixture, method: &str, path: &str, body: &str) -> Res
 
 fn handover(leader: Option<&str>, candidate: Option<&str>, at: Option<(i64, &str)>) -> RestCommand {
     RestCommand::Switchover(SwitchoverRequest {
+        site: None,
         leader: leader.map(str::to_owned),
         candidate: candidate.map(str::to_owned),
         scheduled_at: at.map(|(time, text)| (time, text.to_owned())),

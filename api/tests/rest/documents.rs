@@ -95,6 +95,7 @@ fn the_cluster_reads_as_captured() {
     let mut view = view();
     view.failover = Some(Versioned {
         value: Failover {
+            site: None,
             leader: Some("node1".to_owned()),
             candidate: Some("node2".to_owned()),
             scheduled_at: Some("2026-11-20T09:04:00+00:00".to_owned()),

@@ -114,7 +114,7 @@ fn full(mut status: NodeStatus) -> NodeStatus {
     }
     status.why.obstacles = [(name("node1"), None), (name("node2"), Some(text()))].into();
     changed(status, |s| {
-        s.settings.pause = true;
+        (s.settings.pause, s.settings.site) = (true, text());
         s.replication.sync_standby = true;
         s.replication.replay = PeerReplay { delayed: true, has_more_wal: true, wal_damaged: true };
         s.replication.quorum_standby = true;
@@ -155,6 +155,7 @@ fn the_schemas_are_those_of_the_documents() {
     }
     let mut cluster = view();
     let request = Failover {
+        site: Some("east".to_owned()),
         leader: Some("node1".to_owned()),
         candidate: Some("node2".to_owned()),
         scheduled_at: Some("x".to_owned()),
@@ -164,6 +165,7 @@ fn the_schemas_are_those_of_the_documents() {
     cluster.config = Some(Versioned { value: json!({"pause": true}), revision: Revision(1) });
     let restart = full(primary(NOW)).restart.scheduled;
     cluster.members.values_mut().for_each(|member| member.restart.scheduled.clone_from(&restart));
+    cluster.members.values_mut().for_each(|member| member.site = Some("east".to_owned()));
     judge.accept("Cluster", &to_text(&documents::cluster(&cluster, "batman")));
     judge.accept("Members", &to_text(&documents::members(&cluster)));
     let backup = BackupEntry {

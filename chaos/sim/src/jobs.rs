@@ -202,7 +202,7 @@ impl World {
                     dir.to_recover = 0;
                 }
             }
-            Task::Rewind { from } => return self.rewind_from(name, from),
+            Task::Rewind { from } => return self.rewind_from(name, &self.partner_or(from)),
             Task::Reclone { removal_reason, leader, from, plain, .. } => {
                 return self.reclone(name, *removal_reason, leader, (from, *plain));
             }

@@ -293,6 +293,11 @@ impl World {
         if told && self.publish_slots(name) {
             self.store.commit();
         }
+        let site = &self.nodes[name].config.site;
+        if told && self.store.records.status.current_site != *site {
+            self.store.records.status.current_site = site.clone();
+            self.store.commit();
+        }
         let (status, confirmed) =
             (&self.store.records.status, told.then(|| self.confirmed_position(name)).flatten());
         if told && (status.optime, status.confirmed) != (optime, confirmed) {

@@ -37,6 +37,7 @@ pub mod random;
 mod random_restores;
 pub mod random_script;
 mod random_sickness;
+mod random_sites;
 pub mod reasons;
 mod remote_fencing;
 mod replication;
@@ -49,6 +50,7 @@ mod setup;
 pub mod shrink;
 mod sickness;
 mod silent_leader;
+mod sites;
 mod slots;
 mod standby_names;
 mod steps;
@@ -420,6 +422,6 @@ impl World {
             }
             woken = true;
         }
-        woken
+        woken | self.receive_partner_answer(name)
     }
 }

@@ -63,6 +63,7 @@ impl SimNode {
             && record.wal.timeline == self.timeline().filter(|_| self.server.answers())
             && record.operations.is_empty() != self.config.knows_operations
             && record.wal.leader_port_closed == self.leader_port_closed()
+            && record.site == self.config.site
             && record.tags == self.published_tags()
     }
 
@@ -81,6 +82,7 @@ impl SimNode {
             role: self.role().to_owned(),
             custom_bootstrap: self.config.bootstrap == matriarch_core::BootstrapPermission::Custom,
             checkpoint_pending: self.checkpoint_pending(),
+            site: self.config.site.clone(),
             tags: self.published_tags(),
             operations: Work::KINDS
                 .iter()

@@ -77,6 +77,7 @@ pub struct HostFaults {
 /// The settings of the node.
 #[derive(Debug, Clone)]
 pub struct SimNodeConfig {
+    pub site: Option<String>,
     pub tags: Tags,
     pub withheld: Vec<String>,
     pub bootstrap: BootstrapPermission,
@@ -171,6 +172,9 @@ pub struct SimCycle {
 pub struct SimPeers {
     pub history: Option<LeaderHistory>,
     pub history_due: Option<(Moment, NodeName, Epoch)>,
+    pub partner: Option<matriarch_core::PartnerAnswer>,
+    /// When the answer of the partner cluster arrives, and when it was asked.
+    pub partner_due: Option<(Moment, Moment)>,
     pub peers: Arc<BTreeMap<NodeName, Peer>>,
     pub answers_due: Vec<(Moment, NodeName)>,
     pub detach_request: Option<DetachRequest>,
@@ -236,6 +240,7 @@ impl SimDaemon {
         let others =
             self.store.view_due.into_iter().chain(self.members.history_due.iter().map(|(due, ..)| *due));
         let arrivals = arrivals.chain(self.failsafe.questions.iter().map(|question| question.due));
+        let others = others.chain(self.members.partner_due.map(|(due, _)| due));
         arrivals.chain(others).chain(self.asking.next()).fold(at, Moment::min)
     }
 
@@ -275,6 +280,7 @@ impl SimNode {
             outside: false,
             stopped: SuspendedParts::default(),
             config: SimNodeConfig {
+                site: None,
                 tags: Tags::default(),
                 withheld: Vec::new(),
                 bootstrap: BootstrapPermission::Initdb,
@@ -393,6 +399,7 @@ impl SimNode {
             now,
             me: ThisNode {
                 name: self.name.clone(),
+                site: self.config.site.clone(),
                 tags: self.config.tags.clone(),
                 leader_obstacles: self.config.withheld.clone(),
                 bootstrap: self.config.bootstrap,
@@ -461,6 +468,7 @@ impl SimNode {
                 ended: daemon.ended.clone(),
             },
             peers: daemon.members.peers.clone(),
+            partner: daemon.members.partner.clone(),
             leader_host: LeaderHost {
                 silence: daemon.members.silence.clone(),
                 fencer: daemon.asking.answer.clone(),

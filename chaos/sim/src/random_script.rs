@@ -5,6 +5,7 @@ use super::World;
 use super::random::RandomSequence;
 use super::random_restores::with_restores;
 use super::random_sickness::with_sickness;
+use super::random_sites::with_sites;
 use super::script;
 use super::upgrade::with_upgrades;
 
@@ -529,7 +530,8 @@ pub(super) fn after_pauses(
 #[must_use]
 pub fn script(seed: u64, minutes: u64) -> String {
     let text = with_divided_voters(&with_absences(&with_silences(&faults(seed, minutes), seed), seed), seed);
-    with_upgrades(&with_sickness(&with_restores(&with_rolling_restarts(&text, seed), seed), seed), seed)
+    let additions = [with_rolling_restarts, with_restores, with_sickness, with_upgrades, with_sites];
+    additions.iter().fold(text, |text, add| add(&text, seed))
 }
 
 fn faults(seed: u64, minutes: u64) -> String {
@@ -590,7 +592,6 @@ pub fn is_calm(script: &str) -> bool {
 /// Runs a script and ignores lines that are impossible now, such as a write to a replica.
 pub fn play(text: &str, world: &mut World) {
     for line in text.lines() {
-        // A rejected line changes nothing.
         let _ = script::run(line, world);
         if !world.outcome.violations.is_empty() {
             return;

@@ -4,7 +4,9 @@
 use std::collections::BTreeSet;
 
 /// Reasons that random simulations cannot show: name, explanation, and the scenario that shows it.
-pub const ELSEWHERE: [(&str, &str, &str); 22] = [
+pub const ELSEWHERE: [(&str, &str, &str); 24] = [
+    ("WaitForPartner", "random scripts have one cluster", "partner-unreachable"),
+    ("PartnerLeads", "random scripts have one cluster", "partner-has-taken-over"),
     (
         "FailsafeForgotten",
         "nodes that forget what they promised, as Patroni does, are in scripts only",

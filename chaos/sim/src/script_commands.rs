@@ -212,6 +212,11 @@ impl World {
                     Err(why) => return Some(Err(why)),
                 }
             }
+            ("site", [site]) => {
+                self.node(name).config.site = Some((*site).to_owned());
+                self.wake(name);
+            }
+            ("kill-site" | "partition-site", _) => return Some(self.site_fault(verb, name, rest)),
             ("custom-bootstrap", []) => self.node(name).config.bootstrap = BootstrapPermission::Custom,
             ("no-bootstrap", []) => self.node(name).config.bootstrap = BootstrapPermission::Never,
             _ => return None,
@@ -317,6 +322,7 @@ impl World {
             "maximum_lag_on_failover" => settings.failover.maximum_lag = position(value)?,
             "failsafe_mode" => settings.failsafe_mode = value == "true",
             "check_timeline" => settings.failover.check_timeline = value == "true",
+            "partner" => settings.partner_cluster = standby(value),
             "standby" => settings.standby_cluster = standby(value),
             "slots" | "ignore_slots" => self.slots_setting(key, value)?,
             "use_slots" => settings.slots.enabled = value == "true",
@@ -327,7 +333,7 @@ impl World {
         Ok(())
     }
 
-    /// Handles `switchover [CANDIDATE] [in SPAN]` and `failover CANDIDATE`.
+    /// Handles `switchover [CANDIDATE] [site SITE] [in SPAN]` and `failover CANDIDATE`.
     pub(super) fn handover(&mut self, planned: bool, rest: &[&str]) -> CommandResult {
         let mut failover = Failover::default();
         if planned {
@@ -341,6 +347,7 @@ impl World {
                     failover.scheduled_at = Some(((self.now + span).0 / 1_000_000_000).to_string());
                 }
                 "from" => failover.leader = words.next().map(ToString::to_string),
+                "site" => failover.site = words.next().map(ToString::to_string),
                 candidate => failover.candidate = Some(candidate.to_owned()),
             }
         }

@@ -169,6 +169,8 @@ impl World {
             Step::Fence(_) => self.ask_fencer(name, true),
             Step::ClaimTimeline(claim) => self.claim(name, *claim)?,
             Step::Ask(names) => self.ask(name, names),
+            Step::AskPartner => self.ask_partner(name),
+            Step::FollowPartner => self.follow_partner(name)?,
             Step::AskToDetach(names) => self.ask_to_detach(name, names),
             Step::ReadLeaderHistory(of) => {
                 let at = self.now + ANSWER_DELAY;
@@ -460,6 +462,7 @@ pub(super) const fn only_asks(step: &Step) -> bool {
     matches!(
         step,
         Step::Ask(_)
+            | Step::AskPartner
             | Step::AskToDetach(_)
             | Step::Fence(_)
             | Step::ReadLeaderHistory(_)

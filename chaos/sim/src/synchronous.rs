@@ -340,6 +340,9 @@ impl World {
             ("synchronous_mode", "quorum") => settings.synchronous.mode = SynchronousMode::Quorum,
             ("synchronous_mode", "off") => settings.synchronous.mode = SynchronousMode::Off,
             ("synchronous_mode_strict", _) => settings.synchronous.strict = value == "true",
+            ("synchronous_cross_site", _) => {
+                settings.synchronous.cross_site = matriarch_config::CrossSite::read(value);
+            }
             ("maximum_lag_on_syncnode", _) => {
                 settings.synchronous.maximum_lag = Some(super::script::position(value)?);
             }

@@ -11,8 +11,10 @@ use crate::run::environment::MachineFeatures;
 use crate::scenarios::schedule::CommitMode;
 
 mod busy;
+mod fleet;
 pub mod load;
 mod round;
+pub mod sites;
 mod slow_faults;
 pub mod table;
 mod upgrade;
@@ -61,6 +63,15 @@ pub struct BenchArgs {
     /// Measure a major upgrade to this version, in place of the faults.
     #[arg(long, value_name = "VERSION", requires = "busy")]
     upgrade: Option<u32>,
+    /// Measure the loss of each site, --times times, in place of the faults.
+    #[arg(long)]
+    sites: bool,
+    /// Measure this many clusters on one etcd, without Postgres. With --busy they publish their positions.
+    #[arg(long, value_name = "CLUSTERS", value_parser = clap::value_parser!(u32).range(1..))]
+    fleet: Option<u32>,
+    /// How long the fleet runs.
+    #[arg(long, default_value_t = 10, requires = "fleet", value_parser = clap::value_parser!(u64).range(1..10_000))]
+    minutes: u64,
     #[command(flatten)]
     sizes: busy::BusyArgs,
 }
@@ -171,6 +182,13 @@ impl BenchCase {
 /// # Errors
 /// If the first run of a program fails.
 pub async fn run(args: &BenchArgs) -> anyhow::Result<()> {
+    if let Some(clusters) = args.fleet {
+        return fleet::play(clusters, std::time::Duration::from_secs(args.minutes * 60), args.sizes.busy)
+            .await;
+    }
+    if args.sites {
+        return sites::play(args.times).await;
+    }
     if let Some(to) = args.upgrade {
         for run in 1..=args.runs {
             println!("upgrade to {to}, run {run} of {}", args.runs);

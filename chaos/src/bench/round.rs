@@ -30,9 +30,9 @@ use crate::workload::clients::{self, RunningClients};
 use crate::workload::history::{AttemptOutcome, ClientHistory, HistoryWriter, Insert};
 
 /// Time limit for the cluster to become healthy.
-const TIMEOUT: Duration = Duration::from_secs(300);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(300);
 /// Pause before each fault, and after the recovery.
-const PAUSE: Duration = Duration::from_secs(2);
+pub(super) const PAUSE: Duration = Duration::from_secs(2);
 /// Pause before a cluster counts as idle.
 const IDLE_DELAY: Duration = Duration::from_secs(5);
 /// How long the idle cluster is measured.
@@ -262,7 +262,7 @@ fn counted(errors: &[String]) -> BTreeMap<String, usize> {
 }
 
 /// Waits until a new row of the client through HAProxy is acknowledged.
-async fn acknowledged(
+pub(super) async fn acknowledged(
     running_clients: &RunningClients,
     history_writer: &HistoryWriter,
 ) -> anyhow::Result<()> {
@@ -273,13 +273,13 @@ async fn acknowledged(
     .await
 }
 
-async fn present(leader: &ClusterNode, table: &str) -> anyhow::Result<BTreeSet<i64>> {
+pub(super) async fn present(leader: &ClusterNode, table: &str) -> anyhow::Result<BTreeSet<i64>> {
     let rows = leader.sql(&format!("select id from {table}")).await?;
     rows.iter().flatten().map(|id| id.parse().context("read an id")).collect()
 }
 
 /// The effect on the clients of a fault that began at `from`. `present` are the rows at the end.
-fn impact(journal: &ClientHistory, from: u64, present: &BTreeSet<i64>) -> ClientImpact {
+pub(super) fn impact(journal: &ClientHistory, from: u64, present: &BTreeSet<i64>) -> ClientImpact {
     let acked = || journal.inserts.iter().filter(|insert| insert.outcome == AttemptOutcome::Ok);
     let lost = acked().filter(|insert| !present.contains(&insert.id)).count();
     ClientImpact {

@@ -320,11 +320,30 @@ impl EtcdCluster {
     /// # Errors
     /// If a member does not answer.
     pub async fn client_traffic(&self) -> anyhow::Result<u64> {
-        let mut bytes = 0;
+        self.sum_of(&[
+            "etcd_network_client_grpc_received_bytes_total ",
+            "etcd_network_client_grpc_sent_bytes_total ",
+        ])
+        .await
+    }
+
+    /// Requests of clients so far. Each message on a stream counts, such as the renewal of a lease.
+    ///
+    /// # Errors
+    /// If a member does not answer.
+    pub async fn client_requests(&self) -> anyhow::Result<u64> {
+        self.sum_of(&["grpc_server_msg_received_total{"]).await
+    }
+
+    /// Sums up the metrics of all members whose lines begin like this.
+    async fn sum_of(&self, names: &[&str]) -> anyhow::Result<u64> {
+        let mut sum = 0.0;
         for member in &self.members {
-            bytes += counted(&http::get(member.client, "/metrics").await?.body);
+            let metrics = http::get(member.client, "/metrics").await?.body;
+            let lines = metrics.lines().filter(|line| names.iter().any(|name| line.starts_with(name)));
+            sum += lines.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum::<f64>();
         }
-        Ok(bytes)
+        Ok(sum as u64)
     }
 
     async fn call(&self, path: &str, body: &Value) -> anyhow::Result<Value> {
@@ -342,16 +361,6 @@ impl EtcdCluster {
         }
         Err(last)
     }
-}
-
-/// Sums up the client traffic in a member's metrics.
-fn counted(metrics: &str) -> u64 {
-    let wanted =
-        ["etcd_network_client_grpc_received_bytes_total ", "etcd_network_client_grpc_sent_bytes_total "];
-    let values = metrics
-        .lines()
-        .filter_map(|line| wanted.iter().find_map(|name| line.strip_prefix(name)?.parse().ok()));
-    values.map(|bytes: f64| bytes as u64).sum()
 }
 
 /// Locks the value, even if another test has panicked while holding the lock.

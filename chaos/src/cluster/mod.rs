@@ -61,6 +61,8 @@ pub struct Cluster {
     dir: CleanupDir,
     /// The nodes, in the order of the spec.
     pub nodes: Vec<ClusterNode>,
+    /// The witness of the embedded store, if the spec asks for it.
+    pub witness: Option<ClusterNode>,
     /// The store.
     pub store: ClusterStore,
     /// HAProxy, if the spec asks for it.
@@ -160,6 +162,13 @@ impl Cluster {
         if spec.older.is_some() {
             nodes.iter().for_each(|node| node.upgrade(older.join("matriarch")));
         }
+        let own = dir.path().join(hosts::Host::Store(0).dir());
+        let witness = spec.witness.then(|| {
+            let tree = spec.witness_file(&net, &own);
+            ClusterNode::prepare(&tree, HaProgram::Matriarch, bin.join("matriarch"), own, &user)
+        });
+        let witness = witness.transpose()?;
+        witness.iter().try_for_each(ClusterNode::start)?;
         let store = start_store(&spec, &nodes, &net, dir.path(), &user).await?;
         let haproxy = match spec.haproxy {
             Some(times) => {
@@ -171,7 +180,7 @@ impl Cluster {
         if let ClusterStore::Etcd(etcd) = &store {
             etcd.wait_ready(Duration::from_secs(20)).await?;
         }
-        Ok(Self { nodes, store, haproxy, spec, tools, hosts, dir, net, _slot: None })
+        Ok(Self { nodes, witness, store, haproxy, spec, tools, hosts, dir, net, _slot: None })
     }
 
     /// The cluster's directory.

@@ -157,7 +157,8 @@ impl ClusterNode {
     /// # Errors
     /// If the program cannot be started.
     pub fn start(&self) -> anyhow::Result<()> {
-        let args = [self.file().display().to_string()];
+        let command = (self.name == crate::cluster::spec::WITNESS).then(|| "witness".to_owned());
+        let args: Vec<String> = command.into_iter().chain([self.file().display().to_string()]).collect();
         self.start_with(&args, &[])
     }
 

@@ -26,6 +26,9 @@ pub const REST_LOGIN: (&str, &str) = ("operator", "rest-secret");
 /// Password of the embedded store in every test cluster.
 pub const STORE_PASSWORD: &str = "store-secret";
 
+/// The name of a witness, and of its site.
+pub const WITNESS: &str = "witness";
+
 /// The store of a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum StoreSpec {
@@ -124,6 +127,10 @@ pub struct Spec {
     pub nodes: Vec<HaProgram>,
     /// Number of etcd members: 1 or 3. 0 means the embedded store.
     pub etcd: u8,
+    /// The site of each node. Empty for a cluster without sites.
+    pub sites: &'static [&'static str],
+    /// True if the embedded store has a witness. It runs on the first host of the store, in the site [`WITNESS`].
+    pub witness: bool,
     /// True if a relay stands between the members of an embedded store, to freeze their network.
     pub relay: bool,
     /// The kind of hosts.
@@ -161,6 +168,8 @@ impl Spec {
         Self {
             nodes: vec![program; count],
             etcd: 1,
+            sites: &[],
+            witness: false,
             relay: false,
             hosts: HostKind::Plain,
             volumes: None,
@@ -246,7 +255,7 @@ impl Spec {
     #[must_use]
     pub fn all_hosts(&self) -> Vec<Host> {
         let nodes = (0..u8::try_from(self.nodes.len()).unwrap_or(u8::MAX)).map(Host::Node);
-        let store = (0..self.etcd).map(Host::Store);
+        let store = (0..self.etcd.max(self.witness.into())).map(Host::Store);
         let proxy = self.haproxy.map(|_| Host::Proxy);
         nodes.chain(store).chain(proxy).chain([Host::Clients]).collect()
     }
@@ -309,6 +318,7 @@ impl Spec {
             },
         });
         merge(&mut tree, &self.store(index, net, dir));
+        merge(&mut tree, &json!({"site": self.sites.get(usize::from(index))}));
         if self.nodes.get(usize::from(index)) == Some(&HaProgram::Matriarch) {
             // Without remote fencing, tests can see what the lease does.
             merge(&mut tree, &json!({"matriarch": {"remote_fencing": false}}));
@@ -323,6 +333,21 @@ impl Spec {
         tree
     }
 
+    /// The configuration of the witness. [`super::node::ClusterNode`] needs the two addresses that it does not use.
+    #[must_use]
+    pub fn witness_file(&self, net: &Subnet, dir: &Path) -> Value {
+        let mut tree = self.store(u8::try_from(self.nodes.len()).unwrap_or_default(), net, dir);
+        let own = json!({
+            "name": WITNESS,
+            "site": self.sites.first().map(|_| WITNESS),
+            "restapi": {"listen": "127.0.0.1:0"},
+            "postgresql": {"listen": "127.0.0.1:0"},
+            "raft": {"self_addr": format!("{}:{RAFT}", net.front(1)), "bind_addr": null},
+        });
+        merge(&mut tree, &own);
+        tree
+    }
+
     /// The section of the configuration for the store.
     fn store(&self, index: u8, net: &Subnet, dir: &Path) -> Value {
         if self.etcd > 0 {
@@ -331,6 +356,7 @@ impl Spec {
         }
         let count = u8::try_from(self.nodes.len()).unwrap_or(u8::MAX);
         let others = (0..count).filter(|other| *other != index).map(|other| store_address(other, net));
+        let others = others.chain(self.witness.then(|| format!("{}:{RAFT}", net.front(1))));
         let bind = match (self.relay, self.hosts) {
             (true, _) => json!(bind_address(index, net)),
             (false, HostKind::Loopback) => json!(format!("{}:{RAFT}", net.address(11 + index))),

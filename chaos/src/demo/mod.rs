@@ -5,6 +5,7 @@
 
 pub mod live;
 pub mod recording;
+pub mod shards;
 
 use std::path::Path;
 use std::time::Duration;

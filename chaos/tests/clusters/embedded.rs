@@ -6,10 +6,9 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use matriarch_chaos::cluster::embedded::{leading_member, store_members};
-use matriarch_chaos::cluster::spec::{STORE_PASSWORD, store_address};
-use matriarch_chaos::cluster::user::RunAs;
+use matriarch_chaos::cluster::spec::store_address;
 use matriarch_chaos::workload::verified::{CommitSafety, nothing_is_lost, under_writes};
-use matriarch_chaos::{Cluster, ClusterNode, HaProgram, SharedCluster, Spec, until};
+use matriarch_chaos::{Cluster, ClusterNode, SharedCluster, Spec, until};
 use matriarch_dcs::Moment;
 use serde_json::{Value, json};
 
@@ -203,23 +202,8 @@ async fn a_node_without_a_store_is_no_cluster_unless_it_is_single_on_purpose() {
 /// Two nodes and a witness survive the loss of one node. The witness needs little memory.
 #[tokio::test]
 async fn two_nodes_and_a_witness_survive_the_leader() {
-    let mut cluster = Cluster::in_slot(Spec::embedded(2)).await.unwrap();
-    let addresses = [0, 1, 2].map(|index| store_address(index, cluster.net()));
-    for node in &cluster.nodes {
-        node.edit(&json!({"raft": {"partner_addrs": addresses}})).unwrap();
-    }
-    let dir = cluster.dir().join("witness");
-    let user = RunAs::choose().unwrap();
-    let tree = json!({
-        "name": "witness",
-        "restapi": {"listen": "127.0.0.1:0"},
-        "postgresql": {"listen": "127.0.0.1:0"},
-        "raft": {"data_dir": dir.join("raft"), "self_addr": addresses[2], "partner_addrs": addresses, "password": STORE_PASSWORD},
-    });
-    let witness =
-        ClusterNode::prepare(&tree, HaProgram::Matriarch, cluster.binary("matriarch"), dir, &user).unwrap();
-    witness.start_with(&["witness".to_owned(), witness.file().display().to_string()], &[]).unwrap();
-    cluster.nodes.iter_mut().try_for_each(|node| node.start()).unwrap();
+    let cluster = Cluster::healthy(Spec { witness: true, ..Spec::embedded(2) }).await.unwrap();
+    let witness = cluster.witness.as_ref().unwrap();
     let leader = cluster.wait_healthy(TIMEOUT).await.unwrap();
     assert_eq!(store_members(&cluster).await.unwrap().len(), 3);
 

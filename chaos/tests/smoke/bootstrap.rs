@@ -26,6 +26,7 @@ static CLUSTER: SharedCluster = SharedCluster::new(|| {
 
 fn generated() -> Value {
     let node = matriarch_config::NewNode {
+        site: None,
         changes: None,
         is_witness: false,
         scope: "demo".to_owned(),

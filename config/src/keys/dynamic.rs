@@ -4,7 +4,7 @@
 use super::{ConfigKey, KeyScope};
 use crate::value_type::{COUNT, ValueType};
 
-const fn dynamic(
+pub(super) const fn dynamic(
     path: &'static str,
     kind: ValueType,
     default: &'static str,

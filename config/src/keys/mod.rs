@@ -3,6 +3,7 @@
 
 mod dynamic;
 mod node_file;
+mod sites;
 
 use crate::value_type::ValueType;
 
@@ -74,7 +75,7 @@ impl ConfigKey {
 
 /// All keys, in the order of the reference page.
 pub(crate) fn all() -> impl Iterator<Item = &'static ConfigKey> {
-    node_file::KEYS.iter().chain(dynamic::KEYS)
+    node_file::KEYS.iter().chain(dynamic::KEYS).chain(sites::KEYS)
 }
 
 /// Finds the key at a path. Exact names take precedence over `*`.

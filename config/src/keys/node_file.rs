@@ -22,6 +22,12 @@ const LEVELS: &[&str] = &["DEBUG", "INFO", "WARN", "WARNING", "ERROR", "FATAL", 
 pub(super) const KEYS: &[ConfigKey] = &[
     key("name", ValueType::Text, "", "The name of this node, unique in its cluster."),
     key("scope", ValueType::Text, "", "The name of the cluster."),
+    key(
+        "site",
+        ValueType::Text,
+        "",
+        "The data center of this node. Members of one site can be lost together.",
+    ),
     key("namespace", ValueType::Text, "service", "The path above the cluster's keys in the store."),
     key("thread_pool_size", ValueType::Integer(5, i64::MAX), "5", "Threads for requests to other members.")
         .never(NO_THREADS),

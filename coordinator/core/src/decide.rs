@@ -17,7 +17,7 @@ use crate::step::Step;
 use crate::sync::detach;
 use crate::task::Task;
 use crate::{
-    election, failsafe, hung_standby, leader, obsolete_data, operation, replica, store_rollback,
+    election, failsafe, hung_standby, leader, obsolete_data, operation, partner, replica, store_rollback,
     update_memory, without_store,
 };
 
@@ -28,8 +28,12 @@ pub fn decide(observation: &Observation, memory: Memory) -> Decision {
     let memory = update_memory::update(memory, observation);
     let observation = &*store_rollback::with_rollback_state(observation, &memory);
     let before = observation.takeover.is_some().then(|| memory.clone());
+    let decision = match observation.settings.partner_cluster {
+        Some(_) => partner::check(observation, memory.clone(), choose_rule(observation, memory)),
+        None => choose_rule(observation, memory),
+    };
     // A promise to a leader in failsafe mode overrides every decision.
-    let decision = failsafe::keep_promise(observation, choose_rule(observation, memory));
+    let decision = failsafe::keep_promise(observation, decision);
     let mut decision = takeover::protect_running_server(observation, before, decision);
     decision.steps.extend(store_rollback::clear_old_request(observation));
     let mut decision = operation::decide(observation, decision);
@@ -46,7 +50,7 @@ type SpecialCase = fn(&Observation, &Memory) -> Option<Decision>;
 
 /// The special cases. They are checked in this order, and the first that applies decides. If none
 /// does, the leader key decides.
-const SPECIAL_CASES: [SpecialCase; 12] = [
+const SPECIAL_CASES: [SpecialCase; 13] = [
     // A running server that was not started by this cluster serves until it can be taken over.
     takeover::decide,
     // The killed processes of a crashed leader are still ending.
@@ -70,6 +74,8 @@ const SPECIAL_CASES: [SpecialCase; 12] = [
     detach::handle_request,
     // An operator has changed the list of standbys, and this primary could be replaced.
     silent_leader::stop_if_commits_do_not_wait,
+    // The partner cluster has taken over without the last WAL of this one.
+    partner::rewind,
 ];
 
 /// Returns the decision of the first rule that applies. If it restarts the primary in place, the comparison of the

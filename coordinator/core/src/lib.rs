@@ -22,6 +22,7 @@ mod obsolete_data;
 mod obstacle;
 pub mod operation;
 mod operator;
+mod partner;
 mod peers;
 mod postgres;
 mod reason;
@@ -29,6 +30,7 @@ mod recorded_decision;
 mod replica;
 mod reply;
 mod request;
+mod site;
 pub mod slots;
 mod step;
 mod step_down;
@@ -54,17 +56,18 @@ pub use leader::last_wal::LAST_WAL_TIMEOUT;
 pub use leader::stall::disk_timeout;
 pub use memory::{
     ActiveNames, BootstrapMemory, ClosedServer, ElectionMemory, KnownStore, LeaderMemory, LeaseMemory,
-    LeavingStandby, Memory, OperationMemory, PhaseMemory, PossibleLeaders, ReplacedSyncRecord, ReplicaMemory,
-    SlotMemory, StopIntent, StoreMemory, SwitchoverCheckpoints, SyncMemory, TaskState,
+    LeavingStandby, Memory, OperationMemory, PartnerMemory, PhaseMemory, PossibleLeaders, ReplacedSyncRecord,
+    ReplicaMemory, SlotMemory, StopIntent, StoreMemory, SwitchoverCheckpoints, SyncMemory, TaskState,
 };
 pub use observation::{
     AllowedRepairs, BootstrapPermission, DetachRequest, DiskState, FailsafeAnswer, FailsafeReply,
     FailsafeState, FailsafeVoters, FencerAnswer, HeldLease, Job, JobOutcome, JobsState, LeaderHistory,
     LeaderHost, LeaderKeyState, LeaderSilence, MemberPromise, Observation, OldRecords, OpenRequests,
-    OperatorRequest, OwnPromise, Peer, PeerReply, ReinitCheck, RequestedAction, RestoredStore, Storage,
-    StoreState, SyncWrites, TakeoverState, ThisNode, Timelines,
+    OperatorRequest, OwnPromise, PartnerAnswer, PartnerState, Peer, PeerReply, ReinitCheck, RequestedAction,
+    RestoredStore, Storage, StoreState, SyncWrites, TakeoverState, ThisNode, Timelines,
 };
 pub use obstacle::Obstacle;
+pub use partner::PARTNER;
 pub use postgres::{
     CommitProgress, ControlData, ControlState, DataDirState, Postgres, ProcessState, ReplicationSlot,
     RunningPostgres, Standby, Unfinished, Upstream, WalSender, WritesEnded,

@@ -76,6 +76,13 @@ pub enum Obstacle {
         /// How many bytes are left to replay here.
         bytes: u64,
     },
+    /// Another member is as good, and is in the site of the last leader or of a switchover.
+    OtherSite {
+        /// Who.
+        member: NodeName,
+        /// Its site.
+        site: String,
+    },
     /// Its settings, such as `max_connections`, are lower than the primary's. Postgres would end at
     /// a promotion.
     LowSettings,
@@ -157,6 +164,9 @@ impl fmt::Display for Obstacle {
                 f,
                 "{member} has as much WAL and can take writes sooner, while this node must replay {bytes} bytes first"
             ),
+            Self::OtherSite { member, site } => {
+                write!(f, "the leader should be in the site {site}, and {member} can lead there")
+            }
             Self::LowSettings => f.write_str(
                 "its settings, such as max_connections, are lower than the primary's, so Postgres would exit on promotion: restart it first (matriarchctl restart)",
             ),

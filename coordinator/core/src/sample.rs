@@ -68,6 +68,7 @@ pub fn standby(settings: ClusterConfig, view: ClusterView, slots: Vec<Replicatio
         now: NOW,
         me: ThisNode {
             name: name("n2"),
+            site: None,
             tags: Tags::default(),
             leader_obstacles: Vec::new(),
             bootstrap: BootstrapPermission::Never,
@@ -113,6 +114,7 @@ pub fn standby(settings: ClusterConfig, view: ClusterView, slots: Vec<Replicatio
         jobs: Default::default(),
         peers: Arc::default(),
         leader_host: crate::LeaderHost::default(),
+        partner: None,
         requests: Default::default(),
     }
 }

@@ -81,6 +81,10 @@ pub enum Step {
     Ask(BTreeSet<NodeName>),
     /// Ask these standbys to stop replicating from the old leader, and to report their status then.
     AskToDetach(BTreeSet<NodeName>),
+    /// Ask the servers of the partner cluster for their role.
+    AskPartner,
+    /// Make this cluster a standby cluster of its partner.
+    FollowPartner,
     /// Read the timeline history of this member's server.
     ReadLeaderHistory(NodeName),
     /// Set the upstream of the standby; `None` stops streaming. Reloads instead of a restart if the
@@ -151,6 +155,8 @@ impl fmt::Display for Step {
             Self::WriteInitialize(id) => write!(f, "write initialize {id}"),
             Self::GiveUpInitialize => f.write_str("give up initialize"),
             Self::RestoreConfig => f.write_str("write config"),
+            Self::AskPartner => f.write_str("ask the partner cluster"),
+            Self::FollowPartner => f.write_str("set standby_cluster"),
             Self::Acquire(_) => f.write_str("acquire lease"),
             Self::Fence(leader) => write!(f, "ask the fencer of {leader} to kill Postgres"),
             Self::RemoveLeader { leader, .. } => write!(f, "delete the leader key of {}", leader.name),

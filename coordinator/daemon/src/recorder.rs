@@ -400,8 +400,10 @@ mod tests {
         let document = json!({"postgresql": {"parameters": {"primary_conninfo": "password=hunter2"}}});
         let (settings, _) = matriarch_config::ClusterConfig::from_document(&document);
         Observation {
+            partner: None,
             now: Moment(7),
             me: ThisNode {
+                site: None,
                 name: matriarch_config::NodeName::new("n1").unwrap(),
                 tags: matriarch_config::Tags::default(),
                 leader_obstacles: Vec::new(),

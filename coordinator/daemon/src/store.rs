@@ -157,6 +157,14 @@ impl StoreConnection {
         }
     }
 
+    /// The members of the embedded store, as far as the one in this process knows them.
+    pub fn known_members(&self) -> Vec<matriarch_dcs::StoreMember> {
+        match self {
+            Self::Member(member) => member.known_members(),
+            Self::Network(_) | Self::Nowhere(_) => Vec::new(),
+        }
+    }
+
     /// Gives the leadership of the embedded store to another member, because this process will end.
     pub fn transfer_leadership(&self) {
         if let Self::Member(member) = self {

@@ -5,6 +5,7 @@ pub(crate) mod acquire;
 pub(crate) mod backup;
 mod connect;
 pub(crate) mod lock;
+mod namespace;
 pub(crate) mod protection;
 pub(crate) mod space_check;
 pub(crate) mod upgrade;

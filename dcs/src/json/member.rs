@@ -22,6 +22,8 @@ struct MemberJson<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     version: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    site: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     matriarch: Option<&'a str>,
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
     matriarch_operations: &'a [Cow<'static, str>],
@@ -94,6 +96,7 @@ pub(crate) fn member_text(member: &Member) -> String {
         state: &member.state,
         role: &member.role,
         version: member.version.as_deref(),
+        site: member.site.as_deref(),
         matriarch: member.matriarch.as_deref(),
         matriarch_operations: &member.operations,
         matriarch_custom_bootstrap: member.custom_bootstrap.then_some(true),
@@ -143,6 +146,7 @@ pub(super) fn member(value: &str, lease: i64) -> Member {
             .and_then(text)
             .or_else(|| from_parts(field(&record, "conn_kwargs")?)),
         api_url: field(&record, "api_url").and_then(text),
+        site: field(&record, "site").and_then(text),
         proxy_url: field(&record, "proxy_url").and_then(text),
         state: field(&record, "state").and_then(text).unwrap_or_default(),
         role: if role == "master" { "primary".to_owned() } else { role },

@@ -154,6 +154,7 @@ fn status(value: &str) -> StatusRecord {
         optime: field(&record, "optime").and_then(whole).map(Lsn),
         confirmed: field(&record, "matriarch_confirmed").and_then(whole).map(Lsn),
         flushed: field(&record, "matriarch_flushed").and_then(|wal| serde_json::from_value(wal.clone()).ok()),
+        current_site: field(&record, "current_site").and_then(text),
         slots,
         retain_slots: names("retain_slots"),
         failover_slots: names("matriarch_failover_slots"),
@@ -182,6 +183,7 @@ fn failover(value: &str) -> Option<Failover> {
         Ok(record) => Failover {
             leader: field(&record, "leader").and_then(text),
             candidate: field(&record, "member").and_then(text),
+            site: field(&record, "site").and_then(text),
             scheduled_at: field(&record, "scheduled_at").and_then(text),
             reason: field(&record, "matriarch_reason").and_then(text),
         },
@@ -267,6 +269,17 @@ mod tests {
         assert_eq!(failover_text(Some(&one(&RecordKey::Failover, text).failover.unwrap().value)), text);
     }
 
+    /// The formats of Patroni's pull requests 3683 and 3688.
+    #[test]
+    fn sites_are_read_and_written() {
+        let text = r#"{"optime":5,"current_site":"east"}"#;
+        assert_eq!(status_text(&one(&RecordKey::Status, text).status), text);
+        let text = r#"{"leader":"n1","site":"west"}"#;
+        assert_eq!(failover_text(Some(&one(&RecordKey::Failover, text).failover.unwrap().value)), text);
+        let text = r#"{"state":"running","role":"replica","version":"4.2.0","site":"east"}"#;
+        assert_eq!(crate::json::member_text(&member(text, 0)), text);
+    }
+
     /// A leader that runs Patroni writes only `failsafe`. Its rule then applies.
     #[test]
     fn voters_count_only_with_the_record_of_the_same_write() {
@@ -350,6 +363,7 @@ mod tests {
                 optime: optime.map(Lsn),
                 confirmed: optime.map(|at| Lsn(at / 2)),
                 flushed: optime.map(|at| crate::FlushedWal { member: "n1".into(), timeline: Timeline(3), lsn: Lsn(at) }),
+                current_site: slots.keys().next().cloned(),
                 retain_slots: slots.keys().cloned().collect(),
                 failover_slots: slots.keys().take(1).cloned().collect(),
                 lost_slots: slots.keys().skip(1).cloned().collect(),

@@ -24,6 +24,8 @@ pub(crate) fn status_text(status: &StatusRecord) -> String {
         slots: &'a BTreeMap<String, Lsn>,
         #[serde(skip_serializing_if = "Vec::is_empty")]
         retain_slots: Vec<&'a str>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        current_site: Option<&'a str>,
         // Our own fields: Patroni ignores them and writes the record without them.
         #[serde(skip_serializing_if = "Option::is_none")]
         matriarch_confirmed: Option<Lsn>,
@@ -38,6 +40,7 @@ pub(crate) fn status_text(status: &StatusRecord) -> String {
         optime: status.optime,
         slots: &status.slots,
         retain_slots: status.retain_slots.iter().map(String::as_str).collect(),
+        current_site: status.current_site.as_deref(),
         matriarch_confirmed: status.confirmed,
         matriarch_flushed: status.flushed.as_ref(),
         matriarch_failover_slots: &status.failover_slots,
@@ -69,6 +72,8 @@ pub(crate) fn failover_text(failover: Option<&Failover>) -> String {
         #[serde(skip_serializing_if = "Option::is_none")]
         member: Option<&'a str>,
         #[serde(skip_serializing_if = "Option::is_none")]
+        site: Option<&'a str>,
+        #[serde(skip_serializing_if = "Option::is_none")]
         scheduled_at: Option<&'a str>,
         // Our own field: Patroni ignores it.
         #[serde(skip_serializing_if = "Option::is_none")]
@@ -77,6 +82,7 @@ pub(crate) fn failover_text(failover: Option<&Failover>) -> String {
     compact(&FailoverJson {
         leader: failover.and_then(|request| request.leader.as_deref()),
         member: failover.and_then(|request| request.candidate.as_deref()),
+        site: failover.and_then(|request| request.site.as_deref()),
         scheduled_at: failover.and_then(|request| request.scheduled_at.as_deref()),
         matriarch_reason: failover.and_then(|request| request.reason.as_deref()),
     })

@@ -23,6 +23,7 @@ impl RaftMembers {
         let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
         let addresses: Vec<Address> = (0..count).map(|_| address()).collect();
         let config = |own: usize| RaftConfig {
+            site: None,
             self_addr: Some(addresses[own].clone()),
             bind_addr: None,
             partner_addrs: addresses.iter().filter(|other| **other != addresses[own]).cloned().collect(),

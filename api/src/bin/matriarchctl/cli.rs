@@ -140,11 +140,31 @@ pub struct RestoreArgs {
     pub force: ForceArg,
 }
 
+/// All clusters in place of one.
+#[derive(Debug, Args, Default)]
+pub struct FleetArgs {
+    /// Show one line for each cluster of the store's namespace, the worst first
+    #[arg(long)]
+    pub all: bool,
+    /// With --all: ask these members in place of the store, such as http://db1:8008,http://shop1:8008
+    #[arg(long, value_name = "URL", value_delimiter = ',', requires = "all")]
+    pub addresses: Vec<String>,
+}
+
 /// `list`.
 #[derive(Debug, Args)]
 pub struct ListArgs {
     /// The clusters [default: scope of the configuration file]
+    #[arg(conflicts_with = "all")]
     pub clusters: Vec<String>,
+    #[command(flatten)]
+    pub fleet: FleetArgs,
+    /// With --all: serve the table as a web page at this address, such as 127.0.0.1:8080
+    #[arg(long, value_name = "ADDRESS", requires = "all")]
+    pub listen: Option<std::net::SocketAddr>,
+    /// Only the members of this site
+    #[arg(long, conflicts_with = "all")]
+    pub site: Option<String>,
     /// Always show pending and scheduled restarts and tags
     #[arg(short, long)]
     pub extended: bool,
@@ -212,8 +232,14 @@ pub struct ConnectionStringArgs {
 /// `haproxy`.
 #[derive(Debug, Args)]
 pub struct HaproxyArgs {
-    #[command(flatten)]
-    pub cluster: ClusterArg,
+    /// The clusters, by name or by the REST URL of a member [default: scope of the configuration file]
+    pub clusters: Vec<String>,
+    /// The ports of each further cluster are higher by this number
+    #[arg(long, default_value_t = 10, value_name = "NUMBER")]
+    pub port_step: u16,
+    /// Send reads to other sites only if no server of this site passes the check
+    #[arg(long)]
+    pub site: Option<String>,
     /// Address on which HAProxy listens
     #[arg(long, default_value = "*", value_name = "ADDRESS")]
     pub listen: String,
@@ -301,6 +327,14 @@ pub struct SwitchoverArgs {
     /// The new leader [default: the best replica]
     #[arg(long, value_name = "MEMBER")]
     pub candidate: Option<String>,
+    /// The site of the new leader [default: that of the current one, if possible]
+    #[arg(long, conflicts_with = "candidate")]
+    pub site: Option<String>,
+    /// Change places with the standby cluster. Name it by the REST URL of a member, a configuration file, or its
+    /// name in this store [default: partner_cluster, or the cluster that streams from this one]
+    #[arg(long, value_name = "CLUSTER", num_args = 0..=1, default_missing_value = "")]
+    #[arg(conflicts_with_all = ["leader", "candidate", "site", "scheduled"])]
+    pub to_cluster: Option<String>,
     /// The time, in ISO 8601 with a time zone, or "now"
     #[arg(long, value_name = "TIME")]
     pub scheduled: Option<String>,

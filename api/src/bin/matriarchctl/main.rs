@@ -59,18 +59,25 @@ fn run(arguments: &CtlArgs) -> anyhow::Result<()> {
     if matches!(arguments.command, CtlCommand::HashPassword) {
         return hash_password();
     }
+    match &arguments.command {
+        CtlCommand::List(args) if args.fleet.all => return block_on(commands::fleet::list(arguments, args)),
+        CtlCommand::Top { fleet, batch, .. } if fleet.all => {
+            return block_on(commands::top::all(arguments, fleet, *batch));
+        }
+        _ => {}
+    }
     let settings = CtlSettings::read(arguments)?;
-    let done = run_with(&settings, &arguments.command);
+    let done = block_on(run_command(&settings, &arguments.command));
     if done.as_ref().is_err_and(|error| !is_broken_pipe(error)) {
         settings.warnings.iter().for_each(output::prompt::note);
     }
     done
 }
 
-fn run_with(settings: &CtlSettings, command: &CtlCommand) -> anyhow::Result<()> {
+fn block_on(command: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .context("the system is out of resources")?;
-    runtime.block_on(run_command(settings, command))
+    runtime.block_on(command)
 }

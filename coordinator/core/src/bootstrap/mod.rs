@@ -214,7 +214,7 @@ fn clone_source(
         view.upgrade.as_ref().is_some_and(|it| it.old_standby().is_some()) || view.open_upgrade().is_some();
     match asked || is_upgraded || is_in_sync_record(seen, view) {
         true => (leader.clone(), true),
-        false => (preferred_source(seen, view, leader), false),
+        false => (preferred_source(seen, memory, view, leader), false),
     }
 }
 
@@ -229,13 +229,20 @@ fn can_be_cloned(view: &ClusterView, name: &NodeName) -> bool {
     view.members.get(name).is_some_and(|member| member.state == "running" && member.conn_url.is_some())
 }
 
-/// Returns a running member with the tag `clonefrom`, or the leader.
-fn preferred_source(seen: &Observation, view: &ClusterView, leader: &NodeName) -> NodeName {
-    view.members
-        .iter()
-        .filter(|(name, member)| {
-            *name != leader && **name != seen.me.name && is_true(member.tags.get("clonefrom"))
-        })
-        .find(|(name, _)| can_be_cloned(view, name))
-        .map_or_else(|| leader.clone(), |(name, _)| name.clone())
+/// Returns a running member with the tag `clonefrom`, or the leader. A member in the site of this node comes first, even
+/// without the tag if it streams. After a failed copy, the site no longer counts.
+fn preferred_source(seen: &Observation, memory: &Memory, view: &ClusterView, leader: &NodeName) -> NodeName {
+    let has_failed =
+        memory.last_failure(|task| matches!(task, Task::Clone { .. } | Task::Reclone { .. })).is_some();
+    let timeline = view.members.get(leader).and_then(|member| member.wal.timeline);
+    let rank = |(name, member): (&NodeName, &Member)| {
+        let is_near = !has_failed && seen.me.site.is_some() && member.site == seen.me.site;
+        let is_tagged = name != leader && is_true(member.tags.get("clonefrom"));
+        let streams =
+            member.wal.replication_state.as_deref() == Some("streaming") && member.wal.timeline == timeline;
+        let is_usable = is_tagged || name == leader || (is_near && streams);
+        (is_usable && *name != seen.me.name && can_be_cloned(view, name))
+            .then(|| (!is_near, !is_tagged, name != leader, name.clone()))
+    };
+    view.members.iter().filter_map(rank).min().map_or_else(|| leader.clone(), |(.., name)| name)
 }

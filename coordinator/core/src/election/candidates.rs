@@ -15,7 +15,7 @@ use crate::peers::{MAX_SHOWN_ANSWER_AGE, answered_recently};
 use crate::postgres::DataDirState;
 use crate::sync::{candidate, primary};
 use crate::tags::{forbids_leading, priority};
-use crate::{failsafe, slots};
+use crate::{failsafe, site, slots};
 
 /// Returns an obstacle if the local standby lags too much to become leader.
 #[must_use]
@@ -167,15 +167,50 @@ pub fn replay_time(position: Lsn, replayed: Option<Lsn>) -> u64 {
     replayed.map_or(0, |replayed| position.ahead_of(replayed) / REPLAY_BYTES_PER_SECOND)
 }
 
+/// What keeps a standby from taking writes at once: a full disk, a delay, and the seconds of its replay. Less is better.
+type Readiness = (bool, bool, u64);
+
+fn own_readiness(seen: &Observation) -> Readiness {
+    let (is_delayed, time) = seen.standby().map_or((false, 0), |(running, standby)| {
+        (standby.paused || standby.delayed, replay_time(running.position, Some(standby.replayed)))
+    });
+    (seen.storage.disk.full, is_delayed, time)
+}
+
+fn readiness(answer: &PeerAnswer) -> Readiness {
+    let time = replay_time(answer.position.unwrap_or_default(), answer.replayed);
+    (answer.limits.disk_full, answer.replay.delayed, time)
+}
+
+/// Returns a member in the wanted site that can lead as well as this standby. The last primary does not count, because
+/// it has just failed or handed over.
+pub fn candidate_in_wanted_site(seen: &Observation, view: &ClusterView) -> Option<Obstacle> {
+    let ((own, _), wanted) = (seen.standby()?, site::wanted(seen, view)?);
+    let is_as_good = |name: &&NodeName| {
+        // It does not compare its WAL with a standby that the sync record does not name.
+        let has_wal = |answer: &PeerAnswer| {
+            answer.position >= Some(own.position) || !candidate::must_compare_with(seen, view, &seen.me.name)
+        };
+        site::is_wanted(seen, view, name)
+            && candidate::published_by(view, name).is_none()
+            && obstacle_of_peer(seen, view, name, false).is_none()
+            && candidate::answer(seen, name).is_some_and(|answer| {
+                answer.timeline == Some(own.timeline)
+                    && has_wal(answer)
+                    && readiness(answer) <= own_readiness(seen)
+            })
+    };
+    let member = view.members.keys().find(is_as_good)?.clone();
+    Some(Obstacle::OtherSite { member, site: String::from(wanted) })
+}
+
 /// Returns the member that should lead instead of this node, and why.
 pub fn better_candidate(seen: &Observation, view: &ClusterView) -> Option<Obstacle> {
     let running = seen.postgres.running.as_ref();
     let own = running.map(|running| running.position).unwrap_or_default();
     let timeline = running.map(|running| running.timeline).unwrap_or_default();
     let replayed = running.and_then(|running| running.standby.as_ref()).map(|standby| standby.replayed);
-    let is_delayed = seen.standby().is_some_and(|(_, standby)| standby.paused || standby.delayed);
-    let is_full = seen.storage.disk.full;
-    let own_time = (is_full, is_delayed, replay_time(own, replayed));
+    let (own_time, is_here) = (own_readiness(seen), site::is_wanted(seen, view, &seen.me.name));
     for (name, member) in view.members.iter().filter(|(name, _)| **name != seen.me.name) {
         let Some(PeerReply::Answered(_, answer)) = seen.peers.get(name).map(|peer| &peer.answer) else {
             continue;
@@ -207,16 +242,18 @@ pub fn better_candidate(seen: &Observation, view: &ClusterView) -> Option<Obstac
         if theirs > own {
             return Some(Obstacle::Behind { member: name.clone(), bytes: theirs.ahead_of(own) });
         }
-        let time = (answer.limits.disk_full, answer.replay.delayed, replay_time(theirs, answer.replayed));
+        let time = readiness(answer);
         if theirs == own && time < own_time {
-            if is_full {
+            if seen.storage.disk.full {
                 return Some(Obstacle::DiskFull);
             }
             let bytes = own.ahead_of(replayed.unwrap_or(own));
             return Some(Obstacle::SlowerReplay { member: name.clone(), bytes });
         }
         let (rank, mine) = (priority(&answer.tags), seen.me.tags.priority());
-        if theirs == own && time == own_time && rank > mine {
+        // The site counts more than the priority (as in Patroni).
+        let is_elsewhere = is_here && !site::is_wanted(seen, view, name);
+        if theirs == own && time == own_time && rank > mine && !is_elsewhere {
             return Some(Obstacle::LowerPriority { member: name.clone(), theirs: rank, own: mine });
         }
     }
@@ -260,7 +297,7 @@ pub fn members_with_wal(seen: &Observation, timeline: Timeline, end: Lsn) -> Vec
 }
 
 /// Returns the members on this timeline that could lead if they had all WAL up to `end`, with their answers.
-/// Members that can take writes soonest come first, then those with the highest priority.
+/// Members that can take writes soonest come first, then those in the wanted site, then those with the highest priority.
 pub fn successors<'a>(
     seen: &'a Observation,
     view: &ClusterView,
@@ -283,6 +320,7 @@ pub fn successors<'a>(
             answer.replay.delayed,
             lacks_slots,
             replay_time(end, answer.replayed),
+            !site::is_wanted(seen, view, name),
             -priority(&answer.tags),
             missing,
         )

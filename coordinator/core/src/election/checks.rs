@@ -70,7 +70,7 @@ pub const LEASE_CHECKS: &[LeaseCheck] = &[
     },
     LeaseCheck {
         run: rules::is_in_sync_record,
-        rule: "In synchronous mode, the `sync` record or a manual failover names this node.",
+        rule: "In synchronous mode, the `sync` record or a manual failover names this node. With `synchronous_cross_site`, any standby of a site may ask for votes.",
         skip: &[(&[NewCluster], "There are no records yet.")],
     },
     LeaseCheck {
@@ -163,7 +163,7 @@ pub const LEASE_CHECKS: &[LeaseCheck] = &[
     },
     LeaseCheck {
         run: rules::silence_is_confirmed,
-        rule: "To replace a silent leader, a majority of the members hears nothing from it, and no member hears it.",
+        rule: "To replace a silent leader, at least half of the members hear nothing from it, and no member hears it.",
         skip: &[],
     },
     LeaseCheck {
@@ -210,8 +210,13 @@ pub const LEASE_CHECKS: &[LeaseCheck] = &[
     },
     LeaseCheck {
         run: rules::has_quorum,
-        rule: "In quorum mode, enough synchronous standbys have no more WAL than a running server, unless a manual failover names it.",
+        rule: "In quorum mode, or if the `sync` record does not name it, enough synchronous standbys have no more WAL than a running server, unless a manual failover names it.",
         skip: &[],
+    },
+    LeaseCheck {
+        run: rules::wanted_site_has_had_time,
+        rule: "A standby that is as good as this one, and is in the site of the last leader or of a switchover, has had 3 s to take the lease.",
+        skip: &[(&[SwitchoverTarget, NamedStandby], "The operator has chosen this node.")],
     },
     LeaseCheck {
         run: rules::has_not_just_released,

@@ -22,10 +22,12 @@ use crate::postgres::DataDirState;
 use crate::reason::Reason;
 use crate::sync::candidate;
 use crate::task::Task;
-use crate::{bootstrap, failsafe, peers, store_rollback, timeline};
+use crate::{bootstrap, failsafe, peers, site, store_rollback, timeline};
 
 /// How long a member that released the lease leaves it to the others, as in Patroni.
 const WAIT_AFTER_RELEASE: Duration = Duration::from_secs(2);
+/// How long a standby leaves the lease to a member in the wanted site.
+const WAIT_FOR_SITE: Duration = Duration::from_secs(3);
 
 /// This node while it wants the lease: the input of every check.
 pub struct Candidate<'a> {
@@ -73,6 +75,12 @@ impl Candidate<'_> {
     fn unasked_members(&self) -> BTreeSet<NodeName> {
         let mut names = peers::without_recent_answer(self.seen, self.view, self.since());
         names.retain(|name| self.view.leader.as_ref().is_none_or(|leader| leader.name != *name));
+        if self.candidacy == Candidacy::ReplacesSilentLeader && self.view.status.current_site.is_some() {
+            // The members of its site were asked when its silence began.
+            let began = self.since() - self.seen.settings.failover.failure_timeout;
+            let silent = peers::silent(self.seen);
+            names.retain(|name| !silent.contains(name) || !peers::has_recent_answer(self.seen, name, began));
+        }
         names
     }
 
@@ -319,6 +327,14 @@ pub fn paused_primary_has_stopped(&Candidate { seen, memory, .. }: &Candidate) -
 
 pub fn has_quorum(&Candidate { seen, view, .. }: &Candidate) -> Verdict {
     refuse(candidate::quorum_obstacle(seen, view))
+}
+
+pub fn wanted_site_has_had_time(candidate: &Candidate) -> Verdict {
+    let Candidate { seen, view, candidacy, .. } = *candidate;
+    let waits = candidacy.is_standby()
+        && seen.now < candidate.since() + WAIT_FOR_SITE
+        && !site::is_wanted(seen, view, &seen.me.name);
+    refuse(waits.then(|| candidates::candidate_in_wanted_site(seen, view)).flatten())
 }
 
 pub fn has_not_just_released(candidate: &Candidate) -> Verdict {

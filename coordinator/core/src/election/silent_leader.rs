@@ -19,7 +19,7 @@ use crate::observation::{FailsafeVoters, Observation, Peer, PeerReply};
 use crate::peers::MAX_ANSWER_AGE;
 use crate::reason::Reason;
 use crate::sync::{candidate, primary};
-use crate::{failsafe, step_down};
+use crate::{failsafe, peers, site, step_down};
 
 /// The smallest cluster in which a standby can ask another one about the leader.
 const MIN_MEMBERS: usize = 3;
@@ -77,8 +77,8 @@ fn cluster_allows_replacement(seen: &Observation, view: &ClusterView, name: &Nod
         && view.sync.as_ref().is_some_and(|sync| candidate::is_leader_in_record(&sync.value, name.as_str()))
 }
 
-/// True if a majority of the members hears nothing from the leader of this epoch, and no member that
-/// answers hears it.
+/// True if at least half of the members hear nothing from the leader of this epoch, and no member that
+/// answers hears it. The leader then has no majority, and one of two equal sites is enough.
 pub fn is_silence_confirmed(seen: &Observation, view: &ClusterView, name: &NodeName, epoch: Epoch) -> bool {
     let mut silent = 1;
     for other in view.members.keys().filter(|other| **other != seen.me.name && *other != name) {
@@ -88,14 +88,22 @@ pub fn is_silence_confirmed(seen: &Observation, view: &ClusterView, name: &NodeN
             _ => return false,
         }
     }
-    silent * 2 > view.members.len()
+    silent * 2 >= view.members.len()
 }
 
 /// Sets the wake time of the decision: the end of the leader's timeout, or after that the time to ask
-/// the members again.
-pub fn wake_to_ask_again(seen: &Observation, name: &NodeName, decision: Decision) -> Decision {
+/// the members again. The members in the leader's site are asked at once: they may be lost with it, and their timeout
+/// should not begin after that of the leader.
+pub fn wake_to_ask_again(seen: &Observation, name: &NodeName, mut decision: Decision) -> Decision {
     match timeout_end(seen, name) {
-        Some(due) if seen.now < due => decision.wake_by(due),
+        Some(due) if seen.now < due => {
+            let (view, since) = (seen.view(), due - seen.settings.failover.failure_timeout);
+            let lost = site::of(seen, &view, name.as_str());
+            let mut names = peers::without_recent_answer(seen, &view, since);
+            names.retain(|other| lost.is_some() && site::of(seen, &view, other.as_str()) == lost);
+            decision.steps.extend(peers::ask(seen, names));
+            decision.wake_by(due)
+        }
         Some(_) => decision.wake_by(seen.now + MAX_ANSWER_AGE),
         None => decision,
     }

@@ -12,6 +12,7 @@ use matriarch_dcs::{Moment, Revision};
 
 use crate::decision::Decision;
 use crate::election::candidates::members_with_wal;
+use crate::election::other_primary::immediate_request;
 use crate::leader::{last_wal, stall};
 use crate::memory::{Memory, StopIntent};
 use crate::observation::{Job, Observation};
@@ -19,9 +20,9 @@ use crate::peers::{ask, ask_again, no_member_to_ask, stopped_at, without_recent_
 use crate::postgres::{ControlData, ControlState, DataDirState, ProcessState, WritesEnded};
 use crate::reason::Reason;
 use crate::step::Step;
-use crate::step_down;
 use crate::sync::client_gate;
 use crate::task::{StopMode, Task};
+use crate::{site, step_down};
 
 /// How long a stopped leader waits for a candidate to confirm the last checkpoint.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(3);
@@ -102,11 +103,16 @@ pub fn next_step(
 }
 
 /// Returns a member that can lead and has this server's last checkpoint: the named candidate, or
-/// the preferred member.
+/// the preferred member of the requested site.
 fn successor(seen: &Observation, control: &ControlData, candidate: Option<&str>) -> Option<NodeName> {
     let end = control.required_position()?;
     let mut holders = members_with_wal(seen, control.timeline, end).into_iter();
-    holders.find(|holder| candidate.is_none_or(|name| holder.as_str() == name))
+    let view = seen.view();
+    let requested = immediate_request(seen, &view).and_then(|request| request.site.as_deref());
+    holders.find(|holder| match candidate {
+        Some(name) => holder.as_str() == name,
+        None => requested.is_none() || site::of(seen, &view, holder.as_str()) == requested,
+    })
 }
 
 /// Decides while a job stops a server that can write no more. Releases the lease without waiting for the last

@@ -166,9 +166,9 @@ fn is_view_older_than_lease(view: &ClusterView, seen: &Observation) -> bool {
 fn first_lossless_timeline(seen: &Observation, view: &ClusterView, record: &SyncState) -> Option<Timeline> {
     let me = seen.me.name.as_str();
     // Votes are not counted if the operator accepts data loss.
-    let voted = record.quorum == 0 || is_leader_in_record(record, me) || !loss_accepted(view, me);
+    let needs_no_votes = is_leader_in_record(record, me) || (is_in_record(record, me) && record.quorum == 0);
     let own = seen.postgres.running.as_ref().map(|running| running.timeline);
-    record.whole.or(own).filter(|_| is_in_record(record, me) && voted)
+    record.whole.or(own).filter(|_| needs_no_votes || !loss_accepted(view, me))
 }
 
 /// True if a member of the sync record was not asked recently, or has not answered yet.

@@ -212,15 +212,14 @@ fn begin_handover(
     Decision::act(seen, memory, because, [Step::Begin(Task::Stop(StopMode::Handover))])
 }
 
-/// Returns the named candidate, or all other members.
+/// Returns the named candidate, the other members of the named site, or all other members.
 fn candidates<'a>(
     seen: &'a Observation,
     view: &'a ClusterView,
     request: &'a Failover,
 ) -> impl Iterator<Item = &'a NodeName> {
-    let named = request.candidate.as_deref();
-    let others = view.members.keys().filter(|name| **name != seen.me.name);
-    others.filter(move |name| named.is_none_or(|named| named == name.as_str()))
+    let others = view.members.iter().filter(|(name, _)| **name != seen.me.name);
+    others.filter(|(name, member)| request.allows(name, member)).map(|(name, _)| name)
 }
 
 /// Returns why no candidate can take over, or `None` if one can.
@@ -234,9 +233,10 @@ fn why_impossible(seen: &Observation, request: &Failover) -> Option<String> {
         }
     }
     if obstacles.is_empty() {
-        return Some(match &request.candidate {
-            Some(candidate) => alloc::format!("there is no member {candidate}"),
-            None => String::from("there is no other member"),
+        return Some(match (&request.candidate, &request.site) {
+            (Some(candidate), _) => alloc::format!("there is no member {candidate}"),
+            (None, Some(site)) => alloc::format!("there is no other member in the site {site}"),
+            (None, None) => String::from("there is no other member"),
         });
     }
     Some(obstacles.join("; "))

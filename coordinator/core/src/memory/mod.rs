@@ -6,6 +6,7 @@ mod election;
 mod leader;
 mod lease;
 mod operation;
+mod partner;
 mod replica;
 mod slots;
 mod store;
@@ -26,6 +27,7 @@ pub use election::ElectionMemory;
 pub use leader::{LeaderMemory, SentWal, SwitchoverCheckpoints};
 pub use lease::LeaseMemory;
 pub use operation::{OperationMemory, PhaseMemory, TaskState};
+pub use partner::PartnerMemory;
 pub use replica::ReplicaMemory;
 pub use slots::SlotMemory;
 pub use store::{KnownStore, PossibleLeaders, StoreMemory};
@@ -57,6 +59,9 @@ pub struct Memory {
     /// The operation of the cluster.
     #[serde(default)]
     pub operation: OperationMemory,
+    /// The partner cluster.
+    #[serde(default)]
+    pub partner: PartnerMemory,
 }
 
 /// Why Postgres is stopped on purpose.

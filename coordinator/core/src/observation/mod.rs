@@ -2,6 +2,7 @@
 //! members. Old data carry the time at which they were true.
 
 mod failsafe;
+mod partner;
 mod silence;
 
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -18,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use crate::postgres::{DataDirState, Postgres, ProcessState, RunningPostgres, Standby};
 pub use crate::request::{OperatorRequest, ReinitCheck, RequestedAction};
 pub use failsafe::{FailsafeAnswer, FailsafeReply, FailsafeState, FailsafeVoters, MemberPromise, OwnPromise};
+pub use partner::{PartnerAnswer, PartnerState};
 pub use silence::{FencerAnswer, LeaderHost, LeaderSilence};
 
 /// All data that a decision can use, besides the [`Memory`](crate::Memory).
@@ -52,6 +54,9 @@ pub struct Observation {
     /// What this standby hears from the host of the leader.
     #[serde(default)]
     pub leader_host: LeaderHost,
+    /// The result of the last question to the partner cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub partner: Option<PartnerAnswer>,
     /// Requests to this node.
     pub requests: OpenRequests,
 }
@@ -118,6 +123,9 @@ pub struct OpenRequests {
 pub struct ThisNode {
     /// Its name.
     pub name: NodeName,
+    /// Its site.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub site: Option<String>,
     /// Its tags.
     pub tags: Tags,
     /// Safety settings that do not work on this node. While there are any, it must not become

@@ -229,6 +229,10 @@ pub enum Reason {
     FollowRemote,
     /// The cluster becomes a standby cluster.
     DemoteCluster,
+    /// The server takes no writes until the partner cluster has said that it is a standby cluster.
+    WaitForPartner(String),
+    /// The partner cluster has taken over on this timeline, so this cluster becomes its standby cluster.
+    PartnerLeads(Timeline),
     // handing over
     /// A switchover starts.
     HandOver {

@@ -5,7 +5,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use matriarch_api::peer::PeerAnswer;
-use matriarch_config::{NodeName, SynchronousMode};
+use matriarch_config::{ClusterConfig, CrossSite, NodeName, SynchronousMode};
 use matriarch_dcs::{ClusterView, Failover, FlushedWal, SyncState};
 
 use crate::memory::{Memory, ReplacedSyncRecord};
@@ -13,7 +13,7 @@ use crate::observation::{Observation, PeerReply};
 use crate::obstacle::Obstacle;
 use crate::postgres::{ControlData, DataDirState, ProcessState};
 use crate::step::Step;
-use crate::sync::{leave, primary};
+use crate::sync::{leave, primary, standbys};
 use crate::{peers, timeline};
 
 /// Returns the sync record if it restricts who may lead: a synchronous mode is on and a leader has
@@ -68,12 +68,27 @@ pub fn membership_obstacle(seen: &Observation, view: &ClusterView, name: &NodeNa
     }
     // A former leader is a standby in the record. It leads again only by a promotion, which needs votes.
     // With restored data, it lacks commits that the record counts on.
-    let is_listed =
-        match *name == seen.me.name && (leads_without_promotion(seen) || seen.replaces().is_some()) {
-            true => is_leader_in_record(record, name.as_str()),
-            false => is_in_record(record, name.as_str()),
-        };
+    let is_listed = match *name == seen.me.name
+        && (leads_without_promotion(seen) || seen.replaces().is_some())
+    {
+        true => is_leader_in_record(record, name.as_str()),
+        false => {
+            is_in_record(record, name.as_str())
+                || (seen.store.restored.is_none() && may_lead_by_votes(&seen.settings, view, name.as_str()))
+        }
+    };
     (!is_listed).then(|| Obstacle::NotSynchronous { leader: record.leader.clone().unwrap_or_default() })
+}
+
+/// True if this member may lead although the sync record does not name it, because `synchronous_cross_site` may be the
+/// only reason for that. It needs one vote more than a member of the record, in place of its own: one of these voters
+/// has every acknowledged commit.
+#[must_use]
+pub fn may_lead_by_votes(settings: &ClusterConfig, view: &ClusterView, name: &str) -> bool {
+    settings.synchronous.cross_site != CrossSite::Any
+        && view.sync.as_ref().is_some_and(|sync| !sync.value.standbys.is_empty())
+        && view.members.get(name).is_some_and(|it| it.site.is_some() && standbys::priority(&it.tags) > 0)
+        && view.patroni_members().next().is_none()
 }
 
 /// True if the local server is a primary, or would start as one. In a pause the operator may have promoted it.
@@ -127,7 +142,8 @@ pub fn votes_needed(seen: &Observation, view: &ClusterView) -> u32 {
     let me = seen.me.name.as_str();
     let exempt = |record: &&SyncState| is_leader_in_record(record, me) || loss_accepted(view, me);
     let running = seen.postgres.running.is_some();
-    sync_record(seen, view).filter(|record| running && !exempt(record)).map_or(0, |record| record.quorum)
+    let record = sync_record(seen, view).filter(|record| running && !exempt(record));
+    record.map_or(0, |record| record.quorum.saturating_add(u32::from(!is_in_record(record, me))))
 }
 
 /// Returns the members of the sync record that have no newer WAL than this node.
@@ -136,7 +152,10 @@ pub fn voters<'a>(seen: &'a Observation, view: &'a ClusterView) -> impl Iterator
     let votes = move |name: &&NodeName| {
         let (Some(own), Some(answer)) = (running, answer(seen, name)) else { return false };
         let (Some(position), Some(timeline)) = (answer.position, answer.timeline) else { return false };
-        let nothing_more = timeline < own.timeline || (timeline == own.timeline && position <= own.position);
+        // The later timeline of a node outside the record may have left that of the voter too early.
+        let is_listed = record.is_some_and(|record| is_in_record(record, seen.me.name.as_str()));
+        let nothing_more =
+            (is_listed && timeline < own.timeline) || (timeline == own.timeline && position <= own.position);
         nothing_more && leave::may_vote(&answer.tags) && !is_old_copy(seen, view, name)
     };
     let others = view.members.keys().filter(|name| **name != seen.me.name);

@@ -11,7 +11,6 @@ use matriarch_dcs::{ClusterView, Epoch, Lsn, Moment, Revision, SyncState, Timeli
 
 use crate::memory::{ActiveNames, Memory, Placeholder};
 use crate::observation::Observation;
-use crate::peers;
 use crate::postgres::{ProcessState, RunningPostgres, WalSender};
 use crate::reason::Reason;
 use crate::step::Step;
@@ -20,6 +19,7 @@ use crate::sync::resolver::{RequiredAcks, SyncChange, SyncSituation, SyncVoters}
 use crate::sync::standbys::EligibleStandby;
 use crate::sync::{replaced_leader, resolver, standby_names, standbys};
 use crate::tags::slot_name;
+use crate::{peers, site};
 
 /// Time until all Postgres processes use a new list (as in Patroni): each reads it between two
 /// tasks. The checkpointer can be busy for longer, so it must also be seen idle.
@@ -114,6 +114,7 @@ fn advance(
         return sync_steps;
     }
     standbys::track_confirmations(seen, &mut memory.sync, running);
+    sync_steps.steps.extend(standbys::ask_late_ones(seen, &memory.sync, view, running));
     let mut situation = situation(seen, memory, view, running, &in_force, record);
     // The last list may be in the configuration file but not loaded; the next start would load it.
     // Until the list is certain, no standby counts as confirmed.
@@ -127,7 +128,8 @@ fn advance(
     }
     let is_blocked = situation.strict && situation.wanted.is_empty();
     sync_steps.blocked = is_blocked.then_some(Reason::NoSynchronousStandby);
-    if awaits_standby(seen, memory, view, running, &situation) && !situation.strict {
+    if awaits_standby(seen, memory, view, running, &situation) && !is_blocked {
+        situation.wanted.clear();
         (situation.strict, sync_steps.blocked) = (true, Some(Reason::WaitForStandbys));
         sync_steps
             .steps
@@ -186,8 +188,8 @@ fn advance(
     sync_steps
 }
 
-/// True if commits go on waiting although no standby can confirm them, because one may connect in a moment.
-/// Notes since when they wait.
+/// True if commits go on waiting although no standby can confirm them, or none in a preferred site, because one may
+/// connect in a moment. Notes since when they wait.
 fn awaits_standby(
     seen: &Observation,
     memory: &mut Memory,
@@ -195,15 +197,19 @@ fn awaits_standby(
     running: &RunningPostgres,
     situation: &SyncSituation<String>,
 ) -> bool {
-    let is_blocked = match situation.wait {
+    let has_standby = situation.wanted.iter().any(|name| site::is_preferred_standby(seen, view, name));
+    let is_blocked = match &situation.wait {
         RequiredAcks::Forever => true,
-        RequiredAcks::For { .. } => situation.wanted.is_empty(),
+        RequiredAcks::For { names, .. } => !has_standby && names.is_disjoint(&situation.wanted),
         RequiredAcks::NoStandby | RequiredAcks::Foreign => false,
     };
     let since = memory.sync.no_standby_since.or(Some(seen.now)).filter(|_| is_blocked);
     memory.sync.no_standby_since = since;
-    situation.wanted.is_empty()
-        && since.is_some_and(|since| standbys::is_one_expected(seen, &memory.sync, view, running, since))
+    let has_other = !situation.wanted.is_empty();
+    !has_standby
+        && since.is_some_and(|since| {
+            standbys::is_one_expected(seen, &memory.sync, view, running, since, has_other)
+        })
 }
 
 /// Returns the standbys of the list if this leader may have been replaced. A new leader that still has its
@@ -349,8 +355,11 @@ fn situation(
     };
     let count = seen.settings.synchronous.node_count.max(1);
     // In quorum mode, a member that can never lead may have WAL that no candidate has. Use it only
-    // if too few others exist.
-    let chosen = |(place, able): &(usize, EligibleStandby)| *place < count || (any && !able.never_leads());
+    // if too few others exist. The same holds for a site that is not the first choice.
+    let first = able.first().map(|able| able.choice);
+    let chosen = |(place, able): &(usize, EligibleStandby)| {
+        *place < count || (any && !able.never_leads() && Some(able.choice) == first)
+    };
     let wanted = able.into_iter().enumerate().filter(chosen).map(|(_, able)| able.name).collect();
     SyncSituation {
         voters: voters(view, &record.value),

@@ -64,8 +64,9 @@ pub fn check(
     }
     let is_open = |name: &&NodeName| report(name) == LaterLeader::NotAsked;
     let open: BTreeSet<NodeName> = members.iter().filter(is_open).cloned().collect();
-    // A majority must find a leader silent. So half of the other members include one of them.
-    let enough = members.iter().filter(|name| knows_no_later(name)).count() >= members.len() / 2;
+    // Half of all members, and at least two, must find a leader silent. So this many others include one of them.
+    let needed = if members.len() > 1 { members.len().div_ceil(2) } else { 0 };
+    let enough = members.iter().filter(|name| knows_no_later(name)).count() >= needed;
     let deadline = since + LATE_ANSWER_TIMEOUT;
     if !open.is_empty() && (seen.now < deadline || !enough) {
         let again = if seen.now < deadline { deadline } else { seen.now + peers::MAX_ANSWER_AGE };

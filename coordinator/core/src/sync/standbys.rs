@@ -7,19 +7,22 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use matriarch_config::NodeName;
+use matriarch_config::{CrossSite, NodeName};
 use matriarch_dcs::{ClusterView, Lsn, Member, Moment};
 use serde_json::Value;
 
 use crate::memory::SyncMemory;
 use crate::observation::{Observation, PeerReply};
-use crate::peers;
 use crate::postgres::{RunningPostgres, WalSender};
+use crate::step::Step;
 use crate::sync::primary::is_members_walsender;
 use crate::tags::{forbids_leading, is_true};
+use crate::{peers, site};
 
 /// How long commits wait for a standby that confirms nothing, or that may connect.
 pub const STANDBY_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a standby owes a confirmation before the leader asks if its host answers.
+const ASK_DELAY: Duration = Duration::from_millis(150);
 
 /// A standby that can acknowledge commits.
 #[derive(Debug)]
@@ -29,6 +32,8 @@ pub(super) struct EligibleStandby {
     /// Position that commits wait for. It can stand still while WAL is still written to disk.
     awaited: Lsn,
     rank: (bool, i64, bool),
+    /// 0 for the first choice of `synchronous_cross_site`, and higher for later ones.
+    pub choice: usize,
 }
 
 impl EligibleStandby {
@@ -38,8 +43,8 @@ impl EligibleStandby {
 }
 
 /// Returns the standbys that can acknowledge commits, the preferred first, and the connected
-/// standbys that must not (as in Patroni). Order: `nofailover`, `sync_priority`, already chosen,
-/// position, name.
+/// standbys that must not (as in Patroni). Order: site, `nofailover`, `sync_priority`, already
+/// chosen, position, name.
 pub(super) fn usable(
     seen: &Observation,
     memory: &SyncMemory,
@@ -47,7 +52,7 @@ pub(super) fn usable(
     running: &RunningPostgres,
     present: &BTreeSet<String>,
 ) -> (Vec<EligibleStandby>, BTreeSet<String>) {
-    let (mut able, mut barred) = (Vec::new(), BTreeSet::new());
+    let (mut able, mut barred, policy) = (Vec::new(), BTreeSet::new(), site::policy(seen));
     for (name, member) in view.members.iter().filter(|(name, _)| **name != seen.me.name) {
         let name = name.to_string();
         let alike = view.members.keys().filter(|other| other.as_str().eq_ignore_ascii_case(&name)).count();
@@ -57,7 +62,8 @@ pub(super) fn usable(
         // itself keeps its place.
         let foreign = senders().any(|sender| !is_members_walsender(seen, &name, sender))
             && !senders().any(|sender| is_members_walsender(seen, &name, sender));
-        if alike > 1 || priority <= 0 || foreign {
+        let is_remote = site::is_remote(seen, view, &name);
+        if alike > 1 || priority <= 0 || foreign || !policy.allows(is_remote) {
             barred.insert(name);
             continue;
         }
@@ -70,7 +76,8 @@ pub(super) fn usable(
         let works = member.state == "running" && !behind_another && !is_stalled(memory, running, sender);
         let Some(flushed) = sender.flushed.filter(|_| works) else { continue };
         let rank = (forbids_leading(&member.tags), -priority, !present.contains(&name));
-        able.push(EligibleStandby { name, flushed, awaited: sender.awaited.unwrap_or(flushed), rank });
+        let (awaited, choice) = (sender.awaited.unwrap_or(flushed), usize::from(!policy.prefers(is_remote)));
+        able.push(EligibleStandby { name, flushed, awaited, rank, choice });
     }
     if let Some(limit) = seen.settings.synchronous.maximum_lag {
         // A single standby is compared with the leader.
@@ -89,12 +96,21 @@ pub(super) fn usable(
         let by_rank = one.rank.cmp(&other.rank);
         by_rank.then(other.awaited.cmp(&one.awaited)).then_with(|| one.name.cmp(&other.name))
     });
+    if policy == CrossSite::Balanced {
+        let mut taken: BTreeMap<Option<&str>, usize> = BTreeMap::new();
+        for standby in &mut able {
+            let count = taken.entry(site::of(seen, view, &standby.name)).or_default();
+            (standby.choice, *count) = (*count, *count + 1);
+        }
+        able.sort_by_key(|standby| !site::is_remote(seen, view, &standby.name));
+    }
+    able.sort_by_key(|standby| standby.choice);
     (able, barred)
 }
 
 /// Returns the published `sync_priority`: 1 by default; 0 or less means that the member must not
 /// acknowledge commits. An explicit `nosync` takes precedence.
-fn priority(tags: &BTreeMap<String, Value>) -> i64 {
+pub fn priority(tags: &BTreeMap<String, Value>) -> i64 {
     let written = match tags.get("sync_priority") {
         Some(Value::String(text)) => text.trim().parse().ok(),
         Some(other) => other.as_i64(),
@@ -119,22 +135,59 @@ pub(super) fn track_confirmations(seen: &Observation, memory: &mut SyncMemory, r
         let owes = flushed < progress.flushed || (progress.waits_for_standby && confirmed < progress.flushed);
         let known = memory.unconfirmed.get(&sender.pid).copied().filter(|(before, _)| *before == confirmed);
         let is_open = owes || (known.is_some() && is_stalled(memory, running, sender));
-        is_open.then(|| (sender.pid, known.unwrap_or((confirmed, running.at))))
+        let (_, since) = known.unwrap_or((confirmed, running.at));
+        let since =
+            if is_gone(seen, sender, since) { since.min(running.at - STANDBY_TIMEOUT) } else { since };
+        is_open.then_some((sender.pid, (confirmed, since)))
     });
     memory.unconfirmed = owed.collect();
+}
+
+/// True if the standby has confirmed nothing for `failure_timeout`, and its daemon did not answer either.
+fn is_gone(seen: &Observation, sender: &WalSender, since: Moment) -> bool {
+    let timeout = seen.settings.failover.failure_timeout;
+    let mut silent =
+        seen.peers.iter().filter(|(_, peer)| peer.answer == PeerReply::Nothing && peer.asked >= since);
+    site::policy(seen) != CrossSite::Any
+        && !timeout.is_zero()
+        && seen.now.since(since) >= timeout
+        && silent.any(|(name, _)| sender.is_for(name.as_str()))
+}
+
+/// Asks the standbys that are late with a confirmation. All that commits wait for may be in a site that was just lost,
+/// so the leader must notice that as soon as standbys notice a lost leader.
+pub(super) fn ask_late_ones(
+    seen: &Observation,
+    memory: &SyncMemory,
+    view: &ClusterView,
+    running: &RunningPostgres,
+) -> Option<Step> {
+    if site::policy(seen) == CrossSite::Any {
+        return None;
+    }
+    let is_late = |name: &&NodeName| {
+        let senders = running.senders.iter().filter(|sender| sender.is_for(name.as_str()));
+        senders.filter_map(|sender| memory.unconfirmed.get(&sender.pid)).any(|(_, since)| {
+            (ASK_DELAY..STANDBY_TIMEOUT).contains(&running.at.since(*since))
+                && seen.peers.get(*name).is_none_or(|peer| peer.asked < *since)
+        })
+    };
+    peers::ask(seen, view.members.keys().filter(is_late).cloned().collect())
 }
 
 fn is_stalled(memory: &SyncMemory, running: &RunningPostgres, sender: &WalSender) -> bool {
     memory.unconfirmed.get(&sender.pid).is_some_and(|(_, since)| running.at.since(*since) >= STANDBY_TIMEOUT)
 }
 
-/// True if a standby may still connect, and has had less than [`STANDBY_TIMEOUT`] for that since `since`.
+/// True if a standby may still connect, and has had less than [`STANDBY_TIMEOUT`] for that since `since`. With
+/// `preferred_only`, it must be in a site that `synchronous_cross_site` prefers.
 pub(super) fn is_one_expected(
     seen: &Observation,
     memory: &SyncMemory,
     view: &ClusterView,
     running: &RunningPostgres,
     since: Moment,
+    preferred_only: bool,
 ) -> bool {
     let is_expected = |(name, member): (&NodeName, &Member)| {
         let is_silent = seen.peers.get(name).is_some_and(|peer| peer.answer == PeerReply::Nothing)
@@ -147,7 +200,10 @@ pub(super) fn is_one_expected(
             member.state.as_str(),
             "running" | "starting" | "restarting" | "stopping" | "stopped" | "crashed"
         );
-        let is_wanted = priority(&member.tags) > 0 && !is_true(member.tags.get("nostream"));
+        let (policy, is_remote) = (site::policy(seen), site::is_remote(seen, view, name.as_str()));
+        let is_wanted = priority(&member.tags) > 0
+            && !is_true(member.tags.get("nostream"))
+            && if preferred_only { policy.prefers(is_remote) } else { policy.allows(is_remote) };
         *name != seen.me.name
             && member.role != "uninitialized"
             && has_data

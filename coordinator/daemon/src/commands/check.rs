@@ -31,6 +31,14 @@ pub async fn run(path: Option<&Path>) -> anyhow::Result<i32> {
             Some(why) => println!("{why}"),
             None => println!("{}\n{}", failover_time(&node), fencing_time(&node)),
         }
+        let (first, _) = ClusterConfig::from_document(&node.first_document());
+        if node.site.is_some() {
+            super::doctor::print_sites(&node).await;
+        } else if first.synchronous.cross_site != matriarch_config::CrossSite::Any {
+            println!(
+                "synchronous_cross_site is set, but this node has no site: while it leads, a disaster can lose commits"
+            );
+        }
         for (key, address) in settings::ports_in_use(&node) {
             println!("{key}: {address} is in use now: that is expected if this node is running");
         }

@@ -125,6 +125,7 @@ fn new_node(args: &ContainerArgs) -> anyhow::Result<NewNode> {
             .unwrap_or_else(|| DEFAULT_SCOPE.to_owned()),
         others: voters.into_iter().filter(|other| *other != host).collect(),
         data_dir: data_dir.unwrap_or_else(|| directories(Some(file), &name).0),
+        site: args.members.iter().find(|member| member.name == name).and_then(|member| member.site.clone()),
         name,
         host,
         bin_dir: None,

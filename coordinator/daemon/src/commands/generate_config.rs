@@ -14,7 +14,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use matriarch_config::{NewNode, Passwords, RunningServer, SampleInput, Secret, WITNESS};
+use matriarch_api::sites::{SiteHost, SiteLayout};
+use matriarch_config::{ClusterConfig, NewNode, Passwords, RunningServer, SampleInput, Secret, WITNESS};
 use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
 use matriarch_postgres::{ConnectTarget, Conninfo, PostgresLogin, files};
 
@@ -299,8 +300,8 @@ pub(super) const DEFAULT_SCOPE: &str = "main";
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct NewClusterArgs {
     /// With --generate-config: all members of a new cluster, also this one, such as
-    /// n1=10.0.0.1,n2=10.0.0.2,n3=10.0.0.3. A name that begins with witness is a host without Postgres. A server
-    /// that runs on this host is taken over
+    /// n1=10.0.0.1,n2=10.0.0.2,n3=10.0.0.3. A name that begins with witness is a host without Postgres. With
+    /// sites, write n1=10.0.0.1@east. A server that runs on this host is taken over
     #[arg(long, requires = "generate_config", value_delimiter = ',', value_name = "NAME=ADDRESS", value_parser = member)]
     members: Vec<NewMember>,
     /// With --members: the name of this node [default: the member that has an address of this host]
@@ -324,11 +325,53 @@ impl NewClusterArgs {
 pub(super) struct NewMember {
     pub name: String,
     pub host: String,
+    pub site: Option<String>,
 }
 
 pub(super) fn member(text: &str) -> Result<NewMember, String> {
-    let found = matriarch_config::named_address(text).map(|(name, host)| NewMember { name, host });
+    let (text, site) = match text.rsplit_once('@').filter(|(before, _)| before.contains('=')) {
+        Some((text, site)) if matriarch_config::is_site_name(site) => (text, Some(site.to_owned())),
+        Some(_) => return Err(format!("the site has no name, {UNKNOWN_SITE}")),
+        None => (text, None),
+    };
+    let found = matriarch_config::named_address(text).map(|(name, host)| NewMember { name, host, site });
     found.ok_or_else(|| "write the name and the address without a port, such as n1=10.0.0.1".to_owned())
+}
+
+const UNKNOWN_SITE: &str =
+    "so the only copies of a commit could be lost in one disaster: write NAME=ADDRESS@SITE";
+
+/// Refuses members that cannot form a cluster. If they have sites, says what the loss of each one means.
+fn check_members(members: &[NewMember]) -> anyhow::Result<()> {
+    let has_sites = members.iter().any(|member| member.site.is_some());
+    for (index, NewMember { name, host, site }) in members.iter().enumerate() {
+        ensure!(
+            !members.iter().take(index).any(|other| other.name == *name || other.host == *host),
+            "--members has the name or the address of {name}={host} twice: each member needs its own"
+        );
+        ensure!(
+            !has_sites || site.is_some() || name.starts_with(WITNESS),
+            "{name} has no site, {UNKNOWN_SITE}"
+        );
+    }
+    if has_sites {
+        let host = |NewMember { name, site, .. }: &NewMember| SiteHost {
+            name: name.clone(),
+            site: site.clone(),
+            is_up: true,
+            may_lead: true,
+            may_confirm: true,
+        };
+        let voters: Vec<SiteHost> = members.iter().map(host).collect();
+        let members = voters.iter().filter(|host| !host.name.starts_with(WITNESS)).cloned().collect();
+        let document =
+            serde_json::json!({"synchronous_mode": "quorum", "synchronous_cross_site": "prefer_remote"});
+        let settings = ClusterConfig::from_document(&document).0;
+        let report = SiteLayout { members, voters, settings, ..SiteLayout::default() }.report();
+        eprintln!("{report}");
+        report.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
+    }
+    Ok(())
 }
 
 /// Writes the configuration of this node. Without a file it is printed, without passwords.
@@ -337,15 +380,7 @@ pub async fn of_new_cluster(
     dsn: Option<&str>,
     options: &NewClusterArgs,
 ) -> anyhow::Result<i32> {
-    for (index, member) in options.members.iter().enumerate() {
-        let is_duplicate = |other: &NewMember| other.name == member.name || other.host == member.host;
-        anyhow::ensure!(
-            !options.members.iter().take(index).any(is_duplicate),
-            "--members has the name or the address of {}={} twice: each member needs its own",
-            member.name,
-            member.host
-        );
-    }
+    check_members(&options.members)?;
     let own = own_member(options)?;
     let others: Vec<&NewMember> = options.members.iter().filter(|member| **member != own).collect();
     let file = file.map(std::path::absolute).transpose()?;
@@ -354,6 +389,7 @@ pub async fn of_new_cluster(
     let mut node = NewNode {
         scope: options.scope.clone().unwrap_or_else(|| DEFAULT_SCOPE.to_owned()),
         name: own.name.clone(),
+        site: own.site,
         host: own.host,
         others: others.iter().map(|member| member.host.clone()).collect(),
         bin_dir: bin_dir(),
@@ -447,7 +483,7 @@ fn own_member(options: &NewClusterArgs) -> anyhow::Result<NewMember> {
     }
     if members.is_empty() {
         let (name, host) = own_host();
-        return Ok(NewMember { name, host });
+        return Ok(NewMember { name, host, site: None });
     }
     let here: Vec<&NewMember> = members.iter().filter(|member| is_local(&member.host)).collect();
     match here.as_slice() {

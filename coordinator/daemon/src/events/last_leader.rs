@@ -305,8 +305,13 @@ mod tests {
         let mut last = LastLeader::default();
         let request = |at: Option<&str>| {
             let leader = Some("n1".to_owned());
-            let value =
-                Failover { leader, candidate: None, scheduled_at: at.map(str::to_owned), reason: None };
+            let value = Failover {
+                leader,
+                candidate: None,
+                site: None,
+                scheduled_at: at.map(str::to_owned),
+                reason: None,
+            };
             Some(Versioned { value, revision: Revision(1) })
         };
         let mut asked = view(Some(("n1", 1)), &[("n1", "stopping"), ("n2", "running")]);

@@ -294,6 +294,9 @@ async fn tablespaces(context: &JobContext, host: &str, port: u16) -> Vec<PathBuf
 
 /// Returns the host and port that a member published for its server.
 pub fn address(context: &JobContext, member: &NodeName) -> anyhow::Result<(String, u16)> {
+    if member.as_str() == matriarch_core::PARTNER {
+        return context.partner.clone().context("no server of the partner cluster takes writes");
+    }
     let record = context.view.members.get(member);
     record
         .and_then(|record| record.conn_url.as_deref())
@@ -446,7 +449,12 @@ pub(super) async fn verify_leader(context: &JobContext, leader: &NodeName) -> an
     let holder = first.leader.as_ref().context("there is no leader")?;
     let (host, port) = address(context, leader)?;
     let mut answer = query_leader(&context.settings.remote(&host, port)).await;
-    if let Some(answer) = &mut answer {
+    let is_partner = leader.as_str() == matriarch_core::PARTNER;
+    anyhow::ensure!(
+        !is_partner || matriarch_api::standby_cluster(&first),
+        "this is no longer a standby cluster"
+    );
+    if let Some(answer) = answer.as_mut().filter(|_| !is_partner) {
         answer.leads |= matriarch_api::standby_cluster(&first);
     }
     let second = context.dcs.load().await.ok().and_then(|view| Some(view.leader?.epoch));
@@ -456,7 +464,7 @@ pub(super) async fn verify_leader(context: &JobContext, leader: &NodeName) -> an
     };
     Ok(LeaderEvidence {
         me: context.settings.node.name.clone(),
-        leader: holder.name.clone(),
+        leader: if is_partner { leader } else { &holder.name }.clone(),
         at,
         first: holder.epoch,
         second,

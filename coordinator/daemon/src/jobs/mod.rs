@@ -49,6 +49,8 @@ pub struct JobContext {
     pub dcs: Dcs,
     /// The newest view of the cluster at the start of the job.
     pub view: Arc<ClusterView>,
+    /// Host and port of the primary of the partner cluster, if this cluster follows it.
+    pub partner: Option<(String, u16)>,
     /// The running postmaster.
     pub postmaster: Option<Arc<Postmaster>>,
     /// The monitoring session.

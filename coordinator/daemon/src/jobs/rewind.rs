@@ -44,8 +44,11 @@ pub async fn recover_crash(context: &JobContext) -> anyhow::Result<JobEffect> {
     let control = controldata::read(&settings.paths).await?;
     // The leader has the WAL before the fork. A rewind that follows uses the same copy.
     let timeline = control.timeline.max(control.min_recovery_timeline);
-    let leader = context.view.leader.as_ref().context("there is no leader")?;
-    let fork = divergence_point(context, &leader.name, timeline).await?;
+    let source = match context.partner {
+        Some(_) => NodeName::new(matriarch_core::PARTNER)?,
+        None => context.view.leader.as_ref().context("there is no leader")?.name.clone(),
+    };
+    let fork = divergence_point(context, &source, timeline).await?;
     let (stopped, saved_wal) = save_wal(context, stopped, fork).await?;
     context.progress.send_replace(CloneProgress::begin(ClonePhase::Recovering));
     let snapshot = snapshot(context, &stopped, &saved_wal).await?;

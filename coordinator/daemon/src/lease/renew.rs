@@ -15,9 +15,6 @@ use tokio::sync::{mpsc, watch};
 use crate::lease::fencer::Unguarded;
 use crate::lease::{AdoptError, LeaseCommand, LeaseFlags, LeaseSettings, LeaseState, error_chain};
 
-/// Minimum time between the start of a failed attempt and the next attempt.
-const RETRY_DELAY: Duration = Duration::from_millis(200);
-
 /// State of the leader key after this node lost it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum LostKeyState {
@@ -109,8 +106,11 @@ impl Renewer {
         }
         let outcome = match self.session().await {
             Ok(session) => {
-                let interval =
-                    if self.leadership.is_some() { session.retry_interval() } else { session.ttl() / 3 };
+                let interval = if self.leadership.is_some() {
+                    session.retry_interval()
+                } else {
+                    session.replica_interval()
+                };
                 self.due = started + interval;
                 self.renew_and_report_silence(&session).await
             }
@@ -142,7 +142,7 @@ impl Renewer {
                 self.failures += 1;
                 // Try again soon, because the lease may still be valid and only the connection
                 // broken.
-                self.due = started + RETRY_DELAY;
+                self.due = started + StoreSession::RETRY_DELAY;
                 if self.failures == 1 {
                     tracing::warn!(error = %error_chain(&error), "the lease could not be renewed; trying again");
                 }
@@ -404,7 +404,7 @@ impl Renewer {
                     if self.moving {
                         self.note_answer(!no_answer);
                         self.failures += 1;
-                        self.due = Moment::now() + RETRY_DELAY;
+                        self.due = Moment::now() + StoreSession::RETRY_DELAY;
                     }
                     self.publish.send_modify(|state| state.session = old_session);
                     self.settings.ttl = old_ttl;

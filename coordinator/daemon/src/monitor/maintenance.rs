@@ -1,12 +1,16 @@
-//! On the leader, begins a rolling restart in the maintenance window if a restart is pending.
+//! On the leader, uses the maintenance window: begins a rolling restart if a restart is pending, and then hands over to
+//! the preferred site.
 
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
+use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use matriarch_api::wall_clock;
 use matriarch_core::operation;
-use matriarch_dcs::{ClusterView, Operation, RestartFilter, Revision, RollingRestart, Work};
+use matriarch_dcs::{
+    ClusterView, Failover, Member, Operation, RestartFilter, Revision, RollingRestart, Work,
+};
 use matriarch_os::url::call_url;
 
 use super::Monitor;
@@ -17,6 +21,7 @@ const REQUESTER: &str = "the maintenance window";
 
 impl Monitor {
     pub(super) async fn watch_maintenance_window(&self) {
+        let mut handed_over_in = None;
         loop {
             tokio::time::sleep(INTERVAL).await;
             let cause = self.restart_if_due().await.err().map(|error| format!("{error:#}"));
@@ -25,7 +30,55 @@ impl Monitor {
                 cause,
                 "correct this, or wait for the next window",
             );
+            let cause =
+                self.hand_over_if_due(&mut handed_over_in).await.err().map(|error| format!("{error:#}"));
+            self.retries.state(
+                "move to the preferred site",
+                cause,
+                "correct this, or wait for the next window",
+            );
         }
+    }
+
+    /// Requests a switchover to `preferred_site`, once in each window. `tried_in` is the start of the last window with
+    /// such a request.
+    async fn hand_over_if_due(&self, tried_in: &mut Option<Timestamp>) -> anyhow::Result<()> {
+        let (settings, status) = (self.input().settings, self.status());
+        let preferred = settings.cluster.failover.preferred_site.as_ref();
+        let Some(site) = preferred.filter(|site| Some(*site) != settings.node.site.as_ref()) else {
+            return Ok(());
+        };
+        let window = settings
+            .postgres
+            .maintenance
+            .as_ref()
+            .filter(|_| status.lease.is_some() && !status.settings.pause);
+        let start =
+            window.and_then(|it| it.open_since(&wall_clock::now().to_zoned_datetime(TimeZone::system())));
+        if start.is_none() || start == *tried_in {
+            return Ok(());
+        }
+        // The watched view may not show a rolling restart that has just begun.
+        let view = self.dcs.load().await?;
+        if view.open_operation().is_some() || view.failover.is_some() {
+            return Ok(());
+        }
+        let is_ready = |member: &Member| {
+            member.site.as_ref() == Some(site)
+                && member.wal.replication_state.as_deref() == Some("streaming")
+                && !matriarch_core::forbids_leading(&member.tags)
+        };
+        ensure!(view.members.values().any(is_ready), "no member in the site {site} streams and may lead");
+        if let Some(warning) = self.proxy_warning(&view).await {
+            bail!(warning);
+        }
+        let (leader, reason) =
+            (Some(settings.node.name.to_string()), Some(format!("{site} is the preferred site")));
+        let request = Failover { leader, site: Some(site.clone()), reason, ..Failover::default() };
+        *tried_in = start;
+        self.dcs.write_failover(&request, None).await?;
+        tracing::info!("the maintenance window is open: handing over to the preferred site {site}");
+        Ok(())
     }
 
     /// Returns the first warning of `/overview` about a proxy. `None` also if there is no answer.

@@ -112,7 +112,7 @@ impl Node {
 
     #[allow(clippy::too_many_lines, reason = "one table")]
     async fn step(&mut self, step: &Step) -> anyhow::Result<()> {
-        if !matches!(step, Step::Ask(_) | Step::AskToDetach(_)) {
+        if !matches!(step, Step::Ask(_) | Step::AskToDetach(_) | Step::AskPartner) {
             tracing::debug!("step: {step}");
         }
         match step {
@@ -209,6 +209,8 @@ impl Node {
                 }
             }
             Step::Ask(names) => self.members.peers.ask(names, None),
+            Step::AskPartner => self.ask_partner(),
+            Step::FollowPartner => self.follow_partner().await?,
             Step::AskToDetach(names) => {
                 let held = self.lease.state.borrow().leading();
                 let me = &self.config.settings.node.name;
@@ -268,6 +270,11 @@ impl Node {
             lease: self.lease.clone(),
             dcs: self.store.dcs.clone(),
             view: self.store.watched.borrow().view.clone().unwrap_or_default(),
+            partner: self
+                .members
+                .partner
+                .primary()
+                .filter(|_| self.config.settings.cluster.standby_cluster.is_some()),
             postmaster: self.postgres.instance.postmaster(),
             session: self.postgres.instance.session(),
             directory: self.postgres.instance.disk().last_result().and_then(|found| found.identity),

@@ -91,8 +91,10 @@ async fn make_token(
     }
     let (name, voters) =
         (NodeName::new(&member.name)?, voters.into_iter().map(|one| one.address).collect::<Vec<_>>());
-    let invitation =
-        run_blocking(move || Ok(source.invitation((&member.name, &member.address), &voters))).await?;
+    let invitation = run_blocking(move || {
+        Ok(source.invitation((&member.name, &member.address, member.site.as_deref()), &voters))
+    })
+    .await?;
     let invitation = invitation
         .map_err(|problems| anyhow::anyhow!("correct the file of {} first: {problems}", node.name))?;
     if let Some(address) = invitation.store_address.as_deref().and_then(Address::parse) {

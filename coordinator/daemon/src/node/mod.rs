@@ -17,6 +17,7 @@ pub(crate) mod leader_silence;
 pub(crate) mod local_postgres;
 pub(crate) mod membership;
 pub(crate) mod observe;
+mod partner;
 pub(crate) mod peers;
 pub(crate) mod publish;
 pub(crate) mod remote_fencing;
@@ -116,6 +117,7 @@ pub struct MemberConnections {
     pub(crate) leader_contact: LeaderContact,
     pub(crate) leader_port: LeaderPort,
     cut_off: CutOffWatch,
+    partner: partner::Partner,
 }
 
 /// The operator's commands that run when the server changes.
@@ -209,6 +211,7 @@ impl Node {
                 leader_contact,
                 leader_port,
                 cut_off,
+                partner: partner::Partner::default(),
             },
             config,
             store: parts.store,
@@ -370,6 +373,7 @@ impl Node {
             (id, result) = self.requests.reinit_checks.next() => self.requests.set_reinit_check(id, result),
             done = self.jobs.next() => self.finish_job(done),
             () = self.members.peers.next() => {}
+            () = self.members.partner.next() => {}
             () = self.members.leader_contact.changed() => {}
             () = self.failsafe.next() => {}
             () = self.hooks.smoke_test.ended() => {}

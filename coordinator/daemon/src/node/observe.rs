@@ -68,10 +68,9 @@ impl Node {
         self.note_role(&postgres, lease.leading().is_some()).await;
         postgres.catch_up_to = self.postgres.minimum_position;
         let reachable = seen.reachable && (!lease.silent || lease.leading().is_some());
-        let (now, ttl) = (Moment::now(), self.config.settings.cluster.ttl);
         let known = seen.view.as_ref().map(|view| view.epoch()).unwrap_or_default();
         if let Some(detach_request) = self.members.peers.detach_request.as_mut().filter(|_| !reachable) {
-            detach_request.extend_during_outage(known, now, ttl);
+            detach_request.extend_during_outage(known, Moment::now(), self.config.settings.cluster.ttl);
         }
         let view = seen.view.as_deref();
         let failover_due =
@@ -119,6 +118,7 @@ impl Node {
             jobs: JobsState { running: self.running_job(), ended: self.jobs.outcome.clone() },
             peers: self.members.peers.answers(),
             leader_host,
+            partner: self.partner_answer(),
             requests: OpenRequests {
                 open: self.requests.all(),
                 shutdown: self.requests.shutdown.clone(),

@@ -137,6 +137,7 @@ impl Node {
                     let request = Failover {
                         leader: Some(context.settings.node.name.to_string()),
                         candidate: Some(former.to_string()),
+                        site: None,
                         scheduled_at: None,
                         reason: Some(format!(
                             "the smoke test failed on {}: {why}",

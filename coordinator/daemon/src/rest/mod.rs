@@ -479,6 +479,7 @@ mod tests {
 
     fn switchover(leader: Option<&str>, candidate: Option<&str>, at: Option<&str>) -> RestCommand {
         RestCommand::Switchover(SwitchoverRequest {
+            site: None,
             leader: leader.map(str::to_owned),
             candidate: candidate.map(str::to_owned),
             scheduled_at: at.map(|at| (1, at.to_owned())),

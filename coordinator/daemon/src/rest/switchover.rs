@@ -8,6 +8,7 @@ use matriarch_api::documents::is_sync_standby;
 use matriarch_api::peer::PeerAnswer;
 use matriarch_config::{ClusterConfig, NodeName, SynchronousMode};
 use matriarch_core::slots::{left_behind_text, missing_on_member};
+use matriarch_core::sync::candidate::may_lead_by_votes;
 use matriarch_dcs::{ClusterView, Failover, Member, Revision, StoreError};
 use tokio::task::JoinSet;
 
@@ -54,6 +55,14 @@ impl CommandRunner {
     pub(super) async fn hand_over(&self, view: ClusterView, request: SwitchoverRequest) -> CommandReply {
         // A failover request that names the leader is a switchover, as in Patroni.
         let action = if request.leader.is_some() { SWITCHOVER } else { FAILOVER };
+        let has_site =
+            |site: &&String| view.members.values().any(|member| member.site.as_ref() == Some(*site));
+        if let Some(site) = request.site.as_ref().filter(|site| !has_site(site)) {
+            return CommandReply::text(
+                412,
+                format!("switchover is not possible: can not find members in site {site}"),
+            );
+        }
         if request.scheduled_at.is_none() {
             let possible = match candidates(&view, &request, action) {
                 Ok(members) => self.check_candidates(members, action).await.map_err(|why| {
@@ -73,6 +82,7 @@ impl CommandRunner {
         let record = Failover {
             leader: request.leader,
             candidate: request.candidate,
+            site: request.site,
             scheduled_at: request.scheduled_at.map(|(_, text)| text),
             reason: None,
         };
@@ -229,12 +239,16 @@ impl CommandRunner {
         // Slots may have been created after the view was read.
         let known = self.seen.borrow().view.clone();
         let view = known.as_deref().unwrap_or(view);
-        let is_candidate = |name: &&NodeName| {
-            *name != leader && request.candidate.as_deref().is_none_or(|candidate| candidate == name.as_str())
+        let target = Failover {
+            candidate: request.candidate.clone(),
+            site: request.site.clone(),
+            ..Failover::default()
         };
         let mut texts = Vec::new();
-        for name in view.members.keys().filter(is_candidate) {
-            let Some(answer) = self.answer(view.members.get(name)?).await.filter(may_lead) else { continue };
+        for (name, member) in
+            view.members.iter().filter(|(name, it)| *name != leader && target.allows(name, it))
+        {
+            let Some(answer) = self.answer(member).await.filter(may_lead) else { continue };
             let lacking =
                 missing_on_member(cluster, view, Some(&leader_slots), answer.logical_slots.as_ref());
             if lacking.is_empty() {
@@ -306,23 +320,31 @@ fn candidates(
         return Err("leader name does not match".to_owned());
     }
     let synchronous = matriarch_api::synchronous(view) == SynchronousMode::On;
+    let settings =
+        view.config.as_ref().map(|it| ClusterConfig::from_document(&it.value).0).unwrap_or_default();
+    let is_listed = |name: &str| is_sync_standby(view, name) || may_lead_by_votes(&settings, view, name);
     if let Some(candidate) = &request.candidate {
-        if action == SWITCHOVER && synchronous && !is_sync_standby(view, candidate) {
+        if action == SWITCHOVER && synchronous && !is_listed(candidate) {
             return Err("candidate name does not match with sync_standby".to_owned());
         }
         let member = view.members.iter().find(|(name, _)| name.as_str() == candidate);
         return member.map(|(_, member)| vec![member.clone()]).ok_or("candidate does not exists".to_owned());
     }
     let chosen = |wanted: &dyn Fn(&NodeName) -> bool| -> Vec<Member> {
-        view.members.iter().filter(|(name, _)| wanted(name)).map(|(_, member)| member.clone()).collect()
+        let others = view.members.iter().filter(|(name, _)| Some(*name) != leader && wanted(name));
+        others
+            .map(|(_, it)| it.clone())
+            .filter(|it| request.site.is_none() || it.site == request.site)
+            .collect()
     };
     let (members, problem) = if synchronous {
-        (chosen(&|name| is_sync_standby(view, name.as_str())), "can not find sync_standby")
+        (chosen(&|name| is_listed(name.as_str())), "can not find sync_standby")
     } else {
-        (chosen(&|name| Some(name) != leader), "cluster does not have members except leader")
+        (chosen(&|_| true), "cluster does not have members except leader")
     };
     if members.is_empty() {
-        return Err(format!("{} is not possible: {problem}", action.noun));
+        let place = request.site.as_ref().map(|site| format!(" in site {site}")).unwrap_or_default();
+        return Err(format!("{} is not possible: {problem}{place}", action.noun));
     }
     Ok(members)
 }
@@ -412,6 +434,7 @@ mod tests {
         SwitchoverRequest {
             leader: leader.map(str::to_owned),
             candidate: candidate.map(str::to_owned),
+            site: None,
             scheduled_at: None,
         }
     }

@@ -131,6 +131,7 @@ impl Settings {
         };
         ThisNode {
             name: self.node.name.clone(),
+            site: self.node.site.clone(),
             tags: self.node.tags.clone(),
             leader_obstacles: matriarch_config::leader_obstacles(&self.cluster),
             bootstrap: match (&self.node.bootstrap.dcs, &self.node.bootstrap.method) {
@@ -210,17 +211,16 @@ impl Settings {
         ConnectTarget { host: host.to_owned(), port, database: postgresql.database.clone(), login }
     }
 
-    /// The login of a role that may or may not be the superuser. The source of a standby cluster has no certificate of
-    /// this cluster.
+    /// The login of a role that may or may not be the superuser. The source of a standby cluster and the partner
+    /// cluster have no certificate of this cluster.
     pub fn login_at(&self, host: &str, port: u16, credentials: &Credentials) -> PostgresLogin {
         let is_ordinary = credentials.username != self.node.postgresql.roles.superuser.username;
         let mut login = PostgresLogin { is_ordinary, ..login(credentials) };
-        let source = self.cluster.standby_cluster.as_ref().filter(|source| source.port == port);
-        let hosts = source.and_then(|source| source.host.as_deref()).unwrap_or_default();
-        if self.tls() == TlsMode::Required
-            && hosts != host
-            && !hosts.split(',').any(|one| one.trim() == host.trim())
-        {
+        let others = self.cluster.standby_cluster.iter().chain(&self.cluster.partner_cluster);
+        let is_foreign = others
+            .filter_map(|other| other.host.as_deref().filter(|_| other.port == port))
+            .any(|hosts| hosts == host || hosts.split(',').any(|one| one.trim() == host.trim()));
+        if self.tls() == TlsMode::Required && !is_foreign {
             login.options.extend(self.verifying_options());
         }
         login

@@ -70,7 +70,11 @@ impl ConfigSource {
     ///
     /// # Errors
     /// If the configuration of this node has an error now.
-    pub fn invitation(&self, member: (&str, &str), voters: &[String]) -> Result<Invitation, Problems> {
+    pub fn invitation(
+        &self,
+        member: (&str, &str, Option<&str>),
+        voters: &[String],
+    ) -> Result<Invitation, Problems> {
         Ok(Invitation::new(
             member,
             &self.load()?.node,
@@ -256,6 +260,7 @@ fn describe_changes(old: &RaftConfig, new: &RaftConfig) -> String {
         ("self_addr", old.self_addr != new.self_addr),
         ("bind_addr", old.bind_addr != new.bind_addr),
         ("partner_addrs", old.partner_addrs != new.partner_addrs),
+        ("site", old.site != new.site),
         ("data_dir", old.data_dir != new.data_dir),
         ("password", (&old.password, &old.old_password) != (&new.password, &new.old_password)),
         ("certificates", old.tls != new.tls),

@@ -30,6 +30,9 @@ use crate::store::{
 pub use self::settings::change_etcd;
 pub(crate) use self::watch::EtcdWatch;
 
+/// The largest answer, in bytes. The records of a whole namespace exceed gRPC's default of 4 MB.
+const MAX_ANSWER_SIZE: usize = 256 << 20;
+
 /// The store in etcd.
 pub(crate) struct EtcdStore {
     pool: Arc<EndpointPool>,
@@ -46,7 +49,7 @@ impl EtcdStore {
 impl Store for EtcdStore {
     async fn load(&self, prefix: &str, time_limit: Timeouts) -> Result<StoreSnapshot, StoreError> {
         let call = |client: &Client| {
-            let mut client = client.kv_client();
+            let mut client = client.kv_client().max_decoding_message_size(MAX_ANSWER_SIZE);
             async move {
                 let mut reply = client.get(prefix, Some(GetOptions::new().with_prefix())).await?;
                 let records = reply.take_kvs().iter().map(record).collect();

@@ -437,8 +437,8 @@ impl EndpointPool {
         }
         // A learner refuses our requests.
         let voters = list.members().iter().filter(|member| !member.is_learner());
-        let urls = voters.flat_map(|member| member.client_urls().iter().cloned());
-        settings::set_members(header.cluster_id(), urls.collect());
+        let urls: Vec<&[String]> = voters.map(etcd_client::Member::client_urls).collect();
+        settings::set_members(header.cluster_id(), &urls);
     }
 }
 

@@ -10,8 +10,11 @@ use matriarch_config::EtcdConfig;
 
 use crate::Moment;
 
-/// Interval for reading the member list.
-const MEMBER_LIST_INTERVAL: Duration = Duration::from_secs(5);
+/// Interval for reading the member list. It can be long, because each new connection reads the list too: a client
+/// whose server is removed learns of the new ones from the next.
+const MEMBER_LIST_INTERVAL: Duration = Duration::from_secs(180);
+/// The same for an etcd with one member, after whose removal no other could be asked.
+const SINGLE_MEMBER_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The data that all clients of this process share.
 static SHARED: Mutex<SharedEtcdSettings> =
@@ -29,6 +32,8 @@ struct SharedEtcdSettings {
 #[derive(Default)]
 struct EtcdMembers {
     urls: Vec<String>,
+    /// The number of voters. Each can have several URLs.
+    count: usize,
     read_at: Moment,
 }
 
@@ -64,7 +69,8 @@ pub(crate) fn wants_members(cluster: u64) -> bool {
     let now = Moment::now();
     let mut shared = shared();
     let members = shared.members.entry(cluster).or_default();
-    let is_due = now.since(members.read_at) >= MEMBER_LIST_INTERVAL;
+    let interval = if members.count > 1 { MEMBER_LIST_INTERVAL } else { SINGLE_MEMBER_INTERVAL };
+    let is_due = now.since(members.read_at) >= interval;
     if is_due {
         members.read_at = now;
     }
@@ -76,11 +82,14 @@ pub(crate) fn members(cluster: u64) -> Vec<String> {
     shared().members.get(&cluster).map(|members| members.urls.clone()).unwrap_or_default()
 }
 
-/// Stores the client URLs of a cluster.
-pub(crate) fn set_members(cluster: u64, mut urls: Vec<String>) {
+/// Stores the client URLs of each voter of a cluster.
+pub(crate) fn set_members(cluster: u64, voters: &[&[String]]) {
+    let mut urls = voters.concat();
     urls.sort();
     let mut shared = shared();
     let members = shared.members.entry(cluster).or_default();
+    // A member that was added and has not started yet has no URL.
+    members.count = if voters.iter().any(|urls| urls.is_empty()) { 0 } else { voters.len() };
     if members.urls == urls || urls.is_empty() {
         return;
     }

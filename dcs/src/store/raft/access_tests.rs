@@ -83,6 +83,7 @@ pub(crate) fn settings(address: &Address, data_dir: PathBuf, password: Option<&s
         old_password: None,
         password_file: None,
         scope: Some("batman".to_owned()),
+        site: None,
         name: None,
         tls: None,
         min_timeout: Duration::from_millis(300),

@@ -96,6 +96,9 @@ pub(crate) struct Hello {
     /// The node's name; empty for a witness or a client.
     #[serde(default)]
     pub name: String,
+    /// The site of the node or the witness.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub site: Option<String>,
     /// True if the sender keeps renewals in memory ([`RaftAction::RenewInMemory`]).
     ///
     /// [`RaftAction::RenewInMemory`]: crate::store::raft::command::RaftAction::RenewInMemory
@@ -222,7 +225,7 @@ impl Security {
 impl Hello {
     /// Creates the greeting for a new connection.
     pub fn new(cluster: u64, member: u64, address: String) -> Self {
-        Self { cluster, member, address, name: String::new(), renews_in_memory: true }
+        Self { cluster, member, address, name: String::new(), site: None, renews_in_memory: true }
     }
 
     /// Adds the node's name.

@@ -67,6 +67,9 @@ pub struct StoreMember {
     /// The node's name; empty for a witness.
     #[serde(default)]
     pub name: String,
+    /// Its site, if it has one and has connected to the member that answered.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub site: Option<String>,
 }
 
 impl EmbeddedMember {
@@ -118,6 +121,7 @@ impl EmbeddedMember {
         let us = (log.identity.member, config.name.clone().unwrap_or_default(), address.to_string());
         let (change, changes) = mpsc::channel(CHANGES);
         let transport = Arc::new(Transport::new(us, security, (inputs, change), introduction));
+        transport.set_site(transport.member, config.site.as_deref());
         let (sender, ended) = watch::channel(None);
         let (stop, mut stopping) = watch::channel(false);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -158,6 +162,26 @@ impl EmbeddedMember {
         let mut ended = self.0.ended.clone();
         let why = ended.wait_for(Option::is_some).await;
         why.ok().and_then(|why| why.clone()).unwrap_or_else(|| "its thread is gone".to_owned())
+    }
+
+    /// Returns the members as far as the connections of this one show them, without a request. It does not know which
+    /// one leads, and takes each for a voter.
+    #[must_use]
+    pub fn known_members(&self) -> Vec<StoreMember> {
+        let transport = &self.0.transport;
+        let (others, names, faults) =
+            (transport.others.borrow().clone(), transport.names(), transport.faults());
+        let member = |(id, address)| StoreMember {
+            id,
+            address,
+            votes: true,
+            leads: false,
+            reachable: !faults.contains_key(&id),
+            silent: Duration::ZERO,
+            name: names.get(&id).cloned().unwrap_or_default(),
+            site: transport.site(id),
+        };
+        others.into_iter().chain([(transport.member, transport.address.clone())]).map(member).collect()
     }
 
     /// Returns the other members that this one cannot reach: address, name and reason of each.

@@ -107,6 +107,7 @@ async fn admit(
     link.sender.write(&Frame::Control(message)).await?;
     if permit.is_ok() && link.them.member != 0 {
         transport.set_name(link.them.member, &link.them.name);
+        transport.set_site(link.them.member, link.them.site.as_deref());
         transport.set_renews_in_memory(link.them.member, link.them.renews_in_memory);
         transport.note_caller(&link.them);
     }

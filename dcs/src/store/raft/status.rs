@@ -79,6 +79,7 @@ impl RaftNode {
                 _ => Duration::ZERO,
             },
             name: self.machine.names.get(id).cloned().unwrap_or_default(),
+            site: self.transport.site(*id),
         };
         self.machine.members.iter().map(row).collect()
     }

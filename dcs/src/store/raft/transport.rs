@@ -108,6 +108,8 @@ struct KnownMembers {
     removed_addresses: Mutex<BTreeSet<String>>,
     /// The names of the members' nodes.
     names: Mutex<BTreeMap<u64, String>>,
+    /// The sites of the members that have one.
+    sites: Mutex<BTreeMap<u64, String>>,
     /// Addresses of members of a store that have connected while this member looked for its store.
     callers: Mutex<BTreeSet<String>>,
 }
@@ -142,6 +144,7 @@ impl Transport {
                 renewing: Mutex::default(),
                 removed_addresses: Mutex::default(),
                 names: Mutex::new(names),
+                sites: Mutex::default(),
                 callers: Mutex::default(),
             },
             awaited: Mutex::new("not all of its members are reachable".to_owned()),
@@ -152,7 +155,7 @@ impl Transport {
     /// Creates the greeting for a new connection.
     pub fn hello(&self) -> Hello {
         let hello = Hello::new(self.introduction.borrow().cluster, self.member, self.address.clone());
-        hello.with_name(&self.name)
+        Hello { site: self.site(self.member), ..hello.with_name(&self.name) }
     }
 
     /// Sets the number of voters that have been silent for a minute.
@@ -230,6 +233,18 @@ impl Transport {
         if !name.is_empty() {
             lock(&self.members.names).insert(member, name.to_owned());
         }
+    }
+
+    /// Stores the site of a member.
+    pub fn set_site(&self, member: u64, site: Option<&str>) {
+        let mut sites = lock(&self.members.sites);
+        sites.remove(&member);
+        sites.extend(site.map(|site| (member, site.to_owned())));
+    }
+
+    /// The site of a member, if it has connected to this one.
+    pub fn site(&self, member: u64) -> Option<String> {
+        lock(&self.members.sites).get(&member).cloned()
     }
 
     /// Stores whether a member keeps renewals in memory. An older version does not.

@@ -1,7 +1,7 @@
 //! The cluster's members and their state, as in `GET /cluster`. Read from the store or from a
 //! member's REST answer.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use matriarch_api::status::Retrying;
 use matriarch_dcs::{ClusterView, Initialize, Lsn, Member, SystemId};
@@ -16,6 +16,8 @@ pub struct MemberList {
     pub identity: String,
     /// The members, sorted by name.
     pub members: Vec<ListedMember>,
+    /// True if the members of other sites were left out.
+    pub is_partial: bool,
     /// True if automatic failover is disabled.
     pub pause: bool,
     /// A scheduled switchover.
@@ -56,6 +58,8 @@ pub struct ListedMember {
     pub timeline: Option<u32>,
     /// Restarts that are needed or scheduled.
     pub restart: ListedRestart,
+    /// The site.
+    pub site: Option<String>,
     /// The tags.
     pub tags: BTreeMap<String, Value>,
     /// The WAL positions and their lags.
@@ -130,6 +134,7 @@ impl MemberList {
                 Initialize::Invalid => "invalid".to_owned(),
             },
             members: members.collect(),
+            is_partial: false,
             pause: modes.pause,
             warnings: view.upgrade.iter().filter_map(matriarch_dcs::MajorUpgrade::reminder).collect(),
             operation: view.open_operation().map(ToString::to_string),
@@ -138,7 +143,7 @@ impl MemberList {
                 request.scheduled_at.as_ref().map(|at| ScheduledSwitchover {
                     at: matriarch_api::wall_clock::schedule(at).map_or_else(|_| at.clone(), |(_, text)| text),
                     from: request.leader.clone(),
-                    to: request.candidate.clone(),
+                    to: request.target(),
                 })
             }),
         }
@@ -151,6 +156,7 @@ impl MemberList {
         let members = body.get("members").and_then(Value::as_array);
         Self {
             identity: "store unreachable".to_owned(),
+            is_partial: false,
             operation: None,
             warnings: Vec::new(),
             members: members.into_iter().flatten().map(entry_from_json).collect(),
@@ -169,6 +175,23 @@ impl MemberList {
     #[must_use]
     pub fn leader(&self) -> Option<&ListedMember> {
         self.members.iter().find(|member| member.is_leader())
+    }
+
+    /// Checks that a member is in this site.
+    ///
+    /// # Errors
+    /// If none is. The message names the sites.
+    pub fn require_site(&self, cluster: &str, site: &str) -> anyhow::Result<()> {
+        let sites: BTreeSet<&str> = self.members.iter().filter_map(|member| member.site.as_deref()).collect();
+        let known = match sites.is_empty() {
+            true => "no member has the key site".to_owned(),
+            false => format!("members run in {}", Vec::from_iter(sites.iter().copied()).join(", ")),
+        };
+        anyhow::ensure!(
+            sites.contains(site),
+            "Site {site} does not exist in cluster {cluster}, so nothing there could take over in a disaster: {known}"
+        );
+        Ok(())
     }
 
     /// Returns the member with this name.
@@ -247,6 +270,7 @@ fn entry(name: &str, member: &Member, role: &str, is_leader: bool, optime: Lsn) 
                 .collect(),
             scheduled: member.restart.scheduled.as_ref().and_then(scheduled_restart),
         },
+        site: member.site.clone(),
         tags: member.tags.clone(),
         wal: ListedWal {
             receive: lsn_and_lag(member.wal.receive_lsn),
@@ -279,6 +303,7 @@ fn entry_from_json(member: &Value) -> ListedMember {
         state: text("state").unwrap_or_default(),
         api_url: text("api_url"),
         host: text("host"),
+        site: text("site"),
         port: member.get("port").and_then(Value::as_u64).and_then(|port| u16::try_from(port).ok()),
         timeline: member.get("timeline").and_then(Value::as_u64).and_then(|tl| u32::try_from(tl).ok()),
         restart: ListedRestart {

@@ -452,19 +452,8 @@ impl ClusterAccess {
     ///
     /// # Errors
     /// If the store does not answer.
-    pub async fn request_failover(
-        &self,
-        leader: Option<&str>,
-        candidate: Option<&str>,
-        scheduled_at: Option<&str>,
-    ) -> anyhow::Result<()> {
-        let request = Failover {
-            leader: leader.map(str::to_owned),
-            candidate: candidate.map(str::to_owned),
-            scheduled_at: scheduled_at.map(str::to_owned),
-            reason: None,
-        };
-        self.store.write_failover(&request, None).await?;
+    pub async fn request_failover(&self, request: &Failover) -> anyhow::Result<()> {
+        self.store.write_failover(request, None).await?;
         Ok(())
     }
 

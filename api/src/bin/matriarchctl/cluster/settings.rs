@@ -62,9 +62,10 @@ impl CtlSettings {
         // Our own variable comes first, because a host can have both matriarchctl and patronictl.
         let from_env = std::env::var_os("MATRIARCHCTL_CONFIG_FILE").filter(|value| !value.is_empty());
         let file = arguments.config_file.clone().or_else(|| from_env.map(PathBuf::from));
-        let source = CtlSource { file, dcs_url: arguments.dcs_url.clone() };
-        let config = source.load()?;
-        let mut client = client(&config, arguments.insecure);
+        let mut settings =
+            Self::of(CtlSource { file, dcs_url: arguments.dcs_url.clone() }, arguments.insecure)?;
+        settings.urls.splice(0..0, arguments.url.clone());
+        let client = &mut settings.client;
         if let Some(user) = &arguments.user {
             let password = match std::env::var("MATRIARCHCTL_PASSWORD") {
                 Ok(password) => password,
@@ -73,8 +74,25 @@ impl CtlSettings {
             client.authentication = Some((user.clone(), Secret::new(password)));
             client.login_use = LoginUse::Always;
         }
+        Ok(settings)
+    }
+
+    /// Reads the configuration of another cluster.
+    ///
+    /// # Errors
+    /// As for [`Self::read`].
+    pub fn of_file(&self, file: PathBuf) -> anyhow::Result<Self> {
+        Self::of(
+            CtlSource { file: Some(file), dcs_url: None },
+            self.client.tls.verify == VerifyServer::Nothing,
+        )
+    }
+
+    fn of(source: CtlSource, insecure: bool) -> anyhow::Result<Self> {
+        let config = source.load()?;
+        let client = client(&config, insecure);
         Ok(Self {
-            urls: arguments.url.iter().chain(&config.own_api).cloned().collect(),
+            urls: config.own_api.iter().cloned().collect(),
             warnings: config.warnings.iter().map(ToString::to_string).collect(),
             secret: config
                 .secret_file
@@ -88,6 +106,16 @@ impl CtlSettings {
             source,
         })
     }
+}
+
+/// Returns the client settings for members that are named by their addresses. They need no configuration file.
+#[must_use]
+pub fn client_without_store(arguments: &CtlArgs) -> ClientSettings {
+    CtlSettings::read(arguments).map(|settings| settings.client).unwrap_or_else(|_| {
+        let mut client = ClientSettings::default();
+        client.tls.verify = if arguments.insecure { VerifyServer::Nothing } else { VerifyServer::Name };
+        client
+    })
 }
 
 fn client(config: &CtlConfig, insecure: bool) -> ClientSettings {

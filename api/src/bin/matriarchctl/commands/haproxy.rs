@@ -1,17 +1,18 @@
-//! `haproxy`: prints a complete HAProxy configuration for a cluster.
+//! `haproxy`: prints a complete HAProxy configuration for one or more clusters.
 
 use std::fmt::Write as _;
 use std::path::Path;
 use std::str::FromStr;
 use std::time::Duration;
 
-use anyhow::{bail, ensure};
+use anyhow::{Context as _, bail, ensure};
 use http::Method;
 use matriarch_api::{health, routes};
 
 use crate::cli::HaproxyArgs;
 use crate::cluster::ClusterAccess;
-use crate::cluster::members::{self, ListedMember};
+use crate::cluster::members::{self, ListedMember, MemberList};
+use crate::cluster::rest::MemberClient;
 use crate::cluster::settings::CtlSettings;
 use crate::commands::list;
 use crate::output::prompt::note;
@@ -85,6 +86,7 @@ struct HaproxyServer {
     rest_host: Option<String>,
     rest_port: u16,
     tls: bool,
+    site: Option<String>,
 }
 
 impl HaproxyServer {
@@ -97,10 +99,9 @@ impl HaproxyServer {
             );
         };
         let tls = url.starts_with("https:");
-        // HAProxy allows only these characters in names.
-        let sanitize = |c: char| if c.is_ascii_alphanumeric() || "-_.:".contains(c) { c } else { '_' };
         Ok(Self {
-            name: member.name.chars().map(sanitize).collect(),
+            name: sanitized(&member.name),
+            site: member.site.clone(),
             postgres: format!("{}:{}", bracketed(host), member.port.unwrap_or(5432)),
             rest_host: (rest_host != *host).then_some(rest_host),
             rest_port: rest_port.unwrap_or(if tls { 443 } else { 80 }),
@@ -114,6 +115,11 @@ impl HaproxyServer {
             self.rest_host.as_ref().map(|host| format!(" addr {}", bracketed(host))).unwrap_or_default();
         format!("    server {name} {postgres}{check_addr} port {rest_port}")
     }
+}
+
+/// Replaces the characters that HAProxy does not allow in names.
+fn sanitized(name: &str) -> String {
+    name.replace(|c: char| !c.is_ascii_alphanumeric() && !"-_.:".contains(c), "_")
 }
 
 fn bracketed(host: &str) -> String {
@@ -140,10 +146,10 @@ fn tls(ca_file: Option<&Path>, certificate: Option<&Path>) -> String {
 
 /// True if each member answers health checks over HTTP, as all do with the certificates of matriarch. A check holds no
 /// secret. Without a handshake it is cheaper, and a busy or distant host passes it.
-async fn all_answer_http(access: &ClusterAccess, members: &[ListedMember]) -> bool {
+async fn all_answer_http(rest: &MemberClient, members: &[ListedMember]) -> bool {
     for address in members.iter().filter_map(|member| member.api_url.as_deref()?.strip_prefix("https:")) {
         let url = format!("http:{address}");
-        let answer = access.rest().ask(&url, Method::GET, "liveness", None, PROBE_TIMEOUT).await;
+        let answer = rest.ask(&url, Method::GET, "liveness", None, PROBE_TIMEOUT).await;
         if !answer.is_ok_and(|answer| matches!(answer.code, health::OK | health::UNAVAILABLE)) {
             return false;
         }
@@ -155,25 +161,56 @@ async fn all_answer_http(access: &ClusterAccess, members: &[ListedMember]) -> bo
 ///
 /// # Errors
 /// If the members cannot be read, one has no address yet, or a port is given twice.
-pub async fn haproxy(
-    access: &ClusterAccess,
-    settings: &CtlSettings,
-    args: &HaproxyArgs,
-) -> anyhow::Result<()> {
-    let seen = access.read_state().await?;
-    ensure!(!seen.member_list.members.is_empty(), "cluster {} has no members", access.cluster());
+pub async fn haproxy(settings: &CtlSettings, args: &HaproxyArgs) -> anyhow::Result<()> {
     let has_port = args.listen.contains(':') && args.listen.parse::<std::net::Ipv6Addr>().is_err();
     ensure!(!has_port, "--listen takes an address without a port: give the ports with --write and --read");
-    list::warn_about_missing_members(access, &seen.member_list).await;
-    let servers: Vec<HaproxyServer> =
-        seen.member_list.members.iter().map(HaproxyServer::new).collect::<Result<_, _>>()?;
+    let mut named: Vec<Option<&str>> = args.clusters.iter().map(|name| Some(name.as_str())).collect();
+    if named.is_empty() {
+        named.push(None);
+    }
+    let (rest, mut parts, mut ports) = (MemberClient::new(&settings.client)?, Vec::new(), Vec::new());
+    for (index, name) in (0..).zip(&named) {
+        let (cluster, list) = read(settings, &rest, *name).await?;
+        ensure!(!list.members.is_empty(), "cluster {cluster} has no members");
+        args.site.iter().try_for_each(|site| list.require_site(&cluster, site))?;
+        let servers: Vec<HaproxyServer> =
+            list.members.iter().map(HaproxyServer::new).collect::<Result<_, _>>()?;
+        let has_tls = servers.iter().any(|server| server.tls)
+            && (args.ca_file.is_some() || !all_answer_http(&rest, &list.members).await);
+        let prefix =
+            if named.len() > 1 { format!("{}-{}-", index + 1, sanitized(&cluster)) } else { String::new() };
+        parts.push(format!(
+            "# The cluster {cluster}, by matriarchctl haproxy. Print it again when a member is added or moved.\n{}{}",
+            defaults(settings, args, &servers, has_tls),
+            listeners(args, &servers, (&prefix, args.port_step.saturating_mul(index)), &mut ports)?
+        ));
+    }
+    let text = parts.join("\n\n");
+    report::result(|| text.clone().into(), &text)
+}
+
+/// Returns the name and the members of a cluster that is given by its name or by the URL of a member.
+async fn read(
+    settings: &CtlSettings,
+    rest: &MemberClient,
+    name: Option<&str>,
+) -> anyhow::Result<(String, MemberList)> {
+    if let Some(url) = name.filter(|name| name.contains("://")) {
+        let answer = rest.ask(url, Method::GET, "cluster", None, PROBE_TIMEOUT).await?;
+        let body: serde_json::Value = answer.document().with_context(|| url.to_owned())?;
+        let scope = body.get("scope").and_then(|scope| scope.as_str()).unwrap_or(url);
+        return Ok((scope.replace(char::is_control, ""), MemberList::from_json(&body)));
+    }
+    let access = ClusterAccess::open(settings, name).await?;
+    let members = access.read_state().await?.member_list;
+    list::warn_about_missing_members(&access, &members).await;
+    Ok((access.cluster().to_owned(), members))
+}
+
+/// Returns the section `defaults` of one cluster.
+fn defaults(settings: &CtlSettings, args: &HaproxyArgs, servers: &[HaproxyServer], has_tls: bool) -> String {
     let ca_file = args.ca_file.as_deref().or(settings.client.tls.cacert.as_deref());
-    let mut text =
-        format!("# The cluster {}, by matriarchctl haproxy. Print it again when", access.cluster());
-    text += " a member is added or moved.\n";
-    let has_tls = servers.iter().any(|server| server.tls)
-        && (args.ca_file.is_some() || !all_answer_http(access, &seen.member_list.members).await);
-    text += &if has_tls { DEFAULTS.replace("fall 1", TLS_FALL) } else { DEFAULTS.to_owned() };
+    let mut text = if has_tls { DEFAULTS.replace("fall 1", TLS_FALL) } else { DEFAULTS.to_owned() };
     if servers.iter().any(|server| server.postgres.parse::<std::net::SocketAddr>().is_err()) {
         // Without this, HAProxy does not start while the name of one member cannot be resolved.
         text += " init-addr last,libc,none";
@@ -200,27 +237,47 @@ pub async fn haproxy(
             );
         }
     }
-    let writes = HaproxyListener { port: args.write, check: "/primary".to_owned() };
-    let mut ports = Vec::new();
-    for group in [&writes].into_iter().chain(&args.read) {
-        let HaproxyListener { port, check } = group;
-        ensure!(!ports.contains(port), "port {port} is given twice: choose another for {check}");
-        let name = match ports.len() {
+    text
+}
+
+/// Returns the sections `listen` of one cluster. Their names begin with `prefix`, and their ports are higher by
+/// `offset`. `ports` are those in use.
+fn listeners(
+    args: &HaproxyArgs,
+    servers: &[HaproxyServer],
+    (prefix, offset): (&str, u16),
+    ports: &mut Vec<u16>,
+) -> anyhow::Result<String> {
+    let (writes, mut text) =
+        (HaproxyListener { port: args.write, check: "/primary".to_owned() }, String::new());
+    for (index, HaproxyListener { port, check }) in [&writes].into_iter().chain(&args.read).enumerate() {
+        let port = port.checked_add(offset).context("the ports go beyond 65535: lower --port-step")?;
+        let advice = if prefix.is_empty() { "" } else { ", or change --port-step" };
+        ensure!(!ports.contains(&port), "port {port} is given twice: choose another for {check}{advice}");
+        let name = match index {
             0 => "write".to_owned(),
             1 => "read".to_owned(),
             _ => format!("read-{port}"),
         };
-        ports.push(*port);
-        let balance = if name == "write" { "" } else { "    balance roundrobin\n" };
+        ports.push(port);
+        let own_site = args.site.as_ref().filter(|_| index > 0);
+        let balance = match own_site {
+            _ if index == 0 => "",
+            None => "    balance roundrobin\n",
+            Some(_) => "    balance roundrobin\n    option allbackups\n",
+        };
         let address = bracketed(&args.listen);
         // Writing to a text cannot fail.
         let _ = write!(
             text,
-            "\n\nlisten {name}\n    bind {address}:{port}\n{balance}    option httpchk GET {check}"
+            "\n\nlisten {prefix}{name}\n    bind {address}:{port}\n{balance}    option httpchk GET {check}"
         );
-        servers.iter().for_each(|server| text.extend(["\n", &server.line()]));
+        for server in servers {
+            let is_far = own_site.is_some() && server.site.as_ref() != own_site;
+            text.extend(["\n", &server.line(), if is_far { " backup" } else { "" }]);
+        }
     }
-    report::result(|| text.clone().into(), &text)
+    Ok(text)
 }
 
 #[cfg(test)]

@@ -66,6 +66,12 @@ pub async fn list(settings: &CtlSettings, args: &ListArgs, tree: bool) -> anyhow
                     if layout.is_table() {
                         from_members::complete(access.rest(), &mut seen.member_list).await;
                     }
+                    if let Some(site) = &args.site {
+                        let list = &mut seen.member_list;
+                        list.require_site(access.cluster(), site)?;
+                        list.is_partial = list.leader().is_some();
+                        list.members.retain(|member| member.site == args.site);
+                    }
                     let (member_list, cluster) = (&seen.member_list, access.cluster());
                     let text = list_rows::write(member_list, cluster, args.extended, layout);
                     if tree {

@@ -123,6 +123,8 @@ fn member_table(
     columns.push(if is_table { "Lag" } else { "Receive Lag" });
     columns.push("Replay LSN");
     columns.push(if is_table { "Lag" } else { "Replay Lag" });
+    let show_site = member_list.members.iter().any(|member| member.site.is_some());
+    columns.extend(show_site.then_some("Site"));
     columns.extend(&shown);
     // Only in tables for people: Patroni has no such column, and programs may depend on the number
     // of columns.
@@ -139,6 +141,7 @@ fn member_table(
     let rows = order.into_iter().map(|(label, member)| {
         let mut row = if is_table { Vec::new() } else { vec![Cell::text(cluster)] };
         row.extend(cells(&label, member, show_ports));
+        row.extend(show_site.then(|| member.site.as_deref().map_or(Cell::Empty, Cell::text)));
         row.extend(shown.iter().map(|column| extra_cell(column, member, is_table)));
         row.extend(show_copying.then(|| member.copying.as_deref().map_or(Cell::Empty, Cell::text)));
         let size = Some(member.old_data).filter(|bytes| *bytes > 0).map(megabytes);
@@ -278,6 +281,7 @@ fn tree(members: &[ListedMember]) -> Vec<(String, &ListedMember)> {
 fn notes(member_list: &MemberList) -> String {
     let mut text = String::new();
     if !member_list.members.is_empty()
+        && !member_list.is_partial
         && member_list.members.iter().all(|member| !member.role.contains("leader"))
     {
         text.push_str("\n There is no leader: run matriarchctl why");

@@ -32,6 +32,9 @@ pub enum MemberCommand {
         name: String,
         /// Its host name or address, without a port
         address: String,
+        /// Its site, if the cluster has sites
+        #[arg(long)]
+        site: Option<String>,
     },
     /// Stop a member, and remove it from the store, the slots and the alerts; its data directory stays
     Remove {
@@ -49,8 +52,8 @@ pub enum MemberCommand {
 pub async fn member(settings: &CtlSettings, command: &MemberCommand) -> anyhow::Result<()> {
     let access = ClusterAccess::open(settings, None).await?;
     match command {
-        MemberCommand::Add { name, address } => {
-            add(&access, NewMember { name: name.clone(), address: address.clone() }).await
+        MemberCommand::Add { name, address, site } => {
+            add(&access, NewMember { name: name.clone(), address: address.clone(), site: site.clone() }).await
         }
         MemberCommand::Remove { name, force } => remove(&access, &NodeName::new(name)?, force.force).await,
     }

@@ -4,9 +4,11 @@ pub(crate) mod activity;
 pub(crate) mod approvals;
 pub(crate) mod audit;
 pub(crate) mod backup;
+mod cluster_switchover;
 pub(crate) mod connection_string;
 pub(crate) mod credentials;
 pub(crate) mod edit_config;
+pub(crate) mod fleet;
 pub(crate) mod haproxy;
 pub(crate) mod list;
 pub(crate) mod list_rows;
@@ -39,9 +41,9 @@ use self::quarantine::QuarantineCommand;
 use self::standby_cluster::{DemoteClusterArgs, PromoteClusterArgs};
 use self::store::StoreCommand;
 use crate::cli::{
-    ClusterArg, ConnectionStringArgs, EditConfigArgs, ForceArg, HaproxyArgs, ListArgs, MemberChoice,
-    MembersArgs, PauseArgs, QueryArgs, RestartArgs, RestoreArgs, RoleArg, SwitchoverArgs, TopologyArgs,
-    WhyArgs,
+    ClusterArg, ConnectionStringArgs, EditConfigArgs, FleetArgs, ForceArg, HaproxyArgs, ListArgs,
+    MemberChoice, MembersArgs, PauseArgs, QueryArgs, RestartArgs, RestoreArgs, RoleArg, SwitchoverArgs,
+    TopologyArgs, WhyArgs,
 };
 use crate::cluster::ClusterAccess;
 use crate::cluster::settings::CtlSettings;
@@ -56,8 +58,11 @@ pub enum CtlCommand {
     Topology(TopologyArgs),
     /// Show the cluster live in a terminal, with keys for why, events and switchover
     Top {
+        /// The cluster [default: scope of the configuration file]
+        #[arg(conflicts_with = "all")]
+        cluster: Option<String>,
         #[command(flatten)]
-        cluster: ClusterArg,
+        fleet: FleetArgs,
         /// For programs: print the view and a form feed each time it changes, and read keys from standard
         /// input until it ends
         #[arg(short, long)]
@@ -89,7 +94,7 @@ pub enum CtlCommand {
     },
     /// Print a connection string for an application, which finds the primary itself
     ConnectionString(ConnectionStringArgs),
-    /// Print an HAProxy configuration for this cluster
+    /// Print an HAProxy configuration for one or more clusters
     Haproxy(HaproxyArgs),
     /// Run SQL on a member, by default on the leader
     Query(QueryArgs),
@@ -284,6 +289,9 @@ pub async fn run_command(settings: &CtlSettings, command: &CtlCommand) -> anyhow
             let clusters = args.clusters.clone();
             let args = ListArgs {
                 clusters,
+                fleet: FleetArgs::default(),
+                listen: None,
+                site: None,
                 extended: false,
                 timestamp: false,
                 format: OutputFormat::Pretty,
@@ -291,7 +299,7 @@ pub async fn run_command(settings: &CtlSettings, command: &CtlCommand) -> anyhow
             };
             list::list(settings, &args, true).await
         }
-        CtlCommand::Top { cluster, batch } => top::top(&open(&cluster.cluster).await?, *batch).await,
+        CtlCommand::Top { cluster, batch, .. } => top::top(&open(cluster).await?, *batch).await,
         CtlCommand::History { cluster, format } => {
             list::history(&open(&cluster.cluster).await?, *format).await
         }
@@ -304,9 +312,7 @@ pub async fn run_command(settings: &CtlSettings, command: &CtlCommand) -> anyhow
         CtlCommand::ConnectionString(args) => {
             connection_string::connection_string(&open(&args.cluster.cluster).await?, settings, args).await
         }
-        CtlCommand::Haproxy(args) => {
-            haproxy::haproxy(&open(&args.cluster.cluster).await?, settings, args).await
-        }
+        CtlCommand::Haproxy(args) => haproxy::haproxy(settings, args).await,
         CtlCommand::Query(args) => query::query(&open(&args.cluster.cluster).await?, args).await,
         CtlCommand::ShowConfig { cluster } => edit_config::show(&open(&cluster.cluster).await?).await,
         CtlCommand::EditConfig(args) => edit_config::edit(&open(&args.cluster.cluster).await?, args).await,
@@ -315,6 +321,9 @@ pub async fn run_command(settings: &CtlSettings, command: &CtlCommand) -> anyhow
         }
         CtlCommand::Why(args) => {
             why::why(&open(&args.cluster.cluster).await?, args.member.as_deref(), args.format).await
+        }
+        CtlCommand::Switchover(args) if args.to_cluster.is_some() => {
+            cluster_switchover::run(settings, args).await
         }
         CtlCommand::Switchover(args) => {
             switchover::switchover(&open(&args.cluster.cluster).await?, args).await

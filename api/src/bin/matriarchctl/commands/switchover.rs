@@ -43,6 +43,7 @@ struct HandoverPlan {
     kind: HandoverKind,
     leader: Option<String>,
     candidate: Option<String>,
+    site: Option<String>,
     at: Option<String>,
 }
 
@@ -52,6 +53,7 @@ impl HandoverPlan {
             SwitchoverBody { candidate: Some(self.candidate.clone()).into(), ..SwitchoverBody::default() };
         if self.kind == HandoverKind::Switchover {
             body.leader = self.leader.clone().into();
+            body.site = self.site.clone().map(Some).into();
             body.scheduled_at = self.at.clone().map(Some).into();
         }
         body
@@ -86,7 +88,10 @@ pub async fn switchover(access: &ClusterAccess, args: &SwitchoverArgs) -> anyhow
     if given != leader.name {
         bail!("Member {given} is not the leader of cluster {}; {} is", access.cluster(), leader.name);
     }
-    let candidate = candidate(access, &seen, HandoverKind::Switchover, args.candidate.clone(), force)?;
+    let site = args.site.clone();
+    site.iter().try_for_each(|site| seen.member_list.require_site(access.cluster(), site))?;
+    let candidate =
+        candidate(access, &seen, HandoverKind::Switchover, args.candidate.clone(), force || site.is_some())?;
     let scheduled = match &args.scheduled {
         None if !force => {
             let question = format!("When should the switchover take place (e.g. {} ) ", time::in_an_hour());
@@ -98,7 +103,8 @@ pub async fn switchover(access: &ClusterAccess, args: &SwitchoverArgs) -> anyhow
     if at.is_some() && seen.modes.pause {
         bail!("Can't schedule switchover in the paused state: run matriarchctl resume first");
     }
-    let handover_plan = HandoverPlan { kind: HandoverKind::Switchover, leader: Some(given), candidate, at };
+    let handover_plan =
+        HandoverPlan { kind: HandoverKind::Switchover, leader: Some(given), candidate, site, at };
     execute(access, &seen, &handover_plan, force).await
 }
 
@@ -114,7 +120,8 @@ pub async fn without_questions(
     let seen = access.read_state().await?;
     let url = select::api_url(select::one(&seen.member_list, access.cluster(), None, Some(leader))?)?;
     let (leader, candidate) = (Some(leader.to_owned()), Some(candidate.to_owned()));
-    let handover_plan = HandoverPlan { kind: HandoverKind::Switchover, leader, candidate, at: None };
+    let handover_plan =
+        HandoverPlan { kind: HandoverKind::Switchover, leader, candidate, site: None, at: None };
     accepted_text(handover_plan.kind, &request(access, &seen, &handover_plan, url).await?)
 }
 
@@ -149,8 +156,13 @@ pub async fn failover(
             bail!("Aborting failover: nothing was done");
         }
     }
-    let handover_plan =
-        HandoverPlan { kind: HandoverKind::Failover, leader: None, candidate: Some(candidate), at: None };
+    let handover_plan = HandoverPlan {
+        kind: HandoverKind::Failover,
+        leader: None,
+        candidate: Some(candidate),
+        site: None,
+        at: None,
+    };
     execute(access, &seen, &handover_plan, force).await
 }
 
@@ -352,8 +364,11 @@ async fn through_store(
     seen: &ClusterSnapshot,
     handover_plan: &HandoverPlan,
 ) -> anyhow::Result<()> {
-    let leader = handover_plan.leader.as_deref();
-    access.request_failover(leader, handover_plan.candidate.as_deref(), handover_plan.at.as_deref()).await?;
+    let (leader, candidate) = (handover_plan.leader.clone(), handover_plan.candidate.clone());
+    let (site, scheduled_at) = (handover_plan.site.clone(), handover_plan.at.clone());
+    access
+        .request_failover(&matriarch_dcs::Failover { leader, candidate, site, scheduled_at, reason: None })
+        .await?;
     let title = handover_plan.kind.titled();
     if handover_plan.at.is_some() {
         return say(format!("{} {title} scheduled", time::stamp(true)));

@@ -4,8 +4,9 @@ use std::io::ErrorKind;
 use std::time::Duration;
 
 use matriarch_api::client::{ClientSettings, RestClient};
+use matriarch_api::sites::{SiteLayout, SiteReport};
 use matriarch_config::{Address, NodeConfig, StoreConfig};
-use matriarch_dcs::{ClusterKeys, ClusterView, Dcs, StoreError};
+use matriarch_dcs::{ClusterKeys, ClusterView, Dcs, StoreError, StoreMember};
 use matriarch_os::url::rest_address;
 use matriarch_postgres::process::{self, FoundProcesses};
 use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
@@ -26,10 +27,10 @@ use crate::store::StoreConnection;
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Connects to the store as a client, even if this node is one of its members. Returns its
-/// records, and the addresses of the members of an embedded store.
+/// records, and the members of an embedded store.
 pub(super) async fn check_store(
     node: &NodeConfig,
-) -> (Option<ClusterView>, Option<Vec<Address>>, DoctorFinding) {
+) -> (Option<ClusterView>, Option<Vec<StoreMember>>, DoctorFinding) {
     let Some(store) = &node.store else {
         let message = "the configuration names no store: write raft: or etcd3:, or matriarch: {single: true} for a standalone node";
         return (None, None, problem(message));
@@ -42,8 +43,6 @@ pub(super) async fn check_store(
     };
     match tokio::time::timeout(TIMEOUT * 2, loading).await {
         Ok(Ok((view, voters))) => {
-            let voters =
-                voters.map(|all| all.iter().filter_map(|one| Address::parse(&one.address)).collect());
             let leader = view.leader.as_ref().map_or_else(
                 || format!("the cluster {} has no leader now", node.scope),
                 |leader| format!("{} leads the cluster {}", leader.name, node.scope),
@@ -75,6 +74,16 @@ pub(super) async fn check_store(
             problem(format!("{name}{place} has not answered for {:?}{}", TIMEOUT * 2, connection.advice())),
         ),
     }
+}
+
+/// Says what the loss of each site means. Empty for a cluster without sites.
+pub(super) fn check_sites(view: Option<&ClusterView>, voters: Option<&[StoreMember]>) -> Vec<DoctorFinding> {
+    let report: SiteReport =
+        view.map(|view| SiteLayout::of(view, voters.unwrap_or_default()).report()).unwrap_or_default();
+    let is_safe = report.losses.iter().all(|loss| loss.is_automatic);
+    let table = format!("{report}").replace('\n', "\n         ");
+    let table = (!report.losses.is_empty()).then(|| if is_safe { fine(table) } else { warning(table) });
+    table.into_iter().chain(report.warnings.into_iter().map(warning)).collect()
 }
 
 /// Returns true if this node will be a member of the embedded store, and its daemon has never run.
@@ -117,8 +126,10 @@ pub(super) async fn check_unmanaged_server(
 pub(super) async fn check_members(
     node: &NodeConfig,
     view: Option<&ClusterView>,
-    voters: Option<Vec<Address>>,
+    voters: Option<&[StoreMember]>,
 ) -> Vec<DoctorFinding> {
+    let voters: Option<Vec<Address>> =
+        voters.map(|all| all.iter().filter_map(|one| Address::parse(&one.address)).collect());
     let mut requests = JoinSet::new();
     if let Some(view) = view {
         let client = match RestClient::new(&ClientSettings::for_peers(&node.ctl)) {

@@ -123,7 +123,8 @@ async fn examine(path: Option<&Path>, loaded: LoadedConfig) -> Vec<DoctorFinding
     findings.extend(fencing);
     findings.extend(check_space(&settings).await);
     findings.push(store);
-    findings.extend(cluster::check_members(&settings.node, view.as_ref(), voters).await);
+    findings.extend(cluster::check_members(&settings.node, view.as_ref(), voters.as_deref()).await);
+    findings.extend(cluster::check_sites(view.as_ref(), voters.as_deref()));
     findings.extend(view.as_ref().and_then(|view| cluster::check_earlier_members(&settings, view)));
     findings.extend(check_logins(&settings).await);
     findings.extend(cluster::check_archiving(&settings).await);
@@ -135,6 +136,16 @@ async fn examine(path: Option<&Path>, loaded: LoadedConfig) -> Vec<DoctorFinding
     }
     findings.push(check_clock());
     findings
+}
+
+/// Prints what the loss of each site means, for `matriarch check`. Only the store knows the sites of the others.
+pub(super) async fn print_sites(node: &matriarch_config::NodeConfig) {
+    let (view, voters, _) = cluster::check_store(node).await;
+    let findings = cluster::check_sites(view.as_ref(), voters.as_deref());
+    findings.iter().for_each(|finding| println!("{finding}"));
+    if findings.is_empty() {
+        println!("when the cluster runs, this command says what the loss of each site means");
+    }
 }
 
 fn check_configuration(path: Option<&Path>) -> Vec<DoctorFinding> {

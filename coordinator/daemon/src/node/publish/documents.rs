@@ -45,6 +45,7 @@ pub fn leader_status(
     let mut status = StatusRecord {
         optime,
         confirmed: None,
+        current_site: None,
         flushed: flushed_wal(server_status, me, &view.status),
         slots,
         retain_slots: BTreeSet::new(),
@@ -214,6 +215,7 @@ impl PositionFilter {
     /// Returns true if the status must be written again.
     pub fn must_write_status(self, before: &StatusRecord, now: &StatusRecord) -> bool {
         if before.retain_slots != now.retain_slots
+            || before.current_site != now.current_site
             || before.failover_slots != now.failover_slots
             || before.lost_slots != now.lost_slots
             || !permanent_slots(before).eq(permanent_slots(now))

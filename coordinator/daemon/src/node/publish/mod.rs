@@ -97,6 +97,7 @@ impl Node {
         let settings = self.config.settings.clone();
         let (cluster, pgbouncer) = (&settings.cluster, settings.postgres.pgbouncer.iter());
         PublishedSettings {
+            site: settings.node.site.clone(),
             tags: self.tags(),
             pause: cluster.pause,
             standby_cluster: matriarch_api::standby_cluster(view),
@@ -239,6 +240,10 @@ impl Node {
             optime: view.status.optime,
             full: self.publisher.writes.full,
             silent_voters: self.store.connection.silent_voters(),
+            voters: match view.members.values().any(|member| member.site.is_some()) {
+                true => self.store.connection.known_members(),
+                false => Vec::new(),
+            },
             known_timeline: self.decisions.memory.store.known.timeline,
             never_answered: false,
         }
@@ -387,6 +392,7 @@ impl Node {
         let mut record = Member {
             conn_url: Some(format!("postgres://{}/{database}", self.config.settings.server.address)),
             api_url: Some(node.restapi.api_url()),
+            site: node.site.clone(),
             proxy_url: postgresql.proxy_url(),
             state: status.postgres.state.text().to_owned(),
             role: status.postgres.role.text().to_owned(),
@@ -468,6 +474,7 @@ impl Node {
             now,
             &self.config.settings.cluster,
         );
+        status.current_site.clone_from(&self.config.settings.node.site);
         status.confirmed = confirmed_position(server_status, &view, &self.config.settings);
         if let Some((before, at)) = &self.publisher.writes.status
             && !self.changes_to_write(now.since(*at)).must_write_status(before, &status)

@@ -70,8 +70,8 @@ pub fn draw(top: &mut TopState, (width, height): (u16, u16), now: Moment) -> Vec
 }
 
 /// Draws the view without a terminal, and returns its lines without spaces at their ends.
-pub fn text(top: &mut TopState, size: (u16, u16), now: Moment) -> String {
-    draw(top, size, now).iter().map(|line| line.text.trim_end()).collect::<Vec<_>>().join("\n")
+pub fn text(lines: &[ScreenLine]) -> String {
+    lines.iter().map(|line| line.text.trim_end()).collect::<Vec<_>>().join("\n")
 }
 
 /// Breaks long lines between words.

@@ -12,17 +12,20 @@ use std::io::{IsTerminal, Read};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use crossterm::event::{self, Event, KeyCode, KeyEventKind};
+use crossterm::event::{self, Event, KeyCode, KeyEventKind, KeyModifiers};
+use crossterm::style::{ContentStyle, Stylize as _};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use matriarch_dcs::Moment;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
+use crate::cli::{CtlArgs, FleetArgs};
 use crate::cluster::ClusterAccess;
+use crate::commands::fleet::{self, ClusterHealth, Fleet};
 use crate::commands::switchover;
 use crate::commands::top::state::{KeyAction, TopState};
-use crate::commands::top::terminal::FullScreen;
+use crate::commands::top::terminal::{FullScreen, ScreenLine};
 use crate::output::{prompt, report};
 
 /// Time between two reads of the cluster.
@@ -39,6 +42,12 @@ enum Screen {
 
 impl Screen {
     fn open(batch: bool) -> anyhow::Result<Self> {
+        if report::is_on() {
+            bail!("top has no JSON output: run matriarchctl list -f json --watch 2");
+        }
+        if !(batch || (std::io::stdout().is_terminal() && std::io::stdin().is_terminal())) {
+            bail!("top needs a terminal: run it in one, or run matriarchctl list");
+        }
         let no_screen = "the terminal cannot show a full-screen view: run matriarchctl list";
         let screen = if batch {
             Self::Batch(String::new())
@@ -49,14 +58,15 @@ impl Screen {
         Ok(screen)
     }
 
-    fn show(&mut self, state: &mut TopState) -> anyhow::Result<()> {
+    /// Shows the lines that `draw` returns for the columns and rows of the screen.
+    fn show(&mut self, draw: impl FnOnce((u16, u16)) -> Vec<ScreenLine>) -> anyhow::Result<()> {
         match self {
-            Self::Terminal(terminal) => terminal.show(|size| draw::draw(state, size, Moment::now()))?,
+            Self::Terminal(terminal) => terminal.show(draw)?,
             Self::Batch(last) => {
                 let env_size =
                     |name: &str| std::env::var(name).ok()?.parse::<u16>().ok().map(|size| size.clamp(1, 500));
                 let size = (env_size("COLUMNS").unwrap_or(100), env_size("LINES").unwrap_or(24));
-                let text = draw::text(state, size, Moment::now());
+                let text = draw::text(&draw(size));
                 if text != *last {
                     prompt::say(format!("{text}\n\x0c"))?;
                     *last = text;
@@ -79,13 +89,6 @@ impl Drop for Screen {
 /// # Errors
 /// If there is no terminal, or it cannot be used.
 pub async fn top(access: &ClusterAccess, batch: bool) -> anyhow::Result<()> {
-    let has_terminal = std::io::stdout().is_terminal() && std::io::stdin().is_terminal();
-    if report::is_on() {
-        bail!("top has no JSON output: run matriarchctl list -f json --watch 2");
-    }
-    if !(batch || has_terminal) {
-        bail!("top needs a terminal: run it in one, or run matriarchctl list");
-    }
     let (mut terminate, mut hang_up) = (signal(SignalKind::terminate())?, signal(SignalKind::hangup())?);
     let no_color = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
     let mut state = TopState::new(access.cluster(), !no_color);
@@ -103,7 +106,7 @@ pub async fn top(access: &ClusterAccess, batch: bool) -> anyhow::Result<()> {
     let mut actions = FuturesUnordered::new();
     let mut tick = tokio::time::interval(REDRAW_INTERVAL);
     loop {
-        screen.show(&mut state)?;
+        screen.show(|size| draw::draw(&mut state, size, Moment::now()))?;
         tokio::select! {
             () = &mut reading => return Ok(()),
             Some(snapshot) = snapshots.recv() => state.update(snapshot, Moment::now()),
@@ -122,6 +125,54 @@ pub async fn top(access: &ClusterAccess, batch: bool) -> anyhow::Result<()> {
                 Some(_) => {}
             },
             _ = tick.tick() => {}
+            _ = terminate.recv() => return Ok(()),
+            _ = hang_up.recv() => return Ok(()),
+        }
+    }
+}
+
+/// `top --all`: shows the table of `list --all`, as far as it fits, until `q`, Ctrl-C or a signal.
+///
+/// # Errors
+/// If there is no terminal, or the configuration cannot be used.
+pub async fn all(arguments: &CtlArgs, args: &FleetArgs, batch: bool) -> anyhow::Result<()> {
+    let fleet = Fleet::open(arguments, args).await?;
+    let (mut terminate, mut hang_up) = (signal(SignalKind::terminate())?, signal(SignalKind::hangup())?);
+    let (mut screen, mut events) = (Screen::open(batch)?, events(batch));
+    let read = async |pause| {
+        tokio::time::sleep(pause).await;
+        match fleet.read().await {
+            Ok(rows) => {
+                let text = fleet::table(&rows).table(false);
+                // Three lines are above the first row.
+                let health =
+                    [None; 3].into_iter().chain(rows.iter().map(|row| Some(row.health))).chain([None]);
+                let line = |(text, health): (&str, Option<ClusterHealth>)| match health {
+                    None | Some(ClusterHealth::Ok) => ScreenLine::plain(text),
+                    Some(_) => ScreenLine::styled(text, ContentStyle::new().bold()),
+                };
+                text.lines().zip(health).map(line).collect()
+            }
+            Err(error) => vec![ScreenLine::plain(format!("{error:#}"))],
+        }
+    };
+    let (mut lines, mut reading) =
+        (vec![ScreenLine::plain("Reading the clusters")], Box::pin(read(Duration::ZERO)));
+    loop {
+        screen.show(|(_, height)| {
+            let rows = lines.iter().cloned().chain(std::iter::repeat(ScreenLine::default()));
+            rows.take(usize::from(height).saturating_sub(1)).chain([ScreenLine::plain("q quit")]).collect()
+        })?;
+        tokio::select! {
+            read_lines = &mut reading => (lines, reading) = (read_lines, Box::pin(read(fleet::POLL_INTERVAL))),
+            event = events.recv() => match event {
+                None => return Ok(()),
+                Some(Event::Key(key)) if key.code == KeyCode::Char('q') => return Ok(()),
+                Some(Event::Key(key)) if key.code == KeyCode::Char('c') && key.modifiers == KeyModifiers::CONTROL => {
+                    return Ok(());
+                }
+                Some(_) => {}
+            },
             _ = terminate.recv() => return Ok(()),
             _ = hang_up.recv() => return Ok(()),
         }

@@ -44,7 +44,7 @@ fn view(picture: TopSnapshot) -> TopState {
 
 /// The screen after `seconds`, without trailing spaces.
 fn screen(top: &mut TopState, size: (u16, u16), seconds: u64) -> String {
-    text(top, size, Moment::default() + Duration::from_secs(seconds))
+    text(&draw(top, size, Moment::default() + Duration::from_secs(seconds)))
 }
 
 fn press(top: &mut TopState, keys: &str) -> KeyAction {

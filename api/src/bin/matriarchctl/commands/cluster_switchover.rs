@@ -1,0 +1,318 @@
+//! `switchover --to-cluster`: a cluster and its standby cluster change places. Each step is a change of the settings of
+//! one of them, so a second run finishes an interrupted one (docs/src/decisions/0160-partner-cluster.md).
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context as _, bail, ensure};
+use http::Method;
+use matriarch_config::{ClusterConfig, PermanentSlot};
+use matriarch_dcs::{Lsn, Moment};
+use serde_json::{Value, json};
+
+use crate::cli::SwitchoverArgs;
+use crate::cluster::ClusterAccess;
+use crate::cluster::members::{self, MemberList};
+use crate::cluster::rest::MemberClient;
+use crate::cluster::settings::CtlSettings;
+use crate::output::prompt::{self, note, say};
+use crate::output::time;
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time limit for a demotion or a promotion. Each includes a checkpoint or the replay of WAL.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(600);
+/// Time limit for the last WAL, and for the first stream in the new direction.
+const STREAM_TIMEOUT: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The most WAL that the standby cluster may have to replay at the start, in bytes. Writes wait for it.
+const MAX_LAG: u64 = 256 << 20;
+const AGAIN: &str = "run this command again, or matriarchctl promote-cluster to take writes here";
+
+/// One of the two clusters. It is reached through its members, because it may have another store.
+struct ClusterSide<'a> {
+    rest: &'a MemberClient,
+    urls: Vec<String>,
+}
+
+/// The state of such a cluster.
+struct SideState {
+    name: String,
+    list: MemberList,
+    settings: ClusterConfig,
+    /// The answer of its leader to `GET /patroni`.
+    leader: Value,
+}
+
+impl SideState {
+    fn text(&self, pointer: &str) -> &str {
+        self.leader.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
+    }
+
+    fn runs_as(&self, role: &str) -> bool {
+        self.text("/role") == role && self.text("/state") == "running"
+    }
+
+    fn position(&self, key: &str) -> Lsn {
+        Lsn(self.leader.pointer(&format!("/xlog/{key}")).and_then(Value::as_u64).unwrap_or_default())
+    }
+
+    /// Returns the section `partner_cluster` that leads to this cluster. Hosts of `known` that are down stay in it.
+    fn as_partner(
+        &self,
+        known: Option<&matriarch_config::StandbyCluster>,
+        slot: &str,
+    ) -> anyhow::Result<Value> {
+        let ports: BTreeSet<u16> = self.list.members.iter().filter_map(|member| member.port).collect();
+        ensure!(
+            ports.len() == 1,
+            "the members of {} need the same Postgres port, for standby_cluster",
+            self.name
+        );
+        let known = known.iter().filter_map(|known| known.host.as_deref()).flat_map(|hosts| hosts.split(','));
+        let hosts: BTreeSet<&str> = self
+            .list
+            .members
+            .iter()
+            .filter_map(|member| member.host.as_deref())
+            .chain(known.map(str::trim))
+            .collect();
+        Ok(json!({"host": Vec::from_iter(hosts).join(","), "port": ports.first(), "primary_slot_name": slot}))
+    }
+}
+
+impl ClusterSide<'_> {
+    async fn get(&self, url: &str, endpoint: &str) -> anyhow::Result<Value> {
+        let answer = self.rest.ask(url, Method::GET, endpoint, None, REQUEST_TIMEOUT).await?;
+        ensure!(answer.code == 200 || endpoint.starts_with("patroni"), "{url} answered {answer}");
+        Ok(serde_json::from_str(&answer.body)?)
+    }
+
+    /// Reads the state, and asks its members first from now on, beginning with the leader.
+    async fn read(&mut self) -> anyhow::Result<SideState> {
+        let mut cluster = Err(anyhow::anyhow!("it has no members"));
+        for url in &self.urls {
+            cluster = self.get(url, "cluster").await;
+            if cluster.is_ok() {
+                break;
+            }
+        }
+        let cluster = cluster?;
+        let (name, list) = (
+            cluster.get("scope").and_then(Value::as_str).unwrap_or_default(),
+            MemberList::from_json(&cluster),
+        );
+        let url = list
+            .leader()
+            .and_then(|leader| leader.api_url.clone())
+            .with_context(|| format!("{name} has no leader"))?;
+        let others =
+            list.members.iter().filter_map(|member| member.api_url.clone()).filter(|other| *other != url);
+        self.urls = [url.clone()].into_iter().chain(others).collect();
+        let settings = ClusterConfig::from_document(&self.get(&url, "config").await?).0;
+        Ok(SideState {
+            name: name.to_owned(),
+            list,
+            settings,
+            leader: self.get(&url, "patroni?fresh").await?,
+        })
+    }
+
+    async fn wait(
+        &mut self,
+        limit: Duration,
+        is_done: impl Fn(&SideState) -> bool,
+    ) -> anyhow::Result<SideState> {
+        let deadline = Moment::now() + limit;
+        loop {
+            match self.read().await {
+                Ok(state) if is_done(&state) => return Ok(state),
+                late if Moment::now() >= deadline => {
+                    bail!("{} was not ready within {} s", late?.name, limit.as_secs())
+                }
+                _ => tokio::time::sleep(POLL_INTERVAL).await,
+            }
+        }
+    }
+
+    async fn patch(&self, change: &Value) -> anyhow::Result<()> {
+        let url = self.urls.first().context("it has no members")?;
+        let answer = self.rest.ask(url, Method::PATCH, "config", Some(change), REQUEST_TIMEOUT * 6).await?;
+        ensure!(answer.code == 200, "{url} answered {answer}");
+        Ok(())
+    }
+}
+
+async fn urls_of(access: &ClusterAccess) -> anyhow::Result<Vec<String>> {
+    Ok(members::leader_first(&access.read_state().await?)
+        .filter_map(|member| member.api_url.clone())
+        .collect())
+}
+
+/// Returns the likely URLs of the other cluster: its hosts, with the REST port of this one.
+fn guessed_urls(own: &SideState, own_url: &str) -> anyhow::Result<Vec<String>> {
+    let named = own.settings.partner_cluster.iter().chain(&own.settings.standby_cluster);
+    let mut hosts: Vec<&str> =
+        named.filter_map(|it| it.host.as_deref()).flat_map(|hosts| hosts.split(',')).collect();
+    if hosts.is_empty() {
+        // The leader of a standby cluster calls itself SCOPE/NAME.
+        let senders = own.leader.get("replication").and_then(Value::as_array).into_iter().flatten();
+        let is_cluster = |row: &&Value| {
+            row.get("application_name").and_then(Value::as_str).is_some_and(|it| it.contains('/'))
+        };
+        hosts.extend(senders.filter(is_cluster).filter_map(|row| row.get("client_addr")?.as_str()));
+        ensure!(
+            hosts.len() == 1,
+            "which standby cluster? name a member, as in --to-cluster https://HOST:8008"
+        );
+    }
+    let scheme = own_url.split(':').next().unwrap_or("http");
+    let port = members::address(own_url).and_then(|(_, port)| port).unwrap_or(8008);
+    let url = |host: &str| matriarch_config::Address { host: host.trim().to_owned(), port };
+    Ok(hosts.into_iter().map(|host| format!("{scheme}://{}", url(host))).collect())
+}
+
+/// `switchover --to-cluster`.
+///
+/// # Errors
+/// Why nothing was changed, or how far it has come and what to do.
+pub async fn run(settings: &CtlSettings, args: &SwitchoverArgs) -> anyhow::Result<()> {
+    let access = ClusterAccess::open(settings, args.cluster.cluster.as_deref()).await?;
+    let mut own = ClusterSide { rest: access.rest(), urls: urls_of(&access).await? };
+    let here = own.read().await?;
+    let named = args.to_cluster.as_deref().unwrap_or_default();
+    let (other_access, unsigned);
+    let mut other = if named.is_empty() || named.contains("://") {
+        // The secret of these members is not valid there.
+        unsigned = MemberClient::new(&settings.client)?;
+        let own_url = own.urls.first().map_or("", String::as_str);
+        let urls = if named.is_empty() { guessed_urls(&here, own_url)? } else { vec![named.to_owned()] };
+        ClusterSide { rest: &unsigned, urls }
+    } else {
+        other_access = match Path::new(named).is_file() {
+            true => ClusterAccess::open(&settings.of_file(named.into())?, None).await?,
+            false => ClusterAccess::open(settings, Some(named)).await?,
+        };
+        ClusterSide { rest: other_access.rest(), urls: urls_of(&other_access).await? }
+    };
+    let there = other.read().await.context("the other cluster cannot be read, so nothing was changed")?;
+    check(&here, &there).context("nothing was changed")?;
+    for (name, _) in
+        here.settings.slots.permanent.iter().filter(|(_, it)| matches!(it, PermanentSlot::Logical { .. }))
+    {
+        note(format!("Warning: the logical slot {name} does not move to the other cluster"));
+    }
+    let leader = there.list.leader().and_then(|leader| leader.host.as_deref()).unwrap_or_default();
+    let question =
+        format!("Are you sure you want to demote {}, and promote {} at {leader}?", here.name, there.name);
+    ensure!(args.force.force || prompt::confirm(&question)?, "Aborting switchover: nothing was done");
+    let source =
+        make_partners((&own, &here), (&other, &there)).await.context("this cluster was not demoted")?;
+    change_places(&mut own, &mut other, source).await
+}
+
+/// Refuses two clusters that cannot change places without a loss or a long outage.
+fn check(here: &SideState, there: &SideState) -> anyhow::Result<()> {
+    let [ours, theirs] = [here, there].map(|side| side.text("/database_system_identifier"));
+    let url = |side: &SideState| side.list.leader().and_then(|leader| leader.api_url.clone());
+    ensure!(url(here) != url(there), "that is this cluster: name its standby cluster");
+    ensure!(
+        !ours.is_empty() && ours == theirs,
+        "{} is no copy of {}: their system identifiers differ",
+        there.name,
+        here.name
+    );
+    for side in [here, there] {
+        ensure!(!side.settings.pause, "{} is paused: run matriarchctl resume there", side.name);
+    }
+    match (&here.settings.standby_cluster, &there.settings.standby_cluster) {
+        (Some(_), None) => {
+            bail!("this is the standby cluster: to change places, run this command on the other one")
+        }
+        (None, None) => {
+            bail!("{} is no standby cluster, so both take writes: demote one of them", there.name)
+        }
+        // An earlier run has demoted this one.
+        (Some(_), Some(_)) => ensure!(here.settings.partner_cluster.is_some(), "both are standby clusters"),
+        (None, Some(_)) => {
+            ensure!(here.runs_as("primary"), "{} has no running primary: see matriarchctl why", here.name);
+            let streams = there.text("/replication_state") == "streaming";
+            ensure!(streams, "{} does not stream, so it would not get the last WAL", there.name);
+            let lag = here.position("location").ahead_of(there.position("replayed_location"));
+            ensure!(
+                lag <= MAX_LAG,
+                "{} has {} MB of WAL to replay: wait until it has caught up",
+                there.name,
+                lag >> 20
+            );
+            let is_delayed = there.leader.pointer("/patroni/delayed").is_some();
+            ensure!(
+                !is_delayed,
+                "the replay of {} is paused or delayed (recovery_min_apply_delay)",
+                there.name
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Gives each cluster the other one as its partner, and a slot for it while it is the primary. Returns the section with
+/// which this cluster follows the other one.
+async fn make_partners(
+    (own, here): (&ClusterSide<'_>, &SideState),
+    (other, there): (&ClusterSide<'_>, &SideState),
+) -> anyhow::Result<Value> {
+    let slot_of = |side: &SideState| {
+        let mut sections = side.settings.standby_cluster.iter().chain(&side.settings.partner_cluster);
+        sections.find_map(|it| it.primary_slot_name.clone()).unwrap_or_else(|| "partner_cluster".to_owned())
+    };
+    let (ours, theirs) = (slot_of(here), slot_of(there));
+    let source = there.as_partner(here.settings.partner_cluster.as_ref(), &ours)?;
+    let back = here.as_partner(there.settings.partner_cluster.as_ref(), &theirs)?;
+    // On a standby cluster, such a slot would have no reader and keep all WAL.
+    let slot = json!({"type": "physical", "cluster_type": "primary"});
+    other.patch(&json!({"partner_cluster": back, "slots": {ours: slot}})).await?;
+    own.patch(&json!({"partner_cluster": source, "slots": {theirs: slot}})).await?;
+    Ok(source)
+}
+
+async fn change_places(
+    own: &mut ClusterSide<'_>,
+    other: &mut ClusterSide<'_>,
+    source: Value,
+) -> anyhow::Result<()> {
+    let step = |text: &str| note(format!("{} {text}", time::stamp(true)));
+    step("demoting this cluster");
+    own.patch(&json!({"standby_cluster": source})).await.context(AGAIN)?;
+    let is_demoted =
+        |state: &SideState| state.runs_as("standby_leader") && state.position("replayed_location") > Lsn(0);
+    let here = own.wait(CHANGE_TIMEOUT, is_demoted).await.context(AGAIN)?;
+    // The leader may have changed meanwhile, so the last position of any member counts.
+    let published =
+        here.list.members.iter().filter_map(|it| it.wal.replay.as_ref()?.0.as_ref()?.0.parse().ok());
+    let end = published.fold(here.position("replayed_location"), Lsn::max);
+    step(&format!("waiting until the other cluster has all WAL, up to {end}"));
+    let has_all = |state: &SideState| {
+        state.position("received_location").max(state.position("replayed_location")) >= end
+    };
+    if let Err(error) = other.wait(STREAM_TIMEOUT, has_all).await {
+        own.patch(&json!({"standby_cluster": null})).await.context(AGAIN)?;
+        own.wait(CHANGE_TIMEOUT, |state| state.runs_as("primary")).await.context("see matriarchctl why")?;
+        bail!("the other cluster did not get the last WAL ({error:#}), so this one takes writes again");
+    }
+    step("promoting the other cluster");
+    let unknown = "this cluster is demoted, and the other one may be promoted: run matriarchctl why there";
+    other.patch(&json!({"standby_cluster": null})).await.context(unknown)?;
+    let there = other.wait(CHANGE_TIMEOUT, |state| state.runs_as("primary")).await.context(unknown)?;
+    let leader = there.text("/patroni/name");
+    say(format!(
+        "{} Successfully switched over to \"{leader}\" of the cluster {}",
+        time::stamp(true),
+        there.name
+    ))?;
+    let follows = |state: &SideState| state.text("/replication_state") == "streaming";
+    own.wait(STREAM_TIMEOUT, follows)
+        .await
+        .context("this cluster does not stream from it yet: see matriarchctl why")?;
+    say(format!("{} {} is now its standby cluster", time::stamp(true), here.name))
+}

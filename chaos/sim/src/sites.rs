@@ -1,0 +1,73 @@
+//! Simulates the loss of a site, and the partner cluster. The partner is one server of the kind `outside`.
+
+use std::sync::Arc;
+
+use matriarch_config::NodeName;
+use matriarch_core::{PARTNER, PartnerAnswer, PartnerState};
+use matriarch_dcs::Epoch;
+
+use super::network::Traffic;
+use super::script_commands::CommandResult;
+use super::{ANSWER_DELAY, TIMEOUT, World};
+
+impl World {
+    /// Handles `kill-site NODE` and `partition-site NODE [with store]` for the site of this node. The store stays with
+    /// the other sites, unless the script says so.
+    pub(super) fn site_fault(&mut self, verb: &str, name: &NodeName, rest: &[&str]) -> CommandResult {
+        let site = self.nodes[name].config.site.clone().ok_or("it has no site")?;
+        let names = self.names();
+        let (mut inside, mut outside): (Vec<_>, Vec<_>) =
+            names.iter().partition(|name| self.nodes[*name].config.site.as_ref() == Some(&site));
+        if verb == "kill-site" {
+            return inside.iter().try_for_each(|name| self.verb(&["kill", name.as_str()]));
+        }
+        let store = NodeName::new("store").map_err(|error| error.to_string())?;
+        if rest == ["with", "store"] { &mut inside } else { &mut outside }.push(&store);
+        let mut pairs = inside.iter().flat_map(|one| outside.iter().map(move |other| (one, other)));
+        pairs.try_for_each(|(one, other)| self.verb(&["cut", one.as_str(), other.as_str()]))
+    }
+
+    fn partner(&self) -> Option<NodeName> {
+        let host = self.store.settings.partner_cluster.as_ref()?.host.as_ref()?;
+        NodeName::new(host).ok().filter(|name| self.nodes.get(name).is_some())
+    }
+
+    /// Returns the server that a task means.
+    pub(super) fn partner_or(&self, name: &NodeName) -> NodeName {
+        self.partner().filter(|_| name.as_str() == PARTNER).unwrap_or_else(|| name.clone())
+    }
+
+    pub(super) fn ask_partner(&mut self, name: &NodeName) {
+        let is_reached = self.partner().is_some_and(|partner| self.passes(Traffic::Wal, name, &partner));
+        let question = (self.now + if is_reached { ANSWER_DELAY } else { TIMEOUT }, self.clock(name));
+        self.daemon(name).members.partner_due.get_or_insert(question);
+    }
+
+    /// Returns true if an answer has arrived.
+    pub(super) fn receive_partner_answer(&mut self, name: &NodeName) -> bool {
+        let now = self.now;
+        let Some((_, asked)) = self.daemon(name).members.partner_due.take_if(|(due, _)| *due <= now) else {
+            return false;
+        };
+        let partner = self.partner().filter(|partner| self.passes(Traffic::Wal, name, partner));
+        let node = partner.map(|partner| &self.nodes[&partner]);
+        let state =
+            match node.and_then(|node| Some((node.server.primary, node.leader_history(Epoch::default())?))) {
+                Some((true, it)) => {
+                    PartnerState::Primary { timeline: it.timeline, switches: it.switches, settled: true }
+                }
+                Some((false, it)) => PartnerState::Standby(it.timeline),
+                None => PartnerState::Unknown("it does not answer".to_owned()),
+            };
+        self.daemon(name).members.partner = Some(PartnerAnswer { asked, state });
+        true
+    }
+
+    pub(super) fn follow_partner(&mut self, name: &NodeName) -> CommandResult {
+        self.asks(name, true)?;
+        let settings = Arc::make_mut(&mut self.store.settings);
+        settings.standby_cluster = settings.partner_cluster.clone();
+        self.store.records.config = Some(self.store.commit());
+        Ok(())
+    }
+}
