@@ -1,13 +1,12 @@
 //! Creates random scripts from verbs that scenarios can use too. Each script has only some kinds of
 //! faults, so that some scripts contain many faults of one kind (swarm testing).
 
-use super::World;
 use super::random::RandomSequence;
 use super::random_restores::with_restores;
 use super::random_sickness::with_sickness;
 use super::random_sites::with_sites;
-use super::script;
 use super::upgrade::with_upgrades;
+use super::{World, script};
 
 /// Names in scripts. Lines for nodes that the cluster does not have are ignored.
 pub(super) const NODES: [&str; 4] = ["n1", "n2", "n3", "n4"];

@@ -1,5 +1,5 @@
-//! `matriarch-chaos shards`: runs the statements of docs/src/operate/shards.md on three clusters. Then the leader of one
-//! shard dies while clients write through the router.
+//! `matriarch-chaos shards`: runs the statements of docs/src/operate/shards.md on three clusters. Then the leader of
+//! one shard dies while clients write through the router.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;

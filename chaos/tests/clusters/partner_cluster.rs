@@ -13,7 +13,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Waits until all members of `standby` have a new row of `primary`.
 async fn follows(standby: &Cluster, primary: &Cluster, mark: &str) {
-    let leader = primary.wait_healthy(TIMEOUT).await.unwrap();
+    let (leader, _) = primary.roles().await.unwrap();
     leader.sql(&format!("insert into marks values ('{mark}')")).await.unwrap();
     for node in &standby.nodes {
         let sql = format!("select pg_is_in_recovery() from marks where mark = '{mark}'");

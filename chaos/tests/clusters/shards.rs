@@ -13,7 +13,8 @@ async fn a_failover_of_one_shard_does_not_touch_the_other() {
     let printed = one.matriarchctl(&["haproxy", &urls[0], &urls[1], &urls[2]]).await.unwrap();
     let file = one.dir().join("all.cfg");
     std::fs::write(&file, &printed.out).unwrap();
-    let checked = std::process::Command::new(&one.tools.haproxy).arg("-cf").arg(&file).output().unwrap();
+    let checked =
+        std::process::Command::new(&one.tools.haproxy).args(["-c", "-f"]).arg(&file).output().unwrap();
     assert!(checked.status.success(), "{checked:?} {printed:?}");
     for server in clusters.iter().flat_map(matriarch_chaos::Cluster::servers) {
         assert!(printed.out.contains(&server.to_string()), "{server}: {printed:?}");

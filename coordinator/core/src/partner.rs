@@ -37,11 +37,11 @@ const MAX_ANSWER_AGE: Duration = Duration::from_secs(10);
 pub fn update(memory: &mut PartnerMemory, seen: &Observation) {
     let streams = seen.standby().is_some_and(|(_, standby)| standby.streaming);
     let follows_primary = streams && seen.view().leader_member().is_some_and(|leader| leader.takes_writes());
-    let is_in_service = follows_primary
-        || (seen.is_primary() && seen.holds_lease())
-        || seen.settings.standby_cluster.is_some()
-        || seen.settings.pause;
-    if is_in_service {
+    let takes_writes = follows_primary || (seen.is_primary() && seen.holds_lease());
+    if takes_writes {
+        memory.written_on = Some(seen.timeline());
+    }
+    if takes_writes || seen.settings.standby_cluster.is_some() || seen.settings.pause {
         memory.in_service_at = Some(seen.now);
     }
     if !seen.holds_lease() || seen.jobs.running.is_some() || seen.is_primary() {
@@ -104,7 +104,7 @@ fn follow(seen: &Observation, memory: Memory, timeline: Timeline) -> Decision {
 }
 
 /// Returns what comes before the server takes writes. `None` if it may. A partner that leads on an earlier timeline is
-/// no obstacle: it is the one that must follow.
+/// the one that must follow. But a cluster that was away does not know why it leads, and leaves that to a person.
 fn before_writes(seen: &Observation, mut memory: Memory) -> Option<Decision> {
     if memory.partner.waits_since.is_none() {
         (memory.partner.waits_since, memory.partner.asked_at) = (Some(seen.now), None);
@@ -115,8 +115,8 @@ fn before_writes(seen: &Observation, mut memory: Memory) -> Option<Decision> {
         Some(PartnerState::Primary { timeline, .. }) if *timeline > own => {
             return Some(follow(seen, memory, *timeline));
         }
-        Some(PartnerState::Primary { timeline, .. }) if *timeline == own => {
-            String::from("it takes writes, so change places with matriarchctl switchover --to-cluster")
+        Some(PartnerState::Primary { timeline, .. }) if *timeline == own || !is_failover => {
+            String::from("it takes writes, so demote one of the two with matriarchctl demote-cluster")
         }
         Some(PartnerState::Standby(timeline)) if *timeline > own => {
             String::from("it has taken over, and has no primary at the moment")

@@ -78,7 +78,9 @@ pub fn promotion(seen: &Observation, memory: &Memory, epoch: Epoch) -> Vec<Step>
         true => skip_timelines(seen, highest_before_claim(seen, memory)),
         false => highest_used(seen, memory, Some(epoch)),
     };
+    // A demotion that is taken back is no takeover.
     let follows_partner = seen.settings.partner_cluster.is_some()
+        && memory.partner.written_on != Some(seen.timeline())
         && seen.postgres.upstream.as_ref().is_some_and(|upstream| upstream.member.is_none());
     let above = Timeline(above.0.saturating_add(if follows_partner { PARTNER_GAP } else { 0 }));
     let next = Timeline(above.0.saturating_add(1));

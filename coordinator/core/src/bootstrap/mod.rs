@@ -229,8 +229,8 @@ fn can_be_cloned(view: &ClusterView, name: &NodeName) -> bool {
     view.members.get(name).is_some_and(|member| member.state == "running" && member.conn_url.is_some())
 }
 
-/// Returns a running member with the tag `clonefrom`, or the leader. A member in the site of this node comes first, even
-/// without the tag if it streams. After a failed copy, the site no longer counts.
+/// Returns a running member with the tag `clonefrom`, or the leader. A member in the site of this node comes first,
+/// even without the tag if it streams. After a failed copy, the site no longer counts.
 fn preferred_source(seen: &Observation, memory: &Memory, view: &ClusterView, leader: &NodeName) -> NodeName {
     let has_failed =
         memory.last_failure(|task| matches!(task, Task::Clone { .. } | Task::Reclone { .. })).is_some();

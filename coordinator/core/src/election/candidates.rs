@@ -167,7 +167,8 @@ pub fn replay_time(position: Lsn, replayed: Option<Lsn>) -> u64 {
     replayed.map_or(0, |replayed| position.ahead_of(replayed) / REPLAY_BYTES_PER_SECOND)
 }
 
-/// What keeps a standby from taking writes at once: a full disk, a delay, and the seconds of its replay. Less is better.
+/// What keeps a standby from taking writes at once: a full disk, a delay, and the seconds of its replay. Less is
+/// better.
 type Readiness = (bool, bool, u64);
 
 fn own_readiness(seen: &Observation) -> Readiness {
@@ -297,7 +298,8 @@ pub fn members_with_wal(seen: &Observation, timeline: Timeline, end: Lsn) -> Vec
 }
 
 /// Returns the members on this timeline that could lead if they had all WAL up to `end`, with their answers.
-/// Members that can take writes soonest come first, then those in the wanted site, then those with the highest priority.
+/// Members that can take writes soonest come first, then those in the wanted site, then those with the highest
+/// priority.
 pub fn successors<'a>(
     seen: &'a Observation,
     view: &ClusterView,

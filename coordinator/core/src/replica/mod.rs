@@ -240,7 +240,11 @@ fn reread_leader_history(
     view: &ClusterView,
     standby: &Standby,
 ) -> Option<Step> {
-    if standby.streaming || seen.me.tags.nostream || !history::leader_takes_writes(view, name) {
+    // A standby with WAL beyond the fork streams the end of its old timeline again and again.
+    let leads_on = view.members.get(name).and_then(|leader| leader.wal.timeline);
+    let is_current = seen.postgres.running.as_ref().map(|running| running.timeline) >= leads_on;
+    if (standby.streaming && is_current) || seen.me.tags.nostream || !history::leader_takes_writes(view, name)
+    {
         memory.replica.not_streaming_since = None;
         return None;
     }

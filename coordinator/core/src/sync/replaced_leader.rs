@@ -9,13 +9,14 @@ use alloc::collections::BTreeSet;
 use alloc::string::String;
 use core::time::Duration;
 
-use matriarch_config::{NodeName, SynchronousMode};
+use matriarch_config::{CrossSite, NodeName, SynchronousMode};
 use matriarch_dcs::{Epoch, Moment, Timeline};
 
 use crate::memory::{KnownStore, Memory, StopIntent};
 use crate::observation::{Observation, OldRecords};
 use crate::obstacle::Obstacle;
 use crate::reason::Reason;
+use crate::site;
 use crate::step::Step;
 use crate::sync::{candidate, primary};
 use crate::timeline::{LaterLeader, later_leader};
@@ -53,9 +54,16 @@ pub fn check(
         candidate::answer(seen, name)
             .is_some_and(|answer| answer.streaming && answer.epochs.replicates_from == Some(epoch))
     };
+    let was_silent = |name: &NodeName| {
+        later_leader(seen, name, highest, since - peers::MAX_DECISIVE_ANSWER_AGE) == LaterLeader::Silent
+    };
     let report = |name: &NodeName| match later_leader(seen, name, highest, since) {
         // A standby that streams from this leader has not replaced it.
         LaterLeader::Known(_) if follows(name) => LaterLeader::None,
+        // The standbys of a lost site are half of the members. Commits must not wait for their timeout twice.
+        LaterLeader::NotAsked if site::policy(seen) != CrossSite::Any && was_silent(name) => {
+            LaterLeader::Silent
+        }
         report => report,
     };
     let knows_no_later = |name: &NodeName| matches!(report(name), LaterLeader::None | LaterLeader::Unaware);

@@ -104,6 +104,12 @@ pub(super) fn usable(
         }
         able.sort_by_key(|standby| !site::is_remote(seen, view, &standby.name));
     }
+    // A standby on an old timeline may have diverged, although it streams. It must not replace one that works.
+    if policy != CrossSite::Any && able.iter().any(|standby| present.contains(&standby.name)) {
+        let timeline = |name: &str| view.members.get(name).and_then(|member| member.wal.timeline);
+        let is_unproven = |name: &String| !present.contains(name) && timeline(name) != Some(running.timeline);
+        able.iter_mut().filter(|it| is_unproven(&it.name)).for_each(|standby| standby.choice = usize::MAX);
+    }
     able.sort_by_key(|standby| standby.choice);
     (able, barred)
 }
