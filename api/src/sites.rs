@@ -166,6 +166,13 @@ impl SiteLayout {
         remote > 0 && by_settings && by_record
     }
 
+    /// False if `synchronous_commit` confirms the commits of all sessions without a standby.
+    fn commits_wait(&self) -> bool {
+        let value = self.settings.in_force.pointer("/postgresql/parameters/synchronous_commit");
+        let text = value.map(|value| value.as_str().map_or_else(|| value.to_string(), str::to_lowercase));
+        !matches!(text.as_deref(), Some("local" | "off" | "false" | "no" | "0"))
+    }
+
     fn loss(&self, lost: &str) -> SiteLoss {
         let is_there = |host: &&SiteHost| host.site.as_deref() == Some(lost);
         let leader = self.members.iter().find(|member| Some(&member.name) == self.leader.as_ref());
@@ -242,7 +249,8 @@ impl SiteLayout {
             Ok("fails over by itself")
         };
         let loss = match outcome {
-            _ if is_copied => "nothing".to_owned(),
+            _ if is_copied && self.commits_wait() => "nothing".to_owned(),
+            _ if is_copied => "the last commits (synchronous_commit)".to_owned(),
             Ok(_) => {
                 format!("up to {} kB of WAL and the last seconds", self.settings.failover.maximum_lag / 1024)
             }
@@ -347,7 +355,9 @@ mod tests {
         let quorum = json!({"synchronous_mode": "quorum"});
         let across = json!({"synchronous_mode": "quorum", "synchronous_cross_site": true});
         let two = json!({"synchronous_mode": "quorum", "synchronous_node_count": 2});
+        let local = json!({"synchronous_mode": "quorum", "postgresql": {"parameters": {"synchronous_commit": "local"}}});
         for (hosts, settings, expected) in [
+            ("a1 b1 c1", &local, "fails over by itself; the last commits"),
             ("a1 a2 b1 b2 cw", &across, "fails over by itself; nothing"),
             ("a1 a2 b1 b2 cw", &two, "fails over by itself; nothing"),
             ("a1 b1 c1", &quorum, "fails over by itself; nothing"),

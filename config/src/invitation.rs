@@ -61,14 +61,8 @@ impl Invitation {
         }
         NOT_COPIED.iter().for_each(|key| drop(tree.take_at(key)));
         put(&mut tree, "name", name);
-        match (site, &leader.site) {
-            (Some(site), _) => put(&mut tree, "site", site),
-            (None, Some(own)) => {
-                let advice =
-                    format!("this cluster has sites, so name that of the new member, such as --site {own}");
-                return Err(Problem::error(&ValueOrigin::Missing, "site", "is missing", advice));
-            }
-            (None, None) => {}
+        if let Some(site) = site {
+            put(&mut tree, "site", site);
         }
         let at = |port| Address { host: host.to_owned(), port };
         let (rest, postgres) = (&leader.restapi, &leader.postgresql);

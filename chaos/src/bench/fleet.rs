@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use matriarch_config::{ClusterConfig, NodeName, StoreConfig};
+use matriarch_config::{ClusterConfig, Endpoints, NodeName, StoreConfig};
 use matriarch_dcs::{
-    AcquireResult, ClusterKeys, Dcs, ETCD_CLOCK, Lsn, Member, Moment, RenewError, StatusRecord, StoreSession,
-    TimelineClaim, authority,
+    AcquireResult, ClusterKeys, Dcs, ETCD_CLOCK, Lsn, Member, Moment, RenewError, StatusRecord, StoreError,
+    StoreSession, TimelineClaim, authority,
 };
 use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
 use tokio::task::JoinSet;
@@ -22,8 +22,8 @@ use crate::{Cluster, Spec};
 
 /// The members of each cluster.
 const MEMBERS: [&str; 3] = ["n1", "n2", "n3"];
-/// Pause between the starts of two clusters.
-const START_INTERVAL: Duration = Duration::from_millis(60);
+const START_ATTEMPTS: u32 = 5;
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How long the leader of etcd stays away.
 const RESTART_TIME: Duration = Duration::from_secs(5);
 
@@ -34,6 +34,18 @@ struct FleetCounts {
     failed_renewals: AtomicU64,
     /// The longest time between two renewals of a leader, in milliseconds.
     longest_gap: AtomicU64,
+}
+
+/// Repeats a request of the start, as a daemon does.
+async fn started<T, F: Future<Output = Result<T, StoreError>>>(
+    request: impl Fn() -> F,
+) -> Result<T, StoreError> {
+    for _ in 1..START_ATTEMPTS {
+        if let Ok(answer) = request().await {
+            return Ok(answer);
+        }
+    }
+    request().await
 }
 
 /// Runs one member. Returns only if it has lost its lease, or could not start.
@@ -47,13 +59,13 @@ async fn member(
     let connect =
         || Dcs::connect(&store, ClusterKeys::new("service", &format!("c{scope}")), settings.retry_timeout);
     let (records, lease) = (connect().await?, connect().await?);
-    let session = lease.open_session(settings.ttl).await?;
+    let session = started(|| lease.open_session(settings.ttl)).await?;
     let mut record = Member { state: "running".to_owned(), role: "replica".to_owned(), ..Member::default() };
-    records.write_member(&me, &record, &session).await?;
+    started(|| records.write_member(&me, &record, &session)).await?;
     let claim =
         TimelineClaim { after: matriarch_dcs::Revision::default(), timeline: matriarch_dcs::Timeline(1) };
     let leadership = match MEMBERS.first() == Some(&name) {
-        true => match lease.acquire(&me, &session, claim).await? {
+        true => match started(|| lease.acquire(&me, &session, claim)).await? {
             AcquireResult::Won(leadership, _) => Some(leadership),
             other => bail!("the leader key is not free: {other:?}"),
         },
@@ -114,16 +126,28 @@ pub(super) async fn play(clusters: u32, span: Duration, is_busy: bool) -> anyhow
     let host = Cluster::prepare(Spec { etcd: 3, ..Spec::new(HaProgram::Matriarch, 1) }).await?;
     let ClusterStore::Etcd(etcd) = &host.store else { bail!("the store is not etcd") };
     let file = host.nodes.first().context("there is no node")?.file();
-    let store = matriarch_config::load_ctl(Some(&file), std::iter::empty())
+    let mut store = matriarch_config::load_ctl(Some(&file), std::iter::empty())
         .map_err(|it| anyhow::anyhow!("{it}"))?
         .store;
 
     let (counts, mut members) = (Arc::new(FleetCounts::default()), JoinSet::new());
     for scope in 0..clusters {
         for name in MEMBERS {
+            // A client stays with the first server of its list.
+            if let StoreConfig::Etcd(etcd) = &mut store
+                && let Endpoints::Listed { urls, .. } = &mut etcd.endpoints
+            {
+                urls.rotate_left(1);
+            }
             members.spawn(member(store.clone(), (scope, name), is_busy, Arc::clone(&counts)));
         }
-        sleep(START_INTERVAL).await;
+        // The requests of a start have timeouts, so this ends.
+        while counts.started.load(Relaxed) < u64::from(scope + 1) * MEMBERS.len() as u64 {
+            if let Some(ended) = members.try_join_next() {
+                return ended?.with_context(|| format!("at the start of cluster {scope}"));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
     }
     sleep(RESTART_TIME).await;
     println!("{} members of {clusters} clusters have started", counts.started.load(Relaxed));

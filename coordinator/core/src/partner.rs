@@ -115,15 +115,17 @@ fn before_writes(seen: &Observation, mut memory: Memory) -> Option<Decision> {
         Some(PartnerState::Primary { timeline, .. }) if *timeline > own => {
             return Some(follow(seen, memory, *timeline));
         }
-        Some(PartnerState::Primary { timeline, .. }) if *timeline == own || !is_failover => {
-            String::from("it takes writes, so demote one of the two with matriarchctl demote-cluster")
-        }
+        Some(PartnerState::Primary { timeline, .. }) if *timeline == own || !is_failover => String::from(
+            "it takes writes, so choose the cluster that gives up its last commits, and run matriarchctl demote-cluster there",
+        ),
         Some(PartnerState::Standby(timeline)) if *timeline > own => {
             String::from("it has taken over, and has no primary at the moment")
         }
         Some(PartnerState::Primary { .. } | PartnerState::Standby(_)) => return None,
         Some(PartnerState::Unknown(_)) if is_failover => return None,
-        Some(PartnerState::Unknown(why)) => alloc::format!("it may have taken over: {why}"),
+        Some(PartnerState::Unknown(why)) => alloc::format!(
+            "it may have taken over ({why}); if it certainly has not, run matriarchctl edit-config -s partner_cluster="
+        ),
         None if is_failover && seen.now >= since + ANSWER_TIMEOUT => return None,
         None => String::from("it has not answered yet"),
     };
@@ -165,17 +167,23 @@ pub fn rewind(seen: &Observation, memory: &Memory) -> Option<Decision> {
                 switches: switches.clone(),
                 settled: true,
             };
-            // A partner on an earlier timeline has not taken over.
             let comparison = position
-                .filter(|(own, _)| own < timeline)
                 .map(|(own, end)| compare_histories(own, end, false, &seen.storage.timelines.own, &history));
             let fork = match comparison {
                 Some(HistoryComparison::Diverged { fork }) => fork,
                 _ => memory.partner.fork.filter(|_| is_gone)?,
             };
-            if !seen.me.repair.rewind || !control.rewindable {
-                let why = "it has WAL that the partner cluster lacks, and pg_rewind is off or needs data checksums: create this cluster again";
-                return Some(Decision::wait(seen, memory, Reason::CannotRejoin(String::from(why))));
+            // Such a primary may be one that the partner has just replaced.
+            let obstacle = match position.is_some_and(|(own, _)| own >= *timeline) {
+                true => Some("the partner is on no later timeline"),
+                false => (!seen.me.repair.rewind || !control.rewindable)
+                    .then_some("pg_rewind is off or needs data checksums"),
+            };
+            if let Some(obstacle) = obstacle {
+                let why = alloc::format!(
+                    "it has WAL that the partner cluster lacks, and {obstacle}: create this cluster again"
+                );
+                return Some(Decision::wait(seen, memory, Reason::CannotRejoin(why)));
             }
             memory.partner.fork = Some(fork);
             let because = Reason::Diverged { fork, timeline: seen.timeline() };

@@ -57,7 +57,7 @@ impl fmt::Display for Reason {
             Self::StandbyLeading => f.write_str("no action. I am the standby leader with the lock"),
             Self::FollowRemote => f.write_str("I hold the lock, and follow the other cluster (standby_cluster)"),
             Self::DemoteCluster => f.write_str("demoting: standby_cluster is set, so this cluster no longer accepts writes and follows the other one"),
-            Self::WaitForPartner(why) => write!(f, "no writes until the partner cluster says that it is a standby cluster; {why}. If it is lost, or no longer the partner, remove the setting: matriarchctl edit-config -s partner_cluster="),
+            Self::WaitForPartner(why) => write!(f, "no writes until the partner cluster says that it is a standby cluster; {why}"),
             Self::PartnerLeads(timeline) => write!(f, "the partner cluster has taken over (timeline {timeline}): this cluster becomes its standby cluster"),
             Self::CreatedCluster => f.write_str("initialized a new cluster"),
             Self::WaitForBootstrap => f.write_str("waiting for leader to bootstrap"),

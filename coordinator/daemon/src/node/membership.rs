@@ -89,6 +89,9 @@ async fn make_token(
     if let Some(open) = view.open_operation().filter(|open| matches!(open.work, Work::Credentials(_))) {
         bail!("{open}: wait until it has finished");
     }
+    if let Some(own) = node.site.as_ref().filter(|_| member.site.is_none()) {
+        bail!("this cluster has sites, so name that of the new member, such as --site {own}");
+    }
     let (name, voters) =
         (NodeName::new(&member.name)?, voters.into_iter().map(|one| one.address).collect::<Vec<_>>());
     let invitation = run_blocking(move || {

@@ -195,7 +195,10 @@ pub async fn run(settings: &CtlSettings, args: &SwitchoverArgs) -> anyhow::Resul
         };
         ClusterSide { rest: other_access.rest(), urls: urls_of(&other_access).await? }
     };
-    let there = other.read().await.context("the other cluster cannot be read, so nothing was changed")?;
+    let there = other.read().await.context(
+        "nothing was changed, because the other cluster cannot be read (if it has its own passwords or certificate \
+         authority, name a configuration file for it: --to-cluster FILE)",
+    )?;
     check(&here, &there).context("nothing was changed")?;
     for (name, _) in
         here.settings.slots.permanent.iter().filter(|(_, it)| matches!(it, PermanentSlot::Logical { .. }))
