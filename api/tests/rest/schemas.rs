@@ -114,7 +114,7 @@ fn full(mut status: NodeStatus) -> NodeStatus {
     }
     status.why.obstacles = [(name("node1"), None), (name("node2"), Some(text()))].into();
     changed(status, |s| {
-        (s.settings.pause, s.settings.site) = (true, text());
+        (s.settings.pause, s.settings.site) = (true, Some(text()));
         s.replication.sync_standby = true;
         s.replication.replay = PeerReplay { delayed: true, has_more_wal: true, wal_damaged: true };
         s.replication.quorum_standby = true;

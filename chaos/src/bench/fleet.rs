@@ -117,6 +117,15 @@ async fn member(
     }
 }
 
+/// Moves the next server to the front of the list, because a client stays with the first one.
+fn rotate(store: &mut StoreConfig) {
+    if let StoreConfig::Etcd(etcd) = store
+        && let Endpoints::Listed { urls, .. } = &mut etcd.endpoints
+    {
+        urls.rotate_left(1);
+    }
+}
+
 /// Runs the fleet for this time, and prints the result.
 pub(super) async fn play(clusters: u32, span: Duration, is_busy: bool) -> anyhow::Result<()> {
     let maximum = getrlimit(Resource::Nofile).maximum;
@@ -133,14 +142,11 @@ pub(super) async fn play(clusters: u32, span: Duration, is_busy: bool) -> anyhow
     let (counts, mut members) = (Arc::new(FleetCounts::default()), JoinSet::new());
     for scope in 0..clusters {
         for name in MEMBERS {
-            // A client stays with the first server of its list.
-            if let StoreConfig::Etcd(etcd) = &mut store
-                && let Endpoints::Listed { urls, .. } = &mut etcd.endpoints
-            {
-                urls.rotate_left(1);
-            }
+            rotate(&mut store);
             members.spawn(member(store.clone(), (scope, name), is_busy, Arc::clone(&counts)));
         }
+        // The next leader uses another server.
+        rotate(&mut store);
         // The requests of a start have timeouts, so this ends.
         while counts.started.load(Relaxed) < u64::from(scope + 1) * MEMBERS.len() as u64 {
             if let Some(ended) = members.try_join_next() {
@@ -155,13 +161,13 @@ pub(super) async fn play(clusters: u32, span: Duration, is_busy: bool) -> anyhow
         let members = (0..etcd.members()).filter_map(|index| process::usage(etcd.pid(index)?));
         members.fold((Duration::ZERO, 0), |(cpu, most), (own, memory)| (cpu + own, memory.max(most)))
     };
-    let (requests, (cpu, _)) = (etcd.client_requests().await?, usage());
+    let (before, (cpu, _)) = (etcd.client_requests().await?, usage());
     sleep(span / 2).await;
-    let (requests, (later, memory)) = (etcd.client_requests().await? - requests, usage());
-    let per_minute = requests as f64 * 120.0 / span.as_secs_f64() / f64::from(clusters);
-    println!(
-        "{per_minute:.1} requests a minute for each cluster, without those for the list of etcd's members"
-    );
+    let (after, (later, memory)) = (etcd.client_requests().await?, usage());
+    let [requests, probes] = [after.0 - before.0, after.1 - before.1]
+        .map(|count| count as f64 * 120.0 / span.as_secs_f64() / f64::from(clusters));
+    // This process reads the list of etcd's members once for all. Each daemon does it every three minutes.
+    println!("each cluster makes {requests:.1} requests a minute, and checks its watches {probes:.1} times");
     let cores = later.saturating_sub(cpu).div_duration_f64(span / 2);
     println!("etcd uses {cores:.2} cores for all its members, and {} MB for the largest", memory >> 20);
 

@@ -327,12 +327,13 @@ impl EtcdCluster {
         .await
     }
 
-    /// Requests of clients so far. Each message on a stream counts, such as the renewal of a lease.
+    /// The requests of clients so far, and the messages with which they check their watches.
     ///
     /// # Errors
     /// If a member does not answer.
-    pub async fn client_requests(&self) -> anyhow::Result<u64> {
-        self.sum_of(&["grpc_server_msg_received_total{"]).await
+    pub async fn client_requests(&self) -> anyhow::Result<(u64, u64)> {
+        let probes = self.sum_of(&["grpc_server_msg_received_total{grpc_method=\"Watch\""]).await?;
+        Ok((self.sum_of(&["grpc_server_msg_received_total{"]).await?.saturating_sub(probes), probes))
     }
 
     /// Sums up the metrics of all members whose lines begin like this.
