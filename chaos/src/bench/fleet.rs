@@ -24,7 +24,7 @@ use crate::{Cluster, Spec};
 const MEMBERS: [&str; 3] = ["n1", "n2", "n3"];
 const START_ATTEMPTS: u32 = 5;
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// How long the leader of etcd stays away.
+/// How long the leader of etcd has to stop.
 const RESTART_TIME: Duration = Duration::from_secs(5);
 
 /// What all members have seen.
@@ -172,8 +172,9 @@ pub(super) async fn play(clusters: u32, span: Duration, is_busy: bool) -> anyhow
     println!("etcd uses {cores:.2} cores for all its members, and {} MB for the largest", memory >> 20);
 
     let leader = etcd.leading().await?;
-    etcd.signal_member(leader, Signal::KILL);
+    etcd.signal_member(leader, Signal::TERM);
     sleep(RESTART_TIME).await;
+    etcd.signal_member(leader, Signal::KILL);
     etcd.start_member(leader)?;
     sleep(span / 2).await;
     let lost: Vec<_> = std::iter::from_fn(|| members.try_join_next()).collect();

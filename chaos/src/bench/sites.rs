@@ -158,13 +158,13 @@ pub(super) async fn play(rounds: usize) -> anyhow::Result<()> {
                 impact.lost == 0 && impact.overlap.is_zero(),
                 "rows are lost, or two servers took writes"
             );
-            outages.extend((site != WITNESS).then_some(impact.outage));
+            outages.extend((site == leader).then_some(impact.outage));
             commits.push(commit);
         }
         let (worst, usual) = (outages.iter().max().copied().unwrap_or_default(), median(outages));
         one_host = if sites.is_empty() { usual } else { one_host };
         println!(
-            "  writes were back after {usual:.2?} (at worst {worst:.2?}): {:.2} times the loss of a host; a commit took {:.1?}",
+            "  without the leader, writes were back after {usual:.2?} (at worst {worst:.2?}): {:.2} times the loss of a host; a commit took {:.1?}",
             usual.div_duration_f64(one_host),
             median(commits)
         );
