@@ -87,7 +87,7 @@ impl Node {
         let mut config = config.context("the store has no settings")?;
         let document = config.value.as_object_mut().context("the settings cannot be read")?;
         let Some(partner) = document.get("partner_cluster").cloned() else { return Ok(()) };
-        // After a change by somebody else, the next cycle decides again.
+        // If an operator has changed the settings meanwhile, the write fails and the next cycle decides again.
         if document.insert("standby_cluster".to_owned(), partner.clone()) != Some(partner)
             && self.store.dcs.write_config(&config.value, Some(config.revision)).await?
         {
