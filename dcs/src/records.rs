@@ -87,6 +87,18 @@ pub struct LastRestore {
     pub at: u64,
     /// Their timeline.
     pub replaced: Timeline,
+    /// The last timeline that was reserved when the restore was recorded. The restored data take no lower one.
+    #[serde(default)]
+    pub claimed: Timeline,
+}
+
+impl LastRestore {
+    /// True if this timeline has the replaced data. A member may have been promoted with them between the exchange
+    /// and its record.
+    #[must_use]
+    pub fn has_replaced(&self, timeline: Timeline) -> bool {
+        timeline <= self.replaced || timeline < self.claimed
+    }
 }
 
 /// The last timeline that a leader claimed.
@@ -164,7 +176,7 @@ impl ClusterView {
     /// Returns the last restore, if a member on this timeline still has the data that it has replaced.
     #[must_use]
     pub fn restore_lacking_on(&self, name: &str, timeline: Timeline) -> Option<&LastRestore> {
-        self.last_restore.as_ref().filter(|last| timeline <= last.replaced && !self.has_restored_data(name))
+        self.last_restore.as_ref().filter(|last| last.has_replaced(timeline) && !self.has_restored_data(name))
     }
 
     /// True if this member has made the last restore, and the history shows no promotion since. After an

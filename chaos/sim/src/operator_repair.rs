@@ -39,6 +39,9 @@ impl World {
             Some(Reason::NotEligible(Obstacle::OutsideFailsafe) | Reason::NeedVotes { .. }) => true,
             Some(Reason::NotEligible(Obstacle::BeforeRestore(_))) => lost || is_restored_data_gone,
             Some(Reason::NotEligible(Obstacle::NotSynchronous { .. })) => is_reverted && is_alone,
+            Some(Reason::NotEligible(Obstacle::OldCopy { member, .. })) => {
+                is_reverted && self.nodes.get(member).is_some_and(|node| node.daemon.is_none())
+            }
             // An old backup of the store may have the position of the data that a restore has replaced.
             Some(Reason::NotEligible(Obstacle::Lag { .. })) => lost && self.checks.exchanged.is_some(),
             Some(Reason::NotEligible(why) | Reason::LeaseWithoutRight(why)) => {

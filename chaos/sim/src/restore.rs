@@ -189,8 +189,9 @@ impl World {
         if !self.holds_key(name) {
             return Err("another node leads".into());
         }
-        let at = self.now.0 / 1_000_000_000;
-        self.store.records.last_restore = Some(LastRestore { member: name.to_string(), at, replaced });
+        let (at, claimed) = (self.now.0 / 1_000_000_000, self.store.records.claimed.1);
+        self.store.records.last_restore =
+            Some(LastRestore { member: name.to_string(), at, replaced, claimed });
         self.store.commit();
         // A store that has lost its history does not show that another member was promoted meanwhile.
         let has_forgotten = self.checks.commits.forgot.is_some();

@@ -25,10 +25,12 @@ fn claim(value: &str) -> Timeline {
 fn last_restore(value: &str) -> Option<LastRestore> {
     let restores: Vec<Value> = serde_json::from_str(value).ok()?;
     let last = restores.last()?;
+    let timeline = |path| Some(Timeline(last.pointer(path)?.as_u64()?.try_into().ok()?));
     Some(LastRestore {
         member: last.get("member")?.as_str()?.to_owned(),
         at: last.get("stopped")?.as_u64()?,
-        replaced: Timeline(last.pointer("/before/timeline")?.as_u64()?.try_into().ok()?),
+        replaced: timeline("/before/timeline")?,
+        claimed: timeline("/claimed").unwrap_or_default(),
     })
 }
 

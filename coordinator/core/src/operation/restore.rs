@@ -86,7 +86,7 @@ fn promote(seen: &Observation, turn: &Turn<'_>, restore: &Restore) -> Next {
         return wait_for_primary(turn, restore);
     }
     // A replica may have followed the restored data before their leader was lost.
-    let has_followed = seen.storage.timelines.own.last().is_some_and(|(left, _)| *left > restore.replaced);
+    let has_followed = seen.storage.timelines.own.last().is_some_and(|(left, _)| is_restored(seen, *left));
     if seen.me.name == restore.member || has_followed {
         return Next::Phase(in_phase(restore, RestorePhase::Follow));
     }
@@ -99,13 +99,20 @@ fn follow(seen: &Observation, turn: &Turn<'_>, restore: &Restore) -> Next {
     let view = seen.view();
     let others = || view.members.iter().filter(|(name, _)| **name != restore.member);
     let follower = others()
-        .find(|(_, member)| member.state == "running" && member.wal.timeline > Some(restore.replaced))
+        .find(|(_, member)| {
+            member.state == "running" && member.wal.timeline.is_some_and(|own| is_restored(seen, own))
+        })
         .map(|(name, _)| name.clone());
     let is_over = seen.holds_lease() && (follower.is_some() || others().next().is_none());
     if is_over || turn.waited >= REPLICA_TIMEOUT {
         return Next::End(Work::Restore(Restore { follower, ..restore.clone() }), OperationResult::Done);
     }
     Next::Wait
+}
+
+/// True if this timeline has the data of the last restore.
+fn is_restored(seen: &Observation, timeline: Timeline) -> bool {
+    seen.view().last_restore.as_ref().is_some_and(|last| !last.has_replaced(timeline))
 }
 
 /// Why a restore does not begin in a pause.

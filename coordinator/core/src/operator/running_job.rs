@@ -13,7 +13,7 @@ use crate::election::candidates;
 use crate::failure::is_rejoin;
 use crate::leader::{crash, handover};
 use crate::memory::{Memory, StopIntent};
-use crate::observation::{Job, Observation};
+use crate::observation::{Job, LeaderKeyState, Observation};
 use crate::operator::requests::{ReinitVerdict, may_reinitialize};
 use crate::peers;
 use crate::postgres::{DataDirState, ProcessState, Unfinished};
@@ -53,6 +53,10 @@ pub fn decide(seen: &Observation, memory: &Memory) -> Option<Decision> {
             // Stop it.
             steps.push(Step::Begin(Task::Stop(StopMode::Immediate)));
         }
+        return Some(Decision::act(seen, memory.clone(), Reason::CancelJob, steps));
+    }
+    if job.task == Task::Stop(StopMode::Fast) && seen.may_write() && !has_stopped && is_replaced(seen) {
+        let steps = [Step::Cancel, Step::Begin(Task::Stop(StopMode::Immediate))];
         return Some(Decision::act(seen, memory.clone(), Reason::CancelJob, steps));
     }
     if let Some(because) = reason_to_give_up(seen, job) {
@@ -99,6 +103,11 @@ pub fn decide(seen: &Observation, memory: &Memory) -> Option<Decision> {
     let deadline = since + start_timeout(seen, &job.task);
     let again = if seen.now < deadline { deadline } else { seen.now + Duration::from_secs(1) };
     Some(Decision::act(seen, memory.clone(), because, steps).wake_by(again))
+}
+
+/// True if another member has the leader key. A primary must then stop at once, so it cannot wait for a slow stop.
+fn is_replaced(seen: &Observation) -> bool {
+    matches!(seen.leader_key_state(), LeaderKeyState::HeldBy(_))
 }
 
 /// A repeated repair that has run for less than this may still fail at once, as it did before.

@@ -27,13 +27,16 @@ impl KnownStore {
         if let Some(held) = seen.lease.filter(|_| seen.is_primary() && seen.holds_lease()) {
             self.led = Some(held.epoch);
             if self.old.is_none() {
-                (self.epoch, self.timeline) = (Some(held.epoch), self.timeline.max(seen.timeline()));
-                // Infer the claim only until the view shows it: Postgres takes a higher number if the
-                // archive has the claimed one. A recovered key may be from Patroni, which claims none.
+                self.epoch = Some(held.epoch);
+                // Infer the claim only until the view shows it. Postgres takes a higher number if it finds the claimed
+                // one in use, and the members would take that number for a leader that the store has lost.
                 let view = seen.view();
-                let shows_claim = view.epoch == Some(held.epoch) && view.revision >= wrote;
-                if !held.is_adopted() && !shows_claim {
-                    self.claim = self.claim.max(seen.timeline());
+                if view.epoch != Some(held.epoch) || view.revision < wrote {
+                    self.timeline = self.timeline.max(seen.timeline());
+                    // A recovered key may be from Patroni, which claims none.
+                    if !held.is_adopted() {
+                        self.claim = self.claim.max(seen.timeline());
+                    }
                 }
             }
         }
@@ -172,6 +175,6 @@ mod tests {
         (running.standby, running.timeline) = (None, Timeline(5));
         let mut known = KnownStore::default();
         known.update(&seen, Revision(4));
-        assert_eq!((known.led, known.timeline, known.claim), (Some(epoch), Timeline(5), Timeline(3)));
+        assert_eq!((known.led, known.timeline, known.claim), (Some(epoch), Timeline(3), Timeline(3)));
     }
 }

@@ -215,6 +215,7 @@ mod tests {
         let timelines = ClusterTimelines {
             present: Ancestry { timeline: 3, switches: vec![(1, 0x20), (2, 0x21)] },
             restores: Some(vec![PastRestore {
+                claimed: 0,
                 member: String::new(),
                 entry: String::new(),
                 logins: String::new(),

@@ -509,6 +509,7 @@ mod tests {
                 member: "n2".to_owned(),
                 at: 0,
                 replaced: Timeline(replaced),
+                claimed: Timeline(replaced),
             });
             let mut after = ClusterView { last_restore, ..view("n2", 2, &["n2"]) };
             after.leader.as_mut().unwrap().epoch = Epoch(epoch);

@@ -77,6 +77,9 @@ pub struct PastRestore {
     pub member: String,
     /// The timeline until then.
     pub before: Ancestry,
+    /// The last timeline that was reserved when the restore was recorded.
+    #[serde(default)]
+    pub claimed: u32,
     /// The last time that can be restored on it, in seconds since 1970.
     pub stopped: u64,
     /// From when the other data were in use, in seconds since 1970.
@@ -112,7 +115,8 @@ pub async fn record(context: &JobContext) -> anyhow::Result<JobEffect> {
         return Ok(JobEffect::Unchanged);
     }
     let entry = newest_replaced_data(&context.settings).await?.unwrap_or_default();
-    restores.push(PastRestore { resumed: unix_time() + 1, entry, ..restore });
+    let claimed = context.dcs.load().await.context("reading the reserved timeline")?.claim.timeline.0;
+    restores.push(PastRestore { claimed, resumed: unix_time() + 1, entry, ..restore });
     let last = restores.get(restores.len().saturating_sub(MAX_RESTORES)..).unwrap_or_default();
     let written = context.write_backup_record(&RecordKey::Restores, serde_json::to_string(last)?).await;
     written.context("noting the restore in the store").map(|()| JobEffect::Unchanged)
@@ -318,7 +322,7 @@ async fn archive_last(context: &JobContext) -> anyhow::Result<PastRestore> {
         }
     }
     let member = context.settings.node.name.to_string();
-    Ok(PastRestore { member, before, stopped, resumed: 0, entry: String::new(), logins })
+    Ok(PastRestore { member, before, stopped, logins, ..PastRestore::default() })
 }
 
 /// Waits for the end of the copy's server, and moves the copy into the quarantine.
