@@ -101,9 +101,10 @@ async fn the_synchronous_standby_leads_after_every_leader_without_loss() {
             Ok(record(&cluster).await?.filter(|(.., names)| *names == [shown]).map(drop))
         });
         cluster.explain(same.await).unwrap();
-        leader.kill();
-        // The leader may have chosen another standby just before it died.
+        // The record is read while the daemon is frozen: it may choose another standby, and so does the next leader.
+        leader.signal(Signal::STOP);
         let (.., standbys) = record(&cluster).await.unwrap().unwrap();
+        leader.kill();
         let next = cluster.wait_leader(&[&leader.name], TIMEOUT).await.unwrap();
         assert_eq!([next.name.as_str()], standbys[..], "{}", cluster.report());
         cluster.explain(workload.wait_acks_after(Moment::now(), TIMEOUT).await).unwrap();
@@ -283,9 +284,10 @@ async fn a_quorum_elects_and_less_than_one_does_not() {
     }
     let standbys = wait_standbys(&cluster, 2).await;
     let (leader, _) = cluster.roles().await.unwrap();
-    leader.kill();
-    named(&cluster, &standbys[0]).kill_postmaster();
+    // A frozen leader does not take the standby out of the record.
+    leader.signal(Signal::STOP);
     named(&cluster, &standbys[0]).kill();
+    leader.kill();
     assert!(has_no_leader(&cluster).await, "one without a quorum was promoted\n{}", cluster.report());
     named(&cluster, &standbys[0]).start().unwrap();
     cluster.wait_leader(&[&leader.name], TIMEOUT).await.unwrap();

@@ -19,7 +19,7 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use crate::lease::LeaseFlags;
-use crate::node::host_contact::{self, ContactTarget, HostContact, HostPorts};
+use crate::node::host_contact::{self, ContactTarget, HostContact, HostPorts, Silence};
 use crate::node::publish::Publisher;
 use crate::pgbouncer::PgBouncers;
 
@@ -108,7 +108,7 @@ async fn run(
 async fn check_store(epoch: Epoch, members: &mut HostContact, dcs: &Dcs, report: &CutOffReport) {
     let mut confirmed_at = Moment::default();
     loop {
-        let Some((since, failure_timeout)) = members.silence() else {
+        let Some((Silence { since, .. }, failure_timeout)) = members.silence() else {
             members.changed().await;
             continue;
         };

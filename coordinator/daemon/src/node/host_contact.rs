@@ -89,15 +89,32 @@ pub struct ContactTarget {
     pub failure_timeout: Duration,
 }
 
+/// The result of an attempt to connect, the worst first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Contact {
+    /// The host has answered that no process listens.
+    Refused,
+    Unanswered,
+    Accepted,
+}
+
+/// A time in which a target accepts no connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Silence {
+    /// The start of the first unanswered attempt. If the timeout has grown, this time is later by the
+    /// same amount.
+    pub since: Moment,
+    /// The start of the first attempt that all ports of all hosts have refused.
+    pub refused: Option<Moment>,
+}
+
 /// The connection attempts to a target, and their result. Clones share both.
 #[derive(Clone)]
 pub struct HostContact {
     target: watch::Sender<Option<ContactTarget>>,
-    /// The start of the first unanswered attempt. If the timeout has grown, this time is later by the
-    /// same amount.
-    silent_since: watch::Receiver<Option<Moment>>,
+    silent_since: watch::Receiver<Option<Silence>>,
     /// Ends the silence when the target changes, before the background task notices that.
-    publish: watch::Sender<Option<Moment>>,
+    publish: watch::Sender<Option<Silence>>,
 }
 
 impl HostContact {
@@ -116,9 +133,9 @@ impl HostContact {
         }
     }
 
-    /// Returns since when the target is silent, and its `failure_timeout`. A silence is reported after half
-    /// of that time.
-    pub fn silence(&mut self) -> Option<(Moment, Duration)> {
+    /// Returns the silence of the target, and its `failure_timeout`. It is reported after half of that time, or at
+    /// the first refusal.
+    pub fn silence(&mut self) -> Option<(Silence, Duration)> {
         let since = *self.silent_since.borrow_and_update();
         since.zip(self.target.borrow().as_ref().map(|target| target.failure_timeout))
     }
@@ -133,7 +150,7 @@ impl HostContact {
 
 async fn run(
     mut wanted: watch::Receiver<Option<ContactTarget>>,
-    silent_since: watch::Sender<Option<Moment>>,
+    silent_since: watch::Sender<Option<Silence>>,
 ) {
     // Keep the measurement for the next target, because it describes the network.
     let mut measured = MeasuredSilence::default();
@@ -170,7 +187,8 @@ pub async fn watch_postgres_port(host: &HostPorts, interval: Duration, report: i
         let mut was_open = true;
         loop {
             sleep(if was_open { interval } else { RETRY_DELAY }).await;
-            let is_open = timeout(CONNECT_TIMEOUT, accepts(&host.postgres, &known)).await.unwrap_or(false);
+            let is_open =
+                timeout(CONNECT_TIMEOUT, connect(&host.postgres, &known)).await == Ok(Contact::Accepted);
             report(!is_open && !was_open);
             was_open = is_open;
         }
@@ -202,20 +220,22 @@ async fn watch_hosts(
     target: &ContactTarget,
     known: &KnownAddresses,
     measured: &mut MeasuredSilence,
-    silent_since: &watch::Sender<Option<Moment>>,
+    silent_since: &watch::Sender<Option<Silence>>,
 ) {
     let pause = target.failure_timeout / ATTEMPTS;
-    let mut attempts: JoinSet<(Moment, bool)> = JoinSet::new();
+    let mut attempts: JoinSet<(Moment, Contact)> = JoinSet::new();
     let mut unanswered: VecDeque<Moment> = VecDeque::new();
-    let mut last_tick = Moment::now();
+    let (mut last_tick, mut refused) = (Moment::now(), None);
     let (timer, mut due) = (SuspendTimer::new(), last_tick);
     loop {
         tokio::select! {
             biased;
-            Some(Ok((began, reached))) = attempts.join_next() => if reached {
+            Some(Ok((began, contact))) = attempts.join_next() => if contact == Contact::Refused {
+                refused = refused.or(unanswered.contains(&began).then_some(began));
+            } else if contact == Contact::Accepted {
                 let now = Moment::now();
-                // Ignore the delay if this process was frozen: the network may not be the cause.
-                let first = unanswered.front().filter(|_| now.since(last_tick) <= pause * 2);
+                // The network is not the cause if this process was frozen, or if the hosts have refused.
+                let first = unanswered.front().filter(|_| now.since(last_tick) <= pause * 2 && refused.is_none());
                 let length = first.map(|first| now.since(*first)).unwrap_or_default();
                 if measured.note(length, now, target.failure_timeout) {
                     tracing::warn!(
@@ -227,32 +247,35 @@ async fn watch_hosts(
                     );
                 }
                 unanswered.retain(|at| *at > began);
+                refused.take_if(|at| *at <= began);
             },
             () = timer.at(due) => {
                 let now = Moment::now();
                 if now.since(last_tick) > pause * 2 {
                     // This process was frozen, so its attempts say nothing about the hosts.
                     attempts.abort_all();
-                    unanswered.clear();
+                    (unanswered, refused) = Default::default();
                 }
                 (last_tick, due) = (now, now.add_aligned(pause));
                 if unanswered.len() < MAX_UNANSWERED {
                     unanswered.push_back(now);
                 }
                 let (target, known) = (target.clone(), known.clone());
-                attempts.spawn(async move { (now, are_enough_reached(&target, &known).await) });
+                attempts.spawn(async move { (now, contact_hosts(&target, &known).await) });
             }
         }
         let extension = measured.timeout(Moment::now(), target.failure_timeout) - target.failure_timeout;
         let first = unanswered.front().map(|first| *first + extension);
-        let since = first.filter(|first| Moment::now().since(*first) >= target.failure_timeout / 2);
-        silent_since.send_if_modified(|known| std::mem::replace(known, since) != since);
+        let is_due =
+            |first: &Moment| refused.is_some() || Moment::now().since(*first) >= target.failure_timeout / 2;
+        let silence = first.filter(is_due).map(|since| Silence { since, refused });
+        silent_since.send_if_modified(|known| std::mem::replace(known, silence) != silence);
     }
 }
 
-/// True if enough hosts answer. The hosts beyond that number are only tried if the first ones are slow,
+/// Returns `Accepted` if enough hosts accept. The hosts beyond that number are only tried if the first ones are slow,
 /// because each connection costs CPU time on an idle cluster.
-async fn are_enough_reached(target: &ContactTarget, known: &KnownAddresses) -> bool {
+async fn contact_hosts(target: &ContactTarget, known: &KnownAddresses) -> Contact {
     let failure_timeout = target.failure_timeout;
     let mut attempts = JoinSet::new();
     for (index, host) in target.hosts.iter().cloned().enumerate() {
@@ -261,54 +284,56 @@ async fn are_enough_reached(target: &ContactTarget, known: &KnownAddresses) -> b
             if is_spare {
                 sleep(failure_timeout / ATTEMPTS / 4).await;
             }
-            is_reached(&host, &known, failure_timeout).await
+            contact_host(&host, &known, failure_timeout).await
         });
     }
-    let mut reached = 0;
+    let (mut reached, mut best) = (0, Contact::Refused);
     while reached < target.needed {
-        let Some(attempt) = attempts.join_next().await else { return false };
-        reached += usize::from(attempt.unwrap_or(true));
+        let Some(attempt) = attempts.join_next().await else { return best.min(Contact::Unanswered) };
+        let contact = attempt.unwrap_or(Contact::Accepted);
+        (reached, best) = (reached + usize::from(contact == Contact::Accepted), best.max(contact));
     }
-    true
+    Contact::Accepted
 }
 
-/// True if the host accepts a connection to one of the two ports, or if this cannot be found out.
-async fn is_reached(host: &HostPorts, known: &KnownAddresses, failure_timeout: Duration) -> bool {
-    let time_limit = failure_timeout * 2;
-    let rest = async { timeout(time_limit, accepts(&host.rest, known)).await.unwrap_or(false) };
-    let postgres = async {
-        sleep(failure_timeout / ATTEMPTS).await;
-        timeout(time_limit, accepts(&host.postgres, known)).await.unwrap_or(false)
+/// Returns the better result of the two ports. That of Postgres is tried if the other one fails or takes long.
+async fn contact_host(host: &HostPorts, known: &KnownAddresses, failure_timeout: Duration) -> Contact {
+    let attempt =
+        async |port| timeout(failure_timeout * 2, connect(port, known)).await.unwrap_or(Contact::Unanswered);
+    let (mut rest, mut postgres) = (pin!(attempt(&host.rest)), pin!(attempt(&host.postgres)));
+    let (first, other) = match timeout(failure_timeout / ATTEMPTS, &mut rest).await {
+        Ok(contact) => (contact, postgres),
+        Err(_) => tokio::select! {
+            contact = &mut rest => (contact, postgres),
+            contact = &mut postgres => (contact, rest),
+        },
     };
-    let (mut rest, mut postgres) = (pin!(rest), pin!(postgres));
-    tokio::select! {
-        reached = &mut rest => reached || postgres.await,
-        reached = &mut postgres => reached || rest.await,
-    }
+    if first == Contact::Accepted { first } else { first.max(other.await) }
 }
 
-/// True if the port accepts a connection. An error of this host, or a name that was never found, says
-/// nothing about the other host.
-async fn accepts((host, port): &HostAndPort, known: &KnownAddresses) -> bool {
+/// Opens a connection, and closes it. An error of this host, or a name that was never found, says nothing about the
+/// other host, and counts as `Accepted`.
+async fn connect((host, port): &HostAndPort, known: &KnownAddresses) -> Contact {
     use std::io::ErrorKind::{
         ConnectionAborted, ConnectionRefused, ConnectionReset, HostUnreachable, NetworkUnreachable, TimedOut,
     };
     let addresses =
         host.parse().map(|address| vec![address]).ok().or_else(|| known.borrow().get(host).cloned());
-    let Some(addresses) = addresses else { return true };
+    let Some(addresses) = addresses else { return Contact::Accepted };
     // Try all addresses together, because one of them may drop the packets.
     let mut attempts: JoinSet<_> =
         addresses.into_iter().map(|address| TcpStream::connect((address, *port))).collect();
+    let mut best = Contact::Refused;
     while let Some(Ok(connected)) = attempts.join_next().await {
         match connected.map_err(|error| error.kind()) {
-            Err(
-                ConnectionAborted | ConnectionRefused | ConnectionReset | HostUnreachable
-                | NetworkUnreachable | TimedOut,
-            ) => {}
-            Ok(_) | Err(_) => return true,
+            Err(ConnectionRefused) => {}
+            Err(ConnectionAborted | ConnectionReset | HostUnreachable | NetworkUnreachable | TimedOut) => {
+                best = Contact::Unanswered;
+            }
+            Ok(_) | Err(_) => return Contact::Accepted,
         }
     }
-    false
+    best
 }
 
 #[cfg(test)]
@@ -340,11 +365,11 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let at = |port| HostPorts { rest: ("127.0.0.1".into(), port), postgres: ("127.0.0.1".into(), port) };
         let hosts = vec![at(1), at(listener.local_addr().unwrap().port()), at(1)];
-        for (needed, expected) in [(0, true), (1, true), (2, false)] {
+        for (needed, expected) in [(0, Contact::Accepted), (1, Contact::Accepted), (2, Contact::Unanswered)] {
             let failure_timeout = Duration::from_millis(400);
             let target = ContactTarget { name: String::new(), hosts: hosts.clone(), needed, failure_timeout };
             let (_, known) = watch::channel(BTreeMap::new());
-            assert_eq!(are_enough_reached(&target, &known).await, expected, "{needed}");
+            assert_eq!(contact_hosts(&target, &known).await, expected, "{needed}");
         }
     }
 
@@ -354,12 +379,16 @@ mod tests {
         let hosts = vec![HostPorts { rest: closed("n1.invalid"), postgres: closed("localhost") }];
         let before = ("n1.invalid".to_owned(), vec![IpAddr::from([127, 0, 0, 1])]);
         let (found, mut known) = watch::channel(BTreeMap::from([before]));
-        assert!(accepts(&closed("localhost"), &known).await, "an unknown address is not a silent host");
+        assert_eq!(
+            connect(&closed("localhost"), &known).await,
+            Contact::Accepted,
+            "an unknown address is not silent"
+        );
         tokio::select! {
             () = look_up_names(&hosts, &found) => {}
             _ = known.wait_for(|known| known.contains_key("localhost")) => {}
         }
-        assert!(!accepts(&closed("n1.invalid"), &known).await);
+        assert_eq!(connect(&closed("n1.invalid"), &known).await, Contact::Refused);
     }
 
     /// The kernel drops new connections to a listener whose queue is full.
@@ -372,6 +401,7 @@ mod tests {
         full.bind((addresses[0], port).into()).unwrap();
         let _full = (full.listen(0).unwrap(), TcpStream::connect((addresses[0], port)).await.unwrap());
         let (_, known) = watch::channel(BTreeMap::from([("n1".to_owned(), addresses.to_vec())]));
-        assert!(timeout(Duration::from_secs(20), accepts(&("n1".to_owned(), port), &known)).await.unwrap());
+        let contact = timeout(Duration::from_secs(20), connect(&("n1".to_owned(), port), &known)).await;
+        assert_eq!(contact, Ok(Contact::Accepted));
     }
 }

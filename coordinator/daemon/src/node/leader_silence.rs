@@ -53,9 +53,18 @@ impl LeaderContact {
         }));
     }
 
-    /// Returns the silence of the leader, if there is one. WAL that still arrives ends it.
-    fn listen(&mut self, received: Lsn) -> Option<LeaderSilence> {
-        self.silence = self.host.silence().zip(self.leader.clone()).map(|((since, _), leader)| {
+    /// Returns the silence of the leader, if there is one. `received` is the position while this standby streams. WAL
+    /// that still arrives ends the silence. If the stream has ended and both ports refuse, as after the kill of a
+    /// container, no late answer can come, so the timeout counts as over.
+    fn listen(&mut self, received: Option<Lsn>) -> Option<LeaderSilence> {
+        self.silence = self.host.silence().zip(self.leader.clone()).map(|((silence, timeout), leader)| {
+            let since = silence.since;
+            let Some(received) = received else {
+                return LeaderSilence {
+                    leader,
+                    since: silence.refused.map_or(since, |at| since.min(at - timeout)),
+                };
+            };
             let (last_wal_at, position) =
                 self.received.filter(|(at, _)| *at >= since).unwrap_or((since, received));
             let last_wal_at = if received > position { Moment::now() } else { last_wal_at };
@@ -75,7 +84,7 @@ impl Node {
         let is_enabled = cluster.synchronous.mode != SynchronousMode::Off
             && !cluster.failover.failure_timeout.is_zero()
             && !cluster.pause;
-        let received = standby.map(ServerStatus::position).unwrap_or_default();
+        let received = standby.filter(|status| status.standby.is_streaming()).map(ServerStatus::position);
         let me = &self.config.settings.node.name;
         let wanted = view.filter(|_| is_enabled && standby.is_some()).and_then(|view| {
             // After the leader was replaced, its host is still watched until this server is promoted.
@@ -130,15 +139,16 @@ mod tests {
         assert!(timeout(TIMEOUT * 3, contact.changed()).await.is_err(), "both ports are open");
         drop(rest);
         assert!(timeout(TIMEOUT * 3, contact.changed()).await.is_err(), "Postgres's port is open");
-        assert_eq!(contact.listen(Lsn(1)), None);
+        assert_eq!(contact.listen(Some(Lsn(1))), None);
         drop(postgres);
         contact.changed().await;
-        let silence = contact.listen(Lsn(1)).unwrap();
-        assert_eq!(contact.listen(Lsn(1)), Some(silence.clone()), "no WAL arrived");
-        let later = contact.listen(Lsn(2)).unwrap();
+        let silence = contact.listen(Some(Lsn(1))).unwrap();
+        assert_eq!(contact.listen(Some(Lsn(1))), Some(silence.clone()), "no WAL arrived");
+        let later = contact.listen(Some(Lsn(2))).unwrap();
         assert!(later.since > silence.since, "WAL that arrives shows that the leader lives");
+        assert!(contact.listen(None).unwrap().since + TIMEOUT <= Moment::now(), "a refusal needs no timeout");
         let ports = HostPorts { rest: ("127.0.0.2".to_owned(), 1), ..ports };
         contact.watch(Some((NodeName::new("n2").unwrap(), ports)), TIMEOUT);
-        assert_eq!(contact.listen(Lsn(2)), None, "the next leader is not silent at first");
+        assert_eq!(contact.listen(None), None, "the next leader is not silent at first");
     }
 }
