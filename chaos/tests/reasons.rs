@@ -42,6 +42,7 @@ fn samples() -> Vec<Reason> {
         Reason::DemoteCluster,
         Reason::WaitForPartner("it has not answered yet".into()),
         Reason::PartnerLeads(Timeline(22)),
+        Reason::PartnerIsStandby,
         Reason::WaitForBootstrap,
         Reason::MayNotBootstrap,
         Reason::DataElsewhere(n1()),

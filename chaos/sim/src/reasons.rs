@@ -4,8 +4,9 @@
 use std::collections::BTreeSet;
 
 /// Reasons that random simulations cannot show: name, explanation, and the scenario that shows it.
-pub const ELSEWHERE: [(&str, &str, &str); 24] = [
+pub const ELSEWHERE: [(&str, &str, &str); 25] = [
     ("WaitForPartner", "random scripts have one cluster", "partner-unreachable"),
+    ("PartnerIsStandby", "random scripts have one cluster", "partner-demotion-undone"),
     ("PartnerLeads", "random scripts have one cluster", "partner-has-taken-over"),
     (
         "FailsafeForgotten",

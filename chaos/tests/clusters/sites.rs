@@ -3,6 +3,7 @@
 use matriarch_chaos::bench::sites::{self, Disaster};
 use matriarch_chaos::cluster::hosts::netns;
 use matriarch_chaos::{Cluster, until};
+use serde_json::json;
 
 const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
 
@@ -33,4 +34,20 @@ async fn the_loss_of_a_site_costs_no_commit_and_no_person() {
     }
     let back = cluster.matriarchctl(&["switchover", "--site", first, "--force"]).await.unwrap();
     assert_eq!(sites::leading_site(&cluster).await.unwrap(), first, "{back:?}");
+
+    // A new copy comes from the same site, and the maintenance window moves the leader.
+    let (other, far) = if first == "a" { ("b", &cluster.nodes[2..]) } else { ("a", &cluster.nodes[..2]) };
+    let copied = cluster.matriarchctl(&["reinit", "demo", &far[0].name, "--wait", "--force"]).await.unwrap();
+    assert_eq!(copied.code, Some(0), "{copied:?}");
+    cluster.wait_log(&far[0], &format!("cloning {} again", far[1].name), TIMEOUT).await.unwrap();
+    let window = json!({"preferred_site": other, "maintenance": {"schedule": "0 * * * *"}});
+    cluster.patch_config_on(&far[1], &window).await.unwrap();
+    let moved = until(TIMEOUT, "a leader in the preferred site", async || {
+        Ok((sites::leading_site(&cluster).await? == other).then_some(()))
+    });
+    cluster.explain(moved.await).unwrap();
+
+    let added =
+        cluster.matriarchctl(&["member", "add", "n9", "10.9.9.9", "--site", "witness"]).await.unwrap();
+    assert!(added.err.contains("is in the site witness, which has data"), "{added:?}");
 }

@@ -26,14 +26,14 @@ COLOR = re.compile(rb"\x1b\[3[0-8][;m]")
 class View:
     """The program, and the screen that a person sees."""
 
-    def __init__(self, **environment):
+    def __init__(self, *options, **environment):
         self.screen = pyte.Screen(80, 24)
         self.stream = pyte.ByteStream(self.screen)
         self.written = b""
         self.pid, self.terminal = pty.fork()
         if self.pid == 0:
             fcntl.ioctl(0, termios.TIOCSWINSZ, struct.pack("HHHH", 24, 80, 0, 0))
-            os.execve(command[0], command, {**os.environ, "TERM": "xterm-256color", **environment})
+            os.execve(command[0], [*command, *options], {**os.environ, "TERM": "xterm-256color", **environment})
         self.before = termios.tcgetattr(self.terminal)
 
     def read(self, seconds):
@@ -75,6 +75,11 @@ class View:
 def tell(text):
     print(text, flush=True)
 
+
+view = View("--all")
+view.wait("Health", "demo", leader, "2/2")
+view.press("q")
+view.ended()
 
 view = View(NO_COLOR="1")
 view.wait(f"{leader} is the primary and takes writes. 2 of 2 replicas follow it.", "CAN LEAD")

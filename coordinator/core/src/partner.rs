@@ -27,7 +27,7 @@ const IN_SERVICE_TIME: Duration = Duration::from_secs(60);
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 /// Pause between two questions while a decision waits for the partner.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Pause between two questions of a primary.
+/// Pause between two questions of a leader.
 const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 /// How long an answer counts. It is longer than a pause and a timeout together.
 const MAX_ANSWER_AGE: Duration = Duration::from_secs(10);
@@ -69,10 +69,18 @@ fn ask(seen: &Observation, mut decision: Decision, interval: Duration) -> Decisi
 }
 
 /// Returns the decision, or what replaces it because of the partner. `before` is the memory that it was made with.
-pub fn check(seen: &Observation, before: Memory, decision: Decision) -> Decision {
+pub fn check(seen: &Observation, before: Memory, mut decision: Decision) -> Decision {
     if seen.settings.standby_cluster.is_some() {
         let streams = seen.standby().is_some_and(|(_, standby)| standby.streaming);
-        return if streams { decision } else { ask(seen, decision, POLL_INTERVAL) };
+        let is_standby = matches!(state(seen, Moment::default()), Some(PartnerState::Standby(_)));
+        if is_standby && decision.because == Reason::StandbyLeading {
+            decision.because = Reason::PartnerIsStandby;
+        }
+        return match streams {
+            true if !seen.holds_lease() => decision,
+            true => ask(seen, decision, IDLE_INTERVAL),
+            false => ask(seen, decision, POLL_INTERVAL),
+        };
     }
     let starts_primary = decision
         .steps

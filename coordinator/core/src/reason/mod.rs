@@ -233,6 +233,8 @@ pub enum Reason {
     WaitForPartner(String),
     /// The partner cluster has taken over on this timeline, so this cluster becomes its standby cluster.
     PartnerLeads(Timeline),
+    /// This is a standby cluster, and its partner has no primary either.
+    PartnerIsStandby,
     // handing over
     /// A switchover starts.
     HandOver {

@@ -3,6 +3,7 @@
 use anyhow::{Context as _, bail, ensure};
 use matriarch_api::command::CommandReply;
 use matriarch_api::command::members::{INVITE, InviteCommand, JoinToken, NewMember};
+use matriarch_api::sites::{SiteHost, SiteLayout};
 use matriarch_config::{Address, NewAddress, NodeName, StoreConfig, WITNESS};
 use matriarch_core::RequestedAction;
 use matriarch_core::tags::slot_name;
@@ -92,6 +93,7 @@ async fn make_token(
     if let Some(own) = node.site.as_ref().filter(|_| member.site.is_none()) {
         bail!("this cluster has sites, so name that of the new member, such as --site {own}");
     }
+    let mut notes = site_warnings(&member, &view, &voters);
     let (name, voters) =
         (NodeName::new(&member.name)?, voters.into_iter().map(|one| one.address).collect::<Vec<_>>());
     let invitation = run_blocking(move || {
@@ -108,7 +110,6 @@ async fn make_token(
         .invitations
         .add(&invitation, &view, Moment::now())
         .context("the system provides no random numbers")?;
-    let mut notes = Vec::new();
     if let Some(NewAddress::ConfigFile(file)) =
         context.settings.postgres.pgbouncer.as_ref().map(|section| &section.address)
     {
@@ -118,6 +119,19 @@ async fn make_token(
         ));
     }
     Ok(JoinToken { token: token.reveal().to_owned(), notes })
+}
+
+/// Returns the warnings about sites that the new member adds.
+fn site_warnings(member: &NewMember, view: &ClusterView, voters: &[StoreMember]) -> Vec<String> {
+    let mut layout = SiteLayout::of(view, voters);
+    let before = layout.report().warnings;
+    layout.members.push(SiteHost {
+        name: member.name.clone(),
+        site: member.site.clone(),
+        ..SiteHost::default()
+    });
+    let added = layout.report().warnings.into_iter().filter(|warning| !before.contains(warning));
+    added.map(|warning| format!("Warning: {warning}")).collect()
 }
 
 /// Fails if a member has this name or address, also one that is down. Names that share a slot count as equal.
