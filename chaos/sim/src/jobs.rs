@@ -168,11 +168,7 @@ impl World {
                 self.starts_in_place(name, *epoch, *closed);
             }
             Task::Promote { .. } => return self.promoted(name),
-            Task::Stop(StopMode::Immediate) => {
-                self.node(name).server.crash(ProcessState::Gone);
-                self.node(name).server.process = ProcessState::Gone;
-            }
-            Task::Stop(_) => self.stop_cleanly(name),
+            Task::Stop(mode) => self.end_stop(name, *mode),
             Task::KillRemnants => {
                 let server = &mut self.node(name).server;
                 server.crash(ProcessState::Gone);
@@ -228,6 +224,16 @@ impl World {
             },
         }
         Ok(())
+    }
+
+    fn end_stop(&mut self, name: &NodeName, mode: StopMode) {
+        if mode == StopMode::Immediate {
+            self.node(name).server.crash(ProcessState::Gone);
+            self.node(name).server.process = ProcessState::Gone;
+        } else {
+            self.stop_cleanly(name);
+        }
+        self.node(name).server.down = Some(self.clock(name));
     }
 
     fn first_start(&mut self, name: &NodeName, epoch: Epoch) -> Result<(), String> {

@@ -93,6 +93,9 @@ impl SimNode {
                 xlog_location: dir.map(|dir| Lsn(dir.wal.end)),
                 timeline: dir.map(|dir| dir.wal.timeline()),
                 leader_port_closed: self.leader_port_closed(),
+                replication_state: dir
+                    .filter(|_| self.server.standby.streaming)
+                    .map(|_| "streaming".to_owned()),
                 ..MemberWal::default()
             },
             ..Member::default()

@@ -34,7 +34,8 @@ class View:
         if self.pid == 0:
             fcntl.ioctl(0, termios.TIOCSWINSZ, struct.pack("HHHH", 24, 80, 0, 0))
             os.execve(command[0], [*command, *options], {**os.environ, "TERM": "xterm-256color", **environment})
-        self.before = termios.tcgetattr(self.terminal)
+        # The program may have changed its terminal already, so these settings come from a new one.
+        self.before = termios.tcgetattr(pty.openpty()[0])
 
     def read(self, seconds):
         """Reads what the program writes. Returns False if it has ended."""

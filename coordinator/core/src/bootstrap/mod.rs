@@ -16,11 +16,13 @@ use crate::peers::{MAX_ANSWER_AGE, ask, without_recent_answer};
 use crate::postgres::{ProcessState, Unfinished};
 use crate::reason::Reason;
 use crate::step::Step;
-use crate::step_down;
 use crate::sync::candidate;
 use crate::tags::is_true;
 use crate::task::{RemovalReason, StopMode, Task};
+use crate::{site, step_down};
 
+/// How long a stopped standby waits until the leader has taken it out of the `sync` record.
+const SYNC_RECORD_TIMEOUT: Duration = Duration::from_secs(15);
 /// How soon the deletion of an `initialize` key that may belong to this node is repeated, because
 /// the first try may have failed.
 const DELETE_RETRY_DELAY: Duration = Duration::from_secs(30);
@@ -190,6 +192,15 @@ pub fn reclone(
         return Decision::wait(seen, memory, Reason::LeaderNotReady(leader.clone()));
     }
     let (from, plain) = clone_source(seen, &memory, &view, leader);
+    // A synchronous standby is copied from the leader. If that is far away, let it drop this one from the record first.
+    if let Some(until) = seen.postgres.down.map(|down| down + SYNC_RECORD_TIMEOUT)
+        && seen.now < until
+        && is_in_sync_record(seen, &view)
+        && site::is_remote(seen, &view, leader.as_str())
+        && !site::is_remote(seen, &view, preferred_source(seen, &memory, &view, leader).as_str())
+    {
+        return Decision::wait(seen, memory, because).wake_by(until);
+    }
     let entry = match &memory.intent {
         Some(StopIntent::Reinitialize { entry, .. }) => entry.clone(),
         _ => None,
