@@ -26,6 +26,7 @@ pub mod query;
 pub mod replication;
 pub mod roles;
 pub mod slots;
+mod socket_lock;
 pub mod start_check;
 pub mod start_stop;
 pub mod status_query;

@@ -102,7 +102,8 @@ fn data_dir(text: &str) -> Option<PathBuf> {
     Some(named.into())
 }
 
-fn is_own(data_dir: &Path, paths: &Paths) -> bool {
+/// True if this is the data directory of this node.
+pub fn is_own(data_dir: &Path, paths: &Paths) -> bool {
     let real = |path: &Path| fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
     real(data_dir) == real(&paths.data_dir)
 }
@@ -138,7 +139,7 @@ pub fn disable_foreign_paths(paths: &Paths) -> io::Result<()> {
 }
 
 /// Returns the name and the value of a line.
-fn setting(line: &str) -> Option<(String, String)> {
+pub fn setting(line: &str) -> Option<(String, String)> {
     let line = line.trim_start();
     let end = line.find(|letter: char| !(letter.is_alphanumeric() || matches!(letter, '_' | '.' | '$')))?;
     let (name, rest) = line.split_at_checked(end).filter(|(name, _)| !name.is_empty())?;

@@ -13,6 +13,9 @@ use rustix::fs::{Access, access};
 
 use crate::files::{remove, write};
 
+/// The default directories of the Unix socket: that of the distributions, and that of Postgres.
+pub const DEFAULT_SOCKET_DIRS: [&str; 2] = ["/var/run/postgresql", "/tmp"];
+
 /// All paths of one instance.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Paths {

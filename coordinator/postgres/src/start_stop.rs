@@ -20,7 +20,7 @@ use crate::paths::{note_places, remove_stale_locks};
 use crate::process::{PidFile, ProcessError};
 use crate::progress::{ShutdownTimeout, wait_for_archive_timeout, wait_for_standby_timeout};
 use crate::tablespaces::{self, MissingTablespace};
-use crate::{Paths, Postmaster, Stopped, files, process, promote, run_blocking};
+use crate::{Paths, Postmaster, Stopped, files, process, promote, run_blocking, socket_lock};
 
 /// Pause between two checks of a starting or stopping server.
 const POLL_INTERVAL: Duration = Duration::from_millis(4);
@@ -112,8 +112,8 @@ pub async fn start(
     still_leader: impl FnOnce() -> bool,
 ) -> Result<Postmaster, RunError> {
     tablespaces::check(paths).await?;
-    let prepare_paths = paths.clone();
-    let log = run_blocking(move || prepare(&prepare_paths, start).map(|()| open_log(&prepare_paths)))
+    let (prepare_paths, port) = (paths.clone(), command_line.get("port").cloned().unwrap_or_default());
+    let log = run_blocking(move || prepare(&prepare_paths, start, &port).map(|()| open_log(&prepare_paths)))
         .await
         .map_err(|cause| prepare_error(&paths.data_dir, cause))??;
     let mut program = Program::new(paths.program("postgres"))
@@ -169,7 +169,7 @@ pub fn syncs_at_once(paths: &Paths) -> bool {
     VersionFeature::SyncsAtOnce.of_major(version) && kernel >= (5, 8) && !is_set
 }
 
-fn prepare(paths: &Paths, start: StartRole) -> io::Result<()> {
+fn prepare(paths: &Paths, start: StartRole, port: &str) -> io::Result<()> {
     let mode = files::mode_for(&paths.data_dir);
     match start {
         // A restore of the cluster keeps a note in this file.
@@ -184,6 +184,7 @@ fn prepare(paths: &Paths, start: StartRole) -> io::Result<()> {
     files::remove(&paths.data_dir.join("promote"))?;
     promote::release_timelines(paths)?;
     note_places(paths);
+    socket_lock::remove_own(paths, port);
     remove_stale_locks(&paths.data_dir)
 }
 

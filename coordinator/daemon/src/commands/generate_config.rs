@@ -16,6 +16,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use matriarch_api::sites::{SiteHost, SiteLayout};
 use matriarch_config::{ClusterConfig, NewNode, Passwords, RunningServer, SampleInput, Secret, WITNESS};
+use matriarch_postgres::paths::DEFAULT_SOCKET_DIRS;
 use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
 use matriarch_postgres::{ConnectTarget, Conninfo, PostgresLogin, files};
 
@@ -36,9 +37,6 @@ const COPIED_OPTIONS: [(&str, &str); 10] = [
     ("channel_binding", "PGCHANNELBINDING"),
     ("sslnegotiation", "PGSSLNEGOTIATION"),
 ];
-
-/// Default directories of the Unix socket.
-const SOCKETS: [&str; 2] = ["/var/run/postgresql", "/tmp"];
 
 /// If one of these programs is not in `PATH`, `bin_dir` is written.
 const PROGRAMS: [&str; 6] = ["postgres", "pg_ctl", "initdb", "pg_controldata", "pg_basebackup", "pg_isready"];
@@ -137,7 +135,7 @@ pub fn server_runs(dsn: Option<&str>) -> bool {
         |error: &std::io::Error| matches!(error.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused);
     let socket = |dir: &str| UnixStream::connect(Path::new(dir).join(".s.PGSQL.5432")).err();
     let port = TcpStream::connect_timeout(&([127, 0, 0, 1], 5432).into(), Duration::from_secs(5)).err();
-    let tried = SOCKETS.iter().map(|dir| socket(dir)).chain([port]);
+    let tried = DEFAULT_SOCKET_DIRS.iter().map(|dir| socket(dir)).chain([port]);
     // Any other answer, such as a missing permission, does not prove that no server runs.
     dsn.is_some() || named || !tried.into_iter().all(|error| error.as_ref().is_some_and(refuses))
 }
@@ -149,7 +147,8 @@ fn has_server(node: &NewNode) -> bool {
     let socket = |dir: &&str| UnixStream::connect(Path::new(dir).join(format!(".s.PGSQL.{port}"))).is_ok();
     let listens =
         || TcpStream::connect_timeout(&([127, 0, 0, 1], port).into(), Duration::from_secs(5)).is_ok();
-    !node.is_on_loopback() && (listens() || (node.own_dir.is_none() && SOCKETS.iter().any(socket)))
+    !node.is_on_loopback()
+        && (listens() || (node.own_dir.is_none() && DEFAULT_SOCKET_DIRS.iter().any(socket)))
 }
 
 /// The name of the user who runs this program.
@@ -195,7 +194,7 @@ fn target(dsn: Option<&str>, variable: impl Fn(&str) -> Option<String>) -> anyho
         None => Conninfo::default(),
     };
     let find = |word: &str, name: &str| given.get(word).map(str::to_owned).or_else(|| variable(name));
-    let socket = || SOCKETS.into_iter().find(|dir| Path::new(dir).is_dir()).map(str::to_owned);
+    let socket = || DEFAULT_SOCKET_DIRS.into_iter().find(|dir| Path::new(dir).is_dir()).map(str::to_owned);
     let host = find("host", "PGHOST").or_else(socket).unwrap_or_else(|| "localhost".to_owned());
     let port = find("port", "PGPORT").unwrap_or_else(|| "5432".to_owned());
     let user = find("user", "PGUSER").or_else(own_user).context("no user name: give --dsn or PGUSER")?;

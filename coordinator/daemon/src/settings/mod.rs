@@ -89,8 +89,8 @@ fn socket_directory(postgres: &MergedSettings) -> Option<String> {
     match postgres.parameters.get("unix_socket_directories") {
         Some(_) => postgres.socket_dir().map(|dir| dir.display().to_string()),
         None => {
-            let debian = "/var/run/postgresql";
-            Some(if Path::new(debian).is_dir() { debian } else { "/tmp" }.to_owned())
+            let [debian, plain] = matriarch_postgres::paths::DEFAULT_SOCKET_DIRS;
+            Some(if Path::new(debian).is_dir() { debian } else { plain }.to_owned())
         }
     }
 }

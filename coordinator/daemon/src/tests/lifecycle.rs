@@ -247,6 +247,27 @@ fn a_stale_pid_file_is_harmless() {
     });
 }
 
+/// A rewind removes the PID file, and leaves the lock file of the socket. In a new container, its PID is in use.
+#[test]
+fn a_stale_lock_file_of_the_socket_is_harmless() {
+    real(async |bench: &TestDir| {
+        let (node, postmaster, session) = bench.primary("n1").await;
+        drop(session);
+        let port = process::PidFile::read(&node.paths.pid_file()).unwrap().port.unwrap();
+        postmaster.signal(Signal::KILL).unwrap();
+        process::kill_all(&node.paths, LONG).await.unwrap();
+        std::fs::remove_file(node.paths.pid_file()).unwrap();
+        let log = std::fs::File::create(bench.path("log")).unwrap();
+        let pid = Program::new("sleep").arg("20").start_detached(log).unwrap();
+        let stranger = matriarch_os::pidfd::Pidfd::open(pid).unwrap();
+        let lock = format!("{}/.s.PGSQL.{port}.lock", node.sockets());
+        let text = std::fs::read_to_string(&lock).unwrap();
+        std::fs::write(&lock, format!("{pid}\n{}", text.split_once('\n').unwrap().1)).unwrap();
+        node.start(StartRole::Primary).await;
+        let _ = stranger.signal(Signal::KILL);
+    });
+}
+
 /// P165: the postmaster does not see the daemon's secrets. P167: file permissions. The server has
 /// its own session.
 #[test]
