@@ -148,8 +148,9 @@ pub fn ask_members_first(seen: &Observation, memory: &mut Memory) -> Option<Deci
         WalComparison::Waiting(member) => (None, Some(member)),
         WalComparison::Incomplete(obstacle) => (Some(obstacle), None),
     };
-    let objection =
-        later.or(old_copy).or_else(|| lag_obstacle(seen, &seen.view())).map(Reason::LeaseWithoutRight);
+    let is_named = candidate::loss_accepted(&seen.view(), seen.me.name.as_str());
+    let lag = lag_obstacle(seen, &seen.view()).filter(|_| !is_named);
+    let objection = later.or(old_copy).or(lag).map(Reason::LeaseWithoutRight);
     let mut to_ask = peers::without_recent_answer(seen, &seen.view(), since);
     to_ask.extend(peers::unlisted(seen, memory, &seen.view(), since));
     let silent =
