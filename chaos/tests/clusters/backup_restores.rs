@@ -88,7 +88,8 @@ async fn the_cluster_is_restored_and_the_later_data_come_back() {
     assert_eq!(restored(&cluster, &["--to", "latest"], "select count(*) from writes").await, written);
 }
 
-/// The target is before a switchover. The replica must follow the restored data, and again after `--undo`.
+/// The target is before a switchover. The replica must follow the restored data, and again after `--undo`. The first
+/// shutdown takes longer than the evidence for a removal is valid.
 #[tokio::test]
 async fn a_restore_to_before_a_switchover_is_undone() {
     let cluster = Cluster::in_slot(Spec::tested(2)).await.unwrap();
@@ -100,13 +101,19 @@ async fn a_restore_to_before_a_switchover_is_undone() {
     first.sql("select pg_create_restore_point('early')").await.unwrap();
     first.sql("insert into orders values (2); select pg_switch_wal()").await.unwrap();
     done(&cluster, &["switchover", "--force"]).await;
-    has_backup(&cluster, cluster.wait_healthy(TIMEOUT).await.unwrap()).await;
+    let second = cluster.wait_healthy(TIMEOUT).await.unwrap();
+    let delayed = second.dir.join("delayed");
+    let delay = format!("sh -c '[ -e {0} ] || {{ sleep 31; touch {0}; }}'", delayed.display());
+    second.edit(&json!({"postgresql": {"before_stop": delay}})).unwrap();
+    assert_eq!(second.send("POST", "/reload", &json!({})).await.unwrap().status, 202);
+    has_backup(&cluster, second).await;
     done(&cluster, &["restore", "--to", "point:early"]).await;
     for (option, rows) in [("--accept", "1"), ("--undo", "2")] {
         done(&cluster, &["restore", option, "--force"]).await;
         cluster.explain(cluster.wait_healthy(TIMEOUT).await).unwrap();
         cluster.wait_answer(first, ORDERS, rows, TIMEOUT).await.unwrap();
     }
+    assert!(delayed.exists());
 }
 
 /// A copy has each kind of target, moves, lies in another directory, and outlives its daemon. Targets

@@ -130,7 +130,7 @@ pub struct LeaderEvidence {
     pub me: NodeName,
     /// The member that holds the leader key.
     pub leader: NodeName,
-    /// Time when the first read was sent.
+    /// A time before the second read was sent.
     pub at: Moment,
     /// Epoch in the first read.
     pub first: Epoch,
@@ -260,10 +260,20 @@ pub fn check_leader(
     ours: Option<SystemId>,
     now: Moment,
 ) -> Result<(), RemovalRefusal> {
+    let answer = check_unchanged_leader(found, ours, now)?;
+    check_fresh(now, answer.at, "the leader's answer")
+}
+
+/// Checks that the leader has answered as that of this cluster, and still has the same key. Returns the answer, which
+/// may be old.
+pub fn check_unchanged_leader(
+    found: Option<&LeaderEvidence>,
+    ours: Option<SystemId>,
+    now: Moment,
+) -> Result<LeaderAnswer, RemovalRefusal> {
     let Some(found) = found else { return Err(RemovalRefusal::LeaderUnknown) };
     check_fresh(now, found.at, "the check of the leader")?;
     let Some(answer) = found.answer else { return Err(RemovalRefusal::LeaderSilent(found.leader.clone())) };
-    check_fresh(now, answer.at, "the leader's answer")?;
     if !answer.leads {
         return Err(RemovalRefusal::LeaderReadOnly(found.leader.clone()));
     }
@@ -273,7 +283,7 @@ pub fn check_leader(
     if found.second != Some(found.first) {
         return Err(RemovalRefusal::LeaderChanged);
     }
-    Ok(())
+    Ok(answer)
 }
 
 /// Proof 4, for the cluster: this node holds the cluster-wide lock.

@@ -15,7 +15,7 @@ mod tests;
 
 use matriarch_dcs::Initialize;
 
-use crate::data_dir::evidence::{check_age, check_cluster_lock, check_leader};
+use crate::data_dir::evidence::{check_age, check_cluster_lock, check_leader, check_unchanged_leader};
 use crate::task::RemovalReason;
 pub use evidence::{
     ClusterLockState, CommitGuarantee, DataDirEvidence, DataDirUsage, Evidence, LeaderAnswer, LeaderEvidence,
@@ -135,13 +135,13 @@ fn check_other_leader(evidence: &Evidence) -> Result<(), RemovalRefusal> {
 }
 
 /// Proof 3, for a restore of the cluster: this node is the leader, and took writes until it was
-/// stopped for this.
+/// stopped for this. Its answer is from before the shutdown, which can take minutes.
 fn check_own_leadership(evidence: &Evidence) -> Result<(), RemovalRefusal> {
     let found = evidence.leadership.as_ref();
     if found.is_some_and(|found| found.leader != found.me) {
         return Err(RemovalRefusal::LeaderChanged);
     }
-    check_leader(found, evidence.directory.system_id, evidence.now)
+    check_unchanged_leader(found, evidence.directory.system_id, evidence.now).map(drop)
 }
 
 /// Proof 4, for the replacement: it is a copy of this cluster, on the leader's history.

@@ -379,6 +379,15 @@ fn only_the_leader_restores_the_cluster() {
     assert_eq!(check_removal(&evidence), Err(RemovalRefusal::LeaderChanged));
     evidence.leadership.as_mut().expect("a leader").leader = name("n1");
     assert_eq!(check_removal(&evidence), Ok(()));
+    // After a long shutdown only the store can be asked again.
+    let with_leader = |change: fn(&mut LeaderEvidence)| {
+        let mut evidence = evidence.clone();
+        change(evidence.leadership.as_mut().expect("a leader"));
+        check_removal(&evidence)
+    };
+    assert_eq!(with_leader(|l| l.answer.as_mut().expect("an answer").at = seconds(0)), Ok(()));
+    assert_eq!(with_leader(|l| l.at = seconds(0)), Err(RemovalRefusal::Stale("the check of the leader")));
+    assert_eq!(with_leader(|l| l.second = Some(Epoch(6))), Err(RemovalRefusal::LeaderChanged));
     evidence.cluster_lock = None;
     assert_eq!(check_removal(&evidence), Err(RemovalRefusal::NoLock));
 }

@@ -11,6 +11,7 @@ use matriarch_api::audit::AuditEvent;
 use matriarch_api::backups::BackupEntry;
 use matriarch_api::wall_clock::unix_time;
 use matriarch_config::quoting;
+use matriarch_core::data_dir::LeaderEvidence;
 use matriarch_core::{RemovalReason, StopMode};
 use matriarch_dcs::{Dcs, Lsn, MajorUpgrade, RecordKey, RestoreSource, Timeline, TimelineClaim};
 use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
@@ -251,15 +252,14 @@ async fn exchange(
     let settings = &context.settings;
     let me = &settings.node.name;
     data_dir::reached("restore-begun");
-    let new_request = async || {
-        let mut request =
-            permit_request(context, RemovalReason::PointInTime, Some(verify_leader(context, me).await?))?;
+    let new_request = |leadership| {
+        let mut request = permit_request(context, RemovalReason::PointInTime, Some(leadership))?;
         (request.cluster_lock, request.space) =
             (Some(cluster_lock.clone()), Some(evidence::space_without_copy(context)));
         anyhow::Ok(request)
     };
-    let (paths, first) = (settings.paths.clone(), new_request().await?);
-    let cluster = first.leadership.as_ref().and_then(|found| found.cluster);
+    let before = verify_leader(context, me).await?;
+    let (paths, first, cluster) = (settings.paths.clone(), new_request(before.clone())?, before.cluster);
     run_blocking(move || data_dir::check_without_stopping(&paths, &first).map_err(std::io::Error::other))
         .await?;
     // After the exchange it would be too late to find that the record is damaged.
@@ -284,10 +284,11 @@ async fn exchange(
     prepared.await.context("copying the configuration files")?;
     data_dir::reached("restore-checked");
     start_stop::checkpoint(context).await?;
-    // The evidence must be fresh when the server has stopped.
-    let request = new_request().await?;
     let stopped = start_stop::shut_down(context, StopMode::Handover).await?;
     data_dir::reached("restore-stopped");
+    // Read the leader key again: a shutdown can take longer than evidence is valid.
+    let after = verify_leader(context, me).await?;
+    let request = new_request(LeaderEvidence { first: before.first, answer: before.answer, ..after })?;
     let event = evidence::audit_event(context, data_dir::audit::RESTORE, RemovalReason::PointInTime);
     let event = AuditEvent { why: format!("{} takes its place", entry.display()), ..event };
     let paths = settings.paths.clone();
