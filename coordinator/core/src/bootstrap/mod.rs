@@ -22,7 +22,7 @@ use crate::task::{RemovalReason, StopMode, Task};
 use crate::{site, step_down};
 
 /// How long a stopped standby waits until the leader has taken it out of the `sync` record.
-const SYNC_RECORD_TIMEOUT: Duration = Duration::from_secs(15);
+const SYNC_REMOVAL_TIMEOUT: Duration = Duration::from_secs(15);
 /// How soon the deletion of an `initialize` key that may belong to this node is repeated, because
 /// the first try may have failed.
 const DELETE_RETRY_DELAY: Duration = Duration::from_secs(30);
@@ -193,7 +193,7 @@ pub fn reclone(
     }
     let (from, plain) = clone_source(seen, &memory, &view, leader);
     // A synchronous standby is copied from the leader. If that is far away, let it drop this one from the record first.
-    if let Some(until) = seen.postgres.down.map(|down| down + SYNC_RECORD_TIMEOUT)
+    if let Some(until) = seen.postgres.down.map(|down| down + SYNC_REMOVAL_TIMEOUT)
         && seen.now < until
         && is_in_sync_record(seen, &view)
         && site::is_remote(seen, &view, leader.as_str())
