@@ -9,6 +9,7 @@ use matriarch_config::NodeName;
 use matriarch_core::voter::{LastServerState, LocalState, PromiseRequest, PromiseTerms, Voter, vote_span};
 use matriarch_core::{
     FailsafeAnswer, FailsafeReply, FailsafeVoters, HeldLease, MemberPromise, ProcessState, forbids_leading,
+    may_have_promised,
 };
 use matriarch_dcs::{ETCD_CLOCK, Epoch, Moment, Revision, authority};
 
@@ -239,12 +240,12 @@ impl World {
         let number = (held.revision, self.clock(name));
         let terms = PromiseTerms { epoch: held.epoch, number, span: Duration::ZERO, is_vote: false };
         let request = self.nodes[name].question(terms);
-        for who in self.names().iter() {
-            let answers = &mut self.daemon(name).failsafe.promises;
-            if answers.get(who).and_then(|answer| answer.given).is_some_and(|given| given.epoch <= held.epoch)
-            {
-                answers.remove(who);
-                self.ask_voter(who, &request);
+        let daemon = self.daemon(name);
+        let Some(view) = &daemon.store.view else { return };
+        for who in may_have_promised(view, name, &daemon.failsafe.promises) {
+            self.daemon(name).failsafe.promises.remove(&who);
+            if self.nodes.contains_key(&who) {
+                self.ask_voter(&who, &request);
             }
         }
     }

@@ -82,6 +82,7 @@ impl SimNode {
             role: self.role().to_owned(),
             custom_bootstrap: self.config.bootstrap == matriarch_core::BootstrapPermission::Custom,
             checkpoint_pending: self.checkpoint_pending(),
+            matriarch: (!self.config.forgetful).then(String::new),
             site: self.config.site.clone(),
             tags: self.published_tags(),
             operations: Work::KINDS

@@ -5,7 +5,7 @@
 
 pub mod voter;
 
-use alloc::collections::BTreeSet;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -182,6 +182,19 @@ fn missing_promise(
         Some(FailsafeReply::Promised) if given => None,
         _ => Some(alloc::format!("{name} has not answered")),
     }
+}
+
+/// Returns the members whose promise a leader releases with its lease: those that have given one, and all others that
+/// run matriarch, because they may have promised to the daemon before this one.
+#[must_use]
+pub fn may_have_promised(
+    view: &ClusterView,
+    me: &NodeName,
+    answers: &BTreeMap<NodeName, FailsafeAnswer>,
+) -> BTreeSet<NodeName> {
+    let known = answers.iter().filter(|(_, answer)| answer.given.is_some()).map(|(name, _)| name);
+    let members = view.members.iter().filter(|(_, member)| member.matriarch.is_some()).map(|(name, _)| name);
+    known.chain(members).filter(|name| *name != me).cloned().collect()
 }
 
 /// Returns this node's promise while it is valid.

@@ -363,7 +363,7 @@ impl Node {
         self.call_back_release().await;
         // Wait for pending writes: an older status would overwrite the last one.
         self.publisher.writes.wait_for_writes(Duration::from_millis(200)).await;
-        let epoch = self.lease.state.borrow().held.map(|held| held.epoch);
+        let held = self.lease.state.borrow().held;
         let (lease, mut state) = (self.lease.clone(), self.lease.state.clone());
         let mut releasing = pin!(lease.release(status));
         let early = tokio::select! {
@@ -372,8 +372,8 @@ impl Node {
             _ = state.wait_for(|state| state.held.is_none()) => None,
         };
         // This node is not the leader in that epoch any more, even if the store does not answer.
-        if let Some(epoch) = epoch {
-            self.give_promises_back(epoch);
+        if let Some(held) = held {
+            self.give_promises_back(held);
         }
         let ours = match early {
             Some(released) => released?,

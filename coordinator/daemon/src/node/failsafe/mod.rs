@@ -190,13 +190,14 @@ impl Node {
 
     /// Releases the promises of the members after this node released its lease and Postgres has
     /// ended. A member that cannot be reached waits until its promise expires.
-    pub(crate) fn give_promises_back(&mut self, epoch: Epoch) {
+    pub(crate) fn give_promises_back(&mut self, held: HeldLease) {
         let view = self.store.watched.borrow().view.clone().unwrap_or_default();
         let sender = self.request_body();
-        for (name, url) in self.failsafe.answers_to_leader.promised(epoch) {
-            let published = view.members.get(&name).and_then(|member| member.api_url.as_deref());
-            let url = published.map_or(url, failsafe_url);
-            self.failsafe.answers_to_leader.release_promise(&name, url, epoch, &sender);
+        let calls = &mut self.failsafe.answers_to_leader;
+        for name in matriarch_core::may_have_promised(&view, &self.config.settings.node.name, &calls.known) {
+            if let Some(url) = address(&view, &name).or_else(|| calls.asked_urls.get(&name).cloned()) {
+                calls.release_promise(&name, url, held, &sender);
+            }
         }
     }
 }
@@ -365,21 +366,13 @@ pub struct FailsafeCalls {
     /// The last answer of each member.
     pub known: BTreeMap<NodeName, FailsafeAnswer>,
     asked_urls: BTreeMap<NodeName, String>,
-    /// Revision of the leader key at the last question.
-    revision: Revision,
     open: JoinSet<(NodeName, Option<MemberPromise>, FailsafeResult)>,
 }
 
 impl FailsafeCalls {
     /// Starts with no answers.
     pub fn new(client: RestClient) -> Self {
-        Self {
-            client,
-            known: BTreeMap::new(),
-            asked_urls: BTreeMap::new(),
-            revision: Revision(0),
-            open: JoinSet::new(),
-        }
+        Self { client, known: BTreeMap::new(), asked_urls: BTreeMap::new(), open: JoinSet::new() }
     }
 
     /// Asks a member, unless a question to it is open.
@@ -406,7 +399,6 @@ impl FailsafeCalls {
         self.known.insert(name.clone(), FailsafeAnswer { asked: sent, open: true, reply, given, at });
         self.asked_urls.insert(name.clone(), url.clone());
         let asked = MemberPromise { epoch, sent, span, forgetful: false };
-        self.revision = held.revision;
         let question = body_of(sender, lease_fields(epoch, held.revision, sent, span, votes));
         let wanted = promise_text(epoch, sent.0, span);
         // A new connection and the question take two round trips. A short `ttl` must leave time for them.
@@ -443,23 +435,17 @@ impl FailsafeCalls {
         });
     }
 
-    /// The members that promised in this epoch or an earlier one, with the URL that was asked.
-    pub fn promised(&self, epoch: Epoch) -> Vec<(NodeName, String)> {
-        let in_epoch = |answer: &FailsafeAnswer| answer.given.is_some_and(|given| given.epoch <= epoch);
-        let promised = self.known.iter().filter(|(_, answer)| in_epoch(answer));
-        promised.filter_map(|(name, _)| Some((name.clone(), self.asked_urls.get(name)?.clone()))).collect()
-    }
-
     /// Releases a promise. The answer does not matter.
     pub fn release_promise(
         &mut self,
         name: &NodeName,
         url: String,
-        epoch: Epoch,
+        held: HeldLease,
         sender: &Map<String, Value>,
     ) {
         self.known.remove(name);
-        let body = body_of(sender, lease_fields(epoch, self.revision, Moment::now(), Duration::ZERO, false));
+        let body =
+            body_of(sender, lease_fields(held.epoch, held.revision, Moment::now(), Duration::ZERO, false));
         let (client, name) = (self.client.clone(), name.clone());
         self.open.spawn(async move {
             let _ = client.ask("POST", &url, Some(&body), TIMEOUT).await;

@@ -176,7 +176,12 @@ impl Promises {
             let mut voter = self.voter();
             // Read the lease under the lock: a cycle then sees the lease or the promise (see
             // `Failsafe::observation`).
+            let before = voter.clone();
             voter.answer(request, &local(), Moment::now())?;
+            // Each leader that steps down releases promises, and mostly there is none.
+            if *voter == before && request.terms.is_some_and(|terms| terms.span.is_zero()) {
+                return Ok(None);
+            }
         }
         self.write().await.map_err(|_| PromiseRefusal::Disk)?;
         let given = request.terms.filter(|terms| !terms.span.is_zero());
