@@ -11,7 +11,7 @@ use std::io::{self, Write as _};
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, bail, ensure};
 use matriarch_config::private_text;
 use matriarch_dcs::{Lsn, MajorUpgrade};
 use matriarch_os::program::Program;
@@ -175,6 +175,7 @@ pub async fn pg_upgrade(
     if output.code == Some(0) {
         return Ok(());
     }
+    ensure!(output.code.is_some(), "pg_upgrade was killed");
     let (logs, text) = (new.data_dir.join("pg_upgrade_output.d"), output.text() + &output.errors());
     let mut cause = run_blocking(move || Ok(failure_lines(&logs))).await?;
     // The text after the last step that was `ok` names the step that failed.
@@ -182,8 +183,7 @@ pub async fn pg_upgrade(
     let own = own.filter(|line| !line.is_empty() && !line.starts_with(['-', '*']));
     let own = own.take_while(|line| !line.starts_with("Consult") && !line.contains("pg_upgrade_output.d"));
     cause.splice(0..0, own.take(8).map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ")));
-    let how = if output.code.is_some() { "failed" } else { "was killed" };
-    bail!("pg_upgrade {how}: {}", private_text::mark(&cause.join(" ")))
+    bail!("pg_upgrade failed: {}", private_text::mark(&cause.join(" ")))
 }
 
 /// Returns the first errors in the logs of `pg_upgrade`, and the first objects in its reports. A failed statement is
