@@ -368,9 +368,28 @@ fn signal_pg_upgrade(leader: &ClusterNode, signal: &str) -> bool {
         .is_empty()
 }
 
-/// Kills `matriarchctl` and one other program in this phase, while a client writes.
-async fn kill_in(phase: UpgradePhase, victim: &str) {
-    let cluster = &Cluster::healthy(on_version(Spec::matriarch(3), 17)).await.unwrap();
+/// What fails during an upgrade.
+#[derive(Debug, Clone, Copy)]
+enum Victim {
+    PgUpgrade,
+    LeaderDaemon,
+    StandbyDaemon,
+    LeaderDisk,
+    StandbyDisks,
+}
+
+/// Keeps the disks of these nodes full for 15 s.
+async fn fill_disks(nodes: &[&ClusterNode]) {
+    nodes.iter().for_each(|node| disk::fill(&node.dir.join("disk")).unwrap());
+    tokio::time::sleep(Duration::from_secs(15)).await;
+    nodes.iter().for_each(|node| std::fs::remove_file(node.dir.join("disk/filler")).unwrap());
+}
+
+/// Kills `matriarchctl` in this phase, and makes one other thing fail, while a client writes.
+async fn fail_in(phase: UpgradePhase, victim: Victim) {
+    let volumes =
+        matches!(victim, Victim::LeaderDisk | Victim::StandbyDisks).then_some(disk::FileSystem::Ext4);
+    let cluster = &Cluster::healthy(on_version(Spec { volumes, ..Spec::matriarch(3) }, 17)).await.unwrap();
     let (leader, standbys) = cluster.roles().await.unwrap();
     leader.sql(COUNTED).await.unwrap();
     let mut confirmed = Vec::new();
@@ -393,13 +412,17 @@ async fn kill_in(phase: UpgradePhase, victim: &str) {
             ended = process::end_of(command, TIMEOUT) => panic!("{phase:?} was not seen: {ended:?}"),
             () = reach(cluster, leader, phase) => {}
         }
-        if victim == "pg_upgrade" {
-            assert!(signal_pg_upgrade(leader, "KILL"));
-        } else {
-            let node = if victim == "leader" { leader } else { standbys[0] };
+        let restart = async |node: &ClusterNode| {
             node.kill_coordinator();
             tokio::time::sleep(Duration::from_secs(1)).await;
             node.start().unwrap();
+        };
+        match victim {
+            Victim::PgUpgrade => assert!(signal_pg_upgrade(leader, "KILL")),
+            Victim::LeaderDaemon => restart(leader).await,
+            Victim::StandbyDaemon => restart(standbys[0]).await,
+            Victim::LeaderDisk => fill_disks(&[leader]).await,
+            Victim::StandbyDisks => fill_disks(&standbys).await,
         }
         let text = result(cluster).await;
         upgrade(cluster, "--finish").await;
@@ -409,7 +432,7 @@ async fn kill_in(phase: UpgradePhase, victim: &str) {
     let leader = cluster.explain(cluster.wait_healthy(crate::backups::TIMEOUT).await).unwrap();
     let (version, rows) = (major(leader), leader.sql("select id from counted").await.unwrap().concat());
     println!(
-        "{victim} killed in {phase:?}: {} rows on {version}. {}",
+        "{victim:?} failed in {phase:?}: {} rows on {version}. {}",
         confirmed.len(),
         text.lines().last().unwrap()
     );
@@ -424,11 +447,26 @@ async fn kill_in(phase: UpgradePhase, victim: &str) {
 #[cfg_attr(any(skip = "postgres-17", skip = "postgres-18"), ignore = "MATRIARCH_SKIP")]
 async fn a_kill_in_any_phase_loses_no_row() {
     use UpgradePhase::{Analyze, Check, Follow, Link, Primary, Start};
-    let daemons =
-        [Check, Primary, Link, Start, Analyze, Follow].map(|phase| [(phase, "leader"), (phase, "standby")]);
-    let kills = [(Check, "pg_upgrade"), (Primary, "pg_upgrade")].into_iter().chain(daemons.concat());
+    let daemons = [Check, Primary, Link, Start, Analyze, Follow]
+        .map(|phase| [(phase, Victim::LeaderDaemon), (phase, Victim::StandbyDaemon)]);
+    let kills =
+        [(Check, Victim::PgUpgrade), (Primary, Victim::PgUpgrade)].into_iter().chain(daemons.concat());
     for (phase, victim) in kills.take(size_of_run("MATRIARCH_TEST_UPGRADE_KILLS", 1) as usize) {
-        kill_in(phase, victim).await;
+        fail_in(phase, victim).await;
+    }
+}
+
+/// `MATRIARCH_TEST_UPGRADE_DISKS=6` fills the disks in each phase that changes a data directory.
+#[tokio::test]
+#[cfg_attr(any(skip = "volumes", skip = "postgres-17", skip = "postgres-18"), ignore = "MATRIARCH_SKIP")]
+async fn a_full_disk_in_any_phase_loses_no_row() {
+    require("volumes", disk::works());
+    let faults = [UpgradePhase::Primary, UpgradePhase::Link, UpgradePhase::Start]
+        .map(|phase| [(phase, Victim::LeaderDisk), (phase, Victim::StandbyDisks)]);
+    for (phase, victim) in
+        faults.concat().into_iter().take(size_of_run("MATRIARCH_TEST_UPGRADE_DISKS", 1) as usize)
+    {
+        fail_in(phase, victim).await;
     }
 }
 
