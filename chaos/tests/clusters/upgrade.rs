@@ -160,7 +160,8 @@ async fn a_difficult_cluster_is_upgraded_without_a_failed_statement() {
     crate::pgbouncer::configure(cluster, &[section], &[&bouncer]).await;
     let (before, writer) = (difficult.state(leader).await.unwrap(), Writer::start(bouncer.address).await);
 
-    let words = ["commit timestamps", "Writes will wait", "pg_stat_statements 1.", "The full backup"];
+    let extension = if from < 17 { "pg_stat_statements 1.10 to" } else { "pg_stat_statements 1.11 to" };
+    let words = ["commit timestamps", "Writes will wait", extension, "The full backup"];
     succeeds(cluster, "--to 18", &words).await;
     let old: Vec<_> = cluster.nodes.iter().filter(|node| major(node) != "18").collect();
     assert!(
