@@ -56,7 +56,9 @@ impl World {
         let (duty, server) = (operation::upgrade_duty(&self.store.view(), name), &self.nodes[name].server);
         let Work::Upgrade(work) = &mut open.work else { return };
         let done = match duty {
-            None | Some(UpgradeDuty::CleanUp | UpgradeDuty::Checkpoint) => return,
+            None | Some(UpgradeDuty::CleanUp) => return,
+            Some(UpgradeDuty::Checkpoint) if work.reports.contains_key(name) => return,
+            Some(UpgradeDuty::Checkpoint) => Ok(()),
             _ if !server.answers() || server.disk.full => {
                 Err("Postgres does not answer, or its disk is full")
             }

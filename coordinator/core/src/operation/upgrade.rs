@@ -30,7 +30,7 @@ use crate::{obsolete_data, timeline};
 const REHEARSAL_LIFETIME: u64 = 3_600_000;
 /// How long clients wait for a standby to link its files, besides twice the time of the rehearsal.
 const LINK_TIMEOUT: Duration = Duration::from_secs(25);
-/// How long the operation waits for a primary after the version has changed.
+/// How long the operation waits for the standbys before clients are paused, and for a primary of the new version.
 const PRIMARY_TIMEOUT: Duration = Duration::from_secs(300);
 /// Time limit for the rehearsal and for the statistics. Clients work meanwhile.
 pub const UPGRADE_WORK_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
@@ -74,9 +74,9 @@ pub fn first_upgrade_phase(view: &ClusterView, asked: Upgrade, now: u64) -> Resu
 /// Work of a member that runs beside its main loop, because Postgres serves clients meanwhile.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum UpgradeDuty {
-    /// Check this member, and report. The leader rehearses too.
+    /// Check this member, and report. The leader rehearses too, and ends with a checkpoint before a real upgrade.
     Check,
-    /// Make restart points, so that the last one is short.
+    /// Make a restart point, and report. Then make more of them, so that the last one is short.
     Checkpoint,
     /// Build the new data directory of this standby, and report.
     Link,
@@ -95,13 +95,13 @@ pub fn upgrade_duty(view: &ClusterView, me: &NodeName) -> Option<UpgradeDuty> {
     let leads = view.leader.as_ref().is_some_and(|leader| leader.name == *me);
     let is_source = work.leader.as_ref() == Some(me);
     match (work.phase, work.action) {
+        (UpgradePhase::Primary, _) if !is_source => Some(UpgradeDuty::Checkpoint),
         _ if work.reports.contains_key(me) => None,
         // The leader is last, so that the others do not slow its rehearsal down on a shared host.
         (UpgradePhase::Check, UpgradeAction::Check | UpgradeAction::Upgrade) => {
             (!is_source || late_standby(view, work).is_none()).then_some(UpgradeDuty::Check)
         }
         (UpgradePhase::Check, UpgradeAction::CheckUndo) if leads => Some(UpgradeDuty::CountWrites),
-        (UpgradePhase::Primary, _) if !is_source => Some(UpgradeDuty::Checkpoint),
         (UpgradePhase::Link, _) if !is_source => Some(UpgradeDuty::Link),
         (UpgradePhase::Analyze, _) if leads => Some(UpgradeDuty::Analyze),
         (UpgradePhase::Analyze | UpgradePhase::Follow, _) => Some(UpgradeDuty::CleanUp),
@@ -265,12 +265,15 @@ fn may_confirm(view: &ClusterView, name: &NodeName) -> bool {
     view.members.get(name).is_some_and(|member| !is_true(member.tags.get("nosync")))
 }
 
+/// Waits until the standbys have written their buffers, and runs `pg_upgrade`. Clients would wait for that otherwise.
 fn upgrade_primary(seen: &Observation, turn: &Turn<'_>, work: &Upgrade) -> Next {
+    let is_early = late_standby(&seen.view(), work).is_some() && turn.waited < PRIMARY_TIMEOUT;
     match turn.task {
-        TaskState::NotBegun if seen.postgres.process == ProcessState::Postmaster => {
-            Next::Run(Task::UpgradePrimary)
+        TaskState::NotBegun if seen.postgres.process != ProcessState::Postmaster => {
+            turn.fail("Postgres has ended on the leader".into())
         }
-        TaskState::NotBegun => turn.fail("Postgres has ended on the leader".into()),
+        TaskState::NotBegun if is_early => Next::Wait,
+        TaskState::NotBegun => Next::Run(Task::UpgradePrimary),
         TaskState::Running(_) => Next::Wait,
         TaskState::Failed(why) => turn.fail(why.clone()),
         TaskState::Done => Next::Phase(Work::Upgrade(in_phase(work, UpgradePhase::Link))),

@@ -15,7 +15,7 @@ mod reclone;
 pub(crate) mod rewind;
 pub(crate) mod skip_restore_command;
 mod slots;
-mod start_stop;
+pub(crate) mod start_stop;
 pub(crate) mod upgrade;
 mod wal_senders;
 mod watch_archive_command;

@@ -14,6 +14,7 @@ use matriarch_postgres::upgrade::{self, ClusterTemplate, inspection};
 use matriarch_postgres::{Paths, PostgresSession, conf, controldata, operator_files, run_blocking};
 
 use super::client;
+use super::standby::is_delayed;
 use crate::data_dir::{self, upgrade as workspace};
 use crate::jobs::upgrade::paths_of;
 use crate::jobs::{self, JobContext};
@@ -28,6 +29,8 @@ const PROGRAMS: &str = "initdb pg_upgrade pg_ctl pg_controldata pg_resetwal pg_d
 const OVERHEAD: u32 = 2;
 /// What `pg_upgrade` needs for each large object. The rehearsal has none.
 const LARGE_OBJECT_TIME: Duration = Duration::from_micros(140);
+/// What the kernel needs to release one MB of shared buffers, first on the primary and then on a standby.
+const BUFFER_TIME: Duration = Duration::from_micros(600);
 
 /// Adds what is refused and what will be lost to the report. After a recent rehearsal, only the quick checks are made.
 pub(super) async fn run(
@@ -87,7 +90,7 @@ pub(super) async fn run(
     if leads && work.reports.values().chain([&*report]).all(|report| report.problems.is_empty()) {
         let members: Vec<&str> = context.view.members.keys().map(|name| name.as_str()).collect();
         report.notes.extend(inspection::losses(&server, &members).await?);
-        let pause = scratch.rehearse().await?;
+        let pause = scratch.rehearse().await? + BUFFER_TIME * used_buffers(&session).await?;
         report.pause_millis = u64::try_from(pause.as_millis()).ok();
         match context.pgbouncers.longest_pause().await {
             Some((limit, setting)) => ensure!(
@@ -109,8 +112,7 @@ async fn check_standby(
     report: &mut UpgradeReport,
 ) -> anyhow::Result<()> {
     let (node, standby) = (&context.settings.node, session.status().await?.standby);
-    let sql = "SELECT 1 FROM pg_settings WHERE name = 'recovery_min_apply_delay' AND setting <> '0'";
-    if node.tags.nostream || !session.simple(sql).await?.is_empty() {
+    if is_delayed(context, session).await? {
         report.notes.push(format!("{} replays with a delay, so it will get a new copy", node.name));
         report.needs_copy = true;
         return Ok(());
@@ -142,6 +144,16 @@ async fn check_space(settings: &Settings, session: &PostgresSession) -> anyhow::
         free >> 20
     );
     Ok(())
+}
+
+/// Returns the MB of shared buffers that are in memory. `Shmem` does not count huge pages, which are released at once.
+async fn used_buffers(session: &PostgresSession) -> anyhow::Result<u32> {
+    let size =
+        upgrade::rows(session, "SELECT pg_size_bytes(current_setting('shared_buffers')) >> 20").await?;
+    let size: u32 = size.iter().find_map(|[size]| size.parse().ok()).unwrap_or_default();
+    let memory = run_blocking(|| std::fs::read_to_string("/proc/meminfo")).await.unwrap_or_default();
+    let kilobytes = memory.lines().find_map(|line| line.strip_prefix("Shmem:")?.strip_suffix("kB"));
+    Ok(kilobytes.and_then(|text| text.trim().parse::<u32>().ok()).map_or(size, |used| size.min(used >> 10)))
 }
 
 /// What the scratch servers have in common.

@@ -9,13 +9,13 @@ use std::time::Duration;
 use anyhow::Context as _;
 use matriarch_api::wall_clock::unix_time;
 use matriarch_core::operation::{UPGRADE_WORK_TIMEOUT, UpgradeDuty};
-use matriarch_dcs::{Upgrade, UpgradeReport, Work};
+use matriarch_dcs::{Upgrade, UpgradeAction, UpgradeReport, Work};
 use matriarch_os::program::Program;
 use matriarch_postgres::upgrade::inspection;
 use matriarch_postgres::{ConnectTarget, Conninfo, Paths, query};
 
 use crate::data_dir::reached;
-use crate::jobs::{self, JobContext};
+use crate::jobs::{self, JobContext, start_stop};
 
 /// Pause before a report is written again. The end of the phase ends the tries.
 const REPORT_DELAY: Duration = Duration::from_millis(200);
@@ -26,7 +26,7 @@ pub async fn run(duty: UpgradeDuty, context: JobContext) {
     let done = match (duty, context.view.open_upgrade()) {
         (UpgradeDuty::CleanUp, _) | (_, None) => return clean_up(&context).await,
         (UpgradeDuty::Checkpoint, _) => return standby::make_restart_points(&context).await,
-        (UpgradeDuty::Check, Some(work)) => check::run(&context, work, &mut report).await,
+        (UpgradeDuty::Check, Some(work)) => check(&context, work, &mut report).await,
         (UpgradeDuty::Link, Some(work)) => {
             standby::link(&context, work).await.map(|note| report.notes.push(note))
         }
@@ -39,8 +39,21 @@ pub async fn run(duty: UpgradeDuty, context: JobContext) {
     report.problems.iter().for_each(|problem| tracing::warn!("major upgrade: {problem}"));
     report.at = unix_time();
     reached(&format!("upgrade-{duty:?}").to_lowercase());
+    send_report(&context, &report).await;
+}
+
+/// Checks this member. The leader then makes the checkpoint that the standbys need for a restart point.
+async fn check(context: &JobContext, work: &Upgrade, report: &mut UpgradeReport) -> anyhow::Result<()> {
+    check::run(context, work, report).await?;
+    if work.action == UpgradeAction::Upgrade && work.leader.as_ref() == Some(&context.settings.node.name) {
+        start_stop::checkpoint(context).await?;
+    }
+    Ok(())
+}
+
+async fn send_report(context: &JobContext, report: &UpgradeReport) {
     loop {
-        match write_report(&context, &report).await {
+        match write_report(context, report).await {
             Ok(true) => return,
             Ok(false) => {}
             Err(_) => tokio::time::sleep(REPORT_DELAY).await,

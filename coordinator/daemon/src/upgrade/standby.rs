@@ -8,7 +8,7 @@ use anyhow::{Context as _, ensure};
 use matriarch_api::command::CommandReply;
 use matriarch_api::command::peers::BundleBody;
 use matriarch_config::MergedSettings;
-use matriarch_dcs::{Lsn, Moment, Upgrade, UpgradePhase};
+use matriarch_dcs::{Lsn, Moment, Upgrade, UpgradePhase, UpgradeReport};
 use matriarch_os::url::call_url;
 use matriarch_postgres::upgrade::bundle::{LastCheckpoint, OpenBundle};
 use matriarch_postgres::{PostgresSession, controldata, run_blocking, upgrade};
@@ -19,8 +19,10 @@ use crate::jobs::{self, JobContext, last_wal};
 
 /// The bytes in one answer.
 const PIECE_SIZE: u64 = 2 << 20;
-/// Time limit for one piece, and for a restart point.
+/// Time limit for one piece.
 const TIMEOUT: Duration = Duration::from_secs(60);
+/// Time limit for a restart point. The leader does not wait longer.
+const RESTART_POINT_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long clients wait for a replay that does not advance.
 const REPLAY_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -57,10 +59,37 @@ async fn open_session(context: &JobContext) -> anyhow::Result<PostgresSession> {
     Ok(upgrade::connect(&server, &server.database).await?)
 }
 
-/// Writes the buffers of this standby while the leader runs `pg_upgrade`. [`link`] reports a failure.
+/// True if this standby stays behind on purpose.
+pub(super) async fn is_delayed(context: &JobContext, session: &PostgresSession) -> anyhow::Result<bool> {
+    let sql = "SELECT 1 FROM pg_settings WHERE name = 'recovery_min_apply_delay' AND setting <> '0'";
+    Ok(context.settings.node.tags.nostream || !session.simple(sql).await?.is_empty())
+}
+
+/// Waits until the replay has reached this position, and makes a restart point. It does not wait for a replay that
+/// stands still, nor for a delayed one, which advances steadily on a busy cluster.
+async fn make_restart_point(context: &JobContext, session: &PostgresSession, at: Lsn) -> anyhow::Result<()> {
+    let (is_delayed, mut advanced) = (is_delayed(context, session).await?, (Lsn(0), Moment::now()));
+    while !is_delayed && advanced.0 < at && Moment::now().since(advanced.1) < REPLAY_TIMEOUT {
+        match session.status().await?.standby.replayed {
+            replayed if replayed > advanced.0 => advanced = (replayed, Moment::now()),
+            _ => tokio::time::sleep(Duration::from_millis(10)).await,
+        }
+    }
+    Ok(session.checkpoint(RESTART_POINT_TIMEOUT).await?)
+}
+
+/// Writes the buffers of this standby, reports that, and goes on while the leader runs `pg_upgrade`. A failure only
+/// costs time here: [`link`] reports it.
 pub(super) async fn make_restart_points(context: &JobContext) {
-    let Ok(session) = open_session(context).await else { return };
-    while session.checkpoint(TIMEOUT).await.is_ok() {
+    let first = async {
+        let session = open_session(context).await?;
+        make_restart_point(context, &session, session.status().await?.standby.received).await?;
+        anyhow::Ok(session)
+    };
+    let session = first.await;
+    super::send_report(context, &UpgradeReport::default()).await;
+    let Ok(session) = session else { return };
+    while session.checkpoint(RESTART_POINT_TIMEOUT).await.is_ok() {
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
 }
@@ -77,14 +106,7 @@ pub(super) async fn link(context: &JobContext, work: &Upgrade) -> anyhow::Result
     })
     .await?;
     let (session, wanted) = (open_session(context).await?, bundle.manifest.checkpoint);
-    let mut advanced = (Lsn(0), Moment::now());
-    while advanced.0 <= wanted.at && Moment::now().since(advanced.1) < REPLAY_TIMEOUT {
-        match session.status().await?.standby.replayed {
-            replayed if replayed > advanced.0 => advanced = (replayed, Moment::now()),
-            _ => tokio::time::sleep(Duration::from_millis(10)).await,
-        }
-    }
-    session.checkpoint(TIMEOUT).await?;
+    make_restart_point(context, &session, Lsn(wanted.at.0.saturating_add(1))).await?;
     let own = LastCheckpoint::from(&controldata::read(&paths).await?);
     ensure!(own.checksums == wanted.checksums, "data checksums are not set as on the leader");
     ensure!(own == wanted, "the last checkpoint is at {}, and that of the leader at {}", own.at, wanted.at);
