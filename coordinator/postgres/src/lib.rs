@@ -23,6 +23,7 @@ pub mod process;
 pub mod progress;
 pub mod promote;
 pub mod query;
+pub mod recycled_wal;
 pub mod replication;
 pub mod roles;
 pub mod slots;

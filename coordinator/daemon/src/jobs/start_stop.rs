@@ -11,6 +11,7 @@ use matriarch_os::operator_command;
 use matriarch_postgres::progress::{RecoveryProgress, ShutdownTimeout};
 use matriarch_postgres::promote::Promotion;
 use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
+use matriarch_postgres::recycled_wal::RecycledWal;
 use matriarch_postgres::start_stop::{RunError, ShutdownMode, StartRole};
 use matriarch_postgres::{
     Paths, Postmaster, Stopped, conf, conninfo, controldata, files, hba_lockout, parameters, process,
@@ -324,6 +325,7 @@ pub async fn promote(context: &JobContext, epoch: Epoch, above: Timeline) -> any
             PostgresSession::open(&settings.local(), SessionTimeouts::default()).await?.status().await?
         }
     };
+    let _recycled = RecycledWal::keep_open(settings.paths.wal(), status.position());
     if let Some(timeline) = context.unchecked_timeline.map(|known| known.max(status.timeline))
         && let Some(damage) = damaged_wal::find(&settings.paths, session, &status, timeline).await
     {
