@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::time::Duration;
 
+use clap::ValueEnum as _;
+
 use super::BenchCase;
 use crate::cluster::spec::HaProgram;
 use crate::run::environment;
@@ -167,7 +169,7 @@ fn faults(taken: &[(HaProgram, Measurements)]) -> String {
     text.push_str("\n|---|");
     text.push_str(&"---|---|---|---|---|---|---|---|".repeat(taken.len()));
     text.push('\n');
-    for case in BenchCase::ALL {
+    for &case in BenchCase::value_variants() {
         let counts: Vec<usize> =
             taken.iter().filter_map(|(_, taken)| taken.impact.get(&case).map(Vec::len)).collect();
         let Some(rounds) = counts.iter().min() else { continue };
@@ -235,12 +237,14 @@ mod tests {
         other.impact.insert(BenchCase::DaemonFrozen, vec![impact(20_000, 7, 12_500)]);
         let without_pgbouncer = ClientImpact { pgbouncer: None, ..impact(1_000, 0, 0) };
         other.impact.insert(BenchCase::StoreOutage, vec![without_pgbouncer]);
+        other.impact.insert(BenchCase::DiskHangs, vec![impact(6_000, 0, 0)]);
         let taken = [(HaProgram::Matriarch, one), (HaProgram::Patroni, other)];
         let text = tables(&taken, "nothing");
         let row = "| the leader's daemon frozen for 30 s (1) | 1.00 (5.00) | 0.10 (0.50) | 0.01 (0.05) | 3 | 0 | 3 | 1.00 (5.00) | 2.00 (10.00) | 20.00 (20.00) | 2.00 (2.00) | 0.20 (0.20) | 7 | 12.50 | 7 | 20.00 (20.00) | 40.00 (40.00) |";
         assert!(text.contains(row), "{text}");
         assert!(text.contains("| 0.01 (0.01) | 0 | 0 | – | – | 2.00 (2.00) |\n"), "{text}");
         assert!(text.contains("KiB per minute | 2 | – |"), "{text}");
+        assert!(text.contains("| the leader's disk hangs for 30 s (1) |"), "{text}");
         assert!(!text.contains("postmaster killed"), "{text}");
     }
 }
