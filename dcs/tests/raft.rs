@@ -42,6 +42,21 @@ async fn one_of_three_members_may_crash() {
     }
 }
 
+/// The followers do not wait for their election timeout if the leader's process has ended.
+#[tokio::test]
+async fn a_closed_port_of_the_leader_starts_an_election() {
+    let mut members = RaftMembers::new(3);
+    for follower in &mut members.configs[1..] {
+        (follower.min_timeout, follower.max_timeout) = (Duration::from_secs(600), Duration::from_secs(1200));
+    }
+    (0..3).for_each(|member| members.start(member));
+    write(&members.dcs(1), 1).await;
+    assert_eq!(read(&members.dcs(2)).await, Some(Lsn(1)));
+    members.crash(0).await;
+    until_ok(async || members.dcs(1).load().await).await;
+    assert_eq!(read(&members.dcs(2)).await, Some(Lsn(1)));
+}
+
 /// A member that shuts down first transfers the Raft leadership, so no election is needed.
 #[tokio::test]
 async fn a_stopping_member_transfers_leadership_first() {

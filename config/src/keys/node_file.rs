@@ -237,7 +237,7 @@ pub(super) const KEYS: &[ConfigKey] = &[
         "raft.min_timeout",
         ValueType::Seconds(0),
         "300ms",
-        "The shortest time without a leader before a member starts an election.",
+        "The shortest time that a member waits for a silent leader before an election.",
     ),
     key(
         "raft.max_timeout",

@@ -244,6 +244,7 @@ impl RaftNode {
             }
             RaftInput::TransferLeadership => self.transfer_leadership(),
             RaftInput::Unreachable(member) => self.raw.report_unreachable(member),
+            RaftInput::PortClosed(member) => self.skip_election_timeout(member, Moment::now()),
             RaftInput::Sent { to, is_sent } => {
                 let status = if is_sent { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
                 self.raw.report_snapshot(to, status);

@@ -2,6 +2,7 @@
 //! sent are dropped, because Raft sends them again.
 
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -81,7 +82,12 @@ impl RaftPeer {
                         Err(why) => why,
                     }
                 }
-                Err(why) => why.to_string(),
+                Err(why) => {
+                    if matches!(&why, LinkError::Io(error) if error.kind() == ErrorKind::ConnectionRefused) {
+                        let _ = self.transport.inputs.try_send(RaftInput::PortClosed(self.member));
+                    }
+                    why.to_string()
+                }
             };
             lost = true;
             let address = &self.address;

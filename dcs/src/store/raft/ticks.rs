@@ -124,6 +124,18 @@ impl RaftNode {
         }
     }
 
+    /// Ends the wait for the leader if it is the member whose port is `closed`. The followers learn that at the same
+    /// moment, so they campaign one tick after the other, by their IDs. If the leader is alive after all, those that
+    /// still hear it refuse the pre-vote.
+    pub fn skip_election_timeout(&mut self, closed: u64, now: Moment) {
+        let raft = &mut self.raw.raft;
+        if raft.leader_id == closed && !raft.pass_election_timeout() {
+            raft.election_elapsed = raft.randomized_election_timeout();
+            let earlier = self.conf.voters.iter().filter(|id| **id != closed && **id < raft.id).count();
+            self.ticks.restart(now + self.timing.tick * count(earlier));
+        }
+    }
+
     /// The number of ticks until the next election, if the leader is not heard.
     fn ticks_left(&self) -> u32 {
         let raft = &self.raw.raft;

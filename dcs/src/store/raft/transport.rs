@@ -52,6 +52,8 @@ pub(crate) enum RaftInput {
     TransferLeadership,
     /// A member cannot be reached.
     Unreachable(u64),
+    /// The host of a member answers that nothing listens on its port.
+    PortClosed(u64),
     /// A snapshot was sent to a member; `is_sent` is false if this failed.
     Sent {
         to: u64,
