@@ -33,16 +33,22 @@ pub fn first_step(view: &ClusterView, change: KeyringChange) -> Work {
 }
 
 /// Returns the member whose keyring must replace the `own` one. The highest revision counts, and then the leader's.
+///
+/// A record is the leader's only if it has the lease of the leader key. An empty host that replaces the leader writes a
+/// record with that name too, and would give the cluster its new authority.
 #[must_use]
 pub fn keyring_source<'a>(
     view: &'a ClusterView,
     me: &NodeName,
     own: &MemberKeyring,
 ) -> Option<(&'a NodeName, &'a Member)> {
-    let is_leader = |name: &NodeName| view.leader.as_ref().is_some_and(|leader| leader.name == *name);
+    let is_leader = |name: &NodeName, member: &Member| {
+        view.leader.as_ref().is_some_and(|key| key.name == *name && key.lease == member.lease)
+    };
     let others = view.members.iter().filter(|(name, _)| *name != me);
-    let (name, best) = others.max_by_key(|(name, member)| (member.keyring.revision, is_leader(name)))?;
-    let differs = is_leader(name) && best.keyring.revision == own.revision && best.keyring.id != own.id;
+    let (name, best) =
+        others.max_by_key(|(name, member)| (member.keyring.revision, is_leader(name, member)))?;
+    let differs = is_leader(name, best) && best.keyring.revision == own.revision && best.keyring.id != own.id;
     (best.keyring.revision > own.revision || differs).then_some((name, best))
 }
 
@@ -94,7 +100,7 @@ mod tests {
             |revision, id: &str| MemberKeyring { revision, id: id.into(), ..MemberKeyring::default() };
         let source = |me: &str, own: MemberKeyring, other: MemberKeyring| {
             let mut view = sample::view(StatusRecord::default());
-            view.members.values_mut().for_each(|member| member.keyring = other.clone());
+            view.members.values_mut().for_each(|member| (member.keyring, member.lease) = (other.clone(), 7));
             keyring_source(&view, &name(me), &own).map(|(name, _)| name.to_string())
         };
         assert_eq!(source("n2", keyring(0, "a"), keyring(0, "a")), None);
@@ -107,5 +113,13 @@ mod tests {
         assert_eq!(source("n2", keyring(3, "a"), keyring(2, "b")), None);
         assert_eq!(source("n1", keyring(0, "a"), keyring(0, "b")), None, "the leader keeps its own");
         assert!(source("n1", keyring(0, "a"), keyring(3, "b")).is_some(), "it was off during a change");
+    }
+
+    #[test]
+    fn a_new_host_with_the_name_of_the_leader_is_no_source() {
+        let mut view = sample::view(StatusRecord::default());
+        let keyring = MemberKeyring { id: "its own".into(), ..MemberKeyring::default() };
+        view.members.insert(name("n1"), Member { keyring, lease: 8, ..Member::default() });
+        assert_eq!(keyring_source(&view, &name("n2"), &MemberKeyring::default()), None);
     }
 }
