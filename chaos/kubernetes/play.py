@@ -124,7 +124,7 @@ def nodes(cluster):
         run(f"kubectl drain {node} --delete-emptydir-data && kubectl uncordon {node}")
         leader = cluster.healthy()
         # The kubelet hangs, so the old leader goes on beside a new pod with its name and a new volume.
-        node = cluster.get(f"pod {leader}")["spec"]["nodeName"]
+        node, authority = cluster.get(f"pod {leader}")["spec"]["nodeName"], cluster.page("root.crt")
         with open(f"/proc/{cluster.process(leader)}/ns/net") as network, Writer(cluster, network):
             with frozen(f"kubelet --hostname-override {node}"):
                 cluster.run(f"kubectl cordon {node}; kubectl delete pvc data-{leader} --wait=false")
@@ -133,6 +133,7 @@ def nodes(cluster):
                 writer.writes()
             run(f"kubectl uncordon {node}")
             cluster.healthy()
+    assert cluster.page("root.crt") == authority
     print(f"  writes waited {writer.longest:.1f} s")
 
 

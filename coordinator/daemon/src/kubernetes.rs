@@ -2,6 +2,8 @@
 //! depends on the Kubernetes API (docs/src/decisions/0158-kubernetes.md).
 
 use std::convert::Infallible;
+use std::io::ErrorKind;
+use std::net::UdpSocket;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,6 +39,11 @@ const SCALE: &str = "run with enough pods";
 /// Returns the number at the end of a pod's name.
 pub fn ordinal(set: &str, pod: &str) -> Option<u64> {
     pod.strip_prefix(set)?.strip_prefix('-')?.parse().ok()
+}
+
+/// Returns the name of the headless Service. It has the addresses of all pods, and their names end with it.
+pub fn domain(set: &str) -> anyhow::Result<String> {
+    Ok(format!("{set}.{}.svc", namespace()?))
 }
 
 /// Returns the namespace of this pod.
@@ -164,14 +171,15 @@ pub struct Router {
 impl Router {
     /// Runs as long as the daemon.
     pub async fn run(mut self) {
-        let (mut connection, mut own_uid) = (None, None);
+        let mut connection = None;
         loop {
             let present = role(&self.status.borrow());
             let update = async {
                 // After a failure, the next try has a new connection. The old one may lead to a lost API server.
                 let objects = connection.take().map_or_else(|| Objects::new(&self.set), Ok)?;
-                self.select_primary(&objects).await?;
-                self.stop_if_replaced(&objects, &mut own_uid).await?;
+                if let Err(error) = self.select_primary(&objects).await {
+                    return self.stop_if_deleted(&error).await.and(Err(error));
+                }
                 self.update_pods(&objects, present).await?;
                 connection = Some(objects);
                 Ok(())
@@ -192,14 +200,22 @@ impl Router {
 
     /// Sends the SIGTERM that a hung kubelet owes after `kubectl delete --force`. The name of this pod then leads
     /// to its replacement, so no client would reach this leader.
-    async fn stop_if_replaced(&self, objects: &Objects, own_uid: &mut Option<String>) -> anyhow::Result<()> {
-        let uid = objects.pods.get_opt(self.me.as_str()).await?.and_then(|pod| pod.metadata.uid);
-        if own_uid.is_some() && uid != *own_uid {
+    ///
+    /// A deleted pod cannot look itself up, because its token ends with it. A token can be refused for other reasons
+    /// too, so DNS must confirm that the set no longer has this address.
+    async fn stop_if_deleted(&self, error: &anyhow::Error) -> anyhow::Result<()> {
+        if !matches!(error.downcast_ref(), Some(kube::Error::Api(status)) if status.code == 401) {
+            return Ok(());
+        }
+        let pods = tokio::net::lookup_host((domain(&self.set)?, 0)).await;
+        if pods.is_ok_and(|mut pods| {
+            pods.all(|address| {
+                UdpSocket::bind(address).is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable)
+            })
+        }) {
             tracing::warn!("this pod was deleted, so the daemon stops");
             rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::TERM)?;
-            std::future::pending::<()>().await;
         }
-        *own_uid = uid;
         Ok(())
     }
 

@@ -84,8 +84,8 @@ fn new_node(args: &ContainerArgs) -> anyhow::Result<NewNode> {
         Some(set) => {
             kubernetes::ordinal(set, &name)
                 .with_context(|| format!("{name} is no pod of {set}: correct MATRIARCH_STATEFULSET"))?;
-            let namespace = kubernetes::namespace()?;
-            let host = |pod: &str| format!("{pod}.{set}.{namespace}.svc");
+            let (namespace, domain) = (kubernetes::namespace()?, kubernetes::domain(set)?);
+            let host = |pod: &str| format!("{pod}.{domain}");
             let domains = ["", ".svc", ".svc.cluster.local"].map(|end| format!(".{namespace}{end}"));
             let services = domains.into_iter().chain([String::new()]);
             let services =
