@@ -236,6 +236,9 @@ impl CommandRunner {
             Err(_) => return CommandReply::text(502, ""),
         };
         let status = self.status.borrow().clone();
+        if let Some(asked) = body.get("to").and_then(Value::as_str).filter(|to| *to != status.name.as_str()) {
+            return CommandReply::text(409, format!("this is {}, not {asked}", status.name));
+        }
         let local = || LocalState {
             me: &status.name,
             view: &view,
@@ -647,6 +650,8 @@ mod tests {
         let reply = fixture.ask(asked.clone()).await.await.unwrap();
         assert_eq!((reply.code, reply.lsn), (200, Some(matriarch_dcs::Lsn(100))));
         assert_eq!(text(reply).1, "Accepted");
+        let stray = RestCommand::Failsafe(json!({"name": "a", "to": "the last owner of this address"}));
+        assert_eq!(fixture.ask(stray).await.await.unwrap().code, 409);
         // The local timeline shows that there was a later leader.
         let older = RestCommand::Failsafe(json!({"name": "a", "timeline": 6}));
         assert_eq!(fixture.reply(older).await, (409, "there is a later leader".to_owned()));

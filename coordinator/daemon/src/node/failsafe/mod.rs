@@ -399,7 +399,7 @@ impl FailsafeCalls {
         self.known.insert(name.clone(), FailsafeAnswer { asked: sent, open: true, reply, given, at });
         self.asked_urls.insert(name.clone(), url.clone());
         let asked = MemberPromise { epoch, sent, span, forgetful: false };
-        let question = body_of(sender, lease_fields(epoch, held.revision, sent, span, votes));
+        let question = body_of(sender, name, lease_fields(epoch, held.revision, sent, span, votes));
         let wanted = promise_text(epoch, sent.0, span);
         // A new connection and the question take two round trips. A short `ttl` must leave time for them.
         let (client, name, time_limit) = (self.client.clone(), name.clone(), TIMEOUT.min(span / 3));
@@ -444,8 +444,11 @@ impl FailsafeCalls {
         sender: &Map<String, Value>,
     ) {
         self.known.remove(name);
-        let body =
-            body_of(sender, lease_fields(held.epoch, held.revision, Moment::now(), Duration::ZERO, false));
+        let body = body_of(
+            sender,
+            name,
+            lease_fields(held.epoch, held.revision, Moment::now(), Duration::ZERO, false),
+        );
         let (client, name) = (self.client.clone(), name.clone());
         self.open.spawn(async move {
             let _ = client.ask("POST", &url, Some(&body), TIMEOUT).await;
@@ -476,8 +479,10 @@ impl FailsafeCalls {
     }
 }
 
-fn body_of(sender: &Map<String, Value>, fields: Value) -> Value {
+/// Names the member that is asked. Its address may have passed to another member, whose answer would count twice.
+fn body_of(sender: &Map<String, Value>, to: &NodeName, fields: Value) -> Value {
     let mut body = sender.clone();
+    body.insert("to".to_owned(), to.as_str().into());
     body.insert("matriarch".to_owned(), fields);
     Value::Object(body)
 }
