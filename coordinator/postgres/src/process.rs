@@ -404,6 +404,17 @@ pub fn stranger_in_pid_file(paths: &Paths) -> Option<u32> {
     (exists && !ours).then_some(pid)
 }
 
+/// Removes a PID file without a PID, as a power failure can leave it. Postgres would refuse to start. A server that
+/// is still writing the file shows in the scan, so the file is read first.
+pub fn remove_damaged_pid_file(paths: &Paths) {
+    let file = paths.pid_file();
+    let is_damaged = fs::read(&file).is_ok() && PidFile::read(&file).is_none();
+    if is_damaged && scan(paths, &BTreeSet::new()).is_ok_and(|scan| scan.members.is_empty()) {
+        // Postgres reports a file that stays.
+        let _ = fs::remove_file(file);
+    }
+}
+
 /// The needed lines of `postmaster.pid` (see `miscadmin.h`).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PidFile {

@@ -141,9 +141,10 @@ pub async fn start(
     Ok(postmaster.logging_from(from))
 }
 
-/// Makes the server ignore a PID file that names a process of another program. Deleting the file is
-/// not safe, because a real server may start at the same time.
+/// Makes the server ignore a PID file that names a process of another program. Deleting such a file is
+/// not safe, because a real server may replace it at the same time. No server replaces a damaged one.
 pub fn past_stale_pid_file(paths: &Paths, program: Program) -> Program {
+    process::remove_damaged_pid_file(paths);
     match process::stranger_in_pid_file(paths) {
         Some(other_process) => program.env("PG_GRANDPARENT_PID", other_process.to_string()),
         None => program,

@@ -247,6 +247,22 @@ fn a_stale_pid_file_is_harmless() {
     });
 }
 
+/// A power failure can leave the lock files empty, or full of zeros.
+#[test]
+fn blank_lock_files_are_harmless() {
+    real(async |bench: &TestDir| {
+        let (node, _, _) = bench.primary("n1").await;
+        let port = process::PidFile::read(&node.paths.pid_file()).unwrap().port.unwrap();
+        for length in [0, 90] {
+            process::kill_all(&node.paths, LONG).await.unwrap();
+            for file in [node.paths.pid_file(), format!("{}/.s.PGSQL.{port}.lock", node.sockets()).into()] {
+                std::fs::write(file, vec![0; length]).unwrap();
+            }
+            node.start(StartRole::Primary).await;
+        }
+    });
+}
+
 /// A rewind removes the PID file, and leaves the lock file of the socket. In a new container, its PID is in use.
 #[test]
 fn a_stale_lock_file_of_the_socket_is_harmless() {
