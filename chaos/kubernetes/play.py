@@ -14,7 +14,8 @@ import time
 import traceback
 
 import yaml
-from statefulset import FAULTS, PAGE, ROOT, StatefulSet, Writer, frozen, one_endpoint, run, until
+from statefulset import (FAULTS, PAGE, ROOT, StatefulSet, Writer, container_killed, frozen, one_endpoint, pod_cut_off,
+                         pod_deleted, run, until)
 
 
 def manifests(cluster):
@@ -60,6 +61,9 @@ def faults(cluster):
     (cluster.dir / "root.crt").write_text(cluster.page("root.crt"))
     checked = {"sslmode": "verify-full", "sslrootcert": cluster.dir / "root.crt", "target_session_attrs": "standby"}
     with cluster.connect("db-replicas", hostaddr=cluster.get("service db-replicas")["spec"]["clusterIP"], **checked):
+        pass
+    checked["target_session_attrs"] = "any"
+    with cluster.connect(f"db-0.db.{cluster.namespace}.svc", hostaddr=cluster.addresses["db-0"], **checked):
         pass
     assert "with this container" in cluster.run("kubectl exec db-0 -- matriarchctl handover db db-1 --force 2>&1 || :")
     cluster.sql("alter role postgres password 'unknown to the pods'")
@@ -150,6 +154,29 @@ def api_server(cluster):
     cluster.healthy()
 
 
+def dns(cluster):
+    leader = cluster.install()
+    for fault in [container_killed, pod_cut_off, pod_deleted]:
+        with Writer(cluster) as writer:
+            with frozen("coredns"):
+                # Longer than any cache.
+                time.sleep(6)
+                fault(cluster, leader, writer)
+                writer.writes()
+            leader = cluster.healthy()
+        print(f"  {fault.__name__}: writes waited {writer.longest:.2f} s")
+
+
+def lost_secret(cluster):
+    cluster.install()
+    for words in ["delete secret", "delete pods -l"]:
+        cluster.page(words)
+    cluster.password = cluster.page("get secret")
+    for role in ["replicator", "postgres"]:
+        until("a primary", lambda: cluster.page(f"password {role}") is not None)
+    cluster.healthy()
+
+
 def bad_input(cluster):
     cluster.edit("replicas: 3", "replicas: 2")
     cluster.page("apply -k .")
@@ -235,7 +262,7 @@ def passes(part):
         run(f"kubectl delete namespace {cluster.namespace} --wait=false")
 
 
-TESTS = [manifests, faults, scale, volumes, two_volumes, bad_input, backups, nodes, api_server]
+TESTS = [manifests, faults, scale, volumes, two_volumes, bad_input, backups, nodes, api_server, dns, lost_secret]
 PARTS = {part.__name__: part for part in [*TESTS, matriarch, patroni]}
 if not set(sys.argv[1:]) <= set(PARTS):
     sys.exit(f"{__doc__}The parts: {', '.join(PARTS)}")

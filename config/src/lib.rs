@@ -91,7 +91,7 @@ pub use merged_settings::{
     CloneSettings, MergedSettings, OperatorCommands, RecoverySettings, RepairSettings,
 };
 pub use name::{BadName, NodeName};
-pub use new_cluster::{AUTHORITY_FILE, NewNode, PASSWORD_FILES, WITNESS, named_address};
+pub use new_cluster::{AUTHORITY_FILE, NewNode, PASSWORD_FILES, PORTS, WITNESS, named_address};
 pub use node::{
     LeaseFirewall, MatriarchConfig, NodeConfig, RecorderConfig, RewindPolicy, WatchdogConfig, WatchdogMode,
 };

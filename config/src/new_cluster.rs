@@ -28,7 +28,7 @@ pub(crate) const COMMENTS: [(&str, &str); 5] = [
 ];
 
 /// The ports that a new node uses.
-const PORTS: [(&str, u16); 3] = [("restapi", 8008), ("postgresql", 5432), ("raft", 2222)];
+pub const PORTS: [(&str, u16); 3] = [("restapi", 8008), ("postgresql", 5432), ("raft", 2222)];
 
 /// The name of a witness begins like this.
 pub const WITNESS: &str = "witness";

@@ -7,11 +7,11 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
-use matriarch_config::{AUTHORITY_FILE, NODE_FILE, NewNode, PASSWORD_FILES};
+use matriarch_config::{AUTHORITY_FILE, NODE_FILE, NewNode, PASSWORD_FILES, PORTS};
 use matriarch_postgres::{Paths, files};
 use serde_json::{Value, json};
 
-use super::generate_config::{DEFAULT_SCOPE, NewMember, member, prepare_restore};
+use super::generate_config::{DEFAULT_SCOPE, NewMember, member, own_host, prepare_restore};
 use super::new_files::{FileOwner, directories};
 use crate::backup::RestoreFromArgs;
 use crate::keyring::authority::Authority;
@@ -93,7 +93,7 @@ fn new_node(args: &ContainerArgs) -> anyhow::Result<NewNode> {
             (
                 host(&name),
                 (0..VOTERS).map(|number| host(&format!("{set}-{number}"))).collect(),
-                services.collect(),
+                services.chain([host(&name)]).collect(),
             )
         }
         None => {
@@ -112,6 +112,12 @@ fn new_node(args: &ContainerArgs) -> anyhow::Result<NewNode> {
         "bootstrap": {"dcs": {"postgresql": {"parameters": {"huge_pages": "off"}}}},
     });
     let mut changes: serde_json::Map<String, Value> = serde_json::from_value(changes)?;
+    if args.statefulset.is_some() {
+        // A failover must not need DNS, because its pods may be lost with the leader's node.
+        let ((_, ip), [(_, rest), (_, postgres), _]) = (own_host(), PORTS);
+        changes.insert("restapi".into(), json!({"connect_address": format!("{ip}:{rest}")}));
+        changes.insert("postgresql".into(), json!({"connect_address": format!("{ip}:{postgres}")}));
+    }
     if !voters.contains(&host) {
         changes.insert("raft".into(), json!({"self_addr": null, "bind_addr": null, "data_dir": null}));
     } else if args.statefulset.is_some() {

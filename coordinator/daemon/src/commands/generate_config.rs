@@ -104,7 +104,7 @@ fn sample_input() -> anyhow::Result<SampleInput> {
 }
 
 /// The name of this host, and an address that other hosts can use.
-fn own_host() -> (String, String) {
+pub(super) fn own_host() -> (String, String) {
     let name = rustix::system::uname().nodename().to_string_lossy().into_owned();
     let found = (name.as_str(), 0).to_socket_addrs().map(Vec::from_iter).unwrap_or_default();
     // Other members cannot use a loopback address.

@@ -144,6 +144,9 @@ impl Node {
         let (why, way_out) = match why.as_str() {
             _ if is_paused => ("its replay is paused", "run select pg_wal_replay_resume() on this member"),
             why if why.contains("has already been removed") => (why, "matriarchctl reinit makes a new copy"),
+            why if why.contains("password authentication failed") => {
+                (why, "give the replication role on the leader the password that this member has")
+            }
             why => (why, "fix the error in that line; pg_hba.conf and max_wal_senders are the leader's"),
         };
         self.retries.state_since(RECEIVE, why, way_out, since);
