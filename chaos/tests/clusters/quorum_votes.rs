@@ -39,10 +39,11 @@ async fn a_voter_without_the_store_is_detached_by_the_new_leader() {
     let workload = Workload::start(&cluster.servers(), Duration::from_millis(5)).await.unwrap();
 
     let lease = cluster.store.get(&cluster.key("leader")).await.unwrap().unwrap().lease;
-    leader.kill();
-    let killed = Moment::now();
+    // Freeze the relay first. Otherwise this standby could take over while the leader is being killed.
     let frozen = i32::try_from(relay.id()).unwrap();
     matriarch_chaos::cluster::process::signal(frozen, Signal::STOP);
+    leader.kill();
+    let killed = Moment::now();
     // End the leader's lease first. If the standby's member key expired before it, the standby
     // would have no vote.
     cluster.store.revoke(lease).await.unwrap();
