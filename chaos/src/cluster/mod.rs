@@ -35,6 +35,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use futures::future::join_all;
+use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::cluster::embedded::EmbeddedTestStore;
@@ -329,6 +330,13 @@ impl Cluster {
     #[must_use]
     pub fn others(&self, than: &ClusterNode) -> Vec<&ClusterNode> {
         self.nodes.iter().filter(|node| node.name != than.name).collect()
+    }
+
+    /// Kills all nodes at once, as in a power failure. It freezes the daemons first: a leader that outlives its
+    /// standbys by a moment removes them from the sync record, and then none of them may lead.
+    pub fn kill_all(&self) {
+        self.nodes.iter().for_each(|node| node.signal(Signal::STOP));
+        self.nodes.iter().for_each(ClusterNode::kill);
     }
 
     /// Waits for a leader that is not in `except`.

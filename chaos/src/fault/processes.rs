@@ -248,9 +248,7 @@ pub async fn host_dies(
 /// If a process does not end.
 pub async fn all_hosts_die(faulted: &FaultedCluster) -> anyhow::Result<InjectedFault> {
     let all = faulted.all();
-    for index in &all {
-        faulted.node(*index)?.kill();
-    }
+    faulted.cluster.kill_all();
     for index in &all {
         let left = process::within(&faulted.node(*index)?.dir);
         anyhow::ensure!(left.is_empty(), "everything should be dead, but {left:?} lives");

@@ -18,8 +18,8 @@ async fn no_cluster_is_created_beside_one_whose_records_are_lost() {
     let (leader, replicas) = cluster.roles().await.unwrap();
     let empty = replicas[0];
     leader.sql("create table kept as select 7 as it").await.unwrap();
+    cluster.kill_all();
     for node in &cluster.nodes {
-        node.kill();
         node.wait_end(TIMEOUT).await.unwrap();
     }
     std::fs::remove_dir_all(empty.data()).unwrap();

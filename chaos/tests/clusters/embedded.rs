@@ -80,7 +80,7 @@ async fn all_nodes_killed_at_once_come_back_as_the_same_cluster() {
         |members: Vec<Value>| members.iter().map(|row| row["Identity"].to_string()).collect::<Vec<_>>();
     let members = identities(store_members(&cluster).await.unwrap());
 
-    cluster.nodes.iter().for_each(ClusterNode::kill);
+    cluster.kill_all();
     cluster.nodes.iter().try_for_each(ClusterNode::start).unwrap();
     let leader = cluster.wait_healthy(TIMEOUT).await.unwrap();
     assert_eq!(leader.cell(system).await.unwrap(), identity);

@@ -648,7 +648,7 @@ async fn a_leader_from_a_snapshot_does_not_lead() {
         Ok(status["matriarch_flushed"]["lsn"].as_u64().filter(|at| at + 1024 >= end))
     });
     cluster.explain(published.await).unwrap();
-    cluster.nodes.iter().for_each(ClusterNode::kill);
+    cluster.kill_all();
     for (from, to) in [(&data, &leader.dir.join("lost")), (&snapshot, &data)] {
         let mut rename = std::process::Command::new("mv");
         rename.args([from, to]);
