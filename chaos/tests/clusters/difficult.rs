@@ -285,7 +285,9 @@ async fn a_difficult_cluster_changes_its_leader_and_is_repaired() {
     let second = difficult.check("a switchover", "1 2").await;
     difficult.write(3, "1 2 3").await;
 
-    // The replica gets no more WAL, so the old leader must be rewound.
+    // The replica gets no more WAL, so the old leader must be rewound. A backup or a check of the archive can end the
+    // WAL segment meanwhile, and the replica then lacks 16 MB.
+    cluster.patch_config(&json!({"maximum_lag_on_failover": 1 << 30})).await.unwrap();
     difficult.check("a write", "1 2 3").await;
     let sender = format!("select pid from pg_stat_replication where application_name = '{}'", first.name);
     process::signal(second.cell(&sender).await.unwrap().parse().unwrap(), Signal::STOP);
