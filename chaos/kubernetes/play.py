@@ -14,6 +14,7 @@ import time
 import traceback
 
 import yaml
+from difficult import DifficultCluster, outside_server
 from statefulset import (FAULTS, PAGE, ROOT, StatefulSet, Writer, container_killed, frozen, one_endpoint, pod_cut_off,
                          pod_deleted, run, until)
 
@@ -70,6 +71,25 @@ def faults(cluster):
     cluster.password = "unknown to the pods"
     cluster.run("kubectl delete pods --all")
     cluster.healthy()
+
+
+def difficult(cluster):
+    def volumes_lost(cluster, leader, _):
+        cluster.run(f"kubectl delete {{pvc/data-,pvc/more-,pod/}}{leader}")
+
+    def all_pods_deleted(cluster, *_):
+        cluster.run("kubectl delete pods --all")
+
+    with outside_server():
+        checks = DifficultCluster(cluster)
+        leader = checks.check([])
+        for fault in [*FAULTS, volumes_lost, all_pods_deleted]:
+            with checks.load(), Writer(cluster) as writer:
+                time.sleep(2)
+                fault(cluster, leader, writer)
+                cluster.healthy()
+            leader = checks.check(writer.rows)
+            print(f"  {fault.__name__}: writes waited {writer.longest:.2f} s")
 
 
 def scale(cluster):
@@ -262,7 +282,8 @@ def passes(part):
         run(f"kubectl delete namespace {cluster.namespace} --wait=false")
 
 
-TESTS = [manifests, faults, scale, volumes, two_volumes, bad_input, backups, nodes, api_server, dns, lost_secret]
+TESTS = [manifests, faults, difficult, scale, volumes, two_volumes, bad_input, backups, nodes, api_server, dns,
+         lost_secret]
 PARTS = {part.__name__: part for part in [*TESTS, matriarch, patroni]}
 if not set(sys.argv[1:]) <= set(PARTS):
     sys.exit(f"{__doc__}The parts: {', '.join(PARTS)}")

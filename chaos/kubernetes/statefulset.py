@@ -114,7 +114,8 @@ class StatefulSet:
             leader = pods[roles.index("primary")]["metadata"]["name"]
             members = urllib.request.urlopen(f"http://{self.addresses[leader]}:8008/cluster", timeout=5).read()
             assert members.count(b'"quorum_standby"') == count - 1, members
-            assert self.sql("select state from pg_stat_replication") == ["streaming"] * (count - 1)
+            states = self.sql("select state from pg_stat_replication where application_name like 'db-%'")
+            assert states == ["streaming"] * (count - 1)
             return leader
         return until("a healthy cluster", probe)
 
