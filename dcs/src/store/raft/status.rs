@@ -54,11 +54,15 @@ impl RaftNode {
             let gone: Vec<String> =
                 faults.iter().map(|(id, (why, _))| format!("{} ({why})", name(id))).collect();
             tracing::warn!(
-                "the embedded store has had no quorum for {} s: {} of {voters} voters are needed; not connected: {}. Until then \
+                "the embedded store has had no quorum for {} s: {} of {voters} voters are needed; {}. Until then \
                  nothing can be written and no member can take over",
                 since.as_secs(),
                 voters / 2 + 1,
-                if gone.is_empty() { "none".to_owned() } else { gone.join(", ") }
+                if gone.is_empty() {
+                    "no election has succeeded".to_owned()
+                } else {
+                    format!("not connected: {}", gone.join(", "))
+                }
             );
         }
     }
