@@ -60,11 +60,12 @@ class DifficultCluster:
 
     def __init__(self, cluster):
         self.cluster = cluster
-        claim = "- {metadata: {name: more}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}"
-        cluster.edit("volumeClaimTemplates:\n", f"volumeClaimTemplates:\n    {claim}\n")
+        claim = "{metadata: {name: more}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}"
+        cluster.edit("volumeClaimTemplates:\n", f"volumeClaimTemplates:\n    - {claim}\n")
         cluster.edit("volumeMounts:\n", "volumeMounts:\n            - {name: more, mountPath: /more}\n")
         wal = "[{waldir: /more/wal}]"
-        cluster.run(f"sed -i -e '/^bootstrap:/a\\  initdb: {wal}' -e '/^postgresql:/a\\  basebackup: {wal}' matriarch.yml")
+        for section, key in [("bootstrap", "initdb"), ("postgresql", "basebackup")]:
+            cluster.run(f"sed -i '/^{section}:/a\\  {key}: {wal}' matriarch.yml")
         cluster.install()
         control = "kubectl exec -i db-0 -- matriarchctl"
         cluster.run(f"{control} edit-config --force --apply - <<<'{json.dumps(SETTINGS)}'")
@@ -75,7 +76,8 @@ class DifficultCluster:
         cluster.run(f"{control} restart db --force")
         # A logical slot cannot be created while a transaction is prepared.
         self.wait_for_slots()
-        outside("create table written (id uuid); create table prices (id int); create publication prices for table prices")
+        outside("create table written (id uuid); create table prices (id int)")
+        outside("create publication prices for table prices")
         for statement in OBJECTS:
             cluster.sql(statement)
         source = f"host={cluster.service} user=postgres password={cluster.password} target_session_attrs=read-write"

@@ -10,6 +10,7 @@ use matriarch_chaos::cluster::user::RunAs;
 use matriarch_chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
 use serde_json::json;
 
+use crate::backups::shell;
 use crate::quarantine::{free, last, put_back, reinitialize, users};
 use crate::requirements::require;
 
@@ -79,6 +80,20 @@ async fn tablespaces_and_wal_elsewhere_go_where_the_data_directory_goes() {
     cluster.explain(ended).unwrap();
 }
 
+/// Starts the leader `n1` and the replica `n2`. The table `apart` is in the directory `space` of each.
+async fn start_with_tablespace(cluster: &Cluster, n1: &ClusterNode, n2: &ClusterNode) -> anyhow::Result<()> {
+    for (from, to) in [(n1, n2), (n2, n1)] {
+        let mapping = format!("{}={}", folder(from, "space").display(), to.dir.join("space").display());
+        to.edit(&json!({"postgresql": {"basebackup": [{"tablespace-mapping": mapping}]}}))?;
+    }
+    n1.start()?;
+    cluster.wait_leader(&[], TIMEOUT).await?;
+    n1.sql(&format!("create tablespace apart location '{}/space'", n1.dir.display())).await?;
+    n1.sql("create table apart tablespace apart as select 1 as id").await?;
+    n2.start()?;
+    cluster.wait_healthy(TIMEOUT).await.map(drop)
+}
+
 /// Replaces a directory with an empty one, as if its volume were not mounted.
 #[allow(clippy::disallowed_methods, reason = "the test plays the fault")]
 fn unmount(node: &ClusterNode) {
@@ -90,17 +105,8 @@ fn unmount(node: &ClusterNode) {
 async fn a_leader_without_its_tablespace_does_not_start_again() {
     let cluster = Cluster::in_slot(Spec::matriarch(2).local(&users())).await.unwrap();
     let [n1, n2] = &cluster.nodes[..] else { panic!("two nodes") };
-    for (from, to) in [(n1, n2), (n2, n1)] {
-        let mapping = format!("{}={}", folder(from, "space").display(), to.dir.join("space").display());
-        to.edit(&json!({"postgresql": {"basebackup": [{"tablespace-mapping": mapping}]}})).unwrap();
-    }
     let whole = async {
-        n1.start()?;
-        cluster.wait_leader(&[], TIMEOUT).await?;
-        n1.sql(&format!("create tablespace apart location '{}/space'", n1.dir.display())).await?;
-        n1.sql("create table apart tablespace apart as select 1 as id").await?;
-        n2.start()?;
-        cluster.wait_healthy(TIMEOUT).await?;
+        start_with_tablespace(&cluster, n1, n2).await?;
         n1.sql("checkpoint; insert into apart values (2)").await?;
         unmount(n1);
         let restart = n1.send("POST", "/restart", &json!({})).await?;
@@ -114,6 +120,57 @@ async fn a_leader_without_its_tablespace_does_not_start_again() {
             async || Ok((n1.send("POST", "/reinitialize", &json!({})).await?.status == 200).then_some(()));
         until(TIMEOUT, "a new copy", is_asked).await?;
         has_rows(n1, "1 2").await
+    };
+    cluster.explain(whole.await).unwrap();
+}
+
+/// The replica would stream without an error, and lack the row after a switchover.
+#[tokio::test]
+async fn a_replica_with_an_old_tablespace_does_not_start() {
+    let cluster = Cluster::in_slot(Spec::matriarch(2).local(&users())).await.unwrap();
+    let [n1, n2] = &cluster.nodes[..] else { panic!("two nodes") };
+    let whole = async {
+        start_with_tablespace(&cluster, n1, n2).await?;
+        let mark = || {
+            let mut bytes = [0; 64];
+            rustix::fs::getxattr(n2.data().join("pg_tblspc"), "user.matriarch.mark", &mut bytes)
+                .map(|_| bytes)
+        };
+        until(TIMEOUT, "a mark", async || Ok(Some(mark()?))).await?;
+        shell(&n2.dir, "cp -a space snapshot");
+        let copied = mark()?;
+        n1.sql("insert into apart values (2)").await?;
+        n1.checkpoint().await?;
+        n1.sql("create table later ()").await?;
+        cluster.wait_answer(n2, "select count(*) from later", "0", TIMEOUT).await?;
+        n2.sql("checkpoint").await?;
+        until(TIMEOUT, "a later mark", async || Ok((mark()? != copied).then_some(()))).await?;
+        n2.kill();
+        shell(&n2.dir, "mv space current && mv snapshot space");
+        n2.start()?;
+        cluster.wait_log(n2, "is older than the data directory", TIMEOUT).await?;
+        anyhow::ensure!(n2.postmaster().is_none(), "Postgres runs");
+        shell(&n2.dir, "mv space snapshot && mv current space");
+        has_rows(n2, "1 2").await?;
+
+        // Kubernetes can do this under a running pod.
+        shell(&n2.data(), "chmod g+rwxs .");
+        n2.kill_postmaster();
+        n1.sql("insert into apart values (3)").await?;
+        has_rows(n2, "1 2 3").await?;
+
+        // With the files of another server in the way, the new copy fails.
+        n2.kill();
+        shell(&n2.dir, &format!("mv {} lost && rm -f space.used-by", n2.data().display()));
+        n2.start()?;
+        cluster.wait_log(n2, "is not empty", TIMEOUT).await?;
+        let reinit = async || {
+            let ran = cluster.matriarchctl(&["reinit", "demo", &n2.name, "--force", "--wait"]).await?;
+            Ok(ran.out.contains("Waiting for").then_some(ran))
+        };
+        let ran = until(TIMEOUT, "a reinit", reinit).await?;
+        anyhow::ensure!(ran.code == Some(1) && ran.out.contains("Reinitialize failed"), "{ran:?}");
+        Ok(())
     };
     cluster.explain(whole.await).unwrap();
 }

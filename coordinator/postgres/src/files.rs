@@ -188,6 +188,21 @@ pub fn mode_for(data_dir: &Path) -> u32 {
     if group_reads { 0o640 } else { 0o600 }
 }
 
+/// Makes the data directory, the key and the password file private if the group may write them, because Postgres and
+/// libpq refuse them then. For `fsGroup`, Kubernetes gives that access to all files of a volume.
+///
+/// # Errors
+/// If this user does not own them.
+pub fn remove_group_access(paths: &crate::Paths) -> io::Result<()> {
+    for path in [paths.data_dir.clone(), paths.beside(".tls/server.pem"), paths.beside(".pgpass")] {
+        let mode = path.metadata().map_or(0, |found| found.permissions().mode());
+        if mode & 0o020 != 0 {
+            fs::set_permissions(&path, fs::Permissions::from_mode(mode & 0o700))?;
+        }
+    }
+    Ok(())
+}
+
 /// Returns the permissions for `path`: as `mode_for` in the data directory, otherwise 0644, which
 /// is usual for a separate `config_dir`.
 pub fn mode_of(path: &Path, data_dir: &Path) -> u32 {

@@ -19,7 +19,7 @@ use rustix::process::Signal;
 use crate::paths::{note_places, remove_stale_locks};
 use crate::process::{PidFile, ProcessError};
 use crate::progress::{ShutdownTimeout, wait_for_archive_timeout, wait_for_standby_timeout};
-use crate::tablespaces::{self, MissingTablespace};
+use crate::tablespaces::{self, UnusableDirectory};
 use crate::{Paths, Postmaster, Stopped, files, process, promote, run_blocking, socket_lock};
 
 /// Pause between two checks of a starting or stopping server.
@@ -55,9 +55,9 @@ pub enum RunError {
         /// The cause.
         cause: io::Error,
     },
-    /// A start would damage the tables of a tablespace.
+    /// A tablespace or the WAL directory is missing or old.
     #[error(transparent)]
-    Tablespace(#[from] MissingTablespace),
+    Directory(#[from] UnusableDirectory),
     /// The program could not be started.
     #[error(transparent)]
     Command(#[from] CommandError),
@@ -101,6 +101,18 @@ pub enum StartRole {
     Restored,
 }
 
+/// Takes write access from the group, and checks the tablespaces. Every server needs both before it starts, also a
+/// single-user one.
+///
+/// # Errors
+/// If a tablespace or the WAL directory is missing or old.
+pub async fn prepare_directories(paths: &Paths) -> Result<(), UnusableDirectory> {
+    let own = paths.clone();
+    // Postgres reports permissions that stay wrong.
+    let _ = run_blocking(move || files::remove_group_access(&own)).await;
+    tablespaces::check(paths).await
+}
+
 /// Starts the server as a separate process, and returns as soon as the process exists. Users cannot
 /// override the parameters in `command_line`, as in Patroni. `still_leader` is called just before the start,
 /// because the lease may have expired (F50).
@@ -111,7 +123,7 @@ pub async fn start(
     command_line: &BTreeMap<String, String>,
     still_leader: impl FnOnce() -> bool,
 ) -> Result<Postmaster, RunError> {
-    tablespaces::check(paths).await?;
+    prepare_directories(paths).await?;
     let (prepare_paths, port) = (paths.clone(), command_line.get("port").cloned().unwrap_or_default());
     let log = run_blocking(move || prepare(&prepare_paths, start, &port).map(|()| open_log(&prepare_paths)))
         .await

@@ -1,9 +1,7 @@
 //! `matriarch container`: checks the volume, writes the configuration from the environment, and runs the daemon. The
 //! file is written at each start, so `matriarchctl` and `doctor` find it as on a host.
 
-use std::fs::Permissions;
 use std::io::ErrorKind;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
@@ -47,7 +45,7 @@ pub async fn run(args: &ContainerArgs) -> anyhow::Result<i32> {
     check_passwords(args)?;
     let paths = Paths::new(node.data_dir.clone());
     claim_volume(&paths, &format!("{} of the cluster {} at {}", node.name, node.scope, node.host))?;
-    remove_group_access(&paths)
+    files::remove_group_access(&paths)
         .context("the permissions in the volume cannot be corrected: let this user own it")?;
 
     let version = std::fs::read_to_string(paths.data_dir.join("PG_VERSION")).ok();
@@ -189,16 +187,4 @@ fn claim_volume(paths: &Paths, me: &str) -> anyhow::Result<()> {
             Ok(())
         }
     }
-}
-
-/// For `fsGroup`, Kubernetes lets the group write all files of a volume. Postgres then refuses its data directory and
-/// its key, and libpq its password file.
-fn remove_group_access(paths: &Paths) -> std::io::Result<()> {
-    for path in [paths.data_dir.clone(), paths.beside(".tls/server.pem"), paths.beside(".pgpass")] {
-        let mode = path.metadata().map_or(0, |found| found.permissions().mode());
-        if mode & 0o020 != 0 {
-            std::fs::set_permissions(&path, Permissions::from_mode(mode & 0o700))?;
-        }
-    }
-    Ok(())
 }

@@ -260,7 +260,7 @@ impl JobRunner {
         self.cancel();
         self.running = Some(Job { task: task.clone(), since: Moment::now() });
         self.progress_sender.send_replace(CloneProgress::default());
-        if matches!(task, Task::Reclone { .. }) {
+        if matches!(task, Task::Clone { .. } | Task::Reclone { .. }) {
             self.copy_failed = None;
         }
         self.set.spawn(async move {
@@ -314,7 +314,9 @@ impl JobRunner {
             match self.set.join_next().await {
                 Some(Ok(done)) => {
                     self.running = None;
-                    if let (Task::Reclone { .. }, Err(error)) = (&done.task, &done.result) {
+                    if let (Task::Clone { .. } | Task::Reclone { .. }, Err(error)) =
+                        (&done.task, &done.result)
+                    {
                         self.copy_failed = Some(format!("{error:#}"));
                     }
                     return done;

@@ -19,7 +19,7 @@ use matriarch_postgres::unfinished::{UnfinishedMark, UnfinishedWork};
 use matriarch_postgres::waldump::READ_TIMEOUT;
 use matriarch_postgres::{
     ConnectTarget, Conninfo, Paths, Stopped, conf, controldata, files, hint_bits, query, replication,
-    run_blocking, start_stop, tablespaces, waldump,
+    run_blocking, start_stop, waldump,
 };
 use tokio::sync::watch;
 
@@ -40,7 +40,7 @@ const LOCK_WAIT: Duration = Duration::from_secs(300);
 pub async fn recover_crash(context: &JobContext) -> anyhow::Result<JobEffect> {
     let settings = &context.settings;
     let stopped = kill(context).await?;
-    tablespaces::check(&settings.paths).await?;
+    start_stop::prepare_directories(&settings.paths).await?;
     let control = controldata::read(&settings.paths).await?;
     // The leader has the WAL before the fork. A rewind that follows uses the same copy.
     let timeline = control.timeline.max(control.min_recovery_timeline);
@@ -85,7 +85,7 @@ async fn rewind_with_lock(
 ) -> anyhow::Result<JobEffect> {
     let settings = &context.settings;
     data_dir::out_of_reach(&settings.paths, &settings.node.matriarch.quarantine_dir)?;
-    tablespaces::check(&settings.paths).await?;
+    start_stop::prepare_directories(&settings.paths).await?;
     let (host, port) = address(context, from)?;
     let stopped = kill(context).await?;
     let mut request =

@@ -64,6 +64,7 @@ pub(super) async fn start_standby_from(
     let settings = &context.settings;
     // A standby accepts no writes, so no deadline is needed until the promotion.
     context.lease.flags.disarm();
+    start_stop::prepare_directories(&settings.paths).await?;
     let control = controldata::read(&settings.paths).await?;
     last_wal::erase_received(context, &control).await?;
     let ((own, reached), paths) = (local_wal_end(context, &control).await, settings.paths.clone());

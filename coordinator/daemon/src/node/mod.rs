@@ -175,6 +175,7 @@ impl Node {
             Arc::clone(&parts.lease.flags),
         );
         background.spawn(checks);
+        background.spawn(matriarch_postgres::tablespaces::keep_marking(settings.paths.clone()));
         background.spawn(pgbouncers.clone().run(parts.store.watched.clone(), retries.clone()));
         let events = publisher.events.clone();
         background.spawn(events.run(parts.store.watched.clone(), settings.paths.clone(), retries.clone()));

@@ -142,11 +142,11 @@ async fn read(context: &JobContext, last: &Statistics, counts_rows: bool) -> Sta
     if context.retries.alarm("use a valid certificate", cause.clone(), way_out) {
         tracing::error!("{}: {way_out}", cause.unwrap_or_default());
     }
-    let missing = tablespaces::check(&context.settings.paths).await.err();
-    let cause =
-        missing.map(|missing| format!("{} is missing, so Postgres cannot be started", missing.0.display()));
-    if context.retries.alarm("use a tablespace", cause.clone(), tablespaces::WAY_OUT) {
-        tracing::error!("{}: {}", cause.unwrap_or_default(), tablespaces::WAY_OUT);
+    let unusable = tablespaces::check(&context.settings.paths).await.err();
+    let way_out = unusable.as_ref().map_or("", |found| found.way_out);
+    let cause = unusable.map(|found| format!("{}, so Postgres cannot be started", found.cause));
+    if context.retries.alarm("use a tablespace or the WAL directory", cause.clone(), way_out) {
+        tracing::error!("{}: {way_out}", cause.unwrap_or_default());
     }
     let Some(session) = &context.session else { return stats };
     if let Err(error) = read_server(session, &mut stats).await {
@@ -234,7 +234,8 @@ async fn read_rows(
 /// Returns the used part of the disks of the data directory and of its WAL.
 fn disks(data_dir: &Path) -> BTreeMap<String, f64> {
     let mut disks = BTreeMap::new();
-    for path in [data_dir.to_owned(), data_dir.join("pg_wal")] {
+    let tablespaces = tablespaces::directories(data_dir).unwrap_or_default();
+    for path in [data_dir.to_owned(), data_dir.join("pg_wal")].into_iter().chain(tablespaces) {
         let Ok(found) = rustix::fs::statvfs(&path) else { continue };
         disks.insert(path.display().to_string(), used_part(found.f_blocks, found.f_bfree, found.f_bavail));
     }

@@ -144,6 +144,10 @@ impl Node {
         let (why, way_out) = match why.as_str() {
             _ if is_paused => ("its replay is paused", "run select pg_wal_replay_resume() on this member"),
             why if why.contains("has already been removed") => (why, "matriarchctl reinit makes a new copy"),
+            why if why.contains("No space left on device") => (
+                why,
+                "free up space on the volume of pg_wal, but delete no WAL; see matriarchctl quarantine list",
+            ),
             why if why.contains("password authentication failed") => {
                 (why, "give the replication role on the leader the password that this member has")
             }
