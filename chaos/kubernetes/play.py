@@ -77,13 +77,25 @@ def difficult(cluster):
     def volumes_lost(cluster, leader, _):
         cluster.run(f"kubectl delete {{pvc/data-,pvc/more-,pod/}}{leader}")
 
+    def old_volume(cluster, leader, _):
+        replica = next(pod for pod in cluster.addresses if pod != leader)
+        volume, process = cluster.volume(replica, "more"), cluster.process(replica)
+        run("cp -a tablespace snapshot", cwd=volume)
+        for pod in [leader, replica]:
+            cluster.sql("checkpoint", cluster.addresses[pod])
+            # Longer than the pause between two marks.
+            time.sleep(6)
+        run(f"kill -STOP {process}; mv tablespace lost; mv snapshot tablespace; kill -9 {process}", cwd=volume)
+        cluster.logs(replica, "is older than the data directory")
+        until("a new copy", lambda: cluster.page("reinit", db_1=replica))
+
     def all_pods_deleted(cluster, *_):
         cluster.run("kubectl delete pods --all")
 
     with outside_server():
         checks = DifficultCluster(cluster)
         leader = checks.check([])
-        for fault in [*FAULTS, volumes_lost, all_pods_deleted]:
+        for fault in [*FAULTS, volumes_lost, old_volume, all_pods_deleted]:
             with checks.load(), Writer(cluster) as writer:
                 time.sleep(2)
                 fault(cluster, leader, writer)

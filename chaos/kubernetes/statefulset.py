@@ -123,8 +123,8 @@ class StatefulSet:
         line = until(words, lambda: self.run(f"kubectl logs {pod} | grep '{words}'")).splitlines()[0]
         print(f"  {pod}: {line}")
 
-    def volume(self, pod):
-        return WORK / "volumes" / self.get(f"pvc data-{pod}")["spec"]["volumeName"]
+    def volume(self, pod, claim="data"):
+        return WORK / "volumes" / self.get(f"pvc {claim}-{pod}")["spec"]["volumeName"]
 
     def process(self, pod):
         """Returns the first process of the pod's container."""
