@@ -140,14 +140,14 @@ async fn wait_encrypted<'a>(cluster: &'a Cluster, count: &str) -> &'a ClusterNod
 }
 
 /// Switches over when both standbys may lead, and waits until they may again. Returns the new leader.
-async fn switch_over(cluster: &Cluster) -> &ClusterNode {
+async fn switch_over<'a>(cluster: &'a Cluster, options: &[&str]) -> &'a ClusterNode {
     let settled = async || {
         let Some(leader) = cluster.leader().await else { return Ok(None) };
         let codes = join_all(cluster.others(leader).into_iter().map(|node| node.code("/quorum"))).await;
         Ok((codes == [200, 200]).then_some(leader))
     };
     cluster.explain(until(TIMEOUT, "the quorum", settled).await).unwrap();
-    done(cluster, &["switchover", "--force"]).await;
+    done(cluster, &[&["switchover", "--force"], options].concat()).await;
     cluster.explain(until(TIMEOUT, "the new quorum", settled).await).unwrap()
 }
 
@@ -168,7 +168,7 @@ async fn no_secret_and_no_row_crosses_the_network_in_clear_text() {
     psql(&cluster, &target, insert).await.unwrap();
 
     done(&cluster, &["reinit", "demo", &cluster.others(first)[0].name, "--force", "--wait"]).await;
-    let second = switch_over(&cluster).await;
+    let second = switch_over(&cluster, &[]).await;
     // The leader writes WAL that no standby gets, and so needs a rewind.
     let senders = second.sql("select pid from pg_stat_replication").await.unwrap().concat();
     senders.iter().for_each(|pid| process::signal(pid.parse().unwrap(), Signal::STOP));
@@ -260,16 +260,21 @@ async fn certificates_the_authority_and_the_passwords_change_under_load() {
     }
     assert!(leader.log().contains("the last one is renewed"), "{}", cluster.report());
     leader.sql("select 1").await.unwrap_err();
-    switch_over(&cluster).await;
+    switch_over(&cluster, &[]).await;
     wait_encrypted(&cluster, "2").await;
 }
 
-/// A frozen daemon holds the change in its first step, until the client and the leader are gone.
+/// A frozen daemon holds the change in its first step, until the client and the leader are gone. It then leads,
+/// and asks the dead leader for the keyring (the last by name of those that have it), until that record expires.
 #[tokio::test]
 async fn a_change_goes_on_without_its_client_and_its_leader() {
     let cluster = generated().await;
-    let leader = start(&cluster).await;
-    let [slow, other] = cluster.others(leader)[..] else { panic!() };
+    cluster.nodes.iter().for_each(|node| node.edit(&json!({"bootstrap": {"dcs": {"ttl": 20}}})).unwrap());
+    let [slow, other, leader] = &cluster.nodes[..] else { panic!() };
+    slow.edit(&json!({"tags": {"failover_priority": 2}})).unwrap();
+    if start(&cluster).await.name != leader.name {
+        switch_over(&cluster, &["--candidate", &leader.name]).await;
+    }
     slow.signal(Signal::STOP);
     let mut client = Command::new(cluster.binary("matriarchctl"));
     let mut client = client.arg("-c").arg(leader.file()).args(["new-passwords", "--force"]).spawn().unwrap();

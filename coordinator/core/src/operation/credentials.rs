@@ -15,7 +15,7 @@ use matriarch_dcs::{
 use super::{Next, PHASE_TIMEOUT, Turn};
 use crate::observation::Observation;
 
-/// How long a member may report a problem. It tries again meanwhile.
+/// How long a member may report a problem if the leader is the same as when the step began. It tries again meanwhile.
 const PROBLEM_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns the first step of a change.
@@ -73,8 +73,13 @@ pub(super) fn next(seen: &Observation, turn: &Turn<'_>, work: &CredentialsChange
             None => turn.end(OperationResult::Done),
         };
     };
+    // A failover causes problems that pass: the old leader's record names a keyring that no one can fetch, and the new
+    // one takes no writes yet.
+    let step = view.operation.as_ref().map(|record| record.revision);
+    let is_new_leader = seen.lease.zip(step).is_some_and(|(held, step)| held.epoch.began_after(step));
+    let limit = if is_new_leader { PHASE_TIMEOUT } else { PROBLEM_TIMEOUT };
     match &member.keyring.problem {
-        Some(problem) if turn.waited >= PROBLEM_TIMEOUT => {
+        Some(problem) if turn.waited >= limit => {
             turn.fail(format!("on {name}, {problem}; then request it again"))
         }
         None if turn.waited >= PHASE_TIMEOUT => turn.fail(format!(
@@ -88,10 +93,16 @@ pub(super) fn next(seen: &Observation, turn: &Turn<'_>, work: &CredentialsChange
 #[cfg(test)]
 mod tests {
     use alloc::string::ToString as _;
+    use alloc::vec::Vec;
 
-    use matriarch_dcs::StatusRecord;
+    use matriarch_config::ClusterConfig;
+    use matriarch_dcs::{Operation, Revision, StatusRecord, Timeline, Versioned};
 
     use super::*;
+    use crate::decision::Decision;
+    use crate::memory::{Memory, TaskState};
+    use crate::observation::HeldLease;
+    use crate::reason::Reason;
     use crate::sample::{self, name};
 
     #[test]
@@ -113,6 +124,38 @@ mod tests {
         assert_eq!(source("n2", keyring(3, "a"), keyring(2, "b")), None);
         assert_eq!(source("n1", keyring(0, "a"), keyring(0, "b")), None, "the leader keeps its own");
         assert!(source("n1", keyring(0, "a"), keyring(3, "b")).is_some(), "it was off during a change");
+    }
+
+    #[test]
+    fn a_problem_after_a_failover_may_last_for_the_whole_phase() {
+        let work = CredentialsChange { change: KeyringChange::Passwords, step: 0, revision: 2 };
+        let operation = Operation {
+            id: 1,
+            asked_by: "admin".to_string(),
+            scheduled_at: None,
+            timeline: Timeline(1),
+            work: Work::Credentials(work),
+            cancelled_by: None,
+            result: None,
+        };
+        let fails = |step_began, waited| {
+            let mut view = sample::view(StatusRecord::default());
+            view.operation = Some(Versioned { value: operation.clone(), revision: Revision(step_began) });
+            view.members.get_mut(&name("n1")).unwrap().keyring.problem = Some("it is refused".to_string());
+            let key = view.leader.clone().unwrap();
+            let mut seen = sample::standby(ClusterConfig::default(), view, Vec::new());
+            let end = seen.now + PHASE_TIMEOUT;
+            seen.me.name = key.name;
+            seen.lease = Some(HeldLease { epoch: key.epoch, revision: key.revision, soft: end, hard: end });
+            let rules = Decision::wait(&seen, Memory::default(), Reason::AskOthers);
+            let turn = Turn { operation: &operation, waited, task: &TaskState::NotBegun, rules: &rules };
+            matches!(next(&seen, &turn, &work), Next::End(_, OperationResult::Failed(_)))
+        };
+        let (before_the_epoch, in_the_epoch) = (4, 6);
+        assert!(!fails(in_the_epoch, Duration::ZERO));
+        assert!(fails(in_the_epoch, PROBLEM_TIMEOUT));
+        assert!(!fails(before_the_epoch, PROBLEM_TIMEOUT));
+        assert!(fails(before_the_epoch, PHASE_TIMEOUT));
     }
 
     #[test]
