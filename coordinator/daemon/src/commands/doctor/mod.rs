@@ -6,7 +6,7 @@ mod cluster;
 
 use std::fmt;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use matriarch_config::{
@@ -410,31 +410,35 @@ fn check_directories(settings: &Settings) -> Vec<DoctorFinding> {
         ),
         Err(error) => problem(format!("files cannot be renamed in {}: {error}", parent.display())),
     });
-    findings.push(check_free_space(settings).unwrap_or_else(|error| {
-        problem(format!("the space for a copy beside {} is not known: {error}", data.display()))
-    }));
+    findings.extend(check_free_space(data, &own.quarantine_dir, own.min_free_space).unwrap_or_else(
+        |error| {
+            vec![problem(format!("the space for a copy beside {} is not known: {error}", data.display()))]
+        },
+    ));
     findings
 }
 
-fn check_free_space(settings: &Settings) -> io::Result<DoctorFinding> {
-    let (data, own) = (&settings.paths.data_dir, &settings.postgres.matriarch);
-    let size = if data.exists() { list::size(data)?.0 } else { 0 };
-    let (needed, free) =
-        (size.saturating_add(own.min_free_space), data_dir::free_space(&own.quarantine_dir)?);
-    let megabytes = |bytes: u64| bytes >> 20;
-    if free >= needed {
-        return Ok(fine(format!(
-            "{} MB are free, and a copy beside the data directory needs {}",
-            megabytes(free),
-            megabytes(needed)
-        )));
+/// Checks that a new copy fits beside the old one, on each file system that has data, WAL or a tablespace. On
+/// that of the data directory, `reserve` bytes must stay free too.
+fn check_free_space(data: &Path, quarantine: &Path, reserve: u64) -> io::Result<Vec<DoctorFinding>> {
+    let size = |dir: &Path| if dir.exists() { list::size(dir).map(|(bytes, _)| bytes) } else { Ok(0) };
+    let mut volumes =
+        vec![(quarantine.to_owned(), "the data directory".to_owned(), size(data)?.saturating_add(reserve))];
+    for (_, dir) in matriarch_postgres::paths::links(data)? {
+        match volumes.iter_mut().find(|(place, ..)| data_dir::same_file_system(place, &dir)) {
+            Some((.., needed)) => *needed += size(&dir)?,
+            None => volumes.push((dir.clone(), dir.display().to_string(), size(&dir)?)),
+        }
     }
-    Ok(warning(format!(
-        "a copy beside the data directory needs {} MB (with matriarch.min_free_space), and {} are free: this \
-         node could not be cloned again; free up space",
-        megabytes(needed),
-        megabytes(free)
-    )))
+    let check = |(place, name, needed): (PathBuf, String, u64)| {
+        let (free, needed) = (data_dir::free_space(&place)? >> 20, needed >> 20);
+        let found = format!("{free} MB are free, and a copy beside {name} needs {needed}");
+        Ok(match free >= needed {
+            true => fine(found),
+            false => warning(format!("{found}: this node could not be cloned again; free up space")),
+        })
+    };
+    volumes.into_iter().map(check).collect()
 }
 
 async fn check_snapshots(settings: &Settings) -> DoctorFinding {
@@ -464,5 +468,30 @@ async fn check_snapshots(settings: &Settings) -> DoctorFinding {
         }
         RewindPolicy::WalBackup => fine("before a rewind the WAL is copied; snapshots cannot be taken here"),
         RewindPolicy::Never => fine("no server is ever rewound (matriarch.rewind: never)"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_free_space_of_each_file_system_is_checked() {
+        let (here, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir_in("/dev/shm").unwrap());
+        let (data, wal, space) =
+            (here.path().join("data"), here.path().join("wal"), other.path().join("space"));
+        std::fs::create_dir_all(data.join("pg_tblspc")).unwrap();
+        for (dir, link, megabytes) in [(&wal, "pg_wal", 2), (&space, "pg_tblspc/16384", 3)] {
+            std::fs::create_dir(dir).unwrap();
+            std::fs::write(dir.join("file"), vec![1; megabytes << 20]).unwrap();
+            std::os::unix::fs::symlink(dir, data.join(link)).unwrap();
+        }
+        let found = check_free_space(&data, &here.path().join("quarantine"), 1 << 60).unwrap();
+        let [own, other] = &found.iter().map(ToString::to_string).collect::<Vec<_>>()[..] else { panic!() };
+        assert!(
+            own.contains(&format!("directory needs {}: this node could not", (1_u64 << 40) + 2)),
+            "{own}"
+        );
+        assert!(other.ends_with(&format!("beside {} needs 3", space.display())), "{other}");
     }
 }
