@@ -102,6 +102,11 @@ async fn permanent_slots_are_everywhere_and_a_logical_one_outlives_its_leader() 
     for replica in &replicas {
         says(&cluster, replica, &moved, "t").await;
     }
+    // Postgres logs the consumer on the leader. Only Patroni lets it log each advance of a copy too.
+    for node in cluster.nodes.iter().filter(|node| node.program == HaProgram::Matriarch) {
+        let log = std::fs::read_to_string(node.postgres_log()).unwrap();
+        assert_eq!(log.contains("starting logical decoding"), node.name == leader.name, "{log}");
+    }
     let complete = until(TIMEOUT, "all slots in the status", async || {
         let status =
             cluster.store.get(&cluster.key("status")).await?.map(|key| key.value).unwrap_or_default();

@@ -143,7 +143,11 @@ async fn apply_change(settings: &Settings, change: &SlotChange) -> Result<(), Qu
             tracing::info!("created the logical slot {name}");
             Ok(())
         }
-        SlotChange::AdvanceLogical { name, to, .. } => advance(&session, name, *to).await,
+        SlotChange::AdvanceLogical { name, to, .. } => {
+            // Postgres would log "starting logical decoding" each time. An error still reaches this session.
+            session.simple("SET log_min_messages = fatal").await?;
+            advance(&session, name, *to).await
+        }
         SlotChange::Create(_) | SlotChange::Advance(..) | SlotChange::Drop(..) => Ok(()),
     }
 }
