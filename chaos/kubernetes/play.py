@@ -5,6 +5,7 @@ Usage: cluster play.py [PART]...
 Without a PART, all but the benchmarks are played. Those are matriarch and patroni, with ROUNDS=10 of each fault.
 """
 
+import json
 import os
 import shutil
 import statistics
@@ -59,6 +60,11 @@ def faults(cluster):
     for words in ["matriarchctl list", "-L role", "psql", "work_mem", "matriarchctl why"]:
         cluster.page(words)
     assert '"restricted"' in cluster.page("doctor")
+    selector = {"role": "master", "app.kubernetes.io/name": "matriarch"}
+    cluster.run(f"kubectl patch service db-primary -p '{json.dumps({'spec': {'selector': selector}})}'")
+    until("a selector that fits", lambda: "role" not in cluster.get("service db-primary")["spec"]["selector"])
+    assert "app.kubernetes.io/name" in cluster.get("service db-primary")["spec"]["selector"]
+    cluster.healthy()
     (cluster.dir / "root.crt").write_text(cluster.page("root.crt"))
     checked = {"sslmode": "verify-full", "sslrootcert": cluster.dir / "root.crt", "target_session_attrs": "standby"}
     with cluster.connect("db-replicas", hostaddr=cluster.get("service db-replicas")["spec"]["clusterIP"], **checked):
@@ -116,6 +122,19 @@ def scale(cluster):
             until("two slots", lambda: cluster.sql("select count(*) from pg_replication_slots") == [2])
             assert "db-4" not in cluster.run("kubectl exec db-0 -- matriarchctl list 2>&1")
             assert (cluster.volume("db-4") / "matriarch/PG_VERSION").exists()
+        cluster.page("--replicas=5")
+        cluster.healthy(5)
+        cluster.run("kubectl exec db-3 -- matriarchctl switchover --candidate db-4 --force")
+        cluster.healthy(5)
+        # The leader and a standby are scaled down, and end without a switchover.
+        processes = f"{cluster.process('db-3')} {cluster.process('db-4')}"
+        run(f"kill -STOP {processes}")
+        cluster.page("--replicas=3")
+        run(f"kill -9 {processes}")
+        cluster.logs("db-0", "db-4 was scaled down, and may have the last commits: run kubectl .* --replicas=5")
+        for count in [5, 3]:
+            cluster.page(f"--replicas={count}")
+            cluster.healthy(count)
         # Kubernetes then applies fsGroup to all files again.
         cluster.volume("db-1").chmod(0o750)
         for options in ["", "--force"]:

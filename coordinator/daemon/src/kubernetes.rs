@@ -35,6 +35,7 @@ const DELAY: Duration = Duration::from_secs(2);
 /// Names of this work in the list of retries.
 const ROUTE: &str = "update the Services of Kubernetes";
 const SCALE: &str = "run with enough pods";
+const WAIT: &str = "elect a leader without the pods that were scaled down";
 
 /// Returns the number at the end of a pod's name.
 pub fn ordinal(set: &str, pod: &str) -> Option<u64> {
@@ -229,7 +230,27 @@ impl Router {
             }
             self.remove_scaled_down(replicas).await?;
         }
+        self.report_needed_pod(replicas);
         Ok(objects.set_role(self.me.as_str(), role, |own| own != role).await?)
+    }
+
+    /// Reports if there is no leader, and a pod that may have the last commits was scaled down. The election can only
+    /// advise to start that member or to accept a loss.
+    fn report_needed_pod(&self, replicas: u64) {
+        let view = self.watched.borrow().view.clone().filter(|view| view.leader.is_none() && replicas > 0);
+        let last = view.and_then(|view| {
+            let sync = &view.sync.as_ref()?.value;
+            let is_gone = |name: &&String| view.members.keys().all(|member| member.as_str() != *name);
+            let gone = sync.leader.iter().chain(&sync.standbys).filter(is_gone);
+            gone.filter_map(|name| ordinal(&self.set, name)).max().filter(|last| *last >= replicas)
+        });
+        let (set, needed) = (&self.set, last.unwrap_or_default() + 1);
+        let cause = last.map(|last| format!("{set}-{last} was scaled down, and may have the last commits"));
+        let way_out =
+            format!("run kubectl scale statefulset {set} --replicas={needed} until there is a leader");
+        if self.retries.alarm(WAIT, cause.clone(), &way_out) {
+            tracing::error!("{}: {way_out}", cause.unwrap_or_default());
+        }
     }
 
     /// Writes this pod into the selector of the primary's Service, or takes it out. The selector has room for one name.
@@ -237,10 +258,14 @@ impl Router {
     async fn select_primary(&self, objects: &Objects) -> anyhow::Result<()> {
         let name = format!("{}-primary", self.set);
         let service = objects.services.get(&name).await?;
-        let selected =
-            service.data.pointer("/spec/selector").and_then(|selector| selector.get(POD_NAME)?.as_str());
-        let status = self.status.borrow().clone();
-        let pod = match selected == Some(self.me.as_str()) {
+        let selector = service.data.pointer("/spec/selector").and_then(Value::as_object);
+        let (selector, status) = (selector.cloned().unwrap_or_default(), self.status.borrow().clone());
+        let write = async |selector: Value| {
+            let guard = json!({"resourceVersion": service.metadata.resource_version});
+            let patch = Patch::Merge(json!({"metadata": guard, "spec": {"selector": selector}}));
+            objects.services.patch(&name, &PatchParams::default(), &patch).await
+        };
+        let pod = match selector.get(POD_NAME).and_then(Value::as_str) == Some(self.me.as_str()) {
             false if role(&status) == Some(PRIMARY) => {
                 if !health::failsafe_is_active(&status, Moment::now()) {
                     let leader = self.dcs.load().await?.leader;
@@ -249,11 +274,24 @@ impl Router {
                 self.me.as_str()
             }
             true if status.lease.is_none() && role(&status) != Some(PRIMARY) => "none",
+            // A person or a tool has added labels. The Service leads nowhere if this pod lacks one.
+            true if selector.len() > 1 => {
+                let own = objects.pods.get(self.me.as_str()).await?.metadata.labels.unwrap_or_default();
+                let is_lacking = |label: &String, value: &Value| {
+                    label != POD_NAME && own.get(label).map(String::as_str) != value.as_str()
+                };
+                if let Some((label, value)) = selector.iter().find(|(label, value)| is_lacking(label, value))
+                {
+                    write(json!({label: null})).await?;
+                    tracing::warn!(
+                        "removed {label}: {value} from the selector of {name}: this pod lacks that label"
+                    );
+                }
+                return Ok(());
+            }
             _ => return Ok(()),
         };
-        let guard = json!({"resourceVersion": service.metadata.resource_version});
-        let patch = Patch::Merge(json!({"metadata": guard, "spec": {"selector": {POD_NAME: pod}}}));
-        objects.services.patch(&name, &PatchParams::default(), &patch).await?;
+        write(json!({POD_NAME: pod})).await?;
         tracing::info!("the Service {name} now leads to {pod}");
         Ok(())
     }
