@@ -17,7 +17,7 @@ use matriarch_os::program::Program;
 use matriarch_postgres::parameters::version_mismatch;
 use matriarch_postgres::process::FoundProcesses;
 use matriarch_postgres::start_stop::RunError;
-use matriarch_postgres::{Paths, parameters, process, run_blocking};
+use matriarch_postgres::{Paths, parameters, process, run_blocking, tablespaces};
 use rustix::fs::{Access, access};
 use rustix::process::{Pid, Resource, getrlimit};
 use rustix::thread::{CapabilitySet, capabilities};
@@ -410,24 +410,32 @@ fn check_directories(settings: &Settings) -> Vec<DoctorFinding> {
         ),
         Err(error) => problem(format!("files cannot be renamed in {}: {error}", parent.display())),
     });
-    findings.extend(check_free_space(data, &own.quarantine_dir, own.min_free_space).unwrap_or_else(
-        |error| {
-            vec![problem(format!("the space for a copy beside {} is not known: {error}", data.display()))]
-        },
-    ));
+    // Only this server's part of a tablespace counts. The rest, such as `lost+found`, may not be readable.
+    let mut outside = tablespaces::directories(data).unwrap_or_default();
+    outside.extend(data.join("pg_wal").read_link().map(|target| data.join(target)));
+    match check_free_space(data, &outside, &own.quarantine_dir, own.min_free_space) {
+        Ok(found) => findings.extend(found),
+        Err(error) => findings
+            .push(problem(format!("the space for a copy beside {} is not known: {error}", data.display()))),
+    }
     findings
 }
 
 /// Checks that a new copy fits beside the old one, on each file system that has data, WAL or a tablespace. On
 /// that of the data directory, `reserve` bytes must stay free too.
-fn check_free_space(data: &Path, quarantine: &Path, reserve: u64) -> io::Result<Vec<DoctorFinding>> {
+fn check_free_space(
+    data: &Path,
+    outside: &[PathBuf],
+    quarantine: &Path,
+    reserve: u64,
+) -> io::Result<Vec<DoctorFinding>> {
     let size = |dir: &Path| if dir.exists() { list::size(dir).map(|(bytes, _)| bytes) } else { Ok(0) };
     let mut volumes =
         vec![(quarantine.to_owned(), "the data directory".to_owned(), size(data)?.saturating_add(reserve))];
-    for (_, dir) in matriarch_postgres::paths::links(data)? {
-        match volumes.iter_mut().find(|(place, ..)| data_dir::same_file_system(place, &dir)) {
-            Some((.., needed)) => *needed += size(&dir)?,
-            None => volumes.push((dir.clone(), dir.display().to_string(), size(&dir)?)),
+    for dir in outside {
+        match volumes.iter_mut().find(|(place, ..)| data_dir::same_file_system(place, dir)) {
+            Some((.., needed)) => *needed += size(dir)?,
+            None => volumes.push((dir.clone(), dir.display().to_string(), size(dir)?)),
         }
     }
     let check = |(place, name, needed): (PathBuf, String, u64)| {
@@ -480,16 +488,15 @@ mod tests {
         let (here, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir_in("/dev/shm").unwrap());
         let (data, wal, space) =
             (here.path().join("data"), here.path().join("wal"), other.path().join("space"));
-        std::fs::create_dir_all(data.join("pg_tblspc")).unwrap();
-        for (dir, link, megabytes) in [(&wal, "pg_wal", 2), (&space, "pg_tblspc/16384", 3)] {
+        for (dir, megabytes) in [(&data, 1), (&wal, 2), (&space, 3)] {
             std::fs::create_dir(dir).unwrap();
             std::fs::write(dir.join("file"), vec![1; megabytes << 20]).unwrap();
-            std::os::unix::fs::symlink(dir, data.join(link)).unwrap();
         }
-        let found = check_free_space(&data, &here.path().join("quarantine"), 1 << 60).unwrap();
+        let found =
+            check_free_space(&data, &[wal, space.clone()], &here.path().join("quarantine"), 1 << 60).unwrap();
         let [own, other] = &found.iter().map(ToString::to_string).collect::<Vec<_>>()[..] else { panic!() };
         assert!(
-            own.contains(&format!("directory needs {}: this node could not", (1_u64 << 40) + 2)),
+            own.contains(&format!("directory needs {}: this node could not", (1_u64 << 40) + 3)),
             "{own}"
         );
         assert!(other.ends_with(&format!("beside {} needs 3", space.display())), "{other}");
