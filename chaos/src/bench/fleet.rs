@@ -16,7 +16,6 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::cluster::process;
-use crate::cluster::spec::HaProgram;
 use crate::cluster::store::ClusterStore;
 use crate::{Cluster, Spec};
 
@@ -132,7 +131,7 @@ pub(super) async fn play(clusters: u32, span: Duration, is_busy: bool) -> anyhow
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?;
     let needed = u64::from(clusters) * 7;
     ensure!(maximum.is_none_or(|limit| limit > needed), "this needs {needed} open files: raise ulimit -Hn");
-    let host = Cluster::prepare(Spec { etcd: 3, ..Spec::new(HaProgram::Matriarch, 1) }).await?;
+    let host = Cluster::prepare(Spec { etcd: 3, ..Spec::like_patroni(1) }).await?;
     let ClusterStore::Etcd(etcd) = &host.store else { bail!("the store is not etcd") };
     let file = host.nodes.first().context("there is no node")?.file();
     let mut store = matriarch_config::load_ctl(Some(&file), std::iter::empty())

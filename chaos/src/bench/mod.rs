@@ -5,7 +5,7 @@ use clap::{Args, ValueEnum};
 
 use crate::cluster::haproxy::HaproxyTimes;
 use crate::cluster::hosts::HostKind;
-use crate::cluster::spec::{HaProgram, StoreSpec};
+use crate::cluster::spec::{HaProgram, Spec, StoreSpec};
 use crate::fault::{Fault, FaultTarget, NodeProcess, OperatorAction, Partition, StoreFault};
 use crate::run::environment::MachineFeatures;
 use crate::scenarios::schedule::CommitMode;
@@ -74,6 +74,15 @@ pub struct BenchArgs {
     minutes: u64,
     #[command(flatten)]
     sizes: busy::BusyArgs,
+}
+
+impl BenchArgs {
+    /// Three nodes with the fastest settings. Both programs get the same file, unless matriarch has TLS.
+    fn spec(&self, program: HaProgram) -> Spec {
+        let has_tls = self.tls && program == HaProgram::Matriarch;
+        let spec = if has_tls { Spec::generated(3) } else { Spec::like_patroni(3) };
+        spec.fastest(self.store, program)
+    }
 }
 
 /// A fault that is measured.

@@ -20,7 +20,7 @@ use crate::cluster::hosts::HostKind;
 use crate::cluster::node::ClusterNode;
 use crate::cluster::pgbouncer::{self, PgBouncer};
 use crate::cluster::process;
-use crate::cluster::spec::{HaProgram, Spec, StoreSpec};
+use crate::cluster::spec::{HaProgram, StoreSpec};
 use crate::cluster::store::ClusterStore;
 use crate::cluster::wait::until;
 use crate::fault::{self, Fault, FaultTarget, FaultedCluster, InjectedFault, ScheduledFault};
@@ -62,13 +62,12 @@ pub async fn play(
     hosts: HostKind,
     taken: &mut Measurements,
 ) -> anyhow::Result<()> {
-    let mut spec = Spec::on(args.store, program, 3).with_haproxy().with_hosts(hosts).with_remote_fencing();
+    let mut spec = args.spec(program).with_haproxy().with_hosts(hosts).with_remote_fencing();
     if program == HaProgram::Patroni {
         spec.haproxy = Some(args.patroni_haproxy);
         // After a crash, its failover is faster than its restart in place.
         spec = spec.dcs(&json!({"primary_start_timeout": 0}));
     }
-    spec.tls = args.tls && program == HaProgram::Matriarch;
     if args.defaults {
         spec.dcs = json!({});
     }

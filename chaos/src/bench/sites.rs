@@ -33,9 +33,8 @@ pub enum Disaster {
 #[must_use]
 pub fn spec(sites: &'static [&'static str]) -> Spec {
     let nodes = sites.len().max(3);
-    let dcs = json!({"synchronous_mode": "quorum", "synchronous_cross_site": "prefer_remote"});
-    let spec = Spec { sites, witness: nodes.is_multiple_of(2), dcs, ..Spec::embedded(nodes) };
-    spec.with_haproxy().with_hosts(HostKind::Namespaces).with_remote_fencing()
+    let spec = Spec { sites, witness: nodes.is_multiple_of(2), ..Spec::generated(nodes) };
+    spec.with_haproxy().with_hosts(HostKind::Namespaces)
 }
 
 /// Returns each host with its site. Without sites, each host stands alone.

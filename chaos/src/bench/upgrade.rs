@@ -11,12 +11,12 @@ use matriarch_dcs::Moment;
 use serde_json::json;
 
 use super::BenchArgs;
+use crate::Cluster;
 use crate::cluster::pgbouncer::{PgBouncer, section};
 use crate::cluster::spec::{HaProgram, REPLICATION_PASSWORD};
 use crate::cluster::user::RunAs;
 use crate::cluster::{packages, process};
 use crate::workload::applications::Applications;
-use crate::{Cluster, Spec};
 
 const TIMEOUT: Duration = Duration::from_secs(3600);
 
@@ -25,7 +25,7 @@ pub(super) async fn play(args: &BenchArgs, to: u32) -> anyhow::Result<()> {
     let new =
         packages::find_major(to).with_context(|| format!("name Postgres {to} in MATRIARCH_POSTGRES_DIRS"))?;
     let settings = json!({"synchronous_mode": "quorum", "ttl": 10});
-    let spec = Spec { tls: args.tls, ..Spec::on(args.store, HaProgram::Matriarch, 3) };
+    let spec = args.spec(HaProgram::Matriarch);
     let cluster = Cluster::prepare(spec.dcs(&settings).local(&args.sizes.settings())).await?;
     let bouncer = PgBouncer::start(&cluster, 0, None, "query_wait_timeout = 0").await?;
     for node in &cluster.nodes {

@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Child;
-use std::sync::OnceLock;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::Context;
@@ -12,20 +12,20 @@ use matriarch_dcs::{RawKey, RawStore};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::cluster::Cluster;
 use crate::cluster::net::{RAFT, Subnet};
 use crate::cluster::process::{self, Launch};
 use crate::cluster::spec::store_address;
 use crate::cluster::store::StoredKey;
 use crate::cluster::user::RunAs;
 use crate::cluster::wait::until;
+use crate::cluster::{Cluster, passwords};
 
 /// The embedded store of one cluster.
 pub struct EmbeddedTestStore {
     /// The configuration file of a node, which contains the members' addresses.
     file: PathBuf,
-    /// Created once, because deriving the key from the password is slow.
-    store: OnceLock<RawStore>,
+    /// The client, and the password file that it was made with. Deriving the key from a password is slow.
+    store: Mutex<Option<(Arc<RawStore>, Option<String>)>>,
     /// `None` if the members are connected directly.
     relay: Option<Child>,
 }
@@ -49,7 +49,7 @@ impl EmbeddedTestStore {
     /// The store whose members are in a node's configuration file, without a relay.
     #[must_use]
     pub fn of(file: PathBuf) -> Self {
-        Self { file, store: OnceLock::new(), relay: None }
+        Self { file, store: Mutex::new(None), relay: None }
     }
 
     /// The same store, with a relay in front of each of its first `count` members.
@@ -78,7 +78,7 @@ impl EmbeddedTestStore {
     pub fn freeze(&self) -> anyhow::Result<()> {
         let relay = self.relay.as_ref();
         let relay =
-            relay.context("the members of this store talk to each other directly: use Spec::tested")?;
+            relay.context("the members of this store talk to each other directly: set Spec::relay")?;
         process::signal(i32::try_from(relay.id())?, Signal::STOP);
         Ok(())
     }
@@ -90,15 +90,18 @@ impl EmbeddedTestStore {
         }
     }
 
-    fn store(&self) -> anyhow::Result<&RawStore> {
-        if let Some(store) = self.store.get() {
-            return Ok(store);
+    fn store(&self) -> anyhow::Result<Arc<RawStore>> {
+        let password = self.file.parent().and_then(|node| passwords::read(node, "raft"));
+        let mut kept = self.store.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((store, _)) = kept.as_ref().filter(|(_, used)| *used == password) {
+            return Ok(Arc::clone(store));
         }
         let config = matriarch_config::load_ctl(Some(&self.file), std::iter::empty())
             .map_err(|problems| anyhow::anyhow!("{problems}"))?;
         let StoreConfig::Raft(raft) = &config.store else { anyhow::bail!("the nodes have another store") };
-        let store = RawStore::new(raft)?;
-        Ok(self.store.get_or_init(|| store))
+        let store = Arc::new(RawStore::new(raft)?);
+        *kept = Some((Arc::clone(&store), password));
+        Ok(store)
     }
 
     /// The store's revision.

@@ -2,18 +2,22 @@
 //! It sends one request per connection and supports HTTP/1.1 and the HTTP/1.0 answers of Patroni.
 
 use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use matriarch_api::tls::{self, ClientFiles, VerifyServer};
 use serde_json::Value;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+
+use crate::cluster::spec::REST_LOGIN;
 
 /// Default timeout of a request.
 pub const TIMEOUT: Duration = Duration::from_secs(5);
-
-/// [`crate::cluster::spec::REST_LOGIN`] as a header. Servers without authentication ignore it.
-const LOGIN: &str = "Authorization: Basic b3BlcmF0b3I6cmVzdC1zZWNyZXQ=\r\n";
 
 /// The answer of a server.
 #[derive(Debug, Clone)]
@@ -34,10 +38,63 @@ impl HttpAnswer {
     }
 }
 
-/// Sends a request and reads the answer until the connection closes.
+/// How requests are sent. The default has no login and no TLS.
+#[derive(Debug, Clone, Default)]
+pub struct HttpClient {
+    /// The password of the user of [`REST_LOGIN`].
+    pub password: Option<String>,
+    /// For TLS: the certificate of the server's authority.
+    pub root: Option<PathBuf>,
+}
+
+impl HttpClient {
+    /// Sends a request and reads the answer until the connection closes.
+    ///
+    /// # Errors
+    /// If the server cannot be reached or verified, sends invalid HTTP, or needs longer than `limit`.
+    pub async fn request(
+        self,
+        server: SocketAddr,
+        method: &str,
+        path: &str,
+        body: Option<&str>,
+        limit: Duration,
+    ) -> anyhow::Result<HttpAnswer> {
+        let length =
+            body.map(|body| format!("Content-Type: application/json\r\nContent-Length: {}\r\n", body.len()));
+        let login = self.password.as_ref().map(|password| {
+            format!(
+                "Authorization: Basic {}\r\n",
+                BASE64_STANDARD.encode(format!("{}:{password}", REST_LOGIN.0))
+            )
+        });
+        let text = format!(
+            "{method} {path} HTTP/1.1\r\nHost: {server}\r\nConnection: close\r\n{}{}\r\n{}",
+            login.unwrap_or_default(),
+            length.unwrap_or_default(),
+            body.unwrap_or_default()
+        );
+        let raw = tokio::time::timeout(limit, Box::pin(self.send(server, text.as_bytes()))).await;
+        let raw = raw.with_context(|| format!("{method} {server}{path} took longer than {limit:?}"))?;
+        parse(&raw.with_context(|| format!("{method} {server}{path}"))?)
+    }
+
+    async fn send(self, server: SocketAddr, bytes: &[u8]) -> anyhow::Result<Vec<u8>> {
+        if self.root.is_none() {
+            return Ok(raw(server, bytes).await?);
+        }
+        // The certificate of a host behind a relay names the relay.
+        let files = ClientFiles { cacert: self.root, verify: VerifyServer::Chain, ..ClientFiles::default() };
+        let connector = TlsConnector::from(Arc::new(tls::client(&files)?));
+        let stream = connector.connect(server.ip().into(), connect(server).await?).await?;
+        Ok(exchange(stream, bytes).await?)
+    }
+}
+
+/// Sends a request without a login and without TLS.
 ///
 /// # Errors
-/// If the server cannot be reached, sends invalid HTTP, or needs longer than `limit`.
+/// As for [`HttpClient::request`].
 pub async fn request(
     server: SocketAddr,
     method: &str,
@@ -45,18 +102,7 @@ pub async fn request(
     body: Option<&str>,
     limit: Duration,
 ) -> anyhow::Result<HttpAnswer> {
-    let length =
-        body.map(|body| format!("Content-Type: application/json\r\nContent-Length: {}\r\n", body.len()));
-    // etcd has its own logins.
-    let login = if path.starts_with("/v3/") { "" } else { LOGIN };
-    let text = format!(
-        "{method} {path} HTTP/1.1\r\nHost: {server}\r\nConnection: close\r\n{login}{}\r\n{}",
-        length.unwrap_or_default(),
-        body.unwrap_or_default()
-    );
-    let raw = tokio::time::timeout(limit, raw(server, text.as_bytes())).await;
-    let raw = raw.with_context(|| format!("{method} http://{server}{path} took longer than {limit:?}"))?;
-    parse(&raw.with_context(|| format!("{method} http://{server}{path}"))?)
+    HttpClient::default().request(server, method, path, body, limit).await
 }
 
 /// Sends bytes and returns everything until the connection closes.
@@ -64,11 +110,19 @@ pub async fn request(
 /// # Errors
 /// If the server cannot be reached or resets the connection before it answers.
 pub async fn raw(server: SocketAddr, bytes: &[u8]) -> std::io::Result<Vec<u8>> {
-    let mut stream = TcpStream::connect(server).await?;
+    exchange(connect(server).await?, bytes).await
+}
+
+async fn connect(server: SocketAddr) -> std::io::Result<TcpStream> {
+    let stream = TcpStream::connect(server).await?;
     stream.set_nodelay(true)?;
+    Ok(stream)
+}
+
+async fn exchange(mut stream: impl AsyncRead + AsyncWrite + Unpin, bytes: &[u8]) -> std::io::Result<Vec<u8>> {
     // A server may answer and close before it has read the whole request, for example if it is too
     // large. Read the answer anyway.
-    let sent = stream.write_all(bytes).await;
+    let sent = stream.write_all(bytes).await.and(stream.flush().await);
     let mut answer = Vec::new();
     match stream.read_to_end(&mut answer).await {
         Err(err) if answer.is_empty() => return Err(err),

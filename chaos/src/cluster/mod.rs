@@ -7,12 +7,14 @@ pub(crate) mod ctl_user;
 pub mod disk;
 pub mod embedded;
 pub mod etcd;
+mod generated;
 pub mod haproxy;
 pub mod hosts;
 pub mod http;
 pub mod net;
 pub mod node;
 pub mod packages;
+pub mod passwords;
 pub mod pgbouncer;
 pub mod pool;
 pub mod process;
@@ -35,8 +37,9 @@ use std::time::Duration;
 
 use anyhow::Context;
 use futures::future::join_all;
+use matriarch_config::{ClusterConfig, SynchronousMode};
 use rustix::process::Signal;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::cluster::embedded::EmbeddedTestStore;
 use crate::cluster::etcd::EtcdCluster;
@@ -46,7 +49,7 @@ use crate::cluster::net::Subnet;
 use crate::cluster::node::{ClusterNode, tail};
 use crate::cluster::process::CleanupDir;
 use crate::cluster::setup::Tools;
-use crate::cluster::spec::{HaProgram, SUPERUSER_PASSWORD, Spec, StoreSpec};
+use crate::cluster::spec::{HaProgram, SUPERUSER_PASSWORD, Spec};
 use crate::cluster::store::ClusterStore;
 use crate::cluster::test_slot::TestSlot;
 use crate::cluster::user::RunAs;
@@ -107,9 +110,15 @@ impl Cluster {
     pub async fn in_slot(spec: Spec) -> anyhow::Result<Self> {
         setup::tools().await?;
         let slot = TestSlot::wait().await?;
-        test_times::count_cluster(true);
+        test_times::count_cluster(&spec, true);
         let mut cluster = Self::prepare_in(&test_slot::home(), spec).await?;
         cluster._slot = Some(slot);
+        if cluster.spec.cached_initdb {
+            let programs = cluster.spec.postgres.as_ref().unwrap_or(&cluster.tools.postgres);
+            let script = setup::cached_initdb(&cluster.dir().join("initdb"), programs)?;
+            let named = json!({"postgresql": {"bin_name": {"initdb": script}}});
+            cluster.nodes.iter().try_for_each(|node| node.edit(&named))?;
+        }
         Ok(cluster)
     }
 
@@ -123,7 +132,6 @@ impl Cluster {
     }
 
     async fn prepare_in(home: &Path, spec: Spec) -> anyhow::Result<Self> {
-        StoreSpec::named()?;
         let tools = setup::tools().await?;
         let user = RunAs::choose()?;
         let net = Subnet::take_for(spec.hosts)?;
@@ -140,15 +148,7 @@ impl Cluster {
         if let Some(build) = &spec.older {
             workspace::copy_binaries(build, &older, firewall)?;
         }
-        if spec.tls {
-            user.own(dir.path())?;
-            let mut generate = std::process::Command::new(bin.join("matriarch"));
-            generate
-                .args(["--generate-config", "--members", "n1=127.0.0.1"])
-                .arg(dir.path().join("unused.yml"));
-            user.apply(&mut generate);
-            process::run(generate, COMMAND_TIMEOUT).await?;
-        }
+        passwords::register(&net, dir.path());
         let count = u8::try_from(spec.nodes.len()).context("more nodes than a network has room for")?;
         let mut nodes = Vec::new();
         for (index, program) in (0..count).zip(spec.nodes.iter().copied()) {
@@ -157,18 +157,19 @@ impl Cluster {
                 crate::cluster::disk::make(&own.join("disk"), system, spec.volume_size, &user).await?;
             }
             let postgres = spec.postgres.as_ref().unwrap_or(&tools.postgres);
-            let tree = spec.node(index, &net, &own, postgres);
+            let tree = spec.node(index, &net, &own, postgres).await?;
             nodes.push(ClusterNode::prepare(&tree, program, exe(program, dir.path()).await?, own, &user)?);
         }
         if spec.older.is_some() {
             nodes.iter().for_each(|node| node.upgrade(older.join("matriarch")));
         }
         let own = dir.path().join(hosts::Host::Store(0).dir());
-        let witness = spec.witness.then(|| {
-            let tree = spec.witness_file(&net, &own);
-            ClusterNode::prepare(&tree, HaProgram::Matriarch, bin.join("matriarch"), own, &user)
-        });
-        let witness = witness.transpose()?;
+        let mut witness = None;
+        if spec.witness {
+            let tree = spec.witness_file(&net, &own).await?;
+            witness =
+                Some(ClusterNode::prepare(&tree, HaProgram::Matriarch, bin.join("matriarch"), own, &user)?);
+        }
         witness.iter().try_for_each(ClusterNode::start)?;
         let store = start_store(&spec, &nodes, &net, dir.path(), &user).await?;
         let haproxy = match spec.haproxy {
@@ -219,7 +220,8 @@ impl Cluster {
     /// The initial `ttl` of the leader key.
     #[must_use]
     pub fn ttl(&self) -> Duration {
-        Duration::from_secs(self.spec.dcs.get("ttl").and_then(Value::as_u64).unwrap_or(30))
+        let usual = if self.spec.is_generated { 10 } else { 30 };
+        Duration::from_secs(self.spec.dcs.get("ttl").and_then(Value::as_u64).unwrap_or(usual))
     }
 
     /// The full name of a key of this cluster.
@@ -313,16 +315,19 @@ impl Cluster {
     /// # Errors
     /// If the cluster has no nodes.
     pub fn controlling(&self, program: &Path, args: &[&str]) -> anyhow::Result<std::process::Command> {
-        let file = self.nodes.first().context("the cluster has no nodes")?.file();
+        let node = self.nodes.first().context("the cluster has no nodes")?;
         let mut command = std::process::Command::new(program);
         command
             .arg("-c")
-            .arg(file)
+            .arg(node.file())
             .args(args)
             // Tests search for whole sentences, so no line may be wrapped.
             .env("COLUMNS", "10000")
             .env("LC_ALL", "C.UTF-8")
-            .env("PGPASSWORD", SUPERUSER_PASSWORD);
+            .env(
+                "PGPASSWORD",
+                passwords::read(&node.dir, "superuser").as_deref().unwrap_or(SUPERUSER_PASSWORD),
+            );
         Ok(command)
     }
 
@@ -350,7 +355,8 @@ impl Cluster {
         self.explain(leader.await)
     }
 
-    /// Waits until one node leads and all others stream from it, according to REST and Postgres.
+    /// Waits until one node leads and all others stream from it, according to REST and Postgres. In a generated
+    /// cluster the sync record must name the standbys too: before that, none of them could replace the leader.
     ///
     /// # Errors
     /// If this takes longer than `limit`. The message contains the last lines of the logs.
@@ -393,7 +399,34 @@ impl Cluster {
         });
         let leaders =
             members.iter().filter(|member| field(member, "role").as_deref() == Some("leader")).count();
-        Ok(members.len() == self.nodes.len() && well && same_timeline && leaders == 1)
+        let is_well = members.len() == self.nodes.len() && well && same_timeline && leaders == 1;
+        if is_well && self.spec.is_generated {
+            self.check_sync_record(leader, members).await?;
+        }
+        Ok(is_well)
+    }
+
+    /// Fails until the sync record and Postgres have the standbys that the settings ask for.
+    async fn check_sync_record(&self, leader: &ClusterNode, members: &[Value]) -> anyhow::Result<()> {
+        let (config, _) = ClusterConfig::from_document(&leader.get("/config").await?.json());
+        if config.pause || config.synchronous.mode == SynchronousMode::Off {
+            return Ok(());
+        }
+        let has_role = |member: &Value, role: &str| member.get("role").is_some_and(|own| own == role);
+        let standbys = || members.iter().filter(|member| !has_role(member, "leader"));
+        // These tags, and sites, may keep a standby out.
+        let tags = ["nosync", "sync_priority", "nofailover", "failover_priority"];
+        let is_plain =
+            |member: &&Value| tags.iter().all(|tag| member.pointer(&format!("/tags/{tag}")).is_none());
+        let plain = standbys().filter(is_plain).count();
+        let takes_all = config.synchronous.mode == SynchronousMode::Quorum && self.spec.sites.is_empty();
+        let wanted = if takes_all { plain } else { plain.min(1) };
+        let recorded = standbys().filter(|member| !has_role(member, "replica")).count();
+        anyhow::ensure!(recorded >= wanted, "the sync record has {recorded} of {wanted} standbys");
+        let sql = "select count(*) from pg_stat_replication where sync_state <> 'async'";
+        let awaited: usize = leader.cell(sql).await?.parse()?;
+        anyhow::ensure!(awaited >= wanted, "Postgres asks {awaited} of {wanted} standbys to confirm commits");
+        Ok(())
     }
 
     async fn all_stream_from(&self, leader: &ClusterNode) -> anyhow::Result<bool> {

@@ -13,12 +13,13 @@ use anyhow::{Context, bail};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::cluster::http::{self, HttpAnswer};
+use crate::cluster::http::{self, HttpAnswer, HttpClient};
 use crate::cluster::process::{self, Launch};
 use crate::cluster::spec::{self, HaProgram};
 use crate::cluster::sql::SqlSession;
 use crate::cluster::user::RunAs;
 use crate::cluster::wait::until;
+use crate::cluster::{passwords, test_times};
 
 /// Timeout of the login in [`ClusterNode::sql`]. A frozen server accepts connections but does not answer.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -67,12 +68,14 @@ impl ClusterNode {
         user.own(&dir)?;
         let given = |pointer: &str| tree.pointer(pointer).and_then(Value::as_str);
         let text = |pointer: &str| given(pointer).unwrap_or_default();
-        let address = |pointer: &str| text(pointer).parse().with_context(|| format!("{pointer} of a node"));
-        // A witness has no Postgres server and no address for one.
+        // A witness has no name and none of these addresses.
+        let address = |pointer: &str| {
+            given(pointer).unwrap_or("127.0.0.1:0").parse().with_context(|| format!("{pointer} of a node"))
+        };
         let postgres = given("/postgresql/connect_address")
             .map_or("/postgresql/listen", |_| "/postgresql/connect_address");
         let node = Self {
-            name: text("/name").to_owned(),
+            name: given("/name").unwrap_or(spec::WITNESS).to_owned(),
             program,
             postgres: address(postgres)?,
             rest: address("/restapi/listen")?,
@@ -130,6 +133,7 @@ impl ClusterNode {
     pub fn edit(&self, patch: &Value) -> anyhow::Result<()> {
         let text = fs::read_to_string(self.file())?;
         let mut tree: Value = serde_saphyr::from_str(&text).context("read the node's file back")?;
+        test_times::note_settings(patch);
         spec::merge(&mut tree, patch);
         self.write(&tree)
     }
@@ -249,6 +253,20 @@ impl ClusterNode {
         self.wait_end(limit).await
     }
 
+    /// Ends the daemon and leaves Postgres to the next one. Unlike after a kill, no standby has it fenced meanwhile.
+    ///
+    /// # Errors
+    /// If it still refuses or runs after `limit`.
+    pub async fn hand_over(&self, limit: Duration) -> anyhow::Result<()> {
+        let accepted = until(limit, "a handover", async || {
+            let answer = self.send("POST", "/matriarch/handover", &serde_json::json!({})).await?;
+            anyhow::ensure!(answer.status == 202, "{answer:?}");
+            Ok(Some(()))
+        });
+        accepted.await?;
+        self.wait_end(limit).await.map(drop)
+    }
+
     /// Sends SIGKILL to the coordinator. Postgres keeps running.
     pub fn kill_coordinator(&self) {
         self.signal(Signal::KILL);
@@ -276,15 +294,31 @@ impl ClusterNode {
         }
     }
 
+    /// The certificate of the authority. The file exists while the node has TLS.
+    #[must_use]
+    pub fn root_certificate(&self) -> PathBuf {
+        self.data.with_extension("tls").join("root.crt")
+    }
+
+    /// A client with the present password and authority of this node.
+    #[must_use]
+    pub fn client(&self) -> HttpClient {
+        let password = passwords::read(&self.dir, "restapi").unwrap_or_else(|| spec::REST_LOGIN.1.to_owned());
+        HttpClient {
+            password: Some(password),
+            root: Some(self.root_certificate()).filter(|file| file.exists()),
+        }
+    }
+
     /// Sends a GET request to the node's REST API.
     ///
     /// # Errors
     /// If it does not answer.
     pub async fn get(&self, path: &str) -> anyhow::Result<HttpAnswer> {
-        http::request(self.rest, "GET", path, None, ANSWER_TIMEOUT).await
+        self.client().request(self.rest, "GET", path, None, ANSWER_TIMEOUT).await
     }
 
-    /// The status code of a GET request. 0 without an answer.
+    /// The status code of a health check, which has no TLS and no login. 0 without an answer.
     pub async fn code(&self, path: &str) -> u16 {
         http::get(self.rest, path).await.map_or(0, |answer| answer.status)
     }
@@ -294,7 +328,10 @@ impl ClusterNode {
     /// # Errors
     /// If it does not answer.
     pub async fn send(&self, method: &str, path: &str, body: &Value) -> anyhow::Result<HttpAnswer> {
-        http::request(self.rest, method, path, Some(&body.to_string()), Duration::from_secs(90)).await
+        if path == "/config" {
+            test_times::note_settings(body);
+        }
+        self.client().request(self.rest, method, path, Some(&body.to_string()), Duration::from_secs(90)).await
     }
 
     /// Runs statements in a new session and returns the rows as text.

@@ -20,8 +20,6 @@ use crate::cluster::wait::until;
 
 /// How long a cluster may take to recover from the previous test.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(180);
-/// Shows which standbys a commit waits for.
-const COMMITS: &str = "show synchronous_standby_names";
 
 /// Unused clusters, the longest unused first.
 static UNUSED: Mutex<Vec<(&'static SharedCluster, PooledCluster)>> = Mutex::new(Vec::new());
@@ -45,7 +43,7 @@ enum ClusterRecipe {
 struct PooledCluster {
     cluster: Arc<Cluster>,
     config: Value,
-    /// The answer to [`COMMITS`] when it was new.
+    /// Its [`commit_rule`] when it was new.
     commits: String,
 }
 
@@ -78,7 +76,7 @@ impl SharedCluster {
     pub async fn lend(&'static self) -> anyhow::Result<BorrowedCluster> {
         let kept = match wait_for_slot_or(|| self.take_unused()).await {
             Some(kept) => {
-                test_times::count_cluster(false);
+                test_times::count_cluster(&kept.cluster.spec, false);
                 recover(&kept).await?;
                 kept
             }
@@ -94,7 +92,7 @@ impl SharedCluster {
         };
         let leader = cluster.wait_healthy(RECOVERY_TIMEOUT).await?;
         let config = leader.get("/config").await?.json();
-        let commits = leader.cell(COMMITS).await?;
+        let commits = commit_rule(leader).await?;
         Ok(PooledCluster { cluster: Arc::new(cluster), config, commits })
     }
 
@@ -103,6 +101,13 @@ impl SharedCluster {
         let at = unused.iter().position(|(of, _)| std::ptr::eq(*of, self))?;
         Some(unused.remove(at).1)
     }
+}
+
+/// How many of how many standbys a commit waits for. Their names change with the leader.
+async fn commit_rule(leader: &ClusterNode) -> anyhow::Result<String> {
+    leader
+        .cell("select regexp_replace(current_setting('synchronous_standby_names'), 'n[0-9]', 'n', 'g')")
+        .await
 }
 
 async fn recover(PooledCluster { cluster, config, commits }: &PooledCluster) -> anyhow::Result<()> {
@@ -127,8 +132,8 @@ async fn recover(PooledCluster { cluster, config, commits }: &PooledCluster) -> 
     // The servers reload a little later. Until then, commits may wait for standbys that the next test
     // stops.
     let reloaded =
-        until(RECOVERY_TIMEOUT, "commits that wait for the same standbys as at first", async || {
-            Ok((leader.cell(COMMITS).await? == *commits).then_some(()))
+        until(RECOVERY_TIMEOUT, "commits that wait for as many standbys as at first", async || {
+            Ok((commit_rule(leader).await? == *commits).then_some(()))
         });
     cluster.explain(reloaded.await)?;
     leader.sql("drop table if exists writes").await?;

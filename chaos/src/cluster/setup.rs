@@ -178,6 +178,21 @@ async fn make_venv(venv: &Path, user: &RunAs) -> anyhow::Result<()> {
     bail!("no python3 that the nodes' user may run")
 }
 
+/// Writes the script that stands in for the `initdb` of `programs` into the new directory `dir`. Returns its path.
+pub(super) fn cached_initdb(dir: &Path, programs: &Path) -> anyhow::Result<PathBuf> {
+    use std::os::unix::fs::{PermissionsExt, symlink};
+    let (user, cache, script) = (RunAs::choose()?, private_dir()?.join("initdb"), dir.join("initdb"));
+    for dir in [dir, &cache] {
+        std::fs::create_dir_all(dir)?;
+        user.own(dir)?;
+    }
+    symlink(cache, dir.join("cache"))?;
+    symlink(programs, dir.join("programs"))?;
+    std::fs::write(&script, include_str!("cached-initdb"))?;
+    std::fs::set_permissions(&script, std::fs::Permissions::from_mode(0o755))?;
+    Ok(script)
+}
+
 /// A directory that only this user can write to. It is kept after a reboot.
 fn private_dir() -> anyhow::Result<PathBuf> {
     use std::os::unix::fs::{DirBuilderExt, MetadataExt};

@@ -1,5 +1,5 @@
 //! The specification of a test cluster, and the configuration file of each node.
-//! matriarch and Patroni use the same file. The tests prove that this works.
+//! The usual cluster has generated files. The other kind has a file that Patroni can run too.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use crate::cluster::canary::Canary;
 use crate::cluster::disk::{self, FileSystem};
 use crate::cluster::embedded::bind_address;
+use crate::cluster::generated;
 use crate::cluster::haproxy::HaproxyTimes;
 use crate::cluster::hosts::{Host, HostKind};
 use crate::cluster::net::{ETCD, POSTGRES, RAFT, REST, Subnet};
@@ -17,11 +18,11 @@ use crate::cluster::net::{ETCD, POSTGRES, RAFT, REST, Subnet};
 pub const SUPERUSER_PASSWORD: &str = "super-secret";
 /// Password of the user `replicator` in every test cluster.
 pub const REPLICATION_PASSWORD: &str = "stream-secret";
-/// Password of the user `rewinder` in every test cluster.
+/// Password of the user `rewinder` in a cluster like Patroni's.
 pub const REWIND_PASSWORD: &str = "rewind-secret";
 
 /// User name and password of the REST API in every test cluster.
-pub const REST_LOGIN: (&str, &str) = ("operator", "rest-secret");
+pub const REST_LOGIN: (&str, &str) = ("matriarch", "rest-secret");
 
 /// Password of the embedded store in every test cluster.
 pub const STORE_PASSWORD: &str = "store-secret";
@@ -36,26 +37,6 @@ pub enum StoreSpec {
     Embedded,
     /// One etcd server.
     Etcd,
-}
-
-impl StoreSpec {
-    /// The store for this test run: etcd, unless `MATRIARCH_TEST_STORE` is `embedded`.
-    #[must_use]
-    pub fn tested() -> Self {
-        Self::named().unwrap_or(Self::Etcd)
-    }
-
-    /// The store that `MATRIARCH_TEST_STORE` names. etcd if it is not set.
-    ///
-    /// # Errors
-    /// If the value is invalid.
-    pub fn named() -> anyhow::Result<Self> {
-        match std::env::var("MATRIARCH_TEST_STORE").as_deref() {
-            Err(_) | Ok("etcd") => Ok(Self::Etcd),
-            Ok("embedded") => Ok(Self::Embedded),
-            Ok(other) => anyhow::bail!("MATRIARCH_TEST_STORE is {other:?}: set it to etcd or embedded"),
-        }
-    }
 }
 
 impl std::fmt::Display for StoreSpec {
@@ -77,7 +58,7 @@ pub enum HaProgram {
 }
 
 impl HaProgram {
-    /// The coordinator for this test run: matriarch, unless `MATRIARCH_TEST_PROGRAM` is `patroni`.
+    /// The coordinator of [`Spec::like_patroni`]: matriarch, unless `MATRIARCH_TEST_PROGRAM` is `patroni`.
     /// With Patroni a run shows if a test describes Patroni's behaviour too.
     #[must_use]
     pub fn tested() -> Self {
@@ -95,13 +76,9 @@ impl HaProgram {
             Self::Patroni => json!({"ttl": 20, "loop_wait": 1, "retry_timeout": 3}),
         }
     }
-}
 
-impl HaProgram {
-    /// The settings for tests. On a busy machine a leader would lose a shorter lease. Without failsafe
-    /// mode, tests can see what the lease does.
-    #[must_use]
-    pub fn test_settings(self) -> Value {
+    /// The settings of [`Spec::like_patroni`]. On a busy machine a leader would lose a shorter lease.
+    fn test_settings(self) -> Value {
         match self {
             Self::Matriarch => {
                 json!({"ttl": 10, "loop_wait": 1, "retry_timeout": 3, "failsafe_mode": false})
@@ -121,15 +98,17 @@ impl std::fmt::Display for HaProgram {
 }
 
 /// The specification of a cluster: its nodes, and changes to the default configuration.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq)]
 pub struct Spec {
+    /// True if the nodes' files come from `--generate-config`.
+    pub is_generated: bool,
     /// The coordinator of each node. The names are n1, n2 and so on.
     pub nodes: Vec<HaProgram>,
     /// Number of etcd members: 1 or 3. 0 means the embedded store.
     pub etcd: u8,
-    /// The site of each node. Empty for a cluster without sites.
+    /// The site of each node of a generated cluster. Empty for a cluster without sites.
     pub sites: &'static [&'static str],
-    /// True if the embedded store has a witness. It runs on the first host of the store, in the site [`WITNESS`].
+    /// True if a generated cluster has a witness. It runs on the first host of the store, in the site [`WITNESS`].
     pub witness: bool,
     /// True if a relay stands between the members of an embedded store, to freeze their network.
     pub relay: bool,
@@ -149,8 +128,8 @@ pub struct Spec {
     pub older: Option<PathBuf>,
     /// The timeouts of HAProxy, if the cluster has one.
     pub haproxy: Option<HaproxyTimes>,
-    /// True if the nodes get an authority from `--generate-config`, and HAProxy checks their certificates.
-    pub tls: bool,
+    /// True if a test gets a copy of what `initdb` made for an earlier one, with the same system identifier.
+    pub cached_initdb: bool,
     /// The directory of the Postgres programs, if it is not the default.
     pub postgres: Option<PathBuf>,
     /// The `scope`: the cluster's name in the store.
@@ -162,14 +141,16 @@ pub struct Spec {
 }
 
 impl Spec {
-    /// `count` nodes with one etcd member and the settings for tests.
+    /// `count` nodes as a new user gets them: the embedded store, quorum commits, TLS, failsafe mode and remote
+    /// fencing. Only addresses, paths, passwords and memory differ. Two nodes get a witness, as the generator advises.
     #[must_use]
-    pub fn new(program: HaProgram, count: usize) -> Self {
+    pub fn generated(count: usize) -> Self {
         Self {
-            nodes: vec![program; count],
-            etcd: 1,
+            is_generated: true,
+            nodes: vec![HaProgram::Matriarch; count],
+            etcd: 0,
             sites: &[],
-            witness: false,
+            witness: count == 2,
             relay: false,
             hosts: HostKind::Plain,
             volumes: None,
@@ -179,48 +160,63 @@ impl Spec {
             canary: None,
             older: None,
             haproxy: None,
-            tls: false,
+            cached_initdb: true,
             postgres: None,
             scope: "demo".to_owned(),
-            dcs: program.test_settings(),
+            dcs: json!({}),
             local: Vec::new(),
         }
     }
 
-    /// `count` nodes of matriarch with the embedded store.
+    /// `count` nodes as they come from Patroni: etcd, asynchronous commits, no TLS, no failsafe mode and no remote
+    /// fencing. For tests of parity, of migration, of etcd, and of what the lease alone does.
     #[must_use]
-    pub fn embedded(count: usize) -> Self {
-        Self { etcd: 0, ..Self::new(HaProgram::Matriarch, count) }
+    pub fn like_patroni(count: usize) -> Self {
+        let spec = Self { is_generated: false, cached_initdb: false, ..Self::generated(count) };
+        spec.on_etcd("Patroni's usual store").run_by(HaProgram::tested())
     }
 
-    /// `count` nodes with the coordinator and store of this test run. Tests that need a certain
-    /// coordinator, or etcd, use [`Spec::new`].
+    /// Sets the coordinator of all nodes of [`Spec::like_patroni`], and replaces `dcs` with its settings for tests.
     #[must_use]
-    pub fn tested(count: usize) -> Self {
-        match HaProgram::tested() {
-            HaProgram::Matriarch => Self::matriarch(count),
-            HaProgram::Patroni => Self::new(HaProgram::Patroni, count),
-        }
+    pub fn run_by(self, program: HaProgram) -> Self {
+        Self { nodes: vec![program; self.nodes.len()], dcs: program.test_settings(), ..self }
     }
 
-    /// `count` nodes of matriarch with the store of this test run. The store can be frozen.
+    /// Uses one etcd server instead of the embedded store.
     #[must_use]
-    pub fn matriarch(count: usize) -> Self {
-        let spec = match StoreSpec::tested() {
-            StoreSpec::Embedded => Self::embedded(count),
-            StoreSpec::Etcd => Self::new(HaProgram::Matriarch, count),
-        };
-        Self { relay: true, ..spec }
+    pub fn on_etcd(self, _why: &str) -> Self {
+        Self { etcd: 1, witness: false, ..self }
     }
 
-    /// `count` nodes with this store and the fastest settings. The embedded store allows a shorter
-    /// `ttl`.
+    /// Turns synchronous commits off. It keeps the `ttl`, which would then be too short for a busy machine.
     #[must_use]
-    pub fn on(store: StoreSpec, program: HaProgram, count: usize) -> Self {
+    pub fn asynchronous(self, _why: &str) -> Self {
+        self.dcs(&json!({"synchronous_mode": false, "ttl": 10}))
+    }
+
+    /// Turns off all that replaces a leader before its lease ends, or keeps it afterwards: synchronous commits, remote
+    /// fencing and failsafe mode.
+    #[must_use]
+    pub fn lease_only(self, why: &str) -> Self {
+        let spec = self.asynchronous(why).dcs(&json!({"failsafe_mode": false}));
+        spec.local(&json!({"matriarch": {"remote_fencing": false}}))
+    }
+
+    /// Runs the real `initdb`: for tests of the bootstrap, of upgrades, and of two clusters.
+    #[must_use]
+    pub fn with_real_initdb(self) -> Self {
+        Self { cached_initdb: false, ..self }
+    }
+
+    /// Uses this store and coordinator with the fastest settings. The embedded store allows a shorter `ttl`.
+    #[must_use]
+    pub fn fastest(self, store: StoreSpec, program: HaProgram) -> Self {
+        let spec = self.run_by(program);
         match store {
-            StoreSpec::Embedded => Self { nodes: vec![program; count], ..Self::embedded(count) }
-                .dcs(&json!({"ttl": 3, "loop_wait": 1, "retry_timeout": 1})),
-            StoreSpec::Etcd => Self::new(program, count).dcs(&program.fastest()),
+            StoreSpec::Embedded => {
+                Self { etcd: 0, ..spec }.dcs(&json!({"ttl": 3, "loop_wait": 1, "retry_timeout": 1}))
+            }
+            StoreSpec::Etcd => spec.on_etcd("it was asked for").dcs(&program.fastest()),
         }
     }
 
@@ -238,7 +234,7 @@ impl Spec {
         self
     }
 
-    /// Uses remote fencing, as nodes do by default.
+    /// Adds remote fencing to [`Spec::like_patroni`].
     #[must_use]
     pub fn with_remote_fencing(self) -> Self {
         self.local(&json!({"matriarch": {"remote_fencing": null}}))
@@ -267,41 +263,67 @@ impl Spec {
         self
     }
 
-    /// The configuration of node `index` as JSON. Index 0 is n1.
-    #[must_use]
-    pub fn node(&self, index: u8, net: &Subnet, dir: &Path, bin_dir: &Path) -> Value {
-        let name = format!("n{}", index + 1);
-        let host = net.address(11 + index);
-        let [postgres, rest] = [POSTGRES, REST].map(|port| SocketAddr::from((host, port)).to_string());
-        let front = net.front(11 + index);
-        let [pg_front, rest_front] = [POSTGRES, REST].map(|port| SocketAddr::from((front, port)).to_string());
-        let mut dcs = json!({
-            "maximum_lag_on_failover": 1_048_576,
+    /// The configuration of node `index` as JSON. Index 0 is n1. `dir` is its directory in that of the cluster.
+    ///
+    /// # Errors
+    /// If the file cannot be generated.
+    pub async fn node(&self, index: u8, net: &Subnet, dir: &Path, bin_dir: &Path) -> anyhow::Result<Value> {
+        let host = Host::Node(index);
+        let mut tree = match self.is_generated {
+            true => generated::file(self, &host.dir(), net, dir).await?,
+            false => self.patroni_file(index, net),
+        };
+        let listen = |port| SocketAddr::from((net.address(host.number()), port));
+        let own = json!({
+            "restapi": {"listen": listen(REST)},
+            "bootstrap": {"dcs": self.dcs},
             "postgresql": {
-                "use_pg_rewind": true,
-                "use_slots": true,
-                "parameters": {"max_connections": "50", "wal_keep_size": "64MB"},
-            },
-        });
-        merge(&mut dcs, &self.dcs);
-        let mut tree = json!({
-            "scope": self.scope,
-            "name": name,
-            "restapi": {
-                "listen": rest,
-                "connect_address": rest_front,
-                "authentication": {"username": REST_LOGIN.0, "password": REST_LOGIN.1},
-            },
-            "bootstrap": {
-                "dcs": dcs,
-                "initdb": [{"encoding": "UTF8"}, {"locale": "C"}, "data-checksums"],
-            },
-            "postgresql": {
-                "listen": postgres,
-                "connect_address": pg_front,
+                "listen": listen(POSTGRES),
                 "data_dir": if self.volumes.is_some() { dir.join("disk/data") } else { dir.join("data") },
                 "bin_dir": bin_dir,
                 "pgpass": dir.join("pgpass"),
+                "parameters": {"unix_socket_directories": dir, "shared_buffers": "32MB"},
+            },
+        });
+        merge(&mut tree, &own);
+        if self.etcd == 0 {
+            merge(&mut tree, &self.store_places(host, net, dir));
+        }
+        self.local.iter().for_each(|patch| merge(&mut tree, patch));
+        Ok(tree)
+    }
+
+    /// The configuration of the witness.
+    pub(super) async fn witness_file(&self, net: &Subnet, dir: &Path) -> anyhow::Result<Value> {
+        let mut tree = generated::file(self, WITNESS, net, dir).await?;
+        merge(&mut tree, &self.store_places(Host::Store(0), net, dir));
+        Ok(tree)
+    }
+
+    /// A file as users of Patroni write it, without the places on its host.
+    fn patroni_file(&self, index: u8, net: &Subnet) -> Value {
+        let host = Host::Node(index);
+        let front = |port| SocketAddr::from((net.front(host.number()), port));
+        let mut tree = json!({
+            "scope": self.scope,
+            "name": host.dir(),
+            "restapi": {
+                "connect_address": front(REST),
+                "authentication": {"username": REST_LOGIN.0, "password": REST_LOGIN.1},
+            },
+            "bootstrap": {
+                "dcs": {
+                    "maximum_lag_on_failover": 1_048_576,
+                    "postgresql": {
+                        "use_pg_rewind": true,
+                        "use_slots": true,
+                        "parameters": {"max_connections": "50", "wal_keep_size": "64MB"},
+                    },
+                },
+                "initdb": [{"encoding": "UTF8"}, {"locale": "C"}, "data-checksums"],
+            },
+            "postgresql": {
+                "connect_address": front(POSTGRES),
                 "authentication": {
                     "superuser": {"username": "postgres", "password": SUPERUSER_PASSWORD},
                     "replication": {"username": "replicator", "password": REPLICATION_PASSWORD},
@@ -314,61 +336,43 @@ impl Spec {
                     "host replication replicator 198.18.0.0/15 scram-sha-256",
                     "host all all 198.18.0.0/15 scram-sha-256",
                 ],
-                "parameters": {"unix_socket_directories": dir, "shared_buffers": "32MB"},
             },
         });
-        merge(&mut tree, &self.store(index, net, dir));
-        merge(&mut tree, &json!({"site": self.sites.get(usize::from(index))}));
+        merge(&mut tree, &self.patroni_store(index, net));
         if self.nodes.get(usize::from(index)) == Some(&HaProgram::Matriarch) {
-            // Without remote fencing, tests can see what the lease does.
             merge(&mut tree, &json!({"matriarch": {"remote_fencing": false}}));
         }
-        if self.tls {
-            // The harness speaks plain HTTP, over which the nodes would take no password.
-            let tls = json!({"authority_file": dir.with_file_name("passwords").join("authority.pem")});
-            let matriarch = json!({"tls": tls, "rest_without_login": true});
-            merge(&mut tree, &json!({"restapi": {"authentication": null}, "matriarch": matriarch}));
-        }
-        self.local.iter().for_each(|patch| merge(&mut tree, patch));
         tree
     }
 
-    /// The configuration of the witness. [`super::node::ClusterNode`] needs the two addresses that it does not use.
-    #[must_use]
-    pub fn witness_file(&self, net: &Subnet, dir: &Path) -> Value {
-        let mut tree = self.store(u8::try_from(self.nodes.len()).unwrap_or_default(), net, dir);
-        let own = json!({
-            "name": WITNESS,
-            "site": self.sites.first().map(|_| WITNESS),
-            "restapi": {"listen": "127.0.0.1:0"},
-            "postgresql": {"listen": "127.0.0.1:0"},
-            "raft": {"self_addr": format!("{}:{RAFT}", net.front(1)), "bind_addr": null},
-        });
-        merge(&mut tree, &own);
-        tree
-    }
-
-    /// The section of the configuration for the store.
-    fn store(&self, index: u8, net: &Subnet, dir: &Path) -> Value {
+    /// The section for the store in such a file.
+    fn patroni_store(&self, index: u8, net: &Subnet) -> Value {
         if self.etcd > 0 {
-            let hosts: Vec<String> = (1..=self.etcd).map(|n| format!("{}:{ETCD}", net.front(n))).collect();
-            return json!({"etcd3": {"hosts": hosts}});
+            return json!({"etcd3": {"hosts": self.etcd_hosts(net)}});
         }
         let count = u8::try_from(self.nodes.len()).unwrap_or(u8::MAX);
         let others = (0..count).filter(|other| *other != index).map(|other| store_address(other, net));
-        let others = others.chain(self.witness.then(|| format!("{}:{RAFT}", net.front(1))));
-        let bind = match (self.relay, self.hosts) {
-            (true, _) => json!(bind_address(index, net)),
-            (false, HostKind::Loopback) => json!(format!("{}:{RAFT}", net.address(11 + index))),
-            (false, HostKind::Namespaces | HostKind::Plain) => Value::Null,
-        };
         json!({"raft": {
-            "data_dir": dir.join(if self.store_on_volume { "disk/raft" } else { "raft" }),
             "self_addr": store_address(index, net),
-            "bind_addr": bind,
             "partner_addrs": others.collect::<Vec<_>>(),
             "password": STORE_PASSWORD,
         }})
+    }
+
+    /// The client addresses of etcd.
+    pub(super) fn etcd_hosts(&self, net: &Subnet) -> Vec<String> {
+        (1..=self.etcd).map(|n| format!("{}:{ETCD}", net.front(n))).collect()
+    }
+
+    /// Where a member of the embedded store listens and keeps its files.
+    fn store_places(&self, host: Host, net: &Subnet, dir: &Path) -> Value {
+        let bind = match (host, self.hosts) {
+            (Host::Node(index), _) if self.relay => Some(bind_address(index, net)),
+            (_, HostKind::Loopback) => Some(format!("{}:{RAFT}", net.address(host.number()))),
+            (_, HostKind::Namespaces | HostKind::Plain) => None,
+        };
+        let is_on_volume = self.store_on_volume && matches!(host, Host::Node(_));
+        json!({"raft": {"data_dir": dir.join(if is_on_volume { "disk/raft" } else { "raft" }), "bind_addr": bind}})
     }
 }
 
@@ -412,7 +416,7 @@ mod tests {
     #[test]
     fn a_written_file_reads_back_as_the_same_tree() {
         let net = Subnet::take().unwrap();
-        let tree = Spec::new(HaProgram::Patroni, 3).node(0, &net, Path::new("/x"), Path::new("/y"));
+        let tree = Spec::like_patroni(3).patroni_file(0, &net);
         let text = serde_saphyr::to_string(&tree).unwrap();
         let back: Value = serde_saphyr::from_str(&text).unwrap();
         assert_eq!(back, tree, "{text}");

@@ -8,9 +8,10 @@ use std::time::Duration;
 
 use anyhow::Context;
 use tokio::task::JoinSet;
+use tokio_postgres::error::SqlState;
 use tokio_postgres::{AsyncMessage, Client, NoTls, SimpleQueryMessage};
 
-use crate::cluster::spec::SUPERUSER_PASSWORD;
+use crate::cluster::passwords;
 
 /// An open session. Dropping it closes the connection.
 #[derive(Debug)]
@@ -30,15 +31,25 @@ impl SqlSession {
         Self::open_as("postgres", server, limit).await
     }
 
-    /// Connects as `user`, who has the password of the superuser.
+    /// Connects as `user`, who has the present or the initial password of the superuser.
     ///
     /// # Errors
     /// If the server refuses or does not answer within `limit`.
     pub async fn open_as(user: &str, server: SocketAddr, limit: Duration) -> anyhow::Result<Self> {
         let mut config = tokio_postgres::Config::new();
         config.host(server.ip().to_string()).port(server.port()).user(user).dbname("postgres");
-        config.password(SUPERUSER_PASSWORD).application_name("matriarch-chaos").tcp_user_timeout(limit);
-        let connected = tokio::time::timeout(limit, config.connect(NoTls)).await;
+        config.application_name("matriarch-chaos").tcp_user_timeout(limit);
+        let mut passwords = passwords::of_superuser(server.ip()).into_iter();
+        let log_in = async {
+            loop {
+                match config.password(passwords.next().unwrap_or_default()).connect(NoTls).await {
+                    Err(error)
+                        if error.code() == Some(&SqlState::INVALID_PASSWORD) && passwords.len() > 0 => {}
+                    ended => return ended,
+                }
+            }
+        };
+        let connected = tokio::time::timeout(limit, log_in).await;
         let connected = connected.with_context(|| format!("{server} did not answer within {limit:?}"))?;
         let (client, mut connection) = connected.with_context(|| format!("connect to {server}"))?;
         let warned = Arc::new(AtomicBool::new(false));

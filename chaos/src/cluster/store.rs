@@ -38,7 +38,7 @@ impl ClusterStore {
     /// its own node.
     ///
     /// # Errors
-    /// If the cluster has no relay for it (see [`crate::Spec::tested`]).
+    /// If the cluster has no relay for it (see [`crate::Spec::relay`]).
     pub fn freeze(&self) -> anyhow::Result<()> {
         match self {
             Self::Etcd(etcd) => {

@@ -44,7 +44,10 @@ impl DemoCluster {
     pub async fn set(program: HaProgram, store: StoreSpec) -> anyhow::Result<Self> {
         println!("starting three nodes of {program} on {store}, and HAProxy ...");
         let cluster = Cluster::prepare(
-            Spec::on(store, program, 3).with_haproxy().dcs(&json!({"synchronous_mode": "quorum"})),
+            Spec::like_patroni(3)
+                .fastest(store, program)
+                .with_haproxy()
+                .dcs(&json!({"synchronous_mode": "quorum"})),
         )
         .await?;
         let started = Moment::now();

@@ -55,7 +55,8 @@ async fn write(
 /// If a confirmed row is lost, or if a client of the other shard gets an error.
 pub async fn run() -> anyhow::Result<[Cluster; 3]> {
     let spec = |scope: &str, count| {
-        Spec { scope: scope.to_owned(), ..Spec::embedded(count) }.dcs(&json!({"synchronous_mode": "quorum"}))
+        Spec { scope: scope.to_owned(), etcd: 0, ..Spec::like_patroni(count) }
+            .dcs(&json!({"synchronous_mode": "quorum"}))
     };
     println!("starting the clusters shard1, shard2 and router");
     let (one, two) = (Cluster::healthy(spec("shard1", 3)).await?, Cluster::start(spec("shard2", 3)).await?);

@@ -13,7 +13,7 @@ use serde_json::json;
 
 use crate::cluster::node::ClusterNode;
 use crate::cluster::process::ProgramOutput;
-use crate::cluster::spec::{HaProgram, Spec};
+use crate::cluster::spec::Spec;
 use crate::cluster::wait::until;
 use crate::cluster::{Cluster, process};
 use crate::drill::data_dir_check::{StableFiles, identity};
@@ -57,7 +57,7 @@ async fn play(transcript: &mut Transcript, plant: Option<DrillFault>) -> anyhow:
     // As at GitLab there are no replication slots. A replica that was away too long then misses
     // WAL.
     let dcs = json!({"postgresql": {"use_slots": false, "parameters": {"wal_keep_size": "16MB"}}});
-    let cluster = Cluster::prepare(Spec::new(HaProgram::Matriarch, 3).dcs(&dcs)).await?;
+    let cluster = Cluster::prepare(Spec::like_patroni(3).dcs(&dcs)).await?;
     cluster.nodes.iter().try_for_each(ClusterNode::start)?;
     let primary = cluster.wait_healthy(TIMEOUT).await?;
     let [well, broken] = cluster.others(primary)[..] else { bail!("there are not three nodes") };

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use serde_json::{Value, json};
 
 use crate::cluster::hosts::HostKind;
-use crate::cluster::spec::{HaProgram, Spec};
+use crate::cluster::spec::Spec;
 use crate::cluster::{disk, packages};
 use crate::fault::{FaultRequirement, cgroup, clock};
 use crate::scenarios::schedule::{CommitMode, Schedule, StoreKind};
@@ -70,7 +70,7 @@ pub async fn spec(schedule: &Schedule, machine: &MachineFeatures) -> anyhow::Res
             schedule.name
         );
     }
-    let mut spec = Spec::new(HaProgram::Matriarch, 3).with_haproxy().with_hosts(machine.hosts);
+    let mut spec = Spec::like_patroni(3).with_haproxy().with_hosts(machine.hosts);
     spec.scope = "chaos".to_owned();
     spec.etcd = if schedule.store == StoreKind::Etcd { 3 } else { 0 };
     spec.volumes = schedule.wants(FaultRequirement::Volumes).then_some(disk::FileSystem::Ext4);

@@ -32,9 +32,12 @@ pub enum CommitSafety {
 pub async fn under_writes(cluster: &Cluster, commits: CommitSafety) -> anyhow::Result<Workload> {
     let (leader, _) = cluster.roles().await?;
     leader.sql("drop table if exists writes").await?;
-    let names = if commits == CommitSafety::Wait { json!("ANY 1 (*)") } else { Value::Null };
-    let parameters = json!({"synchronous_standby_names": names});
-    cluster.patch_config(&json!({"postgresql": {"parameters": parameters}})).await?;
+    // In quorum mode the leader sets this parameter.
+    if leader.get("/config").await?.json().get("synchronous_mode").is_none_or(|mode| mode != "quorum") {
+        let names = if commits == CommitSafety::Wait { json!("ANY 1 (*)") } else { Value::Null };
+        let parameters = json!({"synchronous_standby_names": names});
+        cluster.patch_config(&json!({"postgresql": {"parameters": parameters}})).await?;
+    }
     let wanted = until(TIMEOUT, "the wanted way of committing", async || {
         let sql = "select count(*) from pg_stat_replication where sync_state = 'quorum'";
         Ok(((leader.cell(sql).await? != "0") == (commits == CommitSafety::Wait)).then_some(()))

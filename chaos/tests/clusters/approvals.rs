@@ -31,7 +31,7 @@ pub fn users() -> Value {
     }}})
 }
 
-static CLUSTER: SharedCluster = SharedCluster::new(|| Spec::tested(3).local(&users()));
+static CLUSTER: SharedCluster = SharedCluster::new(|| Spec::generated(3).local(&users()));
 
 /// Sends a request as one of the users.
 pub async fn call(

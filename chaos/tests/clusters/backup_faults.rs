@@ -6,7 +6,7 @@ use std::time::Duration;
 use matriarch_chaos::cluster::disk::{self, FileSystem};
 use matriarch_chaos::cluster::process;
 use matriarch_chaos::cluster::user::RunAs;
-use matriarch_chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
+use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -14,7 +14,7 @@ use crate::backup_drills::change_settings;
 use crate::backup_restores::request_restore;
 use crate::backups::{
     TIMEOUT, ctl, directory, done, has_backup, in_directory, moment, refused, restored, shell, size_of_run,
-    start_with, two_nodes, with_backups,
+    start_with,
 };
 use crate::requirements::require;
 
@@ -33,7 +33,7 @@ async fn begin(cluster: &Cluster, leader: &ClusterNode, body: &Value) {
 /// them kill the host.
 #[tokio::test]
 async fn work_that_is_killed_loses_nothing_and_succeeds_the_next_time() {
-    let cluster = Cluster::in_slot(two_nodes()).await.unwrap();
+    let cluster = Cluster::in_slot(Spec::generated(2)).await.unwrap();
     let repository = directory(&cluster, "backups");
     start_with(&cluster, &json!({"backup": in_directory(&repository), "drill": {"amcheck": false}})).await;
     cluster.leader().await.unwrap().sql("create table orders (id int)").await.unwrap();
@@ -113,7 +113,7 @@ async fn work_that_is_killed_loses_nothing_and_succeeds_the_next_time() {
 #[cfg_attr(skip = "volumes", ignore = "MATRIARCH_SKIP")]
 async fn a_full_storage_loses_nothing() {
     require("volumes", disk::works());
-    let cluster = Cluster::in_slot(Spec::tested(1)).await.unwrap();
+    let cluster = Cluster::in_slot(Spec::generated(1)).await.unwrap();
     let volume = cluster.dir().join("volume");
     disk::make(&volume, FileSystem::Ext4, disk::SIZE, &RunAs::choose().unwrap()).await.unwrap();
     let repository = directory(&cluster, "volume/backups");
@@ -141,7 +141,10 @@ async fn a_full_storage_loses_nothing() {
 /// not answer.
 #[tokio::test]
 async fn a_promotion_uses_the_archive_and_does_not_wait_for_it() {
-    let (cluster, repository) = with_backups().await;
+    let (cluster, repository) = crate::backups::with_backups_on(
+        Spec::generated(2).asynchronous("only the archive may have the rows"),
+    )
+    .await;
     let (first, replicas) = cluster.roles().await.unwrap();
     let second = replicas[0];
     has_backup(&cluster, first).await;
@@ -172,7 +175,7 @@ async fn a_promotion_uses_the_archive_and_does_not_wait_for_it() {
 /// A program in the place of pgBackRest cuts off the manifest of each new backup.
 #[tokio::test]
 async fn a_backup_whose_manifest_cannot_be_read_does_not_count() {
-    let cluster = Cluster::in_slot(Spec::tested(1)).await.unwrap();
+    let cluster = Cluster::in_slot(Spec::generated(1)).await.unwrap();
     let (repository, bin, node) =
         (directory(&cluster, "backups"), directory(&cluster, "cut"), &cluster.nodes[0]);
     start_with(&cluster, &json!({"backup": in_directory(&repository)})).await;
@@ -196,7 +199,7 @@ async fn a_backup_whose_manifest_cannot_be_read_does_not_count() {
 /// Each attempt of an asynchronous `archive-push` holds this lock for a moment.
 #[tokio::test]
 async fn the_stanza_waits_for_the_lock_of_the_archive() {
-    let cluster = Cluster::in_slot(Spec::new(HaProgram::Matriarch, 1)).await.unwrap();
+    let cluster = Cluster::in_slot(Spec::generated(1)).await.unwrap();
     let (repository, locks) = (directory(&cluster, "backups"), directory(&cluster, "locks"));
     // The second name is that of newer versions.
     let held = ["archive", "archive-1"].map(|name| {

@@ -4,13 +4,11 @@ use std::path::Path;
 
 use matriarch_chaos::cluster::packages;
 use matriarch_chaos::cluster::user::RunAs;
-use matriarch_chaos::{Cluster, until};
+use matriarch_chaos::{Cluster, Spec, until};
 use serde_json::json;
 
 use crate::backup_drills::doctor;
-use crate::backups::{
-    TIMEOUT, directory, done, has_backup, in_directory, restored, shell, start_with, two_nodes,
-};
+use crate::backups::{TIMEOUT, directory, done, has_backup, in_directory, restored, shell, start_with};
 use crate::requirements::require;
 
 /// Writes keys, and the program `ssh` into this directory. It starts one `sshd` for each connection, so
@@ -49,7 +47,7 @@ async fn a_backup_is_read_from_a_replica_or_else_from_the_leader() {
     let sshd = require("sshd", packages::find("sshd").ok_or("sshd is missing: install openssh-server"));
     // pgBackRest must find the password on the replica. The copy has rules of its own.
     let rules = ["local all all scram-sha-256", "host all,replication all all scram-sha-256"];
-    let cluster = Cluster::in_slot(two_nodes().local(&json!({"postgresql": {"pg_hba": rules}})));
+    let cluster = Cluster::in_slot(Spec::generated(2).local(&json!({"postgresql": {"pg_hba": rules}})));
     let cluster = cluster.await.unwrap();
     let (repository, ssh) = (directory(&cluster, "backups"), directory(&cluster, "ssh"));
     prepare_ssh(&sshd, &ssh);

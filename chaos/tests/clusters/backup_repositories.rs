@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use crate::backup_drills::{change_settings, doctor, why_says};
 use crate::backups::{
     TIMEOUT, ctl, directory, done, has_backup, in_directory, moment, refused, restored, shell, start_with,
-    two_nodes, with_backups,
+    with_backups,
 };
 
 const ORDERS: &str = "select count(*) from orders";
@@ -69,7 +69,7 @@ pub async fn has_own_backup(cluster: &Cluster) -> usize {
 /// later all hosts: the second one is enough each time.
 #[tokio::test]
 async fn a_second_repository_outlives_the_first_one_and_all_hosts() {
-    let cluster = Cluster::in_slot(Spec::tested(1)).await.unwrap();
+    let cluster = Cluster::in_slot(Spec::generated(1)).await.unwrap();
     let (first, second) = (directory(&cluster, "backups"), cluster.dir().join("far/backups"));
     start_with(&cluster, &json!({"backup": in_directory(&first), "drill": {"amcheck": false}})).await;
     let leader = &cluster.nodes[0];
@@ -113,7 +113,7 @@ async fn a_second_repository_outlives_the_first_one_and_all_hosts() {
     assert_eq!(restored(&cluster, &["--to", "latest"], ORDERS).await, "44");
 
     leader.kill();
-    let new = Cluster::prepare(Spec::tested(2)).await.unwrap();
+    let new = Cluster::prepare(Spec::generated(2)).await.unwrap();
     shell(cluster.dir(), "sed s/repo2/repo1/ keys > new-keys; sed s/secret/other/ new-keys > wrong-keys");
     let [keys, wrong] = ["new-keys", "wrong-keys"]
         .map(|name| format!("--credentials-file={}/{name}", cluster.dir().display()));
@@ -144,7 +144,7 @@ async fn a_second_repository_outlives_the_first_one_and_all_hosts() {
 /// makes a backup, and keeps the old one.
 #[tokio::test]
 async fn a_new_cluster_waits_for_a_segment_that_cannot_be_read() {
-    let cluster = Cluster::in_slot(Spec::tested(1)).await.unwrap();
+    let cluster = Cluster::in_slot(Spec::generated(1)).await.unwrap();
     let repository = directory(&cluster, "backups");
     let mut backup = in_directory(&repository);
     backup["options"]["repo1-retention-full"] = json!(1);
@@ -158,7 +158,7 @@ async fn a_new_cluster_waits_for_a_segment_that_cannot_be_read() {
     let file = shell(&repository, &format!("ls archive/demo/*/*/{segment}-*"));
     shell(&repository, &format!("chmod 0 {file}"));
 
-    let new = Cluster::prepare(Spec::tested(1)).await.unwrap();
+    let new = Cluster::prepare(Spec::generated(1)).await.unwrap();
     tokio::join!(start_from(&new, &repository, &[]), async {
         let failed = async || Ok(new.nodes[0].whole_log().contains("will be tried again").then_some(()));
         new.explain(until(TIMEOUT, "a failed recovery", failed).await).unwrap();
@@ -171,7 +171,7 @@ async fn a_new_cluster_waits_for_a_segment_that_cannot_be_read() {
 /// The first restore goes back too far, and the second one gets the later rows. The backups have a standby's delay.
 #[tokio::test]
 async fn all_hosts_are_restored_twice() {
-    let cluster = Cluster::in_slot(Spec::tested(1)).await.unwrap();
+    let cluster = Cluster::in_slot(Spec::generated(1)).await.unwrap();
     let (first, second) = (directory(&cluster, "backups"), directory(&cluster, "far"));
     let mut backup = in_directory(&first);
     backup["second_repository"] = json!(second);
@@ -194,13 +194,13 @@ async fn all_hosts_are_restored_twice() {
     leader.kill();
 
     for (rows, time) in times.iter().enumerate() {
-        let new = Cluster::prepare(Spec::tested(1)).await.unwrap();
+        let new = Cluster::prepare(Spec::generated(1)).await.unwrap();
         start_from(&new, &second, &["--to", time]).await;
         assert_eq!(new.nodes[0].cell(ORDERS).await.unwrap(), rows.to_string());
         has_own_backup(&new).await;
         new.nodes[0].kill();
     }
-    let new = Cluster::prepare(Spec::tested(1)).await.unwrap();
+    let new = Cluster::prepare(Spec::generated(1)).await.unwrap();
     let generated = generate(&new, &new.nodes[0], &first, &["--scope", "demo"]).unwrap();
     assert_eq!(generated["bootstrap"]["dcs"]["backup"].get("second_repository"), None, "it has timeline 2");
 }
@@ -238,7 +238,7 @@ async fn a_damaged_page_is_an_alarm_and_the_last_good_backup_stays() {
 /// backup, although its tablespace was created after that and is dropped now.
 #[tokio::test]
 async fn dumps_are_made_on_a_schedule_and_of_one_table() {
-    let cluster = Cluster::in_slot(two_nodes()).await.unwrap();
+    let cluster = Cluster::in_slot(Spec::generated(2)).await.unwrap();
     let backup = in_directory(&directory(&cluster, "backups"));
     let postgresql = json!({"parameters": {"max_prepared_transactions": 1}});
     start_with(&cluster, &json!({"backup": backup, "postgresql": postgresql})).await;

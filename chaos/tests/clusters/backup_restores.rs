@@ -92,7 +92,7 @@ async fn the_cluster_is_restored_and_the_later_data_come_back() {
 /// shutdown takes longer than the evidence for a removal is valid.
 #[tokio::test]
 async fn a_restore_to_before_a_switchover_is_undone() {
-    let cluster = Cluster::in_slot(Spec::tested(2)).await.unwrap();
+    let cluster = Cluster::in_slot(Spec::generated(2)).await.unwrap();
     let repository = directory(&cluster, "backups");
     start_with(&cluster, &json!({"backup": in_directory(&repository)})).await;
     let first = cluster.leader().await.unwrap();
@@ -120,7 +120,7 @@ async fn a_restore_to_before_a_switchover_is_undone() {
 /// that cannot be reached are refused.
 #[tokio::test]
 async fn a_dropped_table_is_read_from_a_copy() {
-    let (cluster, _) = with_backups().await;
+    let (cluster, _) = crate::backups::with_backups_on(Spec::like_patroni(2)).await;
     let leader = cluster.leader().await.unwrap();
     let label = has_backup(&cluster, leader).await["backups"][0]["label"].as_str().unwrap().to_owned();
     leader.sql("create table orders as select generate_series(1, 42) as id").await.unwrap();
@@ -191,7 +191,7 @@ async fn the_timeline_of_a_copy_is_not_used_again() {
     let (cluster, _) = with_backups().await;
     let leader = cluster.leader().await.unwrap();
     has_backup(&cluster, leader).await;
-    leader.kill_coordinator();
+    leader.hand_over(TIMEOUT).await.unwrap();
     leader
         .start_with(
             &[leader.file().display().to_string()],
@@ -219,7 +219,7 @@ async fn a_restore_that_a_failover_has_ended_is_taken_back() {
     has_backup(&cluster, leader).await;
     change_settings(&cluster, leader, json!({"synchronous_mode": true})).await;
     let fail = async |work: &str| {
-        leader.kill_coordinator();
+        leader.hand_over(TIMEOUT).await.unwrap();
         let dies = [("MATRIARCH_TEST_DIES_AT".to_owned(), "exchanged".to_owned())];
         leader.start_with(&[leader.file().display().to_string()], &dies).unwrap();
         assert_eq!(cluster.wait_healthy(TIMEOUT).await.unwrap().name, leader.name);
@@ -256,7 +256,7 @@ async fn a_restore_that_a_failover_has_ended_is_taken_back() {
 /// touched the copy, which the next daemon must serve again first.
 #[tokio::test]
 async fn a_restore_and_its_undo_outlive_the_daemon() {
-    let cluster = Cluster::in_slot(Spec::tested(1)).await.unwrap();
+    let cluster = Cluster::in_slot(Spec::generated(1)).await.unwrap();
     let repository = directory(&cluster, "backups");
     start_with(&cluster, &json!({"backup": in_directory(&repository)})).await;
     let leader = &cluster.nodes[0];
@@ -286,9 +286,10 @@ async fn a_restore_and_its_undo_outlive_the_daemon() {
 
 /// The leader dies after `--accept`, before the replica has the restored data. A failover would bring
 /// the replaced data back. Later, `--undo` is refused on a member that has only those of an earlier restore.
+/// Without a sync record, only the restore keeps the replica from leading.
 #[tokio::test]
 async fn neither_a_failover_nor_an_undo_brings_back_other_data() {
-    let (cluster, _) = with_backups().await;
+    let (cluster, _) = crate::backups::with_backups_on(Spec::like_patroni(2)).await;
     let (first, replicas) = cluster.roles().await.unwrap();
     let second = replicas[0];
     has_backup(&cluster, first).await;
@@ -349,7 +350,7 @@ pub fn pgbackrest(node: &ClusterNode, arguments: &[&str]) {
 /// size of the new cluster.
 #[tokio::test]
 async fn a_restore_is_timed_and_a_lost_host_loses_less_than_a_minute() {
-    let cluster = Cluster::in_slot(Spec::tested(1)).await.unwrap();
+    let cluster = Cluster::in_slot(Spec::generated(1)).await.unwrap();
     let repository = directory(&cluster, "backups");
     start_with(&cluster, &json!({"backup": in_directory(&repository)})).await;
     let leader = &cluster.nodes[0];
@@ -405,7 +406,7 @@ async fn a_restore_is_timed_and_a_lost_host_loses_less_than_a_minute() {
     leader.kill();
     shell(&leader.dir, &format!("rm -rf {0} {0}.*", leader.data().display()));
     let members = size_of_run("MATRIARCH_BACKUP_MEMBERS", 1) as usize;
-    let (recovered, began) = (Cluster::prepare(Spec::tested(members)).await.unwrap(), Moment::now());
+    let (recovered, began) = (Cluster::prepare(Spec::generated(members)).await.unwrap(), Moment::now());
     crate::backup_repositories::start_from(&recovered, &repository, &[]).await;
     let (healthy, leader) = (Moment::now().since(began), recovered.leader().await.unwrap());
     crate::backup_repositories::has_own_backup(&recovered).await;

@@ -37,7 +37,7 @@ impl S3Server {
     async fn with_cluster() -> (Cluster, Self) {
         let advice = "weed is missing: put SeaweedFS into PATH, for example from conda-forge";
         let program = require("weed", packages::find("weed").ok_or(advice));
-        let cluster = Cluster::in_slot(Spec::tested(1)).await.unwrap();
+        let cluster = Cluster::in_slot(Spec::generated(1)).await.unwrap();
         let (dir, host) = (directory(&cluster, "s3"), cluster.net().address(200).to_string());
         // pgBackRest 2.45 compares the address only with the names in the certificate.
         let mut params = rcgen::CertificateParams::new([host.clone()]).unwrap();
@@ -231,7 +231,7 @@ async fn a_bucket_with_object_lock_outlives_its_deletion() {
         storage.request("DELETE", &format!("locked/{key}"), "-f");
     }
 
-    let new = Cluster::prepare(Spec::tested(2)).await.unwrap();
+    let new = Cluster::prepare(Spec::generated(2)).await.unwrap();
     let options = storage.options().map(|(name, value)| format!("{name}={value}\n")).concat();
     let keys = format!("--credentials-file={}", storage.write("all", &(options + KEYS)).display());
     let (repository, time) = ("s3://locked/all".as_ref(), format!("--repository-time={before}"));

@@ -51,7 +51,7 @@ async fn a_copy_gets_the_limits_and_libraries_that_it_needs() {
 /// The archive does not answer. The drill ends at its limit. The restore says why it stands, and does not stop backups.
 #[tokio::test]
 async fn a_replay_that_stands_still_blocks_nothing() {
-    let cluster = Cluster::in_slot(Spec::tested(1)).await.unwrap();
+    let cluster = Cluster::in_slot(Spec::generated(1)).await.unwrap();
     let (repository, basebackup) =
         (directory(&cluster, "backups"), cluster.tools.postgres.join("pg_basebackup"));
     let entry = r#"{"label": "%s", "start": %s, "stop": %s, "timeline": 1, "lsn": "0/1000000"}\n"#;
@@ -90,10 +90,11 @@ async fn a_replay_that_stands_still_blocks_nothing() {
 
 /// A host that cannot take the cluster is refused. Then the restore goes to a time that no commit follows. The old
 /// cluster has options of Pigsty, a subscription, a logical slot, and a tablespace that is newer than the backup.
+/// It has no TLS, so Postgres does not read `ssl_crl_file`.
 #[tokio::test]
 #[cfg_attr(skip = "second-postgres", ignore = "MATRIARCH_SKIP")]
 async fn a_new_cluster_checks_its_host_and_leaves_logical_replication_off() {
-    let cluster = Cluster::in_slot(Spec::tested(1)).await.unwrap();
+    let cluster = Cluster::in_slot(Spec::like_patroni(1)).await.unwrap();
     let [repository, _, space] = ["backups", "volume", "volume/space"].map(|name| directory(&cluster, name));
     let options = json!({
         "compress-type": "zst", "process-max": 2, "delta": "y", "start-fast": "y", "archive-async": "y",
@@ -122,7 +123,7 @@ async fn a_new_cluster_checks_its_host_and_leaves_logical_replication_off() {
     }
     done(&cluster, &["backup", "check"]).await;
 
-    let new = Cluster::prepare(Spec::tested(1)).await.unwrap();
+    let new = Cluster::prepare(Spec::like_patroni(1)).await.unwrap();
     let node = &new.nodes[0];
     let is_refused = |more: &[&str], words: &str| {
         let why = generate(&new, node, &repository, &[&["--scope=demo"], more].concat());

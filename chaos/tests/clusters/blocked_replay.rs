@@ -12,7 +12,7 @@ use crate::sick_leader::{start, suspend};
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn strict(postgresql: &Value) -> Spec {
-    Spec::matriarch(3).dcs(&json!({"synchronous_mode_strict": true, "postgresql": postgresql}))
+    Spec::generated(3).dcs(&json!({"synchronous_mode_strict": true, "postgresql": postgresql}))
 }
 
 async fn wait_for_quorum(cluster: &Cluster, leader: &ClusterNode) {
@@ -75,7 +75,7 @@ async fn a_restore_command_that_hangs_holds_up_no_failover() {
 #[tokio::test]
 async fn a_restore_command_that_hangs_holds_up_no_rejoin() {
     let recovery = json!({"recovery_conf": {"restore_command": "test ! -e ../hang || sleep 600; exit 1"}});
-    let faulted = start(Spec::matriarch(2).dcs(&json!({"postgresql": recovery})), "off").await;
+    let faulted = start(Spec::generated(2).dcs(&json!({"postgresql": recovery})), "quorum").await;
     let cluster = &faulted.cluster;
     let (old, standbys) = cluster.roles().await.unwrap();
     std::fs::write(old.data().join("../hang"), "").unwrap();

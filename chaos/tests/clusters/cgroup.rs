@@ -14,7 +14,7 @@ use matriarch_dcs::Moment;
 use rustix::process::Signal;
 use serde_json::json;
 
-use crate::THREE;
+use crate::LIKE_PATRONI;
 use crate::requirements::require;
 
 const LONG: Duration = Duration::from_secs(90);
@@ -71,7 +71,7 @@ fn stranger() -> Child {
 #[tokio::test]
 #[cfg_attr(skip = "cgroups", ignore = "MATRIARCH_SKIP")]
 async fn the_fencer_kills_the_control_group_of_an_instance() {
-    let cluster = THREE.lend().await.unwrap();
+    let cluster = LIKE_PATRONI.lend().await.unwrap();
     let workload = Workload::everywhere(&cluster.servers()).await.unwrap();
     let old = cluster.roles().await.unwrap().0;
     let group =

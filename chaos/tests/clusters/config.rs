@@ -4,14 +4,14 @@
 
 use std::time::Duration;
 
-use matriarch_chaos::{Cluster, HaProgram, SharedCluster, Spec, until};
+use matriarch_chaos::{Cluster, SharedCluster, Spec, until};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 static CLUSTER: SharedCluster = SharedCluster::new(|| {
-    Spec::tested(3)
+    Spec::generated(3)
         .local(&json!({"postgresql": {"parameters": {"work_mem": "7MB", "max_connections": "77"}}}))
 });
 
@@ -57,8 +57,8 @@ async fn parameters_that_need_a_restart_wait_for_it() {
     let mut cluster = CLUSTER.lend().await.unwrap();
     cluster.discard_after_test();
     let (leader, replicas) = cluster.roles().await.unwrap();
-    assert_eq!(leader.cell("show max_connections").await.unwrap(), "50");
-    cluster.patch_config(&json!({"postgresql": {"parameters": {"max_connections": "60"}}})).await.unwrap();
+    assert_eq!(leader.cell("show max_connections").await.unwrap(), "100");
+    cluster.patch_config(&json!({"postgresql": {"parameters": {"max_connections": "110"}}})).await.unwrap();
     for node in &cluster.nodes {
         let flagged = until(TIMEOUT, "the pending restart", async || {
             let status = node.get("/patroni").await?.json();
@@ -66,7 +66,7 @@ async fn parameters_that_need_a_restart_wait_for_it() {
         });
         let status = cluster.explain(flagged.await).unwrap();
         let values = &status["pending_restart_reason"]["max_connections"];
-        assert_eq!((&values["old_value"], &values["new_value"]), (&json!("50"), &json!("60")), "{status}");
+        assert_eq!((&values["old_value"], &values["new_value"]), (&json!("100"), &json!("110")), "{status}");
     }
     // Restart the leader last. A replica with lower values than the leader restarts automatically
     // (P241).
@@ -75,7 +75,7 @@ async fn parameters_that_need_a_restart_wait_for_it() {
         let answer = node.send("POST", "/restart", &json!({"restart_pending": true})).await.unwrap();
         assert_eq!((answer.status, answer.body.as_str()), (200, "restarted successfully"), "{}", node.name);
         assert_ne!(node.cell("select pg_postmaster_start_time()").await.unwrap(), before);
-        assert_eq!(node.cell("show max_connections").await.unwrap(), "60");
+        assert_eq!(node.cell("show max_connections").await.unwrap(), "110");
         let done = until(TIMEOUT, "the end of the pending restart", async || {
             Ok(node.get("/patroni").await?.json().get("pending_restart").is_none().then_some(()))
         });
@@ -285,7 +285,7 @@ async fn an_alter_system_is_found_out_after_a_reload() {
 /// An operator reloads Postgres without the daemon. `restart --pending` must not skip that member.
 #[tokio::test]
 async fn a_reload_by_sql_is_found_before_a_rolling_restart() {
-    let cluster = Cluster::healthy(Spec::new(HaProgram::Matriarch, 2)).await.unwrap();
+    let cluster = Cluster::healthy(Spec::generated(2)).await.unwrap();
     let node = cluster.roles().await.unwrap().1[0];
     // The checks after the daemon's own reload become rarer.
     node.sql("select pg_sleep(5)").await.unwrap();

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use matriarch_chaos::cluster::store::ClusterStore;
-use matriarch_chaos::{Cluster, ClusterNode, HaProgram, Spec, StoreSpec, until};
+use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
 use serde_json::{Value, json};
 
 use crate::THREE;
@@ -95,7 +95,7 @@ async fn a_second_node_of_the_same_name_is_refused() {
 /// A new node is refused if its name gives the slot name of a member.
 #[tokio::test]
 async fn a_new_node_with_the_slot_name_of_a_member_is_refused() {
-    let cluster = Cluster::in_slot(Spec::new(HaProgram::Matriarch, 2)).await.unwrap();
+    let cluster = Cluster::in_slot(Spec::generated(2).on_etcd("the first node starts alone")).await.unwrap();
     let [first, second] = &cluster.nodes[..] else { panic!("two nodes") };
     first.start().unwrap();
     cluster.wait_leader(&[], TIMEOUT).await.unwrap();
@@ -163,15 +163,8 @@ async fn a_store_that_does_not_answer_is_waited_for() {
     let before = node.log();
     let hosts = std::fs::read_to_string(node.file()).unwrap();
     // With this setting the node is only a client of the embedded store, not a member.
-    let (elsewhere, waiting) = match StoreSpec::tested() {
-        StoreSpec::Etcd => {
-            (json!({"etcd3": {"hosts": ["127.0.0.1:1"]}}), "waiting on etcd at http://127.0.0.1:1: ")
-        }
-        StoreSpec::Embedded => {
-            let raft = json!({"self_addr": null, "bind_addr": null, "partner_addrs": ["127.0.0.1:1"]});
-            (json!({"raft": raft}), "waiting on the embedded store: ")
-        }
-    };
+    let elsewhere = json!({"raft": {"self_addr": null, "partner_addrs": ["127.0.0.1:1"]}});
+    let waiting = "waiting on the embedded store: ";
     node.edit(&elsewhere).unwrap();
     node.start().unwrap();
     let waits = until(TIMEOUT, "a word about the store", async || {
@@ -195,7 +188,7 @@ async fn a_wrong_password_is_named_and_put_right_by_a_reload() {
     let (before, password) = (node.log(), matriarch_chaos::cluster::spec::REPLICATION_PASSWORD);
     #[allow(clippy::disallowed_methods, reason = "a disk that was replaced: the test plays the operator")]
     std::fs::rename(node.data(), node.dir.join("away")).unwrap();
-    node.edit(&json!({"postgresql": {"authentication": {"replication": {"password": "guess"}}}})).unwrap();
+    node.edit(&json!({"postgresql": {"authentication": {"replication": {"password": "guess", "password_file": null}}}})).unwrap();
     // The daemon must not pass PGPASSWORD on to its programs. With it they could log in.
     let exported = [("PGPASSWORD".to_owned(), password.to_owned())];
     node.start_with(&[node.file().display().to_string()], &exported).unwrap();
@@ -219,7 +212,7 @@ async fn a_replica_that_receives_nothing_says_why() {
     let (leader, replicas) = cluster.roles().await.unwrap();
     let (node, password) = (replicas[0], matriarch_chaos::cluster::spec::REPLICATION_PASSWORD);
     let before = node.log();
-    node.edit(&json!({"postgresql": {"authentication": {"replication": {"password": "guess"}}}})).unwrap();
+    node.edit(&json!({"postgresql": {"authentication": {"replication": {"password": "guess", "password_file": null}}}})).unwrap();
     assert_eq!(node.send("POST", "/reload", &json!({})).await.unwrap().status, 202);
     assert_eq!(node.send("POST", "/restart", &json!({})).await.unwrap().status, 200);
     let told = until(TIMEOUT, "a word about the password", async || {
@@ -236,7 +229,7 @@ async fn a_replica_that_receives_nothing_says_why() {
 /// If the port of Postgres is in use, the node finds out before it creates a cluster.
 #[tokio::test]
 async fn a_port_that_postgres_cannot_have_is_refused() {
-    let cluster = Cluster::prepare(Spec::new(HaProgram::Matriarch, 1)).await.unwrap();
+    let cluster = Cluster::prepare(Spec::generated(1)).await.unwrap();
     let node = &cluster.nodes[0];
     let taken = std::net::TcpListener::bind(node.postgres).unwrap();
     node.start().unwrap();
@@ -254,7 +247,7 @@ async fn a_port_that_postgres_cannot_have_is_refused() {
 /// names the section to correct.
 #[tokio::test]
 async fn a_store_that_refuses_the_password_is_named() {
-    let cluster = Cluster::prepare(Spec::new(HaProgram::Matriarch, 1)).await.unwrap();
+    let cluster = Cluster::prepare(Spec::like_patroni(1)).await.unwrap();
     let node = &cluster.nodes[0];
     let ClusterStore::Etcd(etcd) = &cluster.store else { panic!("an etcd was asked for") };
     etcd.ask_for_password("right").await.unwrap();

@@ -9,10 +9,10 @@ use matriarch_chaos::cluster::hosts::{HostKind, netns};
 use matriarch_chaos::cluster::packages;
 use matriarch_chaos::fault::cpu_limit::{CpuContention, DutyCycle, Throttle};
 use matriarch_chaos::workload::verified::one_writer;
-use matriarch_chaos::{BorrowedCluster, Cluster, ClusterNode, HaProgram, Spec, Workload, until};
+use matriarch_chaos::{BorrowedCluster, Cluster, ClusterNode, Spec, Workload, until};
 use matriarch_dcs::Moment;
 
-use crate::THREE;
+use crate::LIKE_PATRONI;
 use crate::requirements::require;
 use crate::ttl_change::change_ttl;
 
@@ -27,7 +27,7 @@ const TTL: u64 = 5;
 /// Starts a cluster with one client for all servers and one for each server. The latter detect a
 /// second primary.
 async fn start() -> (BorrowedCluster, Workload) {
-    let cluster = THREE.lend().await.unwrap();
+    let cluster = LIKE_PATRONI.lend().await.unwrap();
     change_ttl(&cluster, TTL).await.unwrap();
     let workload = Workload::everywhere(&cluster.servers()).await.unwrap();
     (cluster, workload)
@@ -96,7 +96,7 @@ async fn a_lease_thread_that_starves() {
 #[cfg_attr(skip = "namespaces", ignore = "MATRIARCH_SKIP")]
 async fn a_full_queue_of_connections_is_no_failure() {
     require("namespaces", netns::works().await);
-    let spec = Spec::new(HaProgram::Matriarch, 2).with_hosts(HostKind::Namespaces);
+    let spec = Spec::like_patroni(2).with_hosts(HostKind::Namespaces);
     let cluster = Cluster::healthy(spec).await.unwrap();
     let leader = cluster.leader().await.unwrap();
     let epoch = async || cluster.store.get(&cluster.key("leader")).await.unwrap().map(|key| key.created);

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use matriarch_chaos::{Cluster, HaProgram, Spec, until};
+use matriarch_chaos::{Cluster, Spec, until};
 use rustix::process::Signal;
 use serde_json::json;
 
@@ -16,8 +16,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// node frees an old entry that lacked a copy.
 #[tokio::test]
 async fn a_backup_counts_as_a_copy_after_a_restore_test() {
-    let spec =
-        Spec::new(HaProgram::Matriarch, 2).local(&users()).dcs(&json!({"matriarch": {"min_copies": 3}}));
+    let spec = Spec::like_patroni(2).local(&users()).dcs(&json!({"matriarch": {"min_copies": 3}}));
     let cluster = Cluster::in_slot(spec).await.unwrap();
     let [n1, n2] = &cluster.nodes[..] else { panic!("two nodes") };
     let backup = custom_methods::shared(&cluster, "backup").join("base");
@@ -74,7 +73,7 @@ async fn a_backup_counts_as_a_copy_after_a_restore_test() {
 #[tokio::test]
 async fn a_clone_reports_its_progress() {
     let slow = json!({"postgresql": {"basebackup": [{"max-rate": "2M"}]}});
-    let cluster = Cluster::healthy(Spec::tested(2).local(&slow)).await.unwrap();
+    let cluster = Cluster::healthy(Spec::generated(2).local(&slow)).await.unwrap();
     let (_, replicas) = cluster.roles().await.unwrap();
     let replica = replicas[0];
     replica.reinitialize(&json!({})).await.unwrap();
@@ -96,7 +95,7 @@ async fn a_clone_reports_its_progress() {
 /// (P200).
 #[tokio::test]
 async fn a_replica_with_clonefrom_is_the_source_of_a_clone() {
-    let cluster = Cluster::healthy(Spec::tested(3)).await.unwrap();
+    let cluster = Cluster::healthy(Spec::generated(3)).await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     let [source, copy] = replicas[..] else { panic!("two replicas") };
     source.edit(&json!({"tags": {"clonefrom": true}})).unwrap();

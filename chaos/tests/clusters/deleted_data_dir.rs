@@ -112,8 +112,7 @@ async fn pulled(cluster: &Cluster) -> anyhow::Result<()> {
 
 #[tokio::test]
 async fn a_directory_that_vanishes_under_a_running_leader_is_noticed_at_once() {
-    // Commits wait for a standby, so that no acknowledged row may be lost.
-    let cluster = Cluster::healthy(Spec::matriarch(3).dcs(&json!({"synchronous_mode": true}))).await.unwrap();
+    let cluster = Cluster::healthy(Spec::generated(3)).await.unwrap();
     cluster.explain(pulled(&cluster).await).unwrap();
 }
 

@@ -14,7 +14,6 @@ use serde_json::json;
 
 use crate::backups::{
     TIMEOUT, directory, done, has_backup, in_copy, in_directory, moment, refused, shell, start_with,
-    two_nodes,
 };
 use crate::quarantine::{reinitialize, users};
 use crate::requirements::require;
@@ -83,16 +82,17 @@ fn give_own_volumes(cluster: &Cluster, node: &ClusterNode, volumes: &Path, progr
 
 impl DifficultCluster {
     /// Starts it, makes a backup, and then adds a tablespace and changes limits, rules and passwords.
-    pub async fn start() -> Self {
-        Self::start_as(two_nodes().local(&users()), None).await
+    pub async fn start(spec: Spec) -> Self {
+        Self::start_as(spec.local(&users()), None).await
     }
 
-    /// Like [`Self::start`], with these nodes. They look for programs in `programs` first.
+    /// Like [`Self::start`], without users. The nodes look for programs in `programs` first.
     pub async fn start_as(spec: Spec, programs: Option<&Path>) -> Self {
         require("namespaces", netns::works().await);
         let parameters = json!({"wal_level": "logical", "wal_retrieve_retry_interval": "200ms"});
-        let cluster = Cluster::in_slot(spec).await.unwrap();
-        let outside = Cluster::start(Spec::tested(1).dcs(&json!({"postgresql": {"parameters": parameters}})));
+        let cluster = Cluster::in_slot(spec.with_real_initdb()).await.unwrap();
+        let outside =
+            Cluster::start(Spec::like_patroni(1).dcs(&json!({"postgresql": {"parameters": parameters}})));
         let (outside, volumes) = (outside.await.unwrap(), directory(&cluster, "volumes"));
         for node in &cluster.nodes {
             give_own_volumes(&cluster, node, &volumes, programs);
@@ -183,13 +183,20 @@ impl DifficultCluster {
     /// Gives matriarch's roles for replication and rewind, and a role of the application, this password.
     async fn change_passwords(&mut self, password: &str) {
         let leader = self.cluster.leader().await.unwrap();
-        for role in ["replicator", "rewinder", "app"] {
+        let roles = "select rolname from pg_roles where rolname in ('replicator', 'rewinder', 'app')";
+        for role in leader.sql(roles).await.unwrap().concat() {
             leader.sql(&format!("alter role {role} password '{password}'")).await.unwrap();
         }
         let login = json!({"password": password});
         for node in &self.cluster.nodes {
-            node.edit(&json!({"postgresql": {"authentication": {"replication": login, "rewind": login}}}))
+            if self.cluster.spec.is_generated {
+                std::fs::write(node.dir.join("passwords/replication"), password).unwrap();
+            } else {
+                node.edit(
+                    &json!({"postgresql": {"authentication": {"replication": login, "rewind": login}}}),
+                )
                 .unwrap();
+            }
             node.signal(Signal::HUP);
         }
         self.expected = self.state(leader).await.unwrap();
@@ -242,7 +249,7 @@ impl DifficultCluster {
 #[tokio::test]
 #[cfg_attr(skip = "namespaces", ignore = "MATRIARCH_SKIP")]
 async fn a_difficult_cluster_is_drilled_restored_and_brought_back() {
-    let mut difficult = DifficultCluster::start().await;
+    let mut difficult = DifficultCluster::start(Spec::generated(2)).await;
     let before = moment(difficult.check("the start", "1").await).await;
     difficult.change_passwords("new").await;
     difficult.write(2, "1 2").await;
@@ -265,10 +272,11 @@ async fn a_difficult_cluster_is_drilled_restored_and_brought_back() {
     assert!(done(cluster, &["list"]).await.contains("replication slot orders"));
     assert_eq!(leader.cell(goes_on).await.unwrap(), "0");
 
-    let verifier = leader.cell("select rolpassword from pg_authid where rolname = 'rewinder'").await.unwrap();
-    leader.sql("alter role rewinder password 'new'").await.unwrap();
+    let verifier =
+        leader.cell("select rolpassword from pg_authid where rolname = 'replicator'").await.unwrap();
+    leader.sql("alter role replicator password 'new'").await.unwrap();
     refused(cluster, &["restore", "--undo", "--force"], "have changed since the last restore").await;
-    leader.sql(&format!("alter role rewinder password '{verifier}'")).await.unwrap();
+    leader.sql(&format!("alter role replicator password '{verifier}'")).await.unwrap();
     done(cluster, &["restore", "--undo", "--force"]).await;
     difficult.check("restore --undo", "1 2").await;
     difficult.write(3, "1 2 3").await;
@@ -277,7 +285,7 @@ async fn a_difficult_cluster_is_drilled_restored_and_brought_back() {
 #[tokio::test]
 #[cfg_attr(skip = "namespaces", ignore = "MATRIARCH_SKIP")]
 async fn a_difficult_cluster_changes_its_leader_and_is_repaired() {
-    let mut difficult = DifficultCluster::start().await;
+    let mut difficult = DifficultCluster::start(Spec::like_patroni(2)).await;
     difficult.change_passwords("new").await;
     difficult.write(2, "1 2").await;
     let (cluster, first) = (&difficult.cluster, difficult.check("the start", "1 2").await);

@@ -6,7 +6,6 @@ use matriarch_chaos::cluster::{disk, process};
 use matriarch_chaos::{Cluster, Spec, Workload, until};
 use matriarch_dcs::Moment;
 use rustix::process::Signal;
-use serde_json::json;
 
 use crate::quarantine;
 use crate::requirements::require;
@@ -19,7 +18,7 @@ const LONG: Duration = Duration::from_secs(90);
 #[cfg_attr(skip = "volumes", ignore = "MATRIARCH_SKIP")]
 async fn a_leader_with_a_full_disk_hands_over() {
     require("volumes", disk::works());
-    let spec = Spec { volumes: Some(disk::FileSystem::Ext4), ..Spec::matriarch(2) };
+    let spec = Spec { volumes: Some(disk::FileSystem::Ext4), ..Spec::like_patroni(2) };
     let cluster = Cluster::healthy(spec).await.unwrap();
     let workload = Workload::everywhere(&cluster.servers()).await.unwrap();
     let leader = cluster.roles().await.unwrap().0;
@@ -50,14 +49,9 @@ async fn a_leader_with_a_full_disk_hands_over() {
 #[cfg_attr(skip = "volumes", ignore = "MATRIARCH_SKIP")]
 async fn a_standby_with_a_full_disk_votes() {
     require("volumes", disk::works());
-    let spec = Spec { volumes: Some(disk::FileSystem::Ext4), ..Spec::matriarch(3) };
-    let cluster = Cluster::healthy(spec.dcs(&json!({"synchronous_mode": "quorum"}))).await.unwrap();
+    let spec = Spec { volumes: Some(disk::FileSystem::Ext4), ..Spec::generated(3) };
+    let cluster = Cluster::healthy(spec).await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
-    let both = until(LONG, "both standbys in the quorum", async || {
-        let listed = leader.get("/cluster").await?.json().to_string();
-        Ok((listed.matches("quorum_standby").count() == 2).then_some(()))
-    });
-    cluster.explain(both.await).unwrap();
     disk::fill(&replicas[0].dir.join("disk")).unwrap();
     cluster.wait_log(replicas[0], "Postgres is out of disk space", LONG).await.unwrap();
     leader.kill();
@@ -71,7 +65,7 @@ async fn a_standby_with_a_full_disk_votes() {
 #[cfg_attr(skip = "volumes", ignore = "MATRIARCH_SKIP")]
 async fn an_old_data_directory_is_deleted_from_a_full_disk() {
     require("volumes", disk::works());
-    let spec = Spec { volumes: Some(disk::FileSystem::Ext4), ..Spec::matriarch(3) };
+    let spec = Spec { volumes: Some(disk::FileSystem::Ext4), ..Spec::generated(3) };
     let cluster = Cluster::healthy(spec.local(&quarantine::users())).await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     let (node, volume) = (replicas[0], replicas[0].dir.join("disk"));

@@ -8,9 +8,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use matriarch_chaos::cluster::process::{ProgramOutput, end_of};
-use matriarch_chaos::cluster::spec::StoreSpec;
 use matriarch_chaos::cluster::user::RunAs;
-use matriarch_chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
+use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
 use serde_json::{Value, json};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -36,7 +35,7 @@ fn names(node: &ClusterNode) -> BTreeSet<String> {
 
 #[tokio::test]
 async fn a_running_node_has_no_problems() {
-    let cluster = Cluster::healthy(Spec::new(HaProgram::Matriarch, 1)).await.unwrap();
+    let cluster = Cluster::healthy(Spec::generated(1)).await.unwrap();
     let node = &cluster.nodes[0];
     let before = names(node);
     let said = doctor(&cluster.binary("matriarch"), node).await;
@@ -62,7 +61,7 @@ async fn finds(cluster: &Cluster, settings: &Value, undo: &Value, words: &str) {
 
 #[tokio::test]
 async fn each_fault_of_a_host_has_its_line() {
-    let cluster = Cluster::in_slot(Spec::new(HaProgram::Matriarch, 1)).await.unwrap();
+    let cluster = Cluster::in_slot(Spec::like_patroni(1)).await.unwrap();
     let (node, matriarch) = (&cluster.nodes[0], cluster.binary("matriarch"));
     let good = doctor(&matriarch, node).await;
     assert_eq!(good.code, Some(0), "{}{}", good.out, good.err);
@@ -120,7 +119,7 @@ async fn each_fault_of_a_host_has_its_line() {
 #[tokio::test]
 async fn a_silent_member_and_a_failing_archive_are_reported() {
     let archive = |command: &str| json!({"postgresql": {"parameters": {"archive_mode": "on", "archive_command": command}}});
-    let cluster = Cluster::healthy(Spec::new(HaProgram::Matriarch, 2).dcs(&archive("false"))).await.unwrap();
+    let cluster = Cluster::healthy(Spec::generated(2).dcs(&archive("false"))).await.unwrap();
     let matriarch = cluster.binary("matriarch");
     let (leader, others) = cluster.roles().await.unwrap();
     let says = async |words: &str| {
@@ -151,7 +150,7 @@ async fn a_silent_member_and_a_failing_archive_are_reported() {
 async fn an_archive_command_that_does_not_exist_is_reported() {
     let archive =
         json!({"postgresql": {"parameters": {"archive_mode": "on", "archive_command": "/not/there %p"}}});
-    let cluster = Cluster::healthy(Spec::new(HaProgram::Matriarch, 1).dcs(&archive)).await.unwrap();
+    let cluster = Cluster::healthy(Spec::generated(1).dcs(&archive)).await.unwrap();
     let node = &cluster.nodes[0];
     let segment = node.cell("select pg_walfile_name(pg_switch_wal())").await.unwrap();
     let ready = std::fs::File::open(node.data().join(format!("pg_wal/archive_status/{segment}.ready")));
@@ -161,7 +160,7 @@ async fn an_archive_command_that_does_not_exist_is_reported() {
 
 #[tokio::test]
 async fn the_faults_of_an_embedded_store_are_reported() {
-    let cluster = Cluster::healthy(Spec::on(StoreSpec::Embedded, HaProgram::Matriarch, 3)).await.unwrap();
+    let cluster = Cluster::healthy(Spec::generated(3)).await.unwrap();
     let (leader, others) = cluster.roles().await.unwrap();
     let (dead, matriarch) = (others[0], cluster.binary("matriarch"));
     dead.kill();
@@ -173,7 +172,7 @@ async fn the_faults_of_an_embedded_store_are_reported() {
 
     let taken = TcpListener::bind((dead.postgres.ip(), 0)).unwrap();
     let bind_addr = taken.local_addr().unwrap().to_string();
-    dead.edit(&json!({"raft": {"password": "not the password of the others", "bind_addr": bind_addr}}))
+    dead.edit(&json!({"raft": {"password": "not the password of the others", "password_file": null, "bind_addr": bind_addr}}))
         .unwrap();
     let said = doctor(&matriarch, dead).await;
     for words in ["the same raft.password", "is used by another program"] {

@@ -8,32 +8,19 @@ use std::time::{Duration, SystemTime};
 use matriarch_chaos::cluster::embedded::{leading_member, store_members};
 use matriarch_chaos::cluster::spec::store_address;
 use matriarch_chaos::workload::verified::{CommitSafety, nothing_is_lost, under_writes};
-use matriarch_chaos::{Cluster, ClusterNode, SharedCluster, Spec, until};
+use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
 use matriarch_dcs::Moment;
 use serde_json::{Value, json};
+
+use crate::THREE;
 
 /// Time limit of a recovery. The benchmarks measure how fast it is.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-static CLUSTER: SharedCluster = SharedCluster::new(|| Spec::embedded(3));
-
-/// A switchover loses no data.
-#[tokio::test]
-async fn a_switchover_loses_nothing() {
-    let cluster = CLUSTER.lend().await.unwrap();
-    let workload = under_writes(&cluster, CommitSafety::Wait).await.unwrap();
-    let (leader, replicas) = cluster.roles().await.unwrap();
-    let candidate = replicas[0];
-    let body = json!({"leader": leader.name, "candidate": candidate.name});
-    cluster.switch_over(leader, &body).await.unwrap();
-    assert_eq!(cluster.wait_healthy(TIMEOUT).await.unwrap().name, candidate.name);
-    nothing_is_lost(&cluster, workload).await.unwrap();
-}
-
 /// The node that leads only the store is killed. The leader of Postgres stays and is not restarted.
 #[tokio::test]
 async fn the_leader_of_postgres_stays_when_the_leader_of_the_store_dies() {
-    let cluster = CLUSTER.lend().await.unwrap();
+    let cluster = THREE.lend().await.unwrap();
     let leading = leading_member(&cluster).await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     if cluster.nodes[leading].name == leader.name {
@@ -68,7 +55,7 @@ async fn the_leader_of_postgres_stays_when_the_leader_of_the_store_dies() {
 /// the same rows.
 #[tokio::test]
 async fn all_nodes_killed_at_once_come_back_as_the_same_cluster() {
-    let cluster = CLUSTER.lend().await.unwrap();
+    let cluster = THREE.lend().await.unwrap();
     let (leader, _) = cluster.roles().await.unwrap();
     leader
         .sql("drop table if exists kept; create table kept as select generate_series(1, 1000) n")
@@ -92,7 +79,7 @@ async fn all_nodes_killed_at_once_come_back_as_the_same_cluster() {
 /// cluster recovers when they return.
 #[tokio::test]
 async fn without_a_quorum_no_node_leads_and_missing_members_are_logged() {
-    let cluster = CLUSTER.lend().await.unwrap();
+    let cluster = THREE.lend().await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     replicas.iter().for_each(|replica| replica.kill());
     let demoted = until(TIMEOUT, "a leader that steps down", async || {
@@ -121,7 +108,7 @@ async fn without_a_quorum_no_node_leads_and_missing_members_are_logged() {
 /// say that it still counts, also if its host is only cut off. Afterwards they say nothing more.
 #[tokio::test]
 async fn a_voter_that_is_away_is_told() {
-    let cluster = CLUSTER.lend().await.unwrap();
+    let cluster = THREE.lend().await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     let gone = replicas.into_iter().find(|replica| replica.name != "n1").unwrap();
     let index = cluster.nodes.iter().position(|node| node.name == gone.name).unwrap();
@@ -155,7 +142,7 @@ async fn a_voter_that_is_away_is_told() {
 /// Two of three nodes start. They wait and log which member is missing.
 #[tokio::test]
 async fn a_first_start_says_who_is_missing_and_a_stop_ends_the_wait() {
-    let cluster = Cluster::in_slot(Spec::embedded(3)).await.unwrap();
+    let cluster = Cluster::in_slot(Spec::generated(3)).await.unwrap();
     let [first, second, third] = &cluster.nodes[..] else { panic!("three nodes") };
     first.start().unwrap();
     second.start().unwrap();
@@ -177,7 +164,7 @@ async fn a_first_start_says_who_is_missing_and_a_stop_ends_the_wait() {
 /// becomes a cluster of one node.
 #[tokio::test]
 async fn a_node_without_a_store_is_no_cluster_unless_it_is_single_on_purpose() {
-    let cluster = Cluster::in_slot(Spec::embedded(1).local(&json!({"raft": null}))).await.unwrap();
+    let cluster = Cluster::in_slot(Spec::generated(1).local(&json!({"raft": null}))).await.unwrap();
     let node = &cluster.nodes[0];
     node.start().unwrap();
     let host = node.postgres.ip().to_string();
@@ -202,7 +189,7 @@ async fn a_node_without_a_store_is_no_cluster_unless_it_is_single_on_purpose() {
 /// Two nodes and a witness survive the loss of one node. The witness needs little memory.
 #[tokio::test]
 async fn two_nodes_and_a_witness_survive_the_leader() {
-    let cluster = Cluster::healthy(Spec { witness: true, ..Spec::embedded(2) }).await.unwrap();
+    let cluster = Cluster::healthy(Spec::generated(2)).await.unwrap();
     let witness = cluster.witness.as_ref().unwrap();
     let leader = cluster.wait_healthy(TIMEOUT).await.unwrap();
     assert_eq!(store_members(&cluster).await.unwrap().len(), 3);
@@ -223,7 +210,7 @@ async fn two_nodes_and_a_witness_survive_the_leader() {
 /// An idle cluster writes nothing to its disks, although it renews its leases.
 #[tokio::test]
 async fn an_idle_cluster_writes_nothing_to_its_disks() {
-    let cluster = CLUSTER.lend().await.unwrap();
+    let cluster = THREE.lend().await.unwrap();
     let mut last = (written(&cluster), Moment::now());
     let idle = until(TIMEOUT, "a whole ttl without a write", async || {
         let now = written(&cluster);
@@ -249,13 +236,13 @@ fn written(cluster: &Cluster) -> BTreeMap<PathBuf, SystemTime> {
 /// An idle cluster writes nothing to its store. Health checks must not treat this as a lost store.
 #[tokio::test]
 async fn a_quiet_store_is_not_a_lost_one() {
-    let cluster = CLUSTER.lend().await.unwrap();
+    let cluster = THREE.lend().await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     tokio::time::sleep(cluster.ttl() * 3 / 2).await;
     // If the server is too busy to answer, its state is unknown for a moment.
     let well = until(TIMEOUT, "health checks as before", async || {
         for replica in &replicas {
-            anyhow::ensure!(replica.code("/async").await == 200, "/async on {}", replica.name);
+            anyhow::ensure!(replica.code("/quorum").await == 200, "/quorum on {}", replica.name);
             anyhow::ensure!(replica.code("/cluster").await == 200, "/cluster on {}", replica.name);
         }
         let said = leader.get("/patroni").await?.json();

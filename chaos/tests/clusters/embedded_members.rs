@@ -7,12 +7,12 @@ use matriarch_chaos::cluster::embedded::{leading_member, store_members};
 use matriarch_chaos::cluster::spec::store_address;
 use matriarch_chaos::cluster::user::RunAs;
 use matriarch_chaos::workload::verified::{CommitSafety, nothing_is_lost, under_writes};
-use matriarch_chaos::{Cluster, ClusterNode, HaProgram, SharedCluster, Spec, until};
+use matriarch_chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
 use serde_json::Value;
 
-const TIMEOUT: Duration = Duration::from_secs(60);
+use crate::THREE;
 
-static CLUSTER: SharedCluster = SharedCluster::new(|| Spec::embedded(3));
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The leader, its postmaster and its timeline. They must not change.
 async fn epoch(cluster: &Cluster) -> (String, Option<i32>, u32) {
@@ -72,13 +72,13 @@ async fn ctl(cluster: &Cluster, args: &[&str]) -> String {
 /// Another member is removed, refused with its old directory, and rejoins with an empty one.
 #[tokio::test]
 async fn a_member_is_added_and_another_removed_under_writes() {
-    let mut cluster = Cluster::healthy(Spec::embedded(3)).await.unwrap();
+    let mut cluster = Cluster::healthy(Spec::generated(3)).await.unwrap();
     let workload = under_writes(&cluster, CommitSafety::Wait).await.unwrap();
     let before = epoch(&cluster).await;
     let mut addresses: Vec<String> = (0..4).map(|index| store_address(index, cluster.net())).collect();
 
     let dir = cluster.dir().join("n4");
-    let tree = cluster.spec.node(3, cluster.net(), &dir, &cluster.tools.postgres);
+    let tree = Spec::generated(4).node(3, cluster.net(), &dir, &cluster.tools.postgres).await.unwrap();
     let exe = cluster.exe(HaProgram::Matriarch).await.unwrap();
     let fourth =
         ClusterNode::prepare(&tree, HaProgram::Matriarch, exe, dir, &RunAs::choose().unwrap()).unwrap();
@@ -119,7 +119,7 @@ async fn a_member_is_added_and_another_removed_under_writes() {
 /// leader of Postgres stays.
 #[tokio::test]
 async fn the_leader_of_the_store_is_removed_while_it_runs() {
-    let cluster = CLUSTER.lend().await.unwrap();
+    let cluster = THREE.lend().await.unwrap();
     let mut leading = leading_member(&cluster).await.unwrap();
     while leading == 0 {
         // matriarchctl uses the configuration of the first node, so this one must not be removed.
@@ -164,7 +164,7 @@ async fn the_leader_of_the_store_is_removed_while_it_runs() {
 /// it is refused (F91).
 #[tokio::test]
 async fn a_member_that_lost_its_disk_is_a_new_one() {
-    let cluster = CLUSTER.lend().await.unwrap();
+    let cluster = THREE.lend().await.unwrap();
     let workload = under_writes(&cluster, CommitSafety::Wait).await.unwrap();
     let before = epoch(&cluster).await;
     let addresses: Vec<String> = (0..3).map(|index| store_address(index, cluster.net())).collect();
@@ -203,7 +203,7 @@ async fn a_member_that_lost_its_disk_is_a_new_one() {
 /// A removal that would leave the store without a quorum is refused with the reason (F94).
 #[tokio::test]
 async fn a_removal_below_quorum_is_refused() {
-    let cluster = CLUSTER.lend().await.unwrap();
+    let cluster = THREE.lend().await.unwrap();
     let before = epoch(&cluster).await;
     let (_, replicas) = cluster.roles().await.unwrap();
     let index = cluster.nodes.iter().position(|node| node.name == replicas[1].name).unwrap();

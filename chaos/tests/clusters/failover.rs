@@ -105,7 +105,7 @@ async fn a_complete_replica_does_not_wait_for_a_slow_recovery() {
 /// leader then follows without pg_rewind (P217).
 #[tokio::test]
 async fn sigterm_on_the_leader_hands_over_at_once() {
-    let cluster = THREE.lend().await.unwrap();
+    let cluster = crate::LIKE_PATRONI.lend().await.unwrap();
     let workload = under_writes(&cluster, CommitSafety::Return).await.unwrap();
     let (leader, _) = cluster.roles().await.unwrap();
     let asked = Moment::now();
@@ -168,7 +168,7 @@ async fn a_member_that_must_not_lead_does_not() {
 /// With `primary_start_timeout: 0` a crash of the primary leads to a failover at once (P226).
 #[tokio::test]
 async fn with_a_start_timeout_of_zero_a_crash_is_a_failover() {
-    let spec = Spec::tested(3).dcs(&json!({"primary_start_timeout": 0}));
+    let spec = Spec::generated(3).dcs(&json!({"primary_start_timeout": 0}));
     let cluster = Cluster::healthy(spec).await.unwrap();
     let leader = cluster.roles().await.unwrap().0;
     // Delay the restart. If the replicas are too busy to answer, the primary may try to start.

@@ -43,7 +43,7 @@ async fn postgres_brings_logical_slots_to_standbys() {
         "slots": {"named": {"type": "logical", "database": "postgres", "plugin": "pgoutput"}},
         "postgresql": {"parameters": {"wal_level": "logical", "synchronized_standby_slots": "n1,n2,n3"}},
     });
-    let spec = Spec { postgres: Some(postgres), ..Spec::matriarch(3).dcs(&dcs) };
+    let spec = Spec { postgres: Some(postgres), ..Spec::generated(3).dcs(&dcs) };
     let cluster = Cluster::healthy(spec).await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     let says = async |node: &ClusterNode, sql: &str, wanted: &str| {

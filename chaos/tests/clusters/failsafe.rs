@@ -17,13 +17,13 @@ const TTL: Duration = Duration::from_secs(10);
 /// Three nodes with failsafe mode.
 fn spec() -> Spec {
     let times = json!({"ttl": TTL.as_secs(), "loop_wait": 10, "retry_timeout": 10, "failsafe_mode": true});
-    Spec::matriarch(3).dcs(&times)
+    Spec::like_patroni(3).dcs(&times)
 }
 
 /// The same with three etcd members, which can be killed.
 fn on_three_etcd() -> Spec {
     let times = json!({"ttl": TTL.as_secs(), "loop_wait": 10, "retry_timeout": 10, "failsafe_mode": true});
-    Spec { etcd: 3, ..Spec::new(HaProgram::Matriarch, 3) }.dcs(&times)
+    Spec { etcd: 3, ..Spec::like_patroni(3) }.dcs(&times)
 }
 
 /// Starts a cluster and its clients. Waits until the failsafe key lists every member on every node.
@@ -127,7 +127,7 @@ async fn writes_go_on_without_the_store_while_all_members_agree() {
 /// Writes continue (F72).
 #[tokio::test]
 async fn a_lost_quorum_and_a_lost_replica_cost_no_writes_by_default() {
-    let spec = Spec { etcd: 3, ..Spec::new(HaProgram::Matriarch, 3) };
+    let spec = Spec { etcd: 3, ..Spec::like_patroni(3) };
     let (cluster, workload) = start(spec.dcs(&json!({"failsafe_mode": null}))).await;
     let (leader, others) = cluster.roles().await.unwrap();
     let (pid, before) = (leader.postmaster(), leader.timeline().await.unwrap());
@@ -215,7 +215,7 @@ async fn writes_go_on_while_the_store_is_frozen() {
 #[tokio::test]
 async fn the_record_is_kept_by_leaders_that_take_writes() {
     let times = json!({"failsafe_mode": true});
-    let cluster = Cluster::healthy(Spec::matriarch(2).dcs(&times)).await.unwrap();
+    let cluster = Cluster::healthy(Spec::like_patroni(2).dcs(&times)).await.unwrap();
     let (leader, others) = cluster.roles().await.unwrap();
     let newcomer = others[0];
     let lists = async || {
@@ -293,7 +293,7 @@ async fn a_frozen_leader_is_fenced_before_the_promises_end() {
 /// even if its daemon was restarted (F54).
 #[tokio::test]
 async fn a_member_takes_over_when_its_promise_has_ended() {
-    let (cluster, workload) = start(Spec::new(HaProgram::Matriarch, 3).dcs(&spec().dcs)).await;
+    let (cluster, workload) = start(Spec::like_patroni(3).dcs(&spec().dcs)).await;
     let (leader, others) = cluster.roles().await.unwrap();
     cluster.store.freeze().unwrap();
     leads_until(leader, &workload, Moment::now() + TTL * 3 / 2).await;
@@ -322,7 +322,7 @@ async fn a_leader_goes_on_while_patroni_acknowledges() {
     let ttl = Duration::from_secs(20);
     let times = json!({"ttl": ttl.as_secs(), "loop_wait": 1, "retry_timeout": 9, "failsafe_mode": true});
     let nodes = vec![HaProgram::Matriarch, HaProgram::Patroni];
-    let spec = Spec { nodes, ..Spec::new(HaProgram::Matriarch, 2) }.dcs(&times);
+    let spec = Spec { nodes, ..Spec::like_patroni(2) }.dcs(&times);
     let cluster = Cluster::in_slot(spec).await.unwrap();
     cluster.nodes[0].start().unwrap();
     cluster.wait_leader(&[], LONG).await.unwrap();
@@ -366,7 +366,7 @@ async fn a_synchronous_leader_writes_on_after_a_lost_quorum() {
 
 /// Stops two of three etcd members, and checks that the same node leads again on the same timeline.
 async fn lose_quorum(settings: &Value) {
-    let spec = Spec { etcd: 3, ..Spec::new(HaProgram::Matriarch, 3) }.dcs(settings);
+    let spec = Spec { etcd: 3, ..Spec::like_patroni(3) }.dcs(settings);
     let cluster = Cluster::healthy(spec).await.unwrap();
     let workload = Workload::start(&cluster.servers(), Duration::from_millis(5)).await.unwrap();
     workload.wait_acks_after(Moment::now(), LONG).await.unwrap();
@@ -395,8 +395,7 @@ async fn lose_quorum(settings: &Value) {
 /// to do (F85).
 #[tokio::test]
 async fn a_full_store_is_logged_and_causes_no_demotion() {
-    let cluster =
-        Cluster::healthy(Spec::new(HaProgram::Matriarch, 3).dcs(&json!({"ttl": 10}))).await.unwrap();
+    let cluster = Cluster::healthy(Spec::like_patroni(3).dcs(&json!({"ttl": 10}))).await.unwrap();
     let workload = Workload::start(&cluster.servers(), Duration::from_millis(5)).await.unwrap();
     let leader = cluster.roles().await.unwrap().0;
     let (pid, before) = (leader.postmaster(), leader.timeline().await.unwrap());

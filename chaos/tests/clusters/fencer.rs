@@ -13,7 +13,7 @@ use nix::unistd::Pid;
 use rustix::process::Signal;
 use serde_json::json;
 
-use crate::THREE;
+use crate::LIKE_PATRONI;
 use crate::succession::{ended_before_another_began, last_on, successor, wait_succeeded};
 use crate::ttl_change::change_ttl;
 
@@ -22,7 +22,7 @@ const LONG: Duration = Duration::from_secs(90);
 /// Starts a cluster with one client for all servers and one for each server. The latter detect a
 /// second primary.
 async fn start() -> (BorrowedCluster, Workload) {
-    let cluster = THREE.lend().await.unwrap();
+    let cluster = LIKE_PATRONI.lend().await.unwrap();
     let workload = Workload::everywhere(&cluster.servers()).await.unwrap();
     (cluster, workload)
 }
@@ -30,8 +30,7 @@ async fn start() -> (BorrowedCluster, Workload) {
 /// The `ttl` is lowered while a node leads. The old, longer lease must not remain in force.
 #[tokio::test]
 async fn a_daemon_frozen_after_the_ttl_was_lowered_is_fenced_in_time() {
-    let mut spec = Spec::tested(3);
-    spec.dcs["ttl"] = json!(30);
+    let spec = Spec::generated(3).lease_only("the lease must run out").dcs(&json!({"ttl": 30}));
     let cluster = Cluster::healthy(spec).await.unwrap();
     let workload = Workload::everywhere(&cluster.servers()).await.unwrap();
     let old = cluster.roles().await.unwrap().0;
@@ -87,7 +86,7 @@ async fn the_deadline_of_the_daemon_before_does_not_end_a_crash_recovery() {
     let archive = "while [ -e ../../hang ]; do sleep 0.1; done";
     let parameters =
         json!({"postgresql": {"parameters": {"archive_mode": "on", "archive_command": archive}}});
-    let cluster = Cluster::healthy(Spec::matriarch(2).dcs(&parameters)).await.unwrap();
+    let cluster = Cluster::healthy(Spec::like_patroni(2).dcs(&parameters)).await.unwrap();
     let old = cluster.roles().await.unwrap().0;
     // The repair waits for the archive.
     std::fs::write(cluster.dir().join("hang"), "").unwrap();

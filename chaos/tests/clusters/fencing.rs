@@ -6,13 +6,15 @@ use std::time::Duration;
 
 use matriarch_chaos::workload::InsertRecord;
 use matriarch_chaos::workload::verified::one_writer;
-use matriarch_chaos::{BorrowedCluster, Cluster, ClusterNode, HaProgram, Spec, StoreSpec, Workload, until};
+use matriarch_chaos::{
+    BorrowedCluster, Cluster, ClusterNode, HaProgram, SharedCluster, Spec, Workload, until,
+};
 use matriarch_dcs::Moment;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::THREE;
 use crate::ttl_change::change_ttl;
+use crate::{LIKE_PATRONI, THREE};
 
 const LONG: Duration = Duration::from_secs(90);
 /// Until then a node must notice that its server is frozen. It needs one second, and more on a busy
@@ -21,8 +23,8 @@ const SOON: Duration = Duration::from_secs(3);
 
 /// Starts a cluster with one client for all servers and one for each server. The latter detect a
 /// second primary.
-async fn start() -> (BorrowedCluster, Workload) {
-    let cluster = THREE.lend().await.unwrap();
+async fn start(shared: &'static SharedCluster) -> (BorrowedCluster, Workload) {
+    let cluster = shared.lend().await.unwrap();
     let workload = Workload::everywhere(&cluster.servers()).await.unwrap();
     (cluster, workload)
 }
@@ -49,7 +51,7 @@ async fn wait_no_writes(cluster: &Cluster, node: &ClusterNode, limit: Duration) 
 /// read-only standby. When the store is back, no row is lost (P219, P008, F71, F72).
 #[tokio::test]
 async fn a_frozen_store_ends_writes_within_the_lease() {
-    let (cluster, workload) = start().await;
+    let (cluster, workload) = start(&LIKE_PATRONI).await;
     let leader = cluster.roles().await.unwrap().0;
     let frozen = Moment::now();
     cluster.store.freeze().unwrap();
@@ -83,7 +85,7 @@ async fn a_frozen_store_ends_writes_within_the_lease() {
 /// key is deleted (P218, F79). The old leader does not delete it (P007).
 #[tokio::test]
 async fn an_overwritten_leader_key_stops_the_primary() {
-    let (cluster, workload) = start().await;
+    let (cluster, workload) = start(&LIKE_PATRONI).await;
     let leader = cluster.roles().await.unwrap().0;
     let before = leader.timeline().await.unwrap();
     let changed = Moment::now();
@@ -119,7 +121,7 @@ async fn give_the_primary_time(cluster: &Cluster) {
 /// (P210, F78).
 #[tokio::test]
 async fn a_deleted_leader_key_makes_no_second_primary() {
-    let (cluster, workload) = start().await;
+    let (cluster, workload) = start(&THREE).await;
     give_the_primary_time(&cluster).await;
     let leader = cluster.roles().await.unwrap().0;
     let (pid, before) = (leader.postmaster(), leader.timeline().await.unwrap());
@@ -138,7 +140,7 @@ async fn a_deleted_leader_key_makes_no_second_primary() {
 /// one primary (F77).
 #[tokio::test]
 async fn a_revoked_lease_makes_no_second_primary() {
-    let (cluster, workload) = start().await;
+    let (cluster, workload) = start(&THREE).await;
     give_the_primary_time(&cluster).await;
     let key = cluster.store.get(&cluster.key("leader")).await.unwrap().unwrap();
     assert_ne!(key.lease, 0);
@@ -171,7 +173,7 @@ async fn last_yes(cluster: &Cluster, node: &ClusterNode) -> Moment {
 /// return 503, and another node must take over soon (F38).
 #[tokio::test]
 async fn a_frozen_postmaster_is_no_primary() {
-    let (cluster, workload) = start().await;
+    let (cluster, workload) = start(&LIKE_PATRONI).await;
     let ttl = 30;
     change_ttl(&cluster, ttl).await.unwrap();
     let leader = cluster.roles().await.unwrap().0;
@@ -203,7 +205,7 @@ async fn a_frozen_postmaster_is_no_primary() {
 /// The same with all processes of the server stopped, as in a frozen container (F38).
 #[tokio::test]
 async fn a_frozen_server_is_no_primary() {
-    let (cluster, workload) = start().await;
+    let (cluster, workload) = start(&THREE).await;
     let leader = cluster.roles().await.unwrap().0;
     for pid in matriarch_chaos::cluster::process::within(&leader.data()) {
         matriarch_chaos::cluster::process::signal(pid, Signal::STOP);
@@ -222,7 +224,7 @@ async fn a_frozen_server_is_no_primary() {
 /// same epoch (P162, F26).
 #[tokio::test]
 async fn a_daemon_killed_and_restarted_leads_on() {
-    let (cluster, workload) = start().await;
+    let (cluster, workload) = start(&LIKE_PATRONI).await;
     change_ttl(&cluster, 20).await.unwrap();
     let leader = cluster.roles().await.unwrap().0;
     let key = cluster.store.get(&cluster.key("leader")).await.unwrap().unwrap();
@@ -245,7 +247,7 @@ async fn a_daemon_killed_and_restarted_leads_on() {
 /// F54).
 #[tokio::test]
 async fn a_primary_found_without_the_store_is_stopped() {
-    let (cluster, workload) = start().await;
+    let (cluster, workload) = start(&LIKE_PATRONI).await;
     let leader = cluster.roles().await.unwrap().0;
     leader.kill_coordinator();
     cluster.store.freeze().unwrap();
@@ -263,7 +265,7 @@ async fn a_primary_found_without_the_store_is_stopped() {
 /// (P162).
 #[tokio::test]
 async fn a_handed_over_postgres_runs_on() {
-    let (cluster, workload) = start().await;
+    let (cluster, workload) = start(&THREE).await;
     change_ttl(&cluster, 20).await.unwrap();
     let leader = cluster.roles().await.unwrap().0;
     let pid = leader.postmaster().unwrap();
@@ -283,7 +285,7 @@ async fn a_handed_over_postgres_runs_on() {
 /// HAProxy ends all sessions after one failed check, and the next daemon has time until the lease ends.
 #[tokio::test]
 async fn health_checks_succeed_between_two_daemons_while_the_primary_runs() {
-    let spec = Spec::new(HaProgram::Matriarch, 1).dcs(&json!({"ttl": 60}));
+    let spec = Spec::like_patroni(1).dcs(&json!({"ttl": 60}));
     let cluster = Cluster::healthy(spec.local(&json!({"tags": {"site": "a"}}))).await.unwrap();
     let leader = &cluster.nodes[0];
     let hand_over = async || {
@@ -327,7 +329,7 @@ async fn health_checks_succeed_between_two_daemons_while_the_primary_runs() {
 /// The process that answers between two daemons has the old port open. All addresses of a host include each single one.
 #[tokio::test]
 async fn the_next_daemon_may_listen_at_another_address_with_the_same_port() {
-    let spec = Spec::new(HaProgram::Matriarch, 1).dcs(&json!({"ttl": 60}));
+    let spec = Spec::generated(1).dcs(&json!({"ttl": 60}));
     let cluster = Cluster::healthy(spec).await.unwrap();
     let leader = &cluster.nodes[0];
     // All tests share this host, so no other address may use the port. Outgoing connections use higher ones.
@@ -335,8 +337,7 @@ async fn the_next_daemon_may_listen_at_another_address_with_the_same_port() {
     let address = std::net::SocketAddr::new(leader.rest.ip(), port);
     let mut rest = leader.rest;
     for listen in [address.to_string(), format!("0.0.0.0:{port}")] {
-        let answer =
-            matriarch_chaos::cluster::http::request(rest, "POST", "/matriarch/handover", Some("{}"), LONG);
+        let answer = leader.client().request(rest, "POST", "/matriarch/handover", Some("{}"), LONG);
         assert_eq!(answer.await.unwrap().status, 202);
         leader.wait_end(LONG).await.unwrap();
         leader.edit(&json!({"restapi": {"listen": listen, "connect_address": address.to_string()}})).unwrap();
@@ -355,7 +356,7 @@ async fn the_next_daemon_may_listen_at_another_address_with_the_same_port() {
 /// lead the same cluster. No new cluster may be created (F144, B54).
 #[tokio::test]
 async fn an_emptied_data_directory_fails_over_and_makes_no_new_cluster() {
-    let (cluster, workload) = start().await;
+    let (cluster, workload) = start(&THREE).await;
     let leader = cluster.roles().await.unwrap().0;
     let initialize = cluster.store.get(&cluster.key("initialize")).await.unwrap().unwrap();
     let postmaster = leader.postmaster().unwrap();
@@ -420,7 +421,7 @@ async fn other(cluster: &Cluster, of: &ClusterNode, name: &str, patch: &Value) -
 /// (P161, F148).
 #[tokio::test]
 async fn a_second_daemon_is_refused() {
-    let cluster = Cluster::healthy(Spec::matriarch(1)).await.unwrap();
+    let cluster = Cluster::healthy(Spec::generated(1)).await.unwrap();
     let node = cluster.roles().await.unwrap().0;
     let pid = node.postmaster();
     let host = |last: u8| {
@@ -444,10 +445,8 @@ async fn a_second_daemon_is_refused() {
     // The embedded store would refuse a second member first, so these daemons are only clients of
     // it.
     let client = |mut tree: Value| {
-        if StoreSpec::tested() == StoreSpec::Embedded {
-            let partners = [matriarch_chaos::cluster::spec::store_address(0, cluster.net())];
-            tree["raft"] = json!({"self_addr": null, "bind_addr": null, "partner_addrs": partners});
-        }
+        let partners = [matriarch_chaos::cluster::spec::store_address(0, cluster.net())];
+        tree["raft"] = json!({"self_addr": null, "bind_addr": null, "partner_addrs": partners});
         tree
     };
     let mut same_name = client(elsewhere(91));
@@ -471,7 +470,7 @@ async fn a_second_daemon_is_refused() {
 /// another node takes over (F108).
 #[tokio::test]
 async fn a_hung_disk_causes_a_failover() {
-    let cluster = Cluster::healthy(Spec::matriarch(3)).await.unwrap();
+    let cluster = Cluster::healthy(Spec::generated(3)).await.unwrap();
     let workload = Workload::everywhere(&cluster.servers()).await.unwrap();
     let leader = cluster.roles().await.unwrap().0;
     let pipe = leader.dir.join("data.rewind");

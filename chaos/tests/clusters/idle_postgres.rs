@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use matriarch_chaos::cluster::process;
 use matriarch_chaos::cluster::sql::SqlSession;
-use matriarch_chaos::{Cluster, HaProgram, Spec, until};
+use matriarch_chaos::{Cluster, Spec, until};
 use rustix::process::Signal;
 use serde_json::json;
 
@@ -19,7 +19,7 @@ async fn a_waiting_commit_returns_when_another_standby_becomes_synchronous() {
         "hot_standby_feedback": "off", "autovacuum": "off",
     });
     let settings = json!({"synchronous_mode": true, "postgresql": {"parameters": parameters}});
-    let cluster = Cluster::healthy(Spec::new(HaProgram::Matriarch, 3).dcs(&settings)).await.unwrap();
+    let cluster = Cluster::healthy(Spec::generated(3).dcs(&settings)).await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     let synchronous = until(TIMEOUT, "a synchronous standby", async || {
         let record = cluster.store.get(&cluster.key("sync")).await?.map(|key| key.value).unwrap_or_default();
@@ -46,7 +46,7 @@ async fn a_waiting_commit_returns_when_another_standby_becomes_synchronous() {
 /// has no upstream and no clients.
 #[tokio::test]
 async fn the_postmaster_of_a_standby_without_a_wal_receiver_is_woken() {
-    let cluster = Cluster::healthy(Spec::new(HaProgram::Matriarch, 2)).await.unwrap();
+    let cluster = Cluster::healthy(Spec::generated(2)).await.unwrap();
     let standby = cluster.roles().await.unwrap().1[0];
     standby.edit(&json!({"tags": {"nostream": true}})).unwrap();
     standby.signal(Signal::HUP);

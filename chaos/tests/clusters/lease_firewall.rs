@@ -19,7 +19,7 @@ const LONG: Duration = Duration::from_secs(90);
 /// Each node has a network of its own, and its fencer may write rules.
 async fn start() -> Cluster {
     require("namespaces", netns::works().await);
-    let spec = Spec { hosts: HostKind::Namespaces, ..Spec::new(HaProgram::Matriarch, 3) };
+    let spec = Spec { hosts: HostKind::Namespaces, ..Spec::like_patroni(3) };
     let spec = spec.dcs(&HaProgram::Matriarch.fastest());
     let spec = spec.local(&json!({"matriarch": {"lease_firewall": "required"}}));
     Cluster::healthy(spec).await.unwrap()
@@ -62,7 +62,7 @@ async fn the_kernel_ends_the_lease_of_a_frozen_node() {
 #[cfg_attr(skip = "namespaces", ignore = "MATRIARCH_SKIP")]
 async fn the_next_daemon_opens_the_port_that_the_kernel_has_closed() {
     require("namespaces", netns::works().await);
-    let spec = Spec::embedded(1).with_hosts(HostKind::Namespaces);
+    let spec = Spec::generated(1).with_hosts(HostKind::Namespaces);
     let cluster =
         Cluster::healthy(spec.local(&json!({"postgresql": {"use_unix_socket": false}}))).await.unwrap();
     let node = &cluster.nodes[0];
@@ -87,7 +87,7 @@ async fn the_next_daemon_opens_the_port_that_the_kernel_has_closed() {
 /// Without the permission, a node that requires the firewall does not lead.
 #[tokio::test]
 async fn a_node_without_its_required_firewall_does_not_lead() {
-    let cluster = Cluster::in_slot(Spec::new(HaProgram::Matriarch, 2)).await.unwrap();
+    let cluster = Cluster::in_slot(Spec::like_patroni(2)).await.unwrap();
     let [barred, other] = &cluster.nodes[..] else { panic!("two nodes") };
     barred.edit(&json!({"matriarch": {"lease_firewall": "required"}})).unwrap();
     cluster.nodes.iter().try_for_each(ClusterNode::start).unwrap();

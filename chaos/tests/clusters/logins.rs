@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use matriarch_chaos::cluster::spec::SUPERUSER_PASSWORD;
 use matriarch_chaos::workload::verified::{CommitSafety, nothing_is_lost, under_writes};
-use matriarch_chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
+use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
 use serde_json::json;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Every connection needs a password, also from the server's own host.
 fn strict() -> Spec {
-    Spec::tested(2).local(&json!({"postgresql": {"pg_hba": ["host all all 127.0.0.0/8 scram-sha-256", "host replication all 127.0.0.0/8 scram-sha-256"]}}))
+    Spec::like_patroni(2).local(&json!({"postgresql": {"pg_hba": ["host all all 127.0.0.0/8 scram-sha-256", "host replication all 127.0.0.0/8 scram-sha-256"]}}))
 }
 
 /// Sets the superuser password that the daemon of each node uses.
@@ -98,7 +98,7 @@ async fn a_daemon_that_cannot_log_in_leaves_the_primary_alone() {
 /// restarted.
 #[tokio::test]
 async fn a_replica_without_its_shared_memory_is_started_again() {
-    let cluster = Cluster::healthy(Spec::tested(2)).await.unwrap();
+    let cluster = Cluster::healthy(Spec::like_patroni(2)).await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     let replica = replicas[0];
     let postmaster = replica.postmaster().unwrap();
@@ -125,7 +125,7 @@ async fn a_member_that_others_let_in_for_replication_only_comes_back() {
         "host all all all scram-sha-256",
         "host replication all all scram-sha-256",
     ];
-    let spec = Spec::new(HaProgram::Matriarch, 2).local(&json!({"postgresql": {"pg_hba": rules}}));
+    let spec = Spec::like_patroni(2).local(&json!({"postgresql": {"pg_hba": rules}}));
     let cluster = Cluster::healthy(spec).await.unwrap();
     for _ in 0..2 {
         let (leader, replicas) = cluster.roles().await.unwrap();

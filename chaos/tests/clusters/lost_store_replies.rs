@@ -8,7 +8,7 @@ use std::time::Duration;
 use matriarch_chaos::cluster::net::ETCD;
 use matriarch_chaos::workload::InsertOutcome;
 use matriarch_chaos::workload::verified::one_writer;
-use matriarch_chaos::{Cluster, ClusterNode, HaProgram, Spec, Workload, until};
+use matriarch_chaos::{Cluster, ClusterNode, Spec, Workload, until};
 use matriarch_dcs::Moment;
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -145,7 +145,7 @@ async fn pass(node: TcpStream, store: SocketAddr, wires: Arc<ProxyState>) {
 /// Starts three nodes, of which the first leads. The node with index `behind` reaches the store
 /// through the proxy.
 async fn start(behind: usize) -> (Cluster, StoreProxy, Workload) {
-    let cluster = Cluster::in_slot(Spec::new(HaProgram::Matriarch, 3)).await.unwrap();
+    let cluster = Cluster::in_slot(Spec::like_patroni(3)).await.unwrap();
     let line = StoreProxy::to((cluster.net().front(1), ETCD).into()).await;
     let hosts = [line.address.to_string()];
     cluster.nodes[behind].edit(&json!({"etcd3": {"hosts": hosts, "use_proxies": true}})).unwrap();

@@ -114,4 +114,6 @@ mod with_patroni;
 
 /// Three nodes that many tests share. A test must restore the nodes' files when it has changed
 /// them.
-static THREE: SharedCluster = SharedCluster::new(|| Spec::tested(3));
+static THREE: SharedCluster = SharedCluster::new(|| Spec::generated(3));
+/// The same for tests in which the lease must run out, commits must not wait, or etcd fails.
+static LIKE_PATRONI: SharedCluster = SharedCluster::new(|| Spec::like_patroni(3));

@@ -12,8 +12,6 @@ use crate::requirements::require;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const ADVICE: &str = "install it, or name its programs in MATRIARCH_POSTGRES_DIRS";
-/// The first version that stores passwords for SCRAM by default. The access rules here need SCRAM.
-const SCRAM_BY_DEFAULT: u32 = 14;
 /// The first version that applies a new `restore_command` with a reload.
 const RESTORE_BY_RELOAD: u32 = 14;
 /// The first version that synchronises slots to standbys.
@@ -64,7 +62,7 @@ async fn postgres_19() {
 #[tokio::test]
 #[cfg_attr(skip = "second-postgres", ignore = "MATRIARCH_SKIP")]
 async fn a_reload_reads_the_version_of_new_programs() {
-    let cluster = Cluster::healthy(Spec::matriarch(1)).await.unwrap();
+    let cluster = Cluster::healthy(Spec::generated(1)).await.unwrap();
     let node = &cluster.nodes[0];
     let same = cluster.dir().join("same-version");
     std::os::unix::fs::symlink(&cluster.tools.postgres, &same).unwrap();
@@ -90,12 +88,7 @@ async fn tour(major: u32) {
         "slots": {"changes": {"type": "logical", "database": "postgres", "plugin": "pgoutput"}},
         "postgresql": {"parameters": {"wal_level": "logical"}},
     });
-    let mut spec = Spec { postgres: Some(postgres), ..Spec::matriarch(3).dcs(&dcs) };
-    if major < SCRAM_BY_DEFAULT {
-        let initdb = json!([{"encoding": "UTF8"}, {"locale": "C"}, {"auth-host": "scram-sha-256"}]);
-        let scram = json!({"password_encryption": "scram-sha-256"});
-        spec = spec.local(&json!({"bootstrap": {"initdb": initdb}, "postgresql": {"parameters": scram}}));
-    }
+    let spec = Spec { postgres: Some(postgres), ..Spec::generated(3).with_real_initdb().dcs(&dcs) };
     let cluster = Cluster::healthy(spec).await.unwrap();
     slot_everywhere(&cluster, major).await;
     recovery_parameters_follow(&cluster, major).await;

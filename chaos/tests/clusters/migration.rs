@@ -79,7 +79,7 @@ async fn migrate(cluster: &mut Cluster, program: HaProgram, workload: &Workload)
 /// switchovers, and no acknowledged row is lost (P046, P047).
 #[tokio::test]
 async fn a_cluster_of_patroni_becomes_matriarchs_and_patronis_again() {
-    let spec = Spec::new(HaProgram::Patroni, 3).dcs(&json!({"synchronous_mode": true}));
+    let spec = Spec::like_patroni(3).run_by(HaProgram::Patroni).dcs(&json!({"synchronous_mode": true}));
     let mut cluster = Cluster::healthy(spec).await.unwrap();
     let read = |cluster: &Cluster| -> Vec<String> {
         cluster.nodes.iter().map(|node| std::fs::read_to_string(node.file()).unwrap()).collect()

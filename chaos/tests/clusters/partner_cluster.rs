@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use matriarch_chaos::workload::clients::{self, RunningClients};
 use matriarch_chaos::workload::history::{AttemptOutcome, HistoryWriter};
-use matriarch_chaos::{Cluster, HaProgram, Spec, until};
+use matriarch_chaos::{Cluster, Spec, until};
 use matriarch_dcs::Moment;
 use serde_json::json;
 
@@ -23,7 +23,7 @@ async fn follows(standby: &Cluster, primary: &Cluster, mark: &str) {
 
 #[tokio::test]
 async fn two_clusters_change_places_and_a_lost_one_follows() {
-    let spec = || Spec::new(HaProgram::Matriarch, 2).dcs(&json!({"synchronous_mode": "quorum"}));
+    let spec = || Spec::like_patroni(2).dcs(&json!({"synchronous_mode": "quorum"}));
     let east = Cluster::healthy(spec()).await.unwrap();
     let (primary, _) = east.roles().await.unwrap();
     primary.sql("create table marks (mark text)").await.unwrap();

@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::Context;
 use matriarch_chaos::cluster::process::ProgramOutput;
 use matriarch_chaos::cluster::setup;
-use matriarch_chaos::{Cluster, ClusterNode, HaProgram, SharedCluster, Spec, until};
+use matriarch_chaos::{Cluster, ClusterNode, SharedCluster, Spec, until};
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 
@@ -24,7 +24,7 @@ fn spec() -> Spec {
     let trust =
         ["local all all trust", "host all all 127.0.0.0/8 trust", "host replication all 127.0.0.0/8 trust"];
     let patch = json!({"tags": {"datacenter": "dc1"}, "postgresql": {"pg_hba": trust}});
-    Spec::new(HaProgram::tested(), 3).local(&patch)
+    Spec::like_patroni(3).local(&patch)
 }
 
 /// Runs one of the two tools, which must succeed.

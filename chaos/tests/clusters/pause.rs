@@ -59,7 +59,7 @@ async fn in_pause_a_daemon_that_stops_leaves_postgres_running() {
 /// Postgres running.
 #[tokio::test]
 async fn in_pause_a_daemon_that_starts_without_the_store_leaves_postgres_running() {
-    let cluster = THREE.lend().await.unwrap();
+    let cluster = crate::LIKE_PATRONI.lend().await.unwrap();
     pause(&cluster).await.unwrap();
     let (leader, _) = cluster.roles().await.unwrap();
     let postmaster = leader.postmaster().unwrap();

@@ -17,7 +17,7 @@ pub const TIMEOUT: Duration = Duration::from_secs(60);
 /// Time limit of one statement. It is longer than any pause here.
 pub const STATEMENT: Duration = Duration::from_secs(50);
 
-static CLUSTER: SharedCluster = SharedCluster::new(|| Spec::matriarch(3));
+static CLUSTER: SharedCluster = SharedCluster::new(|| Spec::generated(3));
 
 /// The applications of these tests, one of each kind at each address.
 struct PooledClients(Applications);
@@ -107,7 +107,7 @@ async fn switchovers_and_restarts_fail_no_statement() {
 /// (findings/pgbouncer-login-in-a-pause.sh). So the old primary must still serve the client that caused the login.
 #[tokio::test]
 async fn the_pause_waits_for_a_login_to_the_server() {
-    let cluster = Cluster::in_slot(Spec::matriarch(2)).await.unwrap();
+    let cluster = Cluster::in_slot(Spec::generated(2)).await.unwrap();
     cluster.nodes.iter().try_for_each(ClusterNode::start).unwrap();
     let leader = cluster.wait_healthy(TIMEOUT).await.unwrap();
     let hold = leader.dir.join("hold");
@@ -158,7 +158,8 @@ async fn hold_open(bouncer: &PgBouncer) -> SqlSession {
 /// its own address. The clients have waited, and nothing has failed.
 #[tokio::test]
 async fn another_member_ends_the_pause_of_a_dead_daemon() {
-    let cluster = CLUSTER.lend().await.unwrap();
+    let cluster =
+        Cluster::healthy(Spec::generated(3).lease_only("Postgres must outlive its daemon")).await.unwrap();
     let bouncer = PgBouncer::start(&cluster, 0, None, "").await.unwrap();
     configure(&cluster, &[section(&cluster, &[bouncer.address])], &[&bouncer]).await;
     let (leader, _) = cluster.roles().await.unwrap();
@@ -166,16 +167,10 @@ async fn another_member_ends_the_pause_of_a_dead_daemon() {
     let open = hold_open(&bouncer).await;
     let (body, mut asked) = (json!({"leader": leader.name}), JoinSet::new());
     let (rest, began) = (leader.rest, Moment::now());
+    let client = leader.client();
     asked.spawn(async move {
         // The daemon dies before it can answer.
-        let _ = matriarch_chaos::cluster::http::request(
-            rest,
-            "POST",
-            "/switchover",
-            Some(&body.to_string()),
-            TIMEOUT,
-        )
-        .await;
+        let _ = client.request(rest, "POST", "/switchover", Some(&body.to_string()), TIMEOUT).await;
     });
     let paused = until(TIMEOUT, "the pause", async || Ok(bouncer.is_paused().await?.then_some(())));
     cluster.explain(paused.await).unwrap();
@@ -268,7 +263,7 @@ async fn a_restarted_pgbouncer_gets_the_address_again() {
 /// settings and a new daemon beside the same primary must leave PgBouncer's connections alone.
 #[tokio::test]
 async fn pgbouncer_keeps_its_connections_while_the_primary_stays() {
-    let cluster = Cluster::healthy(Spec::matriarch(1)).await.unwrap();
+    let cluster = Cluster::healthy(Spec::generated(1)).await.unwrap();
     let (leader, bouncer) = (&cluster.nodes[0], PgBouncer::start(&cluster, 0, None, "").await.unwrap());
     let mut section = section(&cluster, &[bouncer.address]);
     configure(&cluster, &[section.clone()], &[&bouncer]).await;
@@ -342,7 +337,7 @@ async fn the_address_gets_in_by_a_file_or_a_command() {
 /// PgBouncer runs beside the leader, whose daemon dies. So no daemon writes its `address_file` any more.
 #[tokio::test]
 async fn the_new_address_gets_in_without_the_daemon_that_writes_the_file() {
-    let cluster = Cluster::healthy(Spec::matriarch(3)).await.unwrap();
+    let cluster = Cluster::healthy(Spec::generated(3)).await.unwrap();
     let old = cluster.roles().await.unwrap().0;
     // As on separate hosts, this path is another file for each node. For PgBouncer it is that of the leader.
     let file = std::path::Path::new("/proc/self/cwd/primary.ini");
@@ -394,7 +389,7 @@ async fn the_new_address_gets_in_without_the_daemon_that_writes_the_file() {
 /// There is no other member that could end the pause.
 #[tokio::test]
 async fn a_primary_ends_the_pause_although_its_command_fails() {
-    let cluster = Cluster::healthy(Spec::matriarch(1)).await.unwrap();
+    let cluster = Cluster::healthy(Spec::generated(1)).await.unwrap();
     let (leader, bouncer) = (&cluster.nodes[0], PgBouncer::start(&cluster, 0, None, "").await.unwrap());
     let mut section = section(&cluster, &[bouncer.address]);
     (section["config_file"], section["command"], section["pause_timeout"]) =

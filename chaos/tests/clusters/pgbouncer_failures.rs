@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 
 use crate::pgbouncer::{STATEMENT, TIMEOUT, configure, wait_for_server};
 
-static CLUSTER: SharedCluster = SharedCluster::new(|| Spec::matriarch(3));
+static CLUSTER: SharedCluster = SharedCluster::new(|| Spec::generated(3));
 
 /// The longest time that clients may wait in these tests.
 const PAUSE: Duration = Duration::from_secs(20);
@@ -23,9 +23,10 @@ const SWITCHOVER: u64 = 600;
 const LONG_LOGIN_RETRY: &str = "server_login_retry = 600";
 
 /// The other members pause PgBouncer, and the next leader ends the pause.
+/// The lease must run out, so that the pause is long enough to be seen.
 #[tokio::test]
 async fn clients_wait_while_the_host_of_the_leader_is_dead() {
-    let cluster = CLUSTER.lend().await.unwrap();
+    let cluster = Cluster::healthy(Spec::like_patroni(3)).await.unwrap();
     let bouncer = PgBouncer::start(&cluster, 0, None, "").await.unwrap();
     configure(&cluster, &[section(&cluster, &[bouncer.address])], &[&bouncer]).await;
     let leader = cluster.roles().await.unwrap().0;
@@ -76,7 +77,7 @@ async fn the_pause_after_a_crash_does_not_need_the_main_thread() {
 
 /// Starts a single node with a PgBouncer.
 async fn single_node() -> (Cluster, PgBouncer) {
-    let cluster = Cluster::healthy(Spec::matriarch(1)).await.unwrap();
+    let cluster = Cluster::healthy(Spec::generated(1)).await.unwrap();
     let bouncer = PgBouncer::start(&cluster, 0, None, LONG_LOGIN_RETRY).await.unwrap();
     configure(&cluster, &[section(&cluster, &[bouncer.address])], &[&bouncer]).await;
     (cluster, bouncer)
@@ -255,16 +256,10 @@ async fn kill_during_switchovers(victim: Victim) {
         let clients = Applications::start(leader, &[bouncer.address], 1).await.unwrap();
         let mut asked = JoinSet::new();
         let (body, rest) = (json!({"leader": leader.name, "candidate": candidate.name}), leader.rest);
+        let client = leader.client();
         asked.spawn(async move {
             // The answer may not come.
-            let _ = matriarch_chaos::cluster::http::request(
-                rest,
-                "POST",
-                "/switchover",
-                Some(&body.to_string()),
-                TIMEOUT,
-            )
-            .await;
+            let _ = client.request(rest, "POST", "/switchover", Some(&body.to_string()), TIMEOUT).await;
         });
         let moment = Duration::from_millis(fastrand::u64(0..SWITCHOVER));
         tokio::time::sleep(moment).await;

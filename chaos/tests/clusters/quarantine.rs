@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use matriarch_chaos::cluster::process::ProgramOutput;
 use matriarch_chaos::cluster::user::RunAs;
-use matriarch_chaos::{Cluster, ClusterNode, HaProgram, SharedCluster, Spec, until};
+use matriarch_chaos::{Cluster, ClusterNode, SharedCluster, Spec, until};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -15,7 +15,7 @@ use crate::pause::wait_pause;
 const TIMEOUT: Duration = Duration::from_secs(60);
 pub const SCOPE: &str = "demo";
 
-static CLUSTER: SharedCluster = SharedCluster::new(|| Spec::tested(3));
+static CLUSTER: SharedCluster = SharedCluster::new(|| Spec::generated(3));
 
 pub type OperatorLogin = (&'static str, &'static str);
 pub const ALICE: OperatorLogin = ("alice", "alice's password");
@@ -317,7 +317,7 @@ pub async fn put_back(cluster: &Cluster, node: &ClusterNode, entry: &str) -> any
 /// people.
 #[tokio::test]
 async fn only_authorised_users_restore_or_purge_an_entry() {
-    let spec = Spec::new(HaProgram::Matriarch, 3)
+    let spec = Spec::like_patroni(3)
         .dcs(&json!({"postgresql": {
             "use_pg_rewind": false,
             "remove_data_directory_on_diverged_timelines": true,
@@ -341,7 +341,7 @@ async fn only_authorised_users_restore_or_purge_an_entry() {
 /// space.
 #[tokio::test]
 async fn repeated_reinitializations_keep_one_old_directory() {
-    let cluster = Cluster::healthy(Spec::new(HaProgram::Matriarch, 2)).await.unwrap();
+    let cluster = Cluster::healthy(Spec::generated(2)).await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     let node = replicas[0];
     for _ in 0..3 {
@@ -369,7 +369,7 @@ async fn old_entries_are_purged_if_other_members_have_their_data() {
         "use_pg_rewind": false,
         "remove_data_directory_on_diverged_timelines": true,
     }});
-    let spec = Spec::new(HaProgram::Matriarch, 3).dcs(&settings);
+    let spec = Spec::like_patroni(3).dcs(&settings);
     let cluster =
         Cluster::healthy(spec.local(&json!({"matriarch": {"quarantine_retention": 40}}))).await.unwrap();
     let whole = async {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use matriarch_chaos::cluster::net::ETCD;
 use matriarch_chaos::workload::verified::nothing_is_lost;
-use matriarch_chaos::{Cluster, HaProgram, Spec, Workload, until};
+use matriarch_chaos::{Cluster, Spec, Workload, until};
 use matriarch_dcs::Moment;
 use rustix::process::Signal;
 use serde_json::json;
@@ -17,7 +17,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// vote counts only after this standby has stopped replicating from the old leader.
 #[tokio::test]
 async fn a_voter_without_the_store_is_detached_by_the_new_leader() {
-    let spec = Spec::new(HaProgram::Matriarch, 3).dcs(&json!({"synchronous_mode": "quorum"}));
+    let spec = Spec::like_patroni(3).dcs(&json!({"synchronous_mode": "quorum"}));
     let cluster = Cluster::healthy(spec).await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     let (candidate, voter) = (replicas[0], replicas[1]);
@@ -65,7 +65,7 @@ async fn a_voter_without_the_store_is_detached_by_the_new_leader() {
 async fn a_restarted_daemon_knows_the_timeline_of_its_standby() {
     let settings =
         json!({"synchronous_mode": "quorum", "postgresql": {"parameters": {"bgwriter_lru_maxpages": "0"}}});
-    let cluster = Cluster::healthy(Spec::new(HaProgram::Matriarch, 3).dcs(&settings)).await.unwrap();
+    let cluster = Cluster::healthy(Spec::like_patroni(3).dcs(&settings)).await.unwrap();
     let (behind, replicas) = cluster.roles().await.unwrap();
     let (leader, ahead) = (replicas[0], replicas[1]);
     behind.sql("create table kept (id int)").await.unwrap();

@@ -10,12 +10,12 @@ use matriarch_chaos::cluster::embedded::store_members;
 use matriarch_chaos::cluster::spec::{STORE_PASSWORD, store_address};
 use matriarch_chaos::cluster::user::RunAs;
 use matriarch_chaos::workload::verified::{CommitSafety, nothing_is_lost, under_writes};
-use matriarch_chaos::{Cluster, ClusterNode, SharedCluster, Spec, until};
+use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
 use serde_json::{Value, json};
 
-const TIMEOUT: Duration = Duration::from_secs(60);
+use crate::THREE;
 
-static CLUSTER: SharedCluster = SharedCluster::new(|| Spec::embedded(3));
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The log lines after `before`.
 fn said_since(node: &ClusterNode, before: &str) -> String {
@@ -56,7 +56,7 @@ async fn stays_outside(
     damage: impl AsyncFnOnce(&Cluster, &ClusterNode),
     repair: impl AsyncFnOnce(&ClusterNode),
 ) {
-    outside_of(&CLUSTER.lend().await.unwrap(), words, damage, repair).await;
+    outside_of(&THREE.lend().await.unwrap(), words, damage, repair).await;
 }
 
 async fn outside_of(
@@ -107,8 +107,9 @@ fn copy(from: &Path, to: &Path) {
 /// With a wrong password the daemon logs which setting to correct.
 #[tokio::test]
 async fn a_wrong_password_is_told() {
-    let damage =
-        async |_: &Cluster, node: &ClusterNode| node.edit(&json!({"raft": {"password": "guess"}})).unwrap();
+    let damage = async |_: &Cluster, node: &ClusterNode| {
+        node.edit(&json!({"raft": {"password": "guess", "password_file": null}})).unwrap()
+    };
     let repair =
         async |node: &ClusterNode| node.edit(&json!({"raft": {"password": STORE_PASSWORD}})).unwrap();
     stays_outside(&["does not know the password of the embedded store (raft.password)"], damage, repair)
@@ -118,8 +119,9 @@ async fn a_wrong_password_is_told() {
 /// The daemon has no password, but the other members have one.
 #[tokio::test]
 async fn a_missing_password_is_told() {
-    let damage =
-        async |_: &Cluster, node: &ClusterNode| node.edit(&json!({"raft": {"password": null}})).unwrap();
+    let damage = async |_: &Cluster, node: &ClusterNode| {
+        node.edit(&json!({"raft": {"password": null, "password_file": null}})).unwrap()
+    };
     let repair =
         async |node: &ClusterNode| node.edit(&json!({"raft": {"password": STORE_PASSWORD}})).unwrap();
     stays_outside(
@@ -133,7 +135,7 @@ async fn a_missing_password_is_told() {
 /// The directory is a copy of another member's directory.
 #[tokio::test]
 async fn the_identity_of_another_member_is_refused() {
-    let cluster = CLUSTER.lend().await.unwrap();
+    let cluster = THREE.lend().await.unwrap();
     let (_, replicas) = cluster.roles().await.unwrap();
     let name = victim(&cluster).await.name.clone();
     let other = replicas.into_iter().find(|replica| replica.name != name).unwrap();
@@ -157,7 +159,7 @@ async fn the_identity_of_another_member_is_refused() {
 /// The directory belongs to a member of another store (F93).
 #[tokio::test]
 async fn a_member_of_another_store_is_refused() {
-    let stranger = Cluster::healthy(Spec::embedded(1)).await.unwrap();
+    let stranger = Cluster::healthy(Spec::generated(1)).await.unwrap();
     stranger.nodes[0].stop(TIMEOUT).await.unwrap();
     let foreign = stranger.nodes[0].dir.join("raft");
     let damage = async |_: &Cluster, node: &ClusterNode| {
@@ -174,10 +176,13 @@ async fn a_member_of_another_store_is_refused() {
 /// Without password and certificates the store may listen only on loopback addresses.
 #[tokio::test]
 async fn an_open_store_listens_on_loopback_only() {
-    let cluster = Cluster::in_slot(Spec::embedded(1)).await.unwrap();
+    let cluster = Cluster::in_slot(Spec::generated(1)).await.unwrap();
     let node = &cluster.nodes[0];
     let port = store_address(0, cluster.net()).rsplit_once(':').unwrap().1.to_owned();
-    node.edit(&json!({"raft": {"password": null, "bind_addr": format!("0.0.0.0:{port}")}})).unwrap();
+    node.edit(
+        &json!({"raft": {"password": null, "password_file": null, "bind_addr": format!("0.0.0.0:{port}")}}),
+    )
+    .unwrap();
     node.start().unwrap();
     let status = node.wait_end(TIMEOUT).await.unwrap();
     let log = node.log();
@@ -195,7 +200,7 @@ async fn an_open_store_listens_on_loopback_only() {
 /// A second daemon with the same directory or address of the store exits and names the conflict.
 #[tokio::test]
 async fn a_second_daemon_of_a_member_is_refused() {
-    let cluster = CLUSTER.lend().await.unwrap();
+    let cluster = THREE.lend().await.unwrap();
     let (leader, _) = cluster.roles().await.unwrap();
     let postmaster = leader.postmaster();
     let text = std::fs::read_to_string(leader.file()).unwrap();
@@ -273,13 +278,13 @@ fn place(node: &ClusterNode, name: &str, text: &str) -> PathBuf {
 /// with a certificate of another authority is refused and logs the reason.
 #[tokio::test]
 async fn members_verify_each_others_certificates() {
-    let cluster = Cluster::in_slot(Spec::embedded(3)).await.unwrap();
+    let cluster = Cluster::in_slot(Spec::generated(3)).await.unwrap();
     let authority = MemberCa::new();
     for (index, node) in (0u8..).zip(&cluster.nodes) {
         let address = store_address(index, cluster.net());
         let [cert, key] = authority.issue(node, address.rsplit_once(':').unwrap().0);
         let cacert = place(node, "ca.crt", &authority.cert.pem());
-        node.edit(&json!({"raft": {"password": null, "cacert": cacert, "cert": cert, "key": key}})).unwrap();
+        node.edit(&json!({"raft": {"password": null, "password_file": null, "cacert": cacert, "cert": cert, "key": key}})).unwrap();
         node.start().unwrap();
     }
     cluster.wait_healthy(TIMEOUT).await.unwrap();

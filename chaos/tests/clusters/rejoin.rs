@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use matriarch_chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
+use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
 use rustix::process::Signal;
 use serde_json::json;
 
@@ -22,7 +22,7 @@ async fn postmaster_start(node: &ClusterNode) -> anyhow::Result<String> {
 /// it can lead, and the quarantine has all of its own WAL.
 #[tokio::test]
 async fn a_replica_that_was_promoted_by_hand_can_lead_after_its_rewind() {
-    let cluster = Cluster::healthy(Spec::tested(2)).await.unwrap();
+    let cluster = Cluster::healthy(Spec::like_patroni(2)).await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     let replica = replicas[0];
     done(&cluster, &["pause", "--wait"]).await;
@@ -75,7 +75,7 @@ async fn an_old_primary_is_rewound_where_there_is_an_archive() {
 /// (`primary_start_timeout`), because no other node has all acknowledged rows (P211).
 #[tokio::test]
 async fn a_long_recovery_is_waited_for_if_no_replica_has_all_wal() {
-    let cluster = THREE.lend().await.unwrap();
+    let cluster = crate::LIKE_PATRONI.lend().await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     leader.edit(&json!({"postgresql": {"pg_ctl_timeout": 1}})).unwrap();
     let slow = format!("[ \"$1\" = -D ] && touch $0.done && sleep {}", cluster.ttl().as_secs() + 3);
@@ -99,7 +99,7 @@ async fn a_long_recovery_is_waited_for_if_no_replica_has_all_wal() {
 /// replica (P162). Its keys get a new lease (P006).
 #[tokio::test]
 async fn a_killed_daemon_adopts_its_running_postgres() {
-    let cluster = THREE.lend().await.unwrap();
+    let cluster = crate::LIKE_PATRONI.lend().await.unwrap();
     // The daemon must be back before its lease expires, so the `ttl` is long.
     change_ttl(&cluster, 20).await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
@@ -164,7 +164,7 @@ fn tear(node: &ClusterNode, from: &str) -> anyhow::Result<()> {
 /// single node would have no embedded store.
 #[tokio::test]
 async fn a_standby_that_is_not_consistent_streams_what_it_lacks() {
-    let cluster = Cluster::healthy(Spec::new(HaProgram::tested(), 3)).await.unwrap();
+    let cluster = Cluster::healthy(Spec::like_patroni(3)).await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     leader.sql("create table torn (id int); insert into torn values (1)").await.unwrap();
     leader.checkpoint().await.unwrap();
@@ -203,10 +203,9 @@ async fn a_standby_that_is_not_consistent_streams_what_it_lacks() {
 }
 
 /// A former primary without other nodes leads again, on a new timeline and with all rows (P212).
-/// The test uses etcd, because a single node would have no embedded store.
 #[tokio::test]
 async fn a_former_primary_that_is_alone_leads_again() {
-    let cluster = Cluster::healthy(Spec::new(HaProgram::tested(), 2)).await.unwrap();
+    let cluster = Cluster::healthy(Spec::generated(2)).await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     leader.sql("create table alone (id int); insert into alone values (7)").await.unwrap();
     for replica in &replicas {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use matriarch_chaos::fault::cpu_limit::{DutyCycle, Throttle};
 use matriarch_chaos::workload::verified::one_writer;
-use matriarch_chaos::{Cluster, ClusterNode, HaProgram, Spec, Workload, until};
+use matriarch_chaos::{Cluster, ClusterNode, Spec, Workload, until};
 use matriarch_dcs::{Epoch, Moment, Revision};
 use matriarch_fencing::remote::{FencerKey, FencerRequest, FencerVerdict, PACKET};
 use rustix::process::Signal;
@@ -104,7 +104,15 @@ async fn stays_healthy_under_garbage(leader: &ClusterNode) {
         // More than the server keeps, and fewer than the usual limit of open files.
         open.drain(..open.len().saturating_sub(700));
         socket.send_to(&garbage, leader.rest).await.unwrap();
-        let code = leader.get("/primary").await.map(|answer| answer.status);
+        let code = matriarch_chaos::cluster::http::request(
+            leader.rest,
+            "GET",
+            "/primary",
+            None,
+            Duration::from_secs(20),
+        )
+        .await
+        .map(|answer| answer.status);
         failed.extend((!matches!(code, Ok(200))).then(|| format!("{check}: {code:?}")));
     }
     assert!(failed.is_empty(), "{failed:?}\n{}", leader.log());
@@ -112,7 +120,7 @@ async fn stays_healthy_under_garbage(leader: &ClusterNode) {
 
 #[tokio::test]
 async fn a_daemon_that_is_slow_replaced_or_under_attack_keeps_its_postgres() {
-    let cluster = start(Spec::embedded(3)).await;
+    let cluster = start(Spec::generated(3)).await;
     let leader = cluster.roles().await.unwrap().0;
     let postmaster = leader.postmaster();
     let keeps_postgres = async |after: &str| {
@@ -164,7 +172,7 @@ async fn a_daemon_that_is_slow_replaced_or_under_attack_keeps_its_postgres() {
 /// No election could follow the kill. The standbys do not know that yet, because their next renewal is much later.
 #[tokio::test]
 async fn postgres_is_not_killed_while_the_store_does_not_answer() {
-    let cluster = start(Spec::new(HaProgram::Matriarch, 3)).await;
+    let cluster = start(Spec::like_patroni(3)).await;
     let leader = cluster.wait_healthy(LONG).await.unwrap();
     wait_answering(&cluster, leader).await;
     let postmaster = leader.postmaster();
@@ -178,7 +186,7 @@ async fn postgres_is_not_killed_while_the_store_does_not_answer() {
 
 #[tokio::test]
 async fn a_frozen_or_killed_daemon_is_replaced_long_before_its_lease_ends() {
-    let cluster = start(Spec::new(HaProgram::Matriarch, 3)).await;
+    let cluster = start(Spec::like_patroni(3)).await;
     // The frozen daemon comes second: until its old lease ends, it gives no vote in failsafe mode.
     for signal in [Signal::KILL, Signal::STOP] {
         let old = cluster.wait_healthy(LONG).await.unwrap();

@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Duration;
 
-use matriarch_chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
+use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -98,7 +98,7 @@ async fn each_proof(cluster: &Cluster) -> anyhow::Result<()> {
 /// If a single proof is missing, the request is refused and no file is moved.
 #[tokio::test]
 async fn no_directory_moves_if_one_check_fails() {
-    let cluster = Cluster::healthy(Spec::tested(2)).await.unwrap();
+    let cluster = Cluster::healthy(Spec::like_patroni(2)).await.unwrap();
     cluster.explain(each_proof(&cluster).await).unwrap();
 }
 
@@ -145,7 +145,7 @@ async fn waits_for_the_cluster_lock(cluster: &Cluster) -> anyhow::Result<()> {
 /// old directory in place.
 #[tokio::test]
 async fn one_member_at_a_time_acts_on_a_data_directory() {
-    let cluster = Cluster::healthy(Spec::tested(3)).await.unwrap();
+    let cluster = Cluster::healthy(Spec::generated(3)).await.unwrap();
     cluster.explain(waits_for_the_cluster_lock(&cluster).await).unwrap();
 }
 
@@ -289,7 +289,6 @@ async fn a_directory_with_possibly_acknowledged_commits_stays() {
         },
     });
     // Use etcd, because two of the three nodes die.
-    let cluster =
-        Cluster::healthy(Spec::new(HaProgram::Matriarch, 3).dcs(&settings).local(&users())).await.unwrap();
+    let cluster = Cluster::healthy(Spec::like_patroni(3).dcs(&settings).local(&users())).await.unwrap();
     cluster.explain(broken_promise(&cluster).await).unwrap();
 }

@@ -1,5 +1,5 @@
 //! The REST API as HAProxy, health checks, dashboards and scripts use it.
-//! The tests share one cluster with HAProxy.
+//! The tests share a cluster with HAProxy. Those of roles and addresses have one like Patroni's.
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -10,14 +10,16 @@ use serde_json::{Value, json};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
+static LIKE_PATRONI: SharedCluster =
+    SharedCluster::new(|| Spec::like_patroni(3).local(&json!({"tags": {"rack": "b7"}})));
 static CLUSTER: SharedCluster =
-    SharedCluster::new(|| Spec::tested(3).with_haproxy().local(&json!({"tags": {"rack": "b7"}})));
+    SharedCluster::new(|| Spec::generated(3).with_haproxy().local(&json!({"tags": {"rack": "b7"}})));
 
 /// Every health check returns the status codes of Patroni, on the leader and on a replica (P049 to
 /// P053, P055 to P057, P059, P061, P062 to P066).
 #[tokio::test]
 async fn health_checks_answer_with_the_codes_of_patroni() {
-    let cluster = CLUSTER.lend().await.unwrap();
+    let cluster = LIKE_PATRONI.lend().await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     let codes = [
         ("/", 200, 503),
@@ -173,7 +175,7 @@ async fn the_status_has_every_field() {
 /// `/cluster` lists the members by name, with the fields that dashboards show (P075).
 #[tokio::test]
 async fn the_cluster_lists_its_members() {
-    let cluster = CLUSTER.lend().await.unwrap();
+    let cluster = LIKE_PATRONI.lend().await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     // Positions are published once per `loop_wait`. After a clone, the published one can be a
     // segment behind for some time.
@@ -377,15 +379,15 @@ async fn bad_bodies_are_refused() {
         for (method, path) in
             [("PATCH", "/config"), ("PUT", "/config"), ("POST", "/switchover"), ("POST", "/restart")]
         {
-            let answer = http::request(leader.rest, method, path, Some(body), TIMEOUT).await.unwrap();
+            let answer =
+                leader.client().request(leader.rest, method, path, Some(body), TIMEOUT).await.unwrap();
             assert!((400..500).contains(&answer.status), "{method} {path} {body:?}: {}", answer.status);
         }
     }
-    if HaProgram::tested() == HaProgram::Matriarch {
-        let huge = format!("{{\"postgresql\": \"{}\"}}", "x".repeat(8 << 20));
-        let answer = http::request(leader.rest, "PATCH", "/config", Some(&huge), TIMEOUT).await.unwrap();
-        assert_eq!(answer.status, 413);
-    }
+    let huge = format!("{{\"postgresql\": \"{}\"}}", "x".repeat(8 << 20));
+    let answer =
+        leader.client().request(leader.rest, "PATCH", "/config", Some(&huge), TIMEOUT).await.unwrap();
+    assert_eq!(answer.status, 413);
     assert_eq!(leader.get("/config").await.unwrap().json(), before);
     assert_eq!(cluster.wait_healthy(TIMEOUT).await.unwrap().name, leader.name);
 }
@@ -394,9 +396,6 @@ async fn bad_bodies_are_refused() {
 /// `/why` for the last decision, the OpenAPI description, and persistent connections.
 #[tokio::test]
 async fn endpoints_that_patroni_lacks_answer() {
-    if HaProgram::tested() == HaProgram::Patroni {
-        return;
-    }
     let cluster = CLUSTER.lend().await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     let members = replicas[0].get("/members").await.unwrap().json()["members"].clone();

@@ -14,7 +14,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Copies are slow, so that the tests can send requests while one runs.
 static CLUSTER: SharedCluster = SharedCluster::new(|| {
-    Spec::tested(3).local(&json!({"postgresql": {"basebackup": [{"max-rate": "4M"}]}}))
+    Spec::generated(3).local(&json!({"postgresql": {"basebackup": [{"max-rate": "4M"}]}}))
 });
 
 async fn answer(node: &ClusterNode, method: &str, path: &str, body: Value) -> (u16, String) {

@@ -37,7 +37,7 @@ pub async fn start(spec: Spec, mode: &str) -> FaultedCluster {
 
 async fn in_namespaces() -> Spec {
     require("namespaces", netns::works().await);
-    Spec::matriarch(3).with_hosts(HostKind::Namespaces)
+    Spec::generated(3).with_hosts(HostKind::Namespaces)
 }
 
 async fn hit_leader(faulted: &FaultedCluster, fault: Fault) -> FaultRepair {
@@ -63,7 +63,14 @@ async fn write_unsent_wal(faulted: &FaultedCluster, leader: &ClusterNode) -> Fau
 #[tokio::test]
 #[cfg_attr(skip = "namespaces", ignore = "MATRIARCH_SKIP")]
 async fn a_standby_leads_with_the_last_wal_of_a_crashed_leader() {
-    let faulted = start(in_namespaces().await.dcs(&json!({"primary_start_timeout": 0})), "off").await;
+    let faulted = start(
+        in_namespaces()
+            .await
+            .asynchronous("no standby may have the rows")
+            .dcs(&json!({"primary_start_timeout": 0})),
+        "off",
+    )
+    .await;
     let cluster = &faulted.cluster;
     let (leader, standbys) = cluster.roles().await.unwrap();
     let cut = write_unsent_wal(&faulted, leader).await;
@@ -154,7 +161,7 @@ async fn switch_over_without_checkpoint<'a>(cluster: &'a Cluster, old: &ClusterN
 /// On a busy server, the first checkpoint after a promotion takes minutes.
 #[tokio::test]
 async fn the_last_wal_is_sent_before_the_first_checkpoint_of_a_new_leader() {
-    let faulted = start(Spec::matriarch(3).dcs(&json!({"primary_start_timeout": 0})), "off").await;
+    let faulted = start(Spec::like_patroni(3).dcs(&json!({"primary_start_timeout": 0})), "off").await;
     let cluster = &faulted.cluster;
     let leader = switch_over_without_checkpoint(cluster, cluster.roles().await.unwrap().0).await;
     suspend(leader, "walsender").await;
@@ -181,7 +188,7 @@ async fn write_rows_to_damage(leader: &ClusterNode) -> impl Fn(&ClusterNode) + u
 /// Both standbys have received the same position, but the promotion of one would end at the damage.
 #[tokio::test]
 async fn a_standby_with_damaged_wal_votes_but_does_not_lead() {
-    let faulted = start(Spec::matriarch(3), "quorum").await;
+    let faulted = start(Spec::generated(3), "quorum").await;
     let cluster = &faulted.cluster;
     let (leader, standbys) = cluster.roles().await.unwrap();
     let (damaged, intact) = (standbys[0], standbys[1]);
@@ -226,7 +233,7 @@ fn preallocate_segments(node: &ClusterNode) {
 #[tokio::test]
 async fn a_leader_that_stops_does_not_wait_for_a_stalled_stream() {
     let patient = json!({"postgresql": {"pg_ctl_timeout": 600, "parameters": {"wal_sender_timeout": 0}}});
-    let faulted = start(Spec::matriarch(2).local(&patient), "off").await;
+    let faulted = start(Spec::like_patroni(2).local(&patient), "off").await;
     let cluster = &faulted.cluster;
     let (leader, standbys) = cluster.roles().await.unwrap();
     suspend(standbys[0], "walreceiver").await;
@@ -240,7 +247,7 @@ async fn a_leader_that_stops_does_not_wait_for_a_stalled_stream() {
 #[tokio::test]
 async fn a_leader_that_stops_sends_the_wal_that_no_standby_has() {
     for is_clean in [true, false] {
-        let faulted = start(Spec::matriarch(2).dcs(&json!({"ttl": 30})), "off").await;
+        let faulted = start(Spec::like_patroni(2).dcs(&json!({"ttl": 30})), "off").await;
         let cluster = &faulted.cluster;
         let (leader, standbys) = cluster.roles().await.unwrap();
         let role = leader.cell("select usename from pg_stat_replication").await.unwrap();
@@ -271,7 +278,7 @@ async fn a_leader_that_stops_sends_the_wal_that_no_standby_has() {
 #[tokio::test]
 async fn a_leader_does_not_restart_on_damaged_wal() {
     for (segments_after_damage, is_promoted) in [(0, false), (3, false), (1, true)] {
-        let faulted = start(Spec::matriarch(3), "quorum").await;
+        let faulted = start(Spec::generated(3), "quorum").await;
         let cluster = &faulted.cluster;
         let mut leader = cluster.roles().await.unwrap().0;
         let damage = write_rows_to_damage(leader).await;
@@ -323,7 +330,7 @@ async fn is_replaced(faulted: &FaultedCluster, fault: Fault, why: &str) {
 #[cfg_attr(skip = "volumes", ignore = "MATRIARCH_SKIP")]
 async fn a_leader_whose_disk_hangs_is_replaced() {
     require("volumes", disk::works());
-    let faulted = start(Spec { volumes: Some(disk::FileSystem::Ext4), ..Spec::matriarch(3) }, "quorum").await;
+    let faulted = start(Spec { volumes: Some(disk::FileSystem::Ext4), ..Spec::generated(3) }, "quorum").await;
     is_replaced(&faulted, Fault::DiskStalls, "the disk does not answer, so no commit returns").await;
 
     // Postgres has no wait event for the creation of a file, and no other client writes.
@@ -343,7 +350,7 @@ async fn a_leader_whose_disk_hangs_is_replaced() {
 async fn a_standby_whose_disk_hangs_holds_up_no_failover() {
     require("volumes", disk::works());
     let library = json!({"postgresql": {"parameters": {"shared_preload_libraries": "pg_stat_statements"}}});
-    let spec = Spec { volumes: Some(disk::FileSystem::Ext4), ..Spec::matriarch(3) };
+    let spec = Spec { volumes: Some(disk::FileSystem::Ext4), ..Spec::generated(3) };
     let faulted = start(spec.dcs(&library), "quorum").await;
     let cluster = &faulted.cluster;
     let (leader, standbys) = cluster.roles().await.unwrap();
@@ -391,7 +398,7 @@ async fn a_leader_whose_port_is_blocked_is_replaced() {
 /// Its timeline is in no history of the cluster, like that of a server that was promoted by hand.
 #[tokio::test]
 async fn a_leader_that_no_standby_followed_rejoins_without_an_operator() {
-    let faulted = start(Spec::matriarch(3).dcs(&json!({"synchronous_mode_strict": true})), "quorum").await;
+    let faulted = start(Spec::generated(3).dcs(&json!({"synchronous_mode_strict": true})), "quorum").await;
     let cluster = &faulted.cluster;
     let workload = under_writes(cluster, CommitSafety::Wait).await.unwrap();
     let (old, standbys) = cluster.roles().await.unwrap();
@@ -441,7 +448,7 @@ async fn freeze_directory(cluster: &Cluster, node: &ClusterNode, directory: &str
 #[tokio::test]
 #[cfg_attr(skip = "volumes", ignore = "MATRIARCH_SKIP")]
 async fn a_standby_whose_wal_volume_hangs_holds_up_no_failover() {
-    let faulted = start(Spec::matriarch(3), "quorum").await;
+    let faulted = start(Spec::generated(3), "quorum").await;
     let cluster = &faulted.cluster;
     let (leader, standbys) = cluster.roles().await.unwrap();
     let (hung, healthy) = (standbys[0], standbys[1]);
@@ -461,7 +468,7 @@ async fn a_standby_whose_wal_volume_hangs_holds_up_no_failover() {
 #[cfg_attr(skip = "volumes", ignore = "MATRIARCH_SKIP")]
 async fn a_candidate_whose_tablespace_hangs_gives_the_lease_back() {
     let in_place = json!({"postgresql": {"parameters": {"allow_in_place_tablespaces": "on"}}});
-    let faulted = start(Spec::matriarch(3).dcs(&in_place), "quorum").await;
+    let faulted = start(Spec::generated(3).dcs(&in_place), "quorum").await;
     let cluster = &faulted.cluster;
     let (leader, standbys) = cluster.roles().await.unwrap();
     let hung = standbys[0];
@@ -484,7 +491,7 @@ async fn a_candidate_whose_tablespace_hangs_gives_the_lease_back() {
 #[cfg_attr(skip = "volumes", ignore = "MATRIARCH_SKIP")]
 async fn a_leader_whose_tablespace_hangs_is_replaced() {
     let in_place = json!({"postgresql": {"parameters": {"allow_in_place_tablespaces": "on"}}});
-    let faulted = start(Spec::matriarch(3).dcs(&in_place), "quorum").await;
+    let faulted = start(Spec::generated(3).dcs(&in_place), "quorum").await;
     let cluster = &faulted.cluster;
     let (leader, standbys) = cluster.roles().await.unwrap();
     let hung = standbys[0];
@@ -504,7 +511,7 @@ async fn a_leader_whose_tablespace_hangs_is_replaced() {
 #[tokio::test]
 async fn a_leader_whose_log_hangs_is_replaced() {
     let collector = json!({"postgresql": {"parameters": {"logging_collector": "on"}}});
-    let faulted = start(Spec::matriarch(3).dcs(&collector), "quorum").await;
+    let faulted = start(Spec::generated(3).dcs(&collector), "quorum").await;
     let cluster = &faulted.cluster;
     let leader = cluster.roles().await.unwrap().0;
     let children = format!("/proc/{0}/task/{0}/children", leader.postmaster().unwrap());
@@ -536,7 +543,7 @@ async fn replaces(cluster: &Cluster, leader: &ClusterNode, statement: &str) -> a
 /// Its WAL sender blocks when it reports the first SIGTERM to the reader, and no timeout ends it then.
 #[tokio::test]
 async fn a_stuck_pg_receivewal_holds_up_no_switchover() {
-    let spec = Spec::matriarch(3).local(&json!({"postgresql": {"pg_ctl_timeout": 600}}));
+    let spec = Spec::generated(3).local(&json!({"postgresql": {"pg_ctl_timeout": 600}}));
     let faulted = start(spec, "quorum").await;
     let cluster = &faulted.cluster;
     let (leader, standbys) = cluster.roles().await.unwrap();
@@ -564,7 +571,7 @@ async fn a_stuck_pg_receivewal_holds_up_no_switchover() {
 
 #[tokio::test]
 async fn a_standby_that_confirms_nothing_is_replaced() {
-    let faulted = start(Spec::matriarch(3), "on").await;
+    let faulted = start(Spec::generated(3), "on").await;
     let cluster = &faulted.cluster;
     let (leader, standbys) = cluster.roles().await.unwrap();
     let synchronous = "select application_name from pg_stat_replication where sync_state = 'sync'";
@@ -585,7 +592,7 @@ async fn a_restart_or_switchover_does_not_wait_for_the_archive_and_no_segment_is
     let archive = "while [ -e ../../hang ]; do sleep 0.1; done; cp %p ../%f";
     let parameters =
         json!({"postgresql": {"parameters": {"archive_mode": "on", "archive_command": archive}}});
-    let faulted = start(Spec::matriarch(3).dcs(&parameters), "quorum").await;
+    let faulted = start(Spec::generated(3).dcs(&parameters), "quorum").await;
     let cluster = &faulted.cluster;
     let (leader, standbys) = cluster.roles().await.unwrap();
     std::fs::write(cluster.dir().join("hang"), "").unwrap();
@@ -611,7 +618,7 @@ async fn a_restart_or_switchover_does_not_wait_for_the_archive_and_no_segment_is
 #[tokio::test]
 async fn a_switchover_that_is_stuck_is_abandoned() {
     let patient = json!({"postgresql": {"parameters": {"wal_sender_timeout": "10min"}}});
-    let spec = Spec::matriarch(3).dcs(&patient).local(&json!({"postgresql": {"pg_ctl_timeout": 600}}));
+    let spec = Spec::like_patroni(3).dcs(&patient).local(&json!({"postgresql": {"pg_ctl_timeout": 600}}));
     let faulted = start(spec, "off").await;
     let cluster = &faulted.cluster;
     let (leader, standbys) = cluster.roles().await.unwrap();
@@ -632,7 +639,7 @@ async fn a_switchover_that_is_stuck_is_abandoned() {
 
 #[tokio::test]
 async fn a_leader_from_a_snapshot_does_not_lead() {
-    let faulted = start(Spec::matriarch(3), "quorum").await;
+    let faulted = start(Spec::generated(3), "quorum").await;
     let cluster = &faulted.cluster;
     let leader = cluster.roles().await.unwrap().0;
     let (data, snapshot) = (leader.data(), leader.dir.join("snapshot"));

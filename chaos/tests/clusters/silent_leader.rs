@@ -11,7 +11,7 @@ use matriarch_chaos::fault::{
     partition,
 };
 use matriarch_chaos::workload::verified::{CommitSafety, nothing_is_lost, under_writes};
-use matriarch_chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
+use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
 use matriarch_dcs::Moment;
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -62,18 +62,18 @@ async fn loses_its_leader(spec: Spec) {
 
 #[tokio::test]
 async fn writes_are_back_long_before_the_lease_of_a_dead_host_ends() {
-    loses_its_leader(Spec::new(HaProgram::Matriarch, 3)).await;
+    loses_its_leader(Spec::like_patroni(3)).await;
 }
 
 #[tokio::test]
 async fn the_embedded_store_replaces_a_leader_too() {
-    loses_its_leader(Spec::embedded(3)).await;
+    loses_its_leader(Spec::generated(3)).await;
 }
 
 /// The kernel of the host still accepts connections, so the leader is only slow.
 #[tokio::test]
 async fn a_frozen_daemon_with_open_ports_is_not_replaced() {
-    let cluster = start(Spec::new(HaProgram::Matriarch, 3)).await.unwrap();
+    let cluster = start(Spec::like_patroni(3)).await.unwrap();
     let workload = under_writes(&cluster, CommitSafety::Wait).await.unwrap();
     let (leader, standbys) = cluster.roles().await.unwrap();
     let before = cluster.store.get(&cluster.key("leader")).await.unwrap().unwrap();
@@ -96,7 +96,7 @@ async fn a_frozen_daemon_with_open_ports_is_not_replaced() {
 /// its lease ends, because they could replace it.
 #[tokio::test]
 async fn a_leader_without_the_store_stops_if_its_standby_names_are_changed() {
-    let cluster = start(Spec::new(HaProgram::Matriarch, 3)).await.unwrap();
+    let cluster = start(Spec::like_patroni(3)).await.unwrap();
     let leader = cluster.roles().await.unwrap().0;
     cluster.store.freeze().unwrap();
     leader.sql("alter system set synchronous_standby_names = ''").await.unwrap();
@@ -129,7 +129,7 @@ async fn answers(cluster: &Cluster, leader: &ClusterNode, code: u16) {
 #[tokio::test]
 async fn a_leader_that_reaches_no_member_and_no_store_answers_503_before_a_renewal_fails() {
     let long = json!({"ttl": 600, "retry_timeout": 200});
-    let cluster = start_with(Spec::new(HaProgram::Matriarch, 3).dcs(&settings()).dcs(&long)).await.unwrap();
+    let cluster = start_with(Spec::like_patroni(3).dcs(&settings()).dcs(&long)).await.unwrap();
     let (leader, standbys) = cluster.roles().await.unwrap();
     let postmaster = leader.postmaster();
     cluster.store.freeze().unwrap();
@@ -146,7 +146,7 @@ async fn a_leader_that_reaches_no_member_and_no_store_answers_503_before_a_renew
 /// Starts a cluster whose network can be cut.
 async fn start_in_namespaces() -> FaultedCluster {
     require("namespaces", netns::works().await);
-    let spec = Spec::new(HaProgram::Matriarch, 3).with_hosts(HostKind::Namespaces);
+    let spec = Spec::like_patroni(3).with_hosts(HostKind::Namespaces);
     FaultedCluster::new(start(spec).await.unwrap())
 }
 

@@ -16,7 +16,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// `use_unix_socket` the daemon connects through the socket (P136).
 #[tokio::test]
 async fn the_operators_command_runs_once_and_the_socket_is_used() {
-    let spec = Spec::tested(1);
+    let spec = Spec::generated(1);
     let cluster = Cluster::in_slot(spec).await.unwrap();
     let node = &cluster.nodes[0];
     let psql = cluster.tools.postgres.join("psql");
@@ -67,7 +67,7 @@ async fn the_operators_command_runs_once_and_the_socket_is_used() {
 /// deleted (200, then 404), and runs at its time (P098).
 #[tokio::test]
 async fn a_scheduled_restart_waits_for_its_time() {
-    let cluster = Cluster::healthy(Spec::tested(1)).await.unwrap();
+    let cluster = Cluster::healthy(Spec::generated(1)).await.unwrap();
     let node = &cluster.nodes[0];
     let started = async || node.cell("select pg_postmaster_start_time()").await;
     let at = async |seconds: u32| {
@@ -107,7 +107,7 @@ async fn a_scheduled_restart_waits_for_its_time() {
 
 #[tokio::test]
 async fn a_smart_shutdown_does_not_wait_for_idle_clients() {
-    let cluster = Cluster::healthy(Spec::matriarch(1)).await.unwrap();
+    let cluster = Cluster::healthy(Spec::generated(1)).await.unwrap();
     let node = &cluster.nodes[0];
     let (_idle, before) = (SqlSession::open(node.postgres, TIMEOUT).await.unwrap(), node.postmaster());
     process::signal(before.unwrap(), Signal::TERM);

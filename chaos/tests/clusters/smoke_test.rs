@@ -24,7 +24,7 @@ async fn wait_primary(cluster: &Cluster, node: &ClusterNode) {
 
 #[tokio::test]
 async fn a_new_primary_that_fails_its_test_gets_no_client() {
-    let cluster = Cluster::healthy(Spec::tested(2)).await.unwrap();
+    let cluster = Cluster::healthy(Spec::generated(2)).await.unwrap();
     let (old, replicas) = cluster.roles().await.unwrap();
     let new = replicas[0];
     let ready = cluster.dir().join("ready");

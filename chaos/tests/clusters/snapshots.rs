@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
 use matriarch_chaos::cluster::disk::FileSystem;
-use matriarch_chaos::{Cluster, HaProgram, Spec, until};
+use matriarch_chaos::{Cluster, Spec, until};
 use serde_json::json;
 
 use crate::quarantine::{
@@ -18,9 +18,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// A cluster on this file system that requires a snapshot before each pg_rewind.
 async fn cluster(system: FileSystem) -> Cluster {
     require("volumes", system.works());
-    let spec = Spec::new(HaProgram::Matriarch, 3)
-        .local(&users())
-        .local(&json!({"matriarch": {"rewind": "snapshot"}}));
+    let spec = Spec::like_patroni(3).local(&users()).local(&json!({"matriarch": {"rewind": "snapshot"}}));
     Cluster::healthy(Spec { volumes: Some(system), ..spec }).await.unwrap()
 }
 

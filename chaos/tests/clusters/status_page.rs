@@ -86,7 +86,7 @@ async fn obey(cluster: &Cluster, first: &ClusterNode, here: &ClusterNode, wanted
 
 #[tokio::test]
 async fn the_page_follows_a_failover_operates_and_tells_what_is_wrong() {
-    let spec = Spec::tested(3).local(&users()).dcs(&json!({"matriarch": {"deletion_protection": true}}));
+    let spec = Spec::generated(3).local(&users()).dcs(&json!({"matriarch": {"deletion_protection": true}}));
     let cluster = Cluster::healthy(spec).await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     let here = replicas[0];

@@ -15,7 +15,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 static CLUSTER: SharedCluster = SharedCluster::new(|| {
     let patch = json!({"tags": {"datacenter": "dc1"}, "postgresql": {"proxy_address": "127.0.0.1:6432"}});
-    Spec::tested(3).dcs(&json!({"max_timelines_history": 2})).local(&patch)
+    Spec::like_patroni(3).dcs(&json!({"max_timelines_history": 2})).local(&patch)
 });
 
 async fn text(cluster: &Cluster, name: &str) -> anyhow::Result<String> {
@@ -434,7 +434,7 @@ async fn a_foreign_leader_key_is_left_alone() {
 /// (P029).
 #[tokio::test]
 async fn the_first_node_of_a_cluster_in_a_namespace_of_its_own() {
-    let mut spec = Spec::tested(1).local(&json!({"namespace": "//x/y//"}));
+    let mut spec = Spec::like_patroni(1).local(&json!({"namespace": "//x/y//"}));
     spec.scope = "first".to_owned();
     let cluster = Cluster::healthy(spec).await.unwrap();
     let (node, key) = (&cluster.nodes[0], |name: &str| format!("/x/y/first/{name}"));
@@ -455,7 +455,7 @@ async fn the_first_node_of_a_cluster_in_a_namespace_of_its_own() {
 /// A node that starts before its store waits for it (P044).
 #[tokio::test]
 async fn a_node_that_starts_before_its_store_waits_for_it() {
-    let cluster = Cluster::in_slot(Spec::tested(2)).await.unwrap();
+    let cluster = Cluster::in_slot(Spec::like_patroni(2)).await.unwrap();
     cluster.store.freeze().unwrap();
     cluster.nodes.iter().try_for_each(ClusterNode::start).unwrap();
     for node in &cluster.nodes {

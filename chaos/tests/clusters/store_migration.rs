@@ -7,7 +7,7 @@ use matriarch_chaos::cluster::etcd::EtcdCluster;
 use matriarch_chaos::cluster::setup;
 use matriarch_chaos::cluster::user::RunAs;
 use matriarch_chaos::workload::verified::{CommitSafety, nothing_is_lost, under_writes};
-use matriarch_chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
+use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
 use serde_json::{Value, json};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -50,7 +50,7 @@ async fn restart(node: &ClusterNode) {
 /// A daemon whose file still names the old store does not start there.
 #[tokio::test]
 async fn a_paused_cluster_moves_to_another_store_and_back() {
-    let cluster = Cluster::healthy(Spec::embedded(3).dcs(&json!({"ttl": 10}))).await.unwrap();
+    let cluster = Cluster::healthy(Spec::generated(3)).await.unwrap();
     let _etcd = etcd_beside(&cluster).await;
     let (leader, others) = cluster.roles().await.unwrap();
     let before = postmasters(&cluster);
@@ -64,7 +64,7 @@ async fn a_paused_cluster_moves_to_another_store_and_back() {
         rafts[index].clone()
     };
     let etcd3 = |_: &ClusterNode| json!({"raft": null, "etcd3": etcd_section(&cluster)["etcd3"]});
-    let workload = under_writes(&cluster, CommitSafety::Return).await.unwrap();
+    let workload = under_writes(&cluster, CommitSafety::Wait).await.unwrap();
 
     // The daemons are the old store, so they run until the records are in the new one.
     let file = cluster.dir().join("to-etcd.json").display().to_string();
@@ -112,11 +112,11 @@ async fn a_paused_cluster_moves_to_another_store_and_back() {
 /// `resume`, no standby is promoted, because the primary still answers.
 #[tokio::test]
 async fn no_standby_is_promoted_beside_a_primary_in_the_old_store() {
-    let cluster = Cluster::healthy(Spec::embedded(3).dcs(&json!({"ttl": 10}))).await.unwrap();
+    let cluster = Cluster::healthy(Spec::generated(3)).await.unwrap();
     let _etcd = etcd_beside(&cluster).await;
     let (leader, others) = cluster.roles().await.unwrap();
     let before = postmasters(&cluster);
-    let workload = under_writes(&cluster, CommitSafety::Return).await.unwrap();
+    let workload = under_writes(&cluster, CommitSafety::Wait).await.unwrap();
     let file = cluster.dir().join("dump.json").display().to_string();
     ctl(&cluster, &["pause", "--wait"]).await;
     ctl(&cluster, &["store", "dump", "--close", &file]).await;
@@ -152,7 +152,7 @@ async fn no_standby_is_promoted_beside_a_primary_in_the_old_store() {
 /// were killed, the restore waits until their leases have expired.
 #[tokio::test]
 async fn records_are_not_restored_beside_running_daemons() {
-    let spec = Spec::new(HaProgram::Matriarch, 2).dcs(&json!({"ttl": 20}));
+    let spec = Spec::like_patroni(2).dcs(&json!({"ttl": 20}));
     let cluster = Cluster::healthy(spec).await.unwrap();
     let file = cluster.dir().join("dump.json").display().to_string();
     ctl(&cluster, &["store", "dump", &file]).await;
@@ -175,7 +175,7 @@ async fn records_are_not_restored_beside_running_daemons() {
 /// refused while a leader exists, or if the backup is older than the store.
 #[tokio::test]
 async fn records_are_backed_up_and_restored() {
-    for spec in [Spec::new(HaProgram::Matriarch, 1), Spec::embedded(1)] {
+    for spec in [Spec::like_patroni(1), Spec::generated(1)] {
         let embedded = spec.etcd == 0;
         let cluster = Cluster::healthy(spec).await.unwrap();
         let node = &cluster.nodes[0];

@@ -10,7 +10,7 @@ use matriarch_chaos::cluster::process::{self, end_after};
 use matriarch_chaos::cluster::store::ClusterStore;
 use matriarch_chaos::cluster::user::RunAs;
 use matriarch_chaos::cluster::{setup, sql::SqlSession};
-use matriarch_chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
+use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
 use rustix::process::Signal;
 use serde_json::json;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
@@ -345,7 +345,7 @@ async fn each_fault_is_seen_on_the_status_page_and_repaired_by_its_commands() {
     setup::pgbackrest().unwrap();
     require("volumes", disk::works());
     let volumes = Some(FileSystem::Ext4);
-    let spec = Spec { volumes, ..Spec::new(HaProgram::Matriarch, 3) }.dcs(&json!({"failsafe_mode": true}));
+    let spec = Spec { volumes, ..Spec::like_patroni(3) }.dcs(&json!({"failsafe_mode": true}));
     let cluster = Cluster::in_slot(spec).await.unwrap();
     let repository = cluster.dir().join("backups");
     std::fs::create_dir(&repository).unwrap();

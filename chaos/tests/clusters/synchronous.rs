@@ -8,9 +8,7 @@ use std::time::Duration;
 
 use matriarch_chaos::cluster::spec::REPLICATION_PASSWORD;
 use matriarch_chaos::workload::verified::nothing_is_lost;
-use matriarch_chaos::{
-    BorrowedCluster, Cluster, ClusterNode, HaProgram, SharedCluster, Spec, Workload, until,
-};
+use matriarch_chaos::{BorrowedCluster, Cluster, ClusterNode, SharedCluster, Spec, Workload, until};
 use matriarch_dcs::Moment;
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -20,7 +18,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause between two inserts.
 const PACE: Duration = Duration::from_millis(5);
 
-static CLUSTER: SharedCluster = SharedCluster::new(|| Spec::new(HaProgram::Matriarch, 3));
+static CLUSTER: SharedCluster = SharedCluster::new(|| Spec::like_patroni(3));
 
 /// Borrows the cluster and sets the mode. Waits until the sync key contains this number of
 /// standbys.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use matriarch_chaos::cluster::disk::{self, FileSystem};
 use matriarch_chaos::cluster::user::RunAs;
-use matriarch_chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
+use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
 use serde_json::json;
 
 use crate::backups::shell;
@@ -44,7 +44,7 @@ async fn has_rows(node: &ClusterNode, rows: &str) -> anyhow::Result<()> {
 /// with it. Links to directories in use are not followed (F157, F168).
 #[tokio::test]
 async fn tablespaces_and_wal_elsewhere_go_where_the_data_directory_goes() {
-    let cluster = Cluster::in_slot(Spec::new(HaProgram::Matriarch, 2).local(&users())).await.unwrap();
+    let cluster = Cluster::in_slot(Spec::like_patroni(2).local(&users())).await.unwrap();
     let [n1, n2] = &cluster.nodes[..] else { panic!("two nodes") };
     let (space, own) = (folder(n1, "space"), n2.dir.join("space"));
     // Two servers on one machine cannot use the same path, so the replica has its own settings.
@@ -103,7 +103,7 @@ fn unmount(node: &ClusterNode) {
 
 #[tokio::test]
 async fn a_leader_without_its_tablespace_does_not_start_again() {
-    let cluster = Cluster::in_slot(Spec::matriarch(2).local(&users())).await.unwrap();
+    let cluster = Cluster::in_slot(Spec::like_patroni(2).local(&users())).await.unwrap();
     let [n1, n2] = &cluster.nodes[..] else { panic!("two nodes") };
     let whole = async {
         start_with_tablespace(&cluster, n1, n2).await?;
@@ -127,7 +127,7 @@ async fn a_leader_without_its_tablespace_does_not_start_again() {
 /// The replica would stream without an error, and lack the row after a switchover.
 #[tokio::test]
 async fn a_replica_with_an_old_tablespace_does_not_start() {
-    let cluster = Cluster::in_slot(Spec::matriarch(2).local(&users())).await.unwrap();
+    let cluster = Cluster::in_slot(Spec::like_patroni(2).local(&users())).await.unwrap();
     let [n1, n2] = &cluster.nodes[..] else { panic!("two nodes") };
     let whole = async {
         start_with_tablespace(&cluster, n1, n2).await?;
@@ -188,9 +188,7 @@ fn make_readable(volume: &Path) {
 async fn the_contents_of_a_mount_point_are_moved() {
     require("volumes", FileSystem::Ext4.works());
     let cluster =
-        Cluster::in_slot(Spec::new(HaProgram::Matriarch, 3).dcs(&json!({"ttl": 20})).local(&users()))
-            .await
-            .unwrap();
+        Cluster::in_slot(Spec::like_patroni(3).dcs(&json!({"ttl": 20})).local(&users())).await.unwrap();
     let user = RunAs::choose().unwrap();
     for node in &cluster.nodes {
         disk::make(&node.data(), FileSystem::Ext4, disk::SIZE, &user).await.unwrap();
@@ -245,7 +243,7 @@ async fn follower_of<'a>(cluster: &'a Cluster, next: &ClusterNode) -> anyhow::Re
 #[cfg_attr(skip = "volumes", ignore = "MATRIARCH_SKIP")]
 async fn when_space_is_short_the_quarantine_says_so_and_keeps_what_it_has() {
     require("volumes", disk::works());
-    let spec = Spec { volumes: Some(FileSystem::Ext4), ..Spec::new(HaProgram::Matriarch, 2) };
+    let spec = Spec { volumes: Some(FileSystem::Ext4), ..Spec::like_patroni(2) };
     let cluster = Cluster::healthy(spec).await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     let node = replicas[0];

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use matriarch_chaos::cluster::spec::{REPLICATION_PASSWORD, SUPERUSER_PASSWORD};
-use matriarch_chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
+use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
 use serde_json::json;
 
 use crate::custom_methods::{as_operator, shared};
@@ -51,7 +51,7 @@ async fn leads(cluster: &Cluster, node: &ClusterNode) {
 /// The replication role is wrong. The server must go on, and `why` must say what to correct. After
 /// the correction it is taken over without a restart.
 async fn goes_on(role: &str, words: &str, correction: &str) {
-    let (cluster, postmaster) = beside_a_server(Spec::matriarch(1), role).await;
+    let (cluster, postmaster) = beside_a_server(Spec::like_patroni(1), role).await;
     let node = &cluster.nodes[0];
     node.start().unwrap();
     let told = until(TIMEOUT, words, async || {
@@ -90,7 +90,7 @@ async fn a_role_without_replication_ends_no_writes() {
 /// say what the node waits for.
 #[tokio::test]
 async fn a_store_that_is_away_at_the_first_start_ends_no_writes() {
-    let (cluster, postmaster) = beside_a_server(Spec::new(HaProgram::Matriarch, 1), "").await;
+    let (cluster, postmaster) = beside_a_server(Spec::like_patroni(1), "").await;
     let node = &cluster.nodes[0];
     cluster.store.freeze().unwrap();
     node.start().unwrap();
@@ -131,7 +131,7 @@ fn point(link: &Path, to: &Path) {
 /// second host another server runs at that path. The copy must use its own directory.
 #[tokio::test]
 async fn a_copy_leaves_the_server_at_the_copied_path_alone() {
-    let cluster = Cluster::in_slot(Spec::new(HaProgram::Matriarch, 2)).await.unwrap();
+    let cluster = Cluster::in_slot(Spec::like_patroni(2)).await.unwrap();
     let [first, second] = &cluster.nodes[..] else { panic!("two nodes") };
     // Both hosts have this path. Here it is a link, which changes before the second node starts.
     let place = shared(&cluster, "lib").join("main");
@@ -163,7 +163,7 @@ async fn a_copy_leaves_the_server_at_the_copied_path_alone() {
 /// The server ran without `wal_log_hints` when it failed. A later start by hand turns that on in `pg_control`.
 #[tokio::test]
 async fn wal_without_hint_bits_is_not_rewound() {
-    let (cluster, _) = beside_a_server(Spec::matriarch(2), "").await;
+    let (cluster, _) = beside_a_server(Spec::like_patroni(2), "").await;
     let (old, new) = (&cluster.nodes[0], &cluster.nodes[1]);
     let has_checksums = old.cell("show data_checksums").await.unwrap() == "on";
     old.start().unwrap();

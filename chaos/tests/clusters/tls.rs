@@ -1,13 +1,12 @@
 //! A generated cluster has TLS. Its certificates and passwords change while clients write.
 
 use std::cell::Cell;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
 use anyhow::Context as _;
 use futures::future::join_all;
-use matriarch_chaos::cluster::embedded::bind_address;
 use matriarch_chaos::cluster::hosts::netns;
 use matriarch_chaos::cluster::packages::{self, RequiredProgram};
 use matriarch_chaos::cluster::process::{self, Launch};
@@ -26,22 +25,9 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// The number of standbys that are connected with TLS.
 const ENCRYPTED: &str = "select count(*) from pg_stat_replication join pg_stat_ssl using (pid) where ssl";
 
-/// Prepares three nodes as the manual says: each has a generated file, and a copy of the folder `passwords`.
+/// Prepares three nodes, and does not start them.
 pub async fn generated() -> Cluster {
-    let cluster = Cluster::in_slot(Spec { relay: true, clocks: true, ..Spec::embedded(3) }).await.unwrap();
-    for (index, node) in (0..).zip(&cluster.nodes) {
-        if index > 0 {
-            shell(&node.dir, "cp -a ../n1/passwords .");
-        }
-        generate(&cluster, node).await;
-        std::fs::write(node.dir.join("passwords/superuser"), SUPERUSER_PASSWORD).unwrap();
-        let raft = json!({"bind_addr": bind_address(index, cluster.net())});
-        let postgresql = json!({"data_dir": node.data(), "bin_dir": cluster.tools.postgres});
-        // On a busy machine a leader would lose a shorter lease.
-        let bootstrap = json!({"dcs": {"ttl": 10}});
-        node.edit(&json!({"raft": raft, "postgresql": postgresql, "bootstrap": bootstrap})).unwrap();
-    }
-    cluster
+    Cluster::in_slot(Spec::generated(3)).await.unwrap()
 }
 
 async fn generate(cluster: &Cluster, node: &ClusterNode) {
@@ -67,10 +53,6 @@ pub async fn start(cluster: &Cluster) -> &ClusterNode {
     leader
 }
 
-fn root(node: &ClusterNode) -> PathBuf {
-    node.dir.join("data.tls/root.crt")
-}
-
 fn read(file: impl AsRef<Path>) -> String {
     std::fs::read_to_string(file).unwrap()
 }
@@ -91,7 +73,7 @@ pub async fn psql(cluster: &Cluster, target: &str, sql: &str) -> anyhow::Result<
 /// Returns the printed connection string, with a copy of the present `root.crt`.
 async fn connection_string(cluster: &Cluster) -> String {
     let copy = cluster.dir().join("root.crt");
-    std::fs::copy(root(&cluster.nodes[0]), &copy).unwrap();
+    std::fs::copy(cluster.nodes[0].root_certificate(), &copy).unwrap();
     let printed = cluster.matriarchctl(&["connection-string", "--ca-file", copy.to_str().unwrap()]).await;
     let printed = printed.unwrap().out.trim().to_owned();
     assert!(printed.contains("sslmode=verify-ca"), "{printed}");
@@ -156,7 +138,8 @@ async fn switch_over<'a>(cluster: &'a Cluster, options: &[&str]) -> &'a ClusterN
 #[cfg_attr(skip = "namespaces", ignore = "MATRIARCH_SKIP")]
 async fn no_secret_and_no_row_crosses_the_network_in_clear_text() {
     require("namespaces", netns::works().await);
-    let (cluster, tcpdump) = (generated().await, packages::get("tcpdump", RequiredProgram::Tcpdump).unwrap());
+    let tcpdump = packages::get("tcpdump", RequiredProgram::Tcpdump).unwrap();
+    let cluster = Cluster::in_slot(Spec { relay: true, ..Spec::generated(3) }).await.unwrap();
     let filter = format!("net {}/24", cluster.net().address(0));
     let args = ["-ilo", "-Zroot", "-B65536", "-U", "-w", "packets", &filter];
     let mut capture = launch(&tcpdump, &args, cluster.dir());
@@ -209,7 +192,7 @@ async fn no_secret_and_no_row_crosses_the_network_in_clear_text() {
 #[tokio::test]
 async fn a_running_cluster_gets_tls_behind_haproxy() {
     let cluster = generated().await;
-    cluster.nodes.iter().for_each(|node| node.edit(&json!({"matriarch": null})).unwrap());
+    cluster.nodes.iter().for_each(|node| node.edit(&json!({"matriarch": {"tls": null}})).unwrap());
     let leader = start(&cluster).await;
     assert_eq!(leader.cell(ENCRYPTED).await.unwrap(), "0");
     refused(&cluster, &["tls", "new-authority", "--force"], "run matriarchctl tls on").await;
@@ -259,7 +242,8 @@ async fn certificates_the_authority_and_the_passwords_change_under_load() {
         assert!(now != before && cluster.nodes.iter().all(|node| read(node.dir.join(file)) == now), "{file}");
     }
     assert!(leader.log().contains("the last one is renewed"), "{}", cluster.report());
-    leader.sql("select 1").await.unwrap_err();
+    psql(&cluster, &format!("host={} user=postgres", leader.postgres.ip()), "select 1").await.unwrap_err();
+    leader.sql("select 1").await.unwrap();
     switch_over(&cluster, &[]).await;
     wait_encrypted(&cluster, "2").await;
 }
@@ -304,7 +288,8 @@ async fn a_host_that_was_off_comes_back() {
     done(&cluster, &["tls", "new-authority", "--force"]).await;
     away.start().unwrap();
     wait_encrypted(&cluster, "2").await;
-    let fetched = async || Ok((read(root(away)) == read(root(leader))).then_some(()));
+    let fetched =
+        async || Ok((read(away.root_certificate()) == read(leader.root_certificate())).then_some(()));
     cluster.explain(until(TIMEOUT, "the new authority", fetched).await).unwrap();
 
     away.stop(TIMEOUT).await.unwrap();
@@ -322,7 +307,7 @@ async fn a_foreign_certificate_and_a_wrong_clock_do_not_stop_the_primary() {
     if clock::library().is_none() {
         packages::install(&[RequiredProgram::Faketime]).unwrap();
     }
-    let cluster = generated().await;
+    let cluster = Cluster::in_slot(Spec { clocks: true, ..Spec::generated(3) }).await.unwrap();
     let leader = start(&cluster).await;
     let (odd, primary) = (*cluster.others(leader).last().unwrap(), leader.postmaster());
     odd.stop(TIMEOUT).await.unwrap();
@@ -330,7 +315,7 @@ async fn a_foreign_certificate_and_a_wrong_clock_do_not_stop_the_primary() {
     shell(&odd.dir, "rm -r data.keyring data.tls passwords/authority.pem");
     generate(&cluster, odd).await;
     std::fs::write(odd.file(), file).unwrap();
-    assert_ne!(read(odd.dir.join("passwords/root.crt")), read(root(leader)));
+    assert_ne!(read(odd.dir.join("passwords/root.crt")), read(leader.root_certificate()));
     odd.start().unwrap();
     cluster.wait_log(odd, "authority of the cluster, and takes that of the leader", TIMEOUT).await.unwrap();
     wait_encrypted(&cluster, "2").await;

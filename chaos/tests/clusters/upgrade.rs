@@ -9,7 +9,7 @@ use matriarch_chaos::cluster::spec::SUPERUSER_PASSWORD;
 use matriarch_chaos::cluster::sql::SqlSession;
 use matriarch_chaos::cluster::user::RunAs;
 use matriarch_chaos::cluster::{disk, packages, process};
-use matriarch_chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
+use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
 use matriarch_dcs::{Moment, Operation, UpgradePhase, Work};
 use rustix::process::Signal;
 use serde_json::json;
@@ -32,7 +32,8 @@ fn programs(major: u32) -> PathBuf {
 
 /// These nodes in quorum mode. On a busy machine, a short lease would end an upgrade.
 fn on_version(spec: Spec, major: u32) -> Spec {
-    Spec { postgres: Some(programs(major)), ..spec }.dcs(&json!({"synchronous_mode": "quorum", "ttl": 15}))
+    Spec { postgres: Some(programs(major)), ..spec.with_real_initdb() }
+        .dcs(&json!({"synchronous_mode": "quorum", "ttl": 15}))
 }
 
 /// Runs `matriarchctl upgrade`. Returns whether it has succeeded, and what it has printed.
@@ -145,8 +146,7 @@ async fn a_difficult_cluster_is_upgraded_without_a_failed_statement() {
     let from = size_of_run("MATRIARCH_TEST_UPGRADE_FROM", 16);
     // The packages of Postgres 19 come with a pgBackRest that knows 18.
     let newer = programs(19).ancestors().nth(4).unwrap().join("bin");
-    let difficult =
-        DifficultCluster::start_as(on_version(Spec::new(HaProgram::Matriarch, 3), from), Some(&newer)).await;
+    let difficult = DifficultCluster::start_as(on_version(Spec::generated(3), from), Some(&newer)).await;
     let (cluster, leader) = (&difficult.cluster, difficult.check("the start", "1").await);
     // With a client that writes, a short timeout fills a segment every few seconds.
     cluster.patch_config(&json!({"postgresql": {"parameters": {"archive_timeout": null}}})).await.unwrap();
@@ -224,7 +224,7 @@ async fn a_difficult_cluster_is_upgraded_without_a_failed_statement() {
 #[tokio::test]
 #[cfg_attr(any(skip = "postgres-18", skip = "postgres-19"), ignore = "MATRIARCH_SKIP")]
 async fn an_upgrade_is_undone_and_a_late_standby_is_copied() {
-    let cluster = &Cluster::in_slot(on_version(Spec::embedded(3), 18)).await.unwrap();
+    let cluster = &Cluster::in_slot(on_version(Spec::generated(3), 18)).await.unwrap();
     // Both versions write into one archive, and the standbys read from it.
     let archive = directory(cluster, "archive").display().to_string();
     let parameters = json!({"archive_mode": "on", "archive_command": format!("cp %p {archive}/%f.new && mv {archive}/%f.new {archive}/%f")});
@@ -286,8 +286,7 @@ async fn result(cluster: &Cluster) -> String {
 #[cfg_attr(any(skip = "postgres-17", skip = "postgres-18"), ignore = "MATRIARCH_SKIP")]
 async fn a_killed_upgrade_ends_on_one_version() {
     let logical = json!({"postgresql": {"parameters": {"wal_level": "logical"}}});
-    let cluster =
-        &Cluster::healthy(on_version(Spec::new(HaProgram::Matriarch, 3).dcs(&logical), 17)).await.unwrap();
+    let cluster = &Cluster::healthy(on_version(Spec::like_patroni(3).dcs(&logical), 17)).await.unwrap();
     cluster
         .roles()
         .await
@@ -390,7 +389,7 @@ async fn fill_disks(nodes: &[&ClusterNode]) {
 async fn fail_in(phase: UpgradePhase, victim: Victim) {
     let volumes =
         matches!(victim, Victim::LeaderDisk | Victim::StandbyDisks).then_some(disk::FileSystem::Ext4);
-    let cluster = &Cluster::healthy(on_version(Spec { volumes, ..Spec::matriarch(3) }, 17)).await.unwrap();
+    let cluster = &Cluster::healthy(on_version(Spec { volumes, ..Spec::generated(3) }, 17)).await.unwrap();
     let (leader, standbys) = cluster.roles().await.unwrap();
     leader.sql(COUNTED).await.unwrap();
     let mut confirmed = Vec::new();
@@ -477,7 +476,7 @@ async fn bad_input_is_refused_before_anything_stops() {
     require("volumes", disk::works());
     let parameters =
         json!({"postgresql": {"parameters": {"max_prepared_transactions": 1, "wal_level": "logical"}}});
-    let spec = Spec { volumes: Some(disk::FileSystem::Ext4), ..Spec::matriarch(1) }.dcs(&parameters);
+    let spec = Spec { volumes: Some(disk::FileSystem::Ext4), ..Spec::generated(1) }.dcs(&parameters);
     let cluster = &Cluster::healthy(on_version(spec, 16)).await.unwrap();
     let (node, pid) = (&cluster.nodes[0], cluster.nodes[0].postmaster());
     let run = async |statements: &[&str]| {

@@ -21,7 +21,7 @@ async fn says(cluster: &Cluster, node: &ClusterNode, sql: &str, wanted: &str) {
 /// member is down (P239). A replica with `nostream` does not stream and has no slot (P240).
 #[tokio::test]
 async fn a_replica_follows_the_member_in_its_tags() {
-    let cluster = Cluster::healthy(Spec::tested(3).dcs(&json!({"member_slots_ttl": "5s"}))).await.unwrap();
+    let cluster = Cluster::healthy(Spec::generated(3).dcs(&json!({"member_slots_ttl": "5s"}))).await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     let (upstream, follower) = (replicas[0], replicas[1]);
     tag(follower, &json!({"replicatefrom": upstream.name})).await;
@@ -46,9 +46,9 @@ async fn a_replica_follows_the_member_in_its_tags() {
 /// replica is then restarted with the cluster's settings (P241).
 #[tokio::test]
 async fn a_replica_with_too_small_settings_is_restarted() {
-    let cluster = Cluster::healthy(Spec::tested(2)).await.unwrap();
+    let cluster = Cluster::healthy(Spec::generated(2)).await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
-    let more = json!({"postgresql": {"parameters": {"max_connections": 77}}});
+    let more = json!({"postgresql": {"parameters": {"max_connections": 177}}});
     cluster.patch_config(&more).await.unwrap();
     let pending = until(TIMEOUT, "both to wait for a restart", async || {
         let of = async |node: &ClusterNode| node.get("/patroni").await.map(|answer| answer.json());
@@ -58,9 +58,9 @@ async fn a_replica_with_too_small_settings_is_restarted() {
     cluster.explain(pending.await).unwrap();
     let answer = leader.send("POST", "/restart", &json!({})).await.unwrap();
     assert_eq!(answer.status, 200, "{}", answer.body);
-    assert_eq!(leader.cell("show max_connections").await.unwrap(), "77");
+    assert_eq!(leader.cell("show max_connections").await.unwrap(), "177");
     leader.sql("create table after (id int)").await.unwrap();
-    says(&cluster, replicas[0], "show max_connections", "77").await;
+    says(&cluster, replicas[0], "show max_connections", "177").await;
     says(&cluster, replicas[0], "select count(*) from pg_class where relname = 'after'", "1").await;
     let why = "Postgres has paused replay, since its settings are lower than the primary's";
     cluster.wait_log(replicas[0], why, TIMEOUT).await.unwrap();
@@ -73,7 +73,7 @@ async fn a_synchronous_standby_is_released_before_it_restarts() {
     // If it is not released within two `loop_wait`, it restarts anyway. So `loop_wait` is long
     // here.
     let dcs = json!({"synchronous_mode": true, "ttl": 30, "loop_wait": 10});
-    let cluster = Cluster::healthy(Spec::tested(3).dcs(&dcs)).await.unwrap();
+    let cluster = Cluster::healthy(Spec::generated(3).dcs(&dcs)).await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     let named = until(TIMEOUT, "a synchronous standby", async || {
         let names = leader.cell("show synchronous_standby_names").await?;

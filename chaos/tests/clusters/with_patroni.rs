@@ -43,7 +43,7 @@ async fn lend(leader: usize) -> anyhow::Result<BorrowedCluster> {
 async fn found() -> anyhow::Result<Cluster> {
     let spec = Spec {
         nodes: vec![HaProgram::Patroni, HaProgram::Patroni, HaProgram::Matriarch],
-        ..Spec::new(HaProgram::Patroni, 3)
+        ..Spec::like_patroni(3).run_by(HaProgram::Patroni)
     };
     let mut cluster = Cluster::in_slot(spec).await?;
     SECOND.0.clone_into(&mut cluster.nodes[1].name);
@@ -321,7 +321,7 @@ async fn a_replicas_daemon_is_swapped() {
 /// says (docs/src/operate/moving-from-patroni.md). Postgres runs on, and the clients write on.
 #[tokio::test]
 async fn a_cluster_moves_from_patroni_and_back_in_a_pause() {
-    let mut cluster = Cluster::healthy(Spec::new(HaProgram::Patroni, 3)).await.unwrap();
+    let mut cluster = Cluster::healthy(Spec::like_patroni(3).run_by(HaProgram::Patroni)).await.unwrap();
     let workload = under_writes(&cluster, CommitSafety::Return).await.unwrap();
     let postmasters =
         |cluster: &Cluster| cluster.nodes.iter().map(ClusterNode::postmaster).collect::<Vec<_>>();
@@ -345,7 +345,7 @@ async fn a_cluster_moves_from_patroni_and_back_in_a_pause() {
 /// and is restarted. It must not conclude that the store has lost data.
 #[tokio::test]
 async fn a_member_taken_over_on_the_first_timeline_leads_on_after_a_restart() {
-    let mut cluster = Cluster::healthy(Spec::new(HaProgram::Patroni, 1)).await.unwrap();
+    let mut cluster = Cluster::healthy(Spec::like_patroni(1).run_by(HaProgram::Patroni)).await.unwrap();
     let postmaster = cluster.nodes[0].postmaster();
     cluster.nodes[0].kill_coordinator();
     become_program(&mut cluster, 0, HaProgram::Matriarch).await.unwrap();

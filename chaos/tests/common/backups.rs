@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use matriarch_chaos::cluster::packages::{self, RequiredProgram};
 use matriarch_chaos::cluster::user::RunAs;
-use matriarch_chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
+use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
 use serde_json::{Value, json};
 
 pub const TIMEOUT: Duration = Duration::from_secs(120);
@@ -70,14 +70,14 @@ pub fn in_directory(repository: &Path) -> Value {
     json!({"repository": repository, "options": {"compress-type": "lz4"}})
 }
 
-/// Two nodes with etcd. The embedded store would lose its quorum when a test kills one of them.
-pub fn two_nodes() -> Spec {
-    Spec::new(HaProgram::Matriarch, 2)
-}
-
 /// A cluster of two nodes that archives into a directory from its first start.
 pub async fn with_backups() -> (Cluster, PathBuf) {
-    let cluster = Cluster::in_slot(two_nodes()).await.unwrap();
+    with_backups_on(Spec::generated(2)).await
+}
+
+/// The same with these nodes.
+pub async fn with_backups_on(spec: Spec) -> (Cluster, PathBuf) {
+    let cluster = Cluster::in_slot(spec).await.unwrap();
     let repository = directory(&cluster, "backups");
     start_with(&cluster, &json!({"backup": in_directory(&repository)})).await;
     (cluster, repository)

@@ -38,7 +38,7 @@ pub async fn diverge(cluster: &Cluster) -> anyhow::Result<()> {
         has_all.await?;
     }
     let frozen = freeze_streaming(&replicas).await?;
-    leader.sql("insert into diverged values (2), (3)").await?;
+    leader.sql("set synchronous_commit = local; insert into diverged values (2), (3)").await?;
     leader.kill();
     // The walreceivers must not read the data that still waits in their sockets. They end as soon
     // as they continue.

@@ -1,64 +1,43 @@
 //! Bootstraps a cluster: one node runs initdb, the others clone it, and the store has the
 //! configuration.
-//! The tests only read, so they share one cluster.
+//! The tests only read, so they share their clusters.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 use std::time::Duration;
 
-use matriarch_chaos::cluster::spec::{REPLICATION_PASSWORD, SUPERUSER_PASSWORD, merge};
+use matriarch_chaos::cluster::spec::{REPLICATION_PASSWORD, merge};
 use matriarch_chaos::{ClusterNode, SharedCluster, Spec, until};
 use serde_json::{Value, json};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Uses the `initdb` options and `pg_hba` lines that `matriarch --generate-config` writes.
-static CLUSTER: SharedCluster = SharedCluster::new(|| {
-    let file = generated();
-    let Value::Array(mut initdb) = file["bootstrap"]["initdb"].clone() else { panic!("no options: {file}") };
-    initdb.push(json!({"locale": "C"}));
-    Spec::tested(3).local(&json!({
-        "bootstrap": {"initdb": initdb, "pg_hba": file["postgresql"]["pg_hba"]},
-        "postgresql": {"pg_hba": null},
-    }))
+const RULES: [&str; 2] = ["host all all all scram-sha-256", "host replication replicator all scram-sha-256"];
+
+static CLUSTER: SharedCluster = SharedCluster::new(|| Spec::generated(3).with_real_initdb());
+/// For the settings that a generated file does not have.
+static LIKE_PATRONI: SharedCluster = SharedCluster::new(|| {
+    Spec::like_patroni(3).local(&json!({"bootstrap": {"pg_hba": RULES}, "postgresql": {"pg_hba": null}}))
 });
 
-fn generated() -> Value {
-    let node = matriarch_config::NewNode {
-        site: None,
-        changes: None,
-        is_witness: false,
-        scope: "demo".to_owned(),
-        name: "n1".to_owned(),
-        host: "127.0.0.1".to_owned(),
-        others: Vec::new(),
-        bin_dir: None,
-        data_dir: "data".into(),
-        own_dir: None,
-        passwords: None,
-        peer: false,
-        restored: None,
-    };
-    serde_saphyr::from_str(&node.write(std::iter::empty()).unwrap()).unwrap()
-}
-
-/// A login with a wrong password fails, both over the network and through the socket.
+/// A login with a wrong password fails, both over the network and through the socket. There, only the system's user
+/// `postgres` needs none, for the role of that name.
 #[tokio::test]
 async fn a_wrong_password_opens_nothing() {
     let cluster = CLUSTER.lend().await.unwrap();
     let (leader, _) = cluster.roles().await.unwrap();
     let (network, socket) = (leader.postgres.ip().to_string(), leader.dir.display().to_string());
     for host in [network, socket] {
-        for (password, let_in) in [("guess", false), (SUPERUSER_PASSWORD, true)] {
+        for (password, let_in) in [("guess", false), (REPLICATION_PASSWORD, true)] {
             let mut psql = Command::new(cluster.tools.postgres.join("psql"));
             psql.args([
                 "-h",
                 &host,
                 "-p",
                 &leader.postgres.port().to_string(),
-                "-U",
-                "postgres",
+                "-dpostgres",
+                "-Ureplicator",
                 "-c",
                 "select 1",
             ]);
@@ -87,7 +66,7 @@ async fn one_node_initialises_and_the_others_clone_it() {
 /// version at most once, however many connections it opens.
 #[tokio::test]
 async fn a_start_logs_no_line_twice() {
-    let cluster = CLUSTER.lend().await.unwrap();
+    let cluster = LIKE_PATRONI.lend().await.unwrap();
     // One node may have to wait for a slow store.
     let unread = |node: &ClusterNode| node.whole_log().contains("nothing has been read from it yet");
     assert!(cluster.nodes.iter().filter(|node| unread(node)).count() <= 1, "{}", cluster.report());
@@ -101,7 +80,7 @@ async fn a_start_logs_no_line_twice() {
 /// The options of initdb are effective: checksums, encoding and locale (P188).
 #[tokio::test]
 async fn the_options_of_initdb_are_effective() {
-    let cluster = CLUSTER.lend().await.unwrap();
+    let cluster = LIKE_PATRONI.lend().await.unwrap();
     let (leader, _) = cluster.roles().await.unwrap();
     assert_eq!(leader.cell("show data_checksums").await.unwrap(), "on");
     assert_eq!(leader.cell("show server_encoding").await.unwrap(), "UTF8");
@@ -112,7 +91,7 @@ async fn the_options_of_initdb_are_effective() {
 /// The users of the `authentication` section exist with their privileges (P193).
 #[tokio::test]
 async fn the_users_of_the_configuration_exist_with_their_rights() {
-    let cluster = CLUSTER.lend().await.unwrap();
+    let cluster = LIKE_PATRONI.lend().await.unwrap();
     let (leader, _) = cluster.roles().await.unwrap();
     let sql = "select rolname, rolsuper, rolreplication, rolcanlogin from pg_roles \
                where rolname in ('postgres', 'replicator', 'rewinder') order by 1";
@@ -129,10 +108,10 @@ async fn the_users_of_the_configuration_exist_with_their_rights() {
 /// The lines of `bootstrap.pg_hba` are in pg_hba.conf on every node (P202).
 #[tokio::test]
 async fn the_bootstrap_access_rules_are_there() {
-    let cluster = CLUSTER.lend().await.unwrap();
+    let cluster = LIKE_PATRONI.lend().await.unwrap();
     for node in &cluster.nodes {
         let text = std::fs::read_to_string(node.data().join("pg_hba.conf")).unwrap();
-        for rule in generated()["postgresql"]["pg_hba"].as_array().unwrap() {
+        for rule in RULES {
             assert!(text.lines().any(|line| rule == line), "{}: {text}", node.name);
         }
     }
@@ -142,7 +121,7 @@ async fn the_bootstrap_access_rules_are_there() {
 /// (P078).
 #[tokio::test]
 async fn the_shared_configuration_is_that_of_the_file() {
-    let cluster = CLUSTER.lend().await.unwrap();
+    let cluster = LIKE_PATRONI.lend().await.unwrap();
     let (leader, _) = cluster.roles().await.unwrap();
     let key = cluster.store.get(&cluster.key("config")).await.unwrap().unwrap();
     let stored: Value = serde_json::from_str(&key.value).unwrap();
@@ -173,7 +152,7 @@ async fn members_tell_what_others_need_and_write_nothing_when_idle() {
         });
         let member = cluster.explain(running.await).unwrap();
         assert_eq!(member["conn_url"], format!("postgres://{}/postgres", node.postgres));
-        assert_eq!(member["api_url"], format!("http://{}/patroni", node.rest));
+        assert_eq!(member["api_url"], format!("https://{}/patroni", node.rest));
         assert_eq!((&member["state"], &member["version"]), (&json!("running"), &json!("4.1.5")));
         assert_eq!(member["role"], if node.name == leader.name { "primary" } else { "replica" });
         assert!(member["xlog_location"].is_u64() && member["timeline"] == timeline, "{member}");

@@ -3,24 +3,22 @@
 use std::time::Duration;
 
 use matriarch_chaos::cluster::embedded::store_members;
-use matriarch_chaos::workload::verified::{CommitSafety, nothing_is_lost, under_writes};
-use matriarch_chaos::{SharedCluster, Spec, until};
-use matriarch_dcs::Moment;
+use matriarch_chaos::until;
 use serde_json::Value;
 
-const TIMEOUT: Duration = Duration::from_secs(60);
+use crate::THREE;
 
-static CLUSTER: SharedCluster = SharedCluster::new(|| Spec::embedded(3));
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Three nodes form a cluster without another store, and matriarchctl works as with etcd.
 #[tokio::test]
 async fn three_nodes_keep_their_store_themselves() {
-    let cluster = CLUSTER.lend().await.unwrap();
+    let cluster = THREE.lend().await.unwrap();
     assert!(cluster.nodes.iter().all(|node| !node.log().contains("demoted by a change of etcd")));
     let listed = cluster.matriarchctl(&["list", "-f", "json"]).await.unwrap();
     let listed: Vec<Value> = serde_json::from_str(&listed.out).unwrap();
     let roles = |role: &str| listed.iter().filter(|row| row["Role"] == role).count();
-    assert_eq!((roles("Leader"), roles("Replica")), (1, 2), "{listed:?}");
+    assert_eq!((roles("Leader"), roles("Quorum Standby")), (1, 2), "{listed:?}");
 
     let complete = until(TIMEOUT, "a leader and two voters, all reachable", async || {
         let members = store_members(&cluster).await?;
@@ -42,21 +40,4 @@ async fn three_nodes_keep_their_store_themselves() {
         Ok(Some(()))
     });
     cluster.explain(ready.await).unwrap();
-}
-
-/// The leader's node is killed. Another node takes over without data loss, and the old leader
-/// returns.
-#[tokio::test]
-async fn the_node_of_the_leader_dies_and_another_takes_over_without_loss() {
-    let cluster = CLUSTER.lend().await.unwrap();
-    let workload = under_writes(&cluster, CommitSafety::Wait).await.unwrap();
-    let (leader, _) = cluster.roles().await.unwrap();
-    let killed = Moment::now();
-    leader.kill();
-    let next = cluster.wait_leader(&[&leader.name], TIMEOUT).await.unwrap();
-    cluster.explain(workload.wait_acks_after(Moment::now(), TIMEOUT).await).unwrap();
-    println!("writable again after {:?}", workload.outage_since(killed));
-    leader.start().unwrap();
-    cluster.wait_streaming(leader, next, TIMEOUT).await.unwrap();
-    nothing_is_lost(&cluster, workload).await.unwrap();
 }

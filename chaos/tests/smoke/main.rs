@@ -21,4 +21,4 @@ mod failover;
 mod rejoin;
 
 /// Three nodes that the tests share.
-static THREE: SharedCluster = SharedCluster::new(|| Spec::tested(3));
+static THREE: SharedCluster = SharedCluster::new(|| Spec::generated(3));
