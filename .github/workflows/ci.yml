@@ -17,6 +17,10 @@ jobs:
   test:
     runs-on: ubuntu-latest
     timeout-minutes: 90
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [1, 2, 3]
     steps:
       - uses: actions/checkout@v4
       - uses: actions/cache@v4
@@ -25,22 +29,7 @@ jobs:
             ~/.cargo/registry
             target
           key: test-${{ runner.os }}-${{ hashFiles('Cargo.lock') }}
-      - run: .ci/run
-
-  embedded:
-    runs-on: ubuntu-latest
-    timeout-minutes: 90
-    steps:
-      - uses: actions/checkout@v4
-      - uses: actions/cache@v4
-        with:
-          path: |
-            ~/.cargo/registry
-            target
-          key: test-${{ runner.os }}-${{ hashFiles('Cargo.lock') }}
-      - run: .ci/run
-        env:
-          MATRIARCH_TEST_STORE: embedded
+      - run: .ci/run --part ${{ matrix.part }}/3
 
   # A version that cannot be installed is named in a warning, and its test is counted as ignored.
   majors:
@@ -63,6 +52,8 @@ jobs:
           done
           echo "MATRIARCH_SKIP=$MATRIARCH_SKIP" >>"$GITHUB_ENV"
       - run: "cargo test-clusters -- majors:: failover_slots:: archive:: store_rollback::"
+      # .ci/run repeats these only with the newest version.
+      - run: for major in 17 18; do MATRIARCH_POSTGRES_BIN=/usr/lib/postgresql/$major/bin .ci/test-postgres; done
 
   simulation:
     runs-on: ubuntu-latest

@@ -8,6 +8,7 @@ each command of the pages for operators must then have run. With MATRIARCH_PACKA
 import concurrent.futures
 import importlib
 import json
+import os
 import pathlib
 import subprocess
 import sys
@@ -17,7 +18,7 @@ import hosts
 
 # Each has its own hosts. Three run at a time.
 PARTS = ["backups", "planned_work", "repairs", "stores", "running_server", "debian_server", "tutorial"]
-# The chaos harness checks times, so it runs alone.
+# The chaos harness checks times, so it runs alone. Tests beside this one hold the lock MATRIARCH_BUSY_LOCK.
 LAST_PART = "breaking"
 # clusters/symptoms.rs, clusters/upgrade.rs, chaos/kubernetes and the part automation play the commands of these pages.
 ELSEWHERE = [f"operate/{name}.md" for name in "symptoms major-upgrade containers kubernetes automation".split()]
@@ -55,6 +56,8 @@ def play_all():
 
     with concurrent.futures.ThreadPoolExecutor(3) as pool:
         passed = list(pool.map(passes, PARTS))
+    if lock := os.environ.get("MATRIARCH_BUSY_LOCK"):
+        subprocess.run(["flock", lock, "true"], check=True)
     if not all([*passed, passes(LAST_PART)]):
         sys.exit("".join(logs))
     files = [*book.SOURCE.glob("operate/*.md"), *book.SOURCE.glob("concepts/*.md"), book.SOURCE / "tutorial.md"]
