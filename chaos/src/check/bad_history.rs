@@ -2,8 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::check::history::{FaultRecord, FinalState, ObservedDataDir, Period, RunHistory, TimelinesOnDisk};
+use crate::check::history::{
+    FaultRecord, FinalState, ObservedDataDir, Period, RoundRecord, RunHistory, TimelinesOnDisk,
+};
+use crate::commands::OperatorCommand;
+use crate::fault::FaultTarget;
 use crate::scenarios;
+use crate::scenarios::random::Round;
 use crate::scenarios::schedule::{Schedule, StoreKind};
 use crate::workload::history::{
     AttemptOutcome, Balance, ClientHistory, CompareAndSet, Insert, RowsRead, Span,
@@ -44,7 +49,24 @@ pub fn valid_history() -> RunHistory {
         tickets: Vec::new(),
         journal: journal(),
         end: end(),
+        ..RunHistory::default()
     }
+}
+
+/// The same as one round of `edit-config` without a fault.
+#[must_use]
+pub fn with_a_quiet_round() -> RunHistory {
+    let mut history = valid_history();
+    let (command, typed_on) = (Some(OperatorCommand::EditConfig), FaultTarget::Leader);
+    history.schedule.rounds.push(Round {
+        command,
+        typed_on,
+        ctrl_c_ms: None,
+        faults: Vec::new(),
+        is_lasting: false,
+    });
+    history.rounds.push(RoundRecord { number: 1, to: history.length, ..RoundRecord::default() });
+    history
 }
 
 /// Forty rows written on n1 and timeline 1, then forty on n2 and timeline 2, 0.1 s apart.
@@ -93,6 +115,7 @@ fn journal() -> ClientHistory {
         ]
         .map(str::to_owned)
         .to_vec(),
+        discarded: Vec::new(),
     }
 }
 

@@ -4,6 +4,7 @@
 
 use crate::check::history::RunHistory;
 use crate::check::{CheckVerdict, at, name};
+use crate::commands::OperatorCommand;
 
 /// The invariant, in words.
 pub const INVARIANT: &str = "no data directory is removed without a ticket";
@@ -22,7 +23,15 @@ pub fn judge(history: &RunHistory) -> CheckVerdict {
         let emptied = history.happenings.iter().any(|fault| {
             fault.node == Some(old.node) && fault.fault.contains(EMPTIED) && fault.from <= next.from
         });
-        if next.inode == old.inode || emptied {
+        // An undo takes the directory out of the quarantine again, and removes its ticket.
+        let is_back = history.directories.iter().skip(index + 1).any(|later| {
+            (later.node, later.inode) == (old.node, old.inode)
+                && history
+                    .round_at(later.from)
+                    .and_then(|round| round.command)
+                    .is_some_and(OperatorCommand::may_discard)
+        });
+        if is_back || emptied {
             continue;
         }
         let ticket =
@@ -56,6 +65,17 @@ mod tests {
     use super::*;
     use crate::check::history::{ObservedDataDir, ObservedTicket};
     use crate::check::{CheckOutcome, bad_history};
+
+    #[test]
+    fn only_an_undo_explains_an_inode_that_comes_back() {
+        let mut history = bad_history::with_a_quiet_round();
+        let first = history.directories[1].clone();
+        history.directories.extend([ObservedDataDir { inode: 99, ..first }, first]);
+        history.tickets.push(ObservedTicket { node: 1, inode: 99, why: "undo".into(), is_kept: true });
+        assert_eq!(judge(&history).finding, CheckOutcome::Broken);
+        history.schedule.rounds[0].command = Some(OperatorCommand::RestoreUndo);
+        assert_eq!(judge(&history).finding, CheckOutcome::Kept, "{:?}", judge(&history));
+    }
 
     #[test]
     fn a_directory_that_goes_without_a_ticket_or_out_of_the_quarantine_is_found() {

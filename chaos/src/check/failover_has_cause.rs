@@ -5,6 +5,7 @@
 
 use crate::check::history::RunHistory;
 use crate::check::{CheckVerdict, at};
+use crate::commands::OperatorCommand;
 use crate::scenarios::SLOW;
 
 const INVARIANT: &str = "no role changes without a cause";
@@ -17,7 +18,10 @@ pub fn judge(history: &RunHistory) -> CheckVerdict {
     let holders = history.lease.iter().filter(|stretch| stretch.what != "no leader").collect::<Vec<_>>();
     let pairs = holders.iter().zip(holders.iter().skip(1));
     let changes: Vec<_> = pairs.filter(|(one, next)| one.what != next.what).collect();
-    let is_needless = |moment| history.schedule.name == SLOW || history.is_quiet(moment, grace);
+    let is_needless = |moment| match history.round_at(moment) {
+        Some(round) => round.faults.is_empty() && !round.command.is_some_and(OperatorCommand::moves_leader),
+        None => history.schedule.name == SLOW || history.is_quiet(moment, grace),
+    };
     let complaints = changes.iter().filter(|(_, next)| is_needless(next.from)).map(|(one, next)| {
         format!(
             "at {} the lead went from {} to {}, although no fault made it necessary",
@@ -29,7 +33,7 @@ pub fn judge(history: &RunHistory) -> CheckVerdict {
     CheckVerdict::of(
         INVARIANT,
         complaints.collect(),
-        format!("{} changes of the leader, each with its fault", changes.len()),
+        format!("{} changes of the leader, each with its cause", changes.len()),
     )
 }
 
@@ -37,6 +41,14 @@ pub fn judge(history: &RunHistory) -> CheckVerdict {
 mod tests {
     use super::*;
     use crate::check::{CheckOutcome, bad_history};
+
+    #[test]
+    fn only_some_commands_are_a_cause() {
+        let mut history = bad_history::with_a_quiet_round();
+        assert_eq!(judge(&history).finding, CheckOutcome::Broken);
+        history.schedule.rounds[0].command = Some(OperatorCommand::Switchover);
+        assert_eq!(judge(&history).finding, CheckOutcome::Kept);
+    }
 
     #[test]
     fn a_change_in_quiet_times_is_found() {

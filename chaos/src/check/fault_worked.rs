@@ -40,7 +40,11 @@ pub fn judge(history: &RunHistory) -> CheckVerdict {
         format!("{took} faults took, {acked} rows were acknowledged"),
     );
     // In a random run some faults may have no effect. The invariant is then not judged.
-    if chosen_by_chance && verdict.finding == CheckOutcome::Broken && took > 0 && acked >= FEW {
+    if chosen_by_chance
+        && verdict.finding == CheckOutcome::Broken
+        && (took > 0 || history.rounds.iter().any(|round| round.command.is_some()))
+        && acked >= FEW
+    {
         return CheckVerdict { finding: CheckOutcome::Silent, ..verdict };
     }
     verdict

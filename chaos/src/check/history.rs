@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::check::shown_state::{ActualState, ShownState};
+use crate::scenarios::random::Round;
 use crate::scenarios::schedule::Schedule;
 use crate::workload::history::ClientHistory;
 
@@ -24,6 +26,75 @@ pub struct FaultRecord {
     pub words: String,
     /// True if the fault took effect.
     pub took: bool,
+}
+
+/// A command that was typed.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CommandRecord {
+    /// The host and the command line.
+    pub line: String,
+    /// The exit status. `None` after Ctrl-C, or the death of its host.
+    pub code: Option<i32>,
+    /// Its last line.
+    pub words: String,
+}
+
+impl CommandRecord {
+    /// True if it has reported success.
+    #[must_use]
+    pub fn is_done(&self) -> bool {
+        self.code == Some(0)
+    }
+}
+
+/// Prints how it has ended.
+impl std::fmt::Display for CommandRecord {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self.code {
+            Some(code) => write!(f, "exit status {code}: {}", self.words),
+            None => f.write_str("the command was interrupted"),
+        }
+    }
+}
+
+/// What happened in one round of a random run.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RoundRecord {
+    /// Its number, from 1.
+    pub number: usize,
+    /// Start, in microseconds since the run began.
+    pub from: u64,
+    /// End, in microseconds. The checks are included.
+    pub to: u64,
+    /// The command.
+    pub command: Option<CommandRecord>,
+    /// Why the command could not be prepared, or which effect is missing after its success.
+    pub command_error: Option<String>,
+    /// An open operation that `list` did not show after Ctrl-C.
+    pub hidden_operation: Option<String>,
+    /// The complaint, if there was no leader during a lasting fault.
+    pub no_leader: Option<String>,
+    /// The members that got new passwords by hand.
+    pub helped: Vec<String>,
+    /// Why the cluster was not whole again.
+    pub not_whole: Option<String>,
+    /// The acknowledged rows that were missing afterwards.
+    pub lost: Vec<i64>,
+    /// The state afterwards, and how it was shown.
+    pub state: Option<(ActualState, ShownState)>,
+}
+
+/// What a daemon uses at one time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DaemonUsage {
+    /// The time, in microseconds since the run began.
+    pub at: u64,
+    /// Its process.
+    pub pid: i32,
+    /// Its resident memory without files (`RssAnon`).
+    pub heap_kib: u64,
+    /// The number of its open file descriptors.
+    pub descriptors: u64,
 }
 
 /// A period with one constant value, such as a node's role.
@@ -109,7 +180,7 @@ const BY_HAND: &str = "operator promote";
 const REPLICA: &str = "replica";
 
 /// The record of a whole run.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct RunHistory {
     /// The schedule.
     pub schedule: Schedule,
@@ -135,9 +206,29 @@ pub struct RunHistory {
     pub journal: ClientHistory,
     /// The final state.
     pub end: FinalState,
+    /// The rounds that were played.
+    #[serde(default)]
+    pub rounds: Vec<RoundRecord>,
+    /// What the daemon of each node used over time.
+    #[serde(default)]
+    pub usage: BTreeMap<u8, Vec<DaemonUsage>>,
+    /// The logs of the daemons and of Postgres, by file name.
+    #[serde(default)]
+    pub logs: BTreeMap<String, String>,
 }
 
 impl RunHistory {
+    /// The plan and the record of each round that was played.
+    pub fn played(&self) -> impl Iterator<Item = (&Round, &RoundRecord)> {
+        self.schedule.rounds.iter().zip(&self.rounds)
+    }
+
+    /// The plan of the round that was played at this time.
+    #[must_use]
+    pub fn round_at(&self, at: u64) -> Option<&Round> {
+        self.played().find(|(_, record)| (record.from..=record.to).contains(&at)).map(|(round, _)| round)
+    }
+
     /// True if the node took writes at this time only because an operator promoted it by hand.
     /// It did not hold the leader key, and had not become a standby again. Such writes may be lost.
     #[must_use]

@@ -64,7 +64,7 @@ pub fn judge(history: &RunHistory) -> CheckVerdict {
 fn epochs(history: &RunHistory) -> BTreeMap<(u8, u32), Vec<&Insert>> {
     let mut epochs: BTreeMap<(u8, u32), Vec<&Insert>> = BTreeMap::new();
     let acked = history.journal.inserts.iter().filter(|insert| insert.outcome == AttemptOutcome::Ok);
-    for insert in acked.filter(|insert| insert.timeline > 0) {
+    for insert in acked.filter(|insert| insert.timeline > 0 && !history.journal.may_be_discarded(insert)) {
         if let Some(node) = insert.node {
             epochs.entry((node, insert.timeline)).or_default().push(insert);
         }

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::check::history::RunHistory;
 
 pub mod bank;
+pub mod daemon_growth;
 pub mod data_dir_kept;
 pub mod failover_has_cause;
 pub mod fault_worked;
@@ -15,9 +16,12 @@ pub mod isolation;
 pub mod max_loss;
 pub mod monotonic_reads;
 pub mod no_lost_commit;
+pub mod no_panic;
 pub mod one_history;
 pub mod recovery_time;
 pub mod register;
+pub mod rounds;
+pub mod shown_state;
 pub mod single_writer;
 
 #[cfg(test)]
@@ -75,7 +79,7 @@ const SHOWN: usize = 8;
 /// Judges a run by every invariant.
 #[must_use]
 pub fn judge(history: &RunHistory) -> Vec<CheckVerdict> {
-    vec![
+    let mut verdicts = vec![
         fault_worked::judge(history),
         no_lost_commit::judge(history),
         max_loss::judge(history),
@@ -88,7 +92,11 @@ pub fn judge(history: &RunHistory) -> Vec<CheckVerdict> {
         register::judge(history),
         isolation::judge(history),
         monotonic_reads::judge(history),
-    ]
+        no_panic::judge(history),
+        daemon_growth::judge(history),
+    ];
+    verdicts.extend(rounds::judge(history));
+    verdicts
 }
 
 /// Formats microseconds as seconds with three decimals.

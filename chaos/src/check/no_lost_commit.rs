@@ -28,7 +28,9 @@ pub fn judge(history: &RunHistory) -> CheckVerdict {
         );
     }
     let complaints = lost(history).into_iter().map(describe).chain(phantoms(history)).collect();
-    let acked = history.journal.inserts.iter().filter(|insert| insert.outcome == AttemptOutcome::Ok).count();
+    let is_there =
+        |insert: &&Insert| insert.outcome == AttemptOutcome::Ok && history.end.present.contains(&insert.id);
+    let acked = history.journal.inserts.iter().filter(is_there).count();
     let unknown =
         history.journal.inserts.iter().filter(|insert| insert.outcome == AttemptOutcome::Unknown).count();
     CheckVerdict::of(
@@ -44,6 +46,7 @@ pub fn lost(history: &RunHistory) -> Vec<&Insert> {
     let missing = |insert: &&Insert| {
         insert.outcome == AttemptOutcome::Ok
             && !history.end.present.contains(&insert.id)
+            && !history.journal.may_be_discarded(insert)
             && !history.is_by_hand(insert.node, insert.when.from)
     };
     history.journal.inserts.iter().filter(missing).collect()
@@ -54,7 +57,7 @@ fn describe(insert: &Insert) -> String {
     format!("row {} was acknowledged by {node} at {} and is missing", insert.id, at(insert.when.to))
 }
 
-/// Rows that exist although no client wrote them, or although their insert was refused.
+/// Rows that exist although no client wrote them, their insert was refused, or an operator has discarded them.
 pub(super) fn phantoms(history: &RunHistory) -> Vec<String> {
     let possible: BTreeSet<i64> = history
         .journal
@@ -64,13 +67,37 @@ pub(super) fn phantoms(history: &RunHistory) -> Vec<String> {
         .map(|insert| insert.id)
         .collect();
     let present = &history.end.present;
-    present.difference(&possible).map(|id| format!("row {id} is there, and was never written")).collect()
+    let is_discarded = |row: &&Insert| history.journal.discarded.iter().any(|rows| rows.includes(row));
+    let back = history.journal.inserts.iter().filter(is_discarded).filter(|row| present.contains(&row.id));
+    let back =
+        back.map(|row| format!("row {} is there, although a restore or an undo has discarded it", row.id));
+    present
+        .difference(&possible)
+        .map(|id| format!("row {id} is there, and was never written"))
+        .chain(back)
+        .collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::check::{CheckOutcome, bad_history};
+    use crate::workload::history::{DiscardedRows, Span};
+
+    #[test]
+    fn a_restore_discards_the_rows_after_its_target_and_no_others() {
+        let finding = |missing: std::ops::RangeInclusive<i64>| {
+            let mut history = bad_history::valid_history();
+            let after = Span { from: 2_000_000, to: 3_000_000 };
+            history.journal.discarded.push(DiscardedRows { timelines: 1..=1, after });
+            history.end.present.retain(|id| !missing.contains(id));
+            judge(&history).finding
+        };
+        assert_eq!(finding(25..=40), CheckOutcome::Kept);
+        for wrong in [19..=40, 25..=41, 35..=40] {
+            assert_eq!(finding(wrong.clone()), CheckOutcome::Broken, "{wrong:?}");
+        }
+    }
 
     #[test]
     fn a_lost_row_and_a_phantom_are_found() {

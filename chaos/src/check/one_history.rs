@@ -24,7 +24,8 @@ pub fn judge(history: &RunHistory) -> CheckVerdict {
     let mut files: BTreeMap<u32, Versions<'_, Vec<(u32, u64)>>> = BTreeMap::new();
     let mut segments: BTreeMap<&String, Versions<'_, String>> = BTreeMap::new();
     for node in nodes {
-        for (timeline, file) in &node.files {
+        // An empty file begins no timeline. It only makes a promotion skip the number.
+        for (timeline, file) in node.files.iter().filter(|(_, file)| !file.is_empty()) {
             files.entry(*timeline).or_default().entry(file).or_default().push(name(node.node));
         }
         for (segment, digest) in &node.segments {
@@ -72,6 +73,8 @@ mod tests {
         let mut forked = bad_history::valid_history();
         forked.end.timelines[1].files.insert(2, vec![(1, 0x300_0099)]);
         assert_eq!(judge(&forked).finding, CheckOutcome::Broken);
+        forked.end.timelines[1].files.insert(2, Vec::new());
+        assert_eq!(judge(&forked).finding, CheckOutcome::Kept, "the number was skipped");
         let mut torn = bad_history::valid_history();
         torn.end.timelines[1].segments.insert("000000010000000000000002".into(), "other".into());
         assert_eq!(judge(&torn).finding, CheckOutcome::Broken);

@@ -63,7 +63,7 @@ fn members(spec: &Spec, net: &Subnet) -> String {
         let site = site.map(|site| format!("@{site}")).unwrap_or_default();
         format!("{name}={}{site}", net.front(host.number()))
     };
-    let nodes = (0..).take(spec.nodes.len()).map(|index| {
+    let nodes = (0..).take(spec.founders()).map(|index| {
         let host = Host::Node(index);
         member(&host.dir(), host, spec.sites.get(usize::from(index)))
     });

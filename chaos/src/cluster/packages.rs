@@ -11,7 +11,7 @@ use std::sync::Mutex;
 /// Timeout of one call of a package manager, in seconds.
 const TIMEOUT: &str = "900";
 /// The oldest Postgres version that Patroni 4.1 and matriarch fully support.
-const OLDEST_POSTGRES: u32 = 13;
+pub const OLDEST_POSTGRES: u32 = 13;
 /// Only one thread installs at a time, because several tests may need the same program.
 static INSTALLING: Mutex<()> = Mutex::new(());
 

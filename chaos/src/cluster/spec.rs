@@ -110,6 +110,8 @@ pub struct Spec {
     pub sites: &'static [&'static str],
     /// True if a generated cluster has a witness. It runs on the first host of the store, in the site [`WITNESS`].
     pub witness: bool,
+    /// True if the last node of a generated cluster is only a host, which can join later.
+    pub vacant_host: bool,
     /// True if a relay stands between the members of an embedded store, to freeze their network.
     pub relay: bool,
     /// The kind of hosts.
@@ -151,6 +153,7 @@ impl Spec {
             etcd: 0,
             sites: &[],
             witness: count == 2,
+            vacant_host: false,
             relay: false,
             hosts: HostKind::Plain,
             volumes: None,
@@ -247,6 +250,12 @@ impl Spec {
         self
     }
 
+    /// The number of nodes with which the cluster begins.
+    #[must_use]
+    pub fn founders(&self) -> usize {
+        self.nodes.len() - usize::from(self.vacant_host)
+    }
+
     /// Every host of this cluster.
     #[must_use]
     pub fn all_hosts(&self) -> Vec<Host> {
@@ -270,27 +279,34 @@ impl Spec {
     pub async fn node(&self, index: u8, net: &Subnet, dir: &Path, bin_dir: &Path) -> anyhow::Result<Value> {
         let host = Host::Node(index);
         let mut tree = match self.is_generated {
+            true if usize::from(index) == self.founders() => json!({"name": host.dir()}),
             true => generated::file(self, &host.dir(), net, dir).await?,
             false => self.patroni_file(index, net),
         };
+        merge(&mut tree, &json!({"bootstrap": {"dcs": self.dcs}, "postgresql": {"bin_dir": bin_dir}}));
+        merge(&mut tree, &self.places(index, net, dir));
+        self.local.iter().for_each(|patch| merge(&mut tree, patch));
+        Ok(tree)
+    }
+
+    /// The addresses and paths of node `index` on this machine.
+    #[must_use]
+    pub fn places(&self, index: u8, net: &Subnet, dir: &Path) -> Value {
+        let host = Host::Node(index);
         let listen = |port| SocketAddr::from((net.address(host.number()), port));
-        let own = json!({
+        let mut tree = json!({
             "restapi": {"listen": listen(REST)},
-            "bootstrap": {"dcs": self.dcs},
             "postgresql": {
                 "listen": listen(POSTGRES),
                 "data_dir": if self.volumes.is_some() { dir.join("disk/data") } else { dir.join("data") },
-                "bin_dir": bin_dir,
                 "pgpass": dir.join("pgpass"),
                 "parameters": {"unix_socket_directories": dir, "shared_buffers": "32MB"},
             },
         });
-        merge(&mut tree, &own);
         if self.etcd == 0 {
             merge(&mut tree, &self.store_places(host, net, dir));
         }
-        self.local.iter().for_each(|patch| merge(&mut tree, patch));
-        Ok(tree)
+        tree
     }
 
     /// The configuration of the witness.

@@ -28,7 +28,8 @@ pub enum DiskFault {
     Stalled,
 }
 
-fn volume(node: &ClusterNode) -> anyhow::Result<PathBuf> {
+/// The mount point of the volume of a node.
+pub(super) fn volume(node: &ClusterNode) -> anyhow::Result<PathBuf> {
     let at = node.data().parent().map(Path::to_path_buf).context("the data directory has no parent")?;
     anyhow::ensure!(image(&at).is_file(), "{} has no volume of its own", node.name);
     Ok(at)

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::hosts::Host;
 use crate::cluster::hosts::delay::PacketDelay;
+use crate::cluster::node::ClusterNode;
 
 pub mod cgroup;
 pub mod clock;
@@ -18,6 +19,7 @@ pub mod disk;
 pub mod memory;
 pub mod operator;
 pub mod partition;
+pub mod power;
 pub mod processes;
 pub mod store;
 pub mod target;
@@ -40,6 +42,8 @@ pub enum FaultTarget {
     OtherReplica,
     /// The target of the previous fault.
     Same,
+    /// Another node in the site of that target.
+    SameSite,
     /// The node with this index. The first is 0.
     Node(u8),
     /// Every node.
@@ -58,7 +62,7 @@ pub enum Fault {
     Freeze(NodeProcess),
     /// Kills every process of the host at once. The daemon is started again when the fault ends.
     HostDies,
-    /// Cuts the host's network first, then kills every process. Peers see no closed connections.
+    /// Cuts the host's network first, then kills every process. Its volume loses what was not synced.
     PowerCut,
     /// Cuts network connections.
     Partition(Partition),
@@ -152,10 +156,12 @@ pub enum FaultRepair {
     Release(processes::StoppedThread),
     /// Start these daemons if they do not run.
     Start(Vec<u8>),
+    /// Start the witness.
+    StartWitness,
     /// Remove the cuts with this number.
     RemoveCuts(u32),
-    /// Remove the cuts and start the daemons.
-    RemoveCutsAndStart(u32, Vec<u8>),
+    /// Remove the cuts, and give these nodes their power back.
+    SwitchOn(u32, Vec<u8>),
     /// End the delay of packets.
     EndDelays(Vec<PacketDelay>),
     /// Repair the store.
@@ -199,6 +205,9 @@ pub async fn inject(faulted: &FaultedCluster, scheduled: &ScheduledFault) -> any
     let wanted = match (scheduled.on, scheduled.fault) {
         (FaultTarget::Store | FaultTarget::All, _) => None,
         (on, _) => match faulted.choose(on).await {
+            Some(node) if faulted.spared == Some(node) && scheduled.fault.may_end_daemon() => {
+                return Ok(InjectedFault::Missed(format!("there is no {on:?} that is not spared")));
+            }
             Some(node) => Some(node),
             None => return Ok(InjectedFault::Missed(format!("there is no {on:?} now"))),
         },
@@ -211,11 +220,8 @@ pub async fn inject(faulted: &FaultedCluster, scheduled: &ScheduledFault) -> any
         Fault::Kill(part) => processes::kill(faulted, node, part, scheduled.lasts()).await,
         Fault::Freeze(part) => processes::freeze(faulted, node, part).await,
         Fault::HostDies if scheduled.on == FaultTarget::All => processes::all_hosts_die(faulted).await,
-        Fault::HostDies => processes::host_dies(faulted, node, None).await,
-        Fault::PowerCut => {
-            let (number, _) = partition::cut(faulted, node, Partition::Everything).await?;
-            processes::host_dies(faulted, node, Some(number)).await
-        }
+        Fault::HostDies => processes::host_dies(faulted, node).await,
+        Fault::PowerCut => power::cut(faulted, wanted).await,
         Fault::Partition(partition) => partition::inject(faulted, node, partition).await,
         Fault::PacketsLost(percent) => partition::drop_packets(faulted, node, percent).await,
         Fault::PacketsDelayed(ms) => partition::delay_packets(faulted, wanted, ms).await,
@@ -242,8 +248,10 @@ pub async fn undo(faulted: &FaultedCluster, undo: FaultRepair) -> anyhow::Result
         FaultRepair::Continue(pids) => processes::resume(&pids),
         FaultRepair::Release(held) => held.release(),
         FaultRepair::Start(nodes) => faulted.start(&nodes),
+        FaultRepair::StartWitness => faulted.cluster.witness.iter().try_for_each(ClusterNode::start),
         FaultRepair::RemoveCuts(number) => partition::repair(faulted, number).await,
-        FaultRepair::RemoveCutsAndStart(number, nodes) => {
+        FaultRepair::SwitchOn(number, nodes) => {
+            faulted.switch_on(&nodes);
             partition::repair(faulted, number).await?;
             faulted.start(&nodes)
         }
@@ -263,6 +271,17 @@ pub async fn undo(faulted: &FaultedCluster, undo: FaultRepair) -> anyhow::Result
 }
 
 impl Fault {
+    /// True if the daemon of its target may not survive it.
+    fn may_end_daemon(self) -> bool {
+        matches!(
+            self,
+            Self::HostDies
+                | Self::PowerCut
+                | Self::Kill(NodeProcess::Daemon | NodeProcess::DaemonAndFencer)
+                | Self::Operator(OperatorAction::RestartStorm | OperatorAction::PromoteAndRemake)
+        )
+    }
+
     /// What the machine must have for this fault, if not every machine has it.
     #[must_use]
     pub fn needs(self) -> Option<FaultRequirement> {
@@ -281,7 +300,7 @@ impl Fault {
     }
 }
 
-/// What a fault may need.
+/// What a fault or a command may need.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FaultRequirement {
     /// Network namespaces as hosts.
@@ -296,6 +315,10 @@ pub enum FaultRequirement {
     Etcd,
     /// Programs of another build.
     Older,
+    /// pgBackRest.
+    Backups,
+    /// Two major versions of Postgres.
+    TwoVersions,
 }
 
 impl std::fmt::Display for FaultRequirement {
@@ -306,6 +329,8 @@ impl std::fmt::Display for FaultRequirement {
             Self::Faketime => "libfaketime",
             Self::Memory => "control groups that limit memory (root)",
             Self::Etcd => "--store etcd",
+            Self::Backups => "pgBackRest",
+            Self::TwoVersions => "two major versions of Postgres (see MATRIARCH_POSTGRES_DIRS)",
             Self::Older => "--older DIR with the programs of another build",
         })
     }
@@ -322,7 +347,10 @@ impl std::fmt::Display for ScheduledFault {
             }
             other => other.to_string(),
         };
-        let on = format!("{:?}", self.on).to_lowercase();
+        let on = match self.on {
+            FaultTarget::Node(node) => host(node).dir(),
+            on => format!("{on:?}").to_lowercase(),
+        };
         write!(f, "{name} on {on}")
     }
 }

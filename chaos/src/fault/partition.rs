@@ -48,7 +48,15 @@ pub enum Partition {
     PeersOnly,
 }
 
-/// The cuts of a partition around a node.
+/// The cuts of a partition around a node of this cluster.
+pub(super) fn around(faulted: &FaultedCluster, node: u8, partition: Partition) -> BTreeSet<Cut> {
+    let spec = &faulted.cluster.spec;
+    // A vacant host may join while the partition lasts.
+    let nodes: Vec<u8> = (0..).take(spec.nodes.len()).collect();
+    cuts(partition, node, &nodes, spec.etcd.max(spec.witness.into()))
+}
+
+/// The cuts of a partition around a node. `members` counts the hosts of etcd, or the witness.
 #[must_use]
 pub fn cuts(partition: Partition, node: u8, nodes: &[u8], members: u8) -> BTreeSet<Cut> {
     let own = Host::Node(node);
@@ -67,7 +75,7 @@ pub fn cuts(partition: Partition, node: u8, nodes: &[u8], members: u8) -> BTreeS
         Partition::Inward => peers.into_iter().map(|peer| Cut::one_way(peer, own, None)).collect(),
         Partition::StoreOnly => {
             let lines = stores().flat_map(both(None));
-            lines.chain(others().filter(|_| members == 0).flat_map(both(Some(Port::Store)))).collect()
+            lines.chain(others().flat_map(both(Some(Port::Store)))).collect()
         }
         Partition::ReplicationOnly => others().flat_map(both(Some(Port::Postgres))).collect(),
         Partition::Acknowledgements => {
@@ -113,7 +121,7 @@ pub async fn cut(
     node: u8,
     partition: Partition,
 ) -> anyhow::Result<(u32, BTreeSet<Cut>)> {
-    let cuts = cuts(partition, node, &faulted.all(), faulted.cluster.spec.etcd);
+    let cuts = around(faulted, node, partition);
     let probes: Vec<Cut> =
         cuts.iter().copied().filter(|cut| cut.from != Host::Proxy && cut.to != Host::Proxy).collect();
     anyhow::ensure!(answers(faulted, &probes).await?.contains(&true), "nothing answers over these links");
@@ -152,7 +160,7 @@ pub async fn drop_packets(faulted: &FaultedCluster, node: u8, percent: u8) -> an
         faulted.cluster.spec.hosts == HostKind::Namespaces,
         "packets are lost between namespaces only"
     );
-    let cuts = cuts(Partition::Isolate, node, &faulted.all(), faulted.cluster.spec.etcd);
+    let cuts = around(faulted, node, Partition::Isolate);
     let cuts: BTreeSet<Cut> = cuts.into_iter().map(|cut| Cut { percent, ..cut }).collect();
     let number = faulted.cut(cuts.clone()).await?;
     let words = format!("{percent} % of the packets to and from {} are lost", faulted.node(node)?.name);
@@ -229,7 +237,9 @@ fn test_address(faulted: &FaultedCluster, host: Host, port: Option<Port>) -> Opt
         (Host::Node(_), Some(Port::Postgres)) => at(POSTGRES),
         (Host::Node(_), Some(Port::Store)) if faulted.cluster.spec.etcd == 0 => at(RAFT),
         (Host::Node(_), None | Some(Port::Rest)) => at(REST),
-        (Host::Store(_), None | Some(Port::Store)) => at(ETCD),
+        (Host::Store(_), None | Some(Port::Store)) => {
+            at(if faulted.cluster.spec.witness { RAFT } else { ETCD })
+        }
         _ => None,
     }
 }

@@ -219,27 +219,18 @@ pub fn is_stopped(pid: i32) -> bool {
     stat.rsplit_once(") ").is_some_and(|(_, rest)| rest.starts_with('T') || rest.starts_with('t'))
 }
 
-/// Kills every process of a host at once. `behind` is the number of the cuts that were made before.
+/// Kills every process of a host at once.
 ///
 /// # Errors
 /// If a process does not end.
-pub async fn host_dies(
-    faulted: &FaultedCluster,
-    index: u8,
-    behind: Option<u32>,
-) -> anyhow::Result<InjectedFault> {
+pub async fn host_dies(faulted: &FaultedCluster, index: u8) -> anyhow::Result<InjectedFault> {
     let node = faulted.node(index)?;
     let count = process::within(&node.dir).len();
     node.kill();
     let left = process::within(&node.dir);
     anyhow::ensure!(left.is_empty(), "{} should be dead, but {left:?} lives", node.name);
-    let (how, undo) = match behind {
-        None => ("host", FaultRepair::Start(vec![index])),
-        Some(number) => {
-            ("host, its network cut before,", FaultRepair::RemoveCutsAndStart(number, vec![index]))
-        }
-    };
-    Ok(InjectedFault::hit(index, format!("the {how} of {} is dead ({count} processes)", node.name), undo))
+    let words = format!("the host of {} is dead ({count} processes)", node.name);
+    Ok(InjectedFault::hit(index, words, FaultRepair::Start(vec![index])))
 }
 
 /// Kills every process of every host, as in a power failure of the whole data centre.

@@ -43,6 +43,8 @@ pub enum StoreFault {
     SyncKey,
     /// Disk space: etcd refuses writes and new leases.
     Space,
+    /// The witness is killed. It starts again when the fault ends.
+    Witness,
 }
 
 impl StoreFault {
@@ -103,6 +105,13 @@ pub async fn inject(faulted: &FaultedCluster, loss: StoreFault) -> anyhow::Resul
             faulted.cluster.store.revoke(before.lease).await?;
             changed(faulted, &name, before.modified).await?;
             Ok(InjectedFault::all(format!("the lease of {} was revoked", before.value), FaultRepair::None))
+        }
+        StoreFault::Witness => {
+            let witness = faulted.cluster.witness.as_ref().filter(|witness| witness.pid().is_some());
+            let witness = witness.context("there is no running witness")?;
+            witness.kill();
+            anyhow::ensure!(witness.pid().is_none(), "the witness lives on after SIGKILL");
+            Ok(InjectedFault::all("the witness is dead", FaultRepair::StartWitness))
         }
         StoreFault::Space => {
             etcd(faulted)?.alarm_no_space(true).await?;
@@ -203,7 +212,7 @@ async fn silence(faulted: &FaultedCluster) -> anyhow::Result<InjectedFault> {
         ClusterStore::Embedded(_) => {
             let all = faulted.all();
             let cuts =
-                all.iter().flat_map(|node| partition::cuts(Partition::StoreOnly, *node, &all, 0)).collect();
+                all.iter().flat_map(|node| partition::around(faulted, *node, Partition::StoreOnly)).collect();
             let number = faulted.cut(cuts).await?;
             Ok(InjectedFault::all(
                 "all links between members of the store are cut",

@@ -26,7 +26,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Fills in the end of a run with everything that can be read.
 pub async fn end(faulted: &FaultedCluster, mut end: FinalState) -> FinalState {
-    let nodes = &faulted.cluster.nodes;
+    let nodes = || (0u8..).zip(&faulted.cluster.nodes).filter(|(index, _)| faulted.serving().contains(index));
     // Without a leader the rows are not read.
     let leader = match end.leader {
         Some(index) => faulted.node(index).ok(),
@@ -36,13 +36,13 @@ pub async fn end(faulted: &FaultedCluster, mut end: FinalState) -> FinalState {
         if let Err(error) = rows(leader, &mut end).await {
             end.complaint = Some(format!("the rows of {} cannot be read: {error:#}", leader.name));
         }
-        for replica in nodes.iter().filter(|node| node.name != leader.name) {
+        for (_, replica) in nodes().filter(|(_, node)| node.name != leader.name) {
             if let Err(error) = same_rows(leader, replica).await {
                 end.differing.push(format!("{}: {error:#}", replica.name));
             }
         }
     }
-    for (index, node) in (0u8..).zip(nodes) {
+    for (index, node) in nodes() {
         end.timelines.push(timelines(index, node).await);
     }
     for file in end.timelines.iter().flat_map(|timelines| &timelines.files) {
@@ -53,7 +53,21 @@ pub async fn end(faulted: &FaultedCluster, mut end: FinalState) -> FinalState {
     end
 }
 
-async fn rows(leader: &ClusterNode, end: &mut FinalState) -> anyhow::Result<()> {
+/// Reads the logs of the daemons and of Postgres, without the writes that standbys have refused.
+pub fn logs(faulted: &FaultedCluster) -> BTreeMap<String, String> {
+    let mut logs = BTreeMap::new();
+    for node in faulted.cluster.nodes.iter().chain(&faulted.cluster.witness) {
+        logs.insert(format!("{}.log", node.name), node.whole_log());
+        let Ok(server) = std::fs::read(node.postgres_log()) else { continue };
+        let is_news = |line: &&str| !line.contains("STATEMENT:") && !line.contains("read-only transaction");
+        let server = String::from_utf8_lossy(&server).split_inclusive('\n').filter(is_news).collect();
+        logs.insert(format!("{}-postgres.log", node.name), server);
+    }
+    logs
+}
+
+/// Reads the tables of the leader into `end`.
+pub async fn rows(leader: &ClusterNode, end: &mut FinalState) -> anyhow::Result<()> {
     let session = SqlSession::open(leader.postgres, QUERY_TIMEOUT).await?;
     let ids = session.rows("select id from writes", QUERY_TIMEOUT).await?;
     end.present = ids.iter().flatten().map(|id| id.parse()).collect::<Result<_, _>>()?;

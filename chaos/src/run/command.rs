@@ -12,6 +12,7 @@ use crate::cluster::hosts::HostKind;
 use crate::run::environment::MachineFeatures;
 use crate::run::execute::RunPrinter;
 use crate::run::{execute, html_report};
+use crate::scenarios::random::{self, RandomChoices};
 use crate::scenarios::schedule;
 use crate::scenarios::schedule::{CommitMode, Schedule, StoreKind};
 use crate::{check, scenarios};
@@ -22,9 +23,14 @@ pub struct RunArgs {
     /// The names of the scenarios to run (see list).
     #[arg(long, value_name = "NAME")]
     scenario: Vec<String>,
-    /// Run random faults instead.
+    /// Run random commands and faults instead.
     #[arg(long, conflicts_with = "scenario")]
     random: bool,
+    #[command(flatten)]
+    choices: RandomChoices,
+    /// Let the clients work at a fifth of their pace, for a small or busy machine.
+    #[arg(long)]
+    light: bool,
     /// Run faults that only slow the cluster down instead; the leader must stay.
     #[arg(long, conflicts_with_all = ["scenario", "random"])]
     slow: bool,
@@ -40,9 +46,9 @@ pub struct RunArgs {
     /// The duration with --random or --slow: 90s, 10m, 2h.
     #[arg(long, default_value = "5m", value_parser = span)]
     duration: u64,
-    /// The store of the cluster.
-    #[arg(long, value_enum, default_value = "etcd")]
-    store: StoreKind,
+    /// The store of the cluster [default: etcd; random with --random]
+    #[arg(long, value_enum)]
+    store: Option<StoreKind>,
     /// The synchronous mode [default: that of the scenario; random with --random, quorum with --slow]
     #[arg(long, value_enum)]
     commits: Option<CommitMode>,
@@ -120,15 +126,15 @@ async fn run_all(args: &RunArgs) -> anyhow::Result<ExitCode> {
 
 fn plans(args: &RunArgs, machine: &MachineFeatures) -> anyhow::Result<Vec<Schedule>> {
     let seed = args.seed.unwrap_or_else(any_seed);
-    let can = |need| machine.has(need, args.store);
+    let store = args.store.unwrap_or_default();
+    let can = |need| machine.has(need, store);
     if let Some(file) = &args.schedule {
         return Ok(vec![read_schedule(file)?]);
     }
     let mut plans: Vec<Schedule> = match args.selection {
         Some(selection) => {
             let wanted = |one: &scenarios::Scenario| selection == Selection::All || one.ci;
-            let all =
-                scenarios::all().into_iter().filter(wanted).map(|one| Schedule::of(&one, seed, args.store));
+            let all = scenarios::all().into_iter().filter(wanted).map(|one| Schedule::of(&one, seed, store));
             let (here, elsewhere): (Vec<_>, Vec<_>) = all.partition(|plan| plan.needs().into_iter().all(can));
             for plan in elsewhere {
                 let needs: Vec<String> = plan
@@ -141,9 +147,13 @@ fn plans(args: &RunArgs, machine: &MachineFeatures) -> anyhow::Result<Vec<Schedu
             }
             here
         }
-        None if args.random => vec![Schedule::random(seed, args.store, args.duration, &can)],
+        None if args.random => {
+            vec![random::schedule(seed, args.store, args.duration, &args.choices, &|need, store| {
+                machine.has(need, store)
+            })]
+        }
         None if args.slow => {
-            vec![Schedule::slow(seed, args.store, args.commits.unwrap_or(CommitMode::Quorum), args.duration)]
+            vec![Schedule::slow(seed, store, args.commits.unwrap_or(CommitMode::Quorum), args.duration)]
         }
         None => {
             anyhow::ensure!(
@@ -151,11 +161,12 @@ fn plans(args: &RunArgs, machine: &MachineFeatures) -> anyhow::Result<Vec<Schedu
                 "say what to run: --scenario NAME (see list), --random, --slow, --selection ci"
             );
             let named = args.scenario.iter().map(|name| scenarios::named(name));
-            named.map(|one| Ok(Schedule::of(&one?, seed, args.store))).collect::<anyhow::Result<_>>()?
+            named.map(|one| Ok(Schedule::of(&one?, seed, store))).collect::<anyhow::Result<_>>()?
         }
     };
-    if let Some(commits) = args.commits {
-        plans.iter_mut().for_each(|plan| plan.commits = commits);
+    for plan in &mut plans {
+        plan.commits = args.commits.unwrap_or(plan.commits);
+        plan.is_light = args.light;
     }
     Ok(plans)
 }
@@ -192,7 +203,14 @@ pub(super) fn write(history: &RunHistory, to: &Path) -> anyhow::Result<(String, 
     std::fs::write(&html, html_report::html(history, &verdicts))?;
     print!("{}", html_report::lines(history, &verdicts));
     println!("  {}", html.display());
-    Ok((name, html_report::all_invariants_hold(&verdicts)))
+    let is_well = html_report::all_invariants_hold(&verdicts);
+    if !is_well {
+        let logs = to.join(format!("{name}-logs"));
+        std::fs::create_dir_all(&logs)?;
+        history.logs.iter().try_for_each(|(file, text)| std::fs::write(logs.join(file), text))?;
+        println!("  {}", logs.display());
+    }
+    Ok((name, is_well))
 }
 
 /// Lists every scenario.

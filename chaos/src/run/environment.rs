@@ -9,8 +9,9 @@ use serde_json::{Value, json};
 use crate::cluster::hosts::HostKind;
 use crate::cluster::spec::Spec;
 use crate::cluster::{disk, packages};
-use crate::fault::{FaultRequirement, cgroup, clock};
-use crate::scenarios::schedule::{CommitMode, Schedule, StoreKind};
+use crate::commands::{self, OperatorCommand};
+use crate::fault::{Fault, FaultRequirement, cgroup, clock};
+use crate::scenarios::schedule::{CommitMode, Schedule, Shape, StoreKind};
 
 /// What this machine can do.
 #[derive(Debug, Clone)]
@@ -51,6 +52,8 @@ impl MachineFeatures {
             FaultRequirement::Memory => cgroup::has("memory"),
             FaultRequirement::Etcd => store == StoreKind::Etcd,
             FaultRequirement::Older => self.older.is_some(),
+            FaultRequirement::Backups => packages::find("pgbackrest").is_some(),
+            FaultRequirement::TwoVersions => commands::first_version().is_some(),
         }
     }
 }
@@ -70,22 +73,45 @@ pub async fn spec(schedule: &Schedule, machine: &MachineFeatures) -> anyhow::Res
             schedule.name
         );
     }
-    let mut spec = Spec::like_patroni(3).with_haproxy().with_hosts(machine.hosts);
+    let (members, sites): (usize, &[&str]) = match schedule.shape {
+        Shape::Three => (3, &[]),
+        Shape::Two => (2, &[]),
+        Shape::Sites => (4, &["east", "east", "west", "west", "west"]),
+    };
+    let vacant_host = schedule.rounds.iter().any(|round| round.command == Some(OperatorCommand::MemberAdd));
+    let spec = Spec::generated(members + usize::from(vacant_host)).with_haproxy().with_hosts(machine.hosts);
+    let mut spec = Spec { sites, vacant_host, witness: schedule.shape.has_witness(schedule.store), ..spec };
     spec.scope = "chaos".to_owned();
     spec.etcd = if schedule.store == StoreKind::Etcd { 3 } else { 0 };
-    spec.volumes = schedule.wants(FaultRequirement::Volumes).then_some(disk::FileSystem::Ext4);
+    let has = |fault| schedule.all_faults().any(|scheduled| scheduled.fault == fault);
+    let cuts_power = has(Fault::PowerCut) && machine.volumes.is_ok();
+    spec.volumes =
+        (cuts_power || schedule.wants(FaultRequirement::Volumes)).then_some(disk::FileSystem::Ext4);
     // In other runs a volume can fail for good. The member of the store would then need a new directory.
-    spec.store_on_volume = spec.volumes.is_some() && schedule.name == crate::scenarios::SLOW;
+    spec.store_on_volume = spec.volumes.is_some() && (cuts_power || schedule.name == crate::scenarios::SLOW);
+    if !schedule.rounds.is_empty() {
+        // Each restore and each new copy leaves a directory in the quarantine. The file of a volume is sparse.
+        spec.volume_size = 8 * disk::SIZE;
+    }
+    spec.postgres = schedule.wants(FaultRequirement::TwoVersions).then(commands::first_version).flatten();
+    if schedule.canary.is_some() {
+        // Remote fencing would stand in for the missing safety.
+        spec = spec.local(&json!({"matriarch": {"remote_fencing": false}}));
+    }
     spec.clocks = schedule.wants(FaultRequirement::Faketime);
     spec.canary = schedule.canary;
     spec.older = machine.older.clone().filter(|_| schedule.wants(FaultRequirement::Older));
     Ok(spec.dcs(&dcs(schedule)))
 }
 
+/// A random run keeps the times of a new cluster. The faults of a scenario are timed for a short lease.
 fn dcs(schedule: &Schedule) -> Value {
     let ttl = schedule.ttl;
     let retry = if ttl < 5 { 1 } else { 2 };
     let (mode, strict) = modes(schedule.commits);
+    if !schedule.rounds.is_empty() {
+        return json!({"synchronous_mode": mode, "synchronous_mode_strict": strict});
+    }
     json!({
         "ttl": ttl, "loop_wait": 1, "retry_timeout": retry,
         "synchronous_mode": mode, "synchronous_mode_strict": strict,

@@ -2,30 +2,33 @@
 //! waits for recovery.
 //! Returns the history of the run. The invariants judge it later.
 
-use futures::StreamExt;
 use std::time::Duration;
 
 use anyhow::Context;
-use futures::stream::FuturesUnordered;
+use futures::future::join_all;
 use matriarch_dcs::Moment;
+use serde_json::json;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::check::history::{FaultRecord, FinalState, RunHistory, seconds};
+use crate::check::shown_state;
 use crate::cluster::Cluster;
+use crate::cluster::spec::merge;
+use crate::cluster::user::RunAs;
 use crate::cluster::wait::until;
 use crate::fault;
-use crate::fault::{FaultRepair, FaultedCluster, InjectedFault, ScheduledFault};
+use crate::fault::{FaultRepair, FaultRequirement, FaultedCluster, InjectedFault, ScheduledFault};
 use crate::run::environment::MachineFeatures;
 use crate::run::observer::SharedObservations;
-use crate::run::{collect, environment, observer};
-use crate::scenarios::schedule::Schedule;
+use crate::run::{collect, environment, inspect, observer};
+use crate::scenarios::schedule::{CALM_MS, Schedule};
 use crate::workload::clients;
 use crate::workload::clients::RunningClients;
 use crate::workload::history::HistoryWriter;
 
 /// How long a new cluster may take to become healthy.
-const START_TIMEOUT: Duration = Duration::from_secs(90);
+const START_TIMEOUT: Duration = Duration::from_secs(180);
 /// Interval between two reads of the leader key. A read times out after five intervals.
 const STORE_INTERVAL: Duration = Duration::from_millis(200);
 /// Interval between two progress lines.
@@ -58,246 +61,226 @@ pub async fn play(
     printer: RunPrinter,
 ) -> anyhow::Result<RunHistory> {
     let spec = environment::spec(schedule, machine).await?;
-    let faulted = FaultedCluster::new(Cluster::prepare(spec).await?);
+    let mut cluster = Cluster::prepare(spec).await?;
+    if schedule.wants(FaultRequirement::Backups) {
+        add_repository(&mut cluster)?;
+    }
+    let mut faulted = FaultedCluster::new(cluster);
+    faulted.spared = schedule.spared;
+    let cluster = &faulted.cluster;
     if printer.loud {
+        let Schedule { name, seed, .. } = schedule;
         println!(
-            "{}, seed {}, on {}; {}",
-            schedule.name,
-            schedule.seed,
+            "{name}, seed {seed}: {}, on {}; {}",
+            schedule.cluster(),
             machine.hosts,
-            faulted.cluster.dir().display()
+            cluster.dir().display()
         );
     }
-    for node in &faulted.cluster.nodes {
-        if faulted.cluster.spec.clocks {
+    for node in cluster.nodes.iter().take(cluster.spec.founders()) {
+        if cluster.spec.clocks {
             fault::clock::set(node, 0)?;
+        }
+        if cluster.spec.store_on_volume {
+            fault::power::put_passwords_on_volume(node).await?;
         }
         faulted.start_node(node)?;
     }
-    let leader = faulted.cluster.wait_healthy(START_TIMEOUT).await?;
-    clients::tables(leader).await?;
-    if schedule.commits.are_kept() {
-        commits_wait(&faulted.cluster).await?;
-    }
-    let began = matriarch_api::wall_clock::now().strftime("%Y-%m-%d %H:%M:%S UTC").to_string();
-    let history_writer = HistoryWriter::new(Moment::now());
-    let played = under_clients(schedule, &faulted, &history_writer, printer).await?;
-    Ok(RunHistory {
+    let started = until(START_TIMEOUT, "a whole cluster", async || {
+        let actual = inspect::whole(&faulted, schedule.commits).await?;
+        // A standby can replace the leader only when the store names it too.
+        let differences = shown_state::differences(&actual, &inspect::shown(&faulted, 0).await?);
+        anyhow::ensure!(differences.is_empty(), "{}", differences.join("; "));
+        Ok(Some(()))
+    });
+    cluster.explain(started.await)?;
+    clients::tables(cluster.roles().await?.0).await?;
+    let mut history = RunHistory {
         schedule: schedule.clone(),
-        began,
+        began: matriarch_api::wall_clock::now().strftime("%Y-%m-%d %H:%M:%S UTC").to_string(),
         hosts: machine.hosts.to_string(),
         machine: environment::machine(),
-        ..played
-    })
-}
-
-async fn commits_wait(cluster: &Cluster) -> anyhow::Result<()> {
-    let waits = until(START_TIMEOUT, "commits that wait for a replica", async || {
-        let (leader, _) = cluster.roles().await?;
-        let sql = "select count(*) from pg_stat_replication where sync_state in ('sync', 'quorum')";
-        Ok((leader.cell(sql).await? != "0").then_some(()))
-    });
-    cluster.explain(waits.await)
-}
-
-async fn under_clients(
-    schedule: &Schedule,
-    faulted: &FaultedCluster,
-    history_writer: &HistoryWriter,
-    printer: RunPrinter,
-) -> anyhow::Result<RunHistory> {
-    let cluster = &faulted.cluster;
+        ..RunHistory::default()
+    };
+    let writer = &HistoryWriter::new(Moment::now());
     let routed = cluster.haproxy.as_ref().map(|proxy| proxy.write);
-    let running_clients = RunningClients::start(routed, &cluster.servers(), schedule.seed, history_writer);
-    let notes = SharedObservations::default();
-    let (stop, watching) = watch::channel(false);
-    let mut observers = JoinSet::new();
-    for node in observer::nodes(cluster) {
-        observers.spawn(observer::watch(node, notes.clone(), history_writer.clone(), watching.clone()));
+    let slowdown = if schedule.is_light { 5 } else { 1 };
+    let clients = RunningClients::start(routed, &cluster.servers(), schedule.seed, slowdown, writer);
+    let run =
+        Run { schedule, faulted: &faulted, writer, clients, notes: SharedObservations::default(), printer };
+    Box::pin(run.record(&mut history)).await;
+    Ok(history)
+}
+
+/// Turns backups on, with a repository that no fault hits.
+fn add_repository(cluster: &mut Cluster) -> anyhow::Result<()> {
+    let repository = cluster.dir().join("backups");
+    std::fs::create_dir(&repository)?;
+    RunAs::choose()?.own(&repository)?;
+    let dcs = json!({"backup": {"repository": repository, "nice": 0, "options": {"compress-type": "lz4"}}});
+    merge(&mut cluster.spec.dcs, &dcs);
+    cluster.nodes.iter().try_for_each(|node| node.edit(&json!({"bootstrap": {"dcs": dcs}})))
+}
+
+/// A cluster with its clients, while a schedule is played.
+pub(super) struct Run<'a> {
+    pub schedule: &'a Schedule,
+    pub faulted: &'a FaultedCluster,
+    pub writer: &'a HistoryWriter,
+    pub clients: RunningClients,
+    pub notes: SharedObservations,
+    printer: RunPrinter,
+}
+
+impl Run<'_> {
+    /// Prints an event with the present time.
+    pub fn say(&self, words: &str) {
+        self.printer.say(self.writer.now(), words);
     }
-    let (happenings, end) = {
+
+    async fn record(self, history: &mut RunHistory) {
+        let (stop, watching) = watch::channel(false);
+        let mut observers = JoinSet::new();
+        for node in observer::nodes(&self.faulted.cluster) {
+            observers.spawn(observer::watch(node, self.notes.clone(), self.writer.clone(), watching.clone()));
+        }
         let course = async {
-            let happenings = faults(schedule, faulted, history_writer, printer).await;
-            let end = wait_for_recovery(schedule, faulted, (&running_clients, history_writer), printer).await;
-            (happenings, end)
+            if self.schedule.rounds.is_empty() {
+                let duration = tokio::time::sleep(Duration::from_millis(self.schedule.duration_ms));
+                history.happenings = self.run_faults(Moment::now(), &self.schedule.faults).await;
+                duration.await;
+            } else {
+                tokio::time::sleep(Duration::from_millis(CALM_MS)).await;
+                self.play_rounds(history).await;
+            }
+            match history.rounds.last().and_then(|round| round.not_whole.clone()) {
+                None => self.final_state().await,
+                complaint => FinalState { complaint, ..FinalState::default() },
+            }
         };
-        tokio::select! {
-            played = course => played,
-            () = store_watch(faulted, &notes, history_writer, printer) => (Vec::new(), FinalState::default()),
-            () = progress(&running_clients, history_writer, printer) => (Vec::new(), FinalState::default()),
-        }
-    };
-    let length = history_writer.now();
-    stop.send_replace(true);
-    let journal = running_clients.stop().await;
-    while observers.join_next().await.is_some() {}
-    let mut seen = notes.open().clone();
-    seen.roles
-        .values_mut()
-        .chain([&mut seen.lease])
-        .filter_map(|all| all.last_mut())
-        .for_each(|last| last.to = length);
-    let end = collect::end(faulted, end).await;
-    Ok(RunHistory {
-        schedule: schedule.clone(),
-        began: String::new(),
-        hosts: String::new(),
-        machine: String::new(),
-        length,
-        happenings,
-        roles: seen.roles,
-        lease: seen.lease,
-        directories: seen.directories,
-        tickets: collect::tickets(faulted),
-        journal,
-        end,
-    })
-}
+        let end = tokio::select! {
+            end = course => end,
+            () = self.watch_store() => FinalState::default(),
+            () = self.watch_progress() => FinalState::default(),
+        };
+        history.length = self.writer.now();
+        stop.send_replace(true);
+        history.journal = self.clients.stop().await;
+        while observers.join_next().await.is_some() {}
+        self.notes.copy_to(history);
+        let periods = history.roles.values_mut().chain([&mut history.lease]);
+        periods.filter_map(|all| all.last_mut()).for_each(|last| last.to = history.length);
+        history.end = collect::end(self.faulted, end).await;
+        history.tickets = collect::tickets(self.faulted);
+        history.logs = collect::logs(self.faulted);
+    }
 
-/// Runs every fault at its time; faults may overlap. Returns them in the order of their start.
-async fn faults(
-    schedule: &Schedule,
-    faulted: &FaultedCluster,
-    history_writer: &HistoryWriter,
-    printer: RunPrinter,
-) -> Vec<FaultRecord> {
-    let start = Moment::now();
-    let each =
-        schedule.faults.iter().map(|scheduled| run_fault(start, scheduled, faulted, history_writer, printer));
-    let mut under_way: FuturesUnordered<_> = each.collect();
-    let mut happenings = Vec::new();
-    while let Some(happening) = under_way.next().await {
-        happenings.push(happening);
+    /// Runs every fault at its time after `start`. Faults may overlap.
+    pub async fn run_faults(&self, start: Moment, faults: &[ScheduledFault]) -> Vec<FaultRecord> {
+        let each = faults.iter().map(async |scheduled| {
+            let (record, repair) = self.begin_fault(start, scheduled).await;
+            self.end_fault(record, repair).await
+        });
+        join_all(each).await
     }
-    happenings.sort_by_key(|happening| happening.from);
-    let rest = Duration::from_millis(schedule.duration_ms).saturating_sub(Moment::now().since(start));
-    tokio::time::sleep(rest).await;
-    happenings
-}
 
-async fn run_fault(
-    start: Moment,
-    scheduled: &ScheduledFault,
-    faulted: &FaultedCluster,
-    history_writer: &HistoryWriter,
-    printer: RunPrinter,
-) -> FaultRecord {
-    tokio::time::sleep(scheduled.begins().saturating_sub(Moment::now().since(start))).await;
-    let from = history_writer.now();
-    let mut happening = FaultRecord {
-        fault: scheduled.to_string(),
-        node: None,
-        from,
-        to: from,
-        words: String::new(),
-        took: false,
-    };
-    let began = Moment::now();
-    let undo = match fault::inject(faulted, scheduled).await {
-        Ok(InjectedFault::Hit { node, words, undo }) => {
-            printer.say(from, &format!("FAULT {words}"));
-            (happening.node, happening.words, happening.took) = (node, words, true);
-            undo
-        }
-        Ok(InjectedFault::Missed(words)) => {
-            printer.say(from, &format!("fault missed: {scheduled}: {words}"));
-            happening.words = words;
-            FaultRepair::None
-        }
-        Err(error) => {
-            printer.say(from, &format!("THE FAULT DID NOT TAKE: {scheduled}: {error:#}"));
-            happening.words = format!("{error:#}");
-            FaultRepair::None
-        }
-    };
-    tokio::time::sleep(scheduled.lasts().saturating_sub(Moment::now().since(began))).await;
-    if let Err(error) = fault::undo(faulted, undo).await {
-        printer.say(history_writer.now(), &format!("THE FAULT DID NOT END: {scheduled}: {error:#}"));
-        happening.took = false;
-        happening.words.push_str(&format!("; it did not end: {error:#}"));
+    /// Injects a fault at its time, and returns when its duration is over.
+    pub async fn begin_fault(&self, start: Moment, scheduled: &ScheduledFault) -> (FaultRecord, FaultRepair) {
+        tokio::time::sleep(scheduled.begins().saturating_sub(Moment::now().since(start))).await;
+        let (from, duration) = (self.writer.now(), tokio::time::sleep(scheduled.lasts()));
+        let (node, words, repair) = match fault::inject(self.faulted, scheduled).await {
+            Ok(InjectedFault::Hit { node, words, undo }) => {
+                self.printer.say(from, &format!("FAULT {words}"));
+                (node, words, Some(undo))
+            }
+            Ok(InjectedFault::Missed(words)) => {
+                self.printer.say(from, &format!("fault missed: {scheduled}: {words}"));
+                (None, words, None)
+            }
+            Err(error) => {
+                self.printer.say(from, &format!("THE FAULT DID NOT TAKE: {scheduled}: {error:#}"));
+                (None, format!("{error:#}"), None)
+            }
+        };
+        duration.await;
+        let record =
+            FaultRecord { fault: scheduled.to_string(), node, from, to: from, words, took: repair.is_some() };
+        (record, repair.unwrap_or(FaultRepair::None))
     }
-    happening.to = history_writer.now();
-    if happening.took && scheduled.for_ms > 1_000 {
-        printer.say(happening.to, &format!("ended: {scheduled}"));
-    }
-    happening
-}
 
-/// Waits until the cluster is healthy again without help, after the last fault has ended.
-async fn wait_for_recovery(
-    schedule: &Schedule,
-    faulted: &FaultedCluster,
-    clients: (&RunningClients, &HistoryWriter),
-    printer: RunPrinter,
-) -> FinalState {
-    let ((running_clients, history_writer), began) = (clients, Moment::now());
-    let mut end = FinalState::default();
-    // Start daemons that have exited, as a supervisor such as systemd does.
-    if let Err(error) = faulted.start(&faulted.all()) {
-        end.complaint = Some(format!("{error:#}"));
+    /// Ends a fault, and completes its record.
+    pub async fn end_fault(&self, mut record: FaultRecord, repair: FaultRepair) -> FaultRecord {
+        if let Err(error) = fault::undo(self.faulted, repair).await {
+            self.say(&format!("THE FAULT DID NOT END: {}: {error:#}", record.fault));
+            record.took = false;
+            record.words.push_str(&format!("; it did not end: {error:#}"));
+        }
+        record.to = self.writer.now();
+        if record.took {
+            self.say(&format!("ended: {}", record.fault));
+        }
+        record
     }
-    let limit = Duration::from_millis(schedule.converge_ms);
-    let well = async {
-        let leader = faulted.cluster.wait_healthy(limit).await?;
-        let asked = history_writer.now();
-        let left = limit.saturating_sub(Moment::now().since(began)).max(Duration::from_secs(5));
-        until(left, "acknowledged writes", async || {
-            Ok(running_clients.acked().1.filter(|at| *at > asked).map(|_| ()))
+
+    /// Waits until the cluster is whole and confirms writes, without help. Returns the leader.
+    pub async fn recover(&self) -> anyhow::Result<u8> {
+        // Start daemons that have exited, as a supervisor such as systemd does.
+        self.faulted.start(&self.faulted.all())?;
+        let since = self.writer.now();
+        until(Duration::from_millis(self.schedule.converge_ms), "a whole cluster", async || {
+            let name = inspect::whole(self.faulted, self.schedule.commits).await?.leader;
+            let leader = self.faulted.index(&name).context("the leader is not a node")?;
+            anyhow::ensure!(self.clients.has_confirmed(leader, since), "{name} confirms no write");
+            Ok(Some(leader))
         })
-        .await?;
-        faulted.index(&leader.name).context("the leader is not a node")
-    };
-    match well.await {
-        Ok(leader) => {
-            let took = Moment::now().since(began);
-            end.leader = Some(leader);
-            end.converged_ms = u64::try_from(took.as_millis()).ok();
-            printer.say(
-                history_writer.now(),
-                &format!("all is well {:.1} s after the last fault", took.as_secs_f64()),
-            );
-        }
-        Err(error) => {
-            printer.say(history_writer.now(), "the cluster does not recover");
-            end.complaint = Some(format!("{error:#}"));
-        }
+        .await
     }
-    end
-}
 
-/// Records and prints the holder of the leader key. Runs until it is cancelled.
-async fn store_watch(
-    faulted: &FaultedCluster,
-    notes: &SharedObservations,
-    history_writer: &HistoryWriter,
-    printer: RunPrinter,
-) {
-    let (name, mut last) = (faulted.cluster.key("leader"), String::new());
-    loop {
-        let looked = tokio::time::timeout(STORE_INTERVAL * 5, faulted.cluster.store.get(&name)).await;
-        if let Ok(Ok(key)) = looked {
-            let holder = key.map_or_else(|| "no leader".to_owned(), |key| key.value);
-            let at = history_writer.now();
-            observer::holder(notes, Some(&holder), at);
-            if holder != last {
-                printer.say(at, &format!("the leader key: {holder}"));
-                last = holder;
+    async fn final_state(&self) -> FinalState {
+        let began = Moment::now();
+        match self.recover().await {
+            Ok(leader) => {
+                let took = Moment::now().since(began);
+                self.say(&format!("all is well {:.1} s after the last fault", took.as_secs_f64()));
+                let converged_ms = u64::try_from(took.as_millis()).ok();
+                FinalState { leader: Some(leader), converged_ms, ..FinalState::default() }
+            }
+            Err(error) => {
+                self.say("the cluster does not recover");
+                FinalState { complaint: Some(format!("{error:#}")), ..FinalState::default() }
             }
         }
-        tokio::time::sleep(STORE_INTERVAL).await;
     }
-}
 
-/// Prints how many rows were acknowledged. Runs until it is cancelled.
-async fn progress(running_clients: &RunningClients, history_writer: &HistoryWriter, printer: RunPrinter) {
-    let mut before = 0;
-    loop {
-        tokio::time::sleep(PROGRESS_INTERVAL).await;
-        let ((acked, newest), now) = (running_clients.acked(), history_writer.now());
-        let silent = seconds(now.saturating_sub(newest.unwrap_or_default()));
-        let out = if silent > 0.5 { format!(", OUT for {silent:.1} s") } else { String::new() };
-        let rate = (acked - before) as f64 / PROGRESS_INTERVAL.as_secs_f64();
-        printer.say(now, &format!("{acked} rows acknowledged, {rate:.0}/s{out}"));
-        before = acked;
+    /// Records and prints the holder of the leader key. Runs until it is cancelled.
+    async fn watch_store(&self) {
+        let cluster = &self.faulted.cluster;
+        let (name, mut last) = (cluster.key("leader"), String::new());
+        loop {
+            if let Ok(Ok(key)) = tokio::time::timeout(STORE_INTERVAL * 5, cluster.store.get(&name)).await {
+                let holder = key.map_or_else(|| "no leader".to_owned(), |key| key.value);
+                observer::holder(&self.notes, Some(&holder), self.writer.now());
+                if holder != last {
+                    self.say(&format!("the leader key: {holder}"));
+                    last = holder;
+                }
+            }
+            tokio::time::sleep(STORE_INTERVAL).await;
+        }
+    }
+
+    /// Measures the daemons, and prints how many rows were acknowledged. Runs until it is cancelled.
+    async fn watch_progress(&self) {
+        let mut before = 0;
+        loop {
+            tokio::time::sleep(PROGRESS_INTERVAL).await;
+            let ((acked, newest), now) = (self.clients.acked(), self.writer.now());
+            self.notes.measure(&self.faulted.cluster, now);
+            let silent = seconds(now.saturating_sub(newest.unwrap_or_default()));
+            let out = if silent > 0.5 { format!(", OUT for {silent:.1} s") } else { String::new() };
+            let rate = (acked - before) as f64 / PROGRESS_INTERVAL.as_secs_f64();
+            self.say(&format!("{acked} rows acknowledged, {rate:.0}/s{out}"));
+            before = acked;
+        }
     }
 }

@@ -25,7 +25,7 @@ svg{display:block;margin:1rem 0}svg text{font:12px system-ui,sans-serif;fill:var
 svg .time{fill:var(--dim)}svg .inside{font-size:11px}svg .p,svg .k0{fill:var(--p)}svg .r{fill:var(--r)}svg .gone{fill:var(--gone)}
 svg .other{fill:var(--other)}svg .w{fill:var(--w)}svg .out{fill:var(--fault);opacity:.55}svg .k1{fill:var(--k1)}svg .k2{fill:var(--k2)}
 svg .fault{fill:var(--fault);opacity:.35}svg .missed{fill:none;stroke:var(--fault)}svg .shade{fill:var(--fault);opacity:.10;pointer-events:none}
-svg .ground{fill:var(--line);opacity:.5}svg .tick{stroke:var(--line)}
+svg .ground{fill:var(--line);opacity:.5}svg .tick{stroke:var(--line)}svg .curve{fill:none;stroke:var(--p);stroke-width:1.5}
 .key span{display:inline-block;margin-right:1.2rem}.key i{display:inline-block;width:.9em;height:.9em;margin-right:.35em;vertical-align:-.1em}
 ";
 
@@ -43,10 +43,9 @@ pub fn html(history: &RunHistory, verdicts: &[CheckVerdict]) -> String {
     );
     let _infallible = write!(
         text,
-        "<p class=\"dim\">seed {} · {:?} · commits: {:?}{} · ttl {} s · {} · {:.0} s from {} · {}</p>",
+        "<p class=\"dim\">seed {} · {}{} · ttl {} s · {} · {:.0} s from {} · {}</p>",
         schedule.seed,
-        schedule.store,
-        schedule.commits,
+        schedule.cluster(),
         if schedule.failsafe { " · failsafe mode" } else { "" },
         schedule.ttl,
         escape(&history.hosts),
@@ -66,6 +65,7 @@ pub fn html(history: &RunHistory, verdicts: &[CheckVerdict]) -> String {
             verdict.words.iter().map(|words| escape(words)).collect::<Vec<_>>().join("<br>")
         );
     }
+    text.push_str(&rounds(history));
     text.push_str("</table><h2>Faults</h2><table>");
     for (number, fault) in (1..).zip(&history.happenings) {
         let _infallible = write!(
@@ -89,6 +89,28 @@ pub fn html(history: &RunHistory, verdicts: &[CheckVerdict]) -> String {
          <pre>{}</pre></body></html>",
         escape(&plan)
     );
+    text
+}
+
+/// Ends the open table, and begins that of the rounds, if there are any.
+fn rounds(history: &RunHistory) -> String {
+    let mut text =
+        String::from(if history.rounds.is_empty() { "" } else { "</table><h2>Rounds</h2><table>" });
+    for round in &history.rounds {
+        let typed = round
+            .command
+            .as_ref()
+            .map(|typed| format!("{}<br>{}", escape(&typed.line), escape(&typed.to_string())));
+        let _infallible = write!(
+            text,
+            "<tr><td class=\"n\">{}</td><td class=\"n\">{:.1} to {:.1} s</td><td>{}</td><td class=\"broken\">{}</td></tr>",
+            round.number,
+            seconds(round.from),
+            seconds(round.to),
+            typed.unwrap_or_default(),
+            escape(&check::rounds::complaints(history, round).join("; "))
+        );
+    }
     text
 }
 
@@ -138,6 +160,10 @@ pub fn figures(history: &RunHistory) -> Vec<(&'static str, String)> {
         ("all of them", format!("{:.2} s", out.iter().sum::<f64>())),
         ("compare-and-sets", history.journal.changes.len().to_string()),
         ("transactions on lists", (history.journal.transactions.len() / 2).to_string()),
+        (
+            "members that got new passwords by hand",
+            history.rounds.iter().flat_map(|round| &round.helped).count().to_string(),
+        ),
         ("directories retired", history.tickets.len().to_string()),
     ]
 }

@@ -7,5 +7,7 @@ pub mod command;
 pub mod environment;
 pub mod execute;
 pub mod html_report;
+mod inspect;
 pub mod observer;
+mod rounds;
 pub mod timeline_svg;

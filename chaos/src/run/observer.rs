@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use crate::check::history::{ObservedDataDir, Period};
+use crate::check::history::{DaemonUsage, ObservedDataDir, Period, RunHistory};
 use crate::cluster::{Cluster, http};
 use crate::workload::history::HistoryWriter;
 
@@ -27,6 +27,8 @@ pub struct RunObservations {
     pub lease: Vec<Period>,
     /// The data directories.
     pub directories: Vec<ObservedDataDir>,
+    /// What the daemon of each node uses.
+    pub usage: BTreeMap<u8, Vec<DaemonUsage>>,
 }
 
 /// The observations, shared between the observer's tasks.
@@ -34,6 +36,26 @@ pub struct RunObservations {
 pub struct SharedObservations(Arc<Mutex<RunObservations>>);
 
 impl SharedObservations {
+    /// Copies the observations into a history.
+    pub fn copy_to(&self, history: &mut RunHistory) {
+        let RunObservations { roles, lease, directories, usage } = self.open().clone();
+        (history.roles, history.lease, history.directories, history.usage) =
+            (roles, lease, directories, usage);
+    }
+
+    /// The member that last held the leader key.
+    #[must_use]
+    pub fn last_leader(&self) -> Option<String> {
+        self.open().lease.iter().map(|held| held.what.clone()).rfind(|name| name != "no leader")
+    }
+
+    /// Records the memory and the descriptors of each running daemon.
+    pub fn measure(&self, cluster: &Cluster, at: u64) {
+        for (index, node) in (0u8..).zip(&cluster.nodes) {
+            self.open().usage.entry(index).or_default().extend(node.pid().and_then(|pid| usage(pid, at)));
+        }
+    }
+
     /// Locks and returns the observations.
     pub fn open(&self) -> MutexGuard<'_, RunObservations> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
@@ -80,6 +102,13 @@ pub async fn watch(
 /// Records the holder of the leader key.
 pub fn holder(notes: &SharedObservations, holder: Option<&str>, at: u64) {
     note(&mut notes.open().lease, holder.unwrap_or("no leader"), at);
+}
+
+fn usage(pid: i32, at: u64) -> Option<DaemonUsage> {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    let heap = status.lines().find_map(|line| line.strip_prefix("RssAnon:")?.strip_suffix("kB"))?;
+    let descriptors = std::fs::read_dir(format!("/proc/{pid}/fd")).ok()?.count() as u64;
+    Some(DaemonUsage { at, pid, heap_kib: heap.trim().parse().ok()?, descriptors })
 }
 
 async fn role(rest: SocketAddr) -> String {

@@ -1,9 +1,9 @@
-//! Draws the timeline of a run as inline SVG. It shows roles, the leader key, the writes and the
-//! faults.
+//! Draws the timeline of a run as inline SVG. It shows roles, the leader key, the writes, the faults, and
+//! what the daemons use.
 
 use std::fmt::Write as _;
 
-use crate::check::history::{FaultRecord, Period, RunHistory, seconds};
+use crate::check::history::{DaemonUsage, FaultRecord, Period, RunHistory, seconds};
 use crate::workload::history::{AttemptOutcome, Insert};
 
 /// Width of the drawing, and the x position where the time axis begins.
@@ -34,6 +34,10 @@ pub fn draw(history: &RunHistory) -> String {
     canvas.lane("clients' writes", &availability(history), |what| {
         if what.starts_with("out") { "out".to_owned() } else { "w".to_owned() }
     });
+    for (node, usage) in &history.usage {
+        canvas.curve(&format!("n{} heap, kB", node + 1), usage, |one| one.heap_kib);
+        canvas.curve(&format!("n{} descriptors", node + 1), usage, |one| one.descriptors);
+    }
     let bottom = canvas.y;
     canvas.shade(&history.happenings, top, bottom);
     canvas.axis();
@@ -114,6 +118,23 @@ impl Canvas {
             }
         }
         self.y = y + ROW + GAP;
+    }
+
+    /// Draws one line for each life of a daemon, on a scale from 0 to its highest value.
+    fn curve(&mut self, label: &str, usage: &[DaemonUsage], value: fn(&DaemonUsage) -> u64) {
+        let Some(most) = usage.iter().map(value).max() else { return };
+        let (y, height) = (self.y, 2.0 * ROW);
+        self.words("label", 4.0, y + 15.0, label);
+        self.words("time", 4.0, y + 30.0, &format!("0 to {most}"));
+        self.rect("ground", (0, self.length), (y, height), "");
+        for life in usage.chunk_by(|one, next| one.pid == next.pid) {
+            let level = |one| y + height * (1.0 - value(one) as f64 / most.max(1) as f64);
+            let points: Vec<String> =
+                life.iter().map(|one| format!("{:.1},{:.1}", self.x(one.at), level(one))).collect();
+            let _infallible =
+                write!(self.text, "<polyline class=\"curve\" points=\"{}\"/>", points.join(" "));
+        }
+        self.y = y + height + GAP;
     }
 
     /// Draws a pale band across all rows for the duration of each fault.

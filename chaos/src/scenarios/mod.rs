@@ -7,6 +7,7 @@ mod hosts;
 mod operators;
 mod partitions;
 mod processes;
+pub mod random;
 pub mod schedule;
 mod stores;
 

@@ -6,16 +6,15 @@ use fastrand::Rng;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::canary::Canary;
-use crate::fault::{
-    Fault, FaultRequirement, FaultTarget, NodeProcess, OperatorAction, Partition, ScheduledFault, StoreFault,
-};
+use crate::fault::{Fault, FaultRequirement, FaultTarget, ScheduledFault};
 use crate::scenarios;
 use crate::scenarios::Scenario;
+use crate::scenarios::random::Round;
 
 /// Version of the JSON format.
 pub const VERSION: u32 = 1;
 /// Time before the first fault, in milliseconds.
-const CALM_MS: u64 = 4_000;
+pub const CALM_MS: u64 = 4_000;
 
 /// The faults that must cause no failover: kind, target and duration in milliseconds. Each delay adds
 /// 300 ms to a round trip.
@@ -34,7 +33,7 @@ const SLOW_FAULTS: [(Fault, FaultTarget, u64); 10] = [
 ];
 
 /// The synchronous mode.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub enum CommitMode {
     /// Commits wait for no standby; a failover may lose data within the configured limit.
@@ -44,6 +43,7 @@ pub enum CommitMode {
     /// `synchronous_mode_strict` too: commits wait even if there is no standby.
     Strict,
     /// `synchronous_mode: quorum`.
+    #[default]
     Quorum,
 }
 
@@ -55,18 +55,40 @@ impl CommitMode {
     }
 }
 
-/// Choosing a store the cluster has.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
+/// The store of the cluster.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub enum StoreKind {
     /// Three members of etcd on their own hosts.
+    #[default]
     Etcd,
     /// The embedded store of the nodes.
     Raft,
 }
 
+/// The members with which a cluster begins.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
+#[serde(rename_all = "kebab-case")]
+pub enum Shape {
+    /// Three members.
+    #[default]
+    Three,
+    /// Two members, and a witness or etcd.
+    Two,
+    /// Two members in each of two sites, and a witness or etcd.
+    Sites,
+}
+
+impl Shape {
+    /// True if the store needs a witness.
+    #[must_use]
+    pub fn has_witness(self, store: StoreKind) -> bool {
+        self != Self::Three && store == StoreKind::Raft
+    }
+}
+
 /// The plan of a run.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Schedule {
     /// Version of the JSON format.
     pub version: u32,
@@ -91,6 +113,19 @@ pub struct Schedule {
     pub canary: Option<Canary>,
     /// The faults, in order.
     pub faults: Vec<ScheduledFault>,
+    /// The members.
+    #[serde(default)]
+    pub shape: Shape,
+    /// True if the clients work at a fifth of their pace.
+    #[serde(default)]
+    pub is_light: bool,
+    /// The node whose daemon no fault stops.
+    pub spared: Option<u8>,
+    /// The rounds of a random run, which has no other faults.
+    #[serde(default)]
+    pub rounds: Vec<Round>,
+    /// The number of the last round that was played. A replay ends with it, however long it takes.
+    pub last_round: Option<usize>,
 }
 
 impl Schedule {
@@ -113,54 +148,8 @@ impl Schedule {
             ttl: ttl(store),
             duration_ms: end + 3_000,
             converge_ms: 60_000,
-            canary: None,
             faults: scenario.faults.clone(),
-        }
-    }
-
-    /// A random schedule of faults that this machine can inject. Some of them overlap.
-    #[must_use]
-    pub fn random(
-        seed: u64,
-        store: StoreKind,
-        duration_ms: u64,
-        can: &dyn Fn(FaultRequirement) -> bool,
-    ) -> Self {
-        let mut random = Rng::with_seed(seed);
-        let modes = [CommitMode::Sync, CommitMode::Strict, CommitMode::Quorum, CommitMode::Async];
-        let commits = random.choice(modes).unwrap_or(CommitMode::Sync);
-        let failsafe = random.u8(..4) == 0;
-        // Use only some kinds of fault in each run, so that these occur more often.
-        let all: Vec<(Fault, &[FaultTarget])> =
-            faults().into_iter().filter(|(fault, _)| fault.needs().is_none_or(can)).collect();
-        let chosen: Vec<_> = all.iter().filter(|_| random.u8(..10) < 7).collect();
-        let chosen = if chosen.is_empty() { all.iter().collect() } else { chosen };
-        let mut faults = Vec::new();
-        let mut at = CALM_MS;
-        while at < duration_ms {
-            let Some((fault, on)) = random.choice(&chosen) else { break };
-            let on = random.choice(*on).copied().unwrap_or(FaultTarget::Leader);
-            let for_ms = 500 + random.u64(..14_000);
-            faults.push(ScheduledFault { at_ms: at, for_ms, on, fault: *fault });
-            // Sometimes the next fault starts before this one ends, or shortly after.
-            at += match random.u8(..4) {
-                0 => random.u64(..for_ms),
-                1 => for_ms + random.u64(..2_000),
-                _ => for_ms + 5_000 + random.u64(..15_000),
-            };
-        }
-        Self {
-            version: VERSION,
-            name: scenarios::RANDOM.to_owned(),
-            seed,
-            store,
-            commits,
-            failsafe,
-            ttl: ttl(store),
-            duration_ms: at.max(duration_ms),
-            converge_ms: 90_000,
-            canary: None,
-            faults,
+            ..Self::default()
         }
     }
 
@@ -196,15 +185,27 @@ impl Schedule {
             ttl,
             duration_ms: at,
             converge_ms: 60_000,
-            canary: None,
             faults,
+            ..Self::default()
         }
     }
 
-    /// What the machine must have for these faults.
+    /// The faults, with those of the rounds.
+    pub fn all_faults(&self) -> impl Iterator<Item = &ScheduledFault> {
+        self.faults.iter().chain(self.rounds.iter().flat_map(|round| &round.faults))
+    }
+
+    /// The kind of cluster, in words.
+    #[must_use]
+    pub fn cluster(&self) -> String {
+        format!("shape {:?}, store {:?}, commits {:?}", self.shape, self.store, self.commits).to_lowercase()
+    }
+
+    /// What the machine must have for these faults and commands.
     #[must_use]
     pub fn needs(&self) -> std::collections::BTreeSet<FaultRequirement> {
-        self.faults.iter().filter_map(|scheduled| scheduled.fault.needs()).collect()
+        let commands = self.rounds.iter().filter_map(|round| round.command?.needs());
+        self.all_faults().filter_map(|scheduled| scheduled.fault.needs()).chain(commands).collect()
     }
 
     /// True if a fault needs this.
@@ -218,87 +219,5 @@ fn ttl(store: StoreKind) -> u64 {
     match store {
         StoreKind::Etcd => 5,
         StoreKind::Raft => 3,
-    }
-}
-
-/// Every fault that a random schedule may contain, with its possible targets.
-fn faults() -> Vec<(Fault, &'static [FaultTarget])> {
-    use Fault::{Freeze, HostDies, Kill, Operator, PowerCut, Starved, Store};
-    const NODE: &[FaultTarget] =
-        &[FaultTarget::Leader, FaultTarget::Leader, FaultTarget::Replica, FaultTarget::OtherReplica];
-    const LEADER: &[FaultTarget] = &[FaultTarget::Leader];
-    const REPLICA: &[FaultTarget] = &[FaultTarget::Replica, FaultTarget::OtherReplica];
-    const STORE: &[FaultTarget] = &[FaultTarget::Store];
-    let part = |partition| Fault::Partition(partition);
-    vec![
-        (Kill(NodeProcess::Daemon), NODE),
-        (Kill(NodeProcess::Fencer), NODE),
-        (Kill(NodeProcess::DaemonAndFencer), NODE),
-        (Kill(NodeProcess::Postmaster), NODE),
-        (Kill(NodeProcess::Backend), LEADER),
-        (Kill(NodeProcess::Walsender), LEADER),
-        (Kill(NodeProcess::Walreceiver), REPLICA),
-        (Kill(NodeProcess::StoreMember), STORE),
-        (Freeze(NodeProcess::Daemon), NODE),
-        (Freeze(NodeProcess::Lease), NODE),
-        (Freeze(NodeProcess::Fencer), NODE),
-        (Freeze(NodeProcess::Postmaster), NODE),
-        (Freeze(NodeProcess::Walsender), LEADER),
-        (Freeze(NodeProcess::Walreceiver), REPLICA),
-        (Freeze(NodeProcess::StoreMember), STORE),
-        (HostDies, NODE),
-        (PowerCut, NODE),
-        (HostDies, &[FaultTarget::All]),
-        (part(Partition::Isolate), NODE),
-        (part(Partition::Everything), LEADER),
-        (part(Partition::Halves), NODE),
-        (part(Partition::Ring), LEADER),
-        (part(Partition::Outward), NODE),
-        (part(Partition::Inward), NODE),
-        (part(Partition::StoreOnly), NODE),
-        (part(Partition::ReplicationOnly), LEADER),
-        (part(Partition::Acknowledgements), LEADER),
-        (part(Partition::ClientsOnly), LEADER),
-        (part(Partition::PeersOnly), NODE),
-        (Fault::PacketsLost(20), NODE),
-        (Store(StoreFault::Leader), STORE),
-        (Store(StoreFault::LeaderFrozen), STORE),
-        (Store(StoreFault::Quorum), STORE),
-        (Store(StoreFault::Silence), STORE),
-        (Store(StoreFault::LeaderKey), STORE),
-        (Store(StoreFault::LeaderLease), STORE),
-        (Store(StoreFault::Space), STORE),
-        (Starved(20), NODE),
-        (Operator(OperatorAction::PromoteAndRemake), REPLICA),
-        (Operator(OperatorAction::StopPostgres), NODE),
-        (Operator(OperatorAction::RestartStorm), NODE),
-        (Operator(OperatorAction::Switchover), LEADER),
-        (Operator(OperatorAction::Switchover), LEADER),
-        (Operator(OperatorAction::RollingRestart), &[FaultTarget::Leader]),
-        (Operator(OperatorAction::Reinitialize), REPLICA),
-    ]
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_seed_makes_one_schedule_that_reads_back_as_written() {
-        let make = |seed| Schedule::random(seed, StoreKind::Etcd, 120_000, &|_| true);
-        assert_eq!(make(7), make(7));
-        assert_ne!(make(7).faults, make(8).faults);
-        let text = serde_json::to_string(&make(7)).unwrap();
-        assert_eq!(serde_json::from_str::<Schedule>(&text).unwrap(), make(7));
-    }
-
-    #[test]
-    fn random_schedules_use_only_faults_that_the_machine_supports() {
-        for seed in 0..50 {
-            let plan = Schedule::random(seed, StoreKind::Raft, 600_000, &|need| {
-                need == FaultRequirement::Namespaces
-            });
-            assert!(!plan.wants(FaultRequirement::Etcd) && !plan.faults.is_empty(), "{plan:?}");
-        }
     }
 }

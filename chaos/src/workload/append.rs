@@ -44,6 +44,7 @@ pub async fn transact(
     // still be open.
     let mut process = u64::from(process);
     while !*stop.borrow() {
+        let _turn = history_writer.turn().await;
         let steps = steps(&mut random, &next);
         let done = match line.session().await {
             Some(session) => once(process, &steps, session, &history_writer).await,

@@ -54,6 +54,15 @@ impl RunningClients {
         nodes: &[SocketAddr],
         history_writer: &HistoryWriter,
     ) -> Self {
+        Self::inserting_slower(routed, nodes, 1, history_writer)
+    }
+
+    fn inserting_slower(
+        routed: Option<SocketAddr>,
+        nodes: &[SocketAddr],
+        slowdown: u32,
+        history_writer: &HistoryWriter,
+    ) -> Self {
         let (stop, _) = watch::channel(false);
         let mut running_clients =
             Self { history_writer: history_writer.clone(), clients: JoinSet::new(), stop };
@@ -62,31 +71,33 @@ impl RunningClients {
             running_clients.insert(
                 client,
                 servers_of(client, routed, nodes),
-                Duration::from_millis(8),
+                Duration::from_millis(8) * slowdown,
                 &next,
             );
         }
         for (index, server) in (0u16..).zip(nodes) {
-            running_clients.insert(PINNED + index, vec![*server], PROBE_INTERVAL, &next);
+            running_clients.insert(PINNED + index, vec![*server], PROBE_INTERVAL * slowdown, &next);
         }
         running_clients
     }
 
-    /// Starts the clients of [`Self::inserting`], and those that read and run transactions.
+    /// Starts the clients of [`Self::inserting`], and those that read and run transactions. Their pauses are
+    /// `slowdown` times the usual ones.
     #[must_use]
     pub fn start(
         routed: Option<SocketAddr>,
         nodes: &[SocketAddr],
         seed: u64,
+        slowdown: u32,
         history_writer: &HistoryWriter,
     ) -> Self {
-        let mut running_clients = Self::inserting(routed, nodes, history_writer);
+        let mut running_clients = Self::inserting_slower(routed, nodes, slowdown, history_writer);
         for (node, server) in (0u8..).zip(nodes) {
             let watch = running_clients.stop.subscribe();
             running_clients.clients.spawn(reader::read(
                 node,
                 *server,
-                PROBE_INTERVAL * 2,
+                PROBE_INTERVAL * 2 * slowdown,
                 history_writer.clone(),
                 watch,
             ));
@@ -94,7 +105,7 @@ impl RunningClients {
             running_clients.clients.spawn(bank::count(
                 node,
                 *server,
-                PROBE_INTERVAL * 5,
+                PROBE_INTERVAL * 5 * slowdown,
                 history_writer.clone(),
                 watch,
             ));
@@ -103,7 +114,7 @@ impl RunningClients {
         let mut random = Rng::with_seed(seed);
         for client in 0..3u16 {
             let servers = servers_of(client, routed, nodes);
-            let (pace, watch) = (Duration::from_millis(40), running_clients.stop.subscribe());
+            let (pace, watch) = (Duration::from_millis(40) * slowdown, running_clients.stop.subscribe());
             let pair = (history_writer.clone(), Arc::clone(&values));
             running_clients.clients.spawn(append::transact(
                 client,
@@ -146,6 +157,16 @@ impl RunningClients {
         let journal = self.history_writer.open();
         let acked = || journal.inserts.iter().filter(|insert| insert.outcome == AttemptOutcome::Ok);
         (acked().count(), acked().next_back().map(|insert| insert.when.to))
+    }
+
+    /// True if a node has acknowledged an insert that was sent after `since`.
+    #[must_use]
+    pub fn has_confirmed(&self, node: u8, since: u64) -> bool {
+        let journal = self.history_writer.open();
+        let mut recent = journal.inserts.iter().rev().take_while(|insert| insert.when.to > since);
+        recent.any(|insert| {
+            insert.outcome == AttemptOutcome::Ok && insert.node == Some(node) && insert.when.from > since
+        })
     }
 
     /// When the last insert of this client was acknowledged.

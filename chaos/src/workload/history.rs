@@ -2,11 +2,13 @@
 //! microseconds since the run began. The invariants judge it.
 
 use std::net::{IpAddr, SocketAddr};
+use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use matriarch_dcs::Moment;
 use serde::{Deserialize, Serialize};
+use tokio::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use crate::cluster::sql::SqlSession;
 
@@ -97,6 +99,35 @@ pub struct RowsRead {
     pub lsn: u64,
 }
 
+/// Rows that an operator has given up, with a restore or an undo.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DiscardedRows {
+    /// The timelines on which they were written.
+    pub timelines: RangeInclusive<u32>,
+    /// The cluster went back to some moment in this span.
+    pub after: Span,
+}
+
+impl DiscardedRows {
+    /// All rows of these timelines.
+    #[must_use]
+    pub fn all_of(timelines: RangeInclusive<u32>) -> Self {
+        Self { timelines, after: Span { from: 0, to: 0 } }
+    }
+
+    /// True if the row may be one of them.
+    #[must_use]
+    pub fn may_include(&self, row: &Insert) -> bool {
+        self.timelines.contains(&row.timeline) && row.when.to >= self.after.from
+    }
+
+    /// True if the row is one of them.
+    #[must_use]
+    pub fn includes(&self, row: &Insert) -> bool {
+        self.timelines.contains(&row.timeline) && row.when.from > self.after.to
+    }
+}
+
 /// Everything that the clients recorded.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct ClientHistory {
@@ -112,6 +143,17 @@ pub struct ClientHistory {
     pub looks: Vec<RowsRead>,
     /// Transactions on lists. One line of JSON per start or end, in the format of Elle and Jepsen.
     pub transactions: Vec<String>,
+    /// What operators have given up.
+    #[serde(default)]
+    pub discarded: Vec<DiscardedRows>,
+}
+
+impl ClientHistory {
+    /// True if an operator may have given this row up.
+    #[must_use]
+    pub fn may_be_discarded(&self, row: &Insert) -> bool {
+        self.discarded.iter().any(|rows| rows.may_include(row))
+    }
 }
 
 /// The shared journal of all clients, and the clock of the run.
@@ -119,13 +161,14 @@ pub struct ClientHistory {
 pub struct HistoryWriter {
     start: Moment,
     journal: Arc<Mutex<ClientHistory>>,
+    transactions: Arc<RwLock<()>>,
 }
 
 impl HistoryWriter {
     /// An empty journal for a run that began at `start`.
     #[must_use]
     pub fn new(start: Moment) -> Self {
-        Self { start, journal: Arc::default() }
+        Self { start, journal: Arc::default(), transactions: Arc::default() }
     }
 
     /// Microseconds since the run began.
@@ -138,6 +181,16 @@ impl HistoryWriter {
     #[must_use]
     pub fn at(&self, moment: Moment) -> u64 {
         u64::try_from(moment.since(self.start).as_micros()).unwrap_or(u64::MAX)
+    }
+
+    /// Holds back the clients whose checks cannot follow a cluster back in time. Inserts and transfers go on.
+    pub async fn hold_transactions(&self) -> RwLockWriteGuard<'_, ()> {
+        self.transactions.write().await
+    }
+
+    /// Waits until such a client may work.
+    pub(super) async fn turn(&self) -> RwLockReadGuard<'_, ()> {
+        self.transactions.read().await
     }
 
     /// Locks and returns the journal.

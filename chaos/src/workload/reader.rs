@@ -24,6 +24,7 @@ pub async fn read(
                case when pg_is_in_recovery() then pg_last_wal_replay_lsn() else pg_current_wal_lsn() end, \
                (select string_agg(id::text, ',') from (select id from writes order by id desc limit 20) newest)";
     while !*stop.borrow() {
+        let _turn = history_writer.turn().await;
         let rows = match line.session().await {
             Some(session) => session.rows(sql, TIMEOUT).await.ok(),
             None => None,

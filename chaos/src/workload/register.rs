@@ -38,6 +38,7 @@ pub async fn change(
 ) {
     let mut line = ClientConnection::new(servers);
     while !*stop.borrow() {
+        let _turn = history_writer.turn().await;
         let row = random.u8(..ROWS);
         if !once(row, &mut line, &history_writer, &next).await {
             line.drop_session();
