@@ -24,7 +24,7 @@ pub fn judge(history: &RunHistory) -> CheckVerdict {
     let mut files: BTreeMap<u32, Versions<'_, Vec<(u32, u64)>>> = BTreeMap::new();
     let mut segments: BTreeMap<&String, Versions<'_, String>> = BTreeMap::new();
     for node in nodes {
-        // An empty file begins no timeline. It only makes a promotion skip the number.
+        // A file without entries begins no timeline. It only reserves the number.
         for (timeline, file) in node.files.iter().filter(|(_, file)| !file.is_empty()) {
             files.entry(*timeline).or_default().entry(file).or_default().push(name(node.node));
         }

@@ -14,7 +14,7 @@ use crate::workload::history::{DiscardedRows, HistoryWriter, Span};
 pub(super) async fn newest_backup(faulted: &FaultedCluster) -> anyhow::Result<String> {
     let state = faulted.cluster.roles().await?.0.get("/backups").await?.json();
     let all = state.get("backups").and_then(Value::as_array).into_iter().flatten();
-    Ok(all.filter_map(|backup| backup.get("id")?.as_str()).max().context("there is no backup")?.to_owned())
+    Ok(all.filter_map(|backup| backup.get("label")?.as_str()).max().context("there is no backup")?.to_owned())
 }
 
 /// Waits for the backup that a leader takes by itself: at the start, and after a restore or an upgrade.

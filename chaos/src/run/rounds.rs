@@ -45,7 +45,8 @@ impl Run<'_> {
             record.not_whole = played.err().map(|error| format!("{error:#}"));
             record.to = self.writer.now();
             history.schedule.last_round = Some(number);
-            let is_whole = record.not_whole.is_none();
+            let agrees = |(actual, shown): &_| shown_state::differences(actual, shown).is_empty();
+            let is_whole = record.not_whole.is_none() && record.state.as_ref().is_some_and(agrees);
             history.rounds.push(record);
             if !self.judge_round(history) || !is_whole {
                 break;
@@ -113,7 +114,8 @@ impl Run<'_> {
             record.hidden_operation = until(SHOWN_TIMEOUT, "the output of list", read).await?;
         }
         self.settle(round, prepared.as_ref(), record).await?;
-        let leader = self.recover().await?;
+        self.recover().await?;
+        self.read_state(record).await?;
         if let Some(prepared) =
             prepared.filter(|_| record.command.as_ref().is_some_and(CommandRecord::is_done))
         {
@@ -126,11 +128,12 @@ impl Run<'_> {
             history.journal.discarded.clone_from(&journal.discarded);
         }
         self.notes.copy_to(history);
-        collect::rows(faulted.node(leader)?, &mut history.end).await?;
+        let read = async || collect::rows(faulted.cluster.roles().await?.0, &mut history.end).await.map(Some);
+        until(SHOWN_TIMEOUT, "the rows", read).await?;
         if self.schedule.commits.are_kept() {
             record.lost = check::no_lost_commit::lost(history).iter().map(|row| row.id).collect();
         }
-        self.read_state(record).await
+        Ok(())
     }
 
     async fn prepare(
@@ -222,6 +225,11 @@ impl Run<'_> {
                 inspect::whole(faulted, self.schedule.commits).await?;
             }
             faulted.choose(FaultTarget::Leader).await.context("there is no leader")?;
+            let request = faulted.cluster.store.get(&faulted.cluster.key("failover")).await?;
+            ensure!(
+                request.is_none_or(|key| !key.value.contains("leader")),
+                "a switchover is still requested"
+            );
             let last = ctl::operation(faulted).await?;
             if let Some(last) = &last {
                 ensure!(last.result.is_some(), "{last}");
