@@ -144,7 +144,7 @@ impl FaultedCluster {
                 let leader = leader().await?;
                 let running = |node: &u8| self.node(*node).is_ok_and(|node| node.postmaster().is_some());
                 let mut running = self.others(leader).into_iter().filter(running);
-                running.nth(usize::from(on == FaultTarget::OtherReplica))
+                running.nth(usize::from(on == FaultTarget::OtherReplica)).or(self.kept())
             }
             FaultTarget::All | FaultTarget::Store => None,
         }
