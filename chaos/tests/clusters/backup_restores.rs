@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use matriarch_chaos::cluster::process;
 use matriarch_chaos::cluster::spec::REPLICATION_PASSWORD;
 use matriarch_chaos::cluster::user::RunAs;
 use matriarch_chaos::{Cluster, ClusterNode, Spec, Workload, until};
 use matriarch_dcs::Moment;
+use rustix::process::Signal;
 use serde_json::json;
 
 use crate::backup_drills::change_settings;
@@ -80,7 +82,19 @@ async fn the_cluster_is_restored_and_the_later_data_come_back() {
     assert_eq!(restored(&cluster, &["--to", &accepted, "--backup", &oldest], ORDERS).await, "43");
     assert_eq!(restored(&cluster, &["--to", &after], "select id from later").await, "7");
 
-    done(&cluster, &["restore", "--undo", "--force"]).await;
+    // The shutdown must not wait for a standby that falls silent as it begins.
+    leader.sql("alter system set wal_sender_timeout = 0").await.unwrap();
+    leader.sql("select pg_reload_conf()").await.unwrap();
+    let receiver: i32 = first.cell("select pid from pg_stat_wal_receiver").await.unwrap().parse().unwrap();
+    let postmaster = leader.postmaster().unwrap();
+    leader.edit(&json!({"postgresql": {"before_stop": format!("sh -c 'kill -STOP {receiver}'")}})).unwrap();
+    assert_eq!(leader.send("POST", "/reload", &json!({})).await.unwrap().status, 202);
+    let stops = async {
+        let is_over = async || Ok(process::is_over(postmaster).then_some(()));
+        cluster.explain(until(Duration::from_secs(30), "the shutdown", is_over).await).unwrap();
+        process::signal(receiver, Signal::CONT);
+    };
+    tokio::join!(done(&cluster, &["restore", "--undo", "--force"]), stops);
     assert_eq!(leader.cell("select count(*) from writes").await.unwrap(), written);
     cluster.explain(cluster.wait_healthy(TIMEOUT).await).unwrap();
     cluster.wait_answer(first, "select id from later", "7", TIMEOUT).await.unwrap();

@@ -234,6 +234,8 @@ pub enum ShutdownMode {
     /// Like `Fast`, but does not wait for standbys that do not answer, or long for the archive. Both get
     /// the missing WAL after the restart.
     ForRestart,
+    /// Like `Fast`, but does not wait for standbys that do not answer. The data are about to be replaced.
+    ForRestore,
     /// Immediate: no checkpoint, so crash recovery is needed.
     Immediate,
 }
@@ -251,7 +253,7 @@ pub struct ShutdownResult {
 /// Tells the server to stop, and returns at once.
 fn begin_stop(postmaster: &Postmaster, stop: ShutdownMode) -> Result<(), RunError> {
     let signal = match stop {
-        ShutdownMode::Fast | ShutdownMode::ForRestart => Signal::INT,
+        ShutdownMode::Fast | ShutdownMode::ForRestart | ShutdownMode::ForRestore => Signal::INT,
         ShutdownMode::Immediate => Signal::QUIT,
     };
     match postmaster.signal(signal) {
@@ -275,7 +277,7 @@ pub async fn stop(
         () = wait_until_frozen(postmaster) => Some("a signal has stopped its postmaster (state T)"),
         () = ignores_shutdown(paths, postmaster, stop) => Some("its postmaster does not respond"),
         // The last checkpoint is written, so crash recovery is not needed.
-        () = wait_for_standby_timeout(paths), if stop == ShutdownMode::ForRestart => None,
+        () = wait_for_standby_timeout(paths), if matches!(stop, ShutdownMode::ForRestart | ShutdownMode::ForRestore) => None,
         () = wait_for_archive_timeout(paths), if stop == ShutdownMode::ForRestart => None,
     };
     let proof = process::kill_all(paths, KILL_TIMEOUT).await?;
@@ -295,7 +297,7 @@ async fn wait_until_frozen(postmaster: &Postmaster) {
 async fn ignores_shutdown(paths: &Paths, postmaster: &Postmaster, stop: ShutdownMode) {
     let time_limit = match stop {
         // After a kill, recovery takes longer, so give a busy host more time.
-        ShutdownMode::Fast | ShutdownMode::ForRestart => Duration::from_secs(3),
+        ShutdownMode::Fast | ShutdownMode::ForRestart | ShutdownMode::ForRestore => Duration::from_secs(3),
         ShutdownMode::Immediate => Duration::from_millis(500),
     };
     let stopping = async {

@@ -11,8 +11,8 @@ use matriarch_api::audit::AuditEvent;
 use matriarch_api::backups::BackupEntry;
 use matriarch_api::wall_clock::unix_time;
 use matriarch_config::quoting;
+use matriarch_core::RemovalReason;
 use matriarch_core::data_dir::LeaderEvidence;
-use matriarch_core::{RemovalReason, StopMode};
 use matriarch_dcs::{Dcs, Lsn, MajorUpgrade, RecordKey, RestoreSource, Timeline, TimelineClaim};
 use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
 use matriarch_postgres::{
@@ -284,7 +284,7 @@ async fn exchange(
     prepared.await.context("copying the configuration files")?;
     data_dir::reached("restore-checked");
     start_stop::checkpoint(context).await?;
-    let stopped = start_stop::shut_down(context, StopMode::Handover).await?;
+    let stopped = start_stop::shut_down_for_restore(context).await?;
     data_dir::reached("restore-stopped");
     // Read the leader key again: a shutdown can take longer than evidence is valid.
     let after = verify_leader(context, me).await?;

@@ -384,6 +384,11 @@ pub async fn shut_down(context: &JobContext, mode: StopMode) -> anyhow::Result<S
     shut_down_with(context, mode, how).await
 }
 
+/// Stops the leader's server before its data are replaced.
+pub async fn shut_down_for_restore(context: &JobContext) -> anyhow::Result<Stopped> {
+    shut_down_with(context, StopMode::Handover, ShutdownMode::ForRestore).await
+}
+
 async fn shut_down_with(context: &JobContext, mode: StopMode, how: ShutdownMode) -> anyhow::Result<Stopped> {
     let settings = &context.settings;
     let stopped = match &context.postmaster {
