@@ -76,7 +76,8 @@ pub(crate) static CALLS: &[&dyn AnyCall] = &[
          primary's, `restored_backup` if its data directory was restored by a backup tool and has not recovered \
          yet, `withheld` why this node may only follow, `untested` why clients must not use this new primary yet, \
          and while a copy is made `copying`: its progress, or what it is waiting for; `copy_failed` says why the \
-         last new copy was not made; `logical_slots` are the logical replication slots whose consumers could \
+         last new copy was not made, and `has_copied` if this daemon has completed it; \
+         `logical_slots` are the logical replication slots whose consumers could \
          continue if this member became the leader; `retrying` lists what this node has tried for more than a \
          minute without success: `what`, `since` (epoch seconds), `tries`, `cause`, `way_out`.",
         |context, NoBody| patroni(context).boxed(),

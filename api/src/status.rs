@@ -259,6 +259,8 @@ pub struct ReplicationStatus {
     pub copying: String,
     /// Why the last copy failed; empty if it succeeded.
     pub copy_failed: String,
+    /// True if the daemon has completed a copy since its start, and begun no other.
+    pub has_copied: Option<bool>,
     /// Logical slots whose clients could continue if this node became leader. `None` on a standby
     /// that does not get slots.
     pub logical_slots: Option<Vec<String>>,
@@ -368,6 +370,7 @@ impl NodeStatus {
                 replay: crate::peer::PeerReplay::default(),
                 copying: String::new(),
                 copy_failed: String::new(),
+                has_copied: None,
                 logical_slots: None,
             },
             store: StoreStatus {

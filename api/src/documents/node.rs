@@ -192,6 +192,9 @@ pub struct DaemonDocument {
     /// Why the last copy failed.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub copy_failed: String,
+    /// The daemon has completed a copy since its start, and begun no other.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub has_copied: Option<bool>,
     /// Logical slots whose readers could go on if it led.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub logical_slots: Option<Vec<String>>,
@@ -329,6 +332,7 @@ fn daemon(status: &NodeStatus) -> DaemonDocument {
         untested: status.postgres.untested.clone(),
         copying: status.replication.copying.clone(),
         copy_failed: status.replication.copy_failed.clone(),
+        has_copied: status.replication.has_copied,
         logical_slots: status.replication.logical_slots.clone(),
         retrying: status.retrying.clone(),
     }

@@ -379,6 +379,18 @@ fn reinit_names_its_source() {
     assert!(done.err.contains("reinitialize anyway?") && !done.err.contains("nothing was done"), "{done:?}");
 }
 
+#[test]
+fn reinit_fails_if_the_member_runs_again_without_a_new_copy() {
+    let mut cluster = RestCluster::new();
+    cluster
+        .served
+        .status
+        .send_modify(|status| std::sync::Arc::make_mut(status).replication.has_copied = Some(false));
+    let args = ["reinit", "batman", "node2", "--force", "--wait"];
+    let (done, _) = cluster.run(&args, |_| CommandReply::text(200, "reinitialize started"));
+    assert!(done.code == 1 && done.out.contains("was interrupted on: node2"), "{done:?}");
+}
+
 /// P185: only members with a scheduled restart are called. P178: a scheduled switchover.
 #[test]
 fn flush_takes_schedules_back() {

@@ -120,6 +120,7 @@ fn full(mut status: NodeStatus) -> NodeStatus {
         s.replication.quorum_standby = true;
         s.replication.copying = text();
         s.replication.copy_failed = text();
+        s.replication.has_copied = Some(true);
         s.replication.logical_slots = Some(vec![text()]);
         s.store.leader_known = false;
         s.store.never_answered = true;

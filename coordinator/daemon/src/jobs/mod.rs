@@ -229,6 +229,8 @@ pub struct JobRunner {
     progress_sender: watch::Sender<CloneProgress>,
     /// The error of the last new copy. It is cleared when the next copy starts.
     pub copy_failed: Option<String>,
+    /// True if this daemon has completed its last copy.
+    pub has_copied: bool,
 }
 
 /// A finished job.
@@ -250,6 +252,7 @@ impl Default for JobRunner {
             progress,
             progress_sender: sender,
             copy_failed: None,
+            has_copied: false,
         }
     }
 }
@@ -261,7 +264,7 @@ impl JobRunner {
         self.running = Some(Job { task: task.clone(), since: Moment::now() });
         self.progress_sender.send_replace(CloneProgress::default());
         if matches!(task, Task::Clone { .. } | Task::Reclone { .. }) {
-            self.copy_failed = None;
+            (self.copy_failed, self.has_copied) = (None, false);
         }
         self.set.spawn(async move {
             let result = run(&task, &context).await;
@@ -319,6 +322,14 @@ impl JobRunner {
                     {
                         self.copy_failed = Some(format!("{error:#}"));
                     }
+                    self.has_copied |= done.result.is_ok()
+                        && matches!(
+                            done.task,
+                            Task::Clone { .. }
+                                | Task::Reclone { .. }
+                                | Task::CloneFromBackup
+                                | Task::CloneRemote
+                        );
                     return done;
                 }
                 Some(Err(error)) if error.is_panic() => {

@@ -396,6 +396,7 @@ impl RestParts<'_> {
             known_timeline,
         } = self;
         let mut unknown = NodeStatus::unknown(node.scope.clone(), node.name.clone());
+        unknown.replication.has_copied = Some(false);
         (unknown.store.known_timeline, unknown.failover.fencer) =
             (known_timeline, lease.flags.fencer.status());
         let (status, status_seen) = watch::channel(Arc::new(unknown));

@@ -245,6 +245,7 @@ async fn await_clones(
             if body.is_some() {
                 *last_answer = Moment::now();
             }
+            let has_copied = body.as_ref().and_then(|body| body.pointer("/patroni/has_copied")?.as_bool());
             match (text_at("/state"), text_at("/patroni/copy_failed")) {
                 // The member may be restarting, so keep waiting.
                 (None, _) if Moment::now().since(*last_answer) > SILENCE_TIMEOUT => {
@@ -265,6 +266,14 @@ async fn await_clones(
                 }
                 (Some(_), Some(why)) => {
                     say(format!("Reinitialize failed on: {} ({why}); its old data are kept", member.name))?;
+                    tally.fail();
+                }
+                // A daemon that was restarted has forgotten the request.
+                (Some(_), None) if has_copied == Some(false) => {
+                    say(format!(
+                        "Reinitialize was interrupted on: {}; it may still have its old data, so run this again",
+                        member.name
+                    ))?;
                     tally.fail();
                 }
                 (Some(_), None) => say(format!("Reinitialize is completed on: {}", member.name))?,
