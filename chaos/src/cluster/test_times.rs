@@ -47,7 +47,8 @@ pub(crate) fn count_cluster(spec: &Spec, is_new: bool) {
 /// Notes which features these changes of the settings turn off.
 pub(crate) fn note_settings(changes: &Value) {
     for (key, value) in changes.as_object().into_iter().flatten() {
-        if value.is_null() || value == false || value == "off" {
+        // Remote fencing is on without its setting.
+        if (value.is_null() && key != "remote_fencing") || value == false || value == "off" {
             let feature = FEATURES.into_iter().find(|feature| feature == key);
             TEST.with_borrow_mut(|test| test.iter_mut().for_each(|test| test.turned_off.extend(feature)));
         }

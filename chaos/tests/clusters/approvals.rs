@@ -179,7 +179,9 @@ async fn the_clusters_records_are_protected_until_two_people_agree() {
     let off = json!({"matriarch": {"deletion_protection": null}});
     let kept = leader.send("PATCH", "/config", &off).await.unwrap();
     refused(&(kept.status, kept.body), 403, "two people to switch it off");
-    let put = leader.send("PUT", "/config", &json!({"ttl": 20})).await.unwrap();
+    let mut without = leader.get("/config").await.unwrap().json();
+    without.as_object_mut().unwrap().remove("matriarch");
+    let put = leader.send("PUT", "/config", &without).await.unwrap();
     refused(&(put.status, put.body), 403, "two people to switch it off");
     let edited = cluster
         .matriarchctl(&["edit-config", SCOPE, "--force", "-s", "matriarch.deletion_protection=false"])

@@ -33,7 +33,8 @@ async fn begin(cluster: &Cluster, leader: &ClusterNode, body: &Value) {
 /// them kill the host.
 #[tokio::test]
 async fn work_that_is_killed_loses_nothing_and_succeeds_the_next_time() {
-    let cluster = Cluster::in_slot(Spec::generated(2)).await.unwrap();
+    // A killed daemon gets the time to come back as the leader.
+    let cluster = Cluster::in_slot(Spec::generated(2).dcs(&json!({"failure_timeout": 8}))).await.unwrap();
     let repository = directory(&cluster, "backups");
     start_with(&cluster, &json!({"backup": in_directory(&repository), "drill": {"amcheck": false}})).await;
     cluster.leader().await.unwrap().sql("create table orders (id int)").await.unwrap();

@@ -8,7 +8,7 @@ use matriarch_chaos::cluster::store::ClusterStore;
 use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
 use serde_json::{Value, json};
 
-use crate::THREE;
+use crate::{LIKE_PATRONI, THREE};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -110,8 +110,9 @@ async fn a_new_node_with_the_slot_name_of_a_member_is_refused() {
 #[tokio::test]
 async fn a_replica_that_is_first_is_refused() {
     let words = ["the cluster was never initialised", "start the primary's node first"];
-    refused(&json!({"scope": "other"}), &json!({"scope": "demo"}), &words).await.unwrap();
-    let cluster = THREE.lend().await.unwrap();
+    // The embedded store would refuse a member with another scope first.
+    let cluster = LIKE_PATRONI.lend().await.unwrap();
+    refused_in(&cluster, &json!({"scope": "other"}), &json!({"scope": "demo"}), &words).await.unwrap();
     let made = cluster.store.get("/service/other/initialize").await.unwrap();
     assert!(made.is_none(), "it made a cluster: {made:?}");
 }
@@ -120,7 +121,7 @@ async fn a_replica_that_is_first_is_refused() {
 #[tokio::test]
 async fn a_directory_of_another_cluster_is_refused() {
     let key = "/service/foreign/initialize";
-    let cluster = THREE.lend().await.unwrap();
+    let cluster = LIKE_PATRONI.lend().await.unwrap();
     cluster.store.put(key, "7710145069470500063").await.unwrap();
     let words = [" CRITICAL: system ID mismatch", "7710145069470500063", "correct scope and data_dir"];
     let (wrong, right) = (json!({"scope": "foreign"}), json!({"scope": "demo"}));

@@ -96,7 +96,7 @@ async fn a_lease_thread_that_starves() {
 #[cfg_attr(skip = "namespaces", ignore = "MATRIARCH_SKIP")]
 async fn a_full_queue_of_connections_is_no_failure() {
     require("namespaces", netns::works().await);
-    let spec = Spec::like_patroni(2).with_hosts(HostKind::Namespaces);
+    let spec = Spec::generated(2).with_hosts(HostKind::Namespaces);
     let cluster = Cluster::healthy(spec).await.unwrap();
     let leader = cluster.leader().await.unwrap();
     let epoch = async || cluster.store.get(&cluster.key("leader")).await.unwrap().map(|key| key.created);

@@ -47,7 +47,6 @@ const COMMANDS: &[(&str, &str, i32)] = &[
     ("restart", "CLUSTER REPLICA --force", 0),
     ("operation", "", 0),
     ("operation", "--cancel", 1),
-    ("upgrade", "--to 99 --check", 1),
     ("reload", "--force", 0),
     ("reinit", "CLUSTER REPLICA --wait --force", 0),
     ("pause", "--wait", 0),
@@ -63,11 +62,12 @@ const COMMANDS: &[(&str, &str, i32)] = &[
     ("store dump", "", 0),
     ("store load", "/no/such/file --force", 1),
     ("store new-secret", "", 0),
+    ("tls off", "--force", 0),
     ("tls on", "--force", 0),
     ("tls new-authority", "--force", 0),
-    ("tls off", "--force", 0),
-    // The passwords are in no files of their own.
-    ("new-passwords", "--force", 1),
+    ("new-passwords", "--force", 0),
+    // The last operation must fail, as in the samples of the last release.
+    ("upgrade", "--to 99 --check", 1),
     ("backup list", "", 0),
     ("backup run", "", 1),
     ("backup verify", "", 1),

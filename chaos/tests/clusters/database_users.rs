@@ -82,13 +82,15 @@ async fn odd_names_and_a_crowd_of_clients_leave_the_primary_alone() {
     })
     .await;
 
-    let created =
-        async || leader.sql("create database latin encoding 'LATIN1' template template0").await.map(Some);
+    let created = async || {
+        leader.sql("create database latin encoding 'LATIN1' locale 'C' template template0").await.map(Some)
+    };
     until(TIMEOUT, "a free connection", created).await.unwrap();
     let psql = |sql: &str| {
         let mut psql = std::process::Command::new(cluster.tools.postgres.join("psql"));
         psql.args(["-Upostgres", "-dlatin", "-c", sql, "-h"])
-            .arg(&leader.dir)
+            .arg(leader.postgres.ip().to_string())
+            .env("PGPASSWORD", SUPERUSER_PASSWORD)
             .env("PGCLIENTENCODING", "UTF8");
         assert!(psql.output().unwrap().status.success(), "{sql}");
     };

@@ -165,7 +165,7 @@ impl DifficultCluster {
             node.sql("alter system set ssl = on").await.unwrap();
             node.sql("alter system set work_mem = '7MB'").await.unwrap();
         }
-        cluster.patch_config(&json!({"postgresql": {"parameters": {"max_connections": 80}}})).await.unwrap();
+        cluster.patch_config(&json!({"postgresql": {"parameters": {"max_connections": 120}}})).await.unwrap();
         for node in cluster.others(leader).into_iter().chain([leader]) {
             let is_pending = "select pending_restart from pg_settings where name = 'max_connections'";
             cluster.wait_answer(node, is_pending, "t", TIMEOUT).await.unwrap();

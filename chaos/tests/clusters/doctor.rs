@@ -119,7 +119,7 @@ async fn each_fault_of_a_host_has_its_line() {
 #[tokio::test]
 async fn a_silent_member_and_a_failing_archive_are_reported() {
     let archive = |command: &str| json!({"postgresql": {"parameters": {"archive_mode": "on", "archive_command": command}}});
-    let cluster = Cluster::healthy(Spec::generated(2).dcs(&archive("false"))).await.unwrap();
+    let cluster = Cluster::healthy(Spec::like_patroni(2).dcs(&archive("false"))).await.unwrap();
     let matriarch = cluster.binary("matriarch");
     let (leader, others) = cluster.roles().await.unwrap();
     let says = async |words: &str| {

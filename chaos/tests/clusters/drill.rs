@@ -72,7 +72,7 @@ async fn an_acknowledged_row_that_vanished_fails_the_drill() {
 /// The shell prompt shows the node's current role, or UNKNOWN if the daemon does not answer.
 #[tokio::test]
 async fn prompts_change_with_the_roles() {
-    let cluster = Cluster::healthy(Spec::like_patroni(2)).await.unwrap();
+    let cluster = Cluster::healthy(Spec::generated(2)).await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     let (one, other) =
         (Operator::on(&cluster, leader).await.unwrap(), Operator::on(&cluster, replicas[0]).await.unwrap());

@@ -57,7 +57,7 @@ async fn a_cluster_of_patroni_fails_over_and_leaves_nothing_behind() {
 #[tokio::test]
 #[allow(clippy::disallowed_methods, reason = "files tell their age by the wall clock")]
 async fn a_living_server_keeps_its_shared_memory() {
-    let cluster = Cluster::healthy(Spec::like_patroni(2)).await.unwrap();
+    let cluster = Cluster::healthy(Spec::generated(2)).await.unwrap();
     let (_, replicas) = cluster.roles().await.unwrap();
     let node = replicas[0];
     node.kill_coordinator();
@@ -74,7 +74,7 @@ async fn a_living_server_keeps_its_shared_memory() {
 /// faults run in their own thread, because such a wait would block it.
 #[tokio::test]
 async fn a_daemon_can_be_killed_whose_thread_is_held() {
-    let cluster = Cluster::healthy(Spec::like_patroni(1)).await.unwrap();
+    let cluster = Cluster::healthy(Spec::generated(1)).await.unwrap();
     let faults = std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         runtime.block_on(async {

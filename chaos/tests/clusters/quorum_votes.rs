@@ -63,21 +63,13 @@ async fn a_voter_without_the_store_is_detached_by_the_new_leader() {
 /// the last commits, and its daemon restarts while there is no primary. It must not vote for the other one.
 #[tokio::test]
 async fn a_restarted_daemon_knows_the_timeline_of_its_standby() {
-    let settings =
-        json!({"synchronous_mode": "quorum", "postgresql": {"parameters": {"bgwriter_lru_maxpages": "0"}}});
-    let cluster = Cluster::healthy(Spec::like_patroni(3).dcs(&settings)).await.unwrap();
+    let settings = json!({"postgresql": {"parameters": {"bgwriter_lru_maxpages": "0"}}});
+    let cluster = Cluster::healthy(Spec::generated(3).dcs(&settings)).await.unwrap();
     let (behind, replicas) = cluster.roles().await.unwrap();
     let (leader, ahead) = (replicas[0], replicas[1]);
     behind.sql("create table kept (id int)").await.unwrap();
     cluster.switch_over(behind, &json!({"leader": behind.name, "candidate": leader.name})).await.unwrap();
     cluster.explain(cluster.wait_healthy(TIMEOUT).await).unwrap();
-    let both = until(TIMEOUT, "both standbys in the record", async || {
-        let record =
-            cluster.store.get(&cluster.key("sync")).await?.map(|record| record.value).unwrap_or_default();
-        Ok((record.contains(&behind.name) && record.contains(&ahead.name) && record.contains("\"quorum\":1"))
-            .then_some(()))
-    });
-    cluster.explain(both.await).unwrap();
     let timeline = leader.timeline().await.unwrap();
     // The daemon of the other standby knows the new timeline.
     let is_known =

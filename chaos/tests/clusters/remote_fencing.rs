@@ -120,7 +120,7 @@ async fn stays_healthy_under_garbage(leader: &ClusterNode) {
 
 #[tokio::test]
 async fn a_daemon_that_is_slow_replaced_or_under_attack_keeps_its_postgres() {
-    let cluster = start(Spec::generated(3)).await;
+    let cluster = start(Spec::generated(3).asynchronous("only then is a short lease made longer")).await;
     let leader = cluster.roles().await.unwrap().0;
     let postmaster = leader.postmaster();
     let keeps_postgres = async |after: &str| {

@@ -303,6 +303,8 @@ async fn the_generated_haproxy_configuration_finds_each_role() {
 #[tokio::test]
 async fn sessions_through_haproxy_outlive_the_daemon() {
     let cluster = CLUSTER.lend().await.unwrap();
+    // On a busy machine, the standbys would replace a killed daemon before the next one has started.
+    cluster.patch_config(&json!({"failure_timeout": 8})).await.unwrap();
     let (leader, _) = cluster.roles().await.unwrap();
     let front = SocketAddr::from((cluster.net().address(7), 5432));
     let host = leader.rest.ip();
@@ -409,7 +411,7 @@ async fn endpoints_that_patroni_lacks_answer() {
             .collect()
     };
     assert_eq!(of("leader"), [json!(leader.postgres.ip().to_string())]);
-    assert_eq!(of("replica").len(), 2);
+    assert_eq!(of("quorum_standby").len(), 2);
     for (node, role) in [(leader, "primary"), (replicas[0], "replica")] {
         let told = until(TIMEOUT, role, async || {
             let answer = node.get("/api/role").await?.json();

@@ -15,7 +15,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 #[tokio::test]
 async fn the_log_says_whether_rest_is_open() {
     let open = json!({"restapi": {"authentication": Value::Null}, "matriarch": {"rest_without_login": true}});
-    let cluster = Cluster::healthy(Spec::like_patroni(1).local(&open)).await.unwrap();
+    let cluster = Cluster::healthy(Spec::generated(1).local(&open)).await.unwrap();
     let node = &cluster.nodes[0];
     let said = async |text: &str| {
         let found = until(TIMEOUT, text, async || Ok(node.log().contains(text).then_some(()))).await;

@@ -125,6 +125,8 @@ async fn fails_over_without_last_wal(change: fn(File) -> std::io::Result<()>) {
     let segment = leader.cell("select pg_walfile_name(pg_current_wal_lsn() + 16777216)").await.unwrap();
     // Stop the WAL senders, so that the port stays open.
     suspend(leader, "walsender").await;
+    // The old leader is soon back as a standby. Its successor must not stream the segment from it before the promotion.
+    leader.sql("set synchronous_commit = local; alter role replicator nologin").await.unwrap();
     let rows = "create table unsent as select repeat('x', 1000) from generate_series(1, 40000)";
     leader.sql(&format!("set synchronous_commit = local; {rows}; checkpoint")).await.unwrap();
     let file = std::fs::OpenOptions::new().write(true).open(leader.data().join("pg_wal").join(segment));
@@ -344,13 +346,14 @@ async fn a_leader_whose_disk_hangs_is_replaced() {
 }
 
 /// The standby with the hung disk has the higher priority, so it takes the lease first. Its vote is needed,
-/// and `pg_stat_statements` makes each new statement wait for the disk.
+/// and `pg_stat_statements` makes each new statement wait for the disk. In failsafe mode it could not vote at all,
+/// because such a vote is saved first.
 #[tokio::test]
 #[cfg_attr(skip = "volumes", ignore = "MATRIARCH_SKIP")]
 async fn a_standby_whose_disk_hangs_holds_up_no_failover() {
     require("volumes", disk::works());
     let library = json!({"postgresql": {"parameters": {"shared_preload_libraries": "pg_stat_statements"}}});
-    let spec = Spec { volumes: Some(disk::FileSystem::Ext4), ..Spec::generated(3) };
+    let spec = Spec { volumes: Some(disk::FileSystem::Ext4), ..Spec::like_patroni(3) };
     let faulted = start(spec.dcs(&library), "quorum").await;
     let cluster = &faulted.cluster;
     let (leader, standbys) = cluster.roles().await.unwrap();
@@ -639,7 +642,7 @@ async fn a_switchover_that_is_stuck_is_abandoned() {
 
 #[tokio::test]
 async fn a_leader_from_a_snapshot_does_not_lead() {
-    let faulted = start(Spec::generated(3), "quorum").await;
+    let faulted = start(Spec::generated(3).on_etcd("the old leader starts alone"), "quorum").await;
     let cluster = &faulted.cluster;
     let leader = cluster.roles().await.unwrap().0;
     let (data, snapshot) = (leader.data(), leader.dir.join("snapshot"));

@@ -122,6 +122,8 @@ async fn permanent_slots_are_everywhere_and_a_logical_one_outlives_its_leader() 
     for replica in &replicas {
         says(&cluster, replica, &format!("select pg_last_wal_replay_lsn() >= '{written}'"), "t").await;
     }
+    // The replicas have left the sync record for their restarts.
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
     leader.kill();
     let next = cluster.wait_leader(&[&leader.name], TIMEOUT).await.unwrap();
     assert_eq!(next.sql(take).await.unwrap().concat(), ["table public.told: INSERT: id[integer]:2"]);
