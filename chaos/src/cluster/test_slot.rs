@@ -3,6 +3,7 @@
 
 use std::fs::File;
 use std::path::PathBuf;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use rustix::fs::StatVfsMountFlags;
@@ -13,9 +14,12 @@ use crate::cluster::pool;
 
 /// Maximum number of test processes with clusters on one machine.
 const TEST_PROCESSES: u8 = 2;
-/// Maximum number of clusters in one process. A test mostly waits for leases and servers, so six need less than two
-/// cores. It equals `RUST_TEST_THREADS`: a further thread would end unused clusters before the next test can take them.
-static CLUSTERS: Semaphore = Semaphore::const_new(6);
+/// Maximum number of clusters in one process: `RUST_TEST_THREADS`, and at least six. A further thread would end unused
+/// clusters before the next test can take them.
+static CLUSTERS: LazyLock<Semaphore> = LazyLock::new(|| {
+    let threads = std::env::var("RUST_TEST_THREADS").ok().and_then(|count| count.parse().ok());
+    Semaphore::new(threads.unwrap_or(0).max(6))
+});
 /// The lock that lets this process run clusters. It is held until the process ends.
 static PLACE: OnceCell<File> = OnceCell::const_new();
 
