@@ -31,8 +31,14 @@ pub fn valid_history() -> RunHistory {
         took: true,
     };
     let stretch = |what: &str, from, to| Period { what: what.into(), from: from * SECOND, to: to * SECOND };
-    let directory =
-        |node| ObservedDataDir { node, inode: 10 + u64::from(node), from: 0, to: 30 * SECOND, served: true };
+    let directory = |node| ObservedDataDir {
+        node,
+        inode: 10 + u64::from(node),
+        from: 0,
+        to: 30 * SECOND,
+        served: true,
+        major: Some(15),
+    };
     RunHistory {
         schedule,
         began: "2026-11-30 00:00:00 UTC".into(),

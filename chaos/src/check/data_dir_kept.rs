@@ -31,7 +31,9 @@ pub fn judge(history: &RunHistory) -> CheckVerdict {
                     .and_then(|round| round.command)
                     .is_some_and(OperatorCommand::may_discard)
         });
-        if is_back || emptied {
+        // An upgrade links the same files into a new directory.
+        let is_upgraded = old.major.is_some() && next.major > old.major;
+        if is_back || is_upgraded || emptied {
             continue;
         }
         let ticket =
@@ -87,7 +89,10 @@ mod tests {
             from: 5_000_000,
             to: 6_000_000,
             served: true,
+            major: Some(16),
         });
+        assert_eq!(judge(&history).finding, CheckOutcome::Kept, "an upgrade");
+        history.directories[3].major = Some(15);
         assert_eq!(judge(&history).finding, CheckOutcome::Broken);
         let inode = history.directories[1].inode;
         history.tickets.push(ObservedTicket { node: 1, inode, why: "reinitialize".into(), is_kept: true });

@@ -121,6 +121,8 @@ pub struct ObservedDataDir {
     pub to: u64,
     /// True if it ever contained a database cluster (a control file).
     pub served: bool,
+    /// The major version of Postgres that it was first seen with.
+    pub major: Option<u32>,
 }
 
 /// A ticket from a node's quarantine. It describes one retired data directory.

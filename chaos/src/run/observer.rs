@@ -93,8 +93,8 @@ pub async fn watch(
         let at = history_writer.now();
         let mut seen = notes.open();
         note(seen.roles.entry(node.index).or_default(), &role, at);
-        if let Some((inode, served)) = directory(&node.data) {
-            note_directory(&mut seen.directories, node.index, (inode, served), at);
+        if let Some(found) = directory(&node, at) {
+            note_directory(&mut seen.directories, found);
         }
     }
 }
@@ -127,9 +127,12 @@ async fn role(rest: SocketAddr) -> String {
     }
 }
 
-fn directory(data: &std::path::Path) -> Option<(u64, bool)> {
-    let found = std::fs::metadata(data).ok()?;
-    found.is_dir().then(|| (found.ino(), data.join("global/pg_control").is_file()))
+fn directory(node: &ObservedNode, at: u64) -> Option<ObservedDataDir> {
+    let inode = std::fs::metadata(&node.data).ok().filter(std::fs::Metadata::is_dir)?.ino();
+    let served = node.data.join("global/pg_control").is_file();
+    let major =
+        std::fs::read_to_string(node.data.join("PG_VERSION")).ok().and_then(|text| text.trim().parse().ok());
+    Some(ObservedDataDir { node: node.index, inode, from: at, to: at, served, major })
 }
 
 /// Extends the last period if the value is the same. Otherwise begins a new one.
@@ -145,14 +148,14 @@ fn note(stretches: &mut Vec<Period>, what: &str, at: u64) {
     }
 }
 
-fn note_directory(directories: &mut Vec<ObservedDataDir>, node: u8, (inode, served): (u64, bool), at: u64) {
-    let own = directories.iter_mut().rev().find(|known| known.node == node);
-    match own {
-        Some(known) if known.inode == inode => {
-            known.to = at;
-            known.served |= served;
+fn note_directory(directories: &mut Vec<ObservedDataDir>, found: ObservedDataDir) {
+    match directories.iter_mut().rfind(|known| known.node == found.node) {
+        Some(known) if known.inode == found.inode => {
+            known.to = found.to;
+            known.served |= found.served;
+            known.major = known.major.or(found.major);
         }
-        _ => directories.push(ObservedDataDir { node, inode, from: at, to: at, served }),
+        _ => directories.push(found),
     }
 }
 
