@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use matriarch_dcs::{Epoch, Lsn, SystemId, Timeline};
+use matriarch_dcs::{Epoch, Lsn, SystemId, Timeline, WalEnd};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -16,8 +16,8 @@ pub struct PeerAnswer {
     pub state: String,
     /// True if it answers as a primary (`xlog.location`, or the role of a primary).
     pub primary: bool,
-    /// The WAL position: that of a primary, or the higher of received and replayed.
-    pub position: Option<Lsn>,
+    /// The end of its WAL. `None` if its server does not answer.
+    pub wal_end: Option<WalEnd>,
     /// The replayed position of a standby. It must replay the rest before it can accept writes.
     #[serde(default)]
     pub replayed: Option<Lsn>,
@@ -57,9 +57,6 @@ pub struct PeerReplay {
     /// True if its replay is paused, or delayed by `recovery_min_apply_delay`.
     #[serde(default)]
     pub delayed: bool,
-    /// True if it has just started, and may have more WAL than it reports. Only with matriarch.
-    #[serde(default)]
-    pub has_more_wal: bool,
     /// True if it has confirmed WAL that it cannot replay. Only with matriarch.
     #[serde(default)]
     pub wal_damaged: bool,
@@ -103,6 +100,18 @@ pub struct PeerEpochs {
 }
 
 impl PeerAnswer {
+    /// A position up to which the member certainly has WAL; 0 if its server does not answer.
+    #[must_use]
+    pub fn wal_at_least(&self) -> Lsn {
+        self.wal_end.map(WalEnd::at_least).unwrap_or_default()
+    }
+
+    /// True if its server answers, but cannot tell the end of its WAL yet.
+    #[must_use]
+    pub fn may_have_more_wal(&self) -> bool {
+        self.wal_end.is_some_and(|end| end.known().is_none())
+    }
+
     /// Reads the body of `GET /patroni`. A Patroni answer without `xlog` or `wal` has no position,
     /// so it counts as no answer (as in Patroni). The same applies to a member that has started and
     /// waits for the store, because it has not looked at its data yet.
@@ -121,16 +130,20 @@ impl PeerAnswer {
         let epoch = |name: &str| ours.and_then(|ours| ours.get(name)).and_then(Value::as_i64).map(Epoch);
         let flag =
             |name: &str| ours.and_then(|ours| ours.get(name)).and_then(Value::as_bool).unwrap_or(false);
+        let (received, replayed) = (lsn("received_location"), lsn("replayed_location"));
+        let standby_end = received
+            .or(replayed)
+            .map(|received| WalEnd::of_standby(received, replayed.unwrap_or_default(), flag("has_more_wal")));
         Some(Self {
             role: role.to_owned(),
             state: body.get("state").and_then(Value::as_str).unwrap_or_default().to_owned(),
             primary: location.is_some() || (xlog.is_some() && (role == "primary" || role == "master")),
-            position: location.or_else(|| lsn("received_location").max(lsn("replayed_location"))),
-            replayed: lsn("replayed_location"),
+            wal_end: location.map(WalEnd::of_primary).or(standby_end),
+            replayed,
             replay: PeerReplay {
                 delayed: flag("delayed")
                     || xlog.and_then(|xlog| xlog.get("paused")) == Some(&Value::Bool(true)),
-                has_more_wal: flag("has_more_wal"),
+
                 wal_damaged: flag("wal_damaged"),
             },
             timeline: body.get("timeline").and_then(timeline),
@@ -183,7 +196,7 @@ mod tests {
         let ours = json!({"role": "primary", "state": "stopped", "database_system_identifier": "77",
             "patroni": {"version": "4.1.5", "matriarch": "0.1.0", "known_timeline": 7, "replicates_from_epoch": 12}});
         let answer = PeerAnswer::read(&ours).unwrap();
-        assert_eq!((answer.known, answer.position), (Some(Timeline(7)), None));
+        assert_eq!((answer.known, answer.wal_end), (Some(Timeline(7)), None));
         assert_eq!((answer.epochs.replicates_from, answer.system_id), (Some(Epoch(12)), Some(SystemId(77))));
         assert!(!answer.primary, "it takes no writes, whatever its role is called");
         assert_eq!(answer.limits.withheld, None);

@@ -255,6 +255,8 @@ pub struct ReplicationStatus {
     pub commits_alone: bool,
     /// How this standby replays WAL.
     pub replay: crate::peer::PeerReplay,
+    /// True if this standby has just started, and may have more WAL than it reports.
+    pub has_more_wal: bool,
     /// The progress while the data directory is copied or rewound from another server; otherwise empty.
     pub copying: String,
     /// Why the last copy failed; empty if it succeeded.
@@ -368,6 +370,7 @@ impl NodeStatus {
                 replicates_from_epoch: Epoch(0),
                 commits_alone: false,
                 replay: crate::peer::PeerReplay::default(),
+                has_more_wal: false,
                 copying: String::new(),
                 copy_failed: String::new(),
                 has_copied: None,

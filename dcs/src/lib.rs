@@ -27,7 +27,7 @@ pub use keys::{ClusterKeys, RecordKey};
 pub use lease::{AdoptResult, Leadership, LeaseProof, RenewError, StoreSession};
 pub use lease_time::{ETCD_CLOCK, WriteAuthority, authority, grace};
 pub use log_limit::LogLimit;
-pub use lsn::{BadLsn, Lsn, SystemId, Timeline};
+pub use lsn::{BadLsn, Lsn, SystemId, Timeline, WalEnd};
 pub use moment::{Moment, format_duration};
 pub use operation::{
     CredentialsChange, KeyringChange, KeyringStep, MajorUpgrade, MemberKeyring, MemberTurn, Operation,

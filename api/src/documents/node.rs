@@ -326,7 +326,7 @@ fn daemon(status: &NodeStatus) -> DaemonDocument {
         },
         replay: ReplayFields {
             delayed: status.replication.replay.delayed,
-            has_more_wal: status.replication.replay.has_more_wal,
+            has_more_wal: status.replication.has_more_wal,
             wal_damaged: status.replication.replay.wal_damaged,
         },
         untested: status.postgres.untested.clone(),

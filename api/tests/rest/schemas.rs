@@ -116,7 +116,8 @@ fn full(mut status: NodeStatus) -> NodeStatus {
     changed(status, |s| {
         (s.settings.pause, s.settings.site) = (true, Some(text()));
         s.replication.sync_standby = true;
-        s.replication.replay = PeerReplay { delayed: true, has_more_wal: true, wal_damaged: true };
+        s.replication.replay = PeerReplay { delayed: true, wal_damaged: true };
+        s.replication.has_more_wal = true;
         s.replication.quorum_standby = true;
         s.replication.copying = text();
         s.replication.copy_failed = text();

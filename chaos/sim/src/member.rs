@@ -111,8 +111,8 @@ impl SimNode {
             role: if self.server.writable() { "primary" } else { "replica" }.to_owned(),
             state: self.state().to_owned(),
             primary: self.server.writable(),
-            position: dir.map(|dir| Lsn(dir.wal.end)),
-            replayed: dir.map(|dir| Lsn(dir.wal.end.saturating_sub(self.server.standby.unreplayed))),
+            wal_end: dir.map(|dir| self.server.wal_end(dir)),
+            replayed: dir.map(|dir| self.server.replayed(dir)),
             timeline: dir.map(|dir| dir.wal.timeline()),
             streaming: self.server.standby.streaming,
             tags: self.published_tags(),
@@ -127,7 +127,7 @@ impl SimNode {
             },
             replay: PeerReplay {
                 delayed: self.config.delayed || self.server.standby.replay_paused,
-                has_more_wal: false,
+
                 wal_damaged: self.server.sickness.received_damage == Some(true),
             },
             matriarch: true,

@@ -346,7 +346,7 @@ impl SimNode {
         let dir = self.server.dir.as_ref().filter(|_| self.server.answers())?;
         let standby = (!self.server.primary).then_some(Standby {
             received: Some(Lsn(dir.wal.end)),
-            replayed: Lsn(dir.wal.end.saturating_sub(self.server.standby.unreplayed)),
+            replayed: self.server.replayed(dir),
             streaming: self.server.standby.streaming,
             paused: self.server.standby.replay_paused,
             delayed: self.config.delayed,
@@ -358,7 +358,7 @@ impl SimNode {
             version: 150_000,
             timeline: dir.wal.timeline(),
             standby,
-            position: Lsn(dir.wal.end),
+            wal_end: self.server.wal_end(dir),
             slots: self.server.slots.values().cloned().collect(),
             syncs_slots: false,
             temporary_copies: Vec::new(),

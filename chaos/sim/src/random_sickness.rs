@@ -5,7 +5,7 @@ use super::random_script::{ALL_START, NODES, after_pauses, is_calm};
 
 /// Makes a host sick for a while. Often a second fault follows.
 fn sickness(sequence: &mut RandomSequence) -> String {
-    let (roll, node) = (sequence.roll(14), sequence.pick(&NODES));
+    let (roll, node) = (sequence.roll(16), sequence.pick(&NODES));
     let host = sequence.pick(&["@leader", "@leader", node]);
     let (soon, later) = (sequence.roll(6000), sequence.roll(30));
     let second =
@@ -26,6 +26,11 @@ fn sickness(sequence: &mut RandomSequence) -> String {
         11 | 12 => {
             let change = sequence.pick(&["switchover", "kill @leader", "restart @leader"]);
             format!("{change}\nawait promote 40s\nwait {}ms\n{ALL_START}\nkill @leader", soon / 4)
+        }
+        13 | 14 => {
+            let others = NODES.iter().filter(|other| **other != node).map(|other| format!("stall {other}"));
+            let others = others.collect::<Vec<_>>().join("\n");
+            format!("stall-replay {node}\n{others}\nwait 2s\nkill @leader\nkill-postmaster {node}")
         }
         _ => {
             return format!(

@@ -95,7 +95,8 @@ impl World {
         let able = node.up
             && server.process == ProcessState::Postmaster
             && !server.primary
-            && !server.standby.frozen;
+            && !server.standby.frozen
+            && !server.sickness.has_more_wal;
         let upstream = server.standby.upstream.as_ref().filter(|_| able)?;
         let outside = match &upstream.member {
             Some(_) => None,

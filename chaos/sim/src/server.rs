@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use matriarch_core::{ControlData, ControlState, DataDirState, ProcessState, Unfinished, Upstream};
-use matriarch_dcs::{Epoch, Lsn, Moment, SystemId, Timeline};
+use matriarch_dcs::{Epoch, Lsn, Moment, SystemId, Timeline, WalEnd};
 
 use super::restore::SimRestoreFiles;
 use super::sickness::Sickness;
@@ -332,6 +332,21 @@ impl SimServer {
         (self.faults.hung, self.faults.locked_out) = (since, since.is_some());
     }
 
+    /// Returns the replayed position of a standby.
+    pub fn replayed(&self, dir: &SimDataDir) -> Lsn {
+        let replayed = dir.wal.end.saturating_sub(self.standby.unreplayed);
+        Lsn(self.sickness.replay_stands_at.map_or(replayed, |at| at.min(replayed)))
+    }
+
+    /// Returns the end of the WAL, as far as the running server can tell it.
+    pub fn wal_end(&self, dir: &SimDataDir) -> WalEnd {
+        if self.primary {
+            return WalEnd::of_primary(Lsn(dir.wal.end));
+        }
+        let has_more = self.sickness.has_more_wal;
+        WalEnd::of_standby(Lsn(if has_more { 0 } else { dir.wal.end }), self.replayed(dir), has_more)
+    }
+
     /// True if Postgres takes writes.
     pub fn writable(&self) -> bool {
         self.process == ProcessState::Postmaster && self.primary && !self.is_shut_down()
@@ -394,6 +409,7 @@ impl SimServer {
         }
         self.process = ProcessState::Postmaster;
         self.starts += 1;
+        self.sickness.has_more_wal = !primary && self.sickness.replay_stands_at.is_some();
         (self.sickness.checkpointer_stopped, self.sickness.wal_damaged) = (false, false);
         self.commits.closed = false;
         (self.standby.insufficient, self.standby.stuck_before) = (false, None);
@@ -417,6 +433,7 @@ impl SimServer {
         dir.state = ControlState::InProduction;
         dir.settled = false;
         dir.minimum_lsn = None;
+        (self.sickness.replay_stands_at, self.sickness.has_more_wal) = (None, false);
         self.primary = true;
         self.standby.upstream = None;
         self.standby.streaming = false;

@@ -24,6 +24,10 @@ pub struct Sickness {
     pub port_blocked: Option<Moment>,
     /// True if the connection of this standby stays open, but no WAL arrives.
     pub stream_stalls: bool,
+    /// The position at which the replay of a standby stands, while it still receives WAL.
+    pub replay_stands_at: Option<u64>,
+    /// True if that standby was restarted. It reports only what it has replayed, and does not stream.
+    pub has_more_wal: bool,
     /// True if a signal has stopped the checkpointer.
     pub checkpointer_stopped: bool,
     /// True if `archive_command` hangs. A clean stop waits for it.
@@ -63,6 +67,8 @@ impl World {
         match verb {
             "hang-disk" => sickness.disk_hangs = sickness.disk_hangs.or(Some(now)),
             "block-port" => sickness.port_blocked = sickness.port_blocked.or(Some(now)),
+            "stall-replay" if node.server.primary => return Some(Err("a primary does not replay".into())),
+            "stall-replay" => sickness.replay_stands_at = node.server.dir.as_ref().map(|dir| dir.wal.end),
             "stall" => sickness.stream_stalls = true,
             "stop-checkpointer" if sickness.checkpointer_stopped => {}
             "stop-checkpointer" => {

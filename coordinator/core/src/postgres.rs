@@ -4,7 +4,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use matriarch_config::NodeName;
-use matriarch_dcs::{Lsn, Moment, SystemId, Timeline};
+use matriarch_dcs::{Lsn, Moment, SystemId, Timeline, WalEnd};
 use serde::{Deserialize, Serialize};
 
 /// The local Postgres server.
@@ -81,9 +81,8 @@ pub struct RunningPostgres {
     pub timeline: Timeline,
     /// A standby's state; absent on a primary.
     pub standby: Option<Standby>,
-    /// Its WAL position: the write position of a primary; the larger one of received and replayed
-    /// of a standby.
-    pub position: Lsn,
+    /// The end of its WAL.
+    pub wal_end: WalEnd,
     /// Its replication slots, without temporary ones.
     pub slots: Vec<ReplicationSlot>,
     /// Postgres 17 copies the primary's failover slots to this standby (`sync_replication_slots`).

@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 use matriarch_config::{ClusterConfig, NodeName, Tags};
 use matriarch_dcs::{
     ClusterView, Epoch, Leader, Lsn, Member, Moment, Revision, StatusRecord, SystemId, Timeline, Versioned,
+    WalEnd,
 };
 
 use crate::observation::{
@@ -52,7 +53,7 @@ pub fn standby(settings: ClusterConfig, view: ClusterView, slots: Vec<Replicatio
         version: 170_000,
         timeline: Timeline(1),
         standby: Some(standby),
-        position: Lsn(100),
+        wal_end: WalEnd::of_standby(Lsn(100), Lsn(100), false),
         slots,
         syncs_slots: true,
         temporary_copies: Vec::new(),

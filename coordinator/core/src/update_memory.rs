@@ -104,7 +104,7 @@ fn last_primary(
 
 /// Returns the WAL position of this standby, and when it last advanced.
 fn last_wal(seen: &Observation, before: Option<(Lsn, Moment)>) -> Option<(Lsn, Moment)> {
-    let position = seen.standby()?.0.position;
+    let position = seen.standby()?.0.wal_end.at_least();
     Some(match before {
         Some((at, when)) if position <= at => (at, when),
         Some(_) => (position, seen.now),

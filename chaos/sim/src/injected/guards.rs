@@ -9,7 +9,7 @@ use matriarch_core::{
     ControlData, DataDirState, Decision, FailsafeReply, Observation, OwnPromise, PeerReply, ProcessState,
     Reason, RunningPostgres, Step, Task, TaskState, Unfinished,
 };
-use matriarch_dcs::{Epoch, Initialize, Moment, RestartPhase, Timeline, Work};
+use matriarch_dcs::{Epoch, Initialize, Moment, RestartPhase, Timeline, WalEnd, Work};
 
 use super::InjectedBug;
 use crate::World;
@@ -248,9 +248,9 @@ fn falsify_server(fault: InjectedBug, running: &mut RunningPostgres) {
 fn falsify_answers(fault: InjectedBug, seen: &mut Observation) {
     match fault {
         InjectedBug::OthersForgotten => {
-            let own = seen.postgres.running.as_ref().map(|own| (Some(own.position), Some(own.timeline)));
+            let own = seen.postgres.running.as_ref().map(|own| (Some(own.wal_end), Some(own.timeline)));
             for answer in answers(seen) {
-                (answer.position, answer.timeline) = own.unwrap_or_default();
+                (answer.wal_end, answer.timeline) = own.unwrap_or_default();
             }
         }
         InjectedBug::FormerLeaderHeeded => {
@@ -261,10 +261,15 @@ fn falsify_answers(fault: InjectedBug, seen: &mut Observation) {
             answers(seen).for_each(|answer| answer.epochs.silent_leader = leader);
         }
         InjectedBug::WalNotCompared if seen.standby().is_none() => {
-            answers(seen).for_each(|answer| answer.position = None);
+            answers(seen).for_each(|answer| answer.wal_end = None);
             seen.store.view.iter_mut().for_each(|view| Arc::make_mut(view).status.flushed = None);
         }
         InjectedBug::DelayIgnored => answers(seen).for_each(|answer| answer.replay.delayed = false),
+        InjectedBug::VotesWithReplayed => {
+            for end in answers(seen).filter_map(|answer| answer.wal_end.as_mut()) {
+                *end = WalEnd::of_standby(end.at_least(), end.at_least(), false);
+            }
+        }
         InjectedBug::DataUnasked => answers(seen).for_each(|answer| answer.system_id = None),
         _ => {}
     }

@@ -201,10 +201,13 @@ pub enum InjectedBug {
     WaitsForLastProcess,
     /// A delayed standby is a candidate like any other.
     DelayIgnored,
+    /// A standby that was restarted votes with the position that it has replayed.
+    VotesWithReplayed,
 }
 
 /// Faults that random scripts must find too. For the others, the exact moment matters too much.
-pub const FOUND_AT_RANDOM: [InjectedBug; 22] = [
+pub const FOUND_AT_RANDOM: [InjectedBug; 23] = [
+    InjectedBug::VotesWithReplayed,
     InjectedBug::LostFileIgnored,
     InjectedBug::VoteDespitePromise,
     InjectedBug::ChangedListIgnored,
@@ -230,7 +233,8 @@ pub const FOUND_AT_RANDOM: [InjectedBug; 22] = [
 ];
 
 /// Each fault, a script or scenario that shows it, and the expected message.
-pub const PLANTED: [(InjectedBug, &str, &str); 87] = [
+pub const PLANTED: [(InjectedBug, &str, &str); 88] = [
+    (InjectedBug::VotesWithReplayed, "scenario synchronous-restarted-voter", "lacks a commit"),
     (InjectedBug::UpgradeIgnored, "scenario upgrade", "on the old version"),
     (InjectedBug::HungDiskIgnored, "scenario sick-disk-hangs", "it is not so"),
     (InjectedBug::HungStandbyIgnored, "scenario sick-voter-disk-hangs", "it is not so"),

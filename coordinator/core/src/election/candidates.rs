@@ -21,7 +21,13 @@ use crate::{failsafe, site, slots};
 #[must_use]
 pub fn lag_obstacle(seen: &Observation, view: &ClusterView) -> Option<Obstacle> {
     let (running, _) = seen.standby()?;
-    position_obstacle(seen, view, &seen.me.name, (Some(running.position), Some(running.timeline)), false)
+    position_obstacle(
+        seen,
+        view,
+        &seen.me.name,
+        (Some(running.wal_end.at_least()), Some(running.timeline)),
+        false,
+    )
 }
 
 /// Returns an obstacle if a promotion from this timeline would undo a restore, and lose all commits since.
@@ -138,7 +144,7 @@ fn obstacle_in_answer(
     if answer.limits.low_settings {
         return Some(Obstacle::LowSettings);
     }
-    position_obstacle(seen, view, name, (answer.position, answer.timeline), ignore_lag)
+    position_obstacle(seen, view, name, (Some(answer.wal_at_least()), answer.timeline), ignore_lag)
 }
 
 /// Returns the obstacle for another member, only from its record in the store.
@@ -173,13 +179,13 @@ type Readiness = (bool, bool, u64);
 
 fn own_readiness(seen: &Observation) -> Readiness {
     let (is_delayed, time) = seen.standby().map_or((false, 0), |(running, standby)| {
-        (standby.paused || standby.delayed, replay_time(running.position, Some(standby.replayed)))
+        (standby.paused || standby.delayed, replay_time(running.wal_end.at_least(), Some(standby.replayed)))
     });
     (seen.storage.disk.full, is_delayed, time)
 }
 
 fn readiness(answer: &PeerAnswer) -> Readiness {
-    let time = replay_time(answer.position.unwrap_or_default(), answer.replayed);
+    let time = replay_time(answer.wal_at_least(), answer.replayed);
     (answer.limits.disk_full, answer.replay.delayed, time)
 }
 
@@ -190,7 +196,8 @@ pub fn candidate_in_wanted_site(seen: &Observation, view: &ClusterView) -> Optio
     let is_as_good = |name: &&NodeName| {
         // It does not compare its WAL with a standby that the sync record does not name.
         let has_wal = |answer: &PeerAnswer| {
-            answer.position >= Some(own.position) || !candidate::must_compare_with(seen, view, &seen.me.name)
+            answer.wal_end.is_some_and(|end| end.covers(own.wal_end))
+                || !candidate::must_compare_with(seen, view, &seen.me.name)
         };
         site::is_wanted(seen, view, name)
             && candidate::published_by(view, name).is_none()
@@ -208,7 +215,7 @@ pub fn candidate_in_wanted_site(seen: &Observation, view: &ClusterView) -> Optio
 /// Returns the member that should lead instead of this node, and why.
 pub fn better_candidate(seen: &Observation, view: &ClusterView) -> Option<Obstacle> {
     let running = seen.postgres.running.as_ref();
-    let own = running.map(|running| running.position).unwrap_or_default();
+    let own = running.map(|running| running.wal_end.at_least()).unwrap_or_default();
     let timeline = running.map(|running| running.timeline).unwrap_or_default();
     let replayed = running.and_then(|running| running.standby.as_ref()).map(|standby| standby.replayed);
     let (own_time, is_here) = (own_readiness(seen), site::is_wanted(seen, view, &seen.me.name));
@@ -227,7 +234,7 @@ pub fn better_candidate(seen: &Observation, view: &ClusterView) -> Option<Obstac
         if forbids_leading(&member.tags) || forbids_leading(&answer.tags) || is_broken {
             continue;
         }
-        let theirs = answer.position.unwrap_or_default();
+        let theirs = answer.wal_at_least();
         // Compare positions only on the same timeline: WAL that an old leader wrote after its
         // replacement is not part of the cluster's history (F102).
         let their_timeline = answer.timeline.unwrap_or(timeline);
@@ -294,7 +301,7 @@ pub fn timeline_obstacle(seen: &Observation, name: &NodeName) -> Option<Obstacle
 /// Returns eligible members that have all WAL of this timeline up to `end`, in the order of [`successors`].
 pub fn members_with_wal(seen: &Observation, timeline: Timeline, end: Lsn) -> Vec<NodeName> {
     let successors = successors(seen, &seen.view(), timeline, end).into_iter();
-    successors.filter(|(_, answer)| answer.position >= Some(end)).map(|(name, _)| name).collect()
+    successors.filter(|(_, answer)| answer.wal_at_least() >= end).map(|(name, _)| name).collect()
 }
 
 /// Returns the members on this timeline that could lead if they had all WAL up to `end`, with their answers.
@@ -316,7 +323,7 @@ pub fn successors<'a>(
     found.sort_by_cached_key(|(name, answer)| {
         // The consumers of a logical slot that a member lacks could not continue there.
         let lacks_slots = !slots::left_behind(seen, view, name).is_empty();
-        let missing = end.ahead_of(answer.position.unwrap_or_default());
+        let missing = end.ahead_of(answer.wal_at_least());
         (
             answer.limits.disk_full,
             answer.replay.delayed,

@@ -352,7 +352,8 @@ fn acquire(candidate: &Candidate) -> Decision {
         }
         (Standby | ReplacesSilentLeader, _) => Reason::BestCandidate,
         (SwitchoverTarget | NamedStandby, _) => {
-            let own = seen.postgres.running.as_ref().map(|running| running.position).unwrap_or_default();
+            let own =
+                seen.postgres.running.as_ref().map(|running| running.wal_end.at_least()).unwrap_or_default();
             Reason::NamedCandidate { lacks: view.status.optime.unwrap_or_default().ahead_of(own) }
         }
         (RunningPrimary, _) => Reason::StillPrimary,

@@ -7,7 +7,7 @@ use core::time::Duration;
 
 use matriarch_api::peer::PeerAnswer;
 use matriarch_config::NodeName;
-use matriarch_dcs::{ClusterView, Lsn, Moment, Timeline};
+use matriarch_dcs::{ClusterView, Lsn, Moment, Timeline, WalEnd};
 
 use crate::observation::Observation;
 use crate::obstacle::Obstacle;
@@ -41,7 +41,7 @@ pub fn compare(seen: &Observation, view: &ClusterView, since: Moment) -> WalComp
     let answers = || seen.peers.keys().filter_map(|name| Some((name, candidate::answer(seen, name)?)));
     let ahead = answers().find_map(|(name, answer)| {
         // A standby may have received a part of a record. This one cannot report that part.
-        let theirs = if seen.standby().is_some() { answer.replayed } else { answer.position }?;
+        let theirs = if seen.standby().is_some() { answer.replayed? } else { answer.wal_at_least() };
         (!answer.primary && answer.timeline == Some(own) && theirs > end).then(|| (name.clone(), theirs))
     });
     let published = published_by(view, &seen.me.name).filter(|wal| wal.timeline == own && wal.lsn > end);
@@ -76,7 +76,8 @@ fn own_end(seen: &Observation, view: &ClusterView) -> Option<(Lsn, bool)> {
             let was_promoted = view.timeline().max(Timeline(1)) >= view.claim.timeline;
             let wrote_last = published_by(view, &seen.me.name).is_some()
                 || (candidate::has_led(seen, view, &seen.me.name) && was_promoted);
-            (running.standby.is_none() || wrote_last).then_some((running.position, true))
+            (running.standby.is_none() || wrote_last)
+                .then_some((running.wal_end.at_least(), running.wal_end.known().is_some()))
         }
         (None, DataDirState::Present(control))
             if !control.ran_as_standby() && !control.recovery_signal && !control.backup_label =>
@@ -96,12 +97,12 @@ fn unknown_member(seen: &Observation, view: &ClusterView) -> Option<NodeName> {
     let standbys = candidate::sync_record(seen, view).into_iter().flat_map(|record| &record.standbys);
     let unlisted = standbys.filter(|name| !known().any(|known| known.as_str().eq_ignore_ascii_case(name)));
     let mut names = known().cloned().chain(unlisted.filter_map(|name| NodeName::new(name).ok()));
-    let may_have_more = |answer: &PeerAnswer| answer.position.is_none() || is_starting(answer);
+    let may_have_more = |answer: &PeerAnswer| answer.wal_end.and_then(WalEnd::known).is_none();
     names.find(|name| *name != seen.me.name && candidate::answer(seen, name).is_none_or(may_have_more))
 }
 
 fn is_starting(answer: &PeerAnswer) -> bool {
-    answer.state == "starting" || (answer.replay.has_more_wal && !answer.replay.delayed)
+    answer.state == "starting" || (answer.may_have_more_wal() && !answer.replay.delayed)
 }
 
 /// Returns how long to wait for a member that cannot tell the end of its WAL yet. After a power cut, each

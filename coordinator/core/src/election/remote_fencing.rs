@@ -74,8 +74,7 @@ pub fn fence_and_replace(seen: &Observation, memory: &Memory, name: &NodeName) -
 /// they are compared only after the kill.
 fn has_quorum(seen: &Observation, view: &ClusterView) -> bool {
     let Some(record) = candidate::sync_record(seen, view) else { return true };
-    let runs =
-        |name: &NodeName| candidate::answer(seen, name).is_some_and(|answer| answer.position.is_some());
+    let runs = |name: &NodeName| candidate::answer(seen, name).is_some_and(|answer| answer.wal_end.is_some());
     let others = view.members.keys().filter(|name| **name != seen.me.name);
     let answering =
         others.filter(|name| candidate::is_in_record(record, name.as_str()) && runs(name)).count();

@@ -136,7 +136,7 @@ pub fn standby_is_ready(&Candidate { seen, candidacy, .. }: &Candidate) -> Verdi
         None => Some(Obstacle::NotRunning(String::from("not running"))),
         Some(running) if running.settings_too_low => Some(Obstacle::LowSettings),
         Some(running) => {
-            seen.postgres.catch_up_to.filter(|to| running.position < *to).map(Obstacle::CatchingUp)
+            seen.postgres.catch_up_to.filter(|to| running.wal_end.at_least() < *to).map(Obstacle::CatchingUp)
         }
     })
 }
@@ -147,7 +147,10 @@ pub fn keeps_the_restore(&Candidate { seen, view, .. }: &Candidate) -> Verdict {
 
 pub fn lag_is_small(&Candidate { seen, view, .. }: &Candidate) -> Verdict {
     let standby = seen.standby().filter(|_| !candidates::has_restored_data(seen, view, &seen.me.name));
-    refuse(standby.and_then(|(running, _)| candidates::loss_obstacle(seen, view, Some(running.position))))
+    refuse(
+        standby
+            .and_then(|(running, _)| candidates::loss_obstacle(seen, view, Some(running.wal_end.at_least()))),
+    )
 }
 
 pub fn timeline_is_current(candidate: &Candidate) -> Verdict {
@@ -293,7 +296,7 @@ pub fn no_member_is_ahead(candidate: &Candidate) -> Verdict {
 /// or according to the store.
 fn newer_data_than_backup(seen: &Observation, view: &ClusterView) -> Option<String> {
     let runs = seen.peers.iter().find(|(_, peer)| {
-        matches!(&peer.answer, PeerReply::Answered(_, answer) if answer.position.is_some() || answer.primary)
+        matches!(&peer.answer, PeerReply::Answered(_, answer) if answer.wal_end.is_some() || answer.primary)
     });
     if let Some((name, _)) = runs {
         return Some(alloc::format!("{name} has the cluster's data"));

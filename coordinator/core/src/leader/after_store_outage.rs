@@ -36,10 +36,10 @@ pub fn stop_standby(seen: &Observation, memory: &Memory, epoch: Epoch) -> Option
         && timeline::highest_used(seen, memory, Some(epoch)) <= running.timeline;
     // A data directory restored from an old copy lacks WAL that others have on the same timeline.
     let answers = seen.peers.values().filter_map(|peer| match &peer.answer {
-        PeerReply::Answered(_, answer) => answer.position,
+        PeerReply::Answered(_, answer) => Some(answer.wal_at_least()),
         _ => None,
     });
-    let complete = answers.chain(view.status.optime).all(|position| position <= running.position);
+    let complete = answers.chain(view.status.optime).all(|position| position <= running.wal_end.at_least());
     // The restart repeats recovery from the last redo point, so it must be short. A promotion needs
     // none.
     let quick = matches!(&seen.storage.data, DataDirState::Present(control) if crash::estimated_recovery_time(control) <= crash::MAX_RESTART_TIME);

@@ -66,7 +66,7 @@ pub fn fail_over(
         _ if is_reading && !is_lossless => Some(since + LAST_WAL_TIMEOUT.min(restart_time)),
         _ if is_reading => Some(since + READ_TIMEOUT),
         _ if unasked.is_empty() => None,
-        Some((end, (_, answer))) if sent.is_none() || answer.position >= Some(*end) => {
+        Some((end, (_, answer))) if sent.is_none() || answer.wal_at_least() >= *end => {
             Some(since + LATE_ANSWER_TIMEOUT)
         }
         _ => Some(since + READ_TIMEOUT),
@@ -78,7 +78,7 @@ pub fn fail_over(
     }
     let why = match (successor, sent) {
         (Some((end, (_, answer))), None) if is_slower(control, end, answer, restart_time) => return None,
-        (Some((end, (name, answer))), _) if answer.position >= Some(end) => {
+        (Some((end, (name, answer))), _) if answer.wal_at_least() >= end => {
             return Some(release_for(seen, memory, name));
         }
         (Some((end, successor)), None) => return Some(send(seen, memory, successor, end)),
@@ -97,7 +97,7 @@ pub fn fail_over(
 }
 
 fn send(seen: &Observation, memory: &Memory, (to, answer): (NodeName, &PeerAnswer), end: Lsn) -> Decision {
-    let task = Task::SendWal { to: to.clone(), start: answer.position.unwrap_or_default(), end };
+    let task = Task::SendWal { to: to.clone(), start: answer.wal_at_least(), end };
     Decision::act(seen, memory.clone(), Reason::SendLastWal(to), [Step::Begin(task)])
 }
 
@@ -127,7 +127,7 @@ pub fn last_attempt(seen: &Observation, memory: &Memory, control: &ControlData) 
     let is_possible = !control.ran_as_standby() && seen.store.reachable;
     let end = control.required_position().filter(|_| is_possible && is_only_copy(seen))?;
     match last_resort(seen, control) {
-        Some((name, answer)) if answer.position >= Some(end) => return Some(release_for(seen, memory, name)),
+        Some((name, answer)) if answer.wal_at_least() >= end => return Some(release_for(seen, memory, name)),
         _ if memory.leader.sent_wal.is_some() => return None,
         Some(successor) => return Some(send(seen, memory, successor, end)),
         None => {}
@@ -208,13 +208,13 @@ fn best_member(
         view.sync = None;
     }
     let can_take_it = |(name, answer): &(NodeName, &PeerAnswer)| {
-        let missing = end.ahead_of(answer.position.unwrap_or_default());
+        let missing = end.ahead_of(answer.wal_at_least());
         let can_receive = answer.matriarch && may_receive(answer);
         peers::answered_recently(seen, name) && (missing == 0 || (can_receive && missing <= MAX_SIZE))
     };
     let successors = candidates::successors(seen, &view, timeline, end).into_iter().filter(can_take_it);
     successors.min_by_key(|(_, answer)| {
-        (answer.limits.disk_full, answer.replay.delayed, answer.position < Some(end))
+        (answer.limits.disk_full, answer.replay.delayed, answer.wal_at_least() < end)
     })
 }
 
@@ -229,7 +229,7 @@ fn leads_alone(seen: &Observation, view: &ClusterView) -> bool {
 
 /// True if the standby needs longer to replay the WAL up to `end` than this server needs to restart.
 fn is_slower(control: &ControlData, end: Lsn, answer: &PeerAnswer, restart_time: Duration) -> bool {
-    let to_recover = end.ahead_of(answer.replayed.or(answer.position).unwrap_or_default());
+    let to_recover = end.ahead_of(answer.replayed.unwrap_or(answer.wal_at_least()));
     crash::estimated_recovery_time(&ControlData { to_recover, ..*control }) + FAILOVER_TIME >= restart_time
 }
 

@@ -38,7 +38,7 @@ pub fn fail_over(
         return Some(Decision::act(seen, memory, Reason::DiskHangs, [Step::Begin(Task::KillRemnants)]));
     }
     port_deadline(seen, memory, epoch, running).filter(|at| seen.now >= *at && seen.store.is_available())?;
-    last_wal::successor(seen, running.timeline, running.position)?;
+    last_wal::successor(seen, running.timeline, running.wal_end.at_least())?;
     let mut memory = Memory { intent: Some(StopIntent::FailOver), ..memory.clone() };
     memory.leader.port_closed_at = Some(seen.now);
     // A clean shutdown would wait for the standbys.

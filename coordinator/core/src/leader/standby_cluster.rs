@@ -91,7 +91,7 @@ fn run_as_standby_leader(
     let view = seen.view();
     if !seen.settings.pause
         && let Some(failover) = &view.failover
-        && let Some(decision) = switch_over(seen, &memory, failover, running.position)
+        && let Some(decision) = switch_over(seen, &memory, failover, running.wal_end.at_least())
     {
         return decision;
     }

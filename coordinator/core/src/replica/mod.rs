@@ -284,7 +284,7 @@ fn compare_with_leader(
         }
         return Some(decision);
     };
-    let replayed = running.standby.as_ref().map_or(running.position, |standby| standby.replayed);
+    let replayed = running.standby.as_ref().map_or(running.wal_end.at_least(), |standby| standby.replayed);
     match history::compare_histories(running.timeline, replayed, false, &seen.storage.timelines.own, history)
     {
         HistoryComparison::Agrees => {

@@ -301,7 +301,7 @@ fn drop_if_unusable(
 
 /// Advances an unused slot to the position of its consumer elsewhere, but not past the local WAL.
 fn advance(slot: &ReplicationSlot, wanted: &WantedSlot, running: &RunningPostgres) -> Option<SlotChange> {
-    let local_end = running.standby.as_ref().map_or(running.position, |standby| standby.replayed);
+    let local_end = running.standby.as_ref().map_or(running.wal_end.at_least(), |standby| standby.replayed);
     let to = wanted.to?.min(local_end);
     if slot.active || slot.lost || wanted.user == SlotConsumer::Here {
         return None;

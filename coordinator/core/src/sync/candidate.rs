@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 
 use matriarch_api::peer::PeerAnswer;
 use matriarch_config::{ClusterConfig, CrossSite, NodeName, SynchronousMode};
-use matriarch_dcs::{ClusterView, Failover, FlushedWal, SyncState};
+use matriarch_dcs::{ClusterView, Failover, FlushedWal, SyncState, WalEnd};
 
 use crate::memory::{Memory, ReplacedSyncRecord};
 use crate::observation::{Observation, PeerReply};
@@ -151,11 +151,12 @@ pub fn voters<'a>(seen: &'a Observation, view: &'a ClusterView) -> impl Iterator
     let (record, running) = (sync_record(seen, view), seen.postgres.running.as_ref());
     let votes = move |name: &&NodeName| {
         let (Some(own), Some(answer)) = (running, answer(seen, name)) else { return false };
-        let (Some(position), Some(timeline)) = (answer.position, answer.timeline) else { return false };
+        let (Some(end), Some(timeline)) = (answer.wal_end, answer.timeline) else { return false };
+        // The WAL that it has not read yet may also be of a later timeline.
+        let is_older = end.known().is_some() && timeline < own.timeline;
         // The later timeline of a node outside the record may have left that of the voter too early.
         let is_listed = record.is_some_and(|record| is_in_record(record, seen.me.name.as_str()));
-        let nothing_more =
-            (is_listed && timeline < own.timeline) || (timeline == own.timeline && position <= own.position);
+        let nothing_more = (is_listed && is_older) || (timeline == own.timeline && own.wal_end.covers(end));
         nothing_more && leave::may_vote(&answer.tags) && !is_old_copy(seen, view, name)
     };
     let others = view.members.keys().filter(|name| **name != seen.me.name);
@@ -178,7 +179,7 @@ pub fn is_old_copy(seen: &Observation, view: &ClusterView, name: &NodeName) -> b
     // A leader that was never promoted has reserved a later timeline, and may have less WAL than others.
     let reserved = timeline::highest_in_view(view, seen.lease.map(|held| held.epoch));
     let is_its_wal = has_led(seen, view, name) && running.timeline >= reserved;
-    let theirs = answer.timeline.zip(answer.position).filter(|_| !answer.replay.has_more_wal);
+    let theirs = answer.timeline.zip(answer.wal_end.and_then(WalEnd::known));
     let others = seen.peers.keys().filter_map(|other| self::answer(seen, other));
     let others = others.filter(|other| other.timeline == Some(running.timeline));
     let replayed = others.filter_map(|other| other.replayed).fold(standby.replayed, Ord::max);

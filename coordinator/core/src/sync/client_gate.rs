@@ -79,7 +79,7 @@ pub fn check_opening(
         return None;
     }
     let known = memory.sync.closed_server.filter(|known| known.epoch == epoch);
-    let until = known.map_or(running.position, |known| known.until);
+    let until = known.map_or(running.wal_end.at_least(), |known| known.until);
     // Keep this after the leader has replaced the record of the backup. Its new record has no standbys
     // either, and does not show that a standby may have led in between.
     let needs_standbys = is_from_backup(seen, view) || known.is_some_and(|known| known.needs_standbys);

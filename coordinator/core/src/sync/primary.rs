@@ -308,7 +308,7 @@ fn track_active_names(
     });
     let is_blocked = memory.sync.placeholder.is_some_and(|placeholder| placeholder.is_in_force);
     if active.barrier.is_none() && (was_blocked || is_blocked || is_loaded(running, active.since)) {
-        active.barrier = Some(running.position);
+        active.barrier = Some(running.wal_end.at_least());
     }
     memory.sync.active_names = Some(active.clone());
     active

@@ -82,7 +82,7 @@ pub(super) fn usable(
     if let Some(limit) = seen.settings.synchronous.maximum_lag {
         // A single standby is compared with the leader.
         let best = match able.as_slice() {
-            [_] => running.position,
+            [_] => running.wal_end.at_least(),
             _ => able.iter().map(|able| able.awaited).max().unwrap_or_default(),
         };
         let behind = |able: &EligibleStandby| best.ahead_of(able.awaited) > limit;

@@ -114,7 +114,7 @@ struct ServerEnding {
 #[derive(Debug, Default)]
 struct WalProgress {
     last_flush: Lsn,
-    /// The standby has streamed, or replayed all its WAL. Before, it may have more than it reports.
+    /// The standby has replayed the WAL that it had at its start. Before, it may have more than it reports.
     drained: bool,
     /// When the standby last replayed more, and its position.
     replayed: (Moment, Lsn),
@@ -509,8 +509,9 @@ impl Instance {
         }
         self.health.last_asked = now;
         self.wal.timeline.correct(&settings.paths.wal(), &mut server_status).await;
+        // Postgres has a received position from its first request for a stream, which follows the local WAL.
+        self.wal.drained |= server_status.activity.waits_for_wal || server_status.standby.received > Lsn(0);
         self.keep_confirmed_position(settings, &mut server_status);
-        let streams = server_status.standby.is_streaming();
         let is_blocked = self
             .wal
             .blocked
@@ -519,7 +520,6 @@ impl Instance {
         self.wal.unchanged =
             self.status.is_some() && self.wal.last_flush == server_status.position() && !is_blocked;
         self.wal.last_flush = server_status.position();
-        self.wal.drained |= server_status.in_recovery && (server_status.activity.waits_for_wal || streams);
         if server_status.standby.replayed > self.wal.replayed.1 {
             self.wal.replayed = (now, server_status.standby.replayed);
         }

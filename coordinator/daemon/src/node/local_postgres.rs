@@ -25,7 +25,7 @@ pub struct LocalPostgres {
     /// Its processes and its last status.
     pub instance: Instance,
     /// The end of WAL after a stop.
-    pub wal_end: WalEnd,
+    pub wal_end: WalEndReader,
     /// The last WAL of a crashed leader, until it is replayed.
     pub received_wal: Option<ReceivedWal>,
     /// Notices a disk that hangs.
@@ -77,7 +77,7 @@ impl LocalPostgres {
         drop(SkippedArchive::of(paths));
         Self {
             instance: Instance::default(),
-            wal_end: WalEnd::default(),
+            wal_end: WalEndReader::default(),
             received_wal: None,
             disk_probe: DiskProbe::default(),
             final_status: None,
@@ -121,7 +121,7 @@ type ServerStop = (Moment, bool);
 
 /// The last stop and its end of WAL.
 #[derive(Debug, Default)]
-pub struct WalEnd {
+pub struct WalEndReader {
     /// When the server ended.
     at: Option<ServerStop>,
     end: Option<Lsn>,
@@ -130,7 +130,7 @@ pub struct WalEnd {
     reading: JoinSet<(ServerStop, Option<Lsn>)>,
 }
 
-impl WalEnd {
+impl WalEndReader {
     /// Returns the end of WAL of the stopped server, once it is known. Reading starts when no
     /// Postgres process can write, because a backend can still commit without its postmaster.
     /// `written` is the last observed write position.
@@ -214,7 +214,7 @@ mod tests {
     async fn the_end_of_wal_is_read_after_every_complete_stop() {
         let paths = Paths::new("/nonexistent");
         let (first, second) = ((Moment(1), true), (Moment(2), true));
-        let mut last = WalEnd::default();
+        let mut last = WalEndReader::default();
         for left in [ProcessState::Leftovers, ProcessState::Postmaster] {
             assert_eq!(last.end(first, left, &paths, Lsn(0)), None);
             assert!(last.reading.is_empty());

@@ -6,7 +6,7 @@ use matriarch_core::{
     OpenRequests, ProcessState, ReplicationSlot, RunningPostgres, Standby, Storage, StoreState, Task,
     Timelines, Unfinished, Upstream, WalSender, WritesEnded,
 };
-use matriarch_dcs::{Lsn, Moment, Timeline};
+use matriarch_dcs::{Lsn, Moment, Timeline, WalEnd};
 use matriarch_postgres::controldata::DbState;
 use matriarch_postgres::process::{self, Scheduling};
 use matriarch_postgres::status_query::ServerStatus;
@@ -255,12 +255,9 @@ impl Node {
 
     fn observe_postgres(&mut self, writes_ended: Option<WritesEnded>) -> matriarch_core::Postgres {
         let commit = self.config.settings.postgres.parameters.get("synchronous_commit").map(String::as_str);
-        let running = self
-            .postgres
-            .instance
-            .last_status()
-            .cloned()
-            .map(|(at, server_status)| running(at, &server_status, commit));
+        let running = self.postgres.instance.last_status().cloned().map(|(at, server_status)| {
+            running(at, &server_status, self.postgres.instance.may_have_more_wal(), commit)
+        });
         let process = self.postgres.instance.process();
         let primary = running.as_ref().is_some_and(|running| running.standby.is_none());
         let upstream = (process == ProcessState::Postmaster && !primary).then(|| self.upstream()).flatten();
@@ -366,7 +363,7 @@ impl Node {
             _ => {}
         }
         if let (Some(minimum_lsn), Some(running)) = (self.postgres.minimum_position, &postgres.running)
-            && (running.position >= minimum_lsn || leading)
+            && (running.wal_end.at_least() >= minimum_lsn || leading)
         {
             self.postgres.minimum_position = None;
             self.postgres.instance.invalidate();
@@ -386,7 +383,12 @@ fn seconds_until(at: &str) -> Option<i64> {
     Some(due.as_second() - matriarch_api::wall_clock::now().as_second())
 }
 
-fn running(at: Moment, server_status: &ServerStatus, commit: Option<&str>) -> RunningPostgres {
+fn running(
+    at: Moment,
+    server_status: &ServerStatus,
+    may_have_more_wal: bool,
+    commit: Option<&str>,
+) -> RunningPostgres {
     let standby = server_status.in_recovery.then(|| Standby {
         received: Some(server_status.standby.received).filter(|at| *at > Lsn(0)),
         replayed: server_status.standby.replayed,
@@ -402,7 +404,15 @@ fn running(at: Moment, server_status: &ServerStatus, commit: Option<&str>) -> Ru
         version: server_status.version,
         timeline: server_status.timeline,
         standby,
-        position: server_status.position(),
+        wal_end: if server_status.in_recovery {
+            WalEnd::of_standby(
+                server_status.standby.received,
+                server_status.standby.replayed,
+                may_have_more_wal,
+            )
+        } else {
+            WalEnd::of_primary(server_status.write)
+        },
         slots: server_status
             .slots
             .iter()

@@ -351,7 +351,7 @@ fn candidates(
 
 /// Returns true if the server runs, or will recover a restored backup when it becomes leader.
 fn can_run(peer: &PeerAnswer) -> bool {
-    peer.position.is_some() || peer.limits.restored_backup
+    peer.wal_end.is_some() || peer.limits.restored_backup
 }
 
 /// Returns true unless the member's tags, watchdog or settings keep it from becoming leader.

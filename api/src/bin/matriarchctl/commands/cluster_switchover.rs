@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use http::Method;
+use matriarch_api::peer::PeerAnswer;
 use matriarch_config::{ClusterConfig, PermanentSlot};
 use matriarch_dcs::{Lsn, Moment};
 use serde_json::{Value, json};
@@ -27,6 +28,8 @@ const STREAM_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The most WAL that the standby cluster may have to replay at the start, in bytes. Writes wait for it.
 const MAX_LAG: u64 = 256 << 20;
+const STILL_DEMOTED: &str = "neither cluster takes writes, because a promotion could lose commits; run this command \
+    again when all members of this cluster run";
 const AGAIN: &str = "run this command again, or matriarchctl promote-cluster to take writes here";
 
 /// One of the two clusters. It is reached through its members, because it may have another store.
@@ -51,6 +54,10 @@ impl SideState {
 
     fn runs_as(&self, role: &str) -> bool {
         self.text("/role") == role && self.text("/state") == "running"
+    }
+
+    fn has_wal_up_to(&self, end: Lsn) -> bool {
+        PeerAnswer::read(&self.leader).is_some_and(|leader| leader.wal_at_least() >= end)
     }
 
     fn position(&self, key: &str) -> Lsn {
@@ -135,6 +142,31 @@ impl ClusterSide<'_> {
         }
     }
 
+    /// Returns the end of a member's WAL, if it is a standby that can tell it.
+    async fn standby_wal_end(&self, url: &str) -> Option<Lsn> {
+        let answer = PeerAnswer::read(&self.get(url, "patroni?fresh").await.ok()?)?;
+        if answer.primary { None } else { answer.wal_end?.known() }
+    }
+
+    /// Returns a position after all confirmed commits of this demoted cluster. Its leader knows it, if that was the
+    /// primary `before`. Otherwise any standby may be the only one with a commit, so each must tell the end of its WAL.
+    async fn last_wal(&self, before: &SideState, now: &SideState) -> anyhow::Result<Lsn> {
+        let primary = if before.runs_as("primary") { before.text("/patroni/name") } else { "" };
+        let still_leads = now.text("/patroni/name") == primary;
+        let (mut last, deadline) = (None, Moment::now() + STREAM_TIMEOUT);
+        for member in before.list.members.iter().filter(|member| (member.name == primary) == still_leads) {
+            let end = loop {
+                if let Some(end) = self.standby_wal_end(member.api_url.as_deref().unwrap_or_default()).await {
+                    break end;
+                }
+                ensure!(Moment::now() < deadline, "{} does not tell where its WAL ends", member.name);
+                tokio::time::sleep(POLL_INTERVAL).await;
+            };
+            last = last.max(Some(end));
+        }
+        last.context("no member tells where its WAL ends")
+    }
+
     async fn patch(&self, change: &Value) -> anyhow::Result<()> {
         let url = self.urls.first().context("it has no members")?;
         let answer = self.rest.ask(url, Method::PATCH, "config", Some(change), REQUEST_TIMEOUT * 6).await?;
@@ -211,7 +243,7 @@ pub async fn run(settings: &CtlSettings, args: &SwitchoverArgs) -> anyhow::Resul
     ensure!(args.force.force || prompt::confirm(&question)?, "Aborting switchover: nothing was done");
     let source =
         make_partners((&own, &here), (&other, &there)).await.context("this cluster was not demoted")?;
-    change_places(&mut own, &mut other, source).await
+    change_places((&mut own, &here), &mut other, source).await
 }
 
 /// Refuses two clusters that cannot change places without a loss or a long outage.
@@ -280,7 +312,7 @@ async fn make_partners(
 }
 
 async fn change_places(
-    own: &mut ClusterSide<'_>,
+    (own, before): (&mut ClusterSide<'_>, &SideState),
     other: &mut ClusterSide<'_>,
     source: Value,
 ) -> anyhow::Result<()> {
@@ -290,15 +322,11 @@ async fn change_places(
     let is_demoted =
         |state: &SideState| state.runs_as("standby_leader") && state.position("replayed_location") > Lsn(0);
     let here = own.wait(CHANGE_TIMEOUT, is_demoted).await.context(AGAIN)?;
-    // The leader may have changed meanwhile, so the last position of any member counts.
-    let published =
-        here.list.members.iter().filter_map(|it| it.wal.replay.as_ref()?.0.as_ref()?.0.parse().ok());
-    let end = published.fold(here.position("replayed_location"), Lsn::max);
+    let end = own.last_wal(before, &here).await.context(STILL_DEMOTED)?;
     step(&format!("waiting until the other cluster has all WAL, up to {end}"));
-    let has_all = |state: &SideState| {
-        state.position("received_location").max(state.position("replayed_location")) >= end
-    };
-    if let Err(error) = other.wait(STREAM_TIMEOUT, has_all).await {
+    if let Err(error) = other.wait(STREAM_TIMEOUT, |state| state.has_wal_up_to(end)).await {
+        let is_complete = own.read().await.context(STILL_DEMOTED)?.has_wal_up_to(end);
+        ensure!(is_complete, "{STILL_DEMOTED}: neither leader has the WAL up to {end}");
         own.patch(&json!({"standby_cluster": null})).await.context(AGAIN)?;
         own.wait(CHANGE_TIMEOUT, |state| state.runs_as("primary")).await.context("see matriarchctl why")?;
         bail!("the other cluster did not get the last WAL ({error:#}), so this one takes writes again");

@@ -382,12 +382,6 @@ impl Node {
             tags.published.insert("nofailover".into(), Value::Bool(true));
             tags.published.insert("nosync".into(), Value::Bool(true));
         }
-        // With quorum commit, a new leader must have all WAL of each voter.
-        let by_quorum =
-            self.config.settings.cluster.synchronous.mode == matriarch_config::SynchronousMode::Quorum;
-        if by_quorum && self.postgres.instance.may_have_more_wal() {
-            tags.published.insert("nosync".into(), Value::Bool(true));
-        }
         matriarch_core::sync::leave::announce(&self.decisions.memory, &mut tags.published);
         if self.decisions.memory.sync.leaving.is_some() {
             tags.published.insert("sync_priority".into(), 0.into());

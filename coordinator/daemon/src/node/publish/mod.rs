@@ -195,6 +195,7 @@ impl Node {
                         .as_ref()
                         .is_some_and(|(_, status)| !status.in_recovery && status.standby_names.is_empty()),
                 replay: self.replay_status(),
+                has_more_wal: self.postgres.instance.may_have_more_wal(),
                 sync_standby: sync_mode == SynchronousMode::On,
                 quorum_standby: sync_mode == SynchronousMode::Quorum,
                 copying: self.jobs.progress().to_string(),
@@ -448,11 +449,7 @@ impl Node {
         let delayed = instance
             .last_status()
             .is_some_and(|(_, status)| status.in_recovery && status.standby.replay_delayed);
-        PeerReplay {
-            delayed,
-            has_more_wal: instance.may_have_more_wal(),
-            wal_damaged: instance.damaged_wal.is_some(),
-        }
+        PeerReplay { delayed, wal_damaged: instance.damaged_wal.is_some() }
     }
 
     /// Writes the leader's position and slots. Replicas calculate their lag from it.
