@@ -108,15 +108,15 @@ impl Listen {
         any.or_else(|| self.addresses.first()).map_or("0.0.0.0", String::as_str)
     }
 
-    /// The host for local TCP connections to Postgres: `localhost` if Postgres listens there,
-    /// otherwise the first address.
+    /// The host for local TCP connections to Postgres: `127.0.0.1` if Postgres listens there, otherwise the first
+    /// address. It is never `localhost`: that also means `::1`, where any user may listen if Postgres does not.
     #[must_use]
     pub fn local_host(&self) -> &str {
         let covers = |a: &String| matches!(a.as_str(), "*" | "0.0.0.0" | "127.0.0.1" | "localhost");
-        if self.addresses.iter().any(covers) {
-            return "localhost";
+        match self.addresses.first() {
+            Some(first) if !self.addresses.iter().any(covers) => first,
+            _ => "127.0.0.1",
         }
-        self.addresses.first().map_or("localhost", String::as_str)
     }
 }
 
@@ -156,7 +156,7 @@ mod tests {
         let listen = Listen::parse("10.0.0.1,127.0.0.1:5433").unwrap();
         assert_eq!(listen.listen_addresses(), "10.0.0.1,127.0.0.1");
         assert_eq!(listen.port, 5433);
-        assert_eq!(listen.local_host(), "localhost");
+        assert_eq!(listen.local_host(), "127.0.0.1");
         assert_eq!(Listen::parse("127.0.3.1:1").unwrap().local_host(), "127.0.3.1");
     }
 }

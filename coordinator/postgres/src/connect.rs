@@ -98,7 +98,6 @@ async fn connect_with(
     if let Some(password) = password {
         config.password(password.reveal());
     }
-    let guard = PasswordGuard::new(require_auth(&target.host, options), password);
     let attempts = attempts(&target.host, options);
     let order: &[bool] = match attempts {
         TlsAttempts::Plain => &[false],
@@ -108,6 +107,7 @@ async fn connect_with(
     };
     let mut refused = None;
     for encrypted in order.iter().copied() {
+        let guard = PasswordGuard::new(require_auth(target), password);
         config.ssl_mode(mode(encrypted, attempts));
         let outcome = if encrypted {
             let tls = MakeTlsConnect::<PasswordGuard<TcpStream>>::make_tls_connect(
@@ -130,7 +130,10 @@ async fn connect_with(
             config.connect_raw(socket, NoTls).await.map(|connected| spawn_driver(driver, connected))
         };
         match outcome {
-            Ok(client) => return Ok(client),
+            Ok(client) => {
+                guard.check_login()?;
+                return Ok(client);
+            }
             // Try the other way only if the server answered and refused this one.
             Err(error) if error.code() == Some(&SqlState::INVALID_AUTHORIZATION_SPECIFICATION) => {
                 // Keep the first error: it belongs to the way that the operator prefers.

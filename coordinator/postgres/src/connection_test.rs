@@ -62,7 +62,7 @@ pub async fn test(host: &str, port: u16, other_host: Option<&str>, timeout: Dura
 pub fn other_host(host: &str, file: &PidFile, data_dir: &Path) -> Option<String> {
     if host.starts_with('/') {
         let listen = file.listen.as_deref()?;
-        return Some(if listen == "*" { "localhost" } else { listen }.to_owned());
+        return Some(if listen == "*" { "127.0.0.1" } else { listen }.to_owned());
     }
     // A relative path starts in the data directory. A name with `@` is an abstract socket, which has no path.
     let directory = file.socket_dir.as_ref().filter(|directory| !directory.starts_with('@'))?;

@@ -26,6 +26,15 @@ pub struct PostgresLogin {
 }
 
 impl PostgresLogin {
+    /// True if its `sslmode` accepts only a certificate of a known authority.
+    pub fn checks_certificate(&self) -> bool {
+        match self.options.get("sslmode").map(String::as_str) {
+            Some("verify-ca" | "verify-full") => true,
+            Some("require") => self.options.contains_key("sslrootcert"),
+            _ => false,
+        }
+    }
+
     /// Returns the password that its file has now. A job of several hours may outlast a change. Blocking.
     pub fn current_password(&self) -> Option<Secret> {
         let text = self.password_file.as_ref().and_then(|file| std::fs::read_to_string(file).ok());
@@ -103,10 +112,7 @@ impl Conninfo {
     /// Builds the string for `target`. The password is not included, because it is in `passfile`.
     pub fn to(target: &ConnectTarget, passfile: Option<&Path>) -> Self {
         let mut words = target.login.options.clone();
-        words.insert(
-            "require_auth".into(),
-            password_guard::require_auth(&target.host, &target.login.options).into(),
-        );
+        words.insert("require_auth".into(), password_guard::require_auth(target).into());
         words.insert("dbname".into(), target.database.clone());
         words.insert("host".into(), target.host.clone());
         words.insert("port".into(), target.port.to_string());

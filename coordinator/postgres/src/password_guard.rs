@@ -1,29 +1,34 @@
 //! Keeps a password from a server that asks for it in clear text. Any program can listen at the address of a stopped
 //! server and ask. libpq has `require_auth` for this, and tokio-postgres has nothing.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 
 use matriarch_config::Secret;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_postgres::tls::{ChannelBinding, TlsConnect, TlsStream};
 
+use crate::ConnectTarget;
+
 /// The error of such a login.
 pub(crate) const CLEAR_TEXT: &str = "it asks for the password in clear text, and its certificate is not checked: use \
     scram-sha-256 there, or set sslmode: verify-ca or require_auth: password for this login";
 
+/// The error of a login that `require_auth` allows only with SCRAM.
+const NO_SCRAM: &str = "it does not prove that it knows the password: use scram-sha-256 in its pg_hba.conf";
+
 /// Returns the `require_auth` of a login. By default, only a server that is known to be the right one may ask for the
 /// password itself.
-pub(crate) fn require_auth<'a>(host: &str, options: &'a BTreeMap<String, String>) -> &'a str {
-    let is_verified = match options.get("sslmode").map(String::as_str) {
-        Some("verify-ca" | "verify-full") => true,
-        Some("require") => options.contains_key("sslrootcert"),
-        _ => host.starts_with('/'),
-    };
-    options.get("require_auth").map_or(if is_verified { "" } else { "!password" }, String::as_str)
+pub(crate) fn require_auth(target: &ConnectTarget) -> &str {
+    let is_verified = target.login.checks_certificate() || target.host.starts_with('/');
+    target
+        .login
+        .options
+        .get("require_auth")
+        .map_or(if is_verified { "" } else { "!password" }, String::as_str)
 }
 
 /// Wraps a stream, or the connector of a TLS stream. It fails instead of sending the message with the password.
@@ -31,6 +36,8 @@ pub(crate) struct PasswordGuard<T> {
     inner: T,
     /// The end of the forbidden message. `None` if the password may be sent.
     forbidden: Option<Arc<[u8]>>,
+    /// True while the login still needs a SCRAM exchange. Once one has begun, tokio-postgres checks the server's proof.
+    lacks_scram: Arc<AtomicBool>,
 }
 
 impl PasswordGuard<()> {
@@ -42,13 +49,18 @@ impl PasswordGuard<()> {
         let forbidden = password
             .filter(|_| !is_allowed)
             .map(|password| [password.reveal().as_bytes(), b"\0"].concat().into());
-        Self { inner: (), forbidden }
+        Self { inner: (), forbidden, lacks_scram: Arc::new(AtomicBool::new(require_auth == "scram-sha-256")) }
+    }
+
+    /// Fails if the server has accepted the login without the exchange that `require_auth` demands.
+    pub(crate) fn check_login(&self) -> io::Result<()> {
+        if self.lacks_scram.load(Ordering::Relaxed) { Err(io::Error::other(NO_SCRAM)) } else { Ok(()) }
     }
 }
 
 impl<T> PasswordGuard<T> {
     pub(crate) fn around<U>(&self, inner: U) -> PasswordGuard<U> {
-        PasswordGuard { inner, forbidden: self.forbidden.clone() }
+        PasswordGuard { inner, forbidden: self.forbidden.clone(), lacks_scram: Arc::clone(&self.lacks_scram) }
     }
 }
 
@@ -65,10 +77,16 @@ impl<S: AsyncRead + Unpin> AsyncRead for PasswordGuard<S> {
 impl<S: AsyncWrite + Unpin> AsyncWrite for PasswordGuard<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         // The message is `p`, its length in four bytes, and the password. It is written alone.
-        if buf.first() == Some(&b'p')
-            && self.forbidden.as_deref().is_some_and(|end| buf.get(5..) == Some(end))
-        {
-            return Poll::Ready(Err(io::Error::other(CLEAR_TEXT)));
+        if let [b'p', _, _, _, _, content @ ..] = buf {
+            if self.forbidden.as_deref() == Some(content) {
+                return Poll::Ready(Err(io::Error::other(CLEAR_TEXT)));
+            }
+            if content.starts_with(b"SCRAM-SHA-256") {
+                self.lacks_scram.store(false, Ordering::Relaxed);
+            }
+            if self.lacks_scram.load(Ordering::Relaxed) {
+                return Poll::Ready(Err(io::Error::other(NO_SCRAM)));
+            }
         }
         Pin::new(&mut self.inner).poll_write(cx, buf)
     }
@@ -94,8 +112,8 @@ impl<S, T: TlsConnect<S, Future: Send + 'static>> TlsConnect<S> for PasswordGuar
     type Future = Pin<Box<dyn Future<Output = Result<Self::Stream, T::Error>> + Send>>;
 
     fn connect(self, stream: S) -> Self::Future {
-        let (connecting, forbidden) = (self.inner.connect(stream), self.forbidden);
-        Box::pin(async move { Ok(PasswordGuard { inner: connecting.await?, forbidden }) })
+        let (guard, connecting) = (self.around(()), self.inner.connect(stream));
+        Box::pin(async move { Ok(guard.around(connecting.await?)) })
     }
 }
 
@@ -105,11 +123,14 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
+    use crate::PostgresLogin;
     use crate::query::{PostgresSession, SessionTimeouts};
-    use crate::{ConnectTarget, PostgresLogin};
 
-    /// Returns what a listener receives after it has asked for the password, and the error of the login.
-    async fn heard(options: &[(&str, &str)]) -> (String, String) {
+    const ASKS_FOR_PASSWORD: &[u8] = b"R\0\0\0\x08\0\0\0\x03";
+    const TRUSTS: &[u8] = b"R\0\0\0\x08\0\0\0\0Z\0\0\0\x05I";
+
+    /// Returns what a listener receives after this request for authentication, and the error of the login.
+    async fn heard(request: &[u8], options: &[(&str, &str)]) -> (String, String) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let options = options.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
         let login = PostgresLogin {
@@ -128,7 +149,7 @@ mod tests {
             let (mut socket, _) = listener.accept().await.unwrap();
             let mut bytes = vec![0; socket.read_u32().await.unwrap() as usize - 4];
             socket.read_exact(&mut bytes).await.unwrap();
-            socket.write_all(b"R\0\0\0\x08\0\0\0\x03").await.unwrap();
+            socket.write_all(request).await.unwrap();
             let count = socket.read(&mut bytes).await.unwrap();
             String::from_utf8_lossy(&bytes[..count]).into_owned()
         };
@@ -138,8 +159,14 @@ mod tests {
 
     #[tokio::test]
     async fn a_listener_gets_the_password_only_if_the_login_allows_it() {
-        let (text, error) = heard(&[]).await;
+        let (text, error) = heard(ASKS_FOR_PASSWORD, &[]).await;
         assert!(text.is_empty() && error.contains(CLEAR_TEXT), "{text}: {error}");
-        assert!(heard(&[("require_auth", "password")]).await.0.contains("open sesame"));
+        assert!(heard(ASKS_FOR_PASSWORD, &[("require_auth", "password")]).await.0.contains("open sesame"));
+    }
+
+    #[tokio::test]
+    async fn a_server_that_trusts_everyone_has_not_done_scram() {
+        let (_, error) = heard(TRUSTS, &[("require_auth", "scram-sha-256")]).await;
+        assert!(error.contains(NO_SCRAM), "{error}");
     }
 }

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use matriarch_config::hba::{RequiredLogin, rejects};
 use matriarch_config::{
     Address, BootstrapMethod, ClusterConfig, Credentials, Listen, MergedSettings, NodeConfig, NodeName,
-    RestApiConfig, SettingsRole, TlsMode,
+    RestApiConfig, SettingsRole, StandbyCluster, TlsMode,
 };
 use matriarch_core::slots::STANDBY_SLOTS;
 use matriarch_core::{AllowedRepairs, BootstrapPermission, ThisNode, Upstream};
@@ -66,14 +66,22 @@ impl LocalConnection {
         let port = running.as_ref().and_then(|file| file.port).unwrap_or(listen.port);
         let is_unlisted = |host: &String| !listen.addresses.contains(host);
         let unlisted = running.as_ref().and_then(|file| file.listen.clone()).filter(is_unlisted);
-        let host = unlisted.clone().filter(|host| host != "*");
+        let bound =
+            unlisted.clone().map_or_else(|| listen.clone(), |host| Listen { addresses: vec![host], port });
+        // A certificate that is checked may have only the name.
+        let checks_name =
+            postgresql.roles.superuser.options.get("sslmode").is_some_and(|mode| mode == "verify-full");
+        let host = match bound.local_host() {
+            "127.0.0.1" if checks_name => "localhost",
+            host => host,
+        };
         let socket_dir = running.and_then(|file| file.socket_dir).filter(|dir| dir.starts_with('/'));
         let socket = socket_dir.or_else(|| socket_directory(postgres)).filter(|_| postgresql.use_unix_socket);
         let mut address = postgresql.connect_address.clone();
         if address.port == listen.port {
             address.port = port;
         }
-        let host = socket.or(host).unwrap_or_else(|| listen.local_host().to_owned());
+        let host = socket.unwrap_or_else(|| host.to_owned());
         Self { host, port, address, listen: listen.clone(), unlisted }
     }
 
@@ -159,8 +167,7 @@ impl Settings {
     pub fn local(&self) -> ConnectTarget {
         let postgresql = &self.node.postgresql;
         let mut login = login(&postgresql.roles.superuser);
-        // The daemon knows that this is its own server. It must get in whatever the clock and the certificate say.
-        login.options.entry("require_auth".to_owned()).or_default();
+        // The daemon must get in whatever the clock and the certificate say.
         if self.tls() != TlsMode::Off {
             login.options.entry("sslmode".to_owned()).or_insert_with(|| "prefer".to_owned());
         }
@@ -211,17 +218,29 @@ impl Settings {
         ConnectTarget { host: host.to_owned(), port, database: postgresql.database.clone(), login }
     }
 
-    /// The login of a role that may or may not be the superuser. The source of a standby cluster and the partner
-    /// cluster have no certificate of this cluster.
+    /// The login of a role that may or may not be the superuser. A member proves who it is with its certificate. A
+    /// server of another cluster may have another authority, so it proves with SCRAM that it knows the password.
     pub fn login_at(&self, host: &str, port: u16, credentials: &Credentials) -> PostgresLogin {
         let is_ordinary = credentials.username != self.node.postgresql.roles.superuser.username;
         let mut login = PostgresLogin { is_ordinary, ..login(credentials) };
-        let others = self.cluster.standby_cluster.iter().chain(&self.cluster.partner_cluster);
-        let is_foreign = others
-            .filter_map(|other| other.host.as_deref().filter(|_| other.port == port))
-            .any(|hosts| hosts == host || hosts.split(',').any(|one| one.trim() == host.trim()));
-        if self.tls() == TlsMode::Required && !is_foreign {
-            login.options.extend(self.verifying_options());
+        let is_in = |other: &Option<StandbyCluster>| {
+            other.as_ref().is_some_and(|other| {
+                other.port == port
+                    && other.host.as_deref().is_some_and(|hosts| {
+                        hosts == host || hosts.split(',').any(|one| one.trim() == host.trim())
+                    })
+            })
+        };
+        let is_partner = is_in(&self.cluster.partner_cluster);
+        if self.tls() == TlsMode::Required {
+            if is_partner || is_in(&self.cluster.standby_cluster) {
+                login.options.entry("channel_binding".to_owned()).or_insert_with(|| "require".to_owned());
+            } else {
+                login.options.extend(self.verifying_options());
+            }
+        }
+        if is_partner && !login.checks_certificate() {
+            login.options.entry("require_auth".to_owned()).or_insert_with(|| "scram-sha-256".to_owned());
         }
         login
     }
@@ -457,4 +476,52 @@ fn login_sources(host: &str, port: u16) -> Vec<IpAddr> {
         Some(socket.local_addr().ok()?.ip())
     };
     (host, port).to_socket_addrs().map(|addresses| addresses.filter_map(from).collect()).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn settings(tls: TlsMode) -> Settings {
+        let dir = tempfile::tempdir().unwrap();
+        let text = json!({
+                    "scope": "demo", "name": "n1", "etcd3": {"host": "127.0.0.1:2379"},
+                    "restapi": {"listen": "127.0.0.1:8008", "connect_address": "127.0.0.1:8008"},
+                    "postgresql": {
+                        "listen": "0.0.0.0:5432", "connect_address": "127.0.0.1:5432", "data_dir": dir.path().join("data"),
+                        "authentication": {"superuser": {"username": "a"}, "replication": {"username": "b"}},
+                    },
+        });
+        let file = dir.path().join("n1.yml");
+        std::fs::write(&file, text.to_string()).unwrap();
+        let mut node = matriarch_config::load(Some(&file), std::iter::empty()).unwrap().node;
+        node.keyring.saved.tls = tls;
+        let others = json!({"partner_cluster": {"host": "p1,p2"}, "standby_cluster": {"host": "source"}});
+        Settings::new(Arc::new(node), Arc::new(ClusterConfig::from_document(&others).0), 170_000)
+    }
+
+    #[test]
+    fn the_local_server_has_one_address_and_gets_no_clear_text_password() {
+        let local = Conninfo::to(&settings(TlsMode::Required).local(), None);
+        assert_eq!((local.get("host"), local.get("require_auth")), (Some("127.0.0.1"), Some("!password")));
+    }
+
+    #[test]
+    fn a_server_of_another_cluster_must_know_the_password() {
+        for (tls, host, binding, method) in [
+            (TlsMode::Required, "p2", Some("require"), "scram-sha-256"),
+            (TlsMode::Required, "source", Some("require"), "!password"),
+            (TlsMode::Off, "p1,p2", None, "scram-sha-256"),
+            (TlsMode::Off, "source", None, "!password"),
+        ] {
+            let login = Conninfo::to(&settings(tls).remote(host, 5432), None);
+            assert_eq!(
+                (login.get("channel_binding"), login.get("require_auth")),
+                (binding, Some(method)),
+                "{host}"
+            );
+        }
+    }
 }
