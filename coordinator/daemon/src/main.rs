@@ -150,7 +150,7 @@ fn main() -> ExitCode {
             ))
         }
         Some(DaemonCommand::StandbyOnly { state_directories }) => {
-            commands::standby_only::run(&state_directories).map(|()| 0)
+            run(async { commands::standby_only::run(&state_directories).map(|()| 0) })
         }
         Some(DaemonCommand::Schema) => {
             println!("{:#}", matriarch_config::schema());
