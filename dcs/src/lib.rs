@@ -14,6 +14,7 @@ mod moment;
 mod operation;
 mod records;
 mod store;
+pub mod test_ports;
 mod timer;
 pub mod tls;
 

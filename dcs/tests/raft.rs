@@ -672,7 +672,7 @@ async fn a_voter_is_removed_from_a_store_with_long_timeouts() {
 #[tokio::test]
 async fn a_member_can_listen_on_all_addresses() {
     let mut members = RaftMembers::new(1);
-    let port = std::net::TcpListener::bind("0.0.0.0:0").unwrap().local_addr().unwrap().port();
+    let port = matriarch_dcs::test_ports::free_address("0.0.0.0").unwrap().port();
     members.configs[0].self_addr = Some(matriarch_config::Address { port, ..members.address(0) });
     members.configs[0].bind_addr = matriarch_config::Address::parse(&format!("*:{port}"));
     members.start(0);

@@ -4,7 +4,7 @@
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use crate::store_fixture::members::{RaftMembers, keys};
+use crate::store_fixture::members::{RaftMembers, keys, try_start};
 use crate::store_fixture::{keep, written};
 use matriarch_config::{Address, RaftConfig, Secret};
 use matriarch_dcs::{Dcs, EmbeddedMember, Lsn, Moment, StatusRecord, StoreError};
@@ -200,15 +200,15 @@ async fn a_full_disk_ends_the_member() {
 async fn a_member_refuses_what_it_cannot_trust() {
     let mut members = RaftMembers::started(1);
     written(|| async { members.dcs(0).write_status(&status(1)).await }).await;
-    let refused = |config: &RaftConfig| match EmbeddedMember::start(config) {
-        Ok(_) => panic!("it started"),
-        Err(error) => error.to_string(),
+    let assert_refused = |config: &RaftConfig, words: &[&str]| {
+        let why = try_start(config).err().expect("it started").to_string();
+        assert!(words.iter().all(|word| why.contains(word)), "{words:?} in: {why}");
     };
     let twice = RaftConfig {
         self_addr: Some(crate::store_fixture::members::address()),
         ..members.configs[0].clone()
     };
-    assert!(refused(&twice).contains("in use by another process"), "{}", refused(&twice));
+    assert_refused(&twice, &["in use by another process"]);
     members.crash(0).await;
     let file = members.file(0);
     let whole = std::fs::read(&file).unwrap();
@@ -216,12 +216,11 @@ async fn a_member_refuses_what_it_cannot_trust() {
     let mut damaged = whole.clone();
     damaged[at] ^= 1;
     std::fs::write(&file, &damaged).unwrap();
-    let why = refused(&members.configs[0]);
-    assert!(why.contains("is damaged") && why.contains("move the directory away"), "{why}");
+    assert_refused(&members.configs[0], &["is damaged", "move the directory away"]);
     std::fs::write(&file, &whole[..whole.len() / 2]).unwrap();
-    assert!(refused(&members.configs[0]).contains("is damaged"));
+    assert_refused(&members.configs[0], &["is damaged"]);
     std::fs::write(&file, b"").unwrap();
-    assert!(refused(&members.configs[0]).contains("is damaged"));
+    assert_refused(&members.configs[0], &["is damaged"]);
     std::fs::write(&file, &whole).unwrap();
     members.start(0);
     assert_eq!(members.dcs(0).load().await.unwrap().status.optime, Some(Lsn(1)));
@@ -231,5 +230,5 @@ async fn a_member_refuses_what_it_cannot_trust() {
         self_addr: Some(crate::store_fixture::members::address()),
         ..members.configs[0].clone()
     };
-    assert!(refused(&nowhere).contains("/proc/matriarch"));
+    assert_refused(&nowhere, &["/proc/matriarch"]);
 }

@@ -44,7 +44,7 @@ impl QueryServer {
             .status()
             .unwrap();
         assert!(made.success(), "initdb failed");
-        let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+        let port = matriarch_dcs::test_ports::free_address("127.0.0.1").unwrap().port();
         let process = ordinary(&dir)
             .arg(bin.join("postgres"))
             .args(["-F", "-h", "127.0.0.1", "-p", &port.to_string(), "-k"])

@@ -326,7 +326,7 @@ async fn certificates_reload_without_a_restart() {
 async fn passwords_and_addresses_reload_too() {
     let served = RestFixture::new(settings(), primary(later()));
     assert_eq!(sigterm(&served, "").0, 202);
-    let moved = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let moved = matriarch_dcs::test_ports::free_address("127.0.0.1").unwrap();
     let settings = ServerSettings { listen: moved.to_string(), ..guarded() };
     served.reload.reload(&settings).unwrap();
     let client = RestClient::new(&ClientSettings::default()).unwrap();

@@ -79,7 +79,7 @@ async fn calls_share_a_connection() {
 #[tokio::test]
 async fn failures_name_the_url_and_the_cause() {
     let client = client();
-    let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let free = matriarch_dcs::test_ports::free_address("127.0.0.1").unwrap();
     let ask = |url: String, deadline| {
         let client = client.clone();
         async move { client.ask("GET", &url, None, deadline).await.unwrap_err() }

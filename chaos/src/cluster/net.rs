@@ -106,9 +106,11 @@ impl Subnet {
 
     fn is_quiet(&self) -> bool {
         let ports = [(11, POSTGRES), (12, POSTGRES), (11, REST), (1, ETCD), (5, POSTGRES)];
-        ports
-            .iter()
-            .all(|(host, port)| TcpListener::bind(SocketAddr::from((self.address(*host), *port))).is_ok())
+        ports.iter().all(|(host, port)| {
+            TcpListener::bind(SocketAddr::from((self.address(*host), *port)))
+                .and_then(matriarch_dcs::test_ports::close)
+                .is_ok()
+        })
     }
 }
 

@@ -239,7 +239,7 @@ async fn a_port_that_postgres_cannot_have_is_refused() {
         format!("postgresql.listen: {} is already in use: stop the process listening there", node.postgres);
     assert!(node.whole_log().contains(&said), "{}", node.whole_log());
     assert!(!node.data().join("PG_VERSION").exists());
-    drop(taken);
+    matriarch_dcs::test_ports::close(taken).unwrap();
     node.start().unwrap();
     cluster.explain(cluster.wait_healthy(TIMEOUT).await).unwrap();
 }

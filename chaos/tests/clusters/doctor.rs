@@ -79,7 +79,7 @@ async fn each_fault_of_a_host_has_its_line() {
 
     let listener = TcpListener::bind(node.postgres).unwrap();
     finds(&cluster, &json!({}), &json!({}), "is used by another program").await;
-    drop(listener);
+    matriarch_dcs::test_ports::close(listener).unwrap();
     // The file was copied from another host. No host has an address of this network (RFC 5737).
     let listen = |address: String| json!({"postgresql": {"listen": address}});
     let (copied, own) = (listen("192.0.2.1:5432".to_owned()), listen(node.postgres.to_string()));

@@ -22,7 +22,7 @@ async fn as_the_first_process_it_reaps_and_passes_signals_on() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("n1.yml");
     // No store answers there, so the daemon waits for it.
-    let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let free = matriarch_dcs::test_ports::free_address("127.0.0.1").unwrap();
     let yaml = format!(
         "scope: demo\nname: n1\nrestapi: {{listen: '{free}'}}\netcd3: {{host: '127.0.0.1:1'}}\n\
          postgresql: {{listen: '127.0.0.1:5432', data_dir: {}, authentication: {{superuser: {{username: p}}, \

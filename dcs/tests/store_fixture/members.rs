@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use matriarch_config::{Address, RaftConfig, RaftTls, Secret, StoreConfig};
-use matriarch_dcs::{ClusterKeys, Dcs, EmbeddedMember};
+use matriarch_dcs::{ClusterKeys, Dcs, EmbeddedMember, StoreError};
 
 use super::TIMEOUT;
 
@@ -64,9 +64,7 @@ impl RaftMembers {
     }
 
     pub fn start(&mut self, member: usize) {
-        let config = &self.configs[member];
-        wait_until_closed(config.bind_addr.as_ref().or(config.self_addr.as_ref()).unwrap());
-        self.running[member] = Some(EmbeddedMember::start(config).unwrap());
+        self.running[member] = Some(try_start(&self.configs[member]).unwrap());
     }
 
     /// Stops a member without a clean shutdown.
@@ -141,8 +139,14 @@ pub fn keys() -> ClusterKeys {
 /// Returns a free loopback address and port.
 pub fn address() -> Address {
     let host = super::servers::address();
-    let port = std::net::TcpListener::bind((host.as_str(), 0)).unwrap().local_addr().unwrap().port();
+    let port = matriarch_dcs::test_ports::free_address(&host).unwrap().port();
     Address { host, port }
+}
+
+/// Starts a member, as soon as its address is free from the last start.
+pub fn try_start(config: &RaftConfig) -> Result<EmbeddedMember, StoreError> {
+    wait_until_closed(config.bind_addr.as_ref().or(config.self_addr.as_ref()).unwrap());
+    EmbeddedMember::start(config)
 }
 
 /// Waits until nothing listens at this address. While another test starts a program, the new process has a copy of

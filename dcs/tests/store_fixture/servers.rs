@@ -35,7 +35,9 @@ pub fn address() -> String {
 fn free_ports(host: &str) -> (u16, u16) {
     let taken = || TcpListener::bind((host, 0)).unwrap();
     let (one, other) = (taken(), taken());
-    (one.local_addr().unwrap().port(), other.local_addr().unwrap().port())
+    let ports = (one.local_addr().unwrap().port(), other.local_addr().unwrap().port());
+    [one, other].into_iter().try_for_each(matriarch_dcs::test_ports::close).unwrap();
+    ports
 }
 
 impl EtcdServer {

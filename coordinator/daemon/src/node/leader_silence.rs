@@ -137,10 +137,10 @@ mod tests {
         contact.watch(Some((leader, ports.clone())), TIMEOUT);
         let [rest, postgres] = listeners;
         assert!(timeout(TIMEOUT * 3, contact.changed()).await.is_err(), "both ports are open");
-        drop(rest);
+        matriarch_dcs::test_ports::close(rest).unwrap();
         assert!(timeout(TIMEOUT * 3, contact.changed()).await.is_err(), "Postgres's port is open");
         assert_eq!(contact.listen(Some(Lsn(1))), None);
-        drop(postgres);
+        matriarch_dcs::test_ports::close(postgres).unwrap();
         contact.changed().await;
         let silence = contact.listen(Some(Lsn(1))).unwrap();
         assert_eq!(contact.listen(Some(Lsn(1))), Some(silence.clone()), "no WAL arrived");

@@ -191,7 +191,7 @@ mod tests {
         let (rest_address, postgres_address) = (address(&rest), address(&postgres));
         let target = WatchedLeader { leader, rest: rest_address, postgres: postgres_address };
         assert!(timeout(CONNECT_TIMEOUT * 2, wait_for_loss(&target)).await.is_err(), "Postgres goes on");
-        drop(postgres);
+        matriarch_dcs::test_ports::close(postgres).unwrap();
         assert_eq!(wait_for_loss(&target).await, LeaderLoss::Refused);
         let mut daemon = tokio::task::JoinSet::new();
         daemon.spawn(async move {

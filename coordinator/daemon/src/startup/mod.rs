@@ -558,7 +558,7 @@ mod tests {
         // The kernel accepts the connection, but no program answers.
         let silent = client.ask("GET", &url, None, Duration::from_millis(200)).await.unwrap_err();
         assert!(!is_refused(&silent), "{silent}");
-        drop(listener);
+        matriarch_dcs::test_ports::close(listener).unwrap();
         let gone = client.ask("GET", &url, None, DUPLICATE_PROBE_TIMEOUT).await.unwrap_err();
         assert!(is_refused(&gone), "{gone}");
     }

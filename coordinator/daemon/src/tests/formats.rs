@@ -51,7 +51,7 @@ async fn the_store_of_the_last_release_is_read() {
     let file = ("PATRONI_CONFIGURATION".to_owned(), sample("matriarch.yml").replace("#FIXME", "a password"));
     let node = matriarch_config::load(None, [file].into_iter()).unwrap().node;
     let Some(StoreConfig::Raft(mut raft)) = node.store else { panic!("{:?}", node.store) };
-    let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let free = matriarch_dcs::test_ports::free_address("127.0.0.1").unwrap();
     raft.self_addr = matriarch_config::Address::parse(&free.to_string());
     (raft.data_dir, raft.partner_addrs) = (dir.path().to_owned(), Vec::new());
     let member = EmbeddedMember::start(&raft).unwrap();

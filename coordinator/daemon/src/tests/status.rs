@@ -154,7 +154,7 @@ fn sessions_are_encrypted_as_asked() {
         ] {
             session.simple(&format!("ALTER SYSTEM SET {name} = '{value}'")).await.unwrap();
         }
-        let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+        let free = matriarch_dcs::test_ports::free_address("127.0.0.1").unwrap().port();
         session.simple("ALTER SYSTEM SET listen_addresses = '127.0.0.1'").await.unwrap();
         drop(session);
         files::write(&node.paths.hba(), b"local all all trust\nhostssl all all 127.0.0.1/32 trust\n", 0o600)

@@ -94,7 +94,7 @@ pub(crate) fn settings(address: &Address, data_dir: PathBuf, password: Option<&s
 #[tokio::test]
 async fn every_request_needs_the_password() {
     let dir = tempfile::tempdir().unwrap();
-    let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let port = crate::test_ports::free_address("127.0.0.1").unwrap().port();
     let address = Address { host: "127.0.0.1".to_owned(), port };
     let settings = |password| settings(&address, dir.path().join("m0"), password);
     let member = EmbeddedMember::start(&settings(Some("the password"))).unwrap();
