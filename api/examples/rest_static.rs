@@ -6,11 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use matriarch_api::server::{RestServer, ServerInputs, ServerSettings};
-use matriarch_api::status::{
-    LeaseStatus, NodeStatus, PostgresRole, PostgresState, PostgresStatus, ServerInfo, StoreStatus,
-    WalPosition,
-};
-use matriarch_dcs::{Epoch, Lsn, Moment, WatchedView};
+use matriarch_api::status::{LeaseStatus, NodeStatus, PostgresStatus, ServerInfo, StoreStatus, WalPosition};
+use matriarch_dcs::{Epoch, Lsn, Moment, PostgresRole, PostgresState, WatchedView};
 use tokio::sync::{mpsc, watch};
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {

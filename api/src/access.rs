@@ -289,7 +289,7 @@ fn resolving(name: String) -> std::sync::mpsc::Receiver<std::io::Result<Vec<IpNe
 pub(crate) async fn is_member(caller: IpAddr, view: Option<&ClusterView>) -> bool {
     let Some(view) = view else { return false };
     for url in view.members.values().filter_map(|member| member.api_url.as_deref()) {
-        let Some((host, port)) = crate::documents::host_and_port(url) else { continue };
+        let Some((host, port)) = matriarch_dcs::url::rest_address(url) else { continue };
         if let Ok(address) = host.parse::<IpAddr>() {
             if address.to_canonical() == caller {
                 return true;

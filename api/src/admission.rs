@@ -184,7 +184,7 @@ fn is_for_another_member(node: &ApiState, view: &ClusterView, head: &Parts) -> b
     let listed = view.members.iter().filter_map(|(name, member)| Some((name, member.api_url.as_ref()?)));
     let all = listed.chain(view.failsafe.members.iter().flatten());
     let names: Vec<_> =
-        all.filter(|(_, url)| client::authority(url) == receiver).map(|(name, _)| name).collect();
+        all.filter(|(_, url)| matriarch_dcs::url::authority(url) == receiver).map(|(name, _)| name).collect();
     !names.is_empty() && !names.contains(&&node.status.borrow().name)
 }
 

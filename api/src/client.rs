@@ -18,6 +18,7 @@ use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
 use matriarch_config::{CtlSection, Secret};
 use matriarch_dcs::ClusterView;
+use matriarch_dcs::url::authority;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use serde_json::Value;
@@ -268,12 +269,6 @@ impl RestClient {
         let answer = tokio::time::timeout(deadline, answer).await;
         answer.unwrap_or_else(|_| Err(CallError::Deadline { url: url.to_owned(), deadline }))
     }
-}
-
-/// Returns `host:port` of a URL.
-pub(crate) fn authority(url: &str) -> Option<&str> {
-    let authority = url.split_once("://")?.1.split(['/', '?']).next()?;
-    Some(authority.rsplit_once('@').map_or(authority, |(_, host)| host))
 }
 
 impl<'a> Call<'a> {

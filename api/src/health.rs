@@ -6,10 +6,10 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use matriarch_config::quantity;
-use matriarch_dcs::{Lsn, Moment};
+use matriarch_dcs::{Lsn, Moment, PostgresRole, PostgresState, ReplicationState};
 use serde_json::Value;
 
-use crate::status::{NodeStatus, PostgresRole, PostgresState, WalPosition};
+use crate::status::{NodeStatus, WalPosition};
 
 /// If the last check of PostgreSQL is older, the node does not report that it is the primary. An
 /// idle node checks it every four seconds. A shorter limit would report a healthy primary as failed
@@ -170,10 +170,11 @@ fn is_running(status: &NodeStatus, now: Moment) -> bool {
 
 fn is_replica(query: &str, status: &NodeStatus, now: Moment) -> bool {
     status.postgres.role == PostgresRole::Replica
-        && !status.settings.tags.noloadbalance
+        && status.settings.tags.may_serve_reads()
         && is_running(status, now)
         && !is_lagging(query, status)
-        && first(query, "replication_state").is_none_or(|wanted| replication_state(status) == Some(&wanted))
+        && first(query, "replication_state")
+            .is_none_or(|wanted| replication_state(status).is_some_and(|state| state.text() == wanted))
 }
 
 /// The parameter `lag` in bytes, also with a unit such as `16MB`.
@@ -207,12 +208,12 @@ fn standby_positions(status: &NodeStatus) -> (Lsn, Lsn) {
     }
 }
 
-fn replication_state(status: &NodeStatus) -> Option<&str> {
-    status.postgres.server.as_ref()?.replication_state.as_deref()
+fn replication_state(status: &NodeStatus) -> Option<ReplicationState> {
+    status.postgres.server.as_ref()?.replication_state
 }
 
 fn streams(status: &NodeStatus) -> bool {
-    replication_state(status) == Some("streaming")
+    replication_state(status) == Some(ReplicationState::Streaming)
 }
 
 /// True if each `tag_K=V` is equal to the node's tag K.

@@ -8,9 +8,9 @@ pub mod backups;
 mod body;
 pub mod call;
 pub mod client;
-mod cluster_settings;
 pub mod command;
 mod connection_limit;
+mod deletion_protection;
 pub mod documents;
 mod failed_logins;
 pub mod get;
@@ -24,7 +24,6 @@ pub mod metrics;
 mod openapi;
 pub mod overview;
 mod password_queue;
-pub mod peer;
 mod private_key;
 mod proxies;
 pub mod recording;
@@ -42,7 +41,7 @@ mod status_page;
 pub mod tls;
 pub mod wall_clock;
 
-pub use cluster_settings::{keeps_protection, paused, protects, standby_cluster, synchronous};
+pub use deletion_protection::{keeps_protection, protects};
 
 /// The Patroni version that this node reports. Patroni members use it to choose their behaviour.
 pub const PATRONI_VERSION: &str = "4.1.5";

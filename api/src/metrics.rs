@@ -3,14 +3,13 @@
 
 use std::fmt::Write as _;
 
-use matriarch_dcs::{ClusterView, Moment};
+use matriarch_dcs::{ClusterView, Moment, PostgresRole, PostgresState, ReplicationState};
 
 use crate::activity::SessionSummary;
 use crate::backups::BackupCatalog;
-use crate::cluster_settings;
 use crate::health;
 use crate::statistics::Statistics;
-use crate::status::{NodeStatus, PostgresRole, PostgresState, WalPosition};
+use crate::status::{NodeStatus, WalPosition};
 use crate::wall_clock;
 use crate::{MATRIARCH_VERSION, PATRONI_VERSION};
 
@@ -103,16 +102,16 @@ fn server(page: &mut MetricsPage, status: &NodeStatus) {
     );
     standby(page, (received, replayed, at, paused));
     if let Some(server) = server.filter(|server| server.version >= 90600) {
-        let state = server.replication_state.as_deref();
+        let state = server.replication_state;
         page.gauge(
             "patroni_postgres_streaming",
             "Value is 1 if Postgres is streaming, 0 otherwise.",
-            u8::from(state == Some("streaming")),
+            u8::from(state == Some(ReplicationState::Streaming)),
         );
         page.gauge(
             "patroni_postgres_in_archive_recovery",
             "Value is 1 if Postgres is replicating from archive, 0 otherwise.",
-            u8::from(state == Some("in archive recovery")),
+            u8::from(state == Some(ReplicationState::ArchiveRecovery)),
         );
     }
     let version = server.map_or(0, |server| server.version);
@@ -157,7 +156,7 @@ fn cluster(page: &mut MetricsPage, status: &NodeStatus, view: Option<&ClusterVie
     page.gauge(
         "patroni_failsafe_mode_enabled",
         "Value is 1 if failsafe mode is enabled, 0 if disabled.",
-        u8::from(view.is_some_and(cluster_settings::failsafe_mode)),
+        u8::from(view.is_some_and(|view| view.modes().failsafe)),
     );
     let named = view
         .and_then(|view| view.failsafe.members.as_ref())
@@ -198,7 +197,7 @@ fn cluster(page: &mut MetricsPage, status: &NodeStatus, view: Option<&ClusterVie
     page.gauge(
         "patroni_failover_priority",
         "Failover priority of this node, 0 if it must never lead.",
-        status.settings.tags.priority(),
+        status.settings.tags.failover_priority(),
     );
 }
 

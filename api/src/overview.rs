@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use matriarch_config::NodeName;
-use matriarch_dcs::{ClusterView, Epoch, Moment};
+use matriarch_dcs::url::call_url;
+use matriarch_dcs::{ClusterView, Epoch, Moment, PostgresRole};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -315,13 +316,13 @@ impl ReportCache {
         }
         let members = view.members.iter().filter(|(name, _)| *name != me);
         let requests = members.filter_map(|(name, member)| {
-            let url = format!("{}/report", member.api_url.as_deref()?.trim_end_matches("/patroni"));
+            let url = call_url(member.api_url.as_deref()?, "report");
             Some(async move { (name, client.ask("GET", &url, None, TIMEOUT).await) })
         });
         let (mut others, mut pause) = (OtherMembers::default(), MIN_POLL_INTERVAL);
         let is_primary = |name: &NodeName| {
             view.leader.as_ref().is_some_and(|leader| leader.name == *name)
-                && view.members.get(name).is_some_and(|member| member.role != "standby_leader")
+                && view.members.get(name).is_some_and(|member| member.role != PostgresRole::StandbyLeader)
         };
         for (name, answer) in join_all(requests).await {
             match answer {

@@ -9,8 +9,6 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::cluster_settings::is_on;
-
 /// What the loss of one site means.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct SiteLoss {
@@ -65,15 +63,6 @@ pub struct SiteLayout {
     pub settings: ClusterConfig,
 }
 
-/// True if neither the tag `flag` nor the number in the tag `priority` excludes the member.
-fn is_allowed(member: &Member, flag: &str, priority: &str) -> bool {
-    let number = |value: &Value| value.as_i64().or_else(|| value.as_str()?.trim().parse().ok());
-    match member.tags.get(flag).filter(|value| !value.is_null()) {
-        Some(value) => !is_on(value),
-        None => member.tags.get(priority).and_then(number).is_none_or(|priority| priority > 0),
-    }
-}
-
 impl SiteHost {
     /// True if it certainly works after the loss of this site. A member without a site may be anywhere.
     fn survives(&self, lost: &str) -> bool {
@@ -88,9 +77,9 @@ impl SiteLayout {
         let member = |(name, member): (_, &Member)| SiteHost {
             name: ToString::to_string(name),
             site: member.site.clone(),
-            is_up: member.state == "running",
-            may_lead: is_allowed(member, "nofailover", "failover_priority"),
-            may_confirm: is_allowed(member, "nosync", "sync_priority"),
+            is_up: member.is_running(),
+            may_lead: member.tags.may_lead(),
+            may_confirm: member.tags.may_confirm(),
         };
         let voter = |voter: &StoreMember| SiteHost {
             name: if voter.name.is_empty() { &voter.address } else { &voter.name }.clone(),

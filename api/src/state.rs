@@ -9,7 +9,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use axum::body::Bytes;
 use matriarch_config::Secret;
-use matriarch_dcs::{ClusterView, LogLimit, Moment, WatchedView};
+use matriarch_dcs::{ClusterView, LogLimit, Moment, PostgresRole, PostgresState, WatchedView};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 use crate::access::AccessRules;
@@ -22,8 +22,8 @@ use crate::recording::RecentDecisions;
 use crate::response::ResponseHeaders;
 use crate::server::ServerInputs;
 use crate::signature::SignatureChecker;
-use crate::status::{NodeStatus, PostgresRole, PostgresState};
-use crate::{cluster_settings, documents, health};
+use crate::status::NodeStatus;
+use crate::{documents, health};
 
 /// How long members that elect a leader wait for a new check of PostgreSQL.
 const ELECTION_REFRESH_TIMEOUT: Duration = Duration::from_millis(300);
@@ -210,8 +210,7 @@ impl ApiState {
 
     /// True if the cluster is paused.
     pub(crate) fn paused(&self) -> bool {
-        self.view()
-            .map_or_else(|| self.status.borrow().settings.pause, |view| cluster_settings::paused(&view))
+        self.view().map_or_else(|| self.status.borrow().settings.pause, |view| view.modes().pause)
     }
 
     /// Sends a command to the node and waits for its reply. Returns the error if the request was

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use matriarch_config::{Address, NodeName, SynchronousMode, Tags};
-use matriarch_dcs::{Epoch, Lsn, Moment, SystemId, Timeline};
+use matriarch_dcs::{Epoch, Lsn, Moment, PostgresRole, PostgresState, ReplicationState, SystemId, Timeline};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -15,135 +15,6 @@ use serde_json::Value;
 use crate::activity::SessionSummary;
 use crate::backups::BackupCatalog;
 use crate::statistics::Statistics;
-
-/// The state of the local PostgreSQL server, in Patroni's words.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum PostgresState {
-    /// initdb is running.
-    Initializing,
-    /// initdb failed.
-    InitdbFailed,
-    /// A custom bootstrap script is running.
-    CustomBootstrap,
-    /// The custom bootstrap script failed.
-    CustomBootstrapFailed,
-    /// The data directory is being copied from another server.
-    CreatingReplica,
-    /// PostgreSQL answers queries.
-    Running,
-    /// PostgreSQL was started, but does not answer yet.
-    Starting,
-    /// PostgreSQL is starting after a custom bootstrap.
-    BootstrapStarting,
-    /// The last start failed.
-    StartFailed,
-    /// PostgreSQL is restarting.
-    Restarting,
-    /// The last restart failed.
-    RestartFailed,
-    /// PostgreSQL is stopping.
-    Stopping,
-    /// PostgreSQL was stopped on purpose.
-    Stopped,
-    /// The last stop failed.
-    StopFailed,
-    /// PostgreSQL ended unexpectedly.
-    Crashed,
-    /// PostgreSQL runs but no longer answers, or it was not checked yet.
-    Unknown,
-}
-
-impl PostgresState {
-    /// Returns Patroni's text.
-    #[must_use]
-    pub fn text(self) -> &'static str {
-        match self {
-            Self::Initializing => "initializing new cluster",
-            Self::InitdbFailed => "initdb failed",
-            Self::CustomBootstrap => "running custom bootstrap script",
-            Self::CustomBootstrapFailed => "custom bootstrap failed",
-            Self::CreatingReplica => "creating replica",
-            Self::Running => "running",
-            Self::Starting => "starting",
-            Self::BootstrapStarting => "starting after custom bootstrap",
-            Self::StartFailed => "start failed",
-            Self::Restarting => "restarting",
-            Self::RestartFailed => "restart failed",
-            Self::Stopping => "stopping",
-            Self::Stopped => "stopped",
-            Self::StopFailed => "stop failed",
-            Self::Crashed => "crashed",
-            Self::Unknown => "unknown",
-        }
-    }
-
-    /// Returns Patroni's number in `patroni_postgres_state`.
-    #[must_use]
-    pub fn number(self) -> i32 {
-        match self {
-            Self::Initializing => 0,
-            Self::InitdbFailed => 1,
-            Self::CustomBootstrap => 2,
-            Self::CustomBootstrapFailed => 3,
-            Self::CreatingReplica => 4,
-            Self::Running => 5,
-            Self::Starting => 6,
-            Self::BootstrapStarting => 7,
-            Self::StartFailed => 8,
-            Self::Restarting => 9,
-            Self::RestartFailed => 10,
-            Self::Stopping => 11,
-            Self::Stopped => 12,
-            Self::StopFailed => 13,
-            Self::Crashed => 14,
-            Self::Unknown => -1,
-        }
-    }
-}
-
-impl fmt::Display for PostgresState {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.text())
-    }
-}
-
-/// The role of the local PostgreSQL server, in Patroni's words.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum PostgresRole {
-    /// Accepts writes.
-    Primary,
-    /// Was asked to promote, but has not finished recovery.
-    Promoted,
-    /// Replicates from a primary of this cluster.
-    Replica,
-    /// The leader of a standby cluster.
-    StandbyLeader,
-    /// The old primary, which is stopping or stopped.
-    Demoted,
-    /// Has no data directory yet.
-    Uninitialized,
-}
-
-impl PostgresRole {
-    /// Returns Patroni's text.
-    #[must_use]
-    pub fn text(self) -> &'static str {
-        match self {
-            Self::Primary => "primary",
-            Self::Promoted => "promoted",
-            Self::Replica => "replica",
-            Self::StandbyLeader => "standby_leader",
-            Self::Demoted => "demoted",
-            Self::Uninitialized => "uninitialized",
-        }
-    }
-}
-
-impl fmt::Display for PostgresRole {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.text())
-    }
-}
 
 /// The status of a node.
 #[derive(Debug, Clone)]
@@ -249,12 +120,12 @@ pub struct ReplicationStatus {
     /// True if this node is a quorum standby.
     pub quorum_standby: bool,
     /// The epoch of the only leader that this standby replicates from; 0 if there may be an older
-    /// one. See [`crate::peer::PeerEpochs::replicates_from`].
+    /// one. See [`matriarch_dcs::PeerEpochs::replicates_from`].
     pub replicates_from_epoch: Epoch,
     /// True if this primary confirms commits without a standby, although a synchronous mode is on.
     pub commits_alone: bool,
     /// How this standby replays WAL.
-    pub replay: crate::peer::PeerReplay,
+    pub replay: matriarch_dcs::PeerReplay,
     /// True if this standby has just started, and may have more WAL than it reports.
     pub has_more_wal: bool,
     /// The progress while the data directory is copied or rewound from another server; otherwise empty.
@@ -369,7 +240,7 @@ impl NodeStatus {
                 quorum_standby: false,
                 replicates_from_epoch: Epoch(0),
                 commits_alone: false,
-                replay: crate::peer::PeerReplay::default(),
+                replay: matriarch_dcs::PeerReplay::default(),
                 has_more_wal: false,
                 copying: String::new(),
                 copy_failed: String::new(),
@@ -474,8 +345,8 @@ pub struct ServerInfo {
     pub timeline: Option<Timeline>,
     /// The WAL position.
     pub position: WalPosition,
-    /// `streaming`, `in archive recovery`, or absent.
-    pub replication_state: Option<String>,
+    /// How a standby gets its WAL, if it does.
+    pub replication_state: Option<ReplicationState>,
     /// Its WAL senders.
     pub senders: Vec<ReplicationRow>,
 }

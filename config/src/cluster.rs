@@ -305,7 +305,7 @@ impl ClusterConfig {
         };
         let flag = |name: &str, default: bool| read::boolean(tree, name, default);
         let history = read::integer(tree, "max_timelines_history").and_then(|n| usize::try_from(n).ok());
-        let synchronous = read::text(tree, "synchronous_mode");
+
         Self {
             ttl: read::seconds(tree, "ttl").map_or(default.ttl, whole_seconds),
             loop_wait: read::seconds(tree, "loop_wait").unwrap_or(default.loop_wait),
@@ -337,7 +337,7 @@ impl ClusterConfig {
                 enabled: flag("postgresql.use_slots", default.slots.enabled),
             },
             synchronous: SynchronousSettings {
-                mode: synchronous.as_deref().map(synchronous_mode).unwrap_or_default(),
+                mode: synchronous_mode(tree),
                 strict: flag("synchronous_mode_strict", default.synchronous.strict),
                 node_count: read::integer(tree, "synchronous_node_count")
                     .and_then(|n| usize::try_from(n).ok())
@@ -374,11 +374,50 @@ impl ClusterConfig {
     }
 }
 
-fn synchronous_mode(text: &str) -> SynchronousMode {
-    match quantity::boolean(text) {
-        Some(false) => SynchronousMode::Off,
-        Some(true) => SynchronousMode::On,
-        None => SynchronousMode::Quorum,
+fn synchronous_mode(tree: &YamlNode) -> SynchronousMode {
+    match read::text(tree, "synchronous_mode") {
+        Some(text) if text.trim().eq_ignore_ascii_case("quorum") => SynchronousMode::Quorum,
+        Some(text) if quantity::boolean(&text) == Some(true) => SynchronousMode::On,
+        _ => SynchronousMode::Off,
+    }
+}
+
+/// The modes of a cluster, for readers that need no other setting. This is much cheaper than a [`ClusterConfig`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct ClusterModes {
+    /// `pause`.
+    pub pause: bool,
+    /// `failsafe_mode`.
+    pub failsafe: bool,
+    /// `synchronous_mode`. It is always off in a standby cluster.
+    pub synchronous: SynchronousMode,
+    /// True if `standby_cluster` names a source.
+    pub standby_cluster: bool,
+}
+
+impl ClusterModes {
+    /// Reads the modes from the dynamic configuration. An invalid value counts as off.
+    #[must_use]
+    pub fn read(document: Option<&Value>) -> Self {
+        let mut tree = YamlNode::empty();
+        for key in ["pause", "failsafe_mode", "synchronous_mode", "standby_cluster"] {
+            if let Some(value) = document.and_then(|document| document.get(key)) {
+                tree.put(key, YamlNode::from_json(value, &ValueOrigin::Document));
+            }
+        }
+        let standby_cluster = standby::read(&tree, "standby_cluster").is_some();
+        Self {
+            pause: read::boolean(&tree, "pause", false),
+            failsafe: read::boolean(&tree, "failsafe_mode", false),
+            synchronous: if standby_cluster { SynchronousMode::Off } else { synchronous_mode(&tree) },
+            standby_cluster,
+        }
+    }
+
+    /// True if commits wait for standbys.
+    #[must_use]
+    pub fn is_synchronous(self) -> bool {
+        self.synchronous != SynchronousMode::Off
     }
 }
 

@@ -33,6 +33,7 @@ mod new_cluster;
 mod node;
 mod password_file;
 mod passwordless_access;
+pub mod patch;
 mod pgbackrest_options;
 mod pgbouncer;
 mod postgres;
@@ -75,7 +76,8 @@ pub use backup::{
 };
 pub use bootstrap::{BootstrapConfig, BootstrapMethod};
 pub use cluster::{
-    ClusterConfig, FailoverSettings, SlotSettings, SynchronousMode, SynchronousSettings, new_cluster_ttl,
+    ClusterConfig, ClusterModes, FailoverSettings, SlotSettings, SynchronousMode, SynchronousSettings,
+    new_cluster_ttl,
 };
 pub use custom_methods::{CustomMethod, ReplicaMethod};
 pub use drill::DrillSettings;

@@ -424,7 +424,7 @@ fn logical_slots(
     warnings: &mut Vec<Problem>,
 ) {
     let logical = cluster.slots.permanent.values().any(|slot| matches!(slot, PermanentSlot::Logical { .. }));
-    if !logical || !cluster.slots.enabled || cluster.standby_cluster.is_some() || node.tags.nostream {
+    if !logical || !cluster.slots.enabled || cluster.standby_cluster.is_some() || !node.tags.may_stream() {
         return;
     }
     let can_decode = parameters
@@ -438,8 +438,9 @@ fn logical_slots(
             "set it to logical in the cluster's settings, and restart the members",
         ));
     }
-    let syncs =
-        can_decode && VersionFeature::SyncsSlots.of_major(server_major) && node.tags.replicatefrom.is_none();
+    let syncs = can_decode
+        && VersionFeature::SyncsSlots.of_major(server_major)
+        && node.tags.replicates_from().is_none();
     let needed = [("hot_standby_feedback", true), ("sync_replication_slots", syncs)];
     for (name, _) in needed.into_iter().filter(|(_, needed)| *needed) {
         let before = parameters.insert(name.to_owned(), "on".to_owned());

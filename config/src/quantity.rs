@@ -15,6 +15,12 @@ pub fn boolean(text: &str) -> Option<bool> {
     }
 }
 
+/// True if a JSON value is one that [`boolean`] reads as true.
+#[must_use]
+pub fn is_on(value: &serde_json::Value) -> bool {
+    value.as_bool().or_else(|| boolean(value.as_str()?)).unwrap_or(value.as_i64() == Some(1))
+}
+
 /// Parses a whole number: decimal, `1_000`, `0x1F` or `0o755`. A zero fraction (`30.0`) is removed.
 #[must_use]
 pub fn integer(text: &str) -> Option<i64> {

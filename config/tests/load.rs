@@ -339,8 +339,8 @@ fn free_tags_are_published_and_quiet_ones_left_out() {
         + "tags:\n  dc: north\n  rack: 7\n  nofailover: no\n  failover_priority: 0\n  clonefrom: yes\n  noloadbalance: false\n  nosync: off\n  nested: {a: [1]}\n";
     let found = load(None, environment(&[("PATRONI_CONFIGURATION", &text)])).unwrap();
     let tags = &found.node.tags;
-    assert!(!tags.nofailover, "the written boolean wins over the priority");
-    assert!(tags.clonefrom);
+    assert!(tags.may_lead(), "the written boolean wins over the priority");
+    assert!(tags.is_clone_source());
     let published = serde_json::to_value(&tags.published).unwrap();
     assert_eq!(
         published,
@@ -368,7 +368,7 @@ fn what_patroni_lets_pass_stops_no_node() {
     assert_eq!(node.restapi.server_tokens, ServerTokens::Minimal);
     assert_eq!(node.log.level, LogLevel::Warning);
     assert_eq!(node.postgresql.connect_address.to_string(), format!("db1:{}", node.postgresql.listen.port));
-    assert_eq!((node.tags.replicatefrom, node.tags.published.len()), (None, 1), "it follows the leader");
+    assert_eq!((node.tags.replicates_from(), node.tags.published.len()), (None, 1), "it follows the leader");
     assert_eq!(node.postgresql.roles.superuser.username, "keeper", "as with libpq");
 }
 

@@ -10,6 +10,7 @@ mod lease;
 mod lease_time;
 mod log_limit;
 mod lsn;
+mod member;
 mod moment;
 mod operation;
 mod records;
@@ -29,6 +30,10 @@ pub use lease::{AdoptResult, Leadership, LeaseProof, RenewError, StoreSession};
 pub use lease_time::{ETCD_CLOCK, WriteAuthority, authority, grace};
 pub use log_limit::LogLimit;
 pub use lsn::{BadLsn, Lsn, SystemId, Timeline, WalEnd};
+pub use member::answer::{PeerAnswer, PeerEpochs, PeerLimits, PeerReplay};
+pub use member::reported::{Keyword, Reported};
+pub use member::state::{ListedState, MemberRole, PostgresRole, PostgresState, ReplicationState};
+pub use member::{Member, MemberDataDir, MemberRestart, MemberWal, url};
 pub use moment::{Moment, format_duration};
 pub use operation::{
     CredentialsChange, KeyringChange, KeyringStep, MajorUpgrade, MemberKeyring, MemberTurn, Operation,
@@ -37,8 +42,7 @@ pub use operation::{
 };
 pub use records::{
     ClaimRecord, ClusterView, Epoch, Failover, FailsafeRecords, FlushedWal, HistoryRow, Initialize,
-    LastRestore, Leader, Member, MemberDataDir, MemberRestart, MemberWal, ProtectionRecords, Revision,
-    StatusRecord, SyncState, Versioned,
+    LastRestore, Leader, ProtectionRecords, Revision, StatusRecord, SyncState, Versioned,
 };
 pub use store::StoreError;
 pub use store::etcd::change_etcd;

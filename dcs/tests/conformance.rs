@@ -19,8 +19,8 @@ fn member(state: &str) -> Member {
     Member {
         conn_url: Some("postgres://127.0.0.1:5432/postgres".to_owned()),
         api_url: Some("http://127.0.0.1:8008/patroni".to_owned()),
-        state: state.to_owned(),
-        role: "replica".to_owned(),
+        state: state.into(),
+        role: "replica".into(),
         version: Some("4.1.5".to_owned()),
         ..Member::default()
     }

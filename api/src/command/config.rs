@@ -2,6 +2,7 @@
 
 use http::Method;
 use matriarch_config::command_settings;
+use matriarch_config::patch::merge;
 use serde_json::{Map, Value};
 
 use super::{CommandReply, RestCommand};
@@ -46,21 +47,6 @@ pub static PUT_CONFIG: RestCall<SettingsDocument, SettingsDocument> = RestCall::
 fn shared_settings(node: &ApiState) -> Value {
     let config = node.view().and_then(|view| view.config.clone());
     config.map(|config| config.value).filter(Value::is_object).unwrap_or_else(|| Value::Object(Map::new()))
-}
-
-/// Merges a `PATCH` into the settings: null removes a key, objects merge, other values replace.
-fn merge(document: &mut Value, change: &Value) {
-    let (Value::Object(fields), Value::Object(changes)) = (&mut *document, change) else {
-        document.clone_from(change);
-        return;
-    };
-    for (key, value) in changes {
-        if value.is_null() {
-            fields.remove(key);
-        } else {
-            merge(fields.entry(key.clone()).or_insert(Value::Null), value);
-        }
-    }
 }
 
 /// Checks if the user may change these settings, and notes them for the log. Many settings can

@@ -9,7 +9,6 @@ use serde_json::{Map, Value};
 
 use super::{CommandReply, RestCommand};
 use crate::call::{NoBody, RestCall, SentenceBody};
-use crate::cluster_settings;
 use crate::lenient::Lenient;
 use crate::routes::AllowedCallers;
 use crate::state::ApiState;
@@ -125,8 +124,7 @@ pub struct DetachBody {
 /// Checks the failsafe mode before the body, as Patroni does. After the mode was turned off, a
 /// candidate may still need votes against the last leader.
 fn has_failsafe_mode(node: &ApiState) -> Result<(), CommandReply> {
-    let is_on =
-        |view: &ClusterView| cluster_settings::failsafe_mode(view) || !view.failsafe.voters.is_empty();
+    let is_on = |view: &ClusterView| view.modes().failsafe || !view.failsafe.voters.is_empty();
     if !node.view().is_some_and(|view| is_on(&view)) {
         return Err(CommandReply::text(502, ""));
     }

@@ -1,13 +1,13 @@
 //! `/reinitialize`: replaces the data of a replica.
 
 use http::Method;
+use matriarch_config::quantity::is_on;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::RestCommand;
 use crate::call::{RestCall, SentenceBody};
-use crate::cluster_settings::is_on;
 use crate::lenient::Lenient;
 
 /// `POST /reinitialize`.

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use matriarch_config::SynchronousMode;
-use matriarch_dcs::{ClusterView, HistoryRow, Lsn, Member};
+use matriarch_dcs::{ClusterView, HistoryRow, Lsn, Member, MemberRole};
 use schemars::JsonSchema;
 use serde::ser::SerializeMap as _;
 use serde::{Serialize, Serializer};
@@ -12,7 +12,6 @@ use serde_json::Value;
 
 use super::node::{PendingRestartFields, ScheduledRestartDocument, pending};
 use super::{SettingsDocument, is_false};
-use crate::cluster_settings;
 use crate::lenient::{Lenient, NumberOrText};
 
 /// The cluster, as the store shows it.
@@ -139,7 +138,7 @@ pub fn cluster(view: &ClusterView, scope: &str) -> ClusterDocument {
     });
     ClusterDocument {
         members: members(view).members,
-        pause: cluster_settings::paused(view),
+        pause: view.modes().pause,
         scheduled_switchover,
         scope: scope.to_owned(),
     }
@@ -157,15 +156,15 @@ fn member(view: &ClusterView, name: &str, member: &Member) -> MemberDocument {
     let leads = view.leader.as_ref().is_some_and(|leader| leader.name.as_str() == name);
     let role = role(view, name, leads);
     let state = match &member.wal.replication_state {
-        Some(state) if role != "leader" => state,
-        _ => &member.state,
+        Some(state) if role != MemberRole::Leader => state.text(),
+        _ => member.state.text(),
     };
-    let (host, port) = member.conn_url.as_deref().and_then(host_and_port).unzip();
+    let (host, port) = member.postgres_address().unzip();
     let parameters = &member.restart.parameters;
     MemberDocument {
         name: name.to_owned(),
-        role,
-        state: state.clone(),
+        role: role.text(),
+        state: state.to_owned(),
         api_url: member.api_url.clone(),
         host,
         port,
@@ -175,7 +174,7 @@ fn member(view: &ClusterView, name: &str, member: &Member) -> MemberDocument {
             pending_restart_reason: (!parameters.is_empty()).then(|| pending(parameters)),
         },
         scheduled_restart: Lenient::unchecked(member.restart.scheduled.clone()),
-        tags: member.tags.clone(),
+        tags: member.tags.published.clone(),
         site: member.site.clone(),
         lags: (!leads).then(|| lags(member, view.status.optime.unwrap_or_default())),
     }
@@ -199,28 +198,15 @@ pub fn is_sync_standby(view: &ClusterView, name: &str) -> bool {
     record.is_some_and(|record| record.standbys.iter().any(|standby| standby.eq_ignore_ascii_case(name)))
 }
 
-fn role(view: &ClusterView, name: &str, leads: bool) -> &'static str {
-    match cluster_settings::synchronous(view) {
-        _ if leads && cluster_settings::standby_cluster(view) => "standby_leader",
-        _ if leads => "leader",
-        SynchronousMode::On if is_sync_standby(view, name) => "sync_standby",
-        SynchronousMode::Quorum if is_sync_standby(view, name) => "quorum_standby",
-        _ => "replica",
+fn role(view: &ClusterView, name: &str, leads: bool) -> MemberRole {
+    let modes = view.modes();
+    match modes.synchronous {
+        _ if leads && modes.standby_cluster => MemberRole::StandbyLeader,
+        _ if leads => MemberRole::Leader,
+        SynchronousMode::On if is_sync_standby(view, name) => MemberRole::SyncStandby,
+        SynchronousMode::Quorum if is_sync_standby(view, name) => MemberRole::QuorumStandby,
+        _ => MemberRole::Replica,
     }
-}
-
-/// Returns host and port of `postgres://host:port/database`. The default port is 5432.
-#[must_use]
-pub fn host_and_port(url: &str) -> Option<(String, u16)> {
-    let (_, rest) = url.split_once("://")?;
-    let authority = rest.split(['/', '?']).next()?;
-    let address = authority.rsplit_once('@').map_or(authority, |(_, address)| address);
-    let (host, port) = match address.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
-        Some((host, port)) => (host, port.strip_prefix(':')),
-        None => address.rsplit_once(':').map_or((address, None), |(host, port)| (host, Some(port))),
-    };
-    let port = port.map_or(Some(5432), |port| port.parse().ok())?;
-    (!host.is_empty()).then(|| (host.to_owned(), port))
 }
 
 /// `GET /history`: the rows as in the store.

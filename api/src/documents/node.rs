@@ -2,16 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use matriarch_dcs::Moment;
+use matriarch_dcs::{Moment, PostgresRole, PostgresState, ReplicationState};
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::Value;
 
 use super::is_false;
 use crate::lenient::Lenient;
-use crate::status::{
-    NodeStatus, PostgresRole, PostgresState, ReplicationRow, Retrying, ServerInfo, WalPosition,
-};
+use crate::status::{NodeStatus, ReplicationRow, Retrying, ServerInfo, WalPosition};
 use crate::{MATRIARCH_VERSION, PATRONI_VERSION, health};
 
 /// The state of one node. Fields that say yes or no are missing if the answer is no.
@@ -81,7 +79,7 @@ pub struct RunningServerFields {
     pub timeline: Option<u32>,
     /// How a replica gets its WAL, such as streaming.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub replication_state: Option<String>,
+    pub replication_state: Option<&'static str>,
     /// The servers and programs that replicate from it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub replication: Vec<ReplicationRow>,
@@ -358,7 +356,7 @@ fn running(status: &NodeStatus, server: &ServerInfo) -> RunningServerFields {
         sync_standby: is_replica && status.replication.sync_standby,
         quorum_standby: is_replica && status.replication.quorum_standby,
         timeline: server.timeline.map(|timeline| timeline.0),
-        replication_state: server.replication_state.clone(),
+        replication_state: server.replication_state.map(ReplicationState::text),
         replication: server.senders.clone(),
     }
 }

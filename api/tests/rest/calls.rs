@@ -8,10 +8,9 @@ use std::thread;
 use std::time::Duration;
 
 use matriarch_api::client::{CallError, ClientSettings, RestClient};
-use matriarch_api::peer::PeerAnswer;
 use matriarch_api::server::{RestServer, ServerInputs};
 use matriarch_config::Secret;
-use matriarch_dcs::{Lsn, Moment, WatchedView};
+use matriarch_dcs::{Lsn, Moment, PeerAnswer, WatchedView};
 use serde_json::json;
 use tokio::sync::{Notify, mpsc, watch};
 
@@ -31,8 +30,11 @@ async fn peers_read_what_a_node_says() {
     let url = format!("http://{}/patroni", served.address);
     let answer = client().ask("GET", &url, None, DEADLINE).await.unwrap();
     let peer = PeerAnswer::read(&answer.json().unwrap()).unwrap();
-    assert_eq!((peer.primary, peer.position, peer.matriarch), (false, Some(Lsn(50_331_744)), true));
-    assert_eq!(peer.tags["datacenter"], json!("dc1"));
+    assert_eq!(
+        (peer.primary, peer.wal_end.unwrap().known(), peer.matriarch),
+        (false, Some(Lsn(50_331_744)), true)
+    );
+    assert_eq!(peer.tags.published["datacenter"], json!("dc1"));
 }
 
 /// If the other side has closed a kept connection, the client connects again and the caller does
@@ -140,7 +142,7 @@ async fn patroni_is_answered_after_a_new_status_query() {
     let (answer, ()) = tokio::join!(client.ask("GET", &url, None, DEADLINE), async {
         refresh.notified().await;
         let mut fresh = replica(Moment::now());
-        fresh.postgres.role = matriarch_api::status::PostgresRole::Demoted;
+        fresh.postgres.role = matriarch_dcs::PostgresRole::Demoted;
         status.send_replace(Arc::new(fresh));
     });
     assert_eq!(answer.unwrap().json().unwrap()["role"], "demoted");

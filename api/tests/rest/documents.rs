@@ -7,12 +7,11 @@ use std::time::Duration;
 use matriarch_api::backups::BackupCatalog;
 use matriarch_api::documents::to_text;
 use matriarch_api::statistics::Statistics;
-use matriarch_api::status::{
-    FencerKill, FencerStatus, LeaseStatus, NodeStatus, PostgresRole, PostgresState, Retrying,
-};
+use matriarch_api::status::{FencerKill, FencerStatus, LeaseStatus, NodeStatus, Retrying};
 use matriarch_api::{documents, metrics};
 use matriarch_dcs::{
-    ClusterView, Failover, HistoryRow, Lsn, Moment, Revision, SyncState, Timeline, Versioned,
+    ClusterView, Failover, HistoryRow, Lsn, Moment, PostgresRole, PostgresState, Revision, SyncState,
+    Timeline, Versioned,
 };
 use serde_json::{Value, json};
 
@@ -165,7 +164,7 @@ fn hosts_and_ports_come_out_of_urls() {
         ("nonsense", None),
     ] {
         let expected = expected.map(|(host, port)| (host.to_owned(), port));
-        assert_eq!(documents::host_and_port(url), expected, "{url}");
+        assert_eq!(matriarch_dcs::url::postgres_address(url), expected, "{url}");
     }
 }
 

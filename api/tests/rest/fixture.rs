@@ -9,13 +9,11 @@ use std::time::Duration;
 use matriarch_api::command::PendingCommand;
 use matriarch_api::recording::RecentDecisions;
 use matriarch_api::server::{RestServer, ServerInputs, ServerReload, ServerSettings};
-use matriarch_api::status::{
-    LeaseStatus, NodeStatus, PostgresRole, PostgresState, ReplicationRow, ServerInfo, WalPosition,
-};
+use matriarch_api::status::{LeaseStatus, NodeStatus, ReplicationRow, ServerInfo, WalPosition};
 use matriarch_config::NodeName;
 use matriarch_dcs::{
-    ClusterView, Epoch, Leader, Lsn, Member, MemberRestart, MemberWal, Moment, Revision, SystemId, Timeline,
-    Versioned, WatchedView,
+    ClusterView, Epoch, Leader, Lsn, Member, MemberRestart, MemberWal, Moment, PostgresRole, PostgresState,
+    ReplicationState, Revision, SystemId, Timeline, Versioned, WatchedView,
 };
 use serde_json::{Value, json};
 use tokio::sync::{mpsc, watch};
@@ -47,7 +45,7 @@ pub fn primary(now: Moment) -> NodeStatus {
                 usename: "replicator".to_owned(),
                 application_name: "node2".to_owned(),
                 client_addr: Some("127.0.0.1".to_owned()),
-                state: "streaming".to_owned(),
+                state: "streaming".into(),
                 sync_state: "async".to_owned(),
                 sync_priority: 0,
             }],
@@ -77,7 +75,7 @@ pub fn replica(now: Moment) -> NodeStatus {
                 paused: false,
                 upstream: Some(Lsn(50_331_744)),
             },
-            replication_state: Some("streaming".to_owned()),
+            replication_state: Some(ReplicationState::Streaming),
             senders: Vec::new(),
         });
         s.lease = None;
@@ -112,13 +110,13 @@ pub fn view() -> ClusterView {
     let member = |port: u16, rest: u16| Member {
         conn_url: Some(format!("postgres://127.0.0.1:{port}/postgres")),
         api_url: Some(format!("http://127.0.0.1:{rest}/patroni")),
-        state: "running".to_owned(),
+        state: "running".into(),
         wal: MemberWal { timeline: Some(Timeline(1)), ..MemberWal::default() },
         ..Member::default()
     };
     let lsn = Some(Lsn(0x0304_86F8));
     let node1 = Member {
-        role: "primary".to_owned(),
+        role: "primary".into(),
         wal: MemberWal { xlog_location: lsn, ..member(30541, 30081).wal },
         restart: MemberRestart {
             pending: true,
@@ -128,15 +126,15 @@ pub fn view() -> ClusterView {
         ..member(30541, 30081)
     };
     let node2 = Member {
-        role: "replica".to_owned(),
+        role: "replica".into(),
         wal: MemberWal {
-            replication_state: Some("streaming".to_owned()),
+            replication_state: Some("streaming".into()),
             xlog_location: lsn,
             receive_lsn: lsn,
             replay_lsn: lsn,
             ..member(30542, 30082).wal
         },
-        tags: BTreeMap::from([("datacenter".to_owned(), json!("dc1"))]),
+        tags: matriarch_config::Tags::of(&json!({"tags": {"datacenter": "dc1"}})),
         ..member(30542, 30082)
     };
     ClusterView {

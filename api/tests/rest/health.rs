@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use matriarch_api::health::{check, liveness, readiness, succeeds_soon};
-use matriarch_api::status::{NodeStatus, PostgresRole, PostgresState};
-use matriarch_dcs::Moment;
+use matriarch_api::status::NodeStatus;
+use matriarch_dcs::{Moment, PostgresRole, PostgresState};
 use serde_json::json;
 
 use crate::fixture::{RestFixture, behind, changed, later, primary, replica, standby_leader};
@@ -136,7 +136,8 @@ fn replication_state_can_be_asked_for() {
         &[("/replica?replication_state=streaming", 200), ("/replica?replication_state=bogus", 503)],
     );
     let mut archive = replica(NOW);
-    archive.postgres.server.as_mut().unwrap().replication_state = Some("in archive recovery".to_owned());
+    archive.postgres.server.as_mut().unwrap().replication_state =
+        Some(matriarch_dcs::ReplicationState::ArchiveRecovery);
     all(&archive, &[("/replica?replication_state=in+archive%20recovery", 200), ("/readiness", 503)]);
 }
 
@@ -164,7 +165,7 @@ fn tags_of_any_type_can_be_asked_for() {
 #[test]
 fn noloadbalance_hides_a_replica_but_not_its_health() {
     let mut status = replica(NOW);
-    status.settings.tags.noloadbalance = true;
+    status.settings.tags.set("noloadbalance", true);
     all(
         &status,
         &[("/replica", 503), ("/async", 503), ("/read-only", 503), ("/health", 200), ("/readiness", 200)],

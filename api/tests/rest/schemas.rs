@@ -8,10 +8,9 @@ use matriarch_api::backups::{
     RunningBackupWork,
 };
 use matriarch_api::documents::to_text;
-use matriarch_api::peer::PeerReplay;
 use matriarch_api::status::{FencerKill, FencerStatus, NodeStatus, Retrying, WalPosition};
 use matriarch_api::{documents, overview, recording, routes};
-use matriarch_dcs::{Failover, Moment, Revision, Versioned};
+use matriarch_dcs::{Failover, Moment, PeerReplay, Revision, Versioned};
 use serde_json::{Value, json};
 
 use crate::fixture::{changed, name, primary, replica, view};

@@ -4,14 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use matriarch_api::status::{PostgresRole, PostgresState};
 use matriarch_config::NodeName;
 use matriarch_core::voter::{LastServerState, LocalState, PromiseRequest, PromiseTerms, Voter, vote_span};
 use matriarch_core::{
-    FailsafeAnswer, FailsafeReply, FailsafeVoters, HeldLease, MemberPromise, ProcessState, forbids_leading,
-    may_have_promised,
+    FailsafeAnswer, FailsafeReply, FailsafeVoters, HeldLease, MemberPromise, ProcessState, may_have_promised,
 };
-use matriarch_dcs::{ETCD_CLOCK, Epoch, Moment, Revision, authority};
+use matriarch_dcs::{ETCD_CLOCK, Epoch, Moment, PostgresRole, PostgresState, Revision, authority};
 
 use super::injected::InjectedBug;
 use super::network::Traffic;
@@ -278,7 +276,7 @@ impl World {
         }
         let members = || self.store.records.members.iter().filter(|_| on);
         let wanted = || members().filter_map(|(name, (member, _))| Some((name, member.api_url.as_ref()?)));
-        let able = members().filter(|(other, (member, _))| *other == name || !forbids_leading(&member.tags));
+        let able = members().filter(|(other, (member, _))| *other == name || member.tags.may_lead());
         // Nodes that forget their promises run Patroni.
         let majority =
             members().all(|(other, _)| self.nodes.get(other).is_none_or(|node| !node.config.forgetful));

@@ -2,48 +2,35 @@
 
 use std::collections::BTreeMap;
 
-use matriarch_api::peer::{PeerAnswer, PeerEpochs, PeerLimits, PeerReplay};
+use matriarch_config::Tags;
 use matriarch_core::LeaderSilence;
 use matriarch_core::sync::detach::{self, WalReceiverState, WalSource};
-use matriarch_dcs::{Epoch, Lsn, Member, MemberWal, Moment, Work};
+use matriarch_dcs::{
+    Epoch, Lsn, Member, MemberWal, Moment, PeerAnswer, PeerEpochs, PeerLimits, PeerReplay, PostgresRole,
+    ReplicationState, Work,
+};
 
 use super::node::{SimDaemon, SimNode, conn_url};
 
 impl SimNode {
-    fn role(&self) -> &'static str {
+    fn role(&self) -> PostgresRole {
         let standby =
             |daemon: &SimDaemon| daemon.lease.held.is_some() && daemon.settings.standby_cluster.is_some();
         match self.server.writable() {
-            true => "primary",
-            false if self.daemon.as_ref().is_some_and(standby) => "standby_leader",
-            false => "replica",
+            true => PostgresRole::Primary,
+            false if self.daemon.as_ref().is_some_and(standby) => PostgresRole::StandbyLeader,
+            false => PostgresRole::Replica,
         }
     }
 
-    fn published_tags(&self) -> BTreeMap<String, serde_json::Value> {
-        let mut tags = BTreeMap::new();
-        let minimum_lsn = self.server.dir.as_ref().is_some_and(|dir| dir.minimum_lsn.is_some());
-        if self.config.tags.nofailover || !self.config.withheld.is_empty() || minimum_lsn {
-            tags.insert("nofailover".to_owned(), true.into());
+    fn published_tags(&self) -> Tags {
+        let mut tags = self.config.tags.clone();
+        if !self.config.withheld.is_empty()
+            || self.server.dir.as_ref().is_some_and(|dir| dir.minimum_lsn.is_some())
+        {
+            tags.withhold();
         }
-        if self.config.tags.nosync || !self.config.withheld.is_empty() || minimum_lsn {
-            tags.insert("nosync".to_owned(), true.into());
-        }
-        if let Some(daemon) = &self.daemon {
-            matriarch_core::sync::leave::announce(&daemon.memory, &mut tags);
-        }
-        if let Some(priority) = self.config.tags.sync_priority {
-            tags.insert("sync_priority".to_owned(), priority.into());
-        }
-        if let Some(priority) = self.config.tags.failover_priority {
-            tags.insert("failover_priority".to_owned(), priority.into());
-        }
-        if self.config.tags.clonefrom {
-            tags.insert("clonefrom".to_owned(), true.into());
-        }
-        if let Some(from) = &self.config.tags.replicatefrom {
-            tags.insert("replicatefrom".to_owned(), from.as_str().into());
-        }
+        tags.set_leaving(self.daemon.as_ref().is_some_and(|daemon| daemon.memory.sync.leaving.is_some()));
         tags
     }
 
@@ -58,7 +45,8 @@ impl SimNode {
     /// True if the record differs at most in its position, which is published with the next
     /// renewal.
     pub fn is_as_published(&self, record: &Member) -> bool {
-        (record.state.as_str(), record.role.as_str()) == (self.state(), self.role())
+        record.state == self.state()
+            && record.role == self.role()
             && record.checkpoint_pending == self.checkpoint_pending()
             && record.wal.timeline == self.timeline().filter(|_| self.server.answers())
             && record.operations.is_empty() != self.config.knows_operations
@@ -78,8 +66,8 @@ impl SimNode {
         Member {
             conn_url: Some(conn_url(&self.name)),
             api_url: Some(format!("http://{}:8008/patroni", self.name)),
-            state: self.state().to_owned(),
-            role: self.role().to_owned(),
+            state: self.state().into(),
+            role: self.role().into(),
             custom_bootstrap: self.config.bootstrap == matriarch_core::BootstrapPermission::Custom,
             checkpoint_pending: self.checkpoint_pending(),
             matriarch: (!self.config.forgetful).then(String::new),
@@ -96,7 +84,7 @@ impl SimNode {
                 leader_port_closed: self.leader_port_closed(),
                 replication_state: dir
                     .filter(|_| self.server.standby.streaming)
-                    .map(|_| "streaming".to_owned()),
+                    .map(|_| ReplicationState::Streaming.into()),
                 ..MemberWal::default()
             },
             ..Member::default()
@@ -108,8 +96,8 @@ impl SimNode {
         let dir =
             self.server.dir.as_ref().filter(|_| self.server.answers() || self.server.sickness.votes_killed);
         PeerAnswer {
-            role: if self.server.writable() { "primary" } else { "replica" }.to_owned(),
-            state: self.state().to_owned(),
+            role: if self.server.writable() { PostgresRole::Primary } else { PostgresRole::Replica }.into(),
+            state: self.state().into(),
             primary: self.server.writable(),
             wal_end: dir.map(|dir| self.server.wal_end(dir)),
             replayed: dir.map(|dir| self.server.replayed(dir)),

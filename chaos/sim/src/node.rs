@@ -14,7 +14,7 @@ use matriarch_core::{
     ProcessState, Reason, RequestedAction, RunningPostgres, Standby, Storage, SyncWrites, Task, ThisNode,
     Timelines, WritesEnded,
 };
-use matriarch_dcs::{ClusterView, Epoch, Lsn, Member, Moment, Revision, SystemId, Timeline};
+use matriarch_dcs::{ClusterView, Epoch, Lsn, Member, Moment, PostgresState, Revision, SystemId, Timeline};
 
 use super::clock::SimClock;
 use super::failsafe::SimFailsafeRequest;
@@ -481,19 +481,19 @@ impl SimNode {
         })
     }
 
-    pub(super) fn state(&self) -> &'static str {
+    pub(super) fn state(&self) -> PostgresState {
         match self.daemon.as_ref().and_then(|daemon| daemon.job.as_ref()).map(|(job, _)| &job.task) {
             Some(matriarch_core::Task::Clone { .. } | matriarch_core::Task::Reclone { .. }) => {
-                return "creating replica";
+                return PostgresState::CreatingReplica;
             }
-            Some(matriarch_core::Task::StartStandby { .. }) => return "starting",
+            Some(matriarch_core::Task::StartStandby { .. }) => return PostgresState::Starting,
             _ => {}
         }
         match self.server.process {
-            ProcessState::Postmaster if self.server.faults.hung.is_none() => "running",
-            ProcessState::Postmaster => "unknown",
-            _ if self.server.crashed.is_some() => "crashed",
-            _ => "stopped",
+            ProcessState::Postmaster if self.server.faults.hung.is_none() => PostgresState::Running,
+            ProcessState::Postmaster => PostgresState::Unknown,
+            _ if self.server.crashed.is_some() => PostgresState::Crashed,
+            _ => PostgresState::Stopped,
         }
     }
 

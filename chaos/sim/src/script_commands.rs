@@ -284,20 +284,19 @@ impl World {
 
     fn tag(&mut self, name: &NodeName, pair: &str) -> CommandResult {
         let (key, value) = pair.split_once('=').unwrap_or((pair, "true"));
-        let tags = &mut self.node(name).config.tags;
-        match key {
-            "nofailover" => tags.nofailover = value == "true",
-            "failover_priority" => {
-                tags.failover_priority = value.parse().ok();
-                tags.nofailover |= tags.failover_priority.is_some_and(|priority| priority <= 0);
-            }
-            "clonefrom" => tags.clonefrom = value == "true",
-            "nosync" => tags.nosync = value == "true",
-            "sync_priority" => tags.sync_priority = value.parse().ok(),
-            "nostream" => tags.nostream = value == "true",
-            "replicatefrom" => tags.replicatefrom = NodeName::new(value).ok(),
-            _ => return Err("unknown tag".into()),
+        let known = [
+            "nofailover",
+            "failover_priority",
+            "clonefrom",
+            "nosync",
+            "sync_priority",
+            "nostream",
+            "replicatefrom",
+        ];
+        if !known.contains(&key) {
+            return Err("unknown tag".into());
         }
+        self.node(name).config.tags.set(key, value);
         self.wake(name);
         Ok(())
     }

@@ -127,7 +127,7 @@ impl World {
         let key = view.leader.as_ref()?;
         let is_open = self.passes(Traffic::Wal, name, &key.name)
             && self.nodes[&key.name].server.process == ProcessState::Postmaster;
-        let runs = || view.leader_member().is_some_and(|it| it.takes_writes() && it.state == "running");
+        let runs = || view.leader_member().is_some_and(|it| it.takes_writes() && it.is_running());
         (!is_open && runs()).then_some(key.epoch)
     }
 

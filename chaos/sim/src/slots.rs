@@ -6,10 +6,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use matriarch_config::{ClusterKind, NodeName, PermanentSlot, SlotMatcher};
-use matriarch_core::SlotChange;
 use matriarch_core::slots::inherit_logical_slots;
-use matriarch_core::tags::slot_name;
 use matriarch_core::{ReplicationSlot, Upstream};
+use matriarch_core::{SlotChange, slot_name};
 use matriarch_dcs::{Lsn, StatusRecord};
 
 use super::World;

@@ -6,8 +6,7 @@ use std::time::Duration;
 use matriarch_config::{NodeName, SynchronousMode};
 use matriarch_core::sync::resolver::RequiredAcks;
 use matriarch_core::sync::standby_names;
-use matriarch_core::tags::slot_name;
-use matriarch_core::{Step, SyncWrites, WalSender};
+use matriarch_core::{Step, SyncWrites, WalSender, slot_name};
 use matriarch_dcs::{Lsn, Moment, Revision, SyncState, Versioned};
 
 use super::World;

@@ -59,7 +59,7 @@ async fn member(
         || Dcs::connect(&store, ClusterKeys::new("service", &format!("c{scope}")), settings.retry_timeout);
     let (records, lease) = (connect().await?, connect().await?);
     let session = started(|| lease.open_session(settings.ttl)).await?;
-    let mut record = Member { state: "running".to_owned(), role: "replica".to_owned(), ..Member::default() };
+    let mut record = Member { state: "running".into(), role: "replica".into(), ..Member::default() };
     started(|| records.write_member(&me, &record, &session)).await?;
     let claim =
         TimelineClaim { after: matriarch_dcs::Revision::default(), timeline: matriarch_dcs::Timeline(1) };

@@ -31,13 +31,13 @@ mod replica;
 mod reply;
 mod request;
 mod site;
+mod slot_name;
 pub mod slots;
 mod step;
 mod step_down;
 mod store_rollback;
 pub mod sync;
 mod system_id;
-pub mod tags;
 mod task;
 mod timeline;
 mod update_memory;
@@ -75,10 +75,9 @@ pub use postgres::{
 pub use reason::{MemberProgress, Reason};
 pub use recorded_decision::RecordedDecision;
 pub use replica::history::{HistoryComparison, compare_histories};
-pub use replica::upstream::address;
 pub use reply::RequestReply;
+pub use slot_name::slot_name;
 pub use step::{SlotChange, SlotDropReason, Step};
-pub use tags::forbids_leading;
 pub use task::{RemovalReason, StopMode, Task};
 
 #[cfg(test)]

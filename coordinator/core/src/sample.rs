@@ -25,7 +25,7 @@ pub fn name(text: &str) -> NodeName {
 
 /// Returns the records of a cluster of `n1`, which leads, and `n2`.
 pub fn view(status: StatusRecord) -> ClusterView {
-    let member = Member { state: "running".to_string(), ..Member::default() };
+    let member = Member { state: "running".into(), ..Member::default() };
     ClusterView {
         revision: Revision(9),
         config: Some(Versioned { value: serde_json::json!({}), revision: Revision(3) }),

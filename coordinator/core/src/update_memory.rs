@@ -7,7 +7,6 @@ use matriarch_config::NodeName;
 use matriarch_dcs::{ClusterView, Initialize, Lsn, Moment};
 
 use crate::election::silent_leader;
-use crate::failsafe;
 use crate::failure::Failure;
 use crate::leader::switchover;
 use crate::memory::{
@@ -17,9 +16,9 @@ use crate::memory::{
 use crate::observation::{JobOutcome, LeaderKeyState, Observation, PeerReply};
 use crate::postgres::{DataDirState, ProcessState};
 use crate::sync::primary;
-use crate::tags::{is_true, slot_name};
 use crate::task::Task;
 use crate::timeline;
+use crate::{failsafe, slot_name};
 
 /// How long a standby keeps announcing its stop after the last decision that wanted it.
 const LEAVE_ANNOUNCEMENT: Duration = Duration::from_secs(5);
@@ -190,7 +189,7 @@ fn update_slots(slots: &mut SlotMemory, seen: &Observation, view: &ClusterView) 
     for name in view.removed.keys() {
         slots.members_last_seen.remove(&*slot_name(name.as_str()));
     }
-    let streams = |member: &matriarch_dcs::Member| !is_true(member.tags.get("nostream"));
+    let streams = |member: &matriarch_dcs::Member| member.tags.may_stream();
     let others = view.members.iter().filter(|(name, _)| **name != seen.me.name);
     for (name, _) in others.filter(|(_, member)| streams(member)) {
         let slot = slot_name(name.as_str());

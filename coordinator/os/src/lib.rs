@@ -9,4 +9,3 @@ pub mod pidfd;
 pub mod program;
 pub mod sched_setattr;
 pub mod systemd;
-pub mod url;

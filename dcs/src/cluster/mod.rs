@@ -23,12 +23,12 @@ use tokio::sync::watch;
 use crate::keys::{ClusterKeys, RecordKey};
 use crate::lease::StoreSession;
 use crate::records::{
-    ClusterView, Epoch, Failover, HistoryRow, Initialize, Member, Revision, StatusRecord, SyncState,
+    ClusterView, Epoch, Failover, HistoryRow, Initialize, Revision, StatusRecord, SyncState,
 };
 use crate::store::backend::Backend;
 use crate::store::retry::RetryDelays;
 use crate::store::{Committed, Condition, Store as _, StoreError, StoreSnapshot, Timeouts, Txn, Write};
-use crate::{Lsn, Moment, Operation, SystemId, WatchedView, json};
+use crate::{Lsn, Member, Moment, Operation, SystemId, WatchedView, json};
 
 /// The records of one cluster in its store. Clones share the connection.
 #[derive(Clone)]

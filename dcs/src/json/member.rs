@@ -3,12 +3,13 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
+use matriarch_config::Tags;
 use serde::{Deserialize as _, Serialize};
 use serde_json::Value;
 
 use crate::json::{field, text, unwrapped, whole};
-use crate::records::{Member, MemberDataDir, MemberRestart, MemberWal};
-use crate::{Lsn, MemberKeyring, Timeline};
+use crate::member::{Member, MemberDataDir, MemberRestart, MemberWal};
+use crate::{Lsn, MemberKeyring, Reported, Timeline};
 
 /// Patroni's fields in Patroni's order. Empty fields are left out.
 #[derive(Serialize)]
@@ -93,8 +94,8 @@ pub(crate) fn member_text(member: &Member) -> String {
     let record = MemberJson {
         conn_url: member.conn_url.as_deref(),
         api_url: member.api_url.as_deref(),
-        state: &member.state,
-        role: &member.role,
+        state: member.state.text(),
+        role: member.role.text(),
         version: member.version.as_deref(),
         site: member.site.as_deref(),
         matriarch: member.matriarch.as_deref(),
@@ -104,7 +105,7 @@ pub(crate) fn member_text(member: &Member) -> String {
         matriarch_keyring: &member.keyring,
         proxy_url: member.proxy_url.as_deref(),
         checkpoint_after_promote: member.checkpoint_pending.then_some(false),
-        tags: &member.tags,
+        tags: &member.tags.published,
         restart: PendingRestartJson {
             pending_restart: pending.then_some(true),
             pending_restart_reason: member
@@ -120,7 +121,7 @@ pub(crate) fn member_text(member: &Member) -> String {
             xlog_location: member.wal.xlog_location,
             replay_lsn: member.wal.replay_lsn,
             receive_lsn: member.wal.receive_lsn,
-            replication_state: member.wal.replication_state.as_deref(),
+            replication_state: member.wal.replication_state.as_ref().map(Reported::text),
             timeline: member.wal.timeline,
         },
         scheduled_restart: member.restart.scheduled.as_ref(),
@@ -140,7 +141,7 @@ pub(super) fn member(value: &str, lease: i64) -> Member {
     let record: Value = serde_json::from_str(value).unwrap_or(Value::Null);
     let lsn = |name| field(&record, name).and_then(whole).map(Lsn);
     let flag = |name| field(&record, name).is_some_and(is_true);
-    let role = field(&record, "role").and_then(text).unwrap_or_default();
+    let word = |name| field(&record, name).and_then(Value::as_str).filter(|word| !word.is_empty());
     Member {
         conn_url: field(&record, "conn_url")
             .and_then(text)
@@ -148,8 +149,8 @@ pub(super) fn member(value: &str, lease: i64) -> Member {
         api_url: field(&record, "api_url").and_then(text),
         site: field(&record, "site").and_then(text),
         proxy_url: field(&record, "proxy_url").and_then(text),
-        state: field(&record, "state").and_then(text).unwrap_or_default(),
-        role: if role == "master" { "primary".to_owned() } else { role },
+        state: word("state").unwrap_or_default().into(),
+        role: word("role").unwrap_or_default().into(),
         version: field(&record, "version").and_then(text),
         matriarch: field(&record, "matriarch").and_then(text),
         operations: match field(&record, "matriarch_operations") {
@@ -162,10 +163,7 @@ pub(super) fn member(value: &str, lease: i64) -> Member {
             .and_then(|value| MemberKeyring::deserialize(value).ok())
             .unwrap_or_default(),
         checkpoint_pending: field(&record, "checkpoint_after_promote").is_some_and(|value| !is_true(value)),
-        tags: match field(&record, "tags") {
-            Some(Value::Object(tags)) => tags.iter().map(|(name, tag)| (name.clone(), tag.clone())).collect(),
-            _ => BTreeMap::new(),
-        },
+        tags: Tags::of(&record),
         wal: MemberWal {
             leader_port_closed: field(&record, "leader_port_closed")
                 .and_then(Value::as_i64)
@@ -173,7 +171,7 @@ pub(super) fn member(value: &str, lease: i64) -> Member {
             xlog_location: lsn("xlog_location"),
             receive_lsn: lsn("receive_lsn"),
             replay_lsn: lsn("replay_lsn"),
-            replication_state: field(&record, "replication_state").and_then(text),
+            replication_state: word("replication_state").map(Reported::from),
             timeline: field(&record, "timeline")
                 .and_then(whole)
                 .and_then(|number| u32::try_from(number).ok())
@@ -288,7 +286,7 @@ mod tests {
         );
         assert_eq!(old.conn_url.as_deref(), Some("postgres://u:p@10.0.0.1:5432/postgres"));
         assert_eq!(old.api_url.as_deref(), Some("http://10.0.0.1:8008/patroni"));
-        assert_eq!(member(r#"{"role":"master"}"#, 0).role, "primary");
+        assert_eq!(member(r#"{"role":"master"}"#, 0).role, crate::PostgresRole::Primary);
         let kwargs = member(r#"{"conn_kwargs":{"host":"::1","port":5433}}"#, 0);
         assert_eq!(kwargs.conn_url.as_deref(), Some("postgresql://[::1]:5433"));
         assert!(member(r#"{"pause":"True"}"#, 0).pause);
@@ -299,5 +297,13 @@ mod tests {
         for text in ["", "{", "[]", "3", "null", "\"x\"", r#"{"conn_url":5,"tags":[],"timeline":-1}"#] {
             assert_eq!(member(text, 0), Member::default(), "{text}");
         }
+    }
+
+    #[test]
+    fn unknown_words_and_tags_are_kept_as_they_came() {
+        let text = r#"{"state":"warming","role":"arbiter","tags":{"nosync":[1],"x":{}},"replication_state":"relaying"}"#;
+        let read = member(text, 0);
+        assert!(!read.is_running() && !read.is_streaming() && !read.takes_writes(), "{read:?}");
+        assert_eq!(member_text(&read), text);
     }
 }

@@ -3,13 +3,12 @@
 
 use std::sync::Arc;
 
-use matriarch_api::peer::PeerAnswer;
 use matriarch_config::NodeName;
 use matriarch_core::{
     ControlData, DataDirState, Decision, FailsafeReply, Observation, OwnPromise, PeerReply, ProcessState,
     Reason, RunningPostgres, Step, Task, TaskState, Unfinished,
 };
-use matriarch_dcs::{Epoch, Initialize, Moment, RestartPhase, Timeline, WalEnd, Work};
+use matriarch_dcs::{Epoch, Initialize, Moment, PeerAnswer, RestartPhase, Timeline, WalEnd, Work};
 
 use super::InjectedBug;
 use crate::World;

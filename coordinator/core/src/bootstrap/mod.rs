@@ -17,7 +17,6 @@ use crate::postgres::{ProcessState, Unfinished};
 use crate::reason::Reason;
 use crate::step::Step;
 use crate::sync::candidate;
-use crate::tags::is_true;
 use crate::task::{RemovalReason, StopMode, Task};
 use crate::{site, step_down};
 
@@ -237,7 +236,7 @@ fn is_in_sync_record(seen: &Observation, view: &ClusterView) -> bool {
 }
 
 fn can_be_cloned(view: &ClusterView, name: &NodeName) -> bool {
-    view.members.get(name).is_some_and(|member| member.state == "running" && member.conn_url.is_some())
+    view.members.get(name).is_some_and(|member| member.is_running() && member.conn_url.is_some())
 }
 
 /// Returns a running member with the tag `clonefrom`, or the leader. A member in the site of this node comes first,
@@ -248,9 +247,8 @@ fn preferred_source(seen: &Observation, memory: &Memory, view: &ClusterView, lea
     let timeline = view.members.get(leader).and_then(|member| member.wal.timeline);
     let rank = |(name, member): (&NodeName, &Member)| {
         let is_near = !has_failed && seen.me.site.is_some() && member.site == seen.me.site;
-        let is_tagged = name != leader && is_true(member.tags.get("clonefrom"));
-        let streams =
-            member.wal.replication_state.as_deref() == Some("streaming") && member.wal.timeline == timeline;
+        let is_tagged = name != leader && member.tags.is_clone_source();
+        let streams = member.is_streaming() && member.wal.timeline == timeline;
         let is_usable = is_tagged || name == leader || (is_near && streams);
         (is_usable && *name != seen.me.name && can_be_cloned(view, name))
             .then(|| (!is_near, !is_tagged, name != leader, name.clone()))

@@ -2,19 +2,17 @@
 //! Patroni).
 
 use alloc::collections::BTreeMap;
-use alloc::string::String;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use matriarch_api::peer::PeerAnswer;
 use matriarch_config::{NodeName, SynchronousMode};
-use matriarch_dcs::{ClusterView, Lsn, Timeline};
+use matriarch_dcs::{ClusterView, Lsn, PeerAnswer, Timeline};
 
 use crate::observation::{Observation, PeerReply};
 use crate::obstacle::Obstacle;
 use crate::peers::{MAX_SHOWN_ANSWER_AGE, answered_recently};
 use crate::postgres::DataDirState;
 use crate::sync::{candidate, primary};
-use crate::tags::{forbids_leading, priority};
 use crate::{failsafe, site, slots};
 
 /// Returns an obstacle if the local standby lags too much to become leader.
@@ -105,7 +103,7 @@ pub fn obstacle_of_peer(
     ignore_lag: bool,
 ) -> Option<Obstacle> {
     let Some(member) = view.members.get(name) else { return Some(Obstacle::Unreachable) };
-    if forbids_leading(&member.tags) {
+    if !member.tags.may_lead() {
         return Some(Obstacle::Nofailover);
     }
     let excluded = || sync_obstacle(seen, view, name);
@@ -126,7 +124,7 @@ fn obstacle_in_answer(
     answer: &PeerAnswer,
     ignore_lag: bool,
 ) -> Option<Obstacle> {
-    if forbids_leading(&answer.tags) {
+    if !answer.tags.may_lead() {
         return Some(Obstacle::Nofailover);
     }
     if answer.limits.watchdog_failed {
@@ -138,8 +136,8 @@ fn obstacle_in_answer(
     if answer.limits.disk_hangs {
         return Some(Obstacle::DiskHangs);
     }
-    if answer.state != "running" {
-        return Some(Obstacle::NotRunning(answer.state.clone()));
+    if !answer.is_running() {
+        return Some(Obstacle::NotRunning(answer.state.to_string()));
     }
     if answer.limits.low_settings {
         return Some(Obstacle::LowSettings);
@@ -150,14 +148,14 @@ fn obstacle_in_answer(
 /// Returns the obstacle for another member, only from its record in the store.
 fn obstacle_in_record(seen: &Observation, view: &ClusterView, name: &NodeName) -> Option<Obstacle> {
     let member = view.members.get(name)?;
-    if forbids_leading(&member.tags) {
+    if !member.tags.may_lead() {
         return Some(Obstacle::Nofailover);
     }
     if let Some(obstacle) = sync_obstacle(seen, view, name) {
         return Some(obstacle);
     }
-    if member.state != "running" {
-        return Some(Obstacle::NotRunning(member.state.clone()));
+    if !member.is_running() {
+        return Some(Obstacle::NotRunning(member.state.to_string()));
     }
     position_obstacle(seen, view, name, (member.wal.xlog_location, member.wal.timeline), false)
 }
@@ -231,7 +229,7 @@ pub fn better_candidate(seen: &Observation, view: &ClusterView) -> Option<Obstac
         }
         let is_broken =
             answer.limits.watchdog_failed || answer.limits.disk_hangs || answer.replay.wal_damaged;
-        if forbids_leading(&member.tags) || forbids_leading(&answer.tags) || is_broken {
+        if !member.tags.may_lead() || !answer.tags.may_lead() || is_broken {
             continue;
         }
         let theirs = answer.wal_at_least();
@@ -258,7 +256,7 @@ pub fn better_candidate(seen: &Observation, view: &ClusterView) -> Option<Obstac
             let bytes = own.ahead_of(replayed.unwrap_or(own));
             return Some(Obstacle::SlowerReplay { member: name.clone(), bytes });
         }
-        let (rank, mine) = (priority(&answer.tags), seen.me.tags.priority());
+        let (rank, mine) = (answer.tags.failover_priority(), seen.me.tags.failover_priority());
         // The site counts more than the priority (as in Patroni).
         let is_elsewhere = is_here && !site::is_wanted(seen, view, name);
         if theirs == own && time == own_time && rank > mine && !is_elsewhere {
@@ -330,7 +328,7 @@ pub fn successors<'a>(
             lacks_slots,
             replay_time(end, answer.replayed),
             !site::is_wanted(seen, view, name),
-            -priority(&answer.tags),
+            -answer.tags.failover_priority(),
             missing,
         )
     });
@@ -395,10 +393,9 @@ fn has_full_disk(seen: &Observation, name: &NodeName) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use alloc::string::ToString;
     use alloc::sync::Arc;
     use alloc::vec;
-    use matriarch_api::peer::PeerLimits;
+    use matriarch_dcs::PeerLimits;
 
     use matriarch_config::ClusterConfig;
     use matriarch_dcs::{Member, StatusRecord};
@@ -410,10 +407,10 @@ mod tests {
     #[test]
     fn the_obstacle_of_each_member_is_listed() {
         let mut view = sample::view(StatusRecord::default());
-        let running = Member { state: "running".to_string(), ..Member::default() };
-        let tags = [("failover_priority".to_string(), serde_json::json!("0"))].into();
+        let running = Member { state: "running".into(), ..Member::default() };
+        let tags = matriarch_config::Tags::of(&serde_json::json!({"tags": {"failover_priority": "0"}}));
         view.members.insert(name("n3"), Member { tags, ..running.clone() });
-        view.members.insert(name("n4"), Member { state: "stopped".to_string(), ..running.clone() });
+        view.members.insert(name("n4"), Member { state: "stopped".into(), ..running.clone() });
         let missing = "matriarch-fencer is missing".to_string();
         let answers = [
             (
@@ -441,7 +438,7 @@ mod tests {
         let mut peers = BTreeMap::new();
         for (member, answer) in answers {
             view.members.insert(name(member), running.clone());
-            let answer = PeerAnswer { state: "running".to_string(), ..answer };
+            let answer = PeerAnswer { state: "running".into(), ..answer };
             let answer = PeerReply::Answered(sample::NOW, answer);
             peers.insert(name(member), Peer { asked: sample::NOW, answer });
         }
@@ -460,7 +457,7 @@ mod tests {
         assert_eq!(of(&seen, "n7"), Some(Obstacle::Watchdog));
         seen.me.leader_obstacles = vec![missing.clone()];
         assert_eq!(of(&seen, "n2"), Some(Obstacle::UnsafeToLead(missing)));
-        seen.me.tags.nofailover = true;
+        seen.me.tags.set("nofailover", true);
         assert_eq!(of(&seen, "n2"), Some(Obstacle::Nofailover));
     }
 }

@@ -5,15 +5,13 @@
 
 use core::time::Duration;
 
-use matriarch_api::peer::PeerAnswer;
 use matriarch_config::NodeName;
-use matriarch_dcs::{ClusterView, Lsn, Moment, Timeline, WalEnd};
+use matriarch_dcs::{ClusterView, Lsn, Moment, PeerAnswer, PostgresState, Timeline, WalEnd};
 
 use crate::observation::Observation;
 use crate::obstacle::Obstacle;
 use crate::postgres::{ControlState, DataDirState};
 use crate::sync::candidate::{self, published_by};
-use crate::tags::{forbids_leading, is_true};
 
 /// How long the daemon may need to read the end of the WAL, and a member to begin the start of its server.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
@@ -102,16 +100,15 @@ fn unknown_member(seen: &Observation, view: &ClusterView) -> Option<NodeName> {
 }
 
 fn is_starting(answer: &PeerAnswer) -> bool {
-    answer.state == "starting" || (answer.may_have_more_wal() && !answer.replay.delayed)
+    answer.state == PostgresState::Starting || (answer.may_have_more_wal() && !answer.replay.delayed)
 }
 
 /// Returns how long to wait for a member that cannot tell the end of its WAL yet. After a power cut, each
 /// standby replays its WAL first.
 fn time_to_start(seen: &Observation, view: &ClusterView, name: &NodeName, answer: &PeerAnswer) -> Duration {
     // A rewound standby needs a primary to finish its start. One whose fencer has not started yet has these tags too.
-    let is_rewound = forbids_leading(&answer.tags)
-        && is_true(answer.tags.get("nosync"))
-        && answer.limits.withheld.is_none();
+    let is_rewound =
+        !answer.tags.may_lead() && !answer.tags.has_confirmed_commits() && answer.limits.withheld.is_none();
     // The old standby of an upgrade has no WAL of the new version, and no member has before its first start.
     let is_before_upgrade = view.upgrade.as_ref().is_some_and(|upgrade| {
         upgrade.old_standby() == Some(name)
@@ -123,7 +120,7 @@ fn time_to_start(seen: &Observation, view: &ClusterView, name: &NodeName, answer
         Some(record) if !candidate::is_in_record(record, name.as_str()) => Duration::ZERO,
         Some(_) if is_starting(answer) => settings.failover.primary_start_timeout.max(settings.ttl),
         None if is_starting(answer) => settings.ttl,
-        _ if answer.state == "stopped" => READ_TIMEOUT,
+        _ if answer.state == PostgresState::Stopped => READ_TIMEOUT,
         _ => Duration::ZERO,
     }
 }

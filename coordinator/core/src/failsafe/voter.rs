@@ -5,9 +5,8 @@
 use core::fmt;
 use core::time::Duration;
 
-use matriarch_api::status::{PostgresRole, PostgresState};
 use matriarch_config::NodeName;
-use matriarch_dcs::{ClusterView, Epoch, Moment, Revision, Timeline};
+use matriarch_dcs::{ClusterView, Epoch, Moment, PostgresRole, PostgresState, Revision, Timeline};
 
 use crate::observation::{HeldLease, OwnPromise};
 

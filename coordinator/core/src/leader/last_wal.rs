@@ -5,9 +5,8 @@
 use alloc::string::{String, ToString};
 use core::time::Duration;
 
-use matriarch_api::peer::PeerAnswer;
 use matriarch_config::{NodeName, SynchronousMode};
-use matriarch_dcs::{ClusterView, Lsn, SyncState, Timeline};
+use matriarch_dcs::{ClusterView, Lsn, PeerAnswer, SyncState, Timeline};
 
 use crate::decision::Decision;
 use crate::election::candidates;

@@ -90,7 +90,7 @@ fn port_deadline(
     let no_client_since = running.progress.no_client_since?;
     let view = seen.view();
     let mut standbys =
-        view.members.iter().filter(|(name, member)| **name != seen.me.name && member.state == "running");
+        view.members.iter().filter(|(name, member)| **name != seen.me.name && member.is_running());
     let is_recent = memory.leader.port_closed_at.is_some_and(|at| seen.now.since(at) < MIN_FAILOVER_INTERVAL);
     let is_strict = primary::mode(seen) != SynchronousMode::Off && seen.settings.synchronous.strict;
     let since = memory

@@ -26,7 +26,7 @@ pub fn wal_source(seen: &Observation) -> Option<Upstream> {
     let remote = seen.settings.standby_cluster.as_ref()?;
     let StandbyCluster { host, port, primary_slot_name, .. } = remote.clone();
     let (host, slot) = match host {
-        Some(host) if !seen.me.tags.nostream => (host, primary_slot_name),
+        Some(host) if seen.me.tags.may_stream() => (host, primary_slot_name),
         // Only the archive of the other cluster is available.
         _ => (String::new(), None),
     };

@@ -11,9 +11,8 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use matriarch_api::peer::PeerAnswer;
 use matriarch_config::{ClusterConfig, NodeName, Tags};
-use matriarch_dcs::{ClusterView, Epoch, Lsn, Moment, Revision, Timeline};
+use matriarch_dcs::{ClusterView, Epoch, Lsn, Moment, PeerAnswer, Revision, Timeline};
 use serde::{Deserialize, Serialize};
 
 use crate::postgres::{DataDirState, Postgres, ProcessState, RunningPostgres, Standby};

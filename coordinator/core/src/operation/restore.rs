@@ -100,7 +100,7 @@ fn follow(seen: &Observation, turn: &Turn<'_>, restore: &Restore) -> Next {
     let others = || view.members.iter().filter(|(name, _)| **name != restore.member);
     let follower = others()
         .find(|(_, member)| {
-            member.state == "running" && member.wal.timeline.is_some_and(|own| is_restored(seen, own))
+            member.is_running() && member.wal.timeline.is_some_and(|own| is_restored(seen, own))
         })
         .map(|(name, _)| name.clone());
     let is_over = seen.holds_lease() && (follower.is_some() || others().next().is_none());

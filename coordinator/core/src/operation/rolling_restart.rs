@@ -11,8 +11,8 @@ use core::time::Duration;
 
 use matriarch_config::NodeName;
 use matriarch_dcs::{
-    ClusterView, Member, MemberTurn, OperationResult, RestartFilter, RestartPhase, RollingRestart,
-    TurnResult, Work,
+    ClusterView, Member, MemberTurn, OperationResult, PostgresState, RestartFilter, RestartPhase,
+    RollingRestart, TurnResult, Work,
 };
 
 use crate::memory::TaskState;
@@ -21,7 +21,6 @@ use crate::operation::{Next, PHASE_TIMEOUT, Turn};
 use crate::operator::requests::restart_task;
 use crate::replica::history::leader_serves;
 use crate::sync::candidate;
-use crate::tags::{forbids_leading, is_true};
 
 /// Returns what comes next on this node.
 pub(super) fn next(seen: &Observation, turn: &Turn<'_>, restart: &RollingRestart) -> Next {
@@ -67,7 +66,9 @@ pub(super) fn next(seen: &Observation, turn: &Turn<'_>, restart: &RollingRestart
 /// Gives the turn to the first member. Fails if a server is down, because a restart of another one
 /// would take away a second copy.
 fn begin(view: &ClusterView, turn: &Turn<'_>, restart: &RollingRestart) -> Next {
-    let is_down = |member: &Member| matches!(member.state.as_str(), "stopped" | "crashed" | "start failed");
+    let is_down = |member: &Member| {
+        member.state.is_any_of(&[PostgresState::Stopped, PostgresState::Crashed, PostgresState::StartFailed])
+    };
     match view.members.iter().find(|(_, member)| is_down(member)) {
         Some((name, _)) => turn.fail(format!(
             "Postgres on {name} is down, so no member was restarted: start it, or name the members to restart"
@@ -157,7 +158,7 @@ fn wait_for_catch_up(seen: &Observation, turn: &Turn<'_>, restart: &RollingResta
 /// turn if a restart is pending.
 fn list_members(view: &ClusterView, restart: &RollingRestart) -> RollingRestart {
     let wanted = view.members.iter().filter(|(name, member)| {
-        let pending = restart.filter.pending && member.state != "running";
+        let pending = restart.filter.pending && !member.is_running();
         is_wanted(RestartFilter { pending, ..restart.filter }, view, name, member)
     });
     RollingRestart { waiting: wanted.map(|(name, _)| name.clone()).collect(), ..restart.clone() }
@@ -215,19 +216,19 @@ fn is_switching(view: &ClusterView, me: &NodeName) -> bool {
 
 /// True if a switchover to this member is possible once it has caught up.
 fn may_lead_after(member: &Member) -> bool {
-    !forbids_leading(&member.tags) && !is_true(member.tags.get("nostream"))
+    member.tags.may_lead() && member.tags.may_stream()
 }
 
 /// The record of this member, once it shows the running server. The next member relies on it.
 fn own_record<'a>(seen: &Observation, view: &'a ClusterView) -> Option<&'a Member> {
-    view.members.get(&seen.me.name).filter(|record| record.state == "running")
+    view.members.get(&seen.me.name).filter(|record| record.is_running())
 }
 
 /// True if the leader serves, and this server streams or has nothing to stream from.
 fn is_back(seen: &Observation, turn: &Turn<'_>) -> bool {
     let (view, Some(running)) = (seen.view(), &seen.postgres.running) else { return false };
     let streams = running.standby.as_ref().is_some_and(|standby| standby.streaming);
-    (streams || seen.me.tags.nostream || seen.holds_lease())
+    (streams || !seen.me.tags.may_stream() || seen.holds_lease())
         && view.leader.as_ref().is_some_and(|leader| leader_serves(&view, &leader.name))
         && turn.is_idle(seen)
         && own_record(seen, &view).is_some()

@@ -22,7 +22,6 @@ use crate::observation::Observation;
 use crate::postgres::{ControlState, DataDirState, ProcessState};
 use crate::step::Step;
 use crate::sync::primary;
-use crate::tags::{forbids_leading, is_true};
 use crate::task::Task;
 use crate::{obsolete_data, timeline};
 
@@ -235,7 +234,7 @@ fn choose_kept(
     usable: &BTreeSet<NodeName>,
 ) -> Result<Option<NodeName>, String> {
     let (view, wanted) = (seen.view(), work.keep.as_ref().or(work.plan.kept.as_ref()));
-    let may_lead = |name: &&NodeName| view.members.get(*name).is_some_and(|it| !forbids_leading(&it.tags));
+    let may_lead = |name: &&NodeName| view.members.get(*name).is_some_and(|it| it.tags.may_lead());
     let best =
         usable.iter().filter(may_lead).max_by_key(|name| (Some(*name) == wanted, !may_confirm(&view, name)));
     let kept = match (best, &work.keep) {
@@ -262,7 +261,7 @@ fn choose_kept(
 }
 
 fn may_confirm(view: &ClusterView, name: &NodeName) -> bool {
-    view.members.get(name).is_some_and(|member| !is_true(member.tags.get("nosync")))
+    view.members.get(name).is_some_and(|member| member.tags.may_confirm())
 }
 
 /// Waits until the standbys have written their buffers, and runs `pg_upgrade`. Clients would wait for that otherwise.
@@ -331,7 +330,7 @@ fn sync_record<'a>(seen: &Observation, upgraded: impl Iterator<Item = &'a NodeNa
     let view = seen.view();
     let record = primary::own_record(seen, &view).filter(|_| primary::mode(seen) != SynchronousMode::Off)?;
     let rank = |name: &&NodeName| {
-        let may_lead = view.members.get(*name).is_some_and(|member| !forbids_leading(&member.tags));
+        let may_lead = view.members.get(*name).is_some_and(|member| member.tags.may_lead());
         (may_lead, record.value.standbys.contains(name.as_str()))
     };
     let best = upgraded.filter(|name| may_confirm(&view, name)).max_by_key(rank);
@@ -410,8 +409,8 @@ fn wait_for_standbys(seen: &Observation, turn: &Turn<'_>, work: &Upgrade) -> Nex
         view.members.get(name).is_some_and(|member| {
             let mut senders = seen.postgres.running.iter().flat_map(|running| &running.senders);
             let streams = senders.any(|sender| sender.streaming && sender.is_for(name.as_str()))
-                || member.wal.replication_state.as_deref() == Some("streaming");
-            member.wal.timeline >= Some(seen.timeline()) && (streams || is_true(member.tags.get("nostream")))
+                || member.is_streaming();
+            member.wal.timeline >= Some(seen.timeline()) && (streams || !member.tags.may_stream())
         })
     };
     let all = view.members.keys().chain(work.plan.linked.iter().filter(|name| view.is_missing(name)));

@@ -1,7 +1,7 @@
 //! Compares the timeline history of this server with that of the leader.
 
 use matriarch_config::NodeName;
-use matriarch_dcs::{ClusterView, Lsn, Timeline};
+use matriarch_dcs::{ClusterView, Lsn, PostgresRole, Timeline};
 
 use crate::observation::{LeaderHistory, Observation};
 
@@ -95,14 +95,14 @@ pub fn leader_history<'a>(
 /// True if the leader's member record says that it takes writes.
 #[must_use]
 pub fn leader_takes_writes(view: &ClusterView, leader: &NodeName) -> bool {
-    view.members.get(leader).is_some_and(|member| member.takes_writes() && member.state == "running")
+    view.members.get(leader).is_some_and(|member| member.takes_writes() && member.is_running())
 }
 
 /// True if the leader's member record says that it runs as a primary or as the leader of a standby
 /// cluster.
 pub fn leader_serves(view: &ClusterView, leader: &NodeName) -> bool {
     let standby =
-        |member: &matriarch_dcs::Member| member.role == "standby_leader" && member.state == "running";
+        |member: &matriarch_dcs::Member| member.role == PostgresRole::StandbyLeader && member.is_running();
     leader_takes_writes(view, leader) || view.members.get(leader).is_some_and(standby)
 }
 

@@ -220,7 +220,7 @@ fn change_upstream(
     running: &RunningPostgres,
 ) -> Option<Decision> {
     let wanted = source(seen, memory, view, name, running.timeline);
-    let is_unknown = wanted.is_none() && !seen.me.tags.nostream && address_of(view, name).is_none();
+    let is_unknown = wanted.is_none() && seen.me.tags.may_stream() && address_of(view, name).is_none();
     if seen.postgres.upstream == wanted || is_unknown {
         return None;
     }
@@ -243,7 +243,9 @@ fn reread_leader_history(
     // A standby with WAL beyond the fork streams the end of its old timeline again and again.
     let leads_on = view.members.get(name).and_then(|leader| leader.wal.timeline);
     let is_current = seen.postgres.running.as_ref().map(|running| running.timeline) >= leads_on;
-    if (standby.streaming && is_current) || seen.me.tags.nostream || !history::leader_takes_writes(view, name)
+    if (standby.streaming && is_current)
+        || !seen.me.tags.may_stream()
+        || !history::leader_takes_writes(view, name)
     {
         memory.replica.not_streaming_since = None;
         return None;
@@ -366,7 +368,7 @@ mod tests {
     #[test]
     fn a_standby_that_changes_its_timeline_is_not_stopped_at_once() {
         let mut view = sample::view(StatusRecord::default());
-        view.members.entry(name("n1")).or_default().role = "primary".to_string();
+        view.members.entry(name("n1")).or_default().role = "primary".into();
         let mut seen = sample::standby(ClusterConfig::default(), view, Vec::new());
         seen.storage.timelines.leader = Some(LeaderHistory {
             member: name("n1"),

@@ -7,8 +7,8 @@ use crate::memory::Memory;
 use crate::observation::Observation;
 use crate::postgres::Upstream;
 use crate::replica::history;
+use crate::slot_name;
 use crate::sync::candidate;
-use crate::tags::{is_true, slot_name};
 
 /// Returns the server to stream from. `None` until the histories were compared, unless this standby
 /// already streams from it or the store records this timeline. Two leaders may have used the same
@@ -32,7 +32,7 @@ pub fn source(
 /// Returns the server that this node should replicate from while `leader` leads (as in Patroni).
 #[must_use]
 pub fn upstream(seen: &Observation, view: &ClusterView, leader: &NodeName) -> Option<Upstream> {
-    if seen.me.tags.nostream {
+    if !seen.me.tags.may_stream() {
         return None;
     }
     // A new leader counts the vote of this standby only if it streams from no other server.
@@ -44,12 +44,13 @@ pub fn upstream(seen: &Observation, view: &ClusterView, leader: &NodeName) -> Op
     let chosen = seen
         .me
         .tags
-        .replicatefrom
-        .as_ref()
+        .replicates_from()
+        .and_then(|from| view.members.get_key_value(from))
+        .map(|(from, _)| from)
         .filter(|from| **from != seen.me.name && !is_voter)
         .filter(|from| {
             let member = view.members.get(*from);
-            member.is_some_and(|member| member.state == "running" && !is_true(member.tags.get("nostream")))
+            member.is_some_and(|member| member.is_running() && member.tags.may_stream())
         })
         .filter(|from| address_of(view, from).is_some())
         .unwrap_or(leader);
@@ -58,23 +59,9 @@ pub fn upstream(seen: &Observation, view: &ClusterView, leader: &NodeName) -> Op
     Some(Upstream { member: Some(chosen.clone()), host, port, slot })
 }
 
-/// Returns host and port of `postgres://host:port/database`, without the brackets of an IPv6
-/// address.
-#[must_use]
-pub fn address(conn_url: &str) -> Option<(alloc::string::String, u16)> {
-    let rest = conn_url.split_once("://")?.1;
-    let authority = rest.split(['/', '?']).next()?;
-    let authority = authority.rsplit_once('@').map_or(authority, |(_, host)| host);
-    let (host, port) = match authority.rsplit_once(':') {
-        Some((host, port)) if !port.ends_with(']') => (host, port.parse().ok()?),
-        _ => (authority, 5432),
-    };
-    Some((host.trim_start_matches('[').trim_end_matches(']').into(), port))
-}
-
 /// Returns host and port of a member. `None` if its record is missing or cannot be read.
 pub fn address_of(view: &ClusterView, name: &NodeName) -> Option<(alloc::string::String, u16)> {
-    address(view.members.get(name)?.conn_url.as_deref()?)
+    view.members.get(name)?.postgres_address()
 }
 
 #[cfg(test)]
@@ -89,19 +76,11 @@ mod tests {
     use crate::sample::{self, name};
     use crate::step::Step;
 
-    #[test]
-    fn an_address_is_read_from_a_connection_url() {
-        assert_eq!(address("postgres://10.0.0.1:5433/postgres"), Some(("10.0.0.1".into(), 5433)));
-        assert_eq!(address("postgres://[::1]:5433/postgres"), Some(("::1".into(), 5433)));
-        assert_eq!(address("postgres://db1/postgres"), Some(("db1".into(), 5432)));
-        assert_eq!(address("nonsense"), None);
-    }
-
     /// What `n2` sees. It streams from `n3`, and `n1` leads. `urls` are those of `n1` and `n3`.
     fn seen([leader, other]: [Option<&str>; 2]) -> Observation {
         let mut view = sample::view(StatusRecord::default());
         let member = |url: Option<&str>| Member {
-            state: "running".to_string(),
+            state: "running".into(),
             conn_url: url.map(ToString::to_string),
             ..Member::default()
         };
@@ -134,14 +113,14 @@ mod tests {
         assert_eq!(turns_to(&seen([Some("postgres://n1:5432/postgres"), known])), Some(Some(name("n1"))));
 
         let mut alone = seen([None, known]);
-        alone.me.tags.nostream = true;
+        alone.me.tags.set("nostream", true);
         assert_eq!(turns_to(&alone), Some(None), "it shall not stream at all");
     }
 
     #[test]
     fn a_cascading_standby_follows_the_leader_while_its_server_has_no_readable_address() {
         let mut cascading = seen([Some("postgres://n1:5432/postgres"), Some("unreadable")]);
-        cascading.me.tags.replicatefrom = Some(name("n3"));
+        cascading.me.tags.set("replicatefrom", "n3");
         assert_eq!(turns_to(&cascading), Some(Some(name("n1"))));
     }
 }

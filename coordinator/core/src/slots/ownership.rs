@@ -5,7 +5,7 @@ use matriarch_dcs::ClusterView;
 use crate::memory::Memory;
 use crate::observation::Observation;
 use crate::postgres::{ReplicationSlot, RunningPostgres};
-use crate::tags::slot_name;
+use crate::slot_name;
 
 /// True if clients use the slots of this server. On other servers they are copies of the leader's
 /// slots.

@@ -11,11 +11,11 @@ use matriarch_dcs::ClusterView;
 use crate::memory::Memory;
 use crate::observation::Observation;
 use crate::postgres::{ReplicationSlot, RunningPostgres};
+use crate::slot_name;
 use crate::slots::ownership::{
     has_slot_consumers, is_member_slot, is_postgres_own, is_synced_copy, was_lost_in_failover,
 };
 use crate::slots::wanted::{SlotKind, WantedSlot, is_ignored, wanted};
-use crate::tags::slot_name;
 
 /// A slot that needs the operator.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -10,7 +10,7 @@ use matriarch_config::NodeName;
 use matriarch_dcs::Member;
 
 use crate::observation::Observation;
-use crate::tags::{forbids_leading, is_true, slot_name};
+use crate::slot_name;
 
 /// Name of the Postgres parameter.
 pub const STANDBY_SLOTS: &str = "synchronized_standby_slots";
@@ -45,7 +45,7 @@ fn compute_list(
         let slot = slot_name(name.as_str());
         let selected = match listed.contains(&&*slot) {
             true => true,
-            false => listed.contains(&&*mine) && !forbids_leading(&member.tags),
+            false => listed.contains(&&*mine) && member.tags.may_lead(),
         };
         if selected && streams_from_here(member, me, members) {
             names.insert(slot.to_string());
@@ -59,10 +59,10 @@ fn compute_list(
 
 /// True if this member's Postgres runs and streams, or would stream, from here.
 fn streams_from_here(member: &Member, me: &NodeName, members: &BTreeMap<NodeName, Member>) -> bool {
-    let from = member.tags.get("replicatefrom").and_then(serde_json::Value::as_str);
+    let from = member.tags.replicates_from();
     let elsewhere =
         from.is_some_and(|from| from != me.as_str() && members.keys().any(|name| name.as_str() == from));
-    member.state == "running" && !elsewhere && !is_true(member.tags.get("nostream"))
+    member.is_running() && !elsewhere && member.tags.may_stream()
 }
 
 #[cfg(test)]
@@ -76,7 +76,7 @@ mod tests {
     }
 
     fn members(names: &[&str]) -> BTreeMap<NodeName, Member> {
-        let member = Member { state: "running".to_string(), ..Member::default() };
+        let member = Member { state: "running".into(), ..Member::default() };
         names.iter().map(|text| (name(text), member.clone())).collect()
     }
 
@@ -96,7 +96,7 @@ mod tests {
     fn a_member_that_cannot_lead_is_not_added() {
         for (tag, value) in [("nofailover", json!(true)), ("failover_priority", json!(0))] {
             let mut three = members(&["n1", "n2", "n3"]);
-            three.get_mut(&name("n3")).unwrap().tags = [(tag.to_string(), value)].into();
+            three.get_mut(&name("n3")).unwrap().tags.published = [(tag.to_string(), value)].into();
             assert_eq!(compute_list("n2", &name("n2"), &three, |_| false), "n1", "{tag}");
         }
     }
@@ -106,9 +106,10 @@ mod tests {
         let mut four = members(&["n1", "n2", "n3", "n4"]);
         let on = |members: &_, listed| compute_list(listed, &name("n1"), members, |other| other == "site2");
         assert_eq!(on(&four, "n2,n3,n9,site2"), "n2,n3,site2", "n9 is gone");
-        four.get_mut(&name("n2")).unwrap().state = "creating replica".to_string();
-        four.get_mut(&name("n3")).unwrap().tags = [("replicatefrom".to_string(), json!("n2"))].into();
-        four.get_mut(&name("n4")).unwrap().tags = [("nostream".to_string(), json!(true))].into();
+        four.get_mut(&name("n2")).unwrap().state = "creating replica".into();
+        four.get_mut(&name("n3")).unwrap().tags.published =
+            [("replicatefrom".to_string(), json!("n2"))].into();
+        four.get_mut(&name("n4")).unwrap().tags.published = [("nostream".to_string(), json!(true))].into();
         assert_eq!(on(&four, "n2,n3,n4"), "");
     }
 }

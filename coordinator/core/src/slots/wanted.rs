@@ -10,7 +10,7 @@ use matriarch_dcs::{ClusterView, Lsn, Member};
 use crate::memory::Memory;
 use crate::observation::Observation;
 use crate::postgres::ReplicationSlot;
-use crate::tags::{is_true, slot_name};
+use crate::slot_name;
 
 /// A slot that should exist.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -78,7 +78,7 @@ fn is_upstream(seen: &Observation) -> bool {
 }
 
 fn upstream(member: &Member) -> Option<&str> {
-    member.tags.get("replicatefrom").and_then(serde_json::Value::as_str)
+    member.tags.replicates_from()
 }
 
 /// Returns all slots that this node should have.
@@ -138,7 +138,7 @@ fn member_slots<'a>(seen: &Observation, view: &'a ClusterView) -> BTreeMap<Cow<'
             true => seen.me.tags.may_lead() || from == Some(me),
             false => used,
         };
-        if !needs_slot || is_true(member.tags.get("nostream")) || slot == mine {
+        if !needs_slot || !member.tags.may_stream() || slot == mine {
             continue;
         }
         // The leader's slot of a cascading standby is not used. Advance it to the position that the
@@ -191,15 +191,15 @@ fn permanent_slot_type(seen: &Observation, view: &ClusterView, slot: &PermanentS
 /// True if every server between this one and the leader streams, so that the leader knows what this
 /// one needs.
 fn streams_from_leader(seen: &Observation, view: &ClusterView) -> bool {
-    if seen.me.tags.nostream {
+    if !seen.me.tags.may_stream() {
         return false;
     }
     let mut visited = alloc::collections::BTreeSet::from([seen.me.name.as_str()]);
-    let mut next = seen.me.tags.replicatefrom.as_ref().map(NodeName::as_str);
+    let mut next = seen.me.tags.replicates_from();
     while let Some((name, member)) =
         next.and_then(|next| view.members.iter().find(|(name, _)| name.as_str() == next))
     {
-        if is_true(member.tags.get("nostream")) || !visited.insert(name.as_str()) {
+        if !member.tags.may_stream() || !visited.insert(name.as_str()) {
             return false;
         }
         next = upstream(member);

@@ -4,9 +4,8 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use matriarch_api::peer::PeerAnswer;
 use matriarch_config::{ClusterConfig, CrossSite, NodeName, SynchronousMode};
-use matriarch_dcs::{ClusterView, Failover, FlushedWal, SyncState, WalEnd};
+use matriarch_dcs::{ClusterView, Failover, FlushedWal, PeerAnswer, SyncState, WalEnd};
 
 use crate::memory::{Memory, ReplacedSyncRecord};
 use crate::observation::{Observation, PeerReply};
@@ -87,7 +86,7 @@ pub fn membership_obstacle(seen: &Observation, view: &ClusterView, name: &NodeNa
 pub fn may_lead_by_votes(settings: &ClusterConfig, view: &ClusterView, name: &str) -> bool {
     settings.synchronous.cross_site != CrossSite::Any
         && view.sync.as_ref().is_some_and(|sync| !sync.value.standbys.is_empty())
-        && view.members.get(name).is_some_and(|it| it.site.is_some() && standbys::priority(&it.tags) > 0)
+        && view.members.get(name).is_some_and(|it| it.site.is_some() && it.tags.may_confirm())
         && view.patroni_members().next().is_none()
 }
 
@@ -157,7 +156,7 @@ pub fn voters<'a>(seen: &'a Observation, view: &'a ClusterView) -> impl Iterator
         // The later timeline of a node outside the record may have left that of the voter too early.
         let is_listed = record.is_some_and(|record| is_in_record(record, seen.me.name.as_str()));
         let nothing_more = (is_listed && is_older) || (timeline == own.timeline && own.wal_end.covers(end));
-        nothing_more && leave::may_vote(&answer.tags) && !is_old_copy(seen, view, name)
+        nothing_more && answer.tags.has_confirmed_commits() && !is_old_copy(seen, view, name)
     };
     let others = view.members.keys().filter(|name| **name != seen.me.name);
     others.filter(move |name| record.is_some_and(|record| is_in_record(record, name.as_str()))).filter(votes)

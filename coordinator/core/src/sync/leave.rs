@@ -13,25 +13,6 @@ use crate::observation::Observation;
 use crate::reason::Reason;
 use crate::step::Step;
 use crate::sync::candidate;
-use crate::tags::is_true;
-
-/// The tag of a standby that has `nosync` only because it will stop.
-const LEAVING: &str = "leaving";
-
-/// Adds the tags of a standby that will stop. Call it after all other reasons for `nosync`.
-pub fn announce(memory: &Memory, tags: &mut BTreeMap<String, serde_json::Value>) {
-    tags.remove(LEAVING);
-    if memory.sync.leaving.is_some() && !is_true(tags.insert("nosync".into(), true.into()).as_ref()) {
-        tags.insert(LEAVING.into(), true.into());
-    }
-}
-
-/// True if a member with these tags still has all commits that it has acknowledged. One with `nosync` may have been
-/// rewound or cloned.
-#[must_use]
-pub fn may_vote(tags: &BTreeMap<String, serde_json::Value>) -> bool {
-    !is_true(tags.get("nosync")) || is_true(tags.get(LEAVING))
-}
 
 /// Returns a decision to wait before this node stops its Postgres. `None` if it may stop now.
 pub fn before_stopping(seen: &Observation, memory: &Memory) -> Option<Decision> {
@@ -39,14 +20,14 @@ pub fn before_stopping(seen: &Observation, memory: &Memory) -> Option<Decision> 
     let me = seen.me.name.as_str();
     let record = candidate::sync_record(seen, view)?;
     let named = record.standbys.iter().any(|name| name.eq_ignore_ascii_case(me));
-    if !named || seen.me.tags.nosync || seen.postgres.running.is_none() {
+    if !named || !seen.me.tags.may_confirm() || seen.postgres.running.is_none() {
         return None;
     }
     // If all other standbys stop too, the request may only delay the stop: in strict mode a commit needs at least one
     // standby, and without a leader no member will answer it.
     let other = |(name, member): (&NodeName, &Member)| {
         let leads = view.leader.as_ref().is_some_and(|leader| leader.name == *name);
-        !leads && name.as_str() != me && member.state == "running" && !is_true(member.tags.get("nosync"))
+        !leads && name.as_str() != me && member.is_running() && member.tags.may_confirm()
     };
     if (seen.settings.synchronous.strict || view.leader.is_none()) && !view.members.iter().any(other) {
         return None;

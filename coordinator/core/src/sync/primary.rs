@@ -18,8 +18,7 @@ use crate::sync::replaced_leader::ReplacementCheck;
 use crate::sync::resolver::{RequiredAcks, SyncChange, SyncSituation, SyncVoters};
 use crate::sync::standbys::EligibleStandby;
 use crate::sync::{replaced_leader, resolver, standby_names, standbys};
-use crate::tags::slot_name;
-use crate::{peers, site};
+use crate::{peers, site, slot_name};
 
 /// Time until all Postgres processes use a new list (as in Patroni): each reads it between two
 /// tasks. The checkpointer can be busy for longer, so it must also be seen idle.

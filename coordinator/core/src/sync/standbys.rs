@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use matriarch_config::{CrossSite, NodeName};
-use matriarch_dcs::{ClusterView, Lsn, Member, Moment};
+use matriarch_dcs::{ClusterView, Lsn, Member, Moment, PostgresRole, PostgresState};
 use serde_json::Value;
 
 use crate::memory::SyncMemory;
@@ -16,7 +16,6 @@ use crate::observation::{Observation, PeerReply};
 use crate::postgres::{RunningPostgres, WalSender};
 use crate::step::Step;
 use crate::sync::primary::is_members_walsender;
-use crate::tags::{forbids_leading, is_true};
 use crate::{peers, site};
 
 /// How long commits wait for a standby that confirms nothing, or that may connect.
@@ -56,26 +55,26 @@ pub(super) fn usable(
     for (name, member) in view.members.iter().filter(|(name, _)| **name != seen.me.name) {
         let name = name.to_string();
         let alike = view.members.keys().filter(|other| other.as_str().eq_ignore_ascii_case(&name)).count();
-        let priority = priority(&member.tags);
+
         let senders = || running.senders.iter().filter(|sender| sender.is_for(&name));
         // A foreign server that uses a member's name will be disconnected. Meanwhile the member
         // itself keeps its place.
         let foreign = senders().any(|sender| !is_members_walsender(seen, &name, sender))
             && !senders().any(|sender| is_members_walsender(seen, &name, sender));
         let is_remote = site::is_remote(seen, view, &name);
-        if alike > 1 || priority <= 0 || foreign || !policy.allows(is_remote) {
+        if alike > 1 || !member.tags.may_confirm() || foreign || !policy.allows(is_remote) {
             barred.insert(name);
             continue;
         }
-        let behind_another = member.tags.get("replicatefrom").and_then(Value::as_str).is_some_and(|from| {
+        let behind_another = member.tags.replicates_from().is_some_and(|from| {
             from != seen.me.name.as_str() && running.senders.iter().any(|sender| sender.is_for(from))
         });
         let mut streaming =
             senders().filter(|sender| sender.streaming && is_members_walsender(seen, &name, sender));
         let (Some(sender), None) = (streaming.next(), streaming.next()) else { continue };
-        let works = member.state == "running" && !behind_another && !is_stalled(memory, running, sender);
+        let works = member.is_running() && !behind_another && !is_stalled(memory, running, sender);
         let Some(flushed) = sender.flushed.filter(|_| works) else { continue };
-        let rank = (forbids_leading(&member.tags), -priority, !present.contains(&name));
+        let rank = (!member.tags.may_lead(), -member.tags.sync_priority(), !present.contains(&name));
         let (awaited, choice) = (sender.awaited.unwrap_or(flushed), usize::from(!policy.prefers(is_remote)));
         able.push(EligibleStandby { name, flushed, awaited, rank, choice });
     }
@@ -112,21 +111,6 @@ pub(super) fn usable(
     }
     able.sort_by_key(|standby| standby.choice);
     (able, barred)
-}
-
-/// Returns the published `sync_priority`: 1 by default; 0 or less means that the member must not
-/// acknowledge commits. An explicit `nosync` takes precedence.
-pub fn priority(tags: &BTreeMap<String, Value>) -> i64 {
-    let written = match tags.get("sync_priority") {
-        Some(Value::String(text)) => text.trim().parse().ok(),
-        Some(other) => other.as_i64(),
-        None => None,
-    };
-    match tags.get("nosync") {
-        None | Some(Value::Null) => written.unwrap_or(1),
-        tag if is_true(tag) => 0,
-        _ => written.unwrap_or(1).max(1),
-    }
 }
 
 /// Notes since when each standby has owed a confirmation without sending one. A standby that has stalled
@@ -202,16 +186,19 @@ pub(super) fn is_one_expected(
             .senders
             .iter()
             .any(|sender| sender.is_for(name.as_str()) && is_stalled(memory, running, sender));
-        let has_data = matches!(
-            member.state.as_str(),
-            "running" | "starting" | "restarting" | "stopping" | "stopped" | "crashed"
-        );
+        let has_data = member.state.is_any_of(&[
+            PostgresState::Running,
+            PostgresState::Starting,
+            PostgresState::Restarting,
+            PostgresState::Stopping,
+            PostgresState::Stopped,
+            PostgresState::Crashed,
+        ]);
         let (policy, is_remote) = (site::policy(seen), site::is_remote(seen, view, name.as_str()));
-        let is_wanted = priority(&member.tags) > 0
-            && !is_true(member.tags.get("nostream"))
+        let is_wanted = member.tags.may_confirm()
             && if preferred_only { policy.prefers(is_remote) } else { policy.allows(is_remote) };
         *name != seen.me.name
-            && member.role != "uninitialized"
+            && member.role != PostgresRole::Uninitialized
             && has_data
             && is_wanted
             && !is_silent

@@ -92,7 +92,7 @@ async fn describe_file(context: &JobContext, path: &str, source: &str) -> anyhow
     }
     let mut copies = Vec::new();
     for (member, record) in context.view.members.iter().filter(|(member, _)| member.as_str() != source) {
-        let Some((host, port)) = record.conn_url.as_deref().and_then(matriarch_core::address) else {
+        let Some((host, port)) = record.postgres_address() else {
             continue;
         };
         copies.push(match read_table(&ConnectTarget { host, port, ..target.clone() }, relation).await {

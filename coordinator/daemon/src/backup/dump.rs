@@ -114,9 +114,7 @@ impl Dumper<'_> {
         drop(session);
         for name in replicas.into_iter().flatten().flatten() {
             let member = context.view.members.iter().find(|(member, _)| member.as_str() == name);
-            let Some((host, port)) =
-                member.and_then(|(_, member)| matriarch_core::address(member.conn_url.as_deref()?))
-            else {
+            let Some((host, port)) = member.and_then(|(_, member)| member.postgres_address()) else {
                 continue;
             };
             match self.checked(&ConnectTarget { host, port, ..local.clone() }, Vec::new(), file).await {

@@ -65,9 +65,9 @@ async fn from_member(
     kind: &str,
     progress: impl FnMut(f64),
 ) -> anyhow::Result<()> {
-    ensure!(member.wal.replication_state.as_deref() == Some("streaming"), "it does not stream");
-    let address = member.conn_url.as_deref().and_then(matriarch_core::address);
-    let url = member.api_url.as_deref().and_then(|url| url.strip_suffix("/patroni"));
+    ensure!(member.is_streaming(), "it does not stream");
+    let address = member.postgres_address();
+    let url = member.api_url.as_deref().map(matriarch_dcs::url::origin);
     let ((host, _), url) = address.zip(url).context("it has published no address")?;
     let client = RestClient::new(&ClientSettings::for_peers(&context.settings.node.ctl))?;
     let url = format!("{url}/backups");

@@ -5,10 +5,7 @@ use std::time::Duration;
 
 use matriarch_api::wall_clock;
 use matriarch_config::NodeName;
-use matriarch_dcs::{ClusterView, Epoch, Failover, Moment, Timeline};
-
-/// The value of `Member::state` for a running server, as Patroni writes it.
-const RUNNING: &str = "running";
+use matriarch_dcs::{ClusterView, Epoch, Failover, Moment, PostgresRole, PostgresState, Reported, Timeline};
 
 /// A time without a leader, and its cause.
 #[derive(Debug, Clone, PartialEq)]
@@ -24,7 +21,7 @@ pub(super) struct Outage {
     /// How long before that the leader may have ended.
     unnoticed: Duration,
     /// Its last state.
-    state: String,
+    state: Reported<PostgresState>,
     /// The lease ran out.
     expired: bool,
     /// Its daemon has answered since. Otherwise a standby has deleted the key of a silent leader.
@@ -41,21 +38,25 @@ impl Outage {
     /// The reason, as a sentence without a full stop.
     pub fn reason(&self) -> String {
         let from = &self.from;
-        match self.state.as_str() {
+        match self.state.known() {
             _ if self.request_reason.is_some() => self.request_reason.clone().unwrap_or_default(),
             _ if self.planned => "an operator asked for it".to_owned(),
-            RUNNING if self.expired => {
+            Some(PostgresState::Running) if self.expired => {
                 format!(
                     "the leader lease of {from} ran out, because its host, its network or its daemon failed"
                 )
             }
-            RUNNING if self.has_answered => format!("{from} released the leader lease"),
-            RUNNING => {
+            Some(PostgresState::Running) if self.has_answered => format!("{from} released the leader lease"),
+            Some(PostgresState::Running) => {
                 format!("{from} stopped answering, because its host, its network or its daemon failed")
             }
-            "stopping" | "stopped" => format!("Postgres on {from} was stopped"),
-            "crashed" | "starting" | "start failed" => format!("Postgres on {from} crashed"),
-            other => format!("Postgres on {from} was in the state: {other}"),
+            Some(PostgresState::Stopping | PostgresState::Stopped) => {
+                format!("Postgres on {from} was stopped")
+            }
+            Some(PostgresState::Crashed | PostgresState::Starting | PostgresState::StartFailed) => {
+                format!("Postgres on {from} crashed")
+            }
+            _ => format!("Postgres on {from} was in the state: {}", self.state),
         }
     }
 }
@@ -65,7 +66,7 @@ impl Outage {
 struct RecordedLeader {
     name: NodeName,
     epoch: Epoch,
-    state: String,
+    state: Reported<PostgresState>,
     /// Since when its server does not run.
     down_since: Option<Moment>,
     /// Since when no member has answered as the primary. Without a quorum of the store, no lease ends.
@@ -85,13 +86,15 @@ impl RecordedLeader {
         let Some(member) = view.members.get(&self.name) else { return };
         self.state.clone_from(&member.state);
         self.shutdown = member.shutdown;
-        let runs = member.state == RUNNING;
-        self.served |= runs && matches!(member.role.as_str(), "primary" | "standby_leader");
+        let runs = member.is_running();
+        self.served |= runs && member.role.is_any_of(&[PostgresRole::Primary, PostgresRole::StandbyLeader]);
         let last_row = view.history.as_ref().and_then(|rows| rows.last());
         let next_timeline = last_row.map_or(1, |row| row.timeline.0.saturating_add(1));
         let has_row = last_row.is_none_or(|row| row.leader.as_deref() == Some(self.name.as_str()))
             && member.wal.timeline == Some(Timeline(next_timeline));
-        self.in_history |= runs && (member.role == "standby_leader" || (member.role == "primary" && has_row));
+        self.in_history |= runs
+            && (member.role == PostgresRole::StandbyLeader
+                || (member.role == PostgresRole::Primary && has_row));
         self.down_since = if runs { None } else { self.down_since.or(Some(now)) };
     }
 
@@ -141,7 +144,7 @@ impl LastLeader {
             }
         }
         if let Some(outage) = &mut self.outage
-            && outage.state == RUNNING
+            && outage.state == PostgresState::Running
             && let Some(member) = view.members.get(&outage.from)
         {
             // After a crash the lease is released first, and the record is written after that.
@@ -151,7 +154,7 @@ impl LastLeader {
             let new = || RecordedLeader {
                 name: leader.name.clone(),
                 epoch: leader.epoch,
-                state: RUNNING.to_owned(),
+                state: PostgresState::Running.into(),
                 down_since: None,
                 no_primary_since: None,
                 served: false,
@@ -220,7 +223,7 @@ mod tests {
         let record = |(who, state): &(&str, &str)| {
             let is_leader = leader.as_ref().is_some_and(|leader| leader.name.as_str() == *who);
             let role = if is_leader { "primary" } else { "replica" };
-            let member = Member { state: (*state).to_owned(), role: role.to_owned(), ..Member::default() };
+            let member = Member { state: (*state).into(), role: role.into(), ..Member::default() };
             (name(who), member)
         };
         ClusterView { members: members.iter().map(record).collect(), leader, ..ClusterView::default() }
@@ -323,7 +326,7 @@ mod tests {
         // A switchover for later is not the reason.
         asked.failover = request(Some("2999-01-01T00:00:00+00:00"));
         asked.leader.as_mut().unwrap().epoch = Epoch(7);
-        asked.members.get_mut(&name("n1")).unwrap().state = "running".to_owned();
+        asked.members.get_mut(&name("n1")).unwrap().state = "running".into();
         last.update(&asked, TTL, at(10));
         last.update(&view(None, &[("n2", "running")]), TTL, at(12));
         assert!(!last.outage().unwrap().planned);
@@ -336,7 +339,7 @@ mod tests {
         last.update(&view(Some(("n1", 1)), &all), TTL, at(0));
         last.update(&view(None, &all[1..]), TTL, at(10));
         let mut tries = view(Some(("n2", 2)), &all[1..]);
-        tries.members.get_mut(&name("n2")).unwrap().role = "replica".to_owned();
+        tries.members.get_mut(&name("n2")).unwrap().role = "replica".into();
         last.update(&tries, TTL, at(11));
         last.update(&view(None, &all[1..]), TTL, at(15));
         last.update(&view(Some(("n3", 3)), &all[1..]), TTL, at(16));

@@ -14,11 +14,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use matriarch_api::client::{ClientSettings, RestClient};
-use matriarch_api::status::{NodeStatus, PostgresRole, PostgresState};
+use matriarch_api::status::NodeStatus;
 use matriarch_config::{Hooks, NodeName};
 use matriarch_core::data_dir::approval::ApprovalRequest;
 use matriarch_core::{Peer, PeerReply};
-use matriarch_dcs::{Moment, Timeline, WatchedView};
+use matriarch_dcs::{Moment, PostgresRole, PostgresState, ReplicationState, Timeline, WatchedView};
 use matriarch_os::operator_command;
 use matriarch_postgres::{Paths, files, run_blocking};
 use tokio::sync::watch;
@@ -117,7 +117,7 @@ impl Events {
             .postgres
             .server
             .as_ref()
-            .is_some_and(|server| server.replication_state.as_deref() == Some("streaming"));
+            .is_some_and(|server| server.replication_state == Some(ReplicationState::Streaming));
         self.last_leader.send_modify(|last| last.is_starting &= !follows && !status.postgres.writable);
         let current =
             LocalState { writes: self.local.borrow().writes.clone(), ..LocalState::of(settings, status) };

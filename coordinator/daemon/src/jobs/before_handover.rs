@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::ensure;
+use matriarch_dcs::PostgresState;
 use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
 use matriarch_postgres::run_blocking;
 
@@ -58,8 +59,12 @@ pub(super) fn possible_successors(context: &JobContext) -> Vec<String> {
     let view = context.dcs.newest_view().unwrap_or_default();
     let can_lead = view.members.iter().filter(|(name, member)| {
         **name != context.settings.node.name
-            && matches!(member.state.as_str(), "running" | "starting" | "restarting")
-            && !matriarch_core::forbids_leading(&member.tags)
+            && member.state.is_any_of(&[
+                PostgresState::Running,
+                PostgresState::Starting,
+                PostgresState::Restarting,
+            ])
+            && member.tags.may_lead()
     });
     can_lead.map(|(name, _)| name.to_string()).collect()
 }

@@ -299,8 +299,7 @@ pub fn address(context: &JobContext, member: &NodeName) -> anyhow::Result<(Strin
     }
     let record = context.view.members.get(member);
     record
-        .and_then(|record| record.conn_url.as_deref())
-        .and_then(matriarch_core::address)
+        .and_then(|record| record.postgres_address())
         .with_context(|| format!("{member} has published no address"))
 }
 
@@ -450,12 +449,9 @@ pub(super) async fn verify_leader(context: &JobContext, leader: &NodeName) -> an
     let (host, port) = address(context, leader)?;
     let mut answer = query_leader(&context.settings.remote(&host, port)).await;
     let is_partner = leader.as_str() == matriarch_core::PARTNER;
-    anyhow::ensure!(
-        !is_partner || matriarch_api::standby_cluster(&first),
-        "this is no longer a standby cluster"
-    );
+    anyhow::ensure!(!is_partner || first.modes().standby_cluster, "this is no longer a standby cluster");
     if let Some(answer) = answer.as_mut().filter(|_| !is_partner) {
-        answer.leads |= matriarch_api::standby_cluster(&first);
+        answer.leads |= first.modes().standby_cluster;
     }
     let second = context.dcs.load().await.ok().and_then(|view| Some(view.leader?.epoch));
     let cluster: Option<SystemId> = match first.initialize {

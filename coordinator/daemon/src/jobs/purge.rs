@@ -158,9 +158,8 @@ async fn member_copies(context: &JobContext) -> Vec<MemberCopy> {
             Ok(Ok(mut member)) => {
                 // A WAL receiver also runs on a standby that cannot replay what it gets. Its daemon knows that.
                 let record = context.view.members.get(&member.name);
-                member.is_current &= record.is_some_and(|record| {
-                    record.takes_writes() || record.wal.replication_state.as_deref() == Some("streaming")
-                });
+                member.is_current &=
+                    record.is_some_and(|record| record.takes_writes() || record.is_streaming());
                 members.push(member);
             }
             Ok(Err(error)) => tracing::info!("a member does not count as a copy: {error:#}"),

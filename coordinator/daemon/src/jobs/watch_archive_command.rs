@@ -32,7 +32,7 @@ pub async fn check(context: &JobContext, filled: Timeline) -> Timeline {
     }
     // An old leader that runs archives its WAL itself.
     let is_listed = |slot: &String| {
-        context.view.members.keys().any(|name| matriarch_core::tags::slot_name(name.as_str()) == **slot)
+        context.view.members.keys().any(|name| matriarch_core::slot_name(name.as_str()) == **slot)
     };
     if context.view.status.retain_slots.iter().all(is_listed) {
         context.retries.succeeded(GAP);

@@ -114,7 +114,7 @@ pub async fn fetch(context: &JobContext, member: &Member) -> anyhow::Result<Keyr
     let client = RestClient::new(&settings)?;
     client.set_members(&context.view);
     let url = member.api_url.as_deref().context("it has published no address")?;
-    let url = matriarch_os::url::call_url(url, KEYRING.route.path.trim_start_matches('/'));
+    let url = matriarch_dcs::url::call_url(url, KEYRING.route.path.trim_start_matches('/'));
     let answer = client.ask("GET", &url, None, TIMEOUT).await?;
     ensure!(answer.code == 200, "it answered {}: {}", answer.code, answer.text());
     let opened = sealing_keys(&context.settings.node, &context.view)?

@@ -8,10 +8,10 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use matriarch_api::wall_clock;
 use matriarch_core::operation;
+use matriarch_dcs::url::call_url;
 use matriarch_dcs::{
     ClusterView, Failover, Member, Operation, RestartFilter, Revision, RollingRestart, Work,
 };
-use matriarch_os::url::call_url;
 
 use super::Monitor;
 
@@ -64,9 +64,7 @@ impl Monitor {
             return Ok(());
         }
         let is_ready = |member: &Member| {
-            member.site.as_ref() == Some(site)
-                && member.wal.replication_state.as_deref() == Some("streaming")
-                && !matriarch_core::forbids_leading(&member.tags)
+            member.site.as_ref() == Some(site) && member.is_streaming() && member.tags.may_lead()
         };
         ensure!(view.members.values().any(is_ready), "no member in the site {site} streams and may lead");
         if let Some(warning) = self.proxy_warning(&view).await {

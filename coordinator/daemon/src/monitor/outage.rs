@@ -6,8 +6,8 @@ use std::time::Duration;
 use matriarch_api::health;
 use matriarch_api::status::NodeStatus;
 use matriarch_config::NodeName;
+use matriarch_dcs::url::call_url;
 use matriarch_dcs::{ClusterView, Moment};
-use matriarch_os::url::call_url;
 use tokio::task::JoinSet;
 
 use super::Monitor;

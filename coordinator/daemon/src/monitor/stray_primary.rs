@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use matriarch_os::url::rest_address;
+use matriarch_dcs::url::rest_address;
 use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
 
 use super::Monitor;
@@ -18,9 +18,7 @@ impl Monitor {
         loop {
             let (input, status, view) = (self.input(), self.status(), self.view());
             let listed: BTreeMap<_, _> = (view.members.iter())
-                .filter_map(|(name, member)| {
-                    Some((name.to_string(), matriarch_core::address(member.conn_url.as_deref()?)?))
-                })
+                .filter_map(|(name, member)| Some((name.to_string(), member.postgres_address()?)))
                 .collect();
             addresses.extend(listed.clone());
             let mut cause = None;

@@ -29,7 +29,7 @@ impl Node {
         let is_starting =
             instance.postmaster().is_some() && !instance.has_answered() && self.other_leader_runs();
         let lacks_stream = (is_starting || self.postgres.reconnecting.is_some_and(is_late))
-            && !settings.node.tags.nostream
+            && settings.node.tags.may_stream()
             && !settings.cluster.pause;
         let is_promoting = self.jobs.running().is_some_and(|job| matches!(job.task, Task::Promote { .. }));
         if let Some(((_, status), postmaster)) = instance.last_status().zip(instance.postmaster())
@@ -79,10 +79,10 @@ fn is_needed_for_commits(context: &JobContext) -> bool {
     let view = context.dcs.newest_view().unwrap_or_default();
     let timeline = view.leader_member().and_then(|leader| leader.wal.timeline);
     let confirms = |member: &Member| {
-        member.wal.replication_state.as_deref() == Some("streaming")
-            && member.wal.timeline == timeline
-            && !matriarch_core::tags::is_true(member.tags.get("nosync"))
+        member.is_streaming() && member.wal.timeline == timeline && member.tags.may_confirm()
     };
     let others = view.members.iter().filter(|(name, member)| **name != me.name && confirms(member));
-    synchronous.mode != SynchronousMode::Off && !me.tags.nosync && others.count() < synchronous.node_count
+    synchronous.mode != SynchronousMode::Off
+        && me.tags.may_confirm()
+        && others.count() < synchronous.node_count
 }

@@ -8,8 +8,9 @@ use std::collections::BTreeMap;
 use std::os::fd::AsFd;
 use std::time::Duration;
 
-use matriarch_api::status::{NodeStatus, PostgresRole, PostgresState};
+use matriarch_api::status::NodeStatus;
 use matriarch_core::{ProcessState, StopIntent, StopMode, Task};
+use matriarch_dcs::{PostgresRole, PostgresState};
 use matriarch_os::operator_command;
 use matriarch_os::pidfd::Pidfd;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};

@@ -71,7 +71,7 @@ impl Node {
         let is_standby = self.postgres.instance.last_status().is_some_and(|(_, status)| status.in_recovery);
         let wanted = view.filter(|_| is_standby && !self.config.settings.cluster.pause).and_then(|view| {
             let leader =
-                view.leader_member().filter(|leader| leader.takes_writes() && leader.state == "running")?;
+                view.leader_member().filter(|leader| leader.takes_writes() && leader.is_running())?;
             Some((
                 view.leader.as_ref()?.epoch,
                 HostPorts::of(leader)?,

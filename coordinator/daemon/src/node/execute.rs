@@ -394,7 +394,7 @@ impl Node {
         let (host, port) = record
             .conn_url
             .as_deref()
-            .and_then(matriarch_core::address)
+            .and_then(matriarch_dcs::url::postgres_address)
             .context("the leader's conn_url cannot be read")?;
         let (target, recorded) =
             (self.config.settings.remote(&host, port), timeline_history::recorded(&view, member));

@@ -7,8 +7,8 @@ use std::net::IpAddr;
 use std::pin::pin;
 use std::time::Duration;
 
+use matriarch_dcs::url::rest_address;
 use matriarch_dcs::{Member, Moment, SuspendTimer, format_duration};
-use matriarch_os::url::rest_address;
 use tokio::net::{TcpStream, lookup_host};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -71,7 +71,7 @@ impl HostPorts {
     /// Reads the addresses from a member record. `None` if one is missing.
     pub fn of(member: &Member) -> Option<Self> {
         let rest = member.api_url.as_deref().and_then(rest_address)?;
-        let postgres = member.conn_url.as_deref().and_then(matriarch_core::address)?;
+        let postgres = member.postgres_address()?;
         Some(Self { rest, postgres })
     }
 }

@@ -115,7 +115,7 @@ async fn check_members(context: &JobContext) {
         others.filter_map(|(_, member)| member.api_url.as_deref()).filter(|url| url.starts_with("https:"));
     let mut calls = JoinSet::new();
     for url in urls {
-        let (client, url) = (context.client.clone(), matriarch_os::url::call_url(url, "liveness"));
+        let (client, url) = (context.client.clone(), matriarch_dcs::url::call_url(url, "liveness"));
         calls.spawn(async move { client.ask("GET", &url, None, steps::TIMEOUT).await.err() });
     }
     let errors = calls.join_all().await.into_iter().flatten();

@@ -5,10 +5,9 @@ use matriarch_api::command::CommandReply;
 use matriarch_api::command::members::{INVITE, InviteCommand, JoinToken, NewMember};
 use matriarch_api::sites::{SiteHost, SiteLayout};
 use matriarch_config::{Address, NewAddress, NodeName, StoreConfig, WITNESS};
-use matriarch_core::RequestedAction;
-use matriarch_core::tags::slot_name;
+use matriarch_core::{RequestedAction, slot_name};
+use matriarch_dcs::url::rest_address;
 use matriarch_dcs::{ClusterView, Moment, StoreMember, Work};
-use matriarch_os::url::rest_address;
 use matriarch_postgres::run_blocking;
 
 use crate::jobs::JobContext;

@@ -324,9 +324,10 @@ impl Node {
             let port = conninfo.get("port").and_then(|port| port.parse().ok()).unwrap_or(5432);
             let slot = parameters.get("primary_slot_name").filter(|slot| !slot.is_empty()).cloned();
             let view = view?;
-            let member = view.members.iter().find(|(_, member)| {
-                member.conn_url.as_deref().and_then(matriarch_core::address) == Some((host.clone(), port))
-            });
+            let member = view
+                .members
+                .iter()
+                .find(|(_, member)| member.postgres_address() == Some((host.clone(), port)));
             let member = member.map(|(name, _)| name.clone());
             // Ignore unknown addresses, except for the server of the other cluster.
             let known = member.is_some() || remote.is_some_and(|remote| remote.host.as_ref() == Some(&host));

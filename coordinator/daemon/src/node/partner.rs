@@ -72,8 +72,7 @@ impl Node {
             return;
         };
         let view = self.store.watched.borrow().view.clone().unwrap_or_default();
-        let own: Vec<_> =
-            view.members.values().filter_map(|it| matriarch_core::address(it.conn_url.as_deref()?)).collect();
+        let own: Vec<_> = view.members.values().filter_map(|it| it.postgres_address()).collect();
         let hosts = partner.host.iter().flat_map(|hosts| hosts.split(',')).map(str::trim);
         let servers = hosts
             .filter(|host| !host.is_empty() && !own.contains(&((*host).to_owned(), partner.port)))

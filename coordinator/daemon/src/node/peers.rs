@@ -5,10 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use matriarch_api::client::RestClient;
-use matriarch_api::peer::PeerAnswer;
 use matriarch_config::NodeName;
 use matriarch_core::{DetachRequest, Peer, PeerReply};
-use matriarch_dcs::{ClusterView, Moment, Revision};
+use matriarch_dcs::{ClusterView, Moment, PeerAnswer, Revision};
 use serde_json::Value;
 use tokio::task::JoinSet;
 
@@ -74,7 +73,7 @@ impl Peers {
                     let _ = client
                         .ask(
                             "POST",
-                            &matriarch_os::url::call_url(&url, "matriarch/detach"),
+                            &matriarch_dcs::url::call_url(&url, "matriarch/detach"),
                             Some(&detach_request),
                             TIMEOUT,
                         )

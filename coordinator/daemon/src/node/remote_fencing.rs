@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use matriarch_config::NodeName;
 use matriarch_core::{FencerAnswer, Observation, fencer_permission};
+use matriarch_dcs::url::rest_address;
 use matriarch_dcs::{ClusterView, Epoch, Moment, SuspendTimer};
 use matriarch_fencing::protocol::RemoteTerms;
 use matriarch_fencing::remote::{FencerKey, FencerRequest, FencerVerdict, PACKET, first_nonce};
-use matriarch_os::url::rest_address;
 use tokio::net::{UdpSocket, lookup_host};
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};

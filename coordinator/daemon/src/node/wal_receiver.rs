@@ -34,7 +34,7 @@ impl Node {
     pub(crate) fn other_leader_runs(&self) -> bool {
         let view = self.store.watched.borrow().view.clone().unwrap_or_default();
         view.leader.as_ref().is_some_and(|key| key.name != self.config.settings.node.name)
-            && view.leader_member().is_some_and(|leader| leader.state == "running")
+            && view.leader_member().is_some_and(|leader| leader.is_running())
     }
 
     /// Remembers the WAL receiver that must end, because the upstream changes.
@@ -109,7 +109,7 @@ impl Node {
     /// Warns if this standby receives no WAL from its upstream server.
     pub(crate) async fn watch_stream(&mut self, because: &Reason) {
         let now = Moment::now();
-        let follows = matches!(because, Reason::Following(_)) && !self.config.settings.node.tags.nostream;
+        let follows = matches!(because, Reason::Following(_)) && self.config.settings.node.tags.may_stream();
         let position = self
             .postgres
             .instance

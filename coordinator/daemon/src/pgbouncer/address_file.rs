@@ -54,7 +54,7 @@ pub async fn keep_updated(
 fn leader(seen: &WatchedView) -> Option<(String, u16)> {
     let view = seen.view.as_ref()?;
     let member = view.members.get(&view.leader.as_ref()?.name)?;
-    matriarch_core::address(member.conn_url.as_deref()?)
+    member.postgres_address()
 }
 
 fn text(file: &Path, databases: &BTreeMap<String, String>, host: &str, port: u16) -> String {
@@ -118,7 +118,7 @@ impl MemberFiles {
     ) -> io::Result<()> {
         let Some(conffile) = &self.conffile else { return Ok(()) };
         for (name, member) in &view.members {
-            let Some((host, port)) = member.conn_url.as_deref().and_then(matriarch_core::address) else {
+            let Some((host, port)) = member.postgres_address() else {
                 continue;
             };
             let (path, text) = (

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use matriarch_config::NodeName;
 use matriarch_dcs::WatchedView;
-use matriarch_os::url::rest_address;
+use matriarch_dcs::url::rest_address;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
@@ -91,7 +91,7 @@ fn next_target(
     let member = view.members.get(&leader)?;
     let is_other = state.me.as_ref().is_some_and(|(me, _)| *me != leader);
     let rest = rest_address(member.api_url.as_deref()?)?;
-    let postgres = matriarch_core::address(member.conn_url.as_deref()?)?;
+    let postgres = member.postgres_address()?;
     is_other.then_some(WatchedLeader { leader, rest, postgres })
 }
 

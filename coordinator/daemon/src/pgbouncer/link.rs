@@ -479,9 +479,8 @@ impl PgBouncerLink {
         self.pause.is_for_crash
             && current.server == LocalServerRole::Other
             && current.loss.is_none()
-            && leader.is_some_and(|(name, member)| {
-                is_other(name) && member.takes_writes() && member.state == "running"
-            })
+            && leader
+                .is_some_and(|(name, member)| is_other(name) && member.takes_writes() && member.is_running())
     }
 
     /// Returns when the present pause must end.
@@ -562,6 +561,6 @@ impl PgBouncerLink {
 fn leader(seen: &WatchedView) -> Option<(NodeName, Address)> {
     let view = seen.view.as_ref()?;
     let name = view.leader.as_ref()?.name.clone();
-    let (host, port) = matriarch_core::address(view.members.get(&name)?.conn_url.as_deref()?)?;
+    let (host, port) = view.members.get(&name)?.postgres_address()?;
     Some((name, Address { host, port }))
 }

@@ -18,7 +18,7 @@ impl MemberAddresses {
     /// Notes the members that the store has now.
     pub fn update(&mut self, view: &ClusterView, now: Moment) {
         for (name, member) in &view.members {
-            if let Some(address) = member.conn_url.as_deref().and_then(matriarch_core::address) {
+            if let Some(address) = member.postgres_address() {
                 // A member may have taken the address of one that has left.
                 self.0.retain(|other, (known, _)| *known != address || view.members.contains_key(other));
                 self.0.insert(name.clone(), (address, now));

@@ -18,9 +18,9 @@ use std::time::Duration;
 
 use leader_watch::LeaderLoss;
 use link::PgBouncerLink;
-use matriarch_api::status::{NodeStatus, PostgresRole, PostgresState};
+use matriarch_api::status::NodeStatus;
 use matriarch_config::{Address, NewAddress, NodeName, PgBouncerConfig};
-use matriarch_dcs::WatchedView;
+use matriarch_dcs::{PostgresRole, PostgresState, WatchedView};
 use matriarch_postgres::Postmaster;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;

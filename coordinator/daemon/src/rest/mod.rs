@@ -13,6 +13,7 @@ use std::time::Duration;
 use matriarch_api::client::RestClient;
 use matriarch_api::command::{CommandReply, PendingCommand, RestCommand};
 use matriarch_api::status::{NodeStatus, WalPosition};
+use matriarch_config::patch;
 use matriarch_core::voter::{LocalState, PromiseRefusal};
 use matriarch_dcs::{ClusterView, Dcs, Lsn, StoreError, WatchedView};
 use serde_json::Value;
@@ -176,7 +177,7 @@ impl CommandRunner {
             return CommandReply::text(503, "");
         };
         let mut document = config.value.clone();
-        if !patch_config::patch(&mut document, change) {
+        if !patch::merge(&mut document, change) {
             return CommandReply::json(200, document);
         }
         if let Some(refusal) = matriarch_api::keeps_protection(&view, &document) {
@@ -196,7 +197,7 @@ impl CommandRunner {
     async fn put_config(&self, view: ClusterView, document: Value) -> CommandReply {
         let (refusal, members) = (matriarch_api::keeps_protection(&view, &document), view.members.len());
         let current = view.config.map(|config| config.value).unwrap_or_default();
-        if patch_config::same(&current, &document) {
+        if patch::same(&current, &document) {
             return CommandReply::json(200, document);
         }
         if let Some(refusal) = refusal {
@@ -216,7 +217,7 @@ impl CommandRunner {
         let mut seen = self.seen.clone();
         let shows = |seen: &WatchedView| {
             let config = seen.view.as_ref().and_then(|view| view.config.as_ref());
-            config.is_some_and(|config| patch_config::same(&config.value, &document))
+            config.is_some_and(|config| patch::same(&config.value, &document))
         };
         // Another client may have changed it again.
         let _ = tokio::time::timeout(Duration::from_secs(1), seen.wait_for(shows)).await;
@@ -229,7 +230,7 @@ impl CommandRunner {
         let view = self.seen.borrow().view.clone().unwrap_or_default();
         let document = view.config.as_ref().map(|config| &config.value);
         let setting = |name: &str| document.and_then(|document| document.get(name));
-        let failsafe_mode = setting("failsafe_mode").is_some_and(patch_config::is_on);
+        let failsafe_mode = setting("failsafe_mode").is_some_and(matriarch_config::quantity::is_on);
         let request = match read_request(body) {
             Ok(request) => request,
             Err(why) if failsafe_mode => return CommandReply::text(400, why),
@@ -288,8 +289,9 @@ mod tests {
     use matriarch_api::client::{ClientSettings, RestClient};
     use matriarch_api::command::{CommandReply, PendingCommand, ReplyBody, RestCommand, SwitchoverRequest};
     use matriarch_api::server::{RestServer, ServerInputs, ServerSettings};
-    use matriarch_api::status::{NodeStatus, PostgresRole, PostgresStatus};
+    use matriarch_api::status::{NodeStatus, PostgresStatus};
     use matriarch_config::NodeName;
+    use matriarch_dcs::PostgresRole;
     use matriarch_dcs::{ClusterKeys, Dcs, FaultQueue, MemoryStore, RequestFault, RequestKind, WatchedView};
     use serde_json::{Value, json};
     use tokio::sync::{mpsc, oneshot, watch};
@@ -351,7 +353,7 @@ mod tests {
                 memory.put(&format!("{BASE}members/{name}"), &url);
             }
             let mut config = json!({"loop_wait": 10});
-            super::patch_config::patch(&mut config, more);
+            super::patch::merge(&mut config, more);
             memory.put(&format!("{BASE}config"), &config.to_string());
             memory.put(&format!("{BASE}leader"), "a");
             let (inbox, asked) = mpsc::channel(8);
@@ -673,7 +675,7 @@ mod tests {
         let leads = NodeStatus {
             postgres: PostgresStatus {
                 role: PostgresRole::Primary,
-                state: matriarch_api::status::PostgresState::Running,
+                state: matriarch_dcs::PostgresState::Running,
                 ..standby().postgres
             },
             ..standby()

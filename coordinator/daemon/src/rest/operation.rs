@@ -54,15 +54,8 @@ impl CommandRunner {
         let now = u64::try_from(wall_clock::now().as_millisecond()).unwrap_or_default();
         let begun = self.write_operation(view, |view| {
             let (work, at) = work_of(request.clone(), view, now)?;
-            operation::begin(
-                view,
-                matriarch_api::paused(view),
-                by.name.clone().unwrap_or_default(),
-                work,
-                at,
-                now,
-            )
-            .map_err(|why| CommandReply::text(409, why))
+            operation::begin(view, view.modes().pause, by.name.clone().unwrap_or_default(), work, at, now)
+                .map_err(|why| CommandReply::text(409, why))
         });
         begun.await.map_or_else(|refusal| refusal, |begun| BEGIN_OPERATION.reply(202, &(&begun).into()))
     }

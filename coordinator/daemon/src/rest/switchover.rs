@@ -5,11 +5,10 @@ use std::time::Duration;
 
 use matriarch_api::command::{CommandReply, ReplyBody, SwitchoverRequest};
 use matriarch_api::documents::is_sync_standby;
-use matriarch_api::peer::PeerAnswer;
 use matriarch_config::{ClusterConfig, NodeName, SynchronousMode};
 use matriarch_core::slots::{left_behind_text, missing_on_member};
 use matriarch_core::sync::candidate::may_lead_by_votes;
-use matriarch_dcs::{ClusterView, Failover, Member, Revision, StoreError};
+use matriarch_dcs::{ClusterView, Failover, Member, PeerAnswer, Revision, StoreError};
 use tokio::task::JoinSet;
 
 use crate::pgbouncer;
@@ -319,7 +318,7 @@ fn candidates(
     {
         return Err("leader name does not match".to_owned());
     }
-    let synchronous = matriarch_api::synchronous(view) == SynchronousMode::On;
+    let synchronous = view.modes().synchronous == SynchronousMode::On;
     let settings =
         view.config.as_ref().map(|it| ClusterConfig::from_document(&it.value).0).unwrap_or_default();
     let is_listed = |name: &str| is_sync_standby(view, name) || may_lead_by_votes(&settings, view, name);
@@ -356,9 +355,7 @@ fn can_run(peer: &PeerAnswer) -> bool {
 
 /// Returns true unless the member's tags, watchdog or settings keep it from becoming leader.
 fn may_lead(peer: &PeerAnswer) -> bool {
-    !matriarch_core::forbids_leading(&peer.tags)
-        && !peer.limits.watchdog_failed
-        && peer.limits.withheld.is_none()
+    peer.tags.may_lead() && !peer.limits.watchdog_failed && peer.limits.withheld.is_none()
 }
 
 /// Finds the result of a request in a view.
@@ -402,7 +399,7 @@ impl<'a> HandoverWatch<'a> {
 
 #[cfg(test)]
 mod tests {
-    use matriarch_api::peer::PeerLimits;
+    use matriarch_dcs::PeerLimits;
     use std::collections::BTreeMap;
 
     use matriarch_dcs::{Epoch, Leader, SyncState, Versioned};
@@ -473,7 +470,7 @@ mod tests {
     #[test]
     fn tags_and_watchdog_keep_a_member_from_leading() {
         let peer = |tags: Value, watchdog_failed: bool| PeerAnswer {
-            tags: tags.as_object().unwrap().clone().into_iter().collect(),
+            tags: serde_json::from_value(tags).unwrap(),
             limits: PeerLimits { watchdog_failed, ..PeerLimits::default() },
             ..PeerAnswer::default()
         };

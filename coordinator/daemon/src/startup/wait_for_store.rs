@@ -13,11 +13,13 @@ use anyhow::bail;
 use matriarch_api::command::{CommandReply, PendingCommand, RestCommand};
 use matriarch_api::recording::RecentDecisions;
 use matriarch_api::server::{RestServer, ServerInputs, ServerSettings};
-use matriarch_api::status::{NodeStatus, PostgresRole, PostgresState, StoreStatus};
+use matriarch_api::status::{NodeStatus, StoreStatus};
 use matriarch_api::wall_clock;
 use matriarch_config::{ClusterConfig, NodeConfig, SECRET_FILE, Secret, StoreConfig};
 use matriarch_core::Reason;
-use matriarch_dcs::{ClusterKeys, ClusterView, Dcs, Moment, StoreError, WatchedView};
+use matriarch_dcs::{
+    ClusterKeys, ClusterView, Dcs, Moment, PostgresRole, PostgresState, StoreError, WatchedView,
+};
 use matriarch_os::systemd::{self, Signal, SystemdState};
 use matriarch_postgres::controldata::{self, DbState};
 use matriarch_postgres::process::{self, FoundProcesses};

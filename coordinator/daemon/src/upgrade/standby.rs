@@ -8,8 +8,8 @@ use anyhow::{Context as _, ensure};
 use matriarch_api::command::CommandReply;
 use matriarch_api::command::peers::BundleBody;
 use matriarch_config::MergedSettings;
+use matriarch_dcs::url::call_url;
 use matriarch_dcs::{Lsn, Moment, Upgrade, UpgradePhase, UpgradeReport};
-use matriarch_os::url::call_url;
 use matriarch_postgres::upgrade::bundle::{LastCheckpoint, OpenBundle};
 use matriarch_postgres::{PostgresSession, controldata, run_blocking, upgrade};
 use serde_json::json;
@@ -62,7 +62,7 @@ async fn open_session(context: &JobContext) -> anyhow::Result<PostgresSession> {
 /// True if this standby stays behind on purpose.
 pub(super) async fn is_delayed(context: &JobContext, session: &PostgresSession) -> anyhow::Result<bool> {
     let sql = "SELECT 1 FROM pg_settings WHERE name = 'recovery_min_apply_delay' AND setting <> '0'";
-    Ok(context.settings.node.tags.nostream || !session.simple(sql).await?.is_empty())
+    Ok(!context.settings.node.tags.may_stream() || !session.simple(sql).await?.is_empty())
 }
 
 /// Waits until the replay has reached this position, and makes a restart point. It does not wait for a replay that

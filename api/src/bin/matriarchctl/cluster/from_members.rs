@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use http::Method;
 use matriarch_api::overview::{self, MemberReport};
-use matriarch_dcs::Lsn;
+use matriarch_dcs::{Keyword, Lsn, MemberRole, PostgresRole, Reported};
 use serde_json::Value;
 
 use crate::cluster::members::{ListedMember, LsnAndLag, MemberList};
@@ -27,20 +27,17 @@ pub async fn update_from_members(rest: &MemberClient, member_list: &mut MemberLi
             continue;
         };
         let text = |key: &str| status.get(key).and_then(Value::as_str);
-        let role = text("role").unwrap_or_default();
-        let leads = matches!(role, "primary" | "master" | "standby_leader");
+        let role = match text("role").and_then(PostgresRole::parse) {
+            Some(PostgresRole::Primary) => MemberRole::Leader,
+            Some(PostgresRole::StandbyLeader) => MemberRole::StandbyLeader,
+            _ => MemberRole::Replica,
+        };
+        let leads = role != MemberRole::Replica;
         if leads != member.is_leader() {
-            member.role = if role == "standby_leader" {
-                role
-            } else if leads {
-                "leader"
-            } else {
-                "replica"
-            }
-            .to_owned();
+            member.role = role.into();
         }
         let replication_state = text("replication_state").filter(|_| !leads);
-        member.state = replication_state.or(text("state")).unwrap_or("unknown").to_owned();
+        member.state = replication_state.or(text("state")).unwrap_or("unknown").into();
         let timeline = status.get("timeline").and_then(Value::as_u64);
         member.timeline = timeline.and_then(|timeline| u32::try_from(timeline).ok());
         let lsn_and_lag = |key: &str| {
@@ -58,11 +55,15 @@ pub async fn update_from_members(rest: &MemberClient, member_list: &mut MemberLi
 /// Returns the member at this URL from its own status. `None` if no member answers there.
 pub async fn single_member(rest: &MemberClient, url: &str) -> Option<ListedMember> {
     let unnamed =
-        ListedMember { api_url: Some(url.to_owned()), role: "unknown".to_owned(), ..ListedMember::default() };
+        ListedMember { api_url: Some(url.to_owned()), role: "unknown".into(), ..ListedMember::default() };
     let answer = rest.ask(url, Method::GET, "patroni", None, MEMBER_TIMEOUT).await.ok()?;
     let document: Value = serde_json::from_str(&answer.body).ok()?;
     let text = |key: &str| document.pointer(key).and_then(Value::as_str).map(str::to_owned);
-    Some(ListedMember { name: text("/patroni/name")?, state: text("/state").unwrap_or_default(), ..unnamed })
+    Some(ListedMember {
+        name: text("/patroni/name")?,
+        state: text("/state").unwrap_or_default().as_str().into(),
+        ..unnamed
+    })
 }
 
 /// Adds data that is not in the store: the progress of a copy, actions that fail repeatedly, and the proxies.
@@ -76,7 +77,7 @@ pub async fn complete(rest: &MemberClient, member_list: &mut MemberList) {
             && reported
                 .as_ref()
                 .and_then(|reported| reported.get("role"))
-                .is_some_and(|role| role == "primary");
+                .is_some_and(|role| role == PostgresRole::Primary.text());
         member.retrying = retrying::read(patroni_field("retrying"));
         patroni_field("matriarch")?;
         let report =
@@ -101,9 +102,9 @@ async fn reported_status(rest: &MemberClient, member: &ListedMember) -> Option<V
 /// leader.
 fn mark_silent(member: &mut ListedMember) {
     if member.is_leader() {
-        member.role.push('?');
+        member.role = Reported::Other(format!("{}?", member.role));
     }
-    member.state = format!("no answer (was {})", member.state);
+    member.state = Reported::Other(format!("no answer (was {})", member.state));
     (member.wal.receive, member.wal.replay, member.wal.position) =
         (Some(LsnAndLag(None)), Some(LsnAndLag(None)), None);
 }

@@ -4,7 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use matriarch_api::status::Retrying;
-use matriarch_dcs::{ClusterView, Initialize, Lsn, Member, SystemId};
+use matriarch_config::Tags;
+use matriarch_dcs::{
+    ClusterView, Initialize, ListedState, Lsn, Member, MemberRole, PostgresState, Reported, SystemId,
+};
 use serde_json::Value;
 
 use crate::cluster::ClusterSnapshot;
@@ -44,10 +47,10 @@ pub struct ScheduledSwitchover {
 pub struct ListedMember {
     /// The name.
     pub name: String,
-    /// `leader`, `standby_leader`, `sync_standby`, `quorum_standby` or `replica`.
-    pub role: String,
+    /// The role in the cluster.
+    pub role: Reported<MemberRole>,
     /// The replication state, or the member's state if there is none.
-    pub state: String,
+    pub state: Reported<ListedState>,
     /// The REST URL, ending in `/patroni`.
     pub api_url: Option<String>,
     /// The host of its PostgreSQL.
@@ -61,7 +64,7 @@ pub struct ListedMember {
     /// The site.
     pub site: Option<String>,
     /// The tags.
-    pub tags: BTreeMap<String, Value>,
+    pub tags: Tags,
     /// The WAL positions and their lags.
     pub wal: ListedWal,
     /// The progress while it copies another member. Only the member itself knows this.
@@ -104,7 +107,19 @@ impl ListedMember {
     /// True if this member is the leader.
     #[must_use]
     pub fn is_leader(&self) -> bool {
-        self.role.ends_with("leader")
+        self.role.is_any_of(&[MemberRole::Leader, MemberRole::StandbyLeader])
+    }
+
+    /// True if it is a standby that streams, or reads the archive.
+    #[must_use]
+    pub fn gets_wal(&self) -> bool {
+        matches!(self.state.known(), Some(ListedState::Replication(_)))
+    }
+
+    /// True if its server answers queries.
+    #[must_use]
+    pub fn is_running(&self) -> bool {
+        self.gets_wal() || self.state == ListedState::Postgres(PostgresState::Running)
     }
 }
 
@@ -112,19 +127,10 @@ impl MemberList {
     /// Reads the members from the store's records.
     #[must_use]
     pub fn from_view(view: &ClusterView) -> Self {
-        let settings = view.config.as_ref().map(|config| &config.value);
-        let modes = ClusterModes::read(settings);
-        let leader = view.leader.as_ref().map(|leader| leader.name.as_str());
-        let optime = view.status.optime.unwrap_or_default();
-        let members = view.members.iter().map(|(name, member)| {
-            let role = if leader == Some(name.as_str()) {
-                if modes.standby_cluster { "standby_leader" } else { "leader" }
-            } else if modes.synchronous && matriarch_api::documents::is_sync_standby(view, name.as_str()) {
-                if modes.quorum { "quorum_standby" } else { "sync_standby" }
-            } else {
-                "replica"
-            };
-            entry(name.as_str(), member, role, leader == Some(name.as_str()), optime)
+        let documents = matriarch_api::documents::members(view).members;
+        let members = documents.iter().zip(view.members.values()).map(|(document, record)| ListedMember {
+            old_data: record.data_dir.old_data,
+            ..entry_from_json(&serde_json::to_value(document).unwrap_or_default())
         });
         Self {
             identity: match view.initialize {
@@ -135,7 +141,7 @@ impl MemberList {
             },
             members: members.collect(),
             is_partial: false,
-            pause: modes.pause,
+            pause: view.modes().pause,
             warnings: view.upgrade.iter().filter_map(matriarch_dcs::MajorUpgrade::reminder).collect(),
             operation: view.open_operation().map(ToString::to_string),
             switchover: view.failover.as_ref().and_then(|failover| {
@@ -201,89 +207,6 @@ impl MemberList {
     }
 }
 
-/// The cluster's modes, which change the behaviour of commands.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct ClusterModes {
-    /// True if `pause` is on.
-    pub pause: bool,
-    /// True if `synchronous_mode` is on or quorum.
-    pub synchronous: bool,
-    /// True if `synchronous_mode` is quorum.
-    pub quorum: bool,
-    /// True if `standby_cluster` has a source.
-    pub standby_cluster: bool,
-}
-
-impl ClusterModes {
-    /// Reads the modes from the dynamic configuration. As in Patroni, `on`, `yes` and `1` mean
-    /// true.
-    #[must_use]
-    pub fn read(settings: Option<&Value>) -> Self {
-        let is_on = |key: &str| match settings.and_then(|settings| settings.get(key)) {
-            Some(Value::Bool(on)) => *on,
-            Some(Value::Number(number)) => number.as_i64() == Some(1),
-            Some(Value::String(text)) => matches!(text.to_lowercase().as_str(), "on" | "true" | "yes" | "1"),
-            _ => false,
-        };
-        let source = settings.and_then(|settings| settings.get("standby_cluster"));
-        let names_source = |key| match source.and_then(|source| source.get(key)) {
-            None | Some(Value::Null) => false,
-            Some(Value::String(text)) => !text.is_empty(),
-            Some(value) => value.as_i64() != Some(0),
-        };
-        let standby_cluster = ["host", "port", "restore_command"].into_iter().any(names_source);
-        let quorum = settings
-            .and_then(|settings| settings.get("synchronous_mode"))
-            .and_then(Value::as_str)
-            .is_some_and(|mode| mode.eq_ignore_ascii_case("quorum"));
-        Self {
-            pause: is_on("pause"),
-            quorum,
-            synchronous: (quorum || is_on("synchronous_mode")) && !standby_cluster,
-            standby_cluster,
-        }
-    }
-}
-
-fn entry(name: &str, member: &Member, role: &str, is_leader: bool, optime: Lsn) -> ListedMember {
-    let (host, port) = member.conn_url.as_deref().and_then(address).unzip();
-    let lsn_and_lag = |lsn: Option<Lsn>| {
-        let known = lsn.filter(|lsn| *lsn != Lsn(0));
-        (!is_leader).then(|| LsnAndLag(known.map(|lsn| (lsn.to_string(), optime.ahead_of(lsn)))))
-    };
-    let replication = member.wal.replication_state.as_deref().filter(|_| role != "leader");
-    ListedMember {
-        name: name.to_owned(),
-        role: role.to_owned(),
-        state: replication.filter(|state| !state.is_empty()).unwrap_or(&member.state).to_owned(),
-        api_url: member.api_url.clone(),
-        host,
-        port: port.map(|port| port.unwrap_or(5432)),
-        timeline: member.wal.timeline.map(|timeline| timeline.0),
-        restart: ListedRestart {
-            pending: member.restart.pending || !member.restart.parameters.is_empty(),
-            reasons: member
-                .restart
-                .parameters
-                .iter()
-                .map(|(parameter, (old, new))| (parameter.clone(), old.clone(), new.clone()))
-                .collect(),
-            scheduled: member.restart.scheduled.as_ref().and_then(scheduled_restart),
-        },
-        site: member.site.clone(),
-        tags: member.tags.clone(),
-        wal: ListedWal {
-            receive: lsn_and_lag(member.wal.receive_lsn),
-            replay: lsn_and_lag(member.wal.replay_lsn),
-            position: lsn_and_lag(member.wal.xlog_location),
-        },
-        copying: None,
-        is_second_primary: false,
-        old_data: member.data_dir.old_data,
-        retrying: Vec::new(),
-    }
-}
-
 fn scheduled_restart(value: &Value) -> Option<(String, Option<String>)> {
     let schedule = value.get("schedule")?.as_str()?.to_owned();
     Some((schedule, value.get("postgres_version").and_then(Value::as_str).map(str::to_owned)))
@@ -299,15 +222,16 @@ fn entry_from_json(member: &Value) -> ListedMember {
     let reasons = member.get("pending_restart_reason").and_then(Value::as_object);
     ListedMember {
         name: text("name").unwrap_or_default(),
-        role: text("role").unwrap_or_default(),
-        state: text("state").unwrap_or_default(),
+        role: text("role").unwrap_or_default().as_str().into(),
+        state: text("state").unwrap_or_default().as_str().into(),
         api_url: text("api_url"),
-        host: text("host"),
+        host: text("host").map(|host| host.to_lowercase()),
         site: text("site"),
         port: member.get("port").and_then(Value::as_u64).and_then(|port| u16::try_from(port).ok()),
         timeline: member.get("timeline").and_then(Value::as_u64).and_then(|tl| u32::try_from(tl).ok()),
         restart: ListedRestart {
-            pending: member.get("pending_restart").and_then(Value::as_bool).unwrap_or(false),
+            pending: member.get("pending_restart") == Some(&Value::Bool(true))
+                || reasons.is_some_and(|reasons| !reasons.is_empty()),
             reasons: reasons
                 .into_iter()
                 .flatten()
@@ -318,11 +242,7 @@ fn entry_from_json(member: &Value) -> ListedMember {
                 .collect(),
             scheduled: member.get("scheduled_restart").and_then(scheduled_restart),
         },
-        tags: member
-            .get("tags")
-            .and_then(Value::as_object)
-            .map(|tags| tags.iter().map(|(key, value)| (key.clone(), value.clone())).collect())
-            .unwrap_or_default(),
+        tags: Tags::of(member),
         wal: ListedWal {
             receive: lsn_and_lag("receive_"),
             replay: lsn_and_lag("replay_"),
@@ -333,23 +253,6 @@ fn entry_from_json(member: &Value) -> ListedMember {
         old_data: 0,
         retrying: Vec::new(),
     }
-}
-
-/// Returns host and port of a `postgres://host:port/database` URL. The port is `None` if it is
-/// missing.
-#[must_use]
-pub fn address(url: &str) -> Option<(String, Option<u16>)> {
-    let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
-    let authority = rest.split(['/', '?']).next()?;
-    let host_port = authority.rsplit_once('@').map_or(authority, |(_, host)| host);
-    let (host, port) = match host_port.strip_prefix('[') {
-        Some(bracketed) => {
-            let (host, rest) = bracketed.split_once(']')?;
-            (host, rest.strip_prefix(':'))
-        }
-        None => host_port.split_once(':').map_or((host_port, None), |(host, port)| (host, Some(port))),
-    };
-    (!host.is_empty()).then(|| (host.to_lowercase(), port.and_then(|port| port.parse().ok())))
 }
 
 /// Returns the members with a REST URL, the leader first.

@@ -16,6 +16,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use http::Method;
 use matriarch_api::call::{RequestType, RestCall};
+use matriarch_config::ClusterModes;
 use matriarch_dcs::{
     ClusterKeys, ClusterView, Dcs, Failover, HistoryRow, Initialize, Moment, Revision, StoreMember,
 };
@@ -24,7 +25,7 @@ use serde_json::Value;
 
 use crate::output::prompt::note;
 
-use crate::cluster::members::{ClusterModes, MemberList};
+use crate::cluster::members::MemberList;
 use crate::cluster::rest::MemberClient;
 use crate::cluster::settings::{CtlSettings, CtlSource};
 use crate::output::time;

@@ -46,8 +46,10 @@ struct ClusterProgress {
 
 impl ClusterProgress {
     fn of(view: &ClusterView) -> Self {
-        let members =
-            view.members.iter().map(|(name, m)| (name.to_string(), (m.role.clone(), m.state.clone())));
+        let members = view
+            .members
+            .iter()
+            .map(|(name, m)| (name.to_string(), (m.role.to_string(), m.state.to_string())));
         Self { leader: view.leader.as_ref().map(|l| l.name.to_string()), members: members.collect() }
     }
 

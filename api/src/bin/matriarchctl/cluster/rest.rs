@@ -8,7 +8,7 @@ use matriarch_api::call::{RequestType, RestCall};
 use matriarch_api::client::{CallError, ClientSettings, RestClient};
 use matriarch_api::tls::TlsError;
 use matriarch_config::Secret;
-use matriarch_dcs::ClusterView;
+use matriarch_dcs::{ClusterView, url};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -136,31 +136,9 @@ impl MemberClient {
         body: Option<&Value>,
         timeout: Duration,
     ) -> Result<MemberResponse, RestError> {
-        let url = endpoint_url(api_url, endpoint).ok_or_else(|| RestError::Url(api_url.to_owned()))?;
+        url::authority(api_url).ok_or_else(|| RestError::Url(api_url.to_owned()))?;
+        let url = url::call_url(api_url, endpoint);
         let answer = self.0.ask(method.as_str(), &url, body, timeout).await?;
         Ok(MemberResponse { code: answer.code, body: answer.text() })
-    }
-}
-
-/// Returns the URL of another endpoint of the same member.
-fn endpoint_url(api_url: &str, endpoint: &str) -> Option<String> {
-    let (scheme, rest) = api_url.split_once("://")?;
-    let authority = rest.split(['/', '?']).next().filter(|authority| !authority.is_empty())?;
-    Some(format!("{scheme}://{authority}/{endpoint}"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn endpoints_replace_the_path() {
-        assert_eq!(
-            endpoint_url("http://a:8008/patroni", "switchover").as_deref(),
-            Some("http://a:8008/switchover")
-        );
-        assert_eq!(endpoint_url("https://[::1]:1", "why").as_deref(), Some("https://[::1]:1/why"));
-        assert_eq!(endpoint_url("a:8008", "why"), None);
-        assert_eq!(endpoint_url("http:///x", "why"), None);
     }
 }

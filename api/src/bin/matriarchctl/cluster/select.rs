@@ -1,6 +1,7 @@
 //! Selects the members for a command by name or role, and asks for confirmation.
 
 use anyhow::bail;
+use matriarch_dcs::MemberRole;
 
 use crate::cli::RoleArg;
 use crate::cluster::members::{ListedMember, MemberList};
@@ -16,9 +17,11 @@ pub fn with_role(member_list: &MemberList, role: RoleArg) -> Vec<&ListedMember> 
             member_list.members.iter().filter(|member| !member.is_leader()).collect()
         }
         RoleArg::Leader => leader.into_iter().collect(),
-        RoleArg::Primary => leader.into_iter().filter(|leader| leader.role != "standby_leader").collect(),
+        RoleArg::Primary => {
+            leader.into_iter().filter(|leader| leader.role != MemberRole::StandbyLeader).collect()
+        }
         RoleArg::StandbyLeader => {
-            leader.into_iter().filter(|leader| leader.role == "standby_leader").collect()
+            leader.into_iter().filter(|leader| leader.role == MemberRole::StandbyLeader).collect()
         }
     }
 }

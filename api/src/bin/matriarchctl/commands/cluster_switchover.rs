@@ -7,9 +7,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use http::Method;
-use matriarch_api::peer::PeerAnswer;
 use matriarch_config::{ClusterConfig, PermanentSlot};
-use matriarch_dcs::{Lsn, Moment};
+use matriarch_dcs::{Lsn, Moment, PeerAnswer, PostgresRole};
 use serde_json::{Value, json};
 
 use crate::cli::SwitchoverArgs;
@@ -52,8 +51,12 @@ impl SideState {
         self.leader.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
     }
 
-    fn runs_as(&self, role: &str) -> bool {
-        self.text("/role") == role && self.text("/state") == "running"
+    fn runs_as(&self, role: PostgresRole) -> bool {
+        PeerAnswer::read(&self.leader).is_some_and(|leader| leader.role == role && leader.is_running())
+    }
+
+    fn is_streaming(&self) -> bool {
+        PeerAnswer::read(&self.leader).is_some_and(|leader| leader.streaming)
     }
 
     fn has_wal_up_to(&self, end: Lsn) -> bool {
@@ -151,7 +154,7 @@ impl ClusterSide<'_> {
     /// Returns a position after all confirmed commits of this demoted cluster. Its leader knows it, if that was the
     /// primary `before`. Otherwise any standby may be the only one with a commit, so each must tell the end of its WAL.
     async fn last_wal(&self, before: &SideState, now: &SideState) -> anyhow::Result<Lsn> {
-        let primary = if before.runs_as("primary") { before.text("/patroni/name") } else { "" };
+        let primary = if before.runs_as(PostgresRole::Primary) { before.text("/patroni/name") } else { "" };
         let still_leads = now.text("/patroni/name") == primary;
         let (mut last, deadline) = (None, Moment::now() + STREAM_TIMEOUT);
         for member in before.list.members.iter().filter(|member| (member.name == primary) == still_leads) {
@@ -199,7 +202,7 @@ fn guessed_urls(own: &SideState, own_url: &str) -> anyhow::Result<Vec<String>> {
         );
     }
     let scheme = own_url.split(':').next().unwrap_or("http");
-    let port = members::address(own_url).and_then(|(_, port)| port).unwrap_or(8008);
+    let port = matriarch_dcs::url::rest_address(own_url).map_or(8008, |(_, port)| port);
     let url = |host: &str| matriarch_config::Address { host: host.trim().to_owned(), port };
     Ok(hosts.into_iter().map(|host| format!("{scheme}://{}", url(host))).collect())
 }
@@ -270,8 +273,12 @@ fn check(here: &SideState, there: &SideState) -> anyhow::Result<()> {
         // An earlier run has demoted this one.
         (Some(_), Some(_)) => ensure!(here.settings.partner_cluster.is_some(), "both are standby clusters"),
         (None, Some(_)) => {
-            ensure!(here.runs_as("primary"), "{} has no running primary: see matriarchctl why", here.name);
-            let streams = there.text("/replication_state") == "streaming";
+            ensure!(
+                here.runs_as(PostgresRole::Primary),
+                "{} has no running primary: see matriarchctl why",
+                here.name
+            );
+            let streams = there.is_streaming();
             ensure!(streams, "{} does not stream, so it would not get the last WAL", there.name);
             let lag = here.position("location").ahead_of(there.position("replayed_location"));
             ensure!(
@@ -319,8 +326,9 @@ async fn change_places(
     let step = |text: &str| note(format!("{} {text}", time::stamp(true)));
     step("demoting this cluster");
     own.patch(&json!({"standby_cluster": source})).await.context(AGAIN)?;
-    let is_demoted =
-        |state: &SideState| state.runs_as("standby_leader") && state.position("replayed_location") > Lsn(0);
+    let is_demoted = |state: &SideState| {
+        state.runs_as(PostgresRole::StandbyLeader) && state.position("replayed_location") > Lsn(0)
+    };
     let here = own.wait(CHANGE_TIMEOUT, is_demoted).await.context(AGAIN)?;
     let end = own.last_wal(before, &here).await.context(STILL_DEMOTED)?;
     step(&format!("waiting until the other cluster has all WAL, up to {end}"));
@@ -328,20 +336,23 @@ async fn change_places(
         let is_complete = own.read().await.context(STILL_DEMOTED)?.has_wal_up_to(end);
         ensure!(is_complete, "{STILL_DEMOTED}: neither leader has the WAL up to {end}");
         own.patch(&json!({"standby_cluster": null})).await.context(AGAIN)?;
-        own.wait(CHANGE_TIMEOUT, |state| state.runs_as("primary")).await.context("see matriarchctl why")?;
+        own.wait(CHANGE_TIMEOUT, |state| state.runs_as(PostgresRole::Primary))
+            .await
+            .context("see matriarchctl why")?;
         bail!("the other cluster did not get the last WAL ({error:#}), so this one takes writes again");
     }
     step("promoting the other cluster");
     let unknown = "this cluster is demoted, and the other one may be promoted: run matriarchctl why there";
     other.patch(&json!({"standby_cluster": null})).await.context(unknown)?;
-    let there = other.wait(CHANGE_TIMEOUT, |state| state.runs_as("primary")).await.context(unknown)?;
+    let there =
+        other.wait(CHANGE_TIMEOUT, |state| state.runs_as(PostgresRole::Primary)).await.context(unknown)?;
     let leader = there.text("/patroni/name");
     say(format!(
         "{} Successfully switched over to \"{leader}\" of the cluster {}",
         time::stamp(true),
         there.name
     ))?;
-    let follows = |state: &SideState| state.text("/replication_state") == "streaming";
+    let follows = |state: &SideState| state.is_streaming();
     own.wait(STREAM_TIMEOUT, follows)
         .await
         .context("this cluster does not stream from it yet: see matriarchctl why")?;

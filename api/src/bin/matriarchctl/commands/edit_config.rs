@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use http::Method;
-use matriarch_config::{ClusterConfig, yaml};
+use matriarch_config::{ClusterConfig, patch, yaml};
 use matriarch_dcs::Revision;
 use serde_json::{Map, Value};
 
@@ -125,12 +125,12 @@ fn changed(before: &Value, args: &EditConfigArgs) -> anyhow::Result<Option<Value
     let mut after = None;
     if let Some(file) = &args.replace {
         let mut empty = Value::Object(Map::new());
-        patch(&mut empty, read_file(file)?);
+        patch::merge(&mut empty, &read_file(file)?);
         after = Some(empty);
     }
     if let Some(file) = &args.apply {
         let mut document = after.unwrap_or_else(|| before.clone());
-        patch(&mut document, read_file(file)?);
+        patch::merge(&mut document, &read_file(file)?);
         after = Some(document);
     }
     let parameters = args.pg.iter().map(|pair| format!("postgresql.parameters.{}", pair.trim_start()));
@@ -177,22 +177,6 @@ fn put(section: &mut Value, path: &[&str], value: Value, parent_path: &[&str]) {
     put(inner, rest, value, &inner_path);
     if inner.as_object().is_some_and(Map::is_empty) {
         fields.remove(key);
-    }
-}
-
-/// Merges like `PATCH /config`: null removes a key, sections merge, other values replace.
-fn patch(target: &mut Value, change: Value) {
-    let (Some(fields), Value::Object(changes)) = (target.as_object_mut(), change) else { return };
-    for (key, value) in changes {
-        match (fields.get_mut(&key), value) {
-            (_, Value::Null) => {
-                fields.remove(&key);
-            }
-            (Some(old @ Value::Object(_)), value @ Value::Object(_)) => patch(old, value),
-            (_, value) => {
-                fields.insert(key, value);
-            }
-        }
     }
 }
 
@@ -324,7 +308,7 @@ mod tests {
     #[test]
     fn files_are_merged() {
         let mut document = json!({"ttl": 30, "a": {"b": 1, "c": 2}, "d": {"e": 1}});
-        patch(&mut document, json!({"ttl": null, "a": {"b": null, "f": 3}, "d": 4}));
+        patch::merge(&mut document, &json!({"ttl": null, "a": {"b": null, "f": 3}, "d": 4}));
         assert_eq!(document, json!({"a": {"c": 2, "f": 3}, "d": 4}));
     }
 }

@@ -11,7 +11,7 @@ use http::Method;
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use matriarch_config::StoreConfig;
-use matriarch_dcs::{ClusterKeys, ClusterView, Dcs};
+use matriarch_dcs::{ClusterKeys, ClusterView, Dcs, MemberRole};
 use serde_json::Value;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -19,7 +19,7 @@ use tokio::task::JoinSet;
 
 use crate::cli::{CtlArgs, FleetArgs, ListArgs};
 use crate::cluster::STORE_TIMEOUT;
-use crate::cluster::members::{ClusterModes, ListedMember, MemberList};
+use crate::cluster::members::{ListedMember, MemberList};
 use crate::cluster::rest::MemberClient;
 use crate::cluster::settings::{CtlSettings, client_without_store};
 use crate::output::prompt::{note, say};
@@ -72,34 +72,31 @@ impl FleetRow {
     ) -> Self {
         let leader = list.leader();
         let replicas = || list.members.iter().filter(|member| !member.is_leader());
-        let gets_wal =
-            |member: &&ListedMember| matches!(member.state.as_str(), "streaming" | "in archive recovery");
         let lag_of = |member: &ListedMember| {
             member.wal.replay.as_ref().and_then(|it| Some(it.0.as_ref()?.1)).unwrap_or(0)
         };
         let mut problems = Vec::from_iter(match leader {
             None => Some("no leader".to_owned()),
-            Some(it) if it.state != "running" && !gets_wal(&it) => {
-                Some(format!("the leader is {}", it.state))
-            }
+            Some(it) if !it.is_running() => Some(format!("the leader is {}", it.state)),
             Some(_) => None,
         });
         let is_down = !problems.is_empty();
         problems.extend(
             leader
-                .filter(|it| it.role == "standby_leader" && it.state == "running")
+                .filter(|it| it.role == MemberRole::StandbyLeader && it.is_running() && !it.gets_wal())
                 .map(|_| "no WAL arrives".to_owned()),
         );
         problems.extend(missing.iter().map(|name| format!("{name} is gone")));
         for member in replicas() {
-            if !gets_wal(&member) {
+            if !member.gets_wal() {
                 problems.push(format!("{} does not stream ({})", member.name, member.state));
             } else if lag_of(member) > MAX_LAG {
                 problems.push(format!("{} lags", member.name));
             }
         }
-        let is_alone =
-            is_synchronous && replicas().count() > 0 && replicas().all(|member| member.role == "replica");
+        let is_alone = is_synchronous
+            && replicas().count() > 0
+            && replicas().all(|member| member.role == MemberRole::Replica);
         problems.extend((is_alone && !is_down).then(|| "no synchronous standby".to_owned()));
         problems.extend(list.pause.then(|| "paused".to_owned()));
         problems.extend(
@@ -114,7 +111,10 @@ impl FleetRow {
             },
             name: name.to_owned(),
             leader: leader.cloned(),
-            replicas: (replicas().filter(gets_wal).count(), replicas().count() + missing.len()),
+            replicas: (
+                replicas().filter(|member| member.gets_wal()).count(),
+                replicas().count() + missing.len(),
+            ),
             lag: replicas().map(lag_of).max().unwrap_or_default(),
             problems,
         }
@@ -132,8 +132,7 @@ impl FleetRow {
             .filter(|slot| view.members.keys().all(|name| !is_slot_of(slot, name.as_str())))
             .cloned()
             .collect();
-        let modes = ClusterModes::read(view.config.as_ref().map(|config| &config.value));
-        Self::new(name, &MemberList::from_view(view), modes.synchronous, &missing, Vec::new())
+        Self::new(name, &MemberList::from_view(view), view.modes().is_synchronous(), &missing, Vec::new())
     }
 
     /// Reads the answer to `GET /overview`, or that of Patroni to `GET /cluster`.
@@ -157,7 +156,7 @@ impl FleetRow {
         more.extend(warnings.filter_map(|text| Some(text.split(". ").next()?.to_owned())));
         let list = MemberList::from_json(cluster);
         let is_synchronous = answer.get("synchronous_mode").is_some_and(|mode| mode != "off")
-            && list.leader().is_none_or(|leader| leader.role == "leader");
+            && list.leader().is_none_or(|leader| leader.role == MemberRole::Leader);
         Some(Self::new(
             cluster.get("scope")?.as_str()?,
             &list,

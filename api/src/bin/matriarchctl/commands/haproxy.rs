@@ -91,7 +91,8 @@ struct HaproxyServer {
 
 impl HaproxyServer {
     fn new(member: &ListedMember) -> anyhow::Result<Self> {
-        let rest = member.api_url.as_deref().and_then(|url| Some((url, members::address(url)?)));
+        let rest =
+            member.api_url.as_deref().and_then(|url| Some((url, matriarch_dcs::url::rest_address(url)?)));
         let (Some(host), Some((url, (rest_host, rest_port)))) = (&member.host, rest) else {
             bail!(
                 "{} has not published its addresses yet: start it, or remove it from the cluster, and try again",
@@ -104,7 +105,7 @@ impl HaproxyServer {
             site: member.site.clone(),
             postgres: format!("{}:{}", bracketed(host), member.port.unwrap_or(5432)),
             rest_host: (rest_host != *host).then_some(rest_host),
-            rest_port: rest_port.unwrap_or(if tls { 443 } else { 80 }),
+            rest_port: rest_port,
             tls,
         })
     }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use matriarch_dcs::{ListedState, ReplicationState};
 use serde_json::Value;
 
 use crate::cluster::ClusterAccess;
@@ -110,7 +111,7 @@ fn member_table(
         ("Pending restart", |member| member.restart.pending),
         ("Pending restart reason", |member| !member.restart.reasons.is_empty()),
         ("Scheduled restart", |member| member.restart.scheduled.is_some()),
-        ("Tags", |member| !member.tags.is_empty()),
+        ("Tags", |member| !member.tags.published.is_empty()),
     ];
     let shown: Vec<&str> = extra
         .into_iter()
@@ -168,8 +169,8 @@ fn cells(label: &str, member: &ListedMember, show_ports: bool) -> Vec<Cell> {
     vec![
         Cell::text(label),
         Cell::text(host),
-        Cell::text(titled(&member.role)),
-        Cell::text(&*member.state),
+        Cell::text(titled(member.role.text())),
+        Cell::text(member.state.text()),
         member.timeline.map_or(Cell::Empty, |timeline| Cell::Number(i64::from(timeline))),
         receive_lsn,
         receive_lag,
@@ -185,7 +186,7 @@ fn positions(member: &ListedMember) -> (Option<&LsnAndLag>, Option<&LsnAndLag>) 
         Some(position @ LsnAndLag(Some(_)))
             if member.wal.receive.as_ref() == unknown && member.wal.replay.as_ref() == unknown =>
         {
-            if member.state == "streaming" {
+            if member.state == ListedState::Replication(ReplicationState::Streaming) {
                 (Some(position), member.wal.replay.as_ref())
             } else {
                 (member.wal.receive.as_ref(), Some(position))
@@ -237,8 +238,8 @@ fn extra_cell(column: &str, member: &ListedMember, is_table: bool) -> Cell {
             let below = version.as_ref().map(|version| format!(" if version < {version}"));
             Cell::text(format!("{at}{}", below.unwrap_or_default()))
         }),
-        _ if member.tags.is_empty() => Cell::Empty,
-        _ => Cell::Tree(member.tags.clone().into_iter().collect()),
+        _ if member.tags.published.is_empty() => Cell::Empty,
+        _ => Cell::Tree(member.tags.published.clone().into_iter().collect()),
     }
 }
 
@@ -253,7 +254,7 @@ fn tree(members: &[ListedMember]) -> Vec<(String, &ListedMember)> {
         members.iter().filter(|member| !member.is_leader()).map(|member| member.name.as_str()).collect();
     let mut children: BTreeMap<Option<&str>, Vec<&ListedMember>> = BTreeMap::new();
     for member in members.iter().filter(|member| !member.is_leader()) {
-        let source = member.tags.get("replicatefrom").and_then(serde_json::Value::as_str);
+        let source = member.tags.replicates_from();
         let source = source.filter(|source| *source != member.name && replicas.contains(source));
         children.entry(source.or(leader.map(|leader| leader.name.as_str()))).or_default().push(member);
     }
@@ -282,7 +283,7 @@ fn notes(member_list: &MemberList) -> String {
     let mut text = String::new();
     if !member_list.members.is_empty()
         && !member_list.is_partial
-        && member_list.members.iter().all(|member| !member.role.contains("leader"))
+        && member_list.members.iter().all(|member| !member.role.text().contains("leader"))
     {
         text.push_str("\n There is no leader: run matriarchctl why");
     }
@@ -353,7 +354,7 @@ mod tests {
         let copying = Some("10 MB/s, 5 s left".to_owned());
         let copy = ListedMember {
             name: "node2".to_owned(),
-            role: "replica".to_owned(),
+            role: "replica".into(),
             copying,
             ..ListedMember::default()
         };

@@ -64,7 +64,7 @@ async fn add(access: &ClusterAccess, new: NewMember) -> anyhow::Result<()> {
     let leader = seen.member_list.leader().context(NO_LEADER)?;
     let JoinToken { token, notes } =
         access.send(leader, &INVITE, &new, TIMEOUT).await?.unless_refused()?.document()?;
-    let url = select::api_url(leader)?.trim_end_matches("/patroni");
+    let url = matriarch_dcs::url::origin(select::api_url(leader)?);
     let (command, minutes) =
         (format!("sudo matriarch join {url} {token}"), invitations::LIFETIME.as_secs() / 60);
     note(format!(
@@ -155,9 +155,7 @@ fn check_removal(name: &NodeName, view: &ClusterView, voters: &[StoreMember]) ->
     );
     let Some(member) = view.members.get(name) else { return Ok(()) };
     ensure!(!member.runs_patroni(), "{name} runs Patroni: stop it first");
-    let standbys = view.members.iter().filter(|(other, member)| {
-        *other != name && member.wal.replication_state.as_deref() == Some("streaming")
-    });
+    let standbys = view.members.iter().filter(|(other, member)| *other != name && member.is_streaming());
     ensure!(
         settings.synchronous.mode == SynchronousMode::Off
             || !settings.synchronous.strict

@@ -3,7 +3,7 @@
 use anyhow::{Context, bail};
 use clap::Args;
 use matriarch_config::NodeName;
-use matriarch_dcs::{ClusterView, Member};
+use matriarch_dcs::{ClusterView, Member, PostgresRole};
 use serde_json::{Map, Value, json};
 
 use crate::cli::{ClusterArg, ForceArg};
@@ -72,14 +72,14 @@ impl ClusterRoleChange {
     /// True if the leader has the role that this change should produce.
     fn has_target_role(self, leader: &Member) -> bool {
         match self {
-            Self::Demote => leader.role == "standby_leader",
+            Self::Demote => leader.role == PostgresRole::StandbyLeader,
             Self::Promote => leader.takes_writes(),
         }
     }
 
     /// True if the change is complete. After a demotion, the old leader must also be running again.
     fn is_done(self, view: &ClusterView, old_leader: &NodeName) -> bool {
-        let runs = |member: &Member| member.state == "running";
+        let runs = |member: &Member| member.is_running();
         view.leader_member().is_some_and(|leader| self.has_target_role(leader) && runs(leader))
             && (self == Self::Promote || view.members.get(old_leader).is_some_and(runs))
     }

@@ -150,7 +150,7 @@ pub async fn failover(
             restore.member
         ));
     }
-    if !force && seen.modes.synchronous && !seen.is_synchronous(&candidate) {
+    if !force && seen.modes.is_synchronous() && !seen.is_synchronous(&candidate) {
         let question = format!("Are you sure you want to failover to the asynchronous node {candidate}?");
         if !prompt::confirm(&question)? {
             bail!("Aborting failover: nothing was done");
@@ -171,7 +171,7 @@ pub async fn failover(
 fn loss(seen: &ClusterSnapshot, candidate: &ListedMember) -> Option<String> {
     let name = &candidate.name;
     let known = candidate.wal.position.as_ref().and_then(|position| position.0.as_ref());
-    let asynchronous = seen.modes.synchronous && !seen.is_synchronous(name);
+    let asynchronous = seen.modes.is_synchronous() && !seen.is_synchronous(name);
     match known {
         None => Some(format!("The lag of {name} is unknown: it has not published its WAL position.")),
         Some((lsn, lag)) if *lag > 0 => Some(format!(
@@ -217,7 +217,7 @@ fn candidate(
         .member_list
         .members
         .iter()
-        .filter(|member| !member.is_leader() && !has_nofailover(member))
+        .filter(|member| !member.is_leader() && member.tags.may_lead())
         .map(|member| member.name.as_str())
         .collect();
     if names.is_empty() {
@@ -250,16 +250,6 @@ fn candidate(
         }
         Some(_) => bail!("Member {name} is tagged as nofailover: choose one of {}", names.join(", ")),
         None => bail!("{}", select::unknown(&seen.member_list, access.cluster(), &name)),
-    }
-}
-
-/// True if the member's tags do not allow it to become leader, as in Patroni.
-fn has_nofailover(member: &ListedMember) -> bool {
-    let tag = |name: &str| member.tags.get(name);
-    let is_on = |value: &Value| value.as_bool() == Some(true) || value.as_str() == Some("true");
-    match tag("nofailover") {
-        Some(value) => is_on(value),
-        None => tag("failover_priority").and_then(Value::as_i64).is_some_and(|priority| priority <= 0),
     }
 }
 

@@ -191,7 +191,7 @@ impl WhyRow<'_> {
             None => "",
         };
         let steps = self.document().map(|why| why.steps.join("\n")).unwrap_or_default();
-        [member.name.as_str(), &member.role, &because, &steps, obstacle].map(Cell::text).to_vec()
+        [member.name.as_str(), member.role.text(), &because, &steps, obstacle].map(Cell::text).to_vec()
     }
 
     fn retries(&self) -> Cell {

@@ -14,7 +14,7 @@ use matriarch_api::client::{CallError, RestClient, RestResponse};
 use matriarch_config::NodeName;
 use matriarch_core::voter::{LocalState, PromiseRefusal, PromiseRequest, PromiseTerms, vote_span};
 use matriarch_core::{
-    FailsafeAnswer, FailsafeReply, FailsafeState, FailsafeVoters, HeldLease, MemberPromise, forbids_leading,
+    FailsafeAnswer, FailsafeReply, FailsafeState, FailsafeVoters, HeldLease, MemberPromise,
 };
 use matriarch_dcs::{ClusterView, Epoch, FailsafeRecords, Lsn, Moment, Revision, StoreError, authority};
 use serde_json::{Map, Value, json};
@@ -142,7 +142,7 @@ impl Node {
         let node = &self.config.settings.node;
         let slots: Map<String, Value> =
             self.postgres.instance.last_status().map_or_else(Map::new, |(_, server_status)| {
-                let own = matriarch_core::tags::slot_name(node.name.as_str()).into_owned();
+                let own = matriarch_core::slot_name(node.name.as_str()).into_owned();
                 let slots = server_status.slots.iter();
                 slots
                     .filter_map(|slot| Some((slot.name.clone(), slot.confirmed.or(slot.restart)?.into())))
@@ -211,7 +211,7 @@ fn address(view: &ClusterView, name: &NodeName) -> Option<String> {
 
 /// The URL for the question, from the member's `api_url`.
 fn failsafe_url(api_url: &str) -> String {
-    matriarch_os::url::call_url(api_url, "failsafe")
+    matriarch_dcs::url::call_url(api_url, "failsafe")
 }
 
 /// The part of the question that only matriarch understands. A span of zero releases the promise.
@@ -280,7 +280,7 @@ fn voters(on: bool, me: &NodeName, view: &ClusterView) -> BTreeSet<NodeName> {
         return BTreeSet::new();
     }
     let eligible =
-        view.members.iter().filter(|(_, member)| member.api_url.is_some() && !forbids_leading(&member.tags));
+        view.members.iter().filter(|(_, member)| member.api_url.is_some() && member.tags.may_lead());
     eligible.map(|(name, _)| name).chain([me]).cloned().collect()
 }
 

@@ -248,9 +248,9 @@ fn read(text: &[u8], boot: &str, now: Moment) -> Option<Voter> {
 
 #[cfg(test)]
 mod tests {
-    use matriarch_api::status::{PostgresRole, PostgresState};
     use matriarch_core::HeldLease;
     use matriarch_dcs::{FailsafeRecords, Leader, Member};
+    use matriarch_dcs::{PostgresRole, PostgresState};
     use serde_json::json;
 
     use super::*;

@@ -4,15 +4,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use matriarch_api::status::{PostgresRole, ReplicationRow, ServerInfo, WalPosition};
+use matriarch_api::status::{ReplicationRow, ServerInfo, WalPosition};
 use matriarch_api::wall_clock;
 use matriarch_config::{NodeName, PermanentSlot, SynchronousMode, VersionFeature};
 use matriarch_core::slots::inherit_logical_slots;
 use matriarch_core::sync::resolver::RequiredAcks;
 use matriarch_core::sync::standby_names;
-use matriarch_core::tags::{is_true, slot_name};
-use matriarch_core::{DataDirState, Memory, Task};
-use matriarch_dcs::{ClusterView, FlushedWal, Lsn, Member, MemberWal, Moment, StatusRecord};
+use matriarch_core::{DataDirState, Memory, Task, slot_name};
+use matriarch_dcs::{
+    ClusterView, FlushedWal, Lsn, Member, MemberWal, Moment, PostgresRole, ReplicationState, StatusRecord,
+};
 use matriarch_postgres::status_query::{ServerStatus, SlotRow};
 use matriarch_postgres::waldump;
 use serde_json::Value;
@@ -71,7 +72,7 @@ pub fn leader_status(
         status.slots.retain(|name, _| cluster.slots.permanent.contains_key(name));
         return status;
     }
-    let streams = |member: &&Member| !is_true(member.tags.get("nostream"));
+    let streams = |member: &&Member| member.tags.may_stream();
     let mut retain: BTreeSet<String> = members_seen
         .iter()
         .filter(|(_, at)| now.since(**at) <= member_ttl)
@@ -259,17 +260,17 @@ pub fn sync_state(view: &ClusterView, me: &NodeName) -> SynchronousMode {
     let record = view.sync.as_ref().map(|sync| &sync.value).filter(|record| record.leader.is_some());
     let listed = record
         .is_some_and(|record| record.standbys.iter().any(|name| name.eq_ignore_ascii_case(me.as_str())));
-    if listed { matriarch_api::synchronous(view) } else { SynchronousMode::Off }
+    if listed { view.modes().synchronous } else { SynchronousMode::Off }
 }
 
 /// Converts an observation of Postgres into the status of the server.
 pub fn postgres_status(server_status: &ServerStatus) -> ServerInfo {
     let replication_state = match &server_status.standby.receiver {
         Some(receiver) if server_status.in_recovery && receiver.status == "streaming" => {
-            Some("streaming".to_owned())
+            Some(ReplicationState::Streaming)
         }
         _ if server_status.in_recovery && server_status.standby.restores => {
-            Some("in archive recovery".to_owned())
+            Some(ReplicationState::ArchiveRecovery)
         }
         _ => None,
     };
@@ -379,16 +380,13 @@ impl Node {
     pub(crate) fn tags(&self) -> matriarch_config::Tags {
         let mut tags = self.config.settings.node.tags.clone();
         if !self.myself().leader_obstacles.is_empty() || self.postgres.minimum_position.is_some() {
-            tags.published.insert("nofailover".into(), Value::Bool(true));
-            tags.published.insert("nosync".into(), Value::Bool(true));
+            tags.withhold();
         }
-        matriarch_core::sync::leave::announce(&self.decisions.memory, &mut tags.published);
-        if self.decisions.memory.sync.leaving.is_some() {
-            tags.published.insert("sync_priority".into(), 0.into());
-        }
+        tags.set_leaving(self.decisions.memory.sync.leaving.is_some());
         tags
     }
 }
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use matriarch_api::status::PostgresRole;
 use matriarch_core::Decision;
-use matriarch_dcs::{Member, Moment, StatusRecord, StoreError};
+use matriarch_dcs::{Member, Moment, PostgresRole, StatusRecord, StoreError};
 use tokio::task::JoinSet;
 
 use crate::lease::error_chain;

@@ -8,16 +8,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use matriarch_api::peer::PeerReplay;
 use matriarch_api::status::{
-    FailoverStatus, LastDecision, LeaseStatus, NodeStatus, PostgresRole, PostgresState, PostgresStatus,
-    PublishedSettings, ReplicationStatus, RestartStatus, StoreStatus, WalPosition,
+    FailoverStatus, LastDecision, LeaseStatus, NodeStatus, PostgresStatus, PublishedSettings,
+    ReplicationStatus, RestartStatus, StoreStatus, WalPosition,
 };
 use matriarch_api::{MATRIARCH_VERSION, PATRONI_VERSION, wall_clock};
 use matriarch_config::{NodeName, SynchronousMode};
-use matriarch_core::tags::slot_name;
-use matriarch_core::{DataDirState, Obstacle, ProcessState, RequestedAction, StopIntent, Task};
-use matriarch_dcs::{ClusterView, Member, MemberDataDir, MemberRestart, Moment, StoreSession};
+use matriarch_core::{DataDirState, Obstacle, ProcessState, RequestedAction, StopIntent, Task, slot_name};
+use matriarch_dcs::{
+    ClusterView, Member, MemberDataDir, MemberRestart, Moment, PeerReplay, PostgresRole, PostgresState,
+    StoreSession,
+};
 use tokio::sync::watch;
 
 use crate::events::Events;
@@ -100,7 +101,7 @@ impl Node {
             site: settings.node.site.clone(),
             tags: self.tags(),
             pause: cluster.pause,
-            standby_cluster: matriarch_api::standby_cluster(view),
+            standby_cluster: view.modes().standby_cluster,
             ttl: cluster.ttl,
             loop_wait: cluster.loop_wait,
             maximum_lag: cluster.failover.maximum_lag,
@@ -396,14 +397,14 @@ impl Node {
             api_url: Some(node.restapi.api_url()),
             site: node.site.clone(),
             proxy_url: postgresql.proxy_url(),
-            state: status.postgres.state.text().to_owned(),
-            role: status.postgres.role.text().to_owned(),
+            state: status.postgres.state.into(),
+            role: status.postgres.role.into(),
             version: Some(PATRONI_VERSION.to_owned()),
             matriarch: Some(MATRIARCH_VERSION.to_owned()),
             operations: matriarch_dcs::Work::KINDS.iter().map(|kind| (*kind).into()).collect(),
             custom_bootstrap: node.bootstrap.method != matriarch_config::BootstrapMethod::Initdb
                 && !self.decisions.memory.bootstrap.cluster_exists,
-            tags: status.settings.tags.published.clone(),
+            tags: status.settings.tags.clone(),
             restart: MemberRestart {
                 parameters: status.restart.parameters.clone(),
                 pending: status.restart.pending,
@@ -430,7 +431,7 @@ impl Node {
         record.wal.leader_port_closed = self.members.leader_port.closed();
         if let Some(server) = &status.postgres.server {
             record.wal.timeline = server.timeline;
-            record.wal.replication_state.clone_from(&server.replication_state);
+            record.wal.replication_state = server.replication_state.map(Into::into);
             match &server.position {
                 WalPosition::Primary(at) => record.wal.xlog_location = Some(*at),
                 WalPosition::Standby { received, replayed, .. } => {

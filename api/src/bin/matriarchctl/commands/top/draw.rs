@@ -2,7 +2,7 @@
 
 use crossterm::style::{Color, ContentStyle, Stylize};
 use matriarch_api::overview::MemberReport;
-use matriarch_dcs::Moment;
+use matriarch_dcs::{MemberRole, Moment};
 
 use crate::cluster::members::{ListedMember, LsnAndLag};
 use crate::commands::activity;
@@ -136,8 +136,8 @@ fn summary(top: &TopState) -> (TextStyle, String) {
     }
     let others = top.members().len().saturating_sub(1);
     let healthy = top.members().iter().filter(|member| !member.is_leader() && top.is_healthy(member)).count();
-    let mut text = match leader.role.as_str() {
-        "standby_leader" => format!("{name} leads this standby cluster. It takes no writes."),
+    let mut text = match leader.role.known() {
+        Some(MemberRole::StandbyLeader) => format!("{name} leads this standby cluster. It takes no writes."),
         _ => format!("{name} is the primary and takes writes."),
     };
     text += &match others {
@@ -248,7 +248,7 @@ fn slots_and_backups(report: &MemberReport) -> Vec<ScreenLine> {
 fn row(top: &TopState, member: &ListedMember, width: usize, now: Moment) -> Vec<String> {
     let state = match top.silent_since(member) {
         Some(since) => format!("silent {} s", now.since(since).as_secs()),
-        None => member.state.clone(),
+        None => member.state.to_string(),
     };
     let can_lead = match top.obstacle(member) {
         _ if member.is_leader() => "is the leader".to_owned(),
@@ -258,7 +258,7 @@ fn row(top: &TopState, member: &ListedMember, width: usize, now: Moment) -> Vec<
         Some(why) => format!("no: {why}"),
     };
     let timeline = member.timeline.map_or("?".to_owned(), |timeline| timeline.to_string());
-    let mut cells = vec![member.name.clone(), member.role.replace('_', " "), state];
+    let mut cells = vec![member.name.clone(), member.role.text().replace('_', " "), state];
     cells.extend((width >= NARROW).then_some(timeline));
     cells.push(lag(member));
     cells.extend((width >= WIDE).then_some(can_lead));

@@ -106,7 +106,7 @@ impl TopState {
         // The store forgets a dead member after the ttl. A person must still see that it is missing.
         let gone = self.members().iter().filter(|member| snapshot.member_list.member(&member.name).is_none());
         let gone = gone.filter(|member| !snapshot.removed.contains(&member.name)).map(|member| {
-            ListedMember { name: member.name.clone(), role: "unknown".to_owned(), ..ListedMember::default() }
+            ListedMember { name: member.name.clone(), role: "unknown".into(), ..ListedMember::default() }
         });
         let gone: Vec<ListedMember> = gone.collect();
         snapshot.member_list.members.extend(gone);
@@ -235,7 +235,7 @@ impl TopState {
     /// True if the member answers, and its Postgres works.
     #[must_use]
     pub fn is_healthy(&self, member: &ListedMember) -> bool {
-        let works = matches!(member.state.as_str(), "running" | "streaming" | "in archive recovery");
+        let works = member.is_running();
         works && self.silent_since(member).is_none()
     }
 

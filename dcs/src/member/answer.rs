@@ -3,17 +3,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use matriarch_dcs::{Epoch, Lsn, SystemId, Timeline, WalEnd};
+use matriarch_config::Tags;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+
+use crate::{
+    Epoch, Lsn, PostgresRole, PostgresState, ReplicationState, Reported, SystemId, Timeline, WalEnd,
+};
 
 /// The answer of a member to `GET <api_url>`.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct PeerAnswer {
     /// The role, in Patroni's words.
-    pub role: String,
+    pub role: Reported<PostgresRole>,
     /// The state, in Patroni's words.
-    pub state: String,
+    pub state: Reported<PostgresState>,
     /// True if it answers as a primary (`xlog.location`, or the role of a primary).
     pub primary: bool,
     /// The end of its WAL. `None` if its server does not answer.
@@ -30,7 +34,7 @@ pub struct PeerAnswer {
     #[serde(default)]
     pub streaming: bool,
     /// The tags.
-    pub tags: BTreeMap<String, Value>,
+    pub tags: Tags,
     /// The system identifier of its data. A stopped server has one only with matriarch.
     #[serde(default)]
     pub system_id: Option<SystemId>,
@@ -100,6 +104,12 @@ pub struct PeerEpochs {
 }
 
 impl PeerAnswer {
+    /// True if its server answers queries.
+    #[must_use]
+    pub fn is_running(&self) -> bool {
+        self.state == PostgresState::Running
+    }
+
     /// A position up to which the member certainly has WAL; 0 if its server does not answer.
     #[must_use]
     pub fn wal_at_least(&self) -> Lsn {
@@ -117,7 +127,8 @@ impl PeerAnswer {
     /// waits for the store, because it has not looked at its data yet.
     #[must_use]
     pub fn read(body: &Value) -> Option<Self> {
-        let role = body.get("role").and_then(Value::as_str).unwrap_or_default();
+        let text = |name: &str| body.get(name).and_then(Value::as_str).unwrap_or_default();
+        let role: Reported<PostgresRole> = text("role").into();
         let ours = body.get("patroni").filter(|patroni| patroni.get("matriarch").is_some());
         let xlog = body.get("xlog").or_else(|| body.get("wal"));
         let waits = ours.is_some_and(|ours| ours.get("waits_for_store").is_some());
@@ -135,9 +146,9 @@ impl PeerAnswer {
             .or(replayed)
             .map(|received| WalEnd::of_standby(received, replayed.unwrap_or_default(), flag("has_more_wal")));
         Some(Self {
-            role: role.to_owned(),
-            state: body.get("state").and_then(Value::as_str).unwrap_or_default().to_owned(),
-            primary: location.is_some() || (xlog.is_some() && (role == "primary" || role == "master")),
+            primary: location.is_some() || (xlog.is_some() && role == PostgresRole::Primary),
+            role,
+            state: text("state").into(),
             wal_end: location.map(WalEnd::of_primary).or(standby_end),
             replayed,
             replay: PeerReplay {
@@ -147,12 +158,8 @@ impl PeerAnswer {
                 wal_damaged: flag("wal_damaged"),
             },
             timeline: body.get("timeline").and_then(timeline),
-            streaming: body.get("replication_state").and_then(Value::as_str) == Some("streaming"),
-            tags: body
-                .get("tags")
-                .and_then(Value::as_object)
-                .map(|tags| tags.iter().map(|(k, v)| (k.clone(), v.clone())).collect())
-                .unwrap_or_default(),
+            streaming: text("replication_state") == ReplicationState::Streaming.text(),
+            tags: Tags::of(body),
             system_id: body
                 .get("database_system_identifier")
                 .and_then(Value::as_str)
