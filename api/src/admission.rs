@@ -15,11 +15,11 @@ use matriarch_config::{Secret, UserRight, private_text};
 use matriarch_dcs::{ClusterView, Moment};
 
 use crate::access::{AccessDenied, AllowedCaller, CallCredentials, is_member};
+use crate::body;
 use crate::response::HttpResponse;
 use crate::routes::AllowedCallers;
 use crate::signature::{self, SIGNATURE};
 use crate::state::{ApiState, Caller};
-use crate::{body, client};
 
 /// The header of an answer that has more for a caller with a login.
 pub(crate) const WITHHELD: &str = "matriarch-withheld";

@@ -7,7 +7,6 @@ use matriarch_config::{ClusterConfig, CrossSite, SynchronousMode};
 use matriarch_dcs::{ClusterView, Member, StoreMember, SyncState};
 use schemars::JsonSchema;
 use serde::Serialize;
-use serde_json::Value;
 
 /// What the loss of one site means.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]

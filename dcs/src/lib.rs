@@ -36,9 +36,9 @@ pub use member::state::{ListedState, MemberRole, PostgresRole, PostgresState, Re
 pub use member::{Member, MemberDataDir, MemberRestart, MemberWal, url};
 pub use moment::{Moment, format_duration};
 pub use operation::{
-    CredentialsChange, KeyringChange, KeyringStep, MajorUpgrade, MemberKeyring, MemberTurn, Operation,
-    OperationResult, RestartFilter, RestartPhase, Restore, RestorePhase, RestoreSource, RollingRestart,
-    TurnResult, Upgrade, UpgradeAction, UpgradePhase, UpgradeReport, Work,
+    CredentialsChange, KeyringChange, KeyringStep, MajorUpgrade, MemberKeyring, MemberRemoval, MemberTurn,
+    Operation, OperationResult, RemovalPhase, RestartFilter, RestartPhase, Restore, RestorePhase,
+    RestoreSource, RollingRestart, TurnResult, Upgrade, UpgradeAction, UpgradePhase, UpgradeReport, Work,
 };
 pub use records::{
     ClaimRecord, ClusterView, Epoch, Failover, FailsafeRecords, FlushedWal, HistoryRow, Initialize,

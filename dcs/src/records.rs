@@ -1,14 +1,13 @@
 //! Types for the cluster's records, as read from the store at one revision. Their JSON format is in
 //! `json`.
 
-use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use matriarch_config::{ClusterModes, NodeName, Secret};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::{Lsn, MajorUpgrade, Member, MemberKeyring, Operation, SystemId, Timeline, Upgrade, Work};
+use crate::{Lsn, MajorUpgrade, Member, Operation, RemovalPhase, SystemId, Timeline, Upgrade, Work};
 
 /// A revision of the store. Each write has a higher revision than the one before.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
@@ -244,6 +243,23 @@ impl ClusterView {
     #[must_use]
     pub fn modes(&self) -> ClusterModes {
         ClusterModes::read(self.config.as_ref().map(|config| &config.value))
+    }
+
+    /// True if another member than this one leads, and its server runs.
+    #[must_use]
+    pub fn has_running_leader_besides(&self, name: &NodeName) -> bool {
+        self.leader.as_ref().is_some_and(|key| key.name != *name)
+            && self.leader_member().is_some_and(Member::is_running)
+    }
+
+    /// Returns how far the removal of this member has come. `None` if it stays.
+    #[must_use]
+    pub fn removal_of(&self, name: &NodeName) -> Option<RemovalPhase> {
+        match self.open_operation().map(|open| &open.work) {
+            _ if self.removed.contains_key(name) => Some(RemovalPhase::LeaveStore),
+            Some(Work::MemberRemoval(work)) if work.member == *name => Some(work.phase),
+            _ => None,
+        }
     }
 
     /// The member record of the leader, if both exist.

@@ -25,6 +25,9 @@ pub static BEGIN_OPERATION: RestCall<OperationRequest, OperationStatus> = RestCa
         if let OperationRequest::Credentials { change } = &request {
             context.require_approver(&format!("the {}", change.title()))?;
         }
+        if matches!(request, OperationRequest::MemberRemoval { .. }) {
+            context.require_approver("the removal of a member")?;
+        }
         if matches!(&request, OperationRequest::MajorUpgrade(upgrade) if upgrade.bin_dir.is_some()) {
             context.require_approver("an upgrade with other programs than the usual ones")?;
         }
@@ -72,6 +75,12 @@ pub enum OperationRequest {
     },
     /// Changes the major version of PostgreSQL, or takes that back.
     MajorUpgrade(UpgradeRequest),
+    /// Takes a member out of each quorum, and then stops it. Its data directory stays.
+    MemberRemoval {
+        /// Its name.
+        #[schemars(with = "String")]
+        member: NodeName,
+    },
 }
 
 /// A part of a major upgrade.

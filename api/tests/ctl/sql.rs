@@ -1,7 +1,6 @@
 //! Tests `query` with a real Postgres.
 
 use std::io::{BufRead, BufReader, Read};
-use std::net::TcpListener;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 

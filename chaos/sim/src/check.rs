@@ -207,6 +207,9 @@ impl World {
             return Some(format!("{} leads and lets no clients in", leader.name));
         }
         for other in self.nodes.values().filter(|other| other.name != leader.name) {
+            if self.store.records.removed.contains_key(&other.name) {
+                continue;
+            }
             let Some(daemon) = &other.daemon else {
                 // A server of another or unknown cluster is not a member.
                 if other.exited.is_some()
@@ -217,6 +220,9 @@ impl World {
                 }
                 continue;
             };
+            if other.saved.keyring.id != node.saved.keyring.id && self.open_operation().is_none() {
+                return Some(format!("{} has other passwords than the leader", other.name));
+            }
             let quarantined = matches!(daemon.cycle.reason, Some(Reason::CannotRejoin(_)));
             if !other.server.standby.streaming && !quarantined {
                 let why = daemon.cycle.reason.as_ref().map(ToString::to_string).unwrap_or_default();

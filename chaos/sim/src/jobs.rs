@@ -43,6 +43,7 @@ pub fn script_name(task: &Task) -> &'static str {
         Task::Restart { .. } => "restart",
         Task::ReplaceData { .. } => "replace-data",
         Task::RecordRestore => "record-restore",
+        Task::RemoveMember(_) => "remove-member",
         Task::UpgradePrimary => "pg-upgrade",
         Task::AbortUpgrade => "abort-upgrade",
         Task::InstallUpgrade => "install-upgrade",
@@ -81,7 +82,11 @@ impl World {
             Task::CopySlots { .. } => 300,
             Task::RecoverCrash => 300,
             Task::Rewind { .. } => 1000,
-            Task::Retire { .. } | Task::RecordRestore | Task::AbortUpgrade | Task::InstallUpgrade => 20,
+            Task::Retire { .. }
+            | Task::RemoveMember(_)
+            | Task::RecordRestore
+            | Task::AbortUpgrade
+            | Task::InstallUpgrade => 20,
             Task::UpgradePrimary => 400,
             Task::Restart { .. } | Task::ReplaceData { .. } => 250,
         };
@@ -209,6 +214,7 @@ impl World {
             Task::UpgradePrimary => return self.end_pg_upgrade(name),
             Task::InstallUpgrade => return self.install_upgrade(name),
             Task::AbortUpgrade => {}
+            Task::RemoveMember(member) => return self.remove_member(name, member),
             Task::RecordRestore => return self.record_restore(name).map(drop),
             Task::Restart { standby, closed, .. } => match standby {
                 Some(upstream) => self.start_standby(name, upstream.clone())?,

@@ -17,8 +17,10 @@ mod clock;
 pub mod command;
 mod commit_checks;
 mod coverage;
+mod credentials;
 mod data_dir_checks;
 mod disks;
+pub mod every_phase;
 mod expect;
 mod failsafe;
 mod faults;
@@ -28,6 +30,7 @@ pub mod injected;
 mod jobs;
 mod lease_thread;
 mod member;
+mod member_removal;
 mod network;
 mod node;
 mod operation;
@@ -38,6 +41,7 @@ mod random_restores;
 pub mod random_script;
 mod random_sickness;
 mod random_sites;
+mod random_tags;
 pub mod reasons;
 mod remote_fencing;
 mod replication;
@@ -360,8 +364,10 @@ impl World {
         }
         if woken || self.daemon(name).cycle.wake <= now {
             self.daemon(name).cycle.last = now;
+            self.stop_if_removed(name);
             self.cycle(name);
             if self.nodes[name].daemon.is_some() {
+                self.do_keyring_duty(name);
                 self.publish(name);
             }
         }

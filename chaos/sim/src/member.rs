@@ -1,10 +1,9 @@
 //! The member record and the answers of a simulated node.
 
-use std::collections::BTreeMap;
-
 use matriarch_config::Tags;
 use matriarch_core::LeaderSilence;
 use matriarch_core::sync::detach::{self, WalReceiverState, WalSource};
+use matriarch_core::sync::leave;
 use matriarch_dcs::{
     Epoch, Lsn, Member, MemberWal, Moment, PeerAnswer, PeerEpochs, PeerLimits, PeerReplay, PostgresRole,
     ReplicationState, Work,
@@ -24,14 +23,13 @@ impl SimNode {
     }
 
     fn published_tags(&self) -> Tags {
-        let mut tags = self.config.tags.clone();
-        if !self.config.withheld.is_empty()
-            || self.server.dir.as_ref().is_some_and(|dir| dir.minimum_lsn.is_some())
-        {
-            tags.withhold();
-        }
-        tags.set_leaving(self.daemon.as_ref().is_some_and(|daemon| daemon.memory.sync.leaving.is_some()));
-        tags
+        let is_withheld = !self.config.withheld.is_empty()
+            || self.server.dir.as_ref().is_some_and(|dir| dir.minimum_lsn.is_some());
+        let (memory, view) = self
+            .daemon
+            .as_ref()
+            .map_or((&self.saved.memory, None), |daemon| (&daemon.memory, daemon.store.view.as_deref()));
+        leave::published_tags(&self.name, &self.config.tags, is_withheld, memory, view)
     }
 
     fn leader_port_closed(&self) -> Option<Epoch> {
@@ -51,6 +49,7 @@ impl SimNode {
             && record.wal.timeline == self.timeline().filter(|_| self.server.answers())
             && record.operations.is_empty() != self.config.knows_operations
             && record.wal.leader_port_closed == self.leader_port_closed()
+            && record.keyring == self.saved.keyring
             && record.site == self.config.site
             && record.tags == self.published_tags()
     }
@@ -72,6 +71,7 @@ impl SimNode {
             checkpoint_pending: self.checkpoint_pending(),
             matriarch: (!self.config.forgetful).then(String::new),
             site: self.config.site.clone(),
+            keyring: self.saved.keyring.clone(),
             tags: self.published_tags(),
             operations: Work::KINDS
                 .iter()

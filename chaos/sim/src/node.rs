@@ -8,15 +8,18 @@ use std::time::Duration;
 use matriarch_config::{ClusterConfig, NodeName, Tags};
 use matriarch_core::voter::{LastServerState, Voter};
 use matriarch_core::{
-    AllowedRepairs, BootstrapPermission, CommitProgress, DetachRequest, DiskState, FailsafeAnswer,
+    AllowedRepairs, Blockers, BootstrapPermission, CommitProgress, DetachRequest, DiskState, FailsafeAnswer,
     FailsafeState, FailsafeVoters, HeldLease, Job, JobOutcome, JobsState, KnownStore, LeaderHistory,
     LeaderHost, LeaderSilence, Memory, Observation, OpenRequests, OperatorRequest, Peer, Postgres,
     ProcessState, Reason, RequestedAction, RunningPostgres, Standby, Storage, SyncWrites, Task, ThisNode,
     Timelines, WritesEnded,
 };
-use matriarch_dcs::{ClusterView, Epoch, Lsn, Member, Moment, PostgresState, Revision, SystemId, Timeline};
+use matriarch_dcs::{
+    ClusterView, Epoch, Lsn, Member, MemberKeyring, Moment, PostgresState, Revision, SystemId, Timeline,
+};
 
 use super::clock::SimClock;
+use super::credentials::SimKeyringWorker;
 use super::failsafe::SimFailsafeRequest;
 use super::fencer::SimFencer;
 use super::lease_thread::RenewalInFlight;
@@ -99,6 +102,8 @@ pub struct SavedFiles {
     pub voter: Option<Voter>,
     /// The memory that the last daemon saved for the next one.
     pub memory: Memory,
+    /// Its keyring, as it publishes it.
+    pub keyring: MemberKeyring,
 }
 
 /// A running daemon.
@@ -123,6 +128,7 @@ pub struct SimDaemon {
     pub failsafe: SimFailsafe,
     pub requests: Vec<OperatorRequest>,
     pub ending: Option<RequestedAction>,
+    pub keyring: SimKeyringWorker,
 }
 
 /// Its view of the store, and its own writes.
@@ -293,7 +299,7 @@ impl SimNode {
             server,
             daemon: None,
             exited: None,
-            saved: SavedFiles { voter: None, memory: Memory::default() },
+            saved: SavedFiles { voter: None, memory: Memory::default(), keyring: MemberKeyring::default() },
             snapshot: None,
         }
     }
@@ -432,6 +438,10 @@ impl SimNode {
                 waits_for_standbys: self.server.waits_for_standbys(),
                 is_reading_wal: false,
                 is_reloading: false,
+                blockers: Blockers {
+                    has_blocking_readers: self.server.sickness.has_report,
+                    ..Blockers::default()
+                },
                 writes_ended: self.writes_ended(),
                 process: self.server.process,
                 upstream: self.server.standby.upstream.clone().filter(|_| !self.server.primary),

@@ -6,10 +6,13 @@ use std::time::Duration;
 use matriarch_config::NodeName;
 use matriarch_core::operation;
 use matriarch_dcs::{
-    Failover, Operation, OperationResult, RestartPhase, Revision, RollingRestart, TurnResult, Versioned, Work,
+    Failover, KeyringChange, Operation, OperationResult, RestartPhase, Revision, RollingRestart, TurnResult,
+    Versioned, Work,
 };
 
 use super::World;
+use super::random::RandomSequence;
+use super::random_script::{ALL_START, NODES};
 use super::script::duration;
 use super::script_commands::CommandResult;
 
@@ -31,6 +34,13 @@ impl World {
         Some(match words {
             ["rolling-restart", options @ ..] => self.rolling_restart(options),
             ["upgrade", options @ ..] => self.request_upgrade(options),
+            ["new-passwords"] => {
+                let work = operation::first_step(&self.store.view(), KeyringChange::Passwords);
+                self.begin_operation(work, None);
+                Ok(())
+            }
+            ["member-remove", name] => self.request_removal(name),
+            ["member-add", name] => self.add_again(name),
             ["newer-operation"] => {
                 let (work, id) =
                     (Work::Unknown(serde_json::json!({"kind": "upgrade"})), self.now.0 / 1_000_000);
@@ -155,6 +165,15 @@ impl World {
 
     /// Checks a record before it is written: a member counts as restarted only if its server was.
     fn check_operation(&mut self, operation: &Operation) {
+        match (&operation.work, &operation.result) {
+            (Work::Credentials(_), Some(OperationResult::Done)) => {
+                _ = self.outcome.counted.insert("a change of the passwords")
+            }
+            (Work::MemberRemoval(_), Some(OperationResult::Done)) => {
+                _ = self.outcome.counted.insert("a removal of a member")
+            }
+            _ => {}
+        }
         let Work::RollingRestart(restart) = &operation.work else { return };
         self.outcome.counted.insert("a rolling restart");
         if operation.result == Some(OperationResult::Done) {
@@ -200,4 +219,20 @@ impl World {
         }
         self.now > begun
     }
+}
+
+/// Returns the lines of a command that a fault often strikes within `span` milliseconds.
+pub(super) fn with_fault(sequence: &mut RandomSequence, command: &str, span: u64) -> String {
+    let node = if sequence.roll(2) == 0 { "@leader" } else { sequence.pick(&NODES) };
+    let later = sequence.roll(30);
+    let fault = match sequence.roll(9) {
+        0 => format!("kill-daemon {node}\nwait 1s\n{ALL_START}"),
+        1 => format!("kill-daemon {node}\nwait {later}s\n{ALL_START}"),
+        2 | 3 => format!("kill {node}\nwait {later}s\n{ALL_START}"),
+        4 => format!("partition {node}\nwait {later}s\nheal"),
+        5 => format!("kill-postmaster {node}"),
+        6 => "cancel-operation".to_owned(),
+        _ => String::new(),
+    };
+    format!("{command}\nwait {}ms\n{fault}\nwait {}s", sequence.roll(span), sequence.roll(20))
 }

@@ -1,10 +1,13 @@
 //! Creates random scripts from verbs that scenarios can use too. Each script has only some kinds of
 //! faults, so that some scripts contain many faults of one kind (swarm testing).
 
+use super::credentials::with_new_passwords;
+use super::member_removal::with_removals;
 use super::random::RandomSequence;
 use super::random_restores::with_restores;
 use super::random_sickness::with_sickness;
 use super::random_sites::with_sites;
+use super::random_tags::with_tags;
 use super::upgrade::with_upgrades;
 use super::{World, script};
 
@@ -529,7 +532,16 @@ pub(super) fn after_pauses(
 #[must_use]
 pub fn script(seed: u64, minutes: u64) -> String {
     let text = with_divided_voters(&with_absences(&with_silences(&faults(seed, minutes), seed), seed), seed);
-    let additions = [with_rolling_restarts, with_restores, with_sickness, with_upgrades, with_sites];
+    let additions = [
+        with_rolling_restarts,
+        with_restores,
+        with_sickness,
+        with_upgrades,
+        with_sites,
+        with_tags,
+        with_new_passwords,
+        with_removals,
+    ];
     additions.iter().fold(text, |text, add| add(&text, seed))
 }
 

@@ -5,7 +5,7 @@ use super::random_script::{ALL_START, NODES, after_pauses, is_calm};
 
 /// Makes a host sick for a while. Often a second fault follows.
 fn sickness(sequence: &mut RandomSequence) -> String {
-    let (roll, node) = (sequence.roll(16), sequence.pick(&NODES));
+    let (roll, node) = (sequence.roll(17), sequence.pick(&NODES));
     let host = sequence.pick(&["@leader", "@leader", node]);
     let (soon, later) = (sequence.roll(6000), sequence.roll(30));
     let second =
@@ -27,6 +27,7 @@ fn sickness(sequence: &mut RandomSequence) -> String {
             let change = sequence.pick(&["switchover", "kill @leader", "restart @leader"]);
             format!("{change}\nawait promote 40s\nwait {}ms\n{ALL_START}\nkill @leader", soon / 4)
         }
+        15 => NODES.map(|node| format!("report {node}")).join("\n"),
         13 | 14 => {
             let others = NODES.iter().filter(|other| **other != node).map(|other| format!("stall {other}"));
             let others = others.collect::<Vec<_>>().join("\n");

@@ -96,7 +96,8 @@ impl World {
             && server.process == ProcessState::Postmaster
             && !server.primary
             && !server.standby.frozen
-            && !server.sickness.has_more_wal;
+            && !server.sickness.has_more_wal
+            && (server.standby.streaming || !server.sickness.has_report);
         let upstream = server.standby.upstream.as_ref().filter(|_| able)?;
         let outside = match &upstream.member {
             Some(_) => None,

@@ -296,7 +296,11 @@ impl World {
         if !known.contains(&key) {
             return Err("unknown tag".into());
         }
-        self.node(name).config.tags.set(key, value);
+        self.node(name)
+            .config
+            .tags
+            .set(key, value.parse().unwrap_or_else(|_| serde_json::Value::from(value)));
+        self.outcome.counted.insert("a tag");
         self.wake(name);
         Ok(())
     }

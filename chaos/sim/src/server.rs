@@ -409,6 +409,7 @@ impl SimServer {
         }
         self.process = ProcessState::Postmaster;
         self.starts += 1;
+        self.sickness.has_report = false;
         self.sickness.has_more_wal = !primary && self.sickness.replay_stands_at.is_some();
         (self.sickness.checkpointer_stopped, self.sickness.wal_damaged) = (false, false);
         self.commits.closed = false;
@@ -434,6 +435,7 @@ impl SimServer {
         dir.settled = false;
         dir.minimum_lsn = None;
         (self.sickness.replay_stands_at, self.sickness.has_more_wal) = (None, false);
+        self.sickness.has_report = false;
         self.primary = true;
         self.standby.upstream = None;
         self.standby.streaming = false;

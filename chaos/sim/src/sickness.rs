@@ -28,6 +28,8 @@ pub struct Sickness {
     pub replay_stands_at: Option<u64>,
     /// True if that standby was restarted. It reports only what it has replayed, and does not stream.
     pub has_more_wal: bool,
+    /// True if a long report blocks replay. The standby then begins no new stream.
+    pub has_report: bool,
     /// True if a signal has stopped the checkpointer.
     pub checkpointer_stopped: bool,
     /// True if `archive_command` hangs. A clean stop waits for it.
@@ -67,8 +69,11 @@ impl World {
         match verb {
             "hang-disk" => sickness.disk_hangs = sickness.disk_hangs.or(Some(now)),
             "block-port" => sickness.port_blocked = sickness.port_blocked.or(Some(now)),
-            "stall-replay" if node.server.primary => return Some(Err("a primary does not replay".into())),
+            "stall-replay" | "report" if node.server.primary => {
+                return Some(Err("a primary does not replay".into()));
+            }
             "stall-replay" => sickness.replay_stands_at = node.server.dir.as_ref().map(|dir| dir.wal.end),
+            "report" => sickness.has_report = true,
             "stall" => sickness.stream_stalls = true,
             "stop-checkpointer" if sickness.checkpointer_stopped => {}
             "stop-checkpointer" => {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use matriarch_config::NodeName;
 use matriarch_core::{
-    Decision, DetachRequest, HeldLease, Job, Peer, PeerReply, Reason, RequestedAction, Step, decide,
+    Decision, DetachRequest, HeldLease, Job, Peer, PeerReply, Reason, RequestedAction, Step, Unblock, decide,
 };
 use matriarch_dcs::{
     ETCD_CLOCK, Epoch, HistoryRow, Initialize, Lsn, Revision, SystemId, Timeline, TimelineClaim, authority,
@@ -196,6 +196,8 @@ impl World {
                 self.daemon(name).job = Some((job, ends));
                 self.job_begins(name, task);
             }
+            Step::Unblock(Unblock::EndBlockingReaders) => self.node(name).server.sickness.has_report = false,
+            Step::Unblock(other) => self.broken(format!("{name} takes the step {other:?} without a cause")),
             Step::NoteFinalPosition => {
                 let server = &mut self.node(name).server;
                 server.sickness.votes_killed = server.answers() && !server.primary;

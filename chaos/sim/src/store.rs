@@ -78,6 +78,7 @@ pub struct SimRecords {
     pub epoch: Option<Epoch>,
     /// The last claimed timeline, and the revision of the claim.
     pub claimed: (Revision, Timeline),
+    pub removed: BTreeMap<NodeName, String>,
     /// The last restore of the cluster.
     pub last_restore: Option<LastRestore>,
     pub upgrade: Option<matriarch_dcs::MajorUpgrade>,
@@ -129,7 +130,7 @@ impl SimStore {
         let view = Arc::new(ClusterView {
             upgrade: self.records.upgrade.clone(),
             last_restore: self.records.last_restore.clone(),
-            removed: BTreeMap::new(),
+            removed: self.records.removed.clone(),
             operation: self.records.operation.clone(),
             revision: Revision(self.revision),
             initialize: self.records.initialize,
@@ -140,7 +141,7 @@ impl SimStore {
                 .records
                 .members
                 .iter()
-                .map(|(name, (member, _))| (name.clone(), member.clone()))
+                .map(|(name, (member, lease))| (name.clone(), Member { lease: *lease, ..member.clone() }))
                 .collect(),
             status: self.records.status.clone(),
             failover: self.records.failover.clone(),

@@ -12,8 +12,9 @@ use matriarch_dcs::{
 
 use super::World;
 use super::node::SimNode;
+use super::operation::with_fault;
 use super::random::RandomSequence;
-use super::random_script::{ALL_START, NODES, after_pauses, is_calm};
+use super::random_script::{after_pauses, is_calm};
 use super::script_commands::CommandResult;
 use super::server::{SimDataDir, Wal, WalBranch};
 
@@ -201,21 +202,7 @@ impl World {
 fn upgrade(sequence: &mut RandomSequence) -> String {
     let asked = ["upgrade", "upgrade --all-standbys"][usize::from(sequence.roll(4) == 0)];
     let then = ["upgrade --finish", "upgrade --undo"][usize::from(sequence.roll(3) == 0)];
-    let mut with_fault = |command: &str, span| {
-        let node = if sequence.roll(2) == 0 { "@leader" } else { sequence.pick(&NODES) };
-        let later = sequence.roll(30);
-        let fault = match sequence.roll(9) {
-            0 => format!("kill-daemon {node}\nwait 1s\n{ALL_START}"),
-            1 => format!("kill-daemon {node}\nwait {later}s\n{ALL_START}"),
-            2 | 3 => format!("kill {node}\nwait {later}s\n{ALL_START}"),
-            4 => format!("partition {node}\nwait {later}s\nheal"),
-            5 => format!("kill-postmaster {node}"),
-            6 => "cancel-operation".to_owned(),
-            _ => String::new(),
-        };
-        format!("{command}\nwait {}ms\n{fault}\nwait {}s", sequence.roll(span), sequence.roll(20))
-    };
-    format!("{}\n{}", with_fault(asked, 1500), with_fault(then, 700))
+    format!("{}\n{}", with_fault(sequence, asked, 1500), with_fault(sequence, then, 700))
 }
 
 /// Adds major upgrades to one script in four.

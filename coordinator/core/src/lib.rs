@@ -40,6 +40,7 @@ pub mod sync;
 mod system_id;
 mod task;
 mod timeline;
+mod unblock;
 mod update_memory;
 mod without_store;
 
@@ -69,15 +70,15 @@ pub use observation::{
 pub use obstacle::Obstacle;
 pub use partner::PARTNER;
 pub use postgres::{
-    CommitProgress, ControlData, ControlState, DataDirState, Postgres, ProcessState, ReplicationSlot,
-    RunningPostgres, Standby, Unfinished, Upstream, WalSender, WritesEnded,
+    Blockers, CommitProgress, ControlData, ControlState, DataDirState, Postgres, ProcessState,
+    ReplicationSlot, RunningPostgres, Standby, Unfinished, Upstream, WalSender, WritesEnded,
 };
 pub use reason::{MemberProgress, Reason};
 pub use recorded_decision::RecordedDecision;
 pub use replica::history::{HistoryComparison, compare_histories};
 pub use reply::RequestReply;
 pub use slot_name::slot_name;
-pub use step::{SlotChange, SlotDropReason, Step};
+pub use step::{SlotChange, SlotDropReason, Step, Unblock};
 pub use task::{RemovalReason, StopMode, Task};
 
 #[cfg(test)]

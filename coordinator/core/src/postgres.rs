@@ -35,6 +35,9 @@ pub struct Postgres {
     /// The settings have just changed, so the member record may not show yet which of them wait for a restart.
     #[serde(default)]
     pub is_reloading: bool,
+    /// What may keep the server from serving or streaming.
+    #[serde(default)]
+    pub blockers: Blockers,
     /// Set if the server is being stopped or has crashed, and can write no more although processes are left.
     #[serde(default)]
     pub writes_ended: Option<WritesEnded>,
@@ -44,6 +47,21 @@ pub struct Postgres {
     pub down: Option<Moment>,
     /// After a rewind or repair: the server may not lead or vote before it passes this position.
     pub catch_up_to: Option<Lsn>,
+}
+
+/// What may keep a server from serving or streaming, although its postmaster runs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Blockers {
+    /// It has begun a shutdown.
+    pub is_stopping: bool,
+    /// It has not answered a query since its start.
+    pub is_starting: bool,
+    /// It has a `restore_command`, or that is not known yet.
+    pub may_read_archive: bool,
+    /// Replay waits for sessions, in a recovery conflict.
+    pub has_blocking_readers: bool,
+    /// Since when the WAL receiver has stayed with a former upstream.
+    pub former_receiver_since: Option<Moment>,
 }
 
 /// Why a server whose processes still exist can write no more.

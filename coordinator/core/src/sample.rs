@@ -1,6 +1,6 @@
 //! Creates the observation of a healthy standby, for tests to change.
 
-use alloc::string::{String, ToString};
+use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
@@ -101,6 +101,7 @@ pub fn standby(settings: ClusterConfig, view: ClusterView, slots: Vec<Replicatio
             waits_for_standbys: false,
             is_reading_wal: false,
             is_reloading: false,
+            blockers: crate::Blockers::default(),
             writes_ended: None,
             crashed: None,
             down: None,

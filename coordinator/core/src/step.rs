@@ -133,6 +133,8 @@ pub enum Step {
     TerminateWalSenders(Vec<i32>),
     /// Make the standby unable to receive WAL, and read its position. It must be killed next.
     NoteFinalPosition,
+    /// End what blocks the local server. It never waits, and runs even if an earlier step fails.
+    Unblock(Unblock),
     /// Start a job.
     Begin(Task),
     /// End the running job at once.
@@ -203,6 +205,10 @@ impl fmt::Display for Step {
             }
             Self::DeleteSync { .. } => f.write_str("delete sync"),
             Self::SetStandbyNames(names) => write!(f, "synchronous_standby_names '{names}'"),
+            Self::Unblock(Unblock::FastShutdown) => f.write_str("make the shutdown a fast one"),
+            Self::Unblock(Unblock::EndFormerReceiver) => f.write_str("end the former WAL receiver"),
+            Self::Unblock(Unblock::SkipHungArchive) => f.write_str("skip restore_command if it hangs"),
+            Self::Unblock(Unblock::EndBlockingReaders) => f.write_str("end the sessions that block replay"),
             Self::NoteFinalPosition => f.write_str("note the final position"),
             Self::TerminateWalSenders(pids) => {
                 f.write_str("end WAL senders of unknown standbys")?;
@@ -286,4 +292,17 @@ impl fmt::Display for SlotChange {
             Self::Drop(name, _) => write!(f, "-{name}"),
         }
     }
+}
+
+/// How to end what blocks the local server.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Unblock {
+    /// Turn the present shutdown into a fast one.
+    FastShutdown,
+    /// Terminate the WAL receiver of a former upstream.
+    EndFormerReceiver,
+    /// Skip a `restore_command` that hangs, until a decision lacks this step.
+    SkipHungArchive,
+    /// Terminate the sessions that replay waits for.
+    EndBlockingReaders,
 }

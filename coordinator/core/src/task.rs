@@ -130,6 +130,8 @@ pub enum Task {
     },
     /// Record a restore in the store, because its job has ended right after the exchange.
     RecordRestore,
+    /// Record this member as removed, and take it out of the embedded store.
+    RemoveMember(NodeName),
     /// Stop the primary, and build a data directory of the new major version beside its own, which stays usable.
     UpgradePrimary,
     /// End the servers of a `pg_upgrade` that was cancelled, so that the old data can start.
@@ -214,6 +216,7 @@ impl fmt::Display for Task {
             Self::Reclone { from, .. } => write!(f, "cloning {from} again, beside the data directory"),
             Self::Retire { .. } => f.write_str("moving the data directory aside"),
             Self::Restart { .. } => f.write_str("restart"),
+            Self::RemoveMember(name) => write!(f, "removal of {name}"),
             Self::ReplaceData { .. } | Self::RecordRestore => f.write_str("restore"),
             Self::UpgradePrimary => f.write_str("pg_upgrade"),
             Self::AbortUpgrade => f.write_str("aborting pg_upgrade"),

@@ -432,6 +432,7 @@ mod tests {
                 waits_for_standbys: false,
                 is_reading_wal: false,
                 is_reloading: false,
+                blockers: matriarch_core::Blockers::default(),
                 process: ProcessState::Gone,
                 running: None,
                 upstream: None,

@@ -47,6 +47,8 @@ pub struct ServerStatus {
 pub struct ServerActivity {
     /// Standby: true if it has replayed all local WAL and waits for more.
     pub waits_for_wal: bool,
+    /// Standby: true if replay waits for sessions, in a recovery conflict.
+    pub has_conflict: bool,
     /// Standby: PID of the process that replays WAL.
     pub startup: Option<u32>,
     /// Standby: PID of the WAL receiver. `pg_stat_wal_receiver` does not show one that is still connecting.
@@ -211,6 +213,8 @@ pub(super) fn statement(version: u32) -> String {
          (SELECT json_build_object( \
            'waits_for_wal', count(*) FILTER (WHERE b.backend_type = 'startup' \
              AND b.wait_event IN ('RecoveryWalStream', 'RecoveryRetrieveRetryInterval')) > 0, \
+           'has_conflict', count(*) FILTER (WHERE b.backend_type = 'startup' AND (b.wait_event_type = 'Lock' \
+             OR b.wait_event LIKE 'RecoveryConflict%' OR b.wait_event IN ('BufferPin', 'BufferCleanup'))) > 0, \
            'startup', max(b.pid) FILTER (WHERE b.backend_type = 'startup'), \
            'receiver', max(b.pid) FILTER (WHERE b.backend_type = 'walreceiver'), \
            'idle_checkpointer', max(b.pid) FILTER (WHERE b.wait_event IN ('CheckpointerMain', 'CheckpointWriteDelay')), \

@@ -1,7 +1,7 @@
 //! Reads the answer of another member to `GET /patroni`, as far as elections need it. Supports
 //! Patroni and matriarch.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use matriarch_config::Tags;
 use serde::{Deserialize, Serialize};

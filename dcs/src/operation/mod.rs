@@ -2,6 +2,7 @@
 //! most one. It has no lease, and is written only with a guard on its revision.
 
 mod credentials;
+mod member_removal;
 mod restore;
 mod rolling_restart;
 mod upgrade;
@@ -13,6 +14,7 @@ use serde_json::Value;
 
 use crate::Timeline;
 pub use credentials::{CredentialsChange, KeyringChange, KeyringStep, MemberKeyring};
+pub use member_removal::{MemberRemoval, RemovalPhase};
 pub use restore::{Restore, RestorePhase, RestoreSource};
 pub use rolling_restart::{MemberTurn, RestartFilter, RestartPhase, RollingRestart, TurnResult};
 pub use upgrade::{MajorUpgrade, Upgrade, UpgradeAction, UpgradePhase, UpgradeReport};
@@ -65,6 +67,8 @@ pub enum Work {
     /// Changes the major version of Postgres.
     #[serde(rename = "major_upgrade")]
     Upgrade(Upgrade),
+    /// Takes a member out of each quorum, and then stops it.
+    MemberRemoval(MemberRemoval),
     /// A kind or a phase of a newer version, or a damaged record. It is kept as it was read.
     #[serde(untagged)]
     Unknown(Value),
@@ -72,7 +76,8 @@ pub enum Work {
 
 impl Work {
     /// The kinds that this version knows. Each member publishes them.
-    pub const KINDS: &[&str] = &["rolling_restart", "restore", "credentials", "major_upgrade"];
+    pub const KINDS: &[&str] =
+        &["rolling_restart", "restore", "credentials", "major_upgrade", "member_removal"];
 
     /// The name of the kind, as in the record.
     #[must_use]
@@ -82,6 +87,7 @@ impl Work {
             Self::Restore(_) => "restore",
             Self::Credentials(_) => "credentials",
             Self::Upgrade(_) => "major_upgrade",
+            Self::MemberRemoval(_) => "member_removal",
             Self::Unknown(work) => work.get("kind").and_then(Value::as_str).unwrap_or("unreadable"),
         }
     }
@@ -92,7 +98,7 @@ impl Work {
         match self {
             Self::RollingRestart(restart) => restart.phase != RestartPhase::Requested,
             Self::Restore(restore) => restore.phase != RestorePhase::Requested,
-            Self::Credentials(_) | Self::Upgrade(_) | Self::Unknown(_) => true,
+            Self::Credentials(_) | Self::Upgrade(_) | Self::MemberRemoval(_) | Self::Unknown(_) => true,
         }
     }
 
@@ -116,6 +122,7 @@ impl fmt::Display for Work {
             Self::Restore(restore) => restore.fmt(f),
             Self::Credentials(work) => work.fmt(f),
             Self::Upgrade(work) => work.fmt(f),
+            Self::MemberRemoval(work) => work.fmt(f),
             Self::Unknown(_) => {
                 f.write_str("this version of matriarch does not know it, and leaves it alone")
             }

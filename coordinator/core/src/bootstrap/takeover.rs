@@ -96,6 +96,7 @@ fn keeps_server_running(step: &Step) -> bool {
             | Step::Slots(_)
             | Step::SetStandbyNames(_)
             | Step::TerminateWalSenders(_)
+            | Step::Unblock(_)
             | Step::NoteFinalPosition
             | Step::CheckReinit(_)
     )

@@ -20,7 +20,7 @@ use crate::observation::{Observation, PeerReply};
 use crate::obstacle::Obstacle;
 use crate::postgres::DataDirState;
 use crate::reason::Reason;
-use crate::sync::candidate;
+use crate::sync::{candidate, leave};
 use crate::task::Task;
 use crate::{bootstrap, failsafe, peers, site, store_rollback, timeline};
 
@@ -99,8 +99,9 @@ fn wait_until(seen: &Observation, until: Moment, because: Reason) -> Verdict {
     if seen.now < until { Verdict::WaitUntil(until, because) } else { Verdict::Pass }
 }
 
-pub fn tags_allow_it(&Candidate { seen, .. }: &Candidate) -> Verdict {
-    refuse((!seen.me.tags.may_lead()).then_some(Obstacle::Nofailover))
+pub fn tags_allow_it(&Candidate { seen, memory, view, .. }: &Candidate) -> Verdict {
+    let tags = leave::published_tags(&seen.me.name, &seen.me.tags, false, memory, Some(view));
+    refuse((!tags.may_lead()).then_some(Obstacle::Nofailover))
 }
 
 pub fn safety_settings_work(&Candidate { seen, .. }: &Candidate) -> Verdict {

@@ -17,6 +17,9 @@ pub struct ReplicaMemory {
     pub inconsistent: Option<(NodeName, Epoch)>,
     /// Since when this standby has not streamed although it should.
     pub not_streaming_since: Option<Moment>,
+    /// Since when this standby has not streamed while the server of the leader runs.
+    #[serde(default)]
+    pub reconnecting_since: Option<Moment>,
     /// Since when this standby seems to have diverged on an older timeline than that of the leader of this
     /// epoch.
     pub uncertain_since: Option<(Epoch, Moment)>,

@@ -32,12 +32,48 @@ pub fn first_step(view: &ClusterView, change: KeyringChange) -> Work {
     Work::Credentials(CredentialsChange { change, step: 0, revision })
 }
 
+/// Returns the change of the keyring that is in progress.
+#[must_use]
+pub fn open_change(view: &ClusterView) -> Option<CredentialsChange> {
+    match view.open_operation()?.work {
+        Work::Credentials(work) => Some(work),
+        _ => None,
+    }
+}
+
+/// What a member must do for its keyring.
+#[derive(Debug, Clone, Copy)]
+pub enum KeyringDuty<'a> {
+    /// Take the keyring of this member.
+    Fetch(&'a NodeName, &'a Member),
+    /// Make the keyring of this step.
+    Make(CredentialsChange),
+    /// Check that the keyring works, for the step that it belongs to.
+    Confirm(Option<CredentialsChange>),
+}
+
+/// Returns the next duty of a member. `is_confirmed` is true if it has checked its `own` keyring in its present role.
+#[must_use]
+pub fn keyring_duty<'a>(
+    view: &'a ClusterView,
+    me: &NodeName,
+    own: &MemberKeyring,
+    leads: bool,
+    is_confirmed: bool,
+) -> Option<KeyringDuty<'a>> {
+    match (keyring_source(view, me, own), open_change(view)) {
+        (Some((name, member)), _) => Some(KeyringDuty::Fetch(name, member)),
+        (None, Some(work)) if leads && own.revision < work.revision => Some(KeyringDuty::Make(work)),
+        _ if is_confirmed || own.id.is_empty() => None,
+        (None, open) => Some(KeyringDuty::Confirm(open.filter(|work| work.revision == own.revision))),
+    }
+}
+
 /// Returns the member whose keyring must replace the `own` one. The highest revision counts, and then the leader's.
 ///
 /// A record is the leader's only if it has the lease of the leader key. An empty host that replaces the leader writes a
 /// record with that name too, and would give the cluster its new authority.
-#[must_use]
-pub fn keyring_source<'a>(
+fn keyring_source<'a>(
     view: &'a ClusterView,
     me: &NodeName,
     own: &MemberKeyring,

@@ -3,6 +3,8 @@
 //! kinds (docs/src/decisions/0142-operations.md).
 
 mod credentials;
+mod maintenance;
+mod member_removal;
 mod request;
 mod restore;
 mod rolling_restart;
@@ -23,7 +25,9 @@ use crate::reason::Reason;
 use crate::step::Step;
 use crate::sync::leave;
 use crate::task::Task;
-pub use credentials::{first_step, keyring_source};
+pub use credentials::{KeyringDuty, first_step, keyring_duty, open_change};
+pub use maintenance::{MaintenanceDuty, OpenWindow, maintenance_duty};
+pub use member_removal::first_removal_phase;
 pub use request::{NO_LEADER, begin, cancel, why_too_late};
 pub use upgrade::{UPGRADE_WORK_TIMEOUT, UpgradeDuty, first_upgrade_phase, upgrade_duty};
 
@@ -134,6 +138,7 @@ pub(crate) fn decide(seen: &Observation, mut rules: Decision) -> Decision {
         (Work::Restore(work), _) => restore::next(seen, &turn, work),
         (Work::Credentials(work), _) => credentials::next(seen, &turn, work),
         (Work::Upgrade(work), _) => upgrade::next(seen, &turn, work),
+        (Work::MemberRemoval(work), _) => member_removal::next(seen, &turn, work),
     };
     let mut absent_since = None;
     let next = match next {

@@ -4,7 +4,9 @@ use alloc::format;
 use alloc::string::{String, ToString};
 
 use matriarch_config::NodeName;
-use matriarch_dcs::{ClusterView, Member, Operation, OperationResult, UpgradeAction, UpgradePhase, Work};
+use matriarch_dcs::{
+    ClusterView, Member, Operation, OperationResult, RemovalPhase, UpgradeAction, UpgradePhase, Work,
+};
 
 /// Why no operation begins without a leader.
 pub const NO_LEADER: &str = "the cluster has no leader: see matriarchctl why";
@@ -39,7 +41,15 @@ pub fn begin(
     if view.leader_member().is_none() && !is_undo {
         return Err(NO_LEADER.to_string());
     }
-    if let Some(why) = view.members.iter().find_map(|(name, member)| why_unable(name, member, &work)) {
+    // A removal is work for the leader and for that member, so the others may run Patroni.
+    let takes_part = |name: &NodeName| match &work {
+        Work::MemberRemoval(removal) => {
+            removal.member == *name || view.leader.as_ref().is_some_and(|leader| leader.name == *name)
+        }
+        _ => true,
+    };
+    let mut members = view.members.iter().filter(|(name, _)| takes_part(name));
+    if let Some(why) = members.find_map(|(name, member)| why_unable(name, member, &work)) {
         return Err(why);
     }
     let id = view.operation.as_ref().map_or(now, |last| now.max(last.value.id.saturating_add(1)));
@@ -66,7 +76,9 @@ pub fn cancel(view: &ClusterView, by: String) -> Option<Operation> {
 #[must_use]
 pub fn why_too_late(view: &ClusterView) -> Option<String> {
     let work = &view.open_operation()?.work;
-    if matches!(work, Work::Credentials(change) if change.step > 0) {
+    if matches!(work, Work::Credentials(change) if change.step > 0)
+        || matches!(work, Work::MemberRemoval(removal) if removal.phase >= RemovalPhase::LeaveStore)
+    {
         return Some(format!(
             "it is too late to cancel the {} ({work}): wait until it has finished",
             work.title()

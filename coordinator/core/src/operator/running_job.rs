@@ -21,7 +21,8 @@ use crate::reason::Reason;
 use crate::reply::RequestReply;
 use crate::request::{ReinitCheck, RequestedAction};
 use crate::step::Step;
-use crate::task::{StopMode, Task};
+use crate::sync::candidate;
+use crate::task::{RemovalReason, StopMode, Task};
 
 /// Decides while a job runs. Returns `None` if there is no job that must finish first.
 pub fn decide(seen: &Observation, memory: &Memory) -> Option<Decision> {
@@ -89,7 +90,7 @@ pub fn decide(seen: &Observation, memory: &Memory) -> Option<Decision> {
             RequestedAction::Stop | RequestedAction::LeaveRunning => {}
         }
     }
-    if is_cancelled_by_shutdown(seen, job) {
+    if is_cancelled_by_shutdown(seen, job) || keeps_back_a_vote(seen, job) {
         steps.push(Step::Cancel);
     }
     let because = match job.task {
@@ -103,6 +104,14 @@ pub fn decide(seen: &Observation, memory: &Memory) -> Option<Decision> {
     let deadline = since + start_timeout(seen, &job.task);
     let again = if seen.now < deadline { deadline } else { seen.now + Duration::from_secs(1) };
     Some(Decision::act(seen, memory.clone(), because, steps).wake_by(again))
+}
+
+/// True if an election may need the data that this job would replace. They are complete until the new copy is.
+fn keeps_back_a_vote(seen: &Observation, job: &Job) -> bool {
+    matches!(job.task, Task::Reclone { removal_reason: RemovalReason::Reinitialize, .. })
+        && seen.leader_key_state() == LeaderKeyState::Free
+        && candidate::sync_record(seen, &seen.view())
+            .is_some_and(|sync| candidate::is_in_record(sync, seen.me.name.as_str()))
 }
 
 /// True if another member has the leader key. A primary must then stop at once, so it cannot wait for a slow stop.
@@ -142,6 +151,7 @@ fn needs_lease(task: &Task) -> bool {
             | Task::SendWal { .. }
             | Task::ReplaceData { .. }
             | Task::RecordRestore
+            | Task::RemoveMember(_)
     ) || task.makes_writable()
 }
 

@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use matriarch_config::NodeName;
-use matriarch_dcs::{ClusterView, Moment};
+use matriarch_dcs::{ClusterView, Moment, PostgresRole};
 
 use crate::decision::Decision;
 use crate::memory::{Memory, StopIntent};
@@ -26,7 +26,11 @@ use crate::{bootstrap, slots, store_rollback, system_id};
 /// Entry point while `name` holds the leader lease.
 pub fn decide(seen: &Observation, memory: Memory, name: &NodeName) -> Decision {
     let view = seen.view();
-    if let Some(StopIntent::Reinitialize { .. }) = memory.intent {
+    // A standby runs on while a new leader is promoted, because that may need its vote.
+    let is_promoting = view.leader_member().is_some_and(|leader| leader.role == PostgresRole::Replica);
+    if matches!(memory.intent, Some(StopIntent::Reinitialize { .. }))
+        && !(is_promoting && seen.standby().is_some())
+    {
         return reinitialize(seen, memory, name);
     }
     if let DataDirState::Present(control) = &seen.storage.data
@@ -339,9 +343,8 @@ fn reinitialize(seen: &Observation, mut memory: Memory, name: &NodeName) -> Deci
             }
             decision
         }
-        (_, ProcessState::Postmaster | ProcessState::Leftovers) => {
-            stop(seen, memory, because, StopMode::Immediate)
-        }
+        (_, ProcessState::Postmaster | ProcessState::Leftovers) => leave::before_stopping(seen, &memory)
+            .unwrap_or_else(|| stop(seen, memory, because, StopMode::Immediate)),
         (_, ProcessState::Gone) => {
             if let Some(failure) = memory.last_failure(|task| matches!(task, Task::Reclone { .. })) {
                 let because = Reason::CannotRejoin(failure.what.clone());
@@ -356,7 +359,6 @@ fn reinitialize(seen: &Observation, mut memory: Memory, name: &NodeName) -> Deci
 
 #[cfg(test)]
 mod tests {
-    use alloc::string::ToString;
 
     use matriarch_config::ClusterConfig;
     use matriarch_dcs::{Epoch, Lsn, StatusRecord, Timeline};

@@ -4,7 +4,7 @@ use alloc::borrow::Cow;
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 
-use matriarch_config::{ClusterKind, NodeName, PermanentSlot, SlotMatcher};
+use matriarch_config::{ClusterKind, PermanentSlot, SlotMatcher};
 use matriarch_dcs::{ClusterView, Lsn, Member};
 
 use crate::memory::Memory;

@@ -12,7 +12,7 @@ use crate::observation::{Observation, PeerReply};
 use crate::obstacle::Obstacle;
 use crate::postgres::{ControlData, DataDirState, ProcessState};
 use crate::step::Step;
-use crate::sync::{leave, primary, standbys};
+use crate::sync::primary;
 use crate::{peers, timeline};
 
 /// Returns the sync record if it restricts who may lead: a synchronous mode is on and a leader has

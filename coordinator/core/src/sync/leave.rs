@@ -1,11 +1,8 @@
 //! Before a synchronous standby stops, it publishes `nosync`, so that no commit waits for it (as in
 //! Patroni). It stops when the sync record no longer names it, or after a timeout.
 
-use alloc::collections::BTreeMap;
-use alloc::string::String;
-
-use matriarch_config::NodeName;
-use matriarch_dcs::{Member, Moment};
+use matriarch_config::{NodeName, Tags};
+use matriarch_dcs::{ClusterView, Member, Moment, RemovalPhase};
 
 use crate::decision::Decision;
 use crate::memory::{LeavingStandby, Memory};
@@ -13,6 +10,24 @@ use crate::observation::Observation;
 use crate::reason::Reason;
 use crate::step::Step;
 use crate::sync::candidate;
+
+/// Returns the tags that a node publishes instead of its `configured` ones. `is_withheld` is true if it may not lead
+/// for a cause on its host, such as a rewind.
+#[must_use]
+pub fn published_tags(
+    me: &NodeName,
+    configured: &Tags,
+    is_withheld: bool,
+    memory: &Memory,
+    view: Option<&ClusterView>,
+) -> Tags {
+    let (mut tags, removal) = (configured.clone(), view.and_then(|view| view.removal_of(me)));
+    if is_withheld || removal > Some(RemovalPhase::LeaveSync) {
+        tags.withhold();
+    }
+    tags.set_leaving(memory.sync.leaving.is_some() || removal.is_some());
+    tags
+}
 
 /// Returns a decision to wait before this node stops its Postgres. `None` if it may stop now.
 pub fn before_stopping(seen: &Observation, memory: &Memory) -> Option<Decision> {

@@ -9,7 +9,6 @@ use core::time::Duration;
 
 use matriarch_config::{CrossSite, NodeName};
 use matriarch_dcs::{ClusterView, Lsn, Member, Moment, PostgresRole, PostgresState};
-use serde_json::Value;
 
 use crate::memory::SyncMemory;
 use crate::observation::{Observation, PeerReply};

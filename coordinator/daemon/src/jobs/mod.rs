@@ -12,6 +12,7 @@ pub mod point_in_time;
 pub mod purge;
 pub(crate) mod quarantine_worker;
 mod reclone;
+mod remove_member;
 pub(crate) mod rewind;
 pub(crate) mod skip_restore_command;
 mod slots;
@@ -203,6 +204,7 @@ async fn perform(task: &Task, context: &JobContext) -> anyhow::Result<JobEffect>
         }
         Task::ReplaceData { source } => point_in_time::replace(context, *source).await,
         Task::RecordRestore => point_in_time::record(context).await,
+        Task::RemoveMember(name) => remove_member::run(context, name).await.map(|()| JobEffect::Unchanged),
         Task::Restart { request, standby, timeout, closed } => {
             match start_stop::obstacle_to_restart(context, standby.as_ref()).await? {
                 // An operator asked for the restart and waits for the answer. This is not an error.

@@ -1,82 +1,68 @@
-//! On the leader, uses the maintenance window: begins a rolling restart if a restart is pending, and then hands over to
-//! the preferred site.
+//! Gives `maintenance_duty` the wall clock and the warning about proxies, and writes the record that it returns.
 
 use std::time::Duration;
 
-use anyhow::{bail, ensure};
-use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use matriarch_api::wall_clock;
-use matriarch_core::operation;
+use matriarch_core::operation::{MaintenanceDuty, OpenWindow, maintenance_duty};
 use matriarch_dcs::url::call_url;
-use matriarch_dcs::{
-    ClusterView, Failover, Member, Operation, RestartFilter, Revision, RollingRestart, Work,
-};
+use matriarch_dcs::{ClusterView, Failover, Operation, Revision};
 
 use super::Monitor;
 
 const INTERVAL: Duration = Duration::from_secs(10);
-/// In the place of a user in the record of the operation.
-const REQUESTER: &str = "the maintenance window";
+const WAY_OUT: &str = "correct this, or wait for the next window";
 
 impl Monitor {
     pub(super) async fn watch_maintenance_window(&self) {
         let mut handed_over_in = None;
         loop {
             tokio::time::sleep(INTERVAL).await;
-            let cause = self.restart_if_due().await.err().map(|error| format!("{error:#}"));
-            self.retries.state(
-                "restart in the maintenance window",
-                cause,
-                "correct this, or wait for the next window",
-            );
-            let cause =
-                self.hand_over_if_due(&mut handed_over_in).await.err().map(|error| format!("{error:#}"));
-            self.retries.state(
-                "move to the preferred site",
-                cause,
-                "correct this, or wait for the next window",
-            );
+            let view = self.view();
+            let (restart, handover) = match self.due_work(&view, handed_over_in).await {
+                None => (None, None),
+                Some((_, MaintenanceDuty::Restart(record))) => {
+                    (self.restart(&view, record).await.err(), None)
+                }
+                Some((start, MaintenanceDuty::HandOver(request))) => {
+                    if request.is_ok() {
+                        handed_over_in = Some(start);
+                    }
+                    (None, self.hand_over(request).await.err())
+                }
+            };
+            for (what, error) in
+                [("restart in the maintenance window", restart), ("move to the preferred site", handover)]
+            {
+                self.retries.state(what, error.map(|error| format!("{error:#}")), WAY_OUT);
+            }
         }
     }
 
-    /// Requests a switchover to `preferred_site`, once in each window. `tried_in` is the start of the last window with
-    /// such a request.
-    async fn hand_over_if_due(&self, tried_in: &mut Option<Timestamp>) -> anyhow::Result<()> {
-        let (settings, status) = (self.input().settings, self.status());
-        let preferred = settings.cluster.failover.preferred_site.as_ref();
-        let Some(site) = preferred.filter(|site| Some(*site) != settings.node.site.as_ref()) else {
-            return Ok(());
-        };
-        let window = settings
-            .postgres
-            .maintenance
-            .as_ref()
-            .filter(|_| status.lease.is_some() && !status.settings.pause);
+    /// Returns the start of the open window, and what is due in it.
+    async fn due_work(
+        &self,
+        view: &ClusterView,
+        handed_over_in: Option<u64>,
+    ) -> Option<(u64, MaintenanceDuty)> {
+        let (settings, status, now) = (self.input().settings, self.status(), wall_clock::now());
+        status.lease?;
         let start =
-            window.and_then(|it| it.open_since(&wall_clock::now().to_zoned_datetime(TimeZone::system())));
-        if start.is_none() || start == *tried_in {
-            return Ok(());
-        }
-        // The watched view may not show a rolling restart that has just begun.
-        let view = self.dcs.load().await?;
-        if view.open_operation().is_some() || view.failover.is_some() {
-            return Ok(());
-        }
-        let is_ready = |member: &Member| {
-            member.site.as_ref() == Some(site) && member.is_streaming() && member.tags.may_lead()
+            settings.postgres.maintenance.as_ref()?.open_since(&now.to_zoned_datetime(TimeZone::system()))?;
+        let start = start.as_second().cast_unsigned() * 1000;
+        let mut window = OpenWindow {
+            start,
+            now: now.as_millisecond().cast_unsigned(),
+            has_handed_over: handed_over_in == Some(start),
+            missing: status.why.missing.iter().chain(&status.why.former).map(ToString::to_string).collect(),
+            proxy_warning: None,
         };
-        ensure!(view.members.values().any(is_ready), "no member in the site {site} streams and may lead");
-        if let Some(warning) = self.proxy_warning(&view).await {
-            bail!(warning);
-        }
-        let (leader, reason) =
-            (Some(settings.node.name.to_string()), Some(format!("{site} is the preferred site")));
-        let request = Failover { leader, site: Some(site.clone()), reason, ..Failover::default() };
-        *tried_in = start;
-        self.dcs.write_failover(&request, None).await?;
-        tracing::info!("the maintenance window is open: handing over to the preferred site {site}");
-        Ok(())
+        let duty =
+            |window: &OpenWindow| maintenance_duty(view, &settings.cluster, &settings.node.name, window);
+        // The warning needs a call to each member, so get it only if something is due.
+        duty(&window)?;
+        window.proxy_warning = self.proxy_warning(view).await;
+        Some((start, duty(&window)?))
     }
 
     /// Returns the first warning of `/overview` about a proxy. `None` also if there is no answer.
@@ -86,50 +72,21 @@ impl Monitor {
         overview.pointer("/warnings/0")?.as_str().map(str::to_owned)
     }
 
-    async fn restart_if_due(&self) -> anyhow::Result<()> {
-        let (settings, status, view, now) =
-            (self.input().settings, self.status(), self.view(), wall_clock::now());
-        let is_pending = status.lease.is_some() && view.members.values().any(|member| member.restart.pending);
-        let window = settings.postgres.maintenance.as_ref().filter(|_| is_pending && !status.settings.pause);
-        let Some(start) =
-            window.and_then(|window| window.open_since(&now.to_zoned_datetime(TimeZone::system())))
-        else {
-            return Ok(());
-        };
-        // Once in each window: a restart that has failed or was cancelled needs a person. An id is a time in
-        // milliseconds.
-        let has_run = |last: &Operation| {
-            last.asked_by == REQUESTER && last.id.cast_signed() >= start.as_second() * 1000
-        };
-        if view.open_operation().is_some() || view.operation.as_ref().is_some_and(|last| has_run(&last.value))
-        {
-            return Ok(());
-        }
-        let missing =
-            status.why.missing.iter().chain(&status.why.former).map(ToString::to_string).collect::<Vec<_>>();
-        ensure!(missing.is_empty(), "a member is down and was not removed: {}", missing.join(", "));
-        // The restart ends with a switchover, perhaps to a new member that a proxy does not know yet.
-        if let Some(warning) = self.proxy_warning(&view).await {
-            bail!(warning);
-        }
-        let restart = RollingRestart {
-            filter: RestartFilter { pending: true, ..RestartFilter::default() },
-            ..RollingRestart::default()
-        };
-        let record = operation::begin(
-            &view,
-            false,
-            REQUESTER.to_owned(),
-            Work::RollingRestart(restart),
-            None,
-            now.as_millisecond().cast_unsigned(),
-        );
+    async fn restart(&self, view: &ClusterView, record: Result<Operation, String>) -> anyhow::Result<()> {
         let guard = view.operation.as_ref().map_or(Revision(0), |last| last.revision);
         if self.dcs.write_operation(&record.map_err(anyhow::Error::msg)?, guard, None).await? {
             tracing::info!(
                 "the maintenance window is open, and a restart is pending: a rolling restart begins"
             );
         }
+        Ok(())
+    }
+
+    async fn hand_over(&self, request: Result<Failover, String>) -> anyhow::Result<()> {
+        let request = request.map_err(anyhow::Error::msg)?;
+        self.dcs.write_failover(&request, None).await?;
+        let site = request.site.unwrap_or_default();
+        tracing::info!("the maintenance window is open: handing over to the preferred site {site}");
         Ok(())
     }
 }

@@ -35,6 +35,7 @@ const STORE_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 impl Node {
     /// Runs the steps of one decision.
     pub(crate) async fn execute(&mut self, steps: &[Step]) {
+        self.unblock(steps);
         for step in steps {
             let interrupted = self.interruption(step);
             let done = tokio::select! {
@@ -232,6 +233,8 @@ impl Node {
             Step::DeleteSync { guard } => self.write_sync(None, Some(*guard)).await?,
             Step::SetStandbyNames(names) => self.set_standby_names(names).await?,
             Step::TerminateWalSenders(pids) => self.terminate_walsenders(pids).await?,
+            // `execute` has begun with these.
+            Step::Unblock(_) => {}
             Step::NoteFinalPosition => {
                 let status = self.postgres.instance.final_status(&self.config.settings);
                 let status = tokio::time::timeout(FINAL_STATUS_TIMEOUT, status).await;

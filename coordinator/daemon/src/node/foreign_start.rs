@@ -6,7 +6,6 @@ use std::time::Duration;
 use std::{env, io};
 
 use matriarch_postgres::{Paths, files, foreign_start, run_blocking};
-use rustix::process::Signal;
 
 use crate::node::Node;
 use crate::settings::source;
@@ -63,18 +62,6 @@ pub async fn set_standby_only(paths: Paths, is_on: bool) {
 }
 
 impl Node {
-    /// Turns a shutdown that another program has begun into a fast one. A smart shutdown refuses new clients, and lasts
-    /// until the last old one has left.
-    pub(crate) fn end_smart_shutdown(&self) {
-        let instance = &self.postgres.instance;
-        let is_managed = !self.config.settings.cluster.pause && !self.postgres.takeover.is_pending();
-        let is_foreign = is_managed && instance.is_stopping() && self.jobs.running().is_none();
-        if let Some(postmaster) = instance.postmaster().filter(|_| is_foreign) {
-            // It fails only if the postmaster has ended, and the main loop notices that.
-            let _ = postmaster.signal(Signal::INT);
-        }
-    }
-
     /// Keeps `standby.signal` for a stopped primary only in a pause while another member leads. Otherwise this daemon
     /// stops a primary without the lease, and must find the data as it left them.
     pub(crate) async fn update_standby_signal(&mut self) {

@@ -8,8 +8,8 @@ use anyhow::Context as _;
 use matriarch_api::client::CallError;
 use matriarch_api::command::CommandReply;
 use matriarch_config::{Keyring, NodeName, TlsMode};
-use matriarch_core::operation::keyring_source;
-use matriarch_dcs::{ClusterView, CredentialsChange, Epoch, Member, MemberKeyring, Moment, Work};
+use matriarch_core::operation::{KeyringDuty, keyring_duty, open_change};
+use matriarch_dcs::{CredentialsChange, Epoch, Member, MemberKeyring, Moment};
 use matriarch_postgres::run_blocking;
 use tokio::task::JoinSet;
 
@@ -141,14 +141,6 @@ impl KeyringWorker {
 /// Work with its result.
 pub struct FinishedWork((KeyringWork, anyhow::Result<bool>));
 
-/// Returns the change of the keyring that is in progress.
-fn open_change(view: &ClusterView) -> Option<CredentialsChange> {
-    match view.open_operation()?.work {
-        Work::Credentials(work) => Some(work),
-        _ => None,
-    }
-}
-
 impl Node {
     /// Begins the work that is due, and notes what the member record must say.
     pub(crate) fn continue_keyring(&mut self, takes_writes: bool) {
@@ -171,19 +163,24 @@ impl Node {
         // Postgres must have the settings first, unless it does not run.
         let is_applied = !(self.config.unchecked || self.config.must_apply)
             || self.postgres.instance.postmaster().is_none();
-        let source = keyring_source(&view, &settings.node.name, &self.keyring.published);
-        let work = match (source, open) {
+        // A node that is not a member yet must not take the secrets of what may be another cluster.
+        let view = if self.publisher.writes.admitted { view } else { std::sync::Arc::default() };
+        let work = match keyring_duty(
+            &view,
+            &settings.node.name,
+            &self.keyring.published,
+            epoch.is_some(),
+            is_confirmed,
+        ) {
             _ if now >= self.keyring.check_at => KeyringWork::Renew,
             _ if now < self.keyring.retry_at => {
                 return self.wakeup.at = self.wakeup.at.min(self.keyring.retry_at);
             }
-            (Some((name, member)), _) if self.publisher.writes.admitted => {
+            Some(KeyringDuty::Fetch(name, member)) => {
                 KeyringWork::Fetch(name.clone(), Box::new(member.clone()))
             }
-            (_, Some(work)) if epoch.is_some() && saved.revision < work.revision => KeyringWork::Step(work),
-            _ if !is_confirmed && is_applied && !saved.id.is_empty() => {
-                KeyringWork::Confirm(state, open.filter(|work| work.revision == saved.revision))
-            }
+            Some(KeyringDuty::Make(work)) => KeyringWork::Step(work),
+            Some(KeyringDuty::Confirm(work)) if is_applied => KeyringWork::Confirm(state, work),
             _ => {
                 self.keyring.problem = None;
                 self.retries.succeeded(UPDATE);

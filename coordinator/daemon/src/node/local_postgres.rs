@@ -19,6 +19,7 @@ use crate::node::replication_slots::{LogicalSlots, SlotSyncAttempts};
 use crate::node::statistics::StatisticsReader;
 use crate::node::takeover::Takeover;
 use crate::node::timeline_history::{HistoryReader, LocalHistory};
+use crate::node::unblock::Unblocking;
 
 /// The local Postgres server.
 pub struct LocalPostgres {
@@ -34,10 +35,8 @@ pub struct LocalPostgres {
     pub final_status: Option<ServerStatus>,
     /// Since when this standby has not streamed from a leader that runs, and when it was last woken.
     pub reconnecting: Option<(Moment, Moment)>,
-    /// Ends what keeps this standby from streaming, until it streams.
-    pub unblocking: JoinSet<()>,
-    /// The PID of the WAL receiver that ran when the upstream was changed, and the time of that change.
-    pub former_receiver: Option<(u32, Moment)>,
+    /// The steps that end what blocks the server.
+    pub unblocking: Unblocking,
     /// WAL position that a rewound server must reach before it may lead.
     pub minimum_position: Option<Lsn>,
     /// The timeline history of the leader that it follows.
@@ -82,8 +81,7 @@ impl LocalPostgres {
             disk_probe: DiskProbe::default(),
             final_status: None,
             reconnecting: None,
-            unblocking: JoinSet::new(),
-            former_receiver: None,
+            unblocking: Unblocking::default(),
             minimum_position: None,
             leader_history: None,
             history_reader: HistoryReader::default(),

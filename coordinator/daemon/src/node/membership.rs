@@ -13,15 +13,22 @@ use matriarch_postgres::run_blocking;
 use crate::jobs::JobContext;
 use crate::node::Node;
 use crate::settings::source::ConfigSource;
+use crate::store::StoreConnection;
 
 /// The exit status of a removed member (`EX_CONFIG`). systemd does not restart the daemon after it.
 pub const REMOVED: i32 = 78;
 
 impl Node {
-    /// Returns true if `matriarchctl member remove` has removed this member.
+    /// Returns true if `matriarchctl member remove` has removed this member, and the store no longer needs its vote.
     pub(crate) fn is_removed(&self) -> bool {
-        let watched = self.store.watched.borrow();
-        watched.view.as_ref().is_some_and(|view| view.removed.contains_key(&self.config.settings.node.name))
+        let view = self.store.watched.borrow().view.clone().unwrap_or_default();
+        let me = &self.config.settings.node.name;
+        match &self.store.connection {
+            // The last records may not have reached it.
+            StoreConnection::Member(own) if own.is_removed() => view.removal_of(me).is_some(),
+            StoreConnection::Member(_) => view.removed.get(me).is_some_and(String::is_empty),
+            _ => view.removed.contains_key(me),
+        }
     }
 
     /// Begins an ordinary shutdown if this member was removed.
@@ -86,7 +93,10 @@ async fn make_token(
             node.name
         );
     }
-    if let Some(open) = view.open_operation().filter(|open| matches!(open.work, Work::Credentials(_))) {
+    if let Some(open) = view
+        .open_operation()
+        .filter(|open| matches!(open.work, Work::Credentials(_) | Work::MemberRemoval(_)))
+    {
         bail!("{open}: wait until it has finished");
     }
     if let Some(own) = node.site.as_ref().filter(|_| member.site.is_none()) {

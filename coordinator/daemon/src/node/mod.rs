@@ -1,7 +1,6 @@
 //! The main loop of the node: wait for an event, observe, call `matriarch_core::decide`, execute the
 //! steps.
 
-mod blocked_replay;
 pub(crate) mod callbacks;
 mod closed_port;
 pub(crate) mod configuration;
@@ -29,6 +28,7 @@ pub(crate) mod statistics;
 pub(crate) mod synchronous;
 pub(crate) mod takeover;
 pub(crate) mod timeline_history;
+mod unblock;
 mod upgrade;
 pub(crate) mod wakeup;
 mod wal_receiver;
@@ -317,10 +317,8 @@ impl Node {
         self.wakeup.at = decision.wake;
         self.log_decision(&decision, observation.now);
         self.note_progress(&decision);
-        self.end_former_receiver();
         self.wake_standby_without_receiver();
-        self.unblock_replay();
-        self.end_smart_shutdown();
+        self.resume_replay();
         self.watch_stream(&decision.because).await;
         self.publisher.writes.note_admission(observation.store.view.is_some(), &decision);
         let obstacles = matriarch_core::obstacles(&observation, &decision.memory);

@@ -271,6 +271,7 @@ impl Node {
             waits_for_standbys: self.postgres.instance.waits_for_standbys(),
             is_reading_wal: self.postgres.wal_end.is_reading(),
             is_reloading: self.is_reloading(),
+            blockers: self.observe_blockers(),
             writes_ended,
             crashed: self.postgres.instance.crashed_at(),
             down: self.postgres.instance.down_since(),

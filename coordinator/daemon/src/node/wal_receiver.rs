@@ -1,5 +1,4 @@
-//! Watches the WAL receiver of the local standby: ends one that stays with a former upstream, wakes Postgres if there
-//! is none, and warns if no WAL arrives.
+//! Watches the WAL receiver of the local standby: wakes Postgres if there is none, and warns if no WAL arrives.
 
 use std::time::Duration;
 
@@ -22,46 +21,8 @@ const FIRST_RECONNECT_PAUSE: Duration = Duration::from_millis(40);
 const RECONNECT_TIME: Duration = Duration::from_secs(5);
 /// Timeout for reading history files, or the end of the Postgres log.
 const READ_TIMEOUT: Duration = Duration::from_millis(300);
-/// Time for Postgres to end its WAL receiver after a change of upstream.
-const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Node {
-    fn receiver_pid(&self) -> Option<u32> {
-        self.postgres.instance.last_status()?.1.standby.receiver.as_ref().map(|receiver| receiver.pid)
-    }
-
-    /// True if another member leads, and its server runs.
-    pub(crate) fn other_leader_runs(&self) -> bool {
-        let view = self.store.watched.borrow().view.clone().unwrap_or_default();
-        view.leader.as_ref().is_some_and(|key| key.name != self.config.settings.node.name)
-            && view.leader_member().is_some_and(|leader| leader.is_running())
-    }
-
-    /// Remembers the WAL receiver that must end, because the upstream changes.
-    pub(crate) fn note_former_receiver(&mut self) {
-        let before = self.postgres.former_receiver;
-        self.postgres.former_receiver = self
-            .receiver_pid()
-            .map(|pid| before.filter(|(known, _)| *known == pid).unwrap_or((pid, Moment::now())));
-    }
-
-    /// Ends the WAL receiver of a former upstream, because the standby gives no vote while it runs. That is the job of
-    /// the startup process, which may hang. If the receiver itself hangs, the probe shows it.
-    pub(crate) fn end_former_receiver(&mut self) {
-        let Some((pid, since)) = self.postgres.former_receiver else { return };
-        let has_ended = self.postgres.instance.last_status().is_some() && self.receiver_pid() != Some(pid);
-        let Some(postmaster) = self.postgres.instance.postmaster().filter(|_| !has_ended) else {
-            self.postgres.former_receiver = None;
-            return;
-        };
-        let now = Moment::now();
-        if now.since(since) >= LEAVE_TIMEOUT && self.receiver_pid().is_some() {
-            postmaster.terminate_child(pid);
-            self.postgres.disk_probe.begin(&self.config.settings);
-        }
-        self.wakeup.at = self.wakeup.at.min(now + LEAVE_TIMEOUT / 4);
-    }
-
     /// Wakes a standby that has no WAL receiver, because synchronous commits may wait for it. After a failed
     /// connection Postgres pauses for `wal_retrieve_retry_interval`, so end that pause when the leader runs again.
     pub(crate) fn wake_standby_without_receiver(&mut self) {
@@ -75,7 +36,8 @@ impl Node {
             // It fails only if the postmaster has ended, and the main loop notices that.
             let _ = start_stop::wake(&postmaster);
         }
-        if !self.other_leader_runs() {
+        let view = self.store.watched.borrow().view.clone().unwrap_or_default();
+        if !view.has_running_leader_besides(&self.config.settings.node.name) {
             return;
         }
         let (since, mut woken) = before.unwrap_or((now, Moment::default()));

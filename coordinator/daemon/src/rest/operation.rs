@@ -6,6 +6,7 @@ use matriarch_api::command::operation::{
 };
 use matriarch_api::identity::CallerIdentity;
 use matriarch_api::wall_clock;
+use matriarch_config::ClusterConfig;
 use matriarch_core::operation;
 use matriarch_dcs::{ClusterView, Operation, Restore, Revision, Work};
 
@@ -36,6 +37,12 @@ fn work_of(
         OperationRequest::MajorUpgrade(request) => operation::first_upgrade_phase(view, request.into(), now)
             .map(|work| (work, None))
             .map_err(|why| CommandReply::text(409, why)),
+        OperationRequest::MemberRemoval { member } => {
+            let settings = view.config.as_ref().map(|config| ClusterConfig::from_document(&config.value).0);
+            operation::first_removal_phase(view, &settings.unwrap_or_default(), member)
+                .map(|work| (work, None))
+                .map_err(|why| CommandReply::text(409, why))
+        }
         OperationRequest::Restore { source } => {
             let leader = view.leader.as_ref().ok_or_else(|| CommandReply::text(409, operation::NO_LEADER))?;
             Ok((Work::Restore(Restore::new(leader.name.clone(), source)), None))

@@ -1,7 +1,6 @@
 //! Merges changes into the shared configuration for `PATCH /config` (as in Patroni), and tests
 //! them with the installed server, because a bad value could stop all members.
 
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

@@ -189,7 +189,7 @@ async fn keep_trying(
         };
         match reached {
             Ok(reached) => return Ok(reached),
-            Err(_) if matches!(&connection, StoreConnection::Member(own) if own.is_refused_as_removed()) => {
+            Err(_) if matches!(&connection, StoreConnection::Member(own) if own.is_removed()) => {
                 return Err(MemberRemoved.into());
             }
             Err(StoreObstacle::Permanent(why)) => bail!(why),

@@ -196,10 +196,12 @@ impl EmbeddedMember {
         self.0.transport.faults().into_iter().filter_map(line).collect()
     }
 
-    /// True if another member refuses this one because it was removed. It may have been off at that time.
+    /// True if this member was removed. It knows that from its log, or from the refusal of another member.
     #[must_use]
-    pub fn is_refused_as_removed(&self) -> bool {
-        self.0.transport.faults().values().any(|(why, _)| why.contains(super::members::REMOVED))
+    pub fn is_removed(&self) -> bool {
+        let transport = &self.0.transport;
+        transport.is_removed(transport.member)
+            || transport.faults().values().any(|(why, _)| why.contains(super::members::REMOVED))
     }
 
     /// Returns the next membership change while this member is the Raft leader. Waits forever after

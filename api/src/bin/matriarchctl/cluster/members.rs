@@ -1,13 +1,11 @@
 //! The cluster's members and their state, as in `GET /cluster`. Read from the store or from a
 //! member's REST answer.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use matriarch_api::status::Retrying;
 use matriarch_config::Tags;
-use matriarch_dcs::{
-    ClusterView, Initialize, ListedState, Lsn, Member, MemberRole, PostgresState, Reported, SystemId,
-};
+use matriarch_dcs::{ClusterView, Initialize, ListedState, MemberRole, PostgresState, Reported, SystemId};
 use serde_json::Value;
 
 use crate::cluster::ClusterSnapshot;
@@ -127,6 +125,13 @@ impl MemberList {
     /// Reads the members from the store's records.
     #[must_use]
     pub fn from_view(view: &ClusterView) -> Self {
+        let half_removed = view
+            .removed
+            .keys()
+            .filter(|name| view.members.contains_key(*name) && view.open_operation().is_none())
+            .map(|name| {
+                format!("The removal of {name} is not finished: run matriarchctl member remove {name}")
+            });
         let documents = matriarch_api::documents::members(view).members;
         let members = documents.iter().zip(view.members.values()).map(|(document, record)| ListedMember {
             old_data: record.data_dir.old_data,
@@ -142,7 +147,12 @@ impl MemberList {
             members: members.collect(),
             is_partial: false,
             pause: view.modes().pause,
-            warnings: view.upgrade.iter().filter_map(matriarch_dcs::MajorUpgrade::reminder).collect(),
+            warnings: view
+                .upgrade
+                .iter()
+                .filter_map(matriarch_dcs::MajorUpgrade::reminder)
+                .chain(half_removed)
+                .collect(),
             operation: view.open_operation().map(ToString::to_string),
             switchover: view.failover.as_ref().and_then(|failover| {
                 let request = &failover.value;

@@ -11,7 +11,7 @@ use matriarch_api::{health, routes};
 
 use crate::cli::HaproxyArgs;
 use crate::cluster::ClusterAccess;
-use crate::cluster::members::{self, ListedMember, MemberList};
+use crate::cluster::members::{ListedMember, MemberList};
 use crate::cluster::rest::MemberClient;
 use crate::cluster::settings::CtlSettings;
 use crate::commands::list;

@@ -5,22 +5,21 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use clap::Subcommand;
 use matriarch_api::command::members::{INVITE, JoinToken, NewMember};
+use matriarch_api::command::operation::OperationRequest;
 use matriarch_api::invitations;
-use matriarch_config::{ClusterConfig, NodeName, SynchronousMode, WITNESS};
-use matriarch_dcs::{ClusterView, StoreMember};
+use matriarch_config::{NodeName, WITNESS};
+use matriarch_dcs::StoreMember;
 use serde_json::json;
 
 use crate::cli::ForceArg;
 use crate::cluster::settings::CtlSettings;
 use crate::cluster::{ClusterAccess, select};
-use crate::commands::{list, store};
+use crate::commands::{list, operation};
 use crate::output::prompt::{confirm, note, say};
 use crate::output::report;
 
 /// Timeout of the leader.
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// How long the removed member may take to stop its Postgres.
-const STOP_TIMEOUT: Duration = Duration::from_secs(120);
 const NO_LEADER: &str = "the cluster has no leader, so nothing was changed: see matriarchctl why";
 
 /// The commands below `member`.
@@ -76,7 +75,7 @@ async fn add(access: &ClusterAccess, new: NewMember) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Each step can be repeated, so a second run finishes an interrupted one.
+/// The members finish the removal, even if this command ends.
 async fn remove(access: &ClusterAccess, name: &NodeName, force: bool) -> anyhow::Result<()> {
     // Kubernetes would start the pod again, and the store would refuse it for good.
     ensure!(
@@ -87,7 +86,7 @@ async fn remove(access: &ClusterAccess, name: &NodeName, force: bool) -> anyhow:
         let view = access.view().await?;
         let voters =
             if access.section() == "raft" { access.store().store_members().await? } else { Vec::new() };
-        check_removal(name, &view, &voters)?;
+        check_majority(name, &voters)?;
         anyhow::Ok((view, voters))
     };
     let (view, voters) = read().await?;
@@ -110,57 +109,26 @@ async fn remove(access: &ClusterAccess, name: &NodeName, force: bool) -> anyhow:
         bail!("nothing was changed");
     }
     // The question may have been open for long.
-    let (_, voters) = read().await?;
-    access
-        .store()
-        .set_removed(name, Some(voters.iter().find(is_own).map_or("", |voter| &voter.address)))
-        .await?;
-    // Its record ends with its lease. Until then it is listed, and its name is taken.
-    let has_stopped = |view: &ClusterView| !view.members.contains_key(name);
-    let stopped = access.wait_until(STOP_TIMEOUT, has_stopped).await?;
-    ensure!(stopped.is_some(), "{name} is still running: stop matriarch on its host, and run this again");
-    // This comes last: if the command runs on the removed host, the store refuses it afterwards.
-    for voter in voters.iter().filter(is_own) {
-        store::remove(access.store(), voter, false).await?;
-    }
+    read().await?;
+    let seen = access.read_state().await?;
+    let begun =
+        operation::begin(access, &seen, &OperationRequest::MemberRemoval { member: name.clone() }).await?;
+    // If this runs on the removed host, the store refuses it before the end.
+    operation::watch_through_members(access, &seen, begun).await?;
     say(format!(
         "Success: {name} is no longer a member. On its host, run systemctl disable --now matriarch. That host keeps its data and \
          the secrets of the cluster: see Remove a node in the manual"
     ))
 }
 
-/// Fails if the cluster would lose its leader, its majority, or its ability to commit.
-fn check_removal(name: &NodeName, view: &ClusterView, voters: &[StoreMember]) -> anyhow::Result<()> {
-    let leader = &view.leader.as_ref().context(NO_LEADER)?.name;
-    ensure!(leader != name, "{name} is the leader: run matriarchctl switchover first");
-    let settings =
-        view.config.as_ref().map(|config| ClusterConfig::from_document(&config.value).0).unwrap_or_default();
+/// Fails if the embedded store would lose its majority.
+fn check_majority(name: &NodeName, members: &[StoreMember]) -> anyhow::Result<()> {
+    let others = || members.iter().filter(|member| member.votes && member.name != name.as_str());
+    let (all, running) = (others().count(), others().filter(|voter| voter.reachable).count());
     ensure!(
-        !settings.pause,
-        "the cluster is paused, so {name} would not be stopped: run matriarchctl resume first"
-    );
-    if let Some(open) = view.open_operation().filter(|open| open.waits_until().is_none()) {
-        bail!("{open}: wait until it has finished");
-    }
-    // The member stops before it leaves the store, so the others must be a majority of all present voters.
-    let voters = voters.iter().filter(|voter| voter.votes);
-    let (all, left) = (
-        voters.clone().count(),
-        voters.filter(|voter| voter.reachable && voter.name != name.as_str()).count(),
-    );
-    ensure!(
-        all == 0 || left > all / 2,
-        "without {name}, only {left} of {all} voters of the store would be running, which is not a majority: start \
+        members.is_empty() || running > all / 2,
+        "without {name}, only {running} of {all} voters of the store would be running, which is not a majority: start \
          or add a member first"
-    );
-    let Some(member) = view.members.get(name) else { return Ok(()) };
-    ensure!(!member.runs_patroni(), "{name} runs Patroni: stop it first");
-    let standbys = view.members.iter().filter(|(other, member)| *other != name && member.is_streaming());
-    ensure!(
-        settings.synchronous.mode == SynchronousMode::Off
-            || !settings.synchronous.strict
-            || standbys.count() > 0,
-        "without {name} no commit would return, because synchronous_mode_strict is on: start or add a standby first"
     );
     Ok(())
 }

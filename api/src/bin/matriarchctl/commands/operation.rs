@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use matriarch_api::call::{NoBody, RequestType, RestCall};
 use matriarch_api::command::operation::{
-    BEGIN_OPERATION, CANCEL_OPERATION, OperationRequest, OperationStatus,
+    BEGIN_OPERATION, CANCEL_OPERATION, OperationRequest, OperationState, OperationStatus, SHOW_OPERATION,
 };
 use matriarch_dcs::{MemberTurn, Moment, Operation, OperationResult, TurnResult, Work};
 use serde_json::json;
@@ -112,6 +112,41 @@ pub async fn watch(access: &ClusterAccess, id: u64) -> anyhow::Result<Operation>
         bail!("{ended}");
     }
     Ok(ended)
+}
+
+/// Like [`watch`], but asks the members instead of the store.
+///
+/// # Errors
+/// If it has failed or was cancelled, or no member answers.
+pub async fn watch_through_members(
+    access: &ClusterAccess,
+    seen: &ClusterSnapshot,
+    mut last: OperationStatus,
+) -> anyhow::Result<()> {
+    let mut answered = Moment::now();
+    note(format!("{} {}", time::stamp(false), last.text));
+    while Moment::now().since(answered) < SILENCE_TIMEOUT {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let questions = leader_first(seen).map(|member| {
+            Box::pin(async {
+                let status: OperationStatus =
+                    access.send(member, &SHOW_OPERATION, &NoBody, REQUEST_TIMEOUT).await?.document()?;
+                anyhow::Ok(status)
+            })
+        });
+        let Ok((status, _)) = futures::future::select_ok(questions).await else { continue };
+        match status.state {
+            _ if status.id != last.id => {
+                bail!("the store no longer has this operation: see the log of the leader")
+            }
+            OperationState::Done => return Ok(()),
+            OperationState::Cancelled | OperationState::Failed => bail!("{}", status.text),
+            _ if status.text != last.text => note(format!("{} {}", time::stamp(false), status.text)),
+            _ => {}
+        }
+        (last, answered) = (status, Moment::now());
+    }
+    bail!("no member answers, and the operation may still be running: run matriarchctl operation later")
 }
 
 /// Prints the phases of an operation until it has a result. The members limit the time of each phase.

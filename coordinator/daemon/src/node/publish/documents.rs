@@ -9,14 +9,13 @@ use matriarch_api::wall_clock;
 use matriarch_config::{NodeName, PermanentSlot, SynchronousMode, VersionFeature};
 use matriarch_core::slots::inherit_logical_slots;
 use matriarch_core::sync::resolver::RequiredAcks;
-use matriarch_core::sync::standby_names;
+use matriarch_core::sync::{leave, standby_names};
 use matriarch_core::{DataDirState, Memory, Task, slot_name};
 use matriarch_dcs::{
     ClusterView, FlushedWal, Lsn, Member, MemberWal, Moment, PostgresRole, ReplicationState, StatusRecord,
 };
 use matriarch_postgres::status_query::{ServerStatus, SlotRow};
 use matriarch_postgres::waldump;
-use serde_json::Value;
 
 use crate::node::Node;
 use crate::settings::Settings;
@@ -375,15 +374,11 @@ impl Node {
 }
 
 impl Node {
-    /// Returns the published tags. If this node must not become leader, it publishes `nofailover`
-    /// and `nosync`, which Patroni members understand too.
-    pub(crate) fn tags(&self) -> matriarch_config::Tags {
-        let mut tags = self.config.settings.node.tags.clone();
-        if !self.myself().leader_obstacles.is_empty() || self.postgres.minimum_position.is_some() {
-            tags.withhold();
-        }
-        tags.set_leaving(self.decisions.memory.sync.leaving.is_some());
-        tags
+    /// Returns the tags that this node publishes.
+    pub(crate) fn tags(&self, view: &ClusterView) -> matriarch_config::Tags {
+        let me = self.myself();
+        let is_withheld = !me.leader_obstacles.is_empty() || self.postgres.minimum_position.is_some();
+        leave::published_tags(&me.name, &me.tags, is_withheld, &self.decisions.memory, Some(view))
     }
 }
 

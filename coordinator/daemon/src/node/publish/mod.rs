@@ -99,7 +99,7 @@ impl Node {
         let (cluster, pgbouncer) = (&settings.cluster, settings.postgres.pgbouncer.iter());
         PublishedSettings {
             site: settings.node.site.clone(),
-            tags: self.tags(),
+            tags: self.tags(view),
             pause: cluster.pause,
             standby_cluster: view.modes().standby_cluster,
             ttl: cluster.ttl,

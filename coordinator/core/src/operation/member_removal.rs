@@ -1,0 +1,98 @@
+//! Removes a member. It leaves each quorum before it stops, so the cluster survives the loss of a host at any moment
+//! (docs/src/decisions/0162-leave-before-stopping.md).
+//!
+//! After a failover the new leader goes on, unless it is that member. The member itself need not run. A pause or a
+//! cancel ends the removal before the member leaves the store, and it stays a member.
+
+use alloc::format;
+use alloc::string::{String, ToString};
+
+use matriarch_config::{ClusterConfig, NodeName, SynchronousMode};
+use matriarch_dcs::{ClusterView, MemberRemoval, OperationResult, RemovalPhase, Work};
+
+use super::{Next, PHASE_TIMEOUT, Turn};
+use crate::memory::TaskState;
+use crate::observation::Observation;
+use crate::sync::candidate;
+use crate::task::Task;
+
+/// Returns the first phase of a removal.
+///
+/// # Errors
+/// If the cluster would lose its leader, its ability to commit, or the way back from an upgrade.
+pub fn first_removal_phase(
+    view: &ClusterView,
+    settings: &ClusterConfig,
+    member: NodeName,
+) -> Result<Work, String> {
+    if view.leader.as_ref().is_some_and(|leader| leader.name == member) {
+        return Err(format!("{member} is the leader: run matriarchctl switchover first"));
+    }
+    if let Some(record) = view.members.get(&member) {
+        if record.runs_patroni() {
+            return Err(format!("{member} runs Patroni: stop it first"));
+        }
+        if view.upgrade.as_ref().and_then(|upgrade| upgrade.old_standby()) == Some(&member) {
+            return Err(format!(
+                "{member} has the data for an undo: run matriarchctl upgrade --finish first"
+            ));
+        }
+        let is_strict = settings.synchronous.mode != SynchronousMode::Off && settings.synchronous.strict;
+        let mut others = view.members.iter().filter(|(name, _)| **name != member);
+        if is_strict && !others.any(|(_, other)| other.is_streaming() && other.tags.may_confirm()) {
+            return Err(format!(
+                "without {member} no commit would return, because synchronous_mode_strict is on: start or add a \
+                 standby first"
+            ));
+        }
+    }
+    Ok(Work::MemberRemoval(MemberRemoval { member, phase: RemovalPhase::LeaveSync }))
+}
+
+/// Returns what comes next on this node.
+pub(super) fn next(seen: &Observation, turn: &Turn<'_>, work: &MemberRemoval) -> Next {
+    let (view, name) = (seen.view(), &work.member);
+    if !seen.holds_lease() {
+        return Next::WaitFor(view.leader.as_ref().map(|leader| leader.name.clone()));
+    }
+    if *name == seen.me.name {
+        return turn
+            .fail(format!("{name} has become the leader: run matriarchctl switchover, and remove it again"));
+    }
+    if work.phase < RemovalPhase::LeaveStore {
+        if turn.is_cancelled() {
+            return turn.end(OperationResult::Cancelled);
+        }
+        if seen.settings.pause {
+            return turn.fail("the cluster was paused: resume it, and request this again".to_string());
+        }
+    }
+    let record = view.members.get(name);
+    // Without the tag, a leader could name it again.
+    let has_left_sync = record.is_none_or(|record| !record.tags.may_confirm())
+        && candidate::sync_record(seen, &view)
+            .is_none_or(|sync| !candidate::is_in_record(sync, name.as_str()));
+    let has_left_failsafe = record.is_none_or(|record| !record.tags.may_lead())
+        && (!view.failsafe.voters.contains(name) || seen.settings.standby_cluster.is_some());
+    // Its record also ends if it runs on without the store.
+    let has_stopped = record.is_none()
+        && seen
+            .postgres
+            .running
+            .as_ref()
+            .is_some_and(|own| !own.senders.iter().any(|it| it.is_for(name.as_str())));
+    let go_to = |phase| Next::Phase(Work::MemberRemoval(MemberRemoval { member: name.clone(), phase }));
+    let (task, is_late) = (Task::RemoveMember(name.clone()), turn.waited >= PHASE_TIMEOUT);
+    match (work.phase, turn.task) {
+(RemovalPhase::LeaveSync, _) if has_left_sync => go_to(RemovalPhase::LeaveFailsafe),
+(RemovalPhase::LeaveFailsafe, _) if has_left_sync && has_left_failsafe => go_to(RemovalPhase::LeaveStore),
+(RemovalPhase::LeaveSync | RemovalPhase::LeaveFailsafe, _) if is_late => turn.fail(format!(
+"the cluster still needs {name}, so it stays a member: see matriarchctl why, and start or add a standby")),
+(RemovalPhase::LeaveStore, TaskState::Done) => go_to(RemovalPhase::Stop),
+(RemovalPhase::LeaveStore, TaskState::Failed(why)) if is_late => turn.fail(format!("{why}; then remove {name} again")),
+(RemovalPhase::LeaveStore, TaskState::NotBegun | TaskState::Failed(_)) if turn.rules.memory.failure_in_backoff(seen.now, |failed| matches!(failed, Task::RemoveMember(_))).is_none() => Next::Run(task),
+(RemovalPhase::Stop, _) if has_stopped => turn.end(OperationResult::Done),
+(RemovalPhase::Stop, _) if is_late => turn.fail(format!("{name} is no longer a member, but is still running: stop matriarch and Postgres on its host")),
+_ => Next::Wait,
+}
+}
