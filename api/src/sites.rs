@@ -315,7 +315,7 @@ mod tests {
     use super::*;
 
     /// `hosts` are names whose first letter is their site. One that ends with `w` is a witness.
-    fn layout(hosts: &str, settings: &Value) -> SiteLayout {
+    fn layout(hosts: &str, settings: &serde_json::Value) -> SiteLayout {
         let host = |name: &str| SiteHost {
             name: name.to_owned(),
             site: Some(name[..1].to_owned()),

@@ -65,7 +65,13 @@ impl Tags {
     /// rewound or cloned. This is not about the commits that it may confirm from now on.
     #[must_use]
     pub fn has_confirmed_commits(&self) -> bool {
-        !self.is_on("nosync") || self.is_on(LEAVING)
+        !self.is_on("nosync") || self.is_leaving()
+    }
+
+    /// True if the member publishes `nosync` only because it is about to stop.
+    #[must_use]
+    pub fn is_leaving(&self) -> bool {
+        self.is_on(LEAVING)
     }
 
     /// False if the member uses no streaming replication (`nostream`).

@@ -11,6 +11,9 @@ const TICK: Duration = Duration::from_millis(5);
 /// Time in which a cluster must have a leader again, or be healthy after all faults have ended.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(240);
 
+/// How long a restore waits for the only host that has the restored data.
+const LONGEST_PHASE: Duration = Duration::from_secs(3600);
+
 /// What has become of an operation.
 #[derive(Debug)]
 pub struct StruckOperation {
@@ -54,6 +57,10 @@ pub fn strike(request: &str, fault: &str) -> Vec<StruckOperation> {
 
 fn finish(script: String, phase: Work, leader: Option<String>) -> StruckOperation {
     let mut world = begin(&script);
+    let end = world.now + LONGEST_PHASE;
+    while world.open_operation().is_some() && world.now < end {
+        world.run(Duration::from_secs(5));
+    }
     world.finish_operation();
     world.run(world.store.settings.ttl * 3);
     let ended = world.store.records.operation.clone().expect("its record").value;

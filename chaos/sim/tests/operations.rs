@@ -39,12 +39,9 @@ fn survives(struck: &StruckOperation, killed: &str) -> bool {
         Work::RollingRestart(_) => struck.has_primary && (is_done || fails_with(killed)),
         // The leader may be the only member with the restored data.
         Work::Restore(_) => (is_done && struck.has_primary) || (was_leader && fails_with("")),
-        // The old standby is the only member with the old data.
-        Work::Upgrade(work)
-            if work.action == UpgradeAction::Undo
-                && work.plan.old_standby().is_some_and(|it| it.as_str() == killed) =>
-        {
-            struck.ended.result.is_some()
+        // The old standby, n3, is the only member with the old data.
+        Work::Upgrade(work) if work.action == UpgradeAction::Undo && killed == "n3" => {
+            (is_done && struck.has_primary) || fails_with("")
         }
         Work::Upgrade(work) => {
             struck.has_primary

@@ -54,6 +54,11 @@ async fn reports_on_the_standbys_end_only_when_commits_need_them_to() {
         report.rows("table orders", TIMEOUT).await.unwrap();
     }
     commits_after_failover(cluster, leader).await;
+    let is_recorded = async || {
+        let said = cluster.matriarchctl(&["why", "--last", "200"]).await?;
+        Ok(said.out.contains("end the sessions that block replay").then_some(()))
+    };
+    cluster.explain(until(TIMEOUT, "a recorded decision with that step", is_recorded).await).unwrap();
 }
 
 #[tokio::test]

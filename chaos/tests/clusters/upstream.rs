@@ -99,7 +99,11 @@ async fn a_synchronous_standby_is_released_before_it_restarts() {
     let asked = asked.unwrap_or_else(|| panic!("it never said so: {member:?}")).0;
     let restarting = member.iter().find(|(_, record)| record["state"] == "restarting");
     let sync = told("sync").await;
-    let released = sync.iter().find(|(_, record)| record["sync_standby"] != before.as_str());
+    let released = sync.iter().find(|(_, record)| !record["sync_standby"].to_string().contains(&before));
+    assert!(
+        sync.iter().all(|(_, record)| !record["sync_standby"].is_null()),
+        "no standby could lead: {sync:?}"
+    );
     let released = released.unwrap_or_else(|| panic!("it was never released: {sync:?}")).0;
     assert!(asked < released, "asked at {asked}, released at {released}");
     if let Some((restarting, _)) = restarting {

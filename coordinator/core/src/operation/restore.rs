@@ -85,17 +85,34 @@ fn promote(seen: &Observation, turn: &Turn<'_>, restore: &Restore) -> Next {
     if primary_timeline(seen).is_none_or(|timeline| timeline <= restore.replaced) {
         return wait_for_primary(turn, restore);
     }
+    promoted_without_restore(seen, turn, restore)
+        .unwrap_or_else(|| Next::Phase(in_phase(restore, RestorePhase::Follow)))
+}
+
+/// Fails the restore if this primary has the replaced data.
+fn promoted_without_restore(seen: &Observation, turn: &Turn<'_>, restore: &Restore) -> Option<Next> {
     // A replica may have followed the restored data before their leader was lost.
     let has_followed = seen.storage.timelines.own.last().is_some_and(|(left, _)| is_restored(seen, *left));
     if seen.me.name == restore.member || has_followed {
-        return Next::Phase(in_phase(restore, RestorePhase::Follow));
+        return None;
     }
-    turn.fail(format!("{} was promoted with the data from before the restore: restore again", seen.me.name))
+    Some(
+        turn.fail(format!(
+            "{} was promoted with the data from before the restore: restore again",
+            seen.me.name
+        )),
+    )
 }
 
 /// Waits for the first replica with the restored data, because there is no automatic failover until then.
-/// A failover changes nothing: the restore is done.
+/// A failover changes nothing. Only a primary with the restored data says that the restore is done.
 fn follow(seen: &Observation, turn: &Turn<'_>, restore: &Restore) -> Next {
+    if primary_timeline(seen).is_none() {
+        return wait_for_primary(turn, restore);
+    }
+    if let Some(failure) = promoted_without_restore(seen, turn, restore) {
+        return failure;
+    }
     let view = seen.view();
     let others = || view.members.iter().filter(|(name, _)| **name != restore.member);
     let follower = others()
@@ -103,8 +120,7 @@ fn follow(seen: &Observation, turn: &Turn<'_>, restore: &Restore) -> Next {
             member.is_running() && member.wal.timeline.is_some_and(|own| is_restored(seen, own))
         })
         .map(|(name, _)| name.clone());
-    let is_over = seen.holds_lease() && (follower.is_some() || others().next().is_none());
-    if is_over || turn.waited >= REPLICA_TIMEOUT {
+    if follower.is_some() || others().next().is_none() || turn.waited >= REPLICA_TIMEOUT {
         return Next::End(Work::Restore(Restore { follower, ..restore.clone() }), OperationResult::Done);
     }
     Next::Wait

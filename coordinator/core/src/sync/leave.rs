@@ -1,6 +1,8 @@
 //! Before a synchronous standby stops, it publishes `nosync`, so that no commit waits for it (as in
 //! Patroni). It stops when the sync record no longer names it, or after a timeout.
 
+use core::time::Duration;
+
 use matriarch_config::{NodeName, Tags};
 use matriarch_dcs::{ClusterView, Member, Moment, RemovalPhase};
 
@@ -10,6 +12,9 @@ use crate::observation::Observation;
 use crate::reason::Reason;
 use crate::step::Step;
 use crate::sync::candidate;
+
+/// The leader needs 2 s until Postgres certainly uses another list, however short `loop_wait` is.
+const MIN_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Returns the tags that a node publishes instead of its `configured` ones. `is_withheld` is true if it may not lead
 /// for a cause on its host, such as a rewind.
@@ -48,7 +53,7 @@ pub fn before_stopping(seen: &Observation, memory: &Memory) -> Option<Decision> 
         return None;
     }
     let since = memory.sync.leaving.map_or(seen.now, |leaving| leaving.since);
-    let until: Moment = since + seen.settings.loop_wait * 2;
+    let until: Moment = since + (seen.settings.loop_wait * 2).max(MIN_TIMEOUT);
     if seen.now >= until {
         return None;
     }

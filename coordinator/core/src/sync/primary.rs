@@ -359,9 +359,16 @@ fn situation(
     let chosen = |(place, able): &(usize, EligibleStandby)| {
         *place < count || (any && !able.never_leads() && Some(able.choice) == first)
     };
-    let wanted = able.into_iter().enumerate().filter(chosen).map(|(_, able)| able.name).collect();
+    let mut wanted: BTreeSet<String> =
+        able.into_iter().enumerate().filter(chosen).map(|(_, able)| able.name).collect();
+    let voters = voters(view, &record.value);
+    // A standby that is about to stop stays until its successor may lead, so that the record is never empty.
+    if !any && !wanted.is_empty() && wanted.is_disjoint(&voters.names) {
+        let stays = |name: &&String| standbys::leaves_but_confirms(seen, &memory.sync, running, name);
+        wanted.extend(voters.names.intersection(&present).filter(stays).cloned());
+    }
     SyncSituation {
-        voters: voters(view, &record.value),
+        voters,
         wait,
         settled: in_force.barrier.is_some(),
         confirmed,

@@ -112,6 +112,23 @@ pub(super) fn usable(
     (able, barred)
 }
 
+/// True if this standby has asked to be released before a stop, and still confirms commits.
+pub(super) fn leaves_but_confirms(
+    seen: &Observation,
+    memory: &SyncMemory,
+    running: &RunningPostgres,
+    name: &str,
+) -> bool {
+    let confirms = |sender: &WalSender| {
+        sender.is_for(name)
+            && sender.streaming
+            && is_members_walsender(seen, name, sender)
+            && !is_stalled(memory, running, sender)
+    };
+    seen.view().members.get(name).is_some_and(|member| member.tags.is_leaving())
+        && running.senders.iter().any(confirms)
+}
+
 /// Notes since when each standby has owed a confirmation without sending one. A standby that has stalled
 /// stays so until it confirms more, even if commits no longer wait for it.
 pub(super) fn track_confirmations(seen: &Observation, memory: &mut SyncMemory, running: &RunningPostgres) {
