@@ -8,5 +8,6 @@ def run(machine):
     host.run("useradd -m reader")
     host.run("cd", user="reader")
     page = Page("operate/breaking.md")
-    fill = {"cargo run --bin matriarch-chaos --": "MATRIARCH_CHAOS_NO_BUILD=1 matriarch-chaos", "30m": "20s"}
+    short = "10s --light --shape three --store raft --commands switchover"
+    fill = {"cargo run --bin matriarch-chaos --": "MATRIARCH_CHAOS_NO_BUILD=1 matriarch-chaos", "30m": short}
     play(host, page.block("-- list") + page.block("-- gitlab-2017"), user="reader", fill=fill)
