@@ -19,7 +19,9 @@ pub fn judge(history: &RunHistory) -> CheckVerdict {
         let all = history.usage.iter();
         all.flat_map(|(node, all)| all.chunk_by(|one, next| one.pid == next.pid).map(|life| (*node, life)))
     };
-    let Some((node, life)) = lives().max_by_key(|(_, life)| life.len()) else {
+    let Some((node, life)) =
+        lives().max_by_key(|(node, life)| (life.len(), Some(*node) == history.schedule.spared))
+    else {
         return CheckVerdict::not_checked(INVARIANT, "no daemon was measured");
     };
     let again = lives().filter(|(node, _)| Some(*node) == history.schedule.spared).skip(1);

@@ -66,10 +66,11 @@ pub(super) async fn note_removal(faulted: &FaultedCluster, index: u8) -> anyhow:
 /// If the files cannot be copied.
 pub async fn copy_passwords(faulted: &FaultedCluster) -> anyhow::Result<Vec<String>> {
     let Some(leader) = faulted.cluster.leader().await else { return Ok(Vec::new()) };
+    let name = if faulted.cluster.spec.etcd == 0 { "raft" } else { "superuser" };
     let mut helped = Vec::new();
     for index in faulted.all() {
         let node = faulted.node(index)?;
-        let differs = passwords::read(&node.dir, "raft") != passwords::read(&leader.dir, "raft");
+        let differs = passwords::read(&node.dir, name) != passwords::read(&leader.dir, name);
         if differs && tail(&node.dir.join("log"), 50).contains("copy the password files") {
             let [from, to] = [leader, node].map(|node| format!("{}/passwords/.", node.dir.display()));
             tool("cp", &["-a", &from, &to]).await?;
