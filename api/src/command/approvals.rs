@@ -164,3 +164,6 @@ pub enum ApprovalCommand {
         words: String,
     },
 }
+
+/// The `state` of a request that is not decided yet.
+pub const WAITS: &str = "waits";

@@ -12,7 +12,7 @@ use matriarch_dcs::{
 
 use super::World;
 use super::random::RandomSequence;
-use super::random_script::{ALL_START, NODES};
+use super::random_script::{ALL_START, NODES, after_pauses, is_calm};
 use super::script::duration;
 use super::script_commands::CommandResult;
 
@@ -235,4 +235,29 @@ pub(super) fn with_fault(sequence: &mut RandomSequence, command: &str, span: u64
         _ => String::new(),
     };
     format!("{command}\nwait {}ms\n{fault}\nwait {}s", sequence.roll(span), sequence.roll(20))
+}
+
+/// Requests a rolling restart. Most often something happens in one of its phases.
+fn rolling_restart(sequence: &mut RandomSequence) -> String {
+    let options = sequence.pick(&["", "", "", " replicas", " in=20s"]);
+    let phase = sequence.pick(&["turn of", "catch up", "switchover", "turn of n3"]);
+    let (node, later) = (sequence.pick(&NODES), sequence.roll(40));
+    let what = match sequence.roll(8) {
+        0 => "cancel-operation".to_owned(),
+        1 | 2 => format!("kill-daemon @leader\nwait {later}s\n{ALL_START}"),
+        3 => format!("kill @leader\nwait {later}s\n{ALL_START}"),
+        4 => format!("kill-daemon {node}\nwait {later}s\nstart {node}"),
+        5 => format!("fail {node} restart"),
+        _ => return format!("rolling-restart{options}"),
+    };
+    format!("rolling-restart{options}\nawait-phase 3s {phase}\n{what}")
+}
+
+/// Adds rolling restarts to a third of the scripts with faults.
+pub(super) fn with_rolling_restarts(script: &str, seed: u64) -> String {
+    let mut sequence = RandomSequence::new(seed, 8);
+    if is_calm(script) || sequence.roll(3) > 0 {
+        return script.to_owned();
+    }
+    after_pauses(script, &mut sequence, 8, rolling_restart)
 }

@@ -3,6 +3,7 @@
 
 use super::credentials::with_new_passwords;
 use super::member_removal::with_removals;
+use super::operation::with_rolling_restarts;
 use super::random::RandomSequence;
 use super::random_restores::with_restores;
 use super::random_sickness::with_sickness;
@@ -484,31 +485,6 @@ fn with_divided_voters(script: &str, seed: u64) -> String {
         return script.to_owned();
     }
     after_pauses(script, &mut sequence, 12, divided_voters)
-}
-
-/// Requests a rolling restart. Most often something happens in one of its phases.
-fn rolling_restart(sequence: &mut RandomSequence) -> String {
-    let options = sequence.pick(&["", "", "", " replicas", " in=20s"]);
-    let phase = sequence.pick(&["turn of", "catch up", "switchover", "turn of n3"]);
-    let (node, later) = (sequence.pick(&NODES), sequence.roll(40));
-    let what = match sequence.roll(8) {
-        0 => "cancel-operation".to_owned(),
-        1 | 2 => format!("kill-daemon @leader\nwait {later}s\n{ALL_START}"),
-        3 => format!("kill @leader\nwait {later}s\n{ALL_START}"),
-        4 => format!("kill-daemon {node}\nwait {later}s\nstart {node}"),
-        5 => format!("fail {node} restart"),
-        _ => return format!("rolling-restart{options}"),
-    };
-    format!("rolling-restart{options}\nawait-phase 3s {phase}\n{what}")
-}
-
-/// Adds rolling restarts to a third of the scripts with faults.
-fn with_rolling_restarts(script: &str, seed: u64) -> String {
-    let mut sequence = RandomSequence::new(seed, 8);
-    if is_calm(script) || sequence.roll(3) > 0 {
-        return script.to_owned();
-    }
-    after_pauses(script, &mut sequence, 8, rolling_restart)
 }
 
 /// Adds a `fault` after one in `one_in` of the pauses between two faults.

@@ -95,10 +95,7 @@ async fn a_clone_reports_its_progress() {
 /// (P200).
 #[tokio::test]
 async fn a_replica_with_clonefrom_is_the_source_of_a_clone() {
-    let cluster =
-        Cluster::healthy(Spec::generated(3).asynchronous("a standby in the sync record copies the leader"))
-            .await
-            .unwrap();
+    let cluster = Cluster::healthy(Spec::generated(3)).await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     let [source, copy] = replicas[..] else { panic!("two replicas") };
     source.edit(&json!({"tags": {"clonefrom": true}})).unwrap();

@@ -277,10 +277,7 @@ async fn a_slow_archive_does_not_prevent_the_exchange() {
 /// The new one may come from an old backup.
 #[tokio::test]
 async fn a_copy_that_is_made_after_the_move_must_catch_up_too() {
-    let cluster =
-        Cluster::healthy(Spec::generated(3).asynchronous("a standby in the sync record uses no own command"))
-            .await
-            .unwrap();
+    let cluster = Cluster::healthy(Spec::generated(3)).await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     let replica = replicas[0];
     let (mark, copy) = (replica.dir.join("data.rewind"), replica.dir.join("mark"));

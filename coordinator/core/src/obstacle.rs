@@ -4,7 +4,7 @@ use alloc::string::String;
 use core::fmt;
 
 use matriarch_config::NodeName;
-use matriarch_dcs::{Lsn, Timeline};
+use matriarch_dcs::{Lsn, PostgresState, Reported, Timeline};
 use serde::{Deserialize, Serialize};
 
 /// A reason why a member must not become leader.
@@ -21,7 +21,7 @@ pub enum Obstacle {
     /// It was not asked yet.
     NotAsked,
     /// Its server does not run.
-    NotRunning(String),
+    NotRunning(Reported<PostgresState>),
     /// It lacks more than `maximum_lag_on_failover`.
     Lag {
         /// Missing bytes.

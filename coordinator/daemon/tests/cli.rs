@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a panic is a failed test, in its helpers too")]
 
-use std::process::{Command, Output};
+use std::process::{Command, Output, Stdio};
 
 fn matriarch(arguments: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_matriarch")).args(arguments).env_clear().output().unwrap()
@@ -80,4 +80,22 @@ fn a_node_of_citus_is_refused() {
     assert_eq!(said.status.code(), Some(1), "{said:?}");
     let why = "citus makes this node part of a Citus cluster, which matriarch does not support";
     assert!(text(&said.stderr).contains(why), "{said:?}");
+}
+
+#[test]
+fn standby_only_leaves_a_running_server_alone() {
+    let dir = tempfile::tempdir().unwrap();
+    let (data, program) = (dir.path().join("data"), dir.path().join("postgres"));
+    std::fs::create_dir(&data).unwrap();
+    std::fs::write(dir.path().join("data_dir"), data.to_str().unwrap()).unwrap();
+    std::fs::write(data.join("patroni.dynamic.json"), "{}").unwrap();
+    // Only the name and the directory of the process count. It ends with its input.
+    assert!(Command::new("cp").arg("/bin/cat").arg(&program).status().unwrap().success());
+    let mut server = Command::new(program).current_dir(&data).stdin(Stdio::piped()).spawn().unwrap();
+    std::fs::write(data.join("postmaster.pid"), format!("{}\n{}\n0\n5432\n", server.id(), data.display()))
+        .unwrap();
+    let said = matriarch(&["standby-only", dir.path().to_str().unwrap()]);
+    server.wait().unwrap();
+    assert_eq!(said.status.code(), Some(0), "{said:?}");
+    assert!(!data.join("standby.signal").exists());
 }

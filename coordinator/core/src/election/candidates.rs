@@ -2,7 +2,7 @@
 //! Patroni).
 
 use alloc::collections::BTreeMap;
-use alloc::string::{String, ToString};
+use alloc::string::String;
 use alloc::vec::Vec;
 
 use matriarch_config::{NodeName, SynchronousMode};
@@ -137,7 +137,7 @@ fn obstacle_in_answer(
         return Some(Obstacle::DiskHangs);
     }
     if !answer.is_running() {
-        return Some(Obstacle::NotRunning(answer.state.to_string()));
+        return Some(Obstacle::NotRunning(answer.state.clone()));
     }
     if answer.limits.low_settings {
         return Some(Obstacle::LowSettings);
@@ -155,7 +155,7 @@ fn obstacle_in_record(seen: &Observation, view: &ClusterView, name: &NodeName) -
         return Some(obstacle);
     }
     if !member.is_running() {
-        return Some(Obstacle::NotRunning(member.state.to_string()));
+        return Some(Obstacle::NotRunning(member.state.clone()));
     }
     position_obstacle(seen, view, name, (member.wal.xlog_location, member.wal.timeline), false)
 }
@@ -393,6 +393,7 @@ fn has_full_disk(seen: &Observation, name: &NodeName) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use alloc::string::ToString;
     use alloc::sync::Arc;
     use alloc::vec;
     use matriarch_dcs::PeerLimits;
@@ -451,7 +452,7 @@ mod tests {
         assert_eq!(of(&seen, "n1"), None, "it leads");
         assert_eq!(of(&seen, "n2"), Some(Obstacle::NoData));
         assert_eq!(of(&seen, "n3"), Some(Obstacle::Nofailover));
-        assert_eq!(of(&seen, "n4"), Some(Obstacle::NotRunning("stopped".to_string())));
+        assert_eq!(of(&seen, "n4"), Some(Obstacle::NotRunning("stopped".into())));
         assert_eq!(of(&seen, "n5"), Some(Obstacle::UnsafeToLead(missing.clone())));
         assert_eq!(of(&seen, "n6"), Some(Obstacle::LowSettings));
         assert_eq!(of(&seen, "n7"), Some(Obstacle::Watchdog));

@@ -134,7 +134,7 @@ pub fn standby_is_ready(&Candidate { seen, candidacy, .. }: &Candidate) -> Verdi
         _ if !candidacy.is_standby() => None,
         _ if seen.storage.disk.hangs => Some(Obstacle::DiskHangs),
         _ if !matches!(seen.storage.data, DataDirState::Present(_)) => Some(Obstacle::NoData),
-        None => Some(Obstacle::NotRunning(String::from("not running"))),
+        None => Some(Obstacle::NotRunning("not running".into())),
         Some(running) if running.settings_too_low => Some(Obstacle::LowSettings),
         Some(running) => {
             seen.postgres.catch_up_to.filter(|to| running.wal_end.at_least() < *to).map(Obstacle::CatchingUp)

@@ -6,7 +6,7 @@ use alloc::string::{String, ToString};
 use core::time::Duration;
 
 use matriarch_config::{NodeName, SynchronousMode};
-use matriarch_dcs::{ClusterView, Lsn, PeerAnswer, SyncState, Timeline};
+use matriarch_dcs::{ClusterView, Lsn, PeerAnswer, PostgresState, SyncState, Timeline};
 
 use crate::decision::Decision;
 use crate::election::candidates;
@@ -133,7 +133,7 @@ pub fn last_attempt(seen: &Observation, memory: &Memory, control: &ControlData) 
     }
     // A server that has missed one status query has the state `unknown`.
     let is_late = |name: &NodeName| match candidates::obstacle_of_peer(seen, &view, name, true) {
-        Some(Obstacle::NotRunning(state)) => state == "unknown",
+        Some(Obstacle::NotRunning(state)) => state == PostgresState::Unknown,
         Some(obstacle) => matches!(obstacle, Obstacle::NotAsked | Obstacle::Unreachable),
         None => !peers::answered_recently(seen, name),
     };

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use matriarch_config::NodeName;
-use matriarch_dcs::{ClusterView, Failover, Moment, Revision, Versioned};
+use matriarch_dcs::{ClusterView, Failover, Moment, PostgresState, Revision, Versioned};
 
 use crate::decision::Decision;
 use crate::election::candidates::{obstacle_of_peer, switchover_obstacle, timeline_obstacle};
@@ -257,7 +257,7 @@ fn candidate_is_ready_soon(seen: &Observation, request: &Failover) -> bool {
     let view = seen.view();
     candidates(seen, &view, request).any(|name| match obstacle_of_peer(seen, &view, name, false) {
         None => timeline_obstacle(seen, name).is_some(),
-        Some(Obstacle::NotRunning(state)) => state == "unknown",
+        Some(Obstacle::NotRunning(state)) => state == PostgresState::Unknown,
         Some(obstacle) => matches!(obstacle, Obstacle::Unreachable | Obstacle::Lag { .. }),
     })
 }

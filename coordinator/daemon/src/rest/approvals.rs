@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use matriarch_api::audit;
 use matriarch_api::audit::AuditEvent;
 use matriarch_api::command::approvals::{
-    AGREE, ASK, ApprovalListing, ApprovalOutcome, ApprovalRow, LIST_APPROVALS, StandingApproval,
+    AGREE, ASK, ApprovalListing, ApprovalOutcome, ApprovalRow, LIST_APPROVALS, StandingApproval, WAITS,
 };
 use matriarch_api::command::quarantine::{AUDIT, AuditDocument, LIST_ENTRIES, QuarantineListing, SHOW_ENTRY};
 use matriarch_api::command::{ApprovalCommand, CommandReply};
@@ -340,7 +340,7 @@ fn row(stored: &StoredApproval) -> ApprovalRow {
     let check = approvals::clocks().map(|now| approval::check_approval(request, None, &now));
     let state = match (&stored.agreed, check) {
         (Some((by, at)), _) => format!("{} agreed at {}", name(by), time(at.wall)),
-        (None, Some(Err(ApprovalDenial::Missing) | Ok(()))) => "waits".to_owned(),
+        (None, Some(Err(ApprovalDenial::Missing) | Ok(()))) => WAITS.to_owned(),
         (None, Some(Err(denial))) => denial.to_string(),
         (None, None) => "unknown".to_owned(),
     };

@@ -37,6 +37,10 @@ fn work_of(
         OperationRequest::MajorUpgrade(request) => operation::first_upgrade_phase(view, request.into(), now)
             .map(|work| (work, None))
             .map_err(|why| CommandReply::text(409, why)),
+        // Kubernetes would start the pod again, and the store would refuse it for good.
+        OperationRequest::MemberRemoval { .. } if std::env::var_os("MATRIARCH_STATEFULSET").is_some() => {
+            Err(CommandReply::text(409, "the members are the pods of a StatefulSet: run kubectl scale"))
+        }
         OperationRequest::MemberRemoval { member } => {
             let settings = view.config.as_ref().map(|config| ClusterConfig::from_document(&config.value).0);
             operation::first_removal_phase(view, &settings.unwrap_or_default(), member)

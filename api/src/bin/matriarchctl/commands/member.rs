@@ -77,11 +77,6 @@ async fn add(access: &ClusterAccess, new: NewMember) -> anyhow::Result<()> {
 
 /// The members finish the removal, even if this command ends.
 async fn remove(access: &ClusterAccess, name: &NodeName, force: bool) -> anyhow::Result<()> {
-    // Kubernetes would start the pod again, and the store would refuse it for good.
-    ensure!(
-        std::env::var_os("MATRIARCH_STATEFULSET").is_none(),
-        "the members are the pods of a StatefulSet: run kubectl scale"
-    );
     let read = async || {
         let view = access.view().await?;
         let voters =

@@ -7,7 +7,7 @@ use futures::future::join_all;
 use http::Method;
 use matriarch_api::activity::Activity;
 use matriarch_api::call::NoBody;
-use matriarch_api::command::approvals::{ApprovalListing, ApprovalRow, LIST_APPROVALS};
+use matriarch_api::command::approvals::{ApprovalListing, ApprovalRow, LIST_APPROVALS, WAITS};
 use matriarch_api::overview::MemberReport;
 use matriarch_dcs::HistoryRow;
 use serde_json::Value;
@@ -121,7 +121,7 @@ impl<'a> TopReader<'a> {
 
 /// The requests of a member that wait for an approval.
 fn waiting((member, body): (&ListedMember, &ApprovalListing)) -> Vec<String> {
-    let requests = body.requests.iter().filter(|request| request.state == "waits");
+    let requests = body.requests.iter().filter(|request| request.state == WAITS);
     let line = |ApprovalRow { by, act, object, reason, until, .. }: &ApprovalRow| {
         let name = &member.name;
         format!("{name}: {by} asks to {act} {object}. Reason: {reason}. It must be approved by {until}")
