@@ -48,10 +48,10 @@ impl World {
                         }
                     }
                     KeyringDuty::Fetch(source, _) => {
-                        own.problem = Some(format!("the keyring of {source} cannot be fetched"))
+                        own.problem = Some(format!("the keyring of {source} cannot be fetched"));
                     }
                     KeyringDuty::Make(work) => {
-                        (own.revision, own.id) = (work.revision, format!("{name}-{}", now.0))
+                        (own.revision, own.id) = (work.revision, format!("{name}-{}", now.0));
                     }
                     KeyringDuty::Confirm(_) => worker.confirmed = Some((own.id.clone(), is_primary)),
                 }

@@ -167,10 +167,10 @@ impl World {
     fn check_operation(&mut self, operation: &Operation) {
         match (&operation.work, &operation.result) {
             (Work::Credentials(_), Some(OperationResult::Done)) => {
-                _ = self.outcome.counted.insert("a change of the passwords")
+                _ = self.outcome.counted.insert("a change of the passwords");
             }
             (Work::MemberRemoval(_), Some(OperationResult::Done)) => {
-                _ = self.outcome.counted.insert("a removal of a member")
+                _ = self.outcome.counted.insert("a removal of a member");
             }
             _ => {}
         }

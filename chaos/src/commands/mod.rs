@@ -273,10 +273,10 @@ impl PreparedCommand {
     pub async fn verify(&self, faulted: &FaultedCluster) -> anyhow::Result<()> {
         match self.command {
             OperatorCommand::MemberRemove => {
-                ensure!(faulted.vacant() == self.member, "the member was not removed")
+                ensure!(faulted.vacant() == self.member, "the member was not removed");
             }
             OperatorCommand::UpgradeFinish => {
-                ensure!(faulted.kept().is_none(), "a standby keeps the old version")
+                ensure!(faulted.kept().is_none(), "a standby keeps the old version");
             }
             _ => {}
         }

@@ -108,7 +108,7 @@ fn copy(from: &Path, to: &Path) {
 #[tokio::test]
 async fn a_wrong_password_is_told() {
     let damage = async |_: &Cluster, node: &ClusterNode| {
-        node.edit(&json!({"raft": {"password": "guess", "password_file": null}})).unwrap()
+        node.edit(&json!({"raft": {"password": "guess", "password_file": null}})).unwrap();
     };
     let repair =
         async |node: &ClusterNode| node.edit(&json!({"raft": {"password": STORE_PASSWORD}})).unwrap();
@@ -120,7 +120,7 @@ async fn a_wrong_password_is_told() {
 #[tokio::test]
 async fn a_missing_password_is_told() {
     let damage = async |_: &Cluster, node: &ClusterNode| {
-        node.edit(&json!({"raft": {"password": null, "password_file": null}})).unwrap()
+        node.edit(&json!({"raft": {"password": null, "password_file": null}})).unwrap();
     };
     let repair =
         async |node: &ClusterNode| node.edit(&json!({"raft": {"password": STORE_PASSWORD}})).unwrap();

@@ -105,7 +105,7 @@ impl HaproxyServer {
             site: member.site.clone(),
             postgres: format!("{}:{}", bracketed(host), member.port.unwrap_or(5432)),
             rest_host: (rest_host != *host).then_some(rest_host),
-            rest_port: rest_port,
+            rest_port,
             tls,
         })
     }

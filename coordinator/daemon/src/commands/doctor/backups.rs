@@ -57,7 +57,7 @@ pub(super) async fn examine(settings: &Settings, view: Option<&ClusterView>) -> 
 async fn catalog_of_leader(settings: &Settings, view: Option<&ClusterView>) -> Option<BackupCatalog> {
     let view = view?;
     let url = view.members.get(&view.leader.as_ref()?.name)?.api_url.as_ref()?;
-    let url = matriarch_dcs::url::call_url(&url, "backups");
+    let url = matriarch_dcs::url::call_url(url, "backups");
     let client = RestClient::new(&ClientSettings::for_peers(&settings.node.ctl)).ok()?;
     client.set_members(view);
     serde_json::from_value(client.ask("GET", &url, None, TIMEOUT).await.ok()?.json()?).ok()
