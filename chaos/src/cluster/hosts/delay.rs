@@ -1,5 +1,5 @@
 //! Delays the packets that a host sends to other hosts.
-//! A route leads them to a TUN device. A task reads them there, waits and writes them back, and the
+//! A route leads them to a TUN device. A thread reads them there, waits and writes them back, and the
 //! kernel forwards them. `netem` would do the same, but many kernels for virtual machines lack it.
 
 use std::collections::VecDeque;
@@ -14,6 +14,7 @@ use std::time::Duration;
 use anyhow::Context;
 use rustix::fs::OFlags;
 use rustix::ioctl::{Opcode, Updater, opcode};
+use rustix::process::{getpriority_process, setpriority_process};
 use tokio::io::unix::AsyncFd;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
@@ -25,6 +26,8 @@ use crate::cluster::hosts::netns::{inside, ip};
 const DEVICE: &str = "delay0";
 /// The routing table that leads to the device, and the priority of the rule for this table.
 const TABLE: &str = "100";
+/// The nice value of the thread.
+const PRIORITY: i32 = -15;
 /// The most packets that wait. Like a full router, the task drops further ones.
 const MAX_WAITING: usize = 20_000;
 /// The device has the usual MTU of 1500 bytes.
@@ -50,11 +53,20 @@ impl PacketDelay {
         peers: &[Ipv4Addr],
         delay: Duration,
     ) -> anyhow::Result<Self> {
-        let device = register(inside(namespace, open_device)?)?;
+        let device = inside(namespace, open_device)?;
         let forwarded = Arc::new(AtomicU64::new(0));
         let (end, ended) = oneshot::channel();
         let mut task = JoinSet::new();
-        task.spawn(forward(device, delay, Arc::clone(&forwarded), ended));
+        let counter = Arc::clone(&forwarded);
+        task.spawn_blocking(move || {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+            let (thread, before) = (Some(rustix::thread::gettid()), getpriority_process(None)?);
+            // A network does not wait for the CPUs of its hosts. Without this right, it is only less exact.
+            let _ = setpriority_process(thread, PRIORITY);
+            let result = runtime.block_on(async { forward(register(device)?, delay, counter, ended).await });
+            setpriority_process(thread, before)?;
+            result
+        });
         ip(&["-n", namespace, "link", "set", DEVICE, "up"]).await?;
         for peer in peers {
             let (peer, own) = (peer.to_string(), own.to_string());
