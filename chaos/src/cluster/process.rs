@@ -41,7 +41,8 @@ pub struct Launch<'a> {
     pub user: &'a RunAs,
 }
 
-/// Starts a program in its own process group.
+/// Starts a program in its own session, as systemd does. Linux may share the CPU by session (`autogroup`), and each
+/// process of Postgres has one. In the session of the tests, all daemons together would get as much as one backend.
 ///
 /// # Errors
 /// If the log cannot be opened or the program cannot be started.
@@ -49,7 +50,12 @@ pub fn spawn(start: &Launch<'_>) -> anyhow::Result<Child> {
     let log = OpenOptions::new().create(true).append(true).open(start.log);
     let log = log.with_context(|| format!("open {}", start.log.display()))?;
     let mut command = Command::new(start.program);
-    command.args(start.args).current_dir(start.dir).process_group(0).stdin(Stdio::null());
+    command.args(start.args).current_dir(start.dir).stdin(Stdio::null());
+    #[allow(unsafe_code, reason = "the standard library has no stable call for a new session")]
+    // SAFETY: the closure makes one system call, and neither allocates nor locks.
+    unsafe {
+        command.pre_exec(|| Ok(rustix::process::setsid().map(drop)?));
+    }
     command.stdout(log.try_clone()?).stderr(log).env(MARK, start.dir).env_remove("NOTIFY_SOCKET");
     command.envs(start.env.iter().map(|(key, value)| (key, value)));
     start.user.apply(&mut command);

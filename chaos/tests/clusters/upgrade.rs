@@ -348,9 +348,12 @@ async fn reach(cluster: &Cluster, leader: &ClusterNode, phase: UpgradePhase) {
         UpgradePhase::Check => leader.data().with_extension("upgrade").join("schema"),
         _ => leader.data(),
     };
+    let deadline = matriarch_dcs::Moment::now() + Duration::from_secs(600);
     loop {
-        let record = cluster.store.get(&cluster.key("matriarch/operation")).await.unwrap();
-        let record = record.map(|key| key.value).unwrap_or_default();
+        // The embedded store does not answer during an election.
+        let record = cluster.store.get(&cluster.key("matriarch/operation")).await;
+        assert!(matriarch_dcs::Moment::now() < deadline, "{phase:?} has not come: {record:?}");
+        let record = record.ok().flatten().map(|key| key.value).unwrap_or_default();
         let pid_file = std::fs::read_to_string(data.join("postmaster.pid")).unwrap_or_default();
         if let Ok(Operation { work: Work::Upgrade(work), result: None, .. }) = serde_json::from_str(&record)
             && work.phase == phase
