@@ -57,7 +57,7 @@ def run(machine):
     play(n1, upgrades.block("maintenance.schedule"))
     play(n1, runbook.command("--scheduled"), "scheduled", fill={"TIME": "2099-01-01T10:00"})
     play(n1, runbook.command("flush"), "Success")
-    play(n1, runbook.command("matriarchctl operation"), "rolling restart done")
+    play(n1, runbook.command("matriarchctl operation"), "member removal done")
     play(n1, "matriarchctl restart CLUSTER --scheduled 2099-01-01T10:00 --force", "Success")
     play(n1, Page("operate/restore.md").command("operation --cancel"), "rolling restart cancelled")
     for words in ["failover --candidate NAME", "failover --candidate NODE"]:
