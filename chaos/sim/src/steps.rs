@@ -60,6 +60,10 @@ impl World {
         self.mark_cycle(name, &seen, &decision);
         let mut done: Vec<String> = Vec::new();
         for step in &decision.steps {
+            // A daemon that has exited asks no member any more.
+            if self.nodes[name].daemon.is_none() && only_asks(step) {
+                continue;
+            }
             let outcome = self.step(name, step);
             self.check_step(name, step, outcome.is_err());
             match outcome {
