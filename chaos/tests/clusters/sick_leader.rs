@@ -206,8 +206,8 @@ async fn a_standby_with_damaged_wal_votes_but_does_not_lead() {
     let damage = write_rows_to_damage(leader).await;
     let flushed = "select count(*) from pg_stat_replication where flush_lsn = pg_current_wal_flush_lsn()";
     cluster.wait_answer(leader, flushed, "2", TIMEOUT).await.unwrap();
-    leader.kill();
     damage(damaged);
+    leader.kill();
     let next = cluster.explain(cluster.wait_leader(&[&leader.name], TIMEOUT).await).unwrap();
     assert_eq!(next.cell("select count(*) from t").await.unwrap(), "1000", "{}", cluster.report());
     assert_eq!(next.name, intact.name);
