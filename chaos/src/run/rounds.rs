@@ -81,7 +81,7 @@ impl Run<'_> {
         let faulted = self.faulted;
         let prepared = self.prepare(round, record).await?;
         let mut faults = round.faults.clone();
-        // Later faults of a round hit whoever has the role by then.
+        // Later faults of a round hit the member that has the role by then.
         for fault in faults.iter_mut().take(if round.is_lasting { usize::MAX } else { 1 }) {
             *fault = faulted.aim(fault).await;
         }
