@@ -125,8 +125,6 @@ async fn fails_over_without_last_wal(change: fn(File) -> std::io::Result<()>) {
     let segment = leader.cell("select pg_walfile_name(pg_current_wal_lsn() + 16777216)").await.unwrap();
     // Stop the WAL senders, so that the port stays open.
     suspend(leader, "walsender").await;
-    // The old leader is soon back as a standby. Its successor must not stream the segment from it before the promotion.
-    leader.sql("set synchronous_commit = local; alter role replicator nologin").await.unwrap();
     let rows = "create table unsent as select repeat('x', 1000) from generate_series(1, 40000)";
     leader.sql(&format!("set synchronous_commit = local; {rows}; checkpoint")).await.unwrap();
     let file = std::fs::OpenOptions::new().write(true).open(leader.data().join("pg_wal").join(segment));

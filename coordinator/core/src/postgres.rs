@@ -303,6 +303,14 @@ pub struct ControlData {
 }
 
 impl ControlData {
+    /// True if a primary has ended without a shutdown checkpoint.
+    #[must_use]
+    pub fn has_crashed_as_primary(&self) -> bool {
+        matches!(self.state, ControlState::InProduction | ControlState::InCrashRecovery)
+            && !self.standby_signal
+            && !self.backup_label
+    }
+
     /// Returns true if the server last ran as a standby, so it has acknowledged no commits of its own. Whether
     /// its WAL goes too far is checked while it runs.
     #[must_use]

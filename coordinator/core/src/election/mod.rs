@@ -19,10 +19,11 @@ use crate::bootstrap::initialize;
 use crate::decision::Decision;
 use crate::election::candidacy::Candidacy;
 use crate::election::checks::{Objection, try_to_lead};
+use crate::election::rules::{Candidate, Verdict};
 use crate::memory::Memory;
 use crate::observation::{LeaderKeyState, Observation};
 use crate::obstacle::Obstacle;
-use crate::postgres::{DataDirState, ProcessState, Unfinished};
+use crate::postgres::{ControlData, DataDirState, ProcessState, Unfinished};
 use crate::reason::Reason;
 use crate::step::Step;
 use crate::sync::candidate;
@@ -52,6 +53,9 @@ pub fn decide(seen: &Observation, memory: Memory) -> Decision {
             take_first_lease(seen, memory, &view)
         }
         ProcessState::Gone if control.recovery_signal => restored_backup::without_leader(seen, memory, &view),
+        ProcessState::Gone if may_have_damaged_wal(&memory, &control) => {
+            start_after_successor(seen, memory, &view)
+        }
         ProcessState::Gone => start_as_standby(seen, memory),
         _ if seen.is_primary() => reacquire_as_primary(seen, memory),
         // This server was a primary and does not answer, so its state is unknown. Stop it. One that
@@ -63,6 +67,22 @@ pub fn decide(seen: &Observation, memory: Memory) -> Decision {
         }
         _ if seen.postgres.running.is_none() => Decision::wait(seen, memory, Reason::StartingHere),
         _ => compete_for_lease(seen, memory, &view),
+    }
+}
+
+/// True if this primary has crashed, and its last WAL could not be read or sent.
+fn may_have_damaged_wal(memory: &Memory, control: &ControlData) -> bool {
+    let is_unsent = memory.leader.sent_wal.as_ref().is_some_and(|sent| sent.failure.is_some());
+    control.has_crashed_as_primary() && (control.end.is_none() || is_unsent)
+}
+
+/// Gives another member time to take the lease that this node has released, and then starts the server. The standbys
+/// follow this server until then, and must not stream damaged WAL from it.
+fn start_after_successor(seen: &Observation, memory: Memory, view: &ClusterView) -> Decision {
+    let candidate = Candidate { seen, memory: &memory, view, candidacy: Candidacy::Standby };
+    match rules::has_not_just_released(&candidate) {
+        Verdict::WaitUntil(until, because) => Decision::wait(seen, memory, because).wake_by(until),
+        _ => start_as_standby(seen, memory),
     }
 }
 

@@ -46,10 +46,10 @@ pub fn fail_over(
     must_leave: bool,
 ) -> Option<Decision> {
     let restart_time = if must_leave { Duration::MAX } else { crash::estimated_recovery_time(control) };
-    let has_crashed = matches!(control.state, ControlState::InProduction | ControlState::InCrashRecovery)
-        && !control.standby_signal
-        && !control.backup_label;
-    if !has_crashed || restart_time <= FAILOVER_TIME || !seen.store.reachable || peers::no_member_to_ask(seen)
+    if !control.has_crashed_as_primary()
+        || restart_time <= FAILOVER_TIME
+        || !seen.store.reachable
+        || peers::no_member_to_ask(seen)
     {
         return None;
     }
