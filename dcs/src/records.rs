@@ -262,6 +262,12 @@ impl ClusterView {
         }
     }
 
+    /// True if this member is being removed, and has left the sync record. It then neither leads, confirms nor votes.
+    #[must_use]
+    pub fn is_withdrawn(&self, name: &NodeName) -> bool {
+        self.removal_of(name) > Some(RemovalPhase::LeaveSync)
+    }
+
     /// The member record of the leader, if both exist.
     #[must_use]
     pub fn leader_member(&self) -> Option<&Member> {

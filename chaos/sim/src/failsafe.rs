@@ -8,6 +8,7 @@ use matriarch_config::NodeName;
 use matriarch_core::voter::{LastServerState, LocalState, PromiseRequest, PromiseTerms, Voter, vote_span};
 use matriarch_core::{
     FailsafeAnswer, FailsafeReply, FailsafeVoters, HeldLease, MemberPromise, ProcessState, may_have_promised,
+    wanted_voters,
 };
 use matriarch_dcs::{ETCD_CLOCK, Epoch, Moment, PostgresRole, PostgresState, Revision, authority};
 
@@ -274,17 +275,14 @@ impl World {
         if !leads || !ours || !self.connected(name) || (!on && self.store.records.failsafe.is_none()) {
             return;
         }
-        let members = || self.store.records.members.iter().filter(|_| on);
-        let wanted = || members().filter_map(|(name, (member, _))| Some((name, member.api_url.as_ref()?)));
-        let able = members().filter(|(other, (member, _))| *other == name || member.tags.may_lead());
-        // Nodes that forget their promises run Patroni.
-        let majority =
-            members().all(|(other, _)| self.nodes.get(other).is_none_or(|node| !node.config.forgetful));
-        let voters = able.filter(|_| majority).map(|(other, _)| other);
+        let view = self.store.view();
+        let members = || view.members.iter().filter(|_| on);
+        let wanted = || members().filter_map(|(name, member)| Some((name, member.api_url.as_ref()?)));
+        let voters = if on { wanted_voters(&view, name) } else { BTreeSet::new() };
         let is_listed = self.store.records.failsafe.as_ref().is_some_and(|listed| listed.iter().eq(wanted()));
-        if !is_listed || !self.store.records.voters.iter().eq(voters.clone()) {
+        if !is_listed || !self.store.records.voters.iter().eq(voters.iter().copied()) {
             let wanted = wanted().map(|(name, url)| (name.clone(), url.clone())).collect();
-            let voters = voters.cloned().collect();
+            let voters = voters.into_iter().cloned().collect();
             (self.store.records.failsafe, self.store.records.voters) = (Some(wanted), voters);
             let revision = self.store.commit();
             self.store.records.failsafe_at = revision;

@@ -49,7 +49,9 @@ impl SimNode {
             && record.wal.timeline == self.timeline().filter(|_| self.server.answers())
             && record.operations.is_empty() != self.config.knows_operations
             && record.wal.leader_port_closed == self.leader_port_closed()
+            && record.is_streaming() == (self.server.standby.streaming && self.server.answers())
             && record.keyring == self.saved.keyring
+            && record.runs_patroni() == self.config.forgetful
             && record.site == self.config.site
             && record.tags == self.published_tags()
     }
@@ -69,6 +71,7 @@ impl SimNode {
             role: self.role().into(),
             custom_bootstrap: self.config.bootstrap == matriarch_core::BootstrapPermission::Custom,
             checkpoint_pending: self.checkpoint_pending(),
+            version: Some(String::new()),
             matriarch: (!self.config.forgetful).then(String::new),
             site: self.config.site.clone(),
             keyring: self.saved.keyring.clone(),

@@ -11,7 +11,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use matriarch_config::NodeName;
-use matriarch_dcs::{ClusterView, Epoch, Moment};
+use matriarch_dcs::{ClusterView, Epoch, Member, Moment};
 
 use crate::decision::Decision;
 use crate::election::other_primary;
@@ -195,6 +195,19 @@ pub fn may_have_promised(
     let known = answers.iter().filter(|(_, answer)| answer.given.is_some()).map(|(name, _)| name);
     let members = view.members.iter().filter(|(_, member)| member.matriarch.is_some()).map(|(name, _)| name);
     known.chain(members).filter(|name| *name != me).cloned().collect()
+}
+
+/// Returns the voters that the leader `me` writes: the members that can become leader. A majority of them is enough for
+/// a leader without the store. Empty if a member runs Patroni: it forgets its promise in a restart, so all must agree.
+pub fn wanted_voters<'a>(view: &'a ClusterView, me: &'a NodeName) -> BTreeSet<&'a NodeName> {
+    if view.patroni_members().next().is_some() {
+        return BTreeSet::new();
+    }
+    // A member that has just started may not know of its removal yet.
+    let votes = |(name, member): &(&NodeName, &Member)| {
+        member.api_url.is_some() && member.tags.may_lead() && !view.is_withdrawn(name)
+    };
+    view.members.iter().filter(votes).map(|(name, _)| name).chain([me]).collect()
 }
 
 /// Returns this node's promise while it is valid.

@@ -51,7 +51,7 @@ pub use election::checks::{LEASE_CHECKS, LeaseCheck};
 pub use election::obstacles;
 pub use election::remote_fencing::fencer_permission;
 pub use election::silent_leader::is_replaceable;
-pub use failsafe::{may_have_promised, voter};
+pub use failsafe::{may_have_promised, voter, wanted_voters};
 pub use failure::{Failure, is_rejoin};
 pub use leader::last_wal::LAST_WAL_TIMEOUT;
 pub use leader::stall::disk_timeout;

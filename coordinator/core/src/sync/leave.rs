@@ -4,7 +4,7 @@
 use core::time::Duration;
 
 use matriarch_config::{NodeName, Tags};
-use matriarch_dcs::{ClusterView, Member, Moment, RemovalPhase};
+use matriarch_dcs::{ClusterView, Member, Moment};
 
 use crate::decision::Decision;
 use crate::memory::{LeavingStandby, Memory};
@@ -26,11 +26,12 @@ pub fn published_tags(
     memory: &Memory,
     view: Option<&ClusterView>,
 ) -> Tags {
-    let (mut tags, removal) = (configured.clone(), view.and_then(|view| view.removal_of(me)));
-    if is_withheld || removal > Some(RemovalPhase::LeaveSync) {
+    let mut tags = configured.clone();
+    if is_withheld || view.is_some_and(|view| view.is_withdrawn(me)) {
         tags.withhold();
     }
-    tags.set_leaving(memory.sync.leaving.is_some() || removal.is_some());
+    let is_removed = view.is_some_and(|view| view.removal_of(me).is_some());
+    tags.set_leaving(memory.sync.leaving.is_some() || is_removed);
     tags
 }
 

@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use matriarch_config::SynchronousMode;
-use matriarch_dcs::{ClusterView, Epoch, Lsn, Moment, Revision, SyncState, Timeline, Versioned};
+use matriarch_dcs::{ClusterView, Epoch, Lsn, Member, Moment, Revision, SyncState, Timeline, Versioned};
 
 use crate::memory::{ActiveNames, Memory, Placeholder};
 use crate::observation::Observation;
@@ -362,9 +362,16 @@ fn situation(
     let mut wanted: BTreeSet<String> =
         able.into_iter().enumerate().filter(chosen).map(|(_, able)| able.name).collect();
     let voters = voters(view, &record.value);
-    // A standby that is about to stop stays until its successor may lead, so that the record is never empty.
-    if !any && !wanted.is_empty() && wanted.is_disjoint(&voters.names) {
-        let stays = |name: &&String| standbys::leaves_but_confirms(seen, &memory.sync, running, name);
+    // A standby that still confirms stays until its successor may lead, so that the record is never empty. Without a
+    // successor it stays only in strict mode, where no commit would return.
+    let strict = seen.settings.synchronous.strict;
+    let lacks_successor = if wanted.is_empty() { strict } else { !any && wanted.is_disjoint(&voters.names) };
+    if lacks_successor {
+        let stays = |name: &&String| {
+            let is_allowed = |member: &Member| member.tags.is_leaving() || !barred.contains(*name);
+            view.members.get(name.as_str()).is_some_and(is_allowed)
+                && standbys::confirms(seen, &memory.sync, running, name)
+        };
         wanted.extend(voters.names.intersection(&present).filter(stays).cloned());
     }
     SyncSituation {
@@ -376,7 +383,7 @@ fn situation(
         count,
         barred,
         any,
-        strict: seen.settings.synchronous.strict,
+        strict,
     }
 }
 

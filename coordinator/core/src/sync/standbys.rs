@@ -52,6 +52,8 @@ pub(super) fn usable(
 ) -> (Vec<EligibleStandby>, BTreeSet<String>) {
     let (mut able, mut barred, policy) = (Vec::new(), BTreeSet::new(), site::policy(seen));
     for (name, member) in view.members.iter().filter(|(name, _)| **name != seen.me.name) {
+        // A member that has just started may not know of its removal yet.
+        let may_confirm = member.tags.may_confirm() && !view.is_withdrawn(name);
         let name = name.to_string();
         let alike = view.members.keys().filter(|other| other.as_str().eq_ignore_ascii_case(&name)).count();
 
@@ -61,7 +63,7 @@ pub(super) fn usable(
         let foreign = senders().any(|sender| !is_members_walsender(seen, &name, sender))
             && !senders().any(|sender| is_members_walsender(seen, &name, sender));
         let is_remote = site::is_remote(seen, view, &name);
-        if alike > 1 || !member.tags.may_confirm() || foreign || !policy.allows(is_remote) {
+        if alike > 1 || !may_confirm || foreign || !policy.allows(is_remote) {
             barred.insert(name);
             continue;
         }
@@ -112,21 +114,19 @@ pub(super) fn usable(
     (able, barred)
 }
 
-/// True if this standby has asked to be released before a stop, and still confirms commits.
-pub(super) fn leaves_but_confirms(
+/// True if this standby streams, and its confirmations advance.
+pub(super) fn confirms(
     seen: &Observation,
     memory: &SyncMemory,
     running: &RunningPostgres,
     name: &str,
 ) -> bool {
-    let confirms = |sender: &WalSender| {
+    running.senders.iter().any(|sender| {
         sender.is_for(name)
             && sender.streaming
             && is_members_walsender(seen, name, sender)
             && !is_stalled(memory, running, sender)
-    };
-    seen.view().members.get(name).is_some_and(|member| member.tags.is_leaving())
-        && running.senders.iter().any(confirms)
+    })
 }
 
 /// Notes since when each standby has owed a confirmation without sending one. A standby that has stalled

@@ -14,7 +14,7 @@ use matriarch_api::client::{CallError, RestClient, RestResponse};
 use matriarch_config::NodeName;
 use matriarch_core::voter::{LocalState, PromiseRefusal, PromiseRequest, PromiseTerms, vote_span};
 use matriarch_core::{
-    FailsafeAnswer, FailsafeReply, FailsafeState, FailsafeVoters, HeldLease, MemberPromise,
+    FailsafeAnswer, FailsafeReply, FailsafeState, FailsafeVoters, HeldLease, MemberPromise, wanted_voters,
 };
 use matriarch_dcs::{ClusterView, Epoch, FailsafeRecords, Lsn, Moment, Revision, StoreError, authority};
 use serde_json::{Map, Value, json};
@@ -273,17 +273,6 @@ fn wanted(on: bool, me: &NodeName, url: &str, view: &ClusterView) -> BTreeMap<No
     wanted
 }
 
-/// The members that can become leader. A majority of them is enough for a leader without the store.
-/// Empty if a member runs Patroni: it forgets its promise in a restart, so all must agree.
-fn voters(on: bool, me: &NodeName, view: &ClusterView) -> BTreeSet<NodeName> {
-    if !on || view.patroni_members().next().is_some() {
-        return BTreeSet::new();
-    }
-    let eligible =
-        view.members.iter().filter(|(_, member)| member.api_url.is_some() && member.tags.may_lead());
-    eligible.map(|(name, _)| name).chain([me]).cloned().collect()
-}
-
 impl Node {
     /// Updates the record if this node is a writable leader. A standby that holds the lease may
     /// release it soon, and members missing from its record could then not become leader.
@@ -307,7 +296,10 @@ impl Node {
         let node = &self.config.settings.node;
         let on = self.config.settings.cluster.failsafe_mode;
         let wanted = wanted(on, &node.name, &node.restapi.api_url(), &view);
-        let voters = voters(on, &node.name, &view);
+        let voters = match on {
+            true => wanted_voters(&view, &node.name).into_iter().cloned().collect(),
+            false => BTreeSet::new(),
+        };
         // A write with an unknown result may still succeed until the epoch ends or the record
         // changes.
         if record.last.is_none_or(|(epoch, over)| epoch != held.epoch || view.failsafe.revision > over) {
