@@ -8,7 +8,7 @@ use matriarch_chaos::cluster::spec::store_address;
 use matriarch_chaos::cluster::user::RunAs;
 use matriarch_chaos::workload::verified::{CommitSafety, nothing_is_lost, under_writes};
 use matriarch_chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::THREE;
 
@@ -131,7 +131,7 @@ async fn the_leader_of_the_store_is_removed_while_it_runs() {
     let (leader, _) = cluster.roles().await.unwrap();
     if cluster.nodes[leading].name == leader.name {
         let (_, replicas) = cluster.roles().await.unwrap();
-        let body = serde_json::json!({"leader": leader.name, "candidate": replicas[0].name});
+        let body = json!({"leader": leader.name, "candidate": replicas[0].name});
         cluster.switch_over(leader, &body).await.unwrap();
         cluster.wait_healthy(TIMEOUT).await.unwrap();
     }
@@ -149,7 +149,8 @@ async fn the_leader_of_the_store_is_removed_while_it_runs() {
     cluster.explain(others.await).unwrap();
     assert_eq!(epoch(&cluster).await, before);
 
-    node.stop(TIMEOUT).await.unwrap();
+    // It learns of its removal only from the store, as a member that was cut off does.
+    cluster.explain(node.wait_end(TIMEOUT).await).unwrap();
     crate::refused_members::assert_no_flood(&node.log()[from..]);
     put_away(node, "removed");
     ctl(&cluster, &["store", "add", &gone]).await;
@@ -218,6 +219,17 @@ async fn a_removal_below_quorum_is_refused() {
     let ended = cluster.matriarchctl(&["store", "remove", &address, "--force"]).await.unwrap();
     assert_ne!(ended.code, Some(0), "{ended:?}");
     assert!(ended.err.contains("2 voters, of which 2 are needed and only 1 can be reached"), "{ended:?}");
+    // The other voter may also fail after `member remove` has checked it.
+    let (leader, request) =
+        (cluster.leader().await.unwrap(), json!({"kind": "member_removal", "member": replicas[1].name}));
+    let begun = leader.send("POST", "/operation", &request).await.unwrap();
+    assert_eq!(begun.status, 202, "{begun:?}");
+    let stays = until(TIMEOUT, "a member that confirms commits again", async || {
+        let result = leader.get("/operation").await?.json().to_string();
+        anyhow::ensure!(result.contains("stays a member: the store refused it"), "{result}");
+        Ok(leader.cell("show synchronous_standby_names").await?.contains(&replicas[1].name).then_some(()))
+    });
+    cluster.explain(stays.await).unwrap();
     assert_eq!(store_members(&cluster).await.unwrap().len(), 3);
     replicas[0].start().unwrap();
     cluster.wait_healthy(TIMEOUT).await.unwrap();

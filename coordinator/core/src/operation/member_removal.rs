@@ -2,7 +2,8 @@
 //! (docs/src/decisions/0162-leave-before-stopping.md).
 //!
 //! After a failover the new leader goes on, unless it is that member. The member itself need not run. A pause or a
-//! cancel ends the removal before the member leaves the store, and it stays a member.
+//! cancel ends the removal before the member leaves the store, and it stays a member. So does a store that would lose
+//! its majority.
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -15,6 +16,9 @@ use crate::memory::TaskState;
 use crate::observation::Observation;
 use crate::sync::candidate;
 use crate::task::Task;
+
+/// How often the leader asks a store that refuses. Another voter may be back after a few seconds.
+const STORE_TRIES: u32 = 3;
 
 /// Returns the first phase of a removal.
 ///
@@ -82,17 +86,37 @@ pub(super) fn next(seen: &Observation, turn: &Turn<'_>, work: &MemberRemoval) ->
             .as_ref()
             .is_some_and(|own| !own.senders.iter().any(|it| it.is_for(name.as_str())));
     let go_to = |phase| Next::Phase(Work::MemberRemoval(MemberRemoval { member: name.clone(), phase }));
-    let (task, is_late) = (Task::RemoveMember(name.clone()), turn.waited >= PHASE_TIMEOUT);
-    match (work.phase, turn.task) {
-(RemovalPhase::LeaveSync, _) if has_left_sync => go_to(RemovalPhase::LeaveFailsafe),
-(RemovalPhase::LeaveFailsafe, _) if has_left_sync && has_left_failsafe => go_to(RemovalPhase::LeaveStore),
-(RemovalPhase::LeaveSync | RemovalPhase::LeaveFailsafe, _) if is_late => turn.fail(format!(
-"the cluster still needs {name}, so it stays a member: see matriarchctl why, and start or add a standby")),
-(RemovalPhase::LeaveStore, TaskState::Done) => go_to(RemovalPhase::Stop),
-(RemovalPhase::LeaveStore, TaskState::Failed(why)) if is_late => turn.fail(format!("{why}; then remove {name} again")),
-(RemovalPhase::LeaveStore, TaskState::NotBegun | TaskState::Failed(_)) if turn.rules.memory.failure_in_backoff(seen.now, |failed| matches!(failed, Task::RemoveMember(_))).is_none() => Next::Run(task),
-(RemovalPhase::Stop, _) if has_stopped => turn.end(OperationResult::Done),
-(RemovalPhase::Stop, _) if is_late => turn.fail(format!("{name} is no longer a member, but is still running: stop matriarch and Postgres on its host")),
-_ => Next::Wait,
+    let is_late = turn.waited >= PHASE_TIMEOUT;
+    match work.phase {
+        RemovalPhase::LeaveSync if has_left_sync => go_to(RemovalPhase::LeaveFailsafe),
+        RemovalPhase::LeaveFailsafe if has_left_sync && has_left_failsafe => go_to(RemovalPhase::LeaveStore),
+        RemovalPhase::LeaveSync | RemovalPhase::LeaveFailsafe if is_late => {
+            let way_out = "see matriarchctl why, and start or add a standby";
+            turn.fail(format!("the cluster still needs {name}, so it stays a member: {way_out}"))
+        }
+        RemovalPhase::LeaveStore if *turn.task == TaskState::Done => go_to(RemovalPhase::Stop),
+        RemovalPhase::LeaveStore => leave_store(seen, turn, name),
+        RemovalPhase::Stop if has_stopped => turn.end(OperationResult::Done),
+        RemovalPhase::Stop if is_late => turn.fail(format!(
+            "{name} is no longer a member, but is still running: stop matriarch and Postgres on its host"
+        )),
+        _ => Next::Wait,
+    }
 }
+
+/// Takes the member out of the store. It confirms no commits meanwhile, so a store that refuses is asked only a few
+/// times. A removal that may be half done is tried until the phase is over.
+fn leave_store(seen: &Observation, turn: &Turn<'_>, name: &NodeName) -> Next {
+    let failure = turn.rules.memory.last_failure(|task| matches!(task, Task::RemoveMember(_)));
+    let is_refused = failure.is_some_and(|failure| failure.times >= STORE_TRIES)
+        && !seen.view().removed.contains_key(name);
+    match turn.task {
+        TaskState::Running(_) => Next::Wait,
+        TaskState::Failed(why) if is_refused => turn.fail(format!("{name} stays a member: {why}")),
+        TaskState::Failed(why) if turn.waited >= PHASE_TIMEOUT => {
+            turn.fail(format!("{why}; then remove {name} again"))
+        }
+        _ if failure.is_some_and(|failure| seen.now < failure.again) => Next::Wait,
+        _ => Next::Run(Task::RemoveMember(name.clone())),
+    }
 }

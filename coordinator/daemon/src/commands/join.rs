@@ -44,7 +44,7 @@ pub async fn run(args: &JoinArgs) -> anyhow::Result<i32> {
         .with_context(|| format!("{} cannot be written: use sudo", dir.display()))?;
     ensure!(
         !file.try_exists()?,
-        "{} exists: if this host was a member before, move the file away",
+        "{} exists: start matriarch if an earlier join has written it, or move it away if this host was a member before",
         file.display()
     );
     let invitation = fetch(args).await?;

@@ -19,13 +19,13 @@ use crate::store::StoreConnection;
 pub const REMOVED: i32 = 78;
 
 impl Node {
-    /// Returns true if `matriarchctl member remove` has removed this member, and the store no longer needs its vote.
+    /// Returns true if this member was removed, and the store no longer needs its vote.
     pub(crate) fn is_removed(&self) -> bool {
         let view = self.store.watched.borrow().view.clone().unwrap_or_default();
         let me = &self.config.settings.node.name;
         match &self.store.connection {
-            // The last records may not have reached it.
-            StoreConnection::Member(own) if own.is_removed() => view.removal_of(me).is_some(),
+            // The record of its removal may never reach it.
+            StoreConnection::Member(own) if own.is_removed() => true,
             StoreConnection::Member(_) => view.removed.get(me).is_some_and(String::is_empty),
             _ => view.removed.contains_key(me),
         }

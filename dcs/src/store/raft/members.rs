@@ -271,7 +271,7 @@ impl RaftNode {
             }
             return Some(CommandRefusal(Some(format!(
                 "without it the embedded store would have {} voters, of which {needed} are needed and only {} can be reached; start the \
-                 others first, or force it",
+                 others first",
                 rest.len(),
                 reachable.len()
             ))));
