@@ -8,6 +8,7 @@ use matriarch_chaos::{Cluster, ClusterNode, HaProgram, SharedCluster, Spec, unti
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
+use crate::THREE;
 use crate::failover::{admit, bar};
 use crate::ttl_change::change_ttl;
 
@@ -122,6 +123,30 @@ async fn only_leader_and_members_hang_on_a_lease_of_ttl() {
     }
     assert_eq!(leased, ["leader", "members/n1", "members/n2", "members/n3"]);
     assert_eq!(text(&cluster, "leader").await.unwrap(), leader.name);
+}
+
+/// A later version may have more states, roles and tags.
+#[tokio::test]
+async fn a_record_with_unknown_words_is_shown_and_stops_nothing() {
+    let mut cluster = THREE.lend().await.unwrap();
+    cluster.discard_after_test();
+    let record = json!({
+        "conn_url": "postgres://127.0.0.1:1/postgres", "api_url": "http://127.0.0.1:1/patroni", "matriarch": "9.0.0",
+        "state": "hibernating", "role": "observer", "tags": {"nosync": "sometimes", "zone": ["a", 1]},
+    });
+    cluster.store.put(&cluster.key("members/n9"), &record.to_string()).await.unwrap();
+    let (leader, standbys) = cluster.roles().await.unwrap();
+    let listed = cluster.matriarchctl(&["list", "-f", "json"]).await.unwrap();
+    let rows: Vec<Value> = serde_json::from_str(&listed.out).unwrap();
+    let row = rows.iter().find(|row| row["Member"] == "n9").unwrap();
+    assert_eq!((&row["State"], &row["Tags"]), (&record["state"], &record["tags"]), "{listed:?}");
+    assert_eq!(row["Role"], "Observer", "{listed:?}");
+    let said = cluster.matriarchctl(&["switchover", "--force"]).await.unwrap();
+    assert_eq!(said.code, Some(0), "{said:?}\n{}", cluster.report());
+    let next = cluster.wait_leader(&[&leader.name], TIMEOUT).await.unwrap();
+    assert!(standbys.iter().any(|standby| standby.name == next.name));
+    next.sql("create table confirmed ()").await.unwrap();
+    assert_eq!(value(&cluster, "members/n9").await.unwrap(), record);
 }
 
 /// Every member key contains `pause` during a pause, and not afterwards (P016).

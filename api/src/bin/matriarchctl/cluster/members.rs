@@ -25,7 +25,7 @@ pub struct MemberList {
     pub switchover: Option<ScheduledSwitchover>,
     /// The phase of the open operation, as a sentence.
     pub operation: Option<String>,
-    /// Proxies that know only some members. Only the members themselves know this.
+    /// Unfinished work, and proxies that know only some members.
     pub warnings: Vec<String>,
 }
 
@@ -114,6 +114,12 @@ impl ListedMember {
         matches!(self.state.known(), Some(ListedState::Replication(_)))
     }
 
+    /// True if it is a standby that streams.
+    #[must_use]
+    pub fn is_streaming(&self) -> bool {
+        self.state == ListedState::Replication(matriarch_dcs::ReplicationState::Streaming)
+    }
+
     /// True if its server answers queries.
     #[must_use]
     pub fn is_running(&self) -> bool {
@@ -133,9 +139,17 @@ impl MemberList {
                 format!("The removal of {name} is not finished: run matriarchctl member remove {name}")
             });
         let documents = matriarch_api::documents::members(view).members;
-        let members = documents.iter().zip(view.members.values()).map(|(document, record)| ListedMember {
-            old_data: record.data_dir.old_data,
-            ..entry_from_json(&serde_json::to_value(document).unwrap_or_default())
+        let members = documents.iter().zip(view.members.values()).map(|(document, record)| {
+            let mut member = entry_from_json(&serde_json::to_value(document).unwrap_or_default());
+            member.old_data = record.data_dir.old_data;
+            // `/cluster` calls a member with an unknown role a replica, as Patroni does.
+            if member.role == MemberRole::Replica
+                && let Reported::Other(role) = &record.role
+                && !role.is_empty()
+            {
+                member.role = Reported::Other(role.clone());
+            }
+            member
         });
         Self {
             identity: match view.initialize {
