@@ -81,6 +81,8 @@ pub struct MemberReport {
     pub name: String,
     /// The reason of its last decision.
     pub because: String,
+    /// True if it waits for something before it serves as the leader or as a replica.
+    pub waits: bool,
     /// What keeps each member from leading; null if there is nothing.
     pub obstacles: BTreeMap<String, Option<String>>,
     /// What it has tried for more than a minute without success.
@@ -136,6 +138,7 @@ impl MemberReport {
         Self {
             name: status.name.to_string(),
             because: status.why.because.clone(),
+            waits: status.why.waits,
             obstacles: obstacles.collect(),
             retrying: status.retrying.clone(),
             writable: status.postgres.writable,

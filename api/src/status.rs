@@ -395,6 +395,8 @@ pub struct LastDecision {
     pub since: u64,
     /// The reason, as a sentence.
     pub because: String,
+    /// True if the node waits for something before it serves as the leader or as a replica.
+    pub waits: bool,
     /// The last actions, one line each.
     pub steps: Vec<String>,
     /// For each member, why it cannot become leader; `None` if it can.

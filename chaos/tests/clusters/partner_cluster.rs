@@ -1,15 +1,22 @@
 //! A cluster and its standby cluster change places, and a lost one comes back.
 
 use std::collections::BTreeSet;
+use std::process::Stdio;
 use std::time::Duration;
 
+use matriarch_chaos::cluster::process;
 use matriarch_chaos::workload::clients::{self, RunningClients};
 use matriarch_chaos::workload::history::{AttemptOutcome, HistoryWriter};
 use matriarch_chaos::{Cluster, Spec, until};
 use matriarch_dcs::Moment;
-use serde_json::json;
+use rustix::process::Signal;
+use serde_json::{Value, json};
+use tokio::io::{AsyncBufReadExt as _, BufReader};
+use tokio::process::Command;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
+/// Less than the minute after which `list` shows any wait.
+const WARNING_TIMEOUT: Duration = Duration::from_secs(50);
 
 /// Waits until all members of `standby` have a new row of `primary`.
 async fn follows(standby: &Cluster, primary: &Cluster, mark: &str) {
@@ -19,6 +26,36 @@ async fn follows(standby: &Cluster, primary: &Cluster, mark: &str) {
         let sql = format!("select pg_is_in_recovery() from marks where mark = '{mark}'");
         standby.wait_answer(node, &sql, "t", TIMEOUT).await.unwrap();
     }
+}
+
+/// Presses Ctrl-C while the switchover waits for a standby of the west, which could lead there without the last WAL.
+async fn interrupt_switchover(east: &Cluster, west: &Cluster, file: &str) {
+    let streams = until(TIMEOUT, "a standby of the west that streams", async || {
+        let members = west.nodes[0].get("/cluster").await?.json()["members"].as_array().cloned();
+        let is_standby = |member: &Value| member["role"] == "replica" && member["state"] == "streaming";
+        let name = members.into_iter().flatten().find(is_standby).map(|member| member["name"].clone());
+        Ok(west.nodes.iter().find(|node| name.as_ref().is_some_and(|name| *name == node.name)))
+    });
+    let standby = west.explain(streams.await).unwrap();
+    let args = ["switchover", "--force", "--to-cluster", file];
+    let command = east.controlling(&east.binary("matriarchctl"), &args).unwrap();
+    standby.signal(Signal::STOP);
+    let mut command = Command::from(command).stderr(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
+    let (mut lines, mut said) = (BufReader::new(command.stderr.take().unwrap()).lines(), String::new());
+    while !said.contains("waiting until the other cluster") {
+        said += &lines.next_line().await.unwrap().unwrap_or_else(|| panic!("it has ended: {said}"));
+    }
+    let next = tokio::time::timeout(Duration::from_secs(2), lines.next_line()).await;
+    assert!(next.is_err(), "it did not wait: {next:?}");
+    process::signal(command.id().unwrap().cast_signed(), Signal::INT);
+    command.wait().await.unwrap();
+    standby.signal(Signal::CONT);
+    let warns = until(WARNING_TIMEOUT, "a warning in list", async || {
+        let listed = east.matriarchctl(&["list"]).await?.out;
+        anyhow::ensure!(listed.contains("neither this standby cluster nor its partner"), "{listed}");
+        Ok(Some(()))
+    });
+    east.explain(warns.await).unwrap();
 }
 
 #[tokio::test]
@@ -33,14 +70,21 @@ async fn two_clusters_change_places_and_a_lost_one_follows() {
     let west = Cluster::start(spec().dcs(&source)).await.unwrap();
     follows(&west, &east, "created").await;
 
+    let file = west.nodes[0].file().display().to_string();
+    interrupt_switchover(&east, &west, &file).await;
+
     let (history, all) = (HistoryWriter::new(Moment::now()), [east.servers(), west.servers()].concat());
     let writers = RunningClients::inserting(None, &all, &history);
-    let file = west.nodes[0].file().display().to_string();
     for (from, to, named) in [(&east, &west, &[file.as_str()][..]), (&west, &east, &[])] {
         let said =
             from.matriarchctl(&[&["switchover", "--force", "--to-cluster"], named].concat()).await.unwrap();
         assert_eq!(said.code, Some(0), "{said:?}\n{}{}", from.report(), to.report());
         follows(from, to, &format!("{named:?}")).await;
+        let is_listed = until(TIMEOUT, "a standby that streams", async || {
+            let listed = from.matriarchctl(&["list", "-f", "tsv"]).await?.out;
+            Ok(listed.contains("Replica\tstreaming").then_some(()))
+        });
+        from.explain(is_listed.await).unwrap();
     }
     let inserts = writers.stop().await.inserts;
     let confirmed =

@@ -86,6 +86,12 @@ pub async fn complete(rest: &MemberClient, member_list: &mut MemberList) {
     });
     let reports: Vec<_> = join_all(requests).await.into_iter().flatten().collect();
     member_list.warnings.extend(overview::proxy_warnings(&reports));
+    // The table looks the same if its partner takes no writes either.
+    let leader = member_list.leader().filter(|leader| leader.role == MemberRole::StandbyLeader);
+    let report = leader.and_then(|leader| reports.iter().find(|report| report.name == leader.name));
+    if let Some(report) = report.filter(|report| report.waits && report.retrying.is_empty()) {
+        member_list.warnings.push(format!("{}: {}", report.name, report.because));
+    }
 }
 
 /// Returns the status that a member reports.

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use crate::cli::SwitchoverArgs;
 use crate::cluster::ClusterAccess;
-use crate::cluster::members::{self, MemberList};
+use crate::cluster::members::{self, ListedMember, MemberList};
 use crate::cluster::rest::MemberClient;
 use crate::cluster::settings::CtlSettings;
 use crate::output::prompt::{self, note, say};
@@ -61,6 +61,11 @@ impl SideState {
 
     fn has_wal_up_to(&self, end: Lsn) -> bool {
         PeerAnswer::read(&self.leader).is_some_and(|leader| leader.wal_at_least() >= end)
+    }
+
+    /// The members that could be promoted. A standby cluster has no sync record, so a failover may choose any of them.
+    fn possible_leaders(&self) -> impl Iterator<Item = &ListedMember> {
+        self.list.members.iter().filter(|member| member.is_leader() || member.tags.may_lead())
     }
 
     fn position(&self, key: &str) -> Lsn {
@@ -170,6 +175,31 @@ impl ClusterSide<'_> {
         last.context("no member tells where its WAL ends")
     }
 
+    /// Waits until each of these members has the WAL up to `end`.
+    async fn wait_for_wal(
+        &self,
+        members: impl Iterator<Item = &ListedMember>,
+        end: Lsn,
+    ) -> anyhow::Result<()> {
+        let deadline = Moment::now() + STREAM_TIMEOUT;
+        for member in members {
+            let has_wal = async || {
+                let answer = self.get(member.api_url.as_deref()?, "patroni?fresh").await.ok()?;
+                Some(PeerAnswer::read(&answer)?.wal_at_least() >= end)
+            };
+            while has_wal().await != Some(true) {
+                ensure!(
+                    Moment::now() < deadline,
+                    "{} lacks it after {} s",
+                    member.name,
+                    STREAM_TIMEOUT.as_secs()
+                );
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        }
+        Ok(())
+    }
+
     async fn patch(&self, change: &Value) -> anyhow::Result<()> {
         let url = self.urls.first().context("it has no members")?;
         let answer = self.rest.ask(url, Method::PATCH, "config", Some(change), REQUEST_TIMEOUT * 6).await?;
@@ -246,7 +276,7 @@ pub async fn run(settings: &CtlSettings, args: &SwitchoverArgs) -> anyhow::Resul
     ensure!(args.force.force || prompt::confirm(&question)?, "Aborting switchover: nothing was done");
     let source =
         make_partners((&own, &here), (&other, &there)).await.context("this cluster was not demoted")?;
-    change_places((&mut own, &here), &mut other, source).await
+    change_places((&mut own, &here), (&mut other, &there), source).await
 }
 
 /// Refuses two clusters that cannot change places without a loss or a long outage.
@@ -280,6 +310,13 @@ fn check(here: &SideState, there: &SideState) -> anyhow::Result<()> {
             );
             let streams = there.is_streaming();
             ensure!(streams, "{} does not stream, so it would not get the last WAL", there.name);
+            if let Some(member) = there.possible_leaders().find(|it| !it.is_leader() && !it.is_streaming()) {
+                bail!(
+                    "{} of {} does not stream, and could lead without the last WAL: repair it, or tag it nofailover",
+                    member.name,
+                    there.name
+                );
+            }
             let lag = here.position("location").ahead_of(there.position("replayed_location"));
             ensure!(
                 lag <= MAX_LAG,
@@ -320,7 +357,7 @@ async fn make_partners(
 
 async fn change_places(
     (own, before): (&mut ClusterSide<'_>, &SideState),
-    other: &mut ClusterSide<'_>,
+    (other, other_before): (&mut ClusterSide<'_>, &SideState),
     source: Value,
 ) -> anyhow::Result<()> {
     let step = |text: &str| note(format!("{} {text}", time::stamp(true)));
@@ -332,7 +369,7 @@ async fn change_places(
     let here = own.wait(CHANGE_TIMEOUT, is_demoted).await.context(AGAIN)?;
     let end = own.last_wal(before, &here).await.context(STILL_DEMOTED)?;
     step(&format!("waiting until the other cluster has all WAL, up to {end}"));
-    if let Err(error) = other.wait(STREAM_TIMEOUT, |state| state.has_wal_up_to(end)).await {
+    if let Err(error) = other.wait_for_wal(other_before.possible_leaders(), end).await {
         let is_complete = own.read().await.context(STILL_DEMOTED)?.has_wal_up_to(end);
         ensure!(is_complete, "{STILL_DEMOTED}: neither leader has the WAL up to {end}");
         own.patch(&json!({"standby_cluster": null})).await.context(AGAIN)?;
@@ -342,6 +379,7 @@ async fn change_places(
         bail!("the other cluster did not get the last WAL ({error:#}), so this one takes writes again");
     }
     step("promoting the other cluster");
+    other.read().await.context(AGAIN)?;
     let unknown = "this cluster is demoted, and the other one may be promoted: run matriarchctl why there";
     other.patch(&json!({"standby_cluster": null})).await.context(unknown)?;
     let there =

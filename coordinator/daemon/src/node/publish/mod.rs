@@ -14,7 +14,9 @@ use matriarch_api::status::{
 };
 use matriarch_api::{MATRIARCH_VERSION, PATRONI_VERSION, wall_clock};
 use matriarch_config::{NodeName, SynchronousMode};
-use matriarch_core::{DataDirState, Obstacle, ProcessState, RequestedAction, StopIntent, Task, slot_name};
+use matriarch_core::{
+    DataDirState, MemberProgress, Obstacle, ProcessState, RequestedAction, StopIntent, Task, slot_name,
+};
 use matriarch_dcs::{
     ClusterView, Member, MemberDataDir, MemberRestart, Moment, PeerReplay, PostgresRole, PostgresState,
     StoreSession,
@@ -257,7 +259,8 @@ impl Node {
         obstacles: &BTreeMap<NodeName, Option<Obstacle>>,
         view: &ClusterView,
     ) -> LastDecision {
-        let because = self.decisions.last.as_ref().map(|last| last.because.to_string()).unwrap_or_default();
+        let last = self.decisions.last.as_ref();
+        let because = last.map(|last| last.because.to_string()).unwrap_or_default();
         if because != self.publisher.writes.why.text {
             self.publisher.writes.why.text.clone_from(&because);
             self.publisher.writes.why.since = wall_clock::unix_time();
@@ -270,12 +273,8 @@ impl Node {
             former,
             since: self.publisher.writes.why.since,
             because,
-            steps: self
-                .decisions
-                .last
-                .as_ref()
-                .map(|last| last.steps.iter().map(ToString::to_string).collect())
-                .unwrap_or_default(),
+            waits: last.is_some_and(|last| last.because.progress() == MemberProgress::Waiting),
+            steps: last.map(|last| last.steps.iter().map(ToString::to_string).collect()).unwrap_or_default(),
             obstacles: obstacles
                 .iter()
                 .map(|(name, obstacle)| (name.clone(), obstacle.as_ref().map(ToString::to_string)))
