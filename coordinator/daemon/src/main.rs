@@ -207,7 +207,7 @@ fn run_node(file: Option<&std::path::Path>) -> anyhow::Result<i32> {
 
 fn run(program: impl Future<Output = anyhow::Result<i32>>) -> anyhow::Result<i32> {
     startup::install_tls_provider()?;
-    matriarch_os::malloc::use_one_arena();
+    matriarch_os::malloc::configure();
     // Threads start only when needed. A name service that hangs keeps many, and reads of the disk need one too.
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(128).build()?;

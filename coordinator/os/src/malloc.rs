@@ -8,17 +8,29 @@ const FIRST_DELAY: Duration = Duration::from_secs(10);
 /// Interval of later runs.
 const LATER_INTERVAL: Duration = Duration::from_secs(600);
 
-/// Makes all threads share one malloc arena, because each arena keeps unused memory. Call it before
-/// threads start.
+/// Blocks of this size, in bytes, go back to the system when they are freed.
+#[cfg(target_env = "gnu")]
+const LARGE_BLOCK: libc::c_int = 1 << 20;
+
+/// Keeps malloc from holding unused memory. All threads share one arena, because each arena keeps some. The limit for
+/// large blocks is fixed, because glibc would raise it to the largest freed block, such as a WAL segment, and then keep
+/// twice that size (mallopt(3)). Call it before threads start.
 #[cfg(target_env = "gnu")]
 #[allow(unsafe_code, reason = "no library offers mallopt")]
-pub fn use_one_arena() {
-    // SAFETY: the call takes no pointer and only sets the number of arenas.
-    unsafe { libc::mallopt(libc::M_ARENA_MAX, 1) };
+pub fn configure() {
+    let options = [
+        (libc::M_ARENA_MAX, 1),
+        (libc::M_MMAP_THRESHOLD, LARGE_BLOCK),
+        (libc::M_TRIM_THRESHOLD, LARGE_BLOCK),
+    ];
+    for (option, value) in options {
+        // SAFETY: the call takes no pointer and only sets a parameter of the allocator.
+        unsafe { libc::mallopt(option, value) };
+    }
 }
 
 #[cfg(not(target_env = "gnu"))]
-pub fn use_one_arena() {}
+pub fn configure() {}
 
 /// Returns unused memory regularly, as long as the future is polled.
 pub async fn trim_regularly() {
