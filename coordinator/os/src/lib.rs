@@ -3,6 +3,7 @@
 pub mod adjtimex;
 pub mod async_fd;
 pub mod confinement;
+pub mod listener;
 pub mod malloc;
 pub mod operator_command;
 pub mod pidfd;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use matriarch_api::tls::{ClientFiles, TlsError, VerifyServer, refused_certificate};
 use matriarch_config::Secret;
+use matriarch_os::listener;
 use rustix::net::sockopt;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
@@ -33,6 +34,10 @@ fn config(target: &ConnectTarget, timeouts: SessionTimeouts, superuser: bool) ->
     config.options(format!("{options} -c search_path=pg_catalog"));
     config
 }
+
+/// The error of a login at an address that the local server has not bound.
+const FOREIGN_LISTENER: &str =
+    "the program that listens there is not this Postgres: stop it, and restart Postgres";
 
 /// Connects to the admin console of a PgBouncer. It accepts only simple queries, and no options at
 /// the login.
@@ -150,12 +155,28 @@ async fn connect_with(
 
 async fn open_tcp(target: &ConnectTarget, config: &Config) -> io::Result<TcpStream> {
     let socket = TcpStream::connect((target.host.as_str(), target.port)).await?;
+    if let Some(owner) = target.login.server_owner {
+        check_listener(&socket, owner).await?;
+    }
     socket.set_nodelay(true)?;
     sockopt::set_socket_keepalive(&socket, true)?;
     if let Some(timeout) = config.get_tcp_user_timeout() {
         sockopt::set_tcp_user_timeout(&socket, u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX))?;
     }
     Ok(socket)
+}
+
+/// Fails if the socket leads to this host, and that user does not listen there. Another user could pass the login on to
+/// the real server, and keep the session.
+async fn check_listener(socket: &TcpStream, owner: u32) -> io::Result<()> {
+    let server = socket.peer_addr()?;
+    if !server.ip().is_loopback() && server.ip() != socket.local_addr()?.ip() {
+        return Ok(());
+    }
+    if crate::run_blocking(move || listener::owner(server)).await? != Some(owner) {
+        return Err(io::Error::other(FOREIGN_LISTENER));
+    }
+    Ok(())
 }
 
 /// Runs the connection until the session is dropped. `is_closed` shows its end, and the next query

@@ -23,6 +23,8 @@ pub struct PostgresLogin {
     pub options: BTreeMap<String, String>,
     /// True for the roles for replication and `pg_rewind`, which need not be superusers.
     pub is_ordinary: bool,
+    /// The ID of the user who must own the listener, if that is on this host.
+    pub server_owner: Option<u32>,
 }
 
 impl PostgresLogin {

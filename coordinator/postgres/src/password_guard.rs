@@ -165,6 +165,19 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_listener_of_another_user_gets_no_login() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let server_owner = Some(rustix::process::geteuid().as_raw() + 1);
+        let login = PostgresLogin { user: "a".into(), server_owner, ..Default::default() };
+        let port = listener.local_addr().unwrap().port();
+        let target = ConnectTarget { host: "127.0.0.1".into(), port, database: "b".into(), login };
+        let error = PostgresSession::open(&target, SessionTimeouts::default()).await.unwrap_err();
+        assert!(error.to_string().contains("is not this Postgres"), "{error}");
+        let (mut socket, _) = listener.accept().await.unwrap();
+        assert_eq!(socket.read(&mut [0; 8]).await.unwrap(), 0);
+    }
+
+    #[tokio::test]
     async fn a_server_that_trusts_everyone_has_not_done_scram() {
         let (_, error) = heard(TRUSTS, &[("require_auth", "scram-sha-256")]).await;
         assert!(error.contains(NO_SCRAM), "{error}");

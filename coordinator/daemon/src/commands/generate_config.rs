@@ -211,6 +211,7 @@ fn target(dsn: Option<&str>, variable: impl Fn(&str) -> Option<String>) -> anyho
             password_file: None,
             options: options.collect(),
             is_ordinary: false,
+            server_owner: None,
         },
     })
 }

@@ -77,6 +77,7 @@ impl Console {
                 password_file: None,
                 options: config.tls.clone(),
                 is_ordinary: true,
+                server_owner: None,
             },
         };
         let mut connection = JoinSet::new();

@@ -7,6 +7,7 @@ pub(crate) mod source;
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::net::{IpAddr, TcpListener, ToSocketAddrs as _, UdpSocket};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -22,6 +23,7 @@ use matriarch_postgres::conf::{self, Conf, STANDBY_NAMES};
 use matriarch_postgres::hba_lockout::AllowedRoles;
 use matriarch_postgres::process::PidFile;
 use matriarch_postgres::{ConnectTarget, Conninfo, Paths, PostgresLogin};
+use rustix::process::geteuid;
 
 /// All settings.
 #[derive(Debug, Clone)]
@@ -55,6 +57,8 @@ pub struct LocalConnection {
     listen: Listen,
     /// The first listen address of the running server, if the settings do not have it.
     unlisted: Option<String>,
+    /// The server's user, if another user could listen at `host`. Postgres starts if it can bind any of its addresses.
+    owner: Option<u32>,
 }
 
 impl LocalConnection {
@@ -82,7 +86,11 @@ impl LocalConnection {
             address.port = port;
         }
         let host = socket.unwrap_or_else(|| host.to_owned());
-        Self { host, port, address, listen: listen.clone(), unlisted }
+        let owner = match bound.addresses.as_slice() {
+            [only] if only.parse::<IpAddr>().is_ok() => None,
+            _ => Some(paths.data_dir.metadata().map_or_else(|_| geteuid().as_raw(), |dir| dir.uid())),
+        };
+        Self { host, port, address, listen: listen.clone(), unlisted, owner }
     }
 
     /// The listen addresses and the port of the server.
@@ -166,7 +174,8 @@ impl Settings {
     /// The local server, with the superuser.
     pub fn local(&self) -> ConnectTarget {
         let postgresql = &self.node.postgresql;
-        let mut login = login(&postgresql.roles.superuser);
+        let mut login =
+            PostgresLogin { server_owner: self.server.owner, ..login(&postgresql.roles.superuser) };
         // The daemon must get in whatever the clock and the certificate say.
         if self.tls() != TlsMode::Off {
             login.options.entry("sslmode".to_owned()).or_insert_with(|| "prefer".to_owned());
@@ -378,6 +387,7 @@ pub fn login(credentials: &Credentials) -> PostgresLogin {
         password_file: credentials.password_file.clone(),
         options,
         is_ordinary: false,
+        server_owner: None,
     }
 }
 
