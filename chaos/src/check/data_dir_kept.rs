@@ -1,5 +1,6 @@
 //! Invariant (S4): a data directory that held a cluster is replaced only with a ticket, and the
-//! quarantine still has it. The observer knows each directory by its inode, which a rename keeps.
+//! quarantine still has it, unless the audit log records its purge.
+//! The observer knows each directory by its inode, which a rename keeps.
 //! An operator's `mv` counts as a ticket. A directory that an operator emptied needs none.
 
 use crate::check::history::RunHistory;
@@ -68,12 +69,16 @@ mod tests {
     use crate::check::history::{ObservedDataDir, ObservedTicket};
     use crate::check::{CheckOutcome, bad_history};
 
+    fn ticket(inode: u64) -> ObservedTicket {
+        ObservedTicket { node: 1, inode, why: "reinitialize".into(), entry: "old".into(), is_kept: true }
+    }
+
     #[test]
     fn only_an_undo_explains_an_inode_that_comes_back() {
         let mut history = bad_history::with_a_quiet_round();
         let first = history.directories[1].clone();
         history.directories.extend([ObservedDataDir { inode: 99, ..first }, first]);
-        history.tickets.push(ObservedTicket { node: 1, inode: 99, why: "undo".into(), is_kept: true });
+        history.tickets.push(ticket(99));
         assert_eq!(judge(&history).finding, CheckOutcome::Broken);
         history.schedule.rounds[0].command = Some(OperatorCommand::RestoreUndo);
         assert_eq!(judge(&history).finding, CheckOutcome::Kept, "{:?}", judge(&history));
@@ -95,7 +100,7 @@ mod tests {
         history.directories[3].major = Some(15);
         assert_eq!(judge(&history).finding, CheckOutcome::Broken);
         let inode = history.directories[1].inode;
-        history.tickets.push(ObservedTicket { node: 1, inode, why: "reinitialize".into(), is_kept: true });
+        history.tickets.push(ticket(inode));
         assert_eq!(judge(&history).finding, CheckOutcome::Kept, "{:?}", judge(&history));
         history.tickets[0].is_kept = false;
         assert_eq!(judge(&history).finding, CheckOutcome::Broken);

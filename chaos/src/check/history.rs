@@ -2,6 +2,7 @@
 //! The invariants judge only this record. It is also the JSON format of a report.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -134,7 +135,10 @@ pub struct ObservedTicket {
     pub inode: u64,
     /// Who asked for it, and why.
     pub why: String,
-    /// True if the retired directory still exists.
+    /// The folder in the quarantine.
+    #[serde(default)]
+    pub entry: PathBuf,
+    /// True if the retired directory was in that folder.
     pub is_kept: bool,
 }
 

@@ -9,6 +9,7 @@ use std::os::unix::fs::{DirEntryExt as _, MetadataExt as _};
 use std::path::Path;
 use std::time::Duration;
 
+use matriarch_api::audit;
 use serde_json::Value;
 
 use crate::check::history::{FinalState, ObservedTicket, TimelinesOnDisk};
@@ -164,22 +165,22 @@ fn digest(file: &Path) -> Option<String> {
     Some(format!("{:016x}", hasher.finish()))
 }
 
-/// Reads every ticket in every quarantine. Directories that an operator moved aside by hand count
-/// too.
-#[must_use]
-pub fn tickets(faulted: &FaultedCluster) -> Vec<ObservedTicket> {
-    let numbered = (0u8..).zip(&faulted.cluster.nodes);
-    numbered
-        .flat_map(|(index, node)| {
-            let mut quarantine = node.data().into_os_string();
-            quarantine.push(".quarantine");
-            let entries = std::fs::read_dir(quarantine).into_iter().flatten().flatten();
-            let beside =
-                node.data().parent().map(std::fs::read_dir).into_iter().flatten().flatten().flatten();
-            let ours = entries.filter_map(|entry| ticket(index, &entry.path()));
-            ours.chain(beside.filter_map(|entry| by_hand(index, &entry))).collect::<Vec<_>>()
-        })
-        .collect()
+/// Reads every ticket in every quarantine. Directories that an operator moved aside by hand count too. Of the `known`
+/// tickets, those stay whose purge is in the audit log.
+pub fn update_tickets(faulted: &FaultedCluster, known: &mut Vec<ObservedTicket>) {
+    for (index, node) in (0u8..).zip(&faulted.cluster.nodes) {
+        let log = std::fs::read_to_string(node.data().with_extension("audit")).unwrap_or_default();
+        let events = audit::verify(&log, None).acts;
+        let is_purged = |entry: &Path| {
+            events.iter().any(|it| it.act == "purge" && it.outcome == "begun" && Path::new(&it.what) == entry)
+        };
+        known.retain(|old| old.node != index || is_purged(&old.entry));
+        let entries = std::fs::read_dir(node.data().with_extension("quarantine")).into_iter().flatten();
+        let ours = entries.flatten().filter_map(|entry| ticket(index, &entry.path()));
+        known.extend(ours.filter(|new| !is_purged(&new.entry)));
+        let beside = node.data().parent().map(std::fs::read_dir).into_iter().flatten().flatten();
+        known.extend(beside.flatten().filter_map(|entry| by_hand(index, &entry)));
+    }
 }
 
 fn by_hand(node: u8, entry: &DirEntry) -> Option<ObservedTicket> {
@@ -188,6 +189,7 @@ fn by_hand(node: u8, entry: &DirEntry) -> Option<ObservedTicket> {
         node,
         inode: entry.ino(),
         why: "moved aside by hand".into(),
+        entry: entry.path(),
         is_kept: true,
     })
 }
@@ -198,7 +200,7 @@ fn ticket(node: u8, entry: &Path) -> Option<ObservedTicket> {
     let inode = first.get("inode")?.as_u64()?;
     let why = ticket.get("why").and_then(Value::as_str).unwrap_or_default().to_owned();
     let is_kept = std::fs::metadata(first.get("to")?.as_str()?).is_ok_and(|kept| kept.ino() == inode);
-    Some(ObservedTicket { node, inode, why, is_kept })
+    Some(ObservedTicket { node, inode, why, entry: entry.to_owned(), is_kept })
 }
 
 #[cfg(test)]

@@ -171,7 +171,7 @@ impl Run<'_> {
         let periods = history.roles.values_mut().chain([&mut history.lease]);
         periods.filter_map(|all| all.last_mut()).for_each(|last| last.to = history.length);
         history.end = collect::end(self.faulted, end).await;
-        history.tickets = collect::tickets(self.faulted);
+        collect::update_tickets(self.faulted, &mut history.tickets);
         history.logs = collect::logs(self.faulted);
     }
 

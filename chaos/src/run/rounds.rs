@@ -128,6 +128,7 @@ impl Run<'_> {
             history.journal.discarded.clone_from(&journal.discarded);
         }
         self.notes.copy_to(history);
+        collect::update_tickets(faulted, &mut history.tickets);
         let read = async || collect::rows(faulted.cluster.roles().await?.0, &mut history.end).await.map(Some);
         until(SHOWN_TIMEOUT, "the rows", read).await?;
         if self.schedule.commits.are_kept() {
