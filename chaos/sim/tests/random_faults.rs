@@ -9,6 +9,18 @@ use matriarch_sim::{random_script, run};
 /// change of the scripts moves that seed.
 const SEEDS: u64 = 600;
 
+/// Returns the seed at which the search for a fault begins: for a rare one, the seed that found it last. The search
+/// from 0 takes minutes.
+const fn first_seed(fault: InjectedBug) -> u64 {
+    match fault {
+        InjectedBug::VotesWithReplayed => 221,
+        InjectedBug::KeyNotWrittenAgain | InjectedBug::OldAnswerUsed => 98,
+        InjectedBug::RefusalForgotten => 41,
+        InjectedBug::ProofSkipped => 37,
+        _ => 0,
+    }
+}
+
 /// Returns the first broken rule of a seed.
 fn broken(seed: u64, fault: Option<InjectedBug>) -> Option<String> {
     let (world, _) = run::run_script(seed, &random_script::script(seed, 10), false, fault);
@@ -19,7 +31,8 @@ fn broken(seed: u64, fault: Option<InjectedBug>) -> Option<String> {
 fn random_scripts_find_every_fault() {
     let mut missed = Vec::new();
     for fault in FOUND_AT_RANDOM {
-        match (0..SEEDS).find_map(|seed| Some((seed, broken(seed, Some(fault))?))) {
+        let mut seeds = (first_seed(fault)..SEEDS).chain(0..first_seed(fault));
+        match seeds.find_map(|seed| Some((seed, broken(seed, Some(fault))?))) {
             Some((seed, message)) => {
                 println!("{fault:?}: seed {seed}: {message}");
                 assert_eq!(broken(seed, None), None, "seed {seed} fails without the fault too");
