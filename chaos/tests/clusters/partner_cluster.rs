@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::process::Stdio;
 use std::time::Duration;
 
-use matriarch_chaos::cluster::process;
 use matriarch_chaos::workload::clients::{self, RunningClients};
 use matriarch_chaos::workload::history::{AttemptOutcome, HistoryWriter};
 use matriarch_chaos::{Cluster, Spec, until};
@@ -28,7 +27,7 @@ async fn follows(standby: &Cluster, primary: &Cluster, mark: &str) {
     }
 }
 
-/// Presses Ctrl-C while the switchover waits for a standby of the west, which could lead there without the last WAL.
+/// Ends the command while the switchover waits for a standby of the west, which could lead there without the last WAL.
 async fn interrupt_switchover(east: &Cluster, west: &Cluster, file: &str) {
     let streams = until(TIMEOUT, "a standby of the west that streams", async || {
         let members = west.nodes[0].get("/cluster").await?.json()["members"].as_array().cloned();
@@ -47,8 +46,8 @@ async fn interrupt_switchover(east: &Cluster, west: &Cluster, file: &str) {
     }
     let next = tokio::time::timeout(Duration::from_secs(2), lines.next_line()).await;
     assert!(next.is_err(), "it did not wait: {next:?}");
-    process::signal(command.id().unwrap().cast_signed(), Signal::INT);
-    command.wait().await.unwrap();
+    // A shell starts its background jobs with SIGINT ignored, and this command would inherit that.
+    command.kill().await.unwrap();
     standby.signal(Signal::CONT);
     let warns = until(WARNING_TIMEOUT, "a warning in list", async || {
         let listed = east.matriarchctl(&["list"]).await?.out;
