@@ -379,6 +379,7 @@ async fn change_places(
         bail!("the other cluster did not get the last WAL ({error:#}), so this one takes writes again");
     }
     step("promoting the other cluster");
+    // Its leader may have changed, and the next request goes to the first member in the list.
     other.read().await.context(AGAIN)?;
     let unknown = "this cluster is demoted, and the other one may be promoted: run matriarchctl why there";
     other.patch(&json!({"standby_cluster": null})).await.context(unknown)?;
