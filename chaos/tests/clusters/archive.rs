@@ -197,6 +197,33 @@ async fn three_nodes_with_archive() -> (Cluster, PathBuf) {
     (cluster, archive)
 }
 
+/// A person promotes a standby, and a switchover then begins another timeline with the same ID.
+#[tokio::test]
+async fn a_standby_that_was_promoted_by_hand_does_not_replace_the_history_of_the_leader() {
+    let (cluster, archive) = three_nodes_with_archive().await;
+    let (old, standbys) = cluster.roles().await.unwrap();
+    let [new, promoted] = standbys[..] else { panic!("three nodes") };
+    let (away, history) = (archive.join("away"), "00000002.history");
+    std::fs::write(&away, "").unwrap();
+    promoted.kill_coordinator();
+    promoted.sql("select pg_promote()").await.unwrap();
+    promoted.kill();
+    cluster.switch_over(old, &json!({"leader": old.name, "candidate": new.name})).await.unwrap();
+    cluster.wait_streaming(old, new, TIMEOUT).await.unwrap();
+    std::fs::remove_file(&away).unwrap();
+    new.sql("select pg_create_restore_point('a'), pg_switch_wal()").await.unwrap();
+    let archived =
+        until(TIMEOUT, "the archive", async || Ok(std::fs::read_to_string(archive.join(history)).ok()));
+    let of_leader = cluster.explain(archived.await).unwrap();
+    assert_ne!(std::fs::read_to_string(promoted.data().join("pg_wal").join(history)).unwrap(), of_leader);
+
+    promoted.start().unwrap();
+    cluster.wait_log(promoted, "a timeline with the same ID", TIMEOUT).await.unwrap();
+    promoted.reinitialize(&json!({})).await.unwrap();
+    cluster.wait_streaming(promoted, new, TIMEOUT).await.unwrap();
+    assert_eq!(std::fs::read_to_string(archive.join(history)).unwrap(), of_leader);
+}
+
 /// A standby that was ahead of the new leader comes back after a crash. Its control file does not show that,
 /// and the archive has the new timeline.
 #[tokio::test]
