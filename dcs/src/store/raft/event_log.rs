@@ -9,8 +9,8 @@ use tokio::sync::watch;
 
 use crate::store::{StoreError, WatchBatch, WatchEvent};
 
-/// Number of events to keep.
-const MAX_EVENTS: usize = 4096;
+/// Number of events to keep. Each has a whole record, and reading all records again is cheap.
+const MAX_EVENTS: usize = 512;
 
 /// If a member has had no leader for this time, its watchers get an error.
 pub(crate) const NO_LEADER_TIMEOUT: Duration = Duration::from_secs(2);

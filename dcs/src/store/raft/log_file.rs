@@ -167,7 +167,8 @@ pub(crate) fn open_count(dir: &Path) -> io::Result<File> {
 
 pub(crate) fn builder() -> redb::Builder {
     let mut builder = Database::builder();
-    builder.set_cache_size(2 << 20);
+    // The file is read only at the start.
+    builder.set_cache_size(512 << 10);
     builder
 }
 

@@ -14,8 +14,8 @@ use crate::store::raft::lease::Renewals;
 use crate::store::raft::node::{RaftNode, RaftNodeError};
 use crate::store::raft::state_machine::StateMachine;
 
-/// A snapshot is taken after this number of entries, or bytes of entries.
-const SNAPSHOT_ENTRIES: usize = 2048;
+/// A snapshot is taken after this number of entries, or bytes of entries. The entries since the last one are in memory.
+const SNAPSHOT_ENTRIES: usize = 512;
 const SNAPSHOT_BYTES: usize = 4 << 20;
 
 impl RaftNode {
