@@ -36,7 +36,7 @@ fn config(target: &ConnectTarget, timeouts: SessionTimeouts, superuser: bool) ->
 }
 
 /// The error of a login at an address that the local server has not bound.
-const FOREIGN_LISTENER: &str =
+pub(crate) const FOREIGN_LISTENER: &str =
     "the program that listens there is not this Postgres: stop it, and restart Postgres";
 
 /// Connects to the admin console of a PgBouncer. It accepts only simple queries, and no options at

@@ -10,6 +10,7 @@ use tokio_postgres::types::ToSql;
 use tokio_postgres::{Client, Row, SimpleQueryMessage, Statement};
 
 use crate::ConnectTarget;
+use crate::connect::FOREIGN_LISTENER;
 use crate::connect::connect_to;
 pub use crate::connect::open_console;
 use crate::password_guard::CLEAR_TEXT;
@@ -298,7 +299,7 @@ impl QueryError {
         };
         let refused = match code {
             Some(code) => !NOT_SERVING.iter().any(|start| code.starts_with(start)),
-            None => reason == "password missing" || reason == CLEAR_TEXT,
+            None => ["password missing", CLEAR_TEXT, FOREIGN_LISTENER].contains(&reason.as_str()),
         };
         refused.then(|| reason.clone())
     }
