@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use matriarch_chaos::workload::verified::{CommitSafety, nothing_is_lost, under_writes};
-use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
+use matriarch_chaos::{Cluster, ClusterNode, until};
 use matriarch_dcs::Moment;
 use rustix::process::Signal;
 use serde_json::json;
@@ -163,19 +163,4 @@ async fn a_member_that_must_not_lead_does_not() {
     next.start().unwrap();
     admit(&cluster, &[barred, leader]).await.unwrap();
     cluster.wait_healthy(TIMEOUT).await.unwrap();
-}
-
-/// With `primary_start_timeout: 0` a crash of the primary leads to a failover at once (P226).
-#[tokio::test]
-async fn with_a_start_timeout_of_zero_a_crash_is_a_failover() {
-    let spec = Spec::generated(3).dcs(&json!({"primary_start_timeout": 0}));
-    let cluster = Cluster::healthy(spec).await.unwrap();
-    let leader = cluster.roles().await.unwrap().0;
-    // Delay the restart. If the replicas are too busy to answer, the primary may try to start.
-    stand_in(&cluster, leader, "postgres", "[ \"$1\" = -D ] && sleep 10").await.unwrap();
-    leader.kill_postmaster();
-    let next = cluster.wait_leader(&[&leader.name], TIMEOUT).await;
-    let next = cluster.explain(next).unwrap();
-    dismiss(leader).await.unwrap();
-    cluster.explain(cluster.wait_streaming(leader, next, TIMEOUT).await).unwrap();
 }

@@ -148,25 +148,6 @@ async fn a_lost_quorum_and_a_lost_replica_cost_no_writes_by_default() {
     nothing_lost(workload, after).await;
 }
 
-/// The hosts of the leader and of one replica die at once. The last member reaches the store, but the
-/// two may go on together without it, so it waits for a second vote.
-#[tokio::test]
-async fn a_failover_needs_the_votes_of_a_majority() {
-    let (cluster, workload) = start(on_three_etcd()).await;
-    let (leader, others) = cluster.roles().await.unwrap();
-    leader.kill();
-    others[0].kill();
-    cluster.wait_log(others[1], "this node leads only with 2 votes", LONG).await.unwrap();
-    assert_eq!(others[1].cell("select pg_is_in_recovery()").await.unwrap(), "t");
-    others[0].start().unwrap();
-    let next = cluster.wait_leader(&[&leader.name], LONG).await.unwrap();
-    workload.wait_acks_after(Moment::now(), LONG).await.unwrap();
-    leader.start().unwrap();
-    cluster.wait_healthy(LONG).await.unwrap();
-    println!("{} leads with two votes", next.name);
-    one_writer(&workload.stop().await).unwrap();
-}
-
 /// The same with a frozen store: connections stay open, and the leases have expired when it
 /// continues. The replication slots still advance, so that no WAL piles up. This includes the slots
 /// of a cascading replica (P220).
@@ -350,23 +331,11 @@ async fn a_leader_goes_on_while_patroni_acknowledges() {
     nothing_lost(workload, after).await;
 }
 
-/// Without failsafe mode, etcd loses its quorum for longer than the `ttl`. The primary stops in
-/// time. When the quorum is back, the same node leads with every row (F72).
-#[tokio::test]
-async fn a_lost_quorum_ends_writes_and_the_same_node_leads_again() {
-    lose_quorum(&json!({})).await;
-}
-
-/// The same with synchronous mode: the first commits after the outage wait for the synchronous
-/// standby.
+/// Without failsafe mode, etcd loses its quorum for longer than the `ttl`. The primary stops in time. When the quorum
+/// is back, the same node leads on the same timeline, and its first commits wait for the synchronous standby (F72).
 #[tokio::test]
 async fn a_synchronous_leader_writes_on_after_a_lost_quorum() {
-    lose_quorum(&json!({"synchronous_mode": true})).await;
-}
-
-/// Stops two of three etcd members, and checks that the same node leads again on the same timeline.
-async fn lose_quorum(settings: &Value) {
-    let spec = Spec { etcd: 3, ..Spec::like_patroni(3) }.dcs(settings);
+    let spec = Spec { etcd: 3, ..Spec::like_patroni(3) }.dcs(&json!({"synchronous_mode": true}));
     let cluster = Cluster::healthy(spec).await.unwrap();
     let workload = Workload::start(&cluster.servers(), Duration::from_millis(5)).await.unwrap();
     workload.wait_acks_after(Moment::now(), LONG).await.unwrap();

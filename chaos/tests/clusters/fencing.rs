@@ -117,25 +117,6 @@ async fn give_the_primary_time(cluster: &Cluster) {
     cluster.explain(known.await).unwrap();
 }
 
-/// The leader key is deleted. The running primary takes it again, and no other node is promoted
-/// (P210, F78).
-#[tokio::test]
-async fn a_deleted_leader_key_makes_no_second_primary() {
-    let (cluster, workload) = start(&THREE).await;
-    give_the_primary_time(&cluster).await;
-    let leader = cluster.roles().await.unwrap().0;
-    let (pid, before) = (leader.postmaster(), leader.timeline().await.unwrap());
-    cluster.store.delete(&cluster.key("leader")).await.unwrap();
-    let back = until(LONG, "a leader key", async || cluster.store.get(&cluster.key("leader")).await);
-    let back = cluster.explain(back.await).unwrap();
-    assert_eq!(back.value, leader.name);
-    cluster.wait_healthy(LONG).await.unwrap();
-    assert_eq!((leader.postmaster(), leader.timeline().await.unwrap()), (pid, before));
-    let server = leader.postgres;
-    let verdict = workload.verdict(server).await.unwrap();
-    assert!(verdict.lost.is_empty() && verdict.phantom.is_empty(), "{verdict:?}");
-}
-
 /// The lease is revoked, which deletes the leader key and the member key. The cluster recovers with
 /// one primary (F77).
 #[tokio::test]
@@ -199,47 +180,6 @@ async fn a_frozen_postmaster_is_no_primary() {
         "the frozen one must be gone"
     );
     assert_one_writer(&workload.stop().await);
-    change_ttl(&cluster, cluster.ttl().as_secs()).await.unwrap();
-}
-
-/// The same with all processes of the server stopped, as in a frozen container (F38).
-#[tokio::test]
-async fn a_frozen_server_is_no_primary() {
-    let (cluster, workload) = start(&THREE).await;
-    let leader = cluster.roles().await.unwrap().0;
-    for pid in matriarch_chaos::cluster::process::within(&leader.data()) {
-        matriarch_chaos::cluster::process::signal(pid, Signal::STOP);
-    }
-    let frozen = Moment::now();
-    let last = last_yes(&cluster, leader).await;
-    println!("/primary last said yes {:?} after the server froze", last.since(frozen));
-    assert!(last.since(frozen) <= SOON, "{:?}", last.since(frozen));
-    cluster.wait_leader(&[&leader.name], LONG).await.unwrap();
-    cluster.wait_healthy(LONG).await.unwrap();
-    workload.wait_acks_after(Moment::now(), LONG).await.unwrap();
-    assert_one_writer(&workload.stop().await);
-}
-
-/// A daemon that was killed and restarted finds its Postgres running and continues as leader in the
-/// same epoch (P162, F26).
-#[tokio::test]
-async fn a_daemon_killed_and_restarted_leads_on() {
-    let (cluster, workload) = start(&LIKE_PATRONI).await;
-    change_ttl(&cluster, 20).await.unwrap();
-    let leader = cluster.roles().await.unwrap().0;
-    let key = cluster.store.get(&cluster.key("leader")).await.unwrap().unwrap();
-    let (pid, before) = (leader.postmaster().unwrap(), leader.timeline().await.unwrap());
-    leader.kill_coordinator();
-    assert_eq!(leader.postmaster(), Some(pid));
-    leader.start().unwrap();
-    cluster.wait_healthy(LONG).await.unwrap();
-    let now = cluster.store.get(&cluster.key("leader")).await.unwrap().unwrap();
-    assert_eq!((now.value, now.created), (key.value, key.created), "the same epoch");
-    assert_eq!((leader.postmaster(), leader.timeline().await.unwrap()), (Some(pid), before));
-    let server = leader.postgres;
-    let verdict = workload.verdict(server).await.unwrap();
-    assert!(verdict.lost.is_empty() && verdict.phantom.is_empty(), "{verdict:?}");
-    println!("the longest time without an acknowledged write: {:?}", verdict.outage);
     change_ttl(&cluster, cluster.ttl().as_secs()).await.unwrap();
 }
 

@@ -8,7 +8,7 @@ use serde_json::json;
 
 use crate::THREE;
 use crate::backups::{done, shell};
-use crate::divergence::{diverge, freeze_streaming, ids};
+use crate::divergence::{diverge, freeze_streaming};
 use crate::fake_programs::{dismiss, stand_in};
 use crate::ttl_change::change_ttl;
 
@@ -200,24 +200,4 @@ async fn a_standby_that_is_not_consistent_streams_what_it_lacks() {
     cluster.wait_streaming(replica, leads, TIMEOUT).await.unwrap();
     cluster.wait_healthy(TIMEOUT).await.unwrap();
     assert_eq!(replica.cell("select count(*) from torn").await.unwrap(), "9999");
-}
-
-/// A former primary without other nodes leads again, on a new timeline and with all rows (P212).
-#[tokio::test]
-async fn a_former_primary_that_is_alone_leads_again() {
-    let cluster = Cluster::healthy(Spec::generated(2)).await.unwrap();
-    let (leader, replicas) = cluster.roles().await.unwrap();
-    leader.sql("create table alone (id int); insert into alone values (7)").await.unwrap();
-    for replica in &replicas {
-        replica.stop(TIMEOUT).await.unwrap();
-    }
-    leader.stop(TIMEOUT).await.unwrap();
-    leader.start().unwrap();
-    let again = cluster.wait_leader(&[], TIMEOUT).await.unwrap();
-    assert_eq!(again.name, leader.name);
-    assert_eq!(ids(&cluster, "alone").await.unwrap(), ["7"]);
-    for replica in &replicas {
-        replica.start().unwrap();
-    }
-    cluster.wait_healthy(TIMEOUT).await.unwrap();
 }

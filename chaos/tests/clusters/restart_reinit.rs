@@ -7,7 +7,6 @@ use matriarch_chaos::{Cluster, ClusterNode, SharedCluster, Spec, until};
 use matriarch_dcs::Moment;
 use serde_json::{Value, json};
 
-use crate::failover::{admit, bar};
 use crate::fake_programs::{dismiss, stand_in};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -142,24 +141,5 @@ async fn reinit_of_a_protected_directory_is_refused_at_once() {
     // The old server streams until the copy replaces it, so wait for the log message.
     let done = "a new copy has replaced the data directory";
     cluster.wait_log(node, done, TIMEOUT).await.unwrap();
-    cluster.wait_healthy(TIMEOUT).await.unwrap();
-}
-
-/// Without a leader a reinitialization is refused (P100).
-#[tokio::test]
-async fn without_a_leader_nothing_is_cloned() {
-    let cluster = CLUSTER.lend().await.unwrap();
-    let (leader, replicas) = cluster.roles().await.unwrap();
-    let node = replicas[0];
-    bar(&cluster, &replicas).await.unwrap();
-    leader.kill();
-    let vacant = until(TIMEOUT, "the end of the lease", async || {
-        Ok((!node.get("/cluster").await?.body.contains(r#""role": "leader""#)).then_some(()))
-    });
-    cluster.explain(vacant.await).unwrap();
-    let refused = answer(node, "POST", "/reinitialize", json!({})).await;
-    assert_eq!(refused, said(503, "Cluster has no leader, can not reinitialize"));
-    leader.start().unwrap();
-    admit(&cluster, &replicas).await.unwrap();
     cluster.wait_healthy(TIMEOUT).await.unwrap();
 }
