@@ -390,10 +390,10 @@ fn no_default_of_sessions_keeps_the_daemon_out() {
             }
         }
         if session.version() >= 140_000 {
-            session.simple("ALTER ROLE admin SET idle_session_timeout = '50ms'").await.unwrap();
+            session.simple("ALTER ROLE admin SET idle_session_timeout = '1min'").await.unwrap();
         }
         if session.version() >= 170_000 {
-            session.simple("ALTER ROLE admin SET transaction_timeout = '100ms'").await.unwrap();
+            session.simple("ALTER ROLE admin SET transaction_timeout = '1min'").await.unwrap();
         }
         session.simple("SELECT pg_reload_conf()").await.unwrap();
         let (_standby, _standby_postmaster, standby) = bench.standby("n2", &node).await;
@@ -402,7 +402,10 @@ fn no_default_of_sessions_keeps_the_daemon_out() {
         let primary = node.session().await;
         primary.simple("CREATE TABLE public.seen (i int)").await.unwrap();
         for session in [primary, standby] {
-            session.simple("SELECT pg_sleep(0.2)").await.unwrap();
+            // These two are switched off after the login, which a short one would not wait for on a busy host.
+            let limits = "SELECT name FROM pg_settings \
+                WHERE name IN ('idle_session_timeout', 'transaction_timeout') AND setting <> '0'";
+            assert_eq!(session.simple(limits).await.unwrap(), Vec::<Vec<_>>::new());
             session.status().await.unwrap();
             let rows = session.simple("SELECT current_user, '\\'::text, '\\x01'::bytea").await.unwrap();
             let texts: Vec<_> = rows.into_iter().flatten().flatten().collect();
