@@ -1,14 +1,14 @@
 //! Chooses the server from which this standby streams.
 
-use matriarch_config::NodeName;
-use matriarch_dcs::{ClusterView, Timeline};
+use matriarch_config::{NodeName, SynchronousMode};
+use matriarch_dcs::{ClusterView, Member, Timeline};
 
 use crate::memory::Memory;
 use crate::observation::Observation;
 use crate::postgres::Upstream;
 use crate::replica::history;
 use crate::slot_name;
-use crate::sync::candidate;
+use crate::sync::{candidate, primary};
 
 /// Returns the server to stream from. `None` until the histories were compared, unless this standby
 /// already streams from it or the store records this timeline. Two leaders may have used the same
@@ -50,13 +50,24 @@ pub fn upstream(seen: &Observation, view: &ClusterView, leader: &NodeName) -> Op
         .filter(|from| **from != seen.me.name && !is_voter)
         .filter(|from| {
             let member = view.members.get(*from);
-            member.is_some_and(|member| member.is_running() && member.tags.may_stream())
+            member.is_some_and(|member| {
+                member.is_running() && member.tags.may_stream() && !may_be_replaced_leader(seen, view, member)
+            })
         })
         .filter(|from| address_of(view, from).is_some())
         .unwrap_or(leader);
     let (host, port) = address_of(view, chosen)?;
     let slot = seen.settings.slots.enabled.then(|| slot_name(seen.me.name.as_str()).into_owned());
     Some(Upstream { member: Some(chosen.clone()), host, port, slot })
+}
+
+/// True if this member may be a replaced leader that still runs. A standby of it would confirm its commits. Its role
+/// proves nothing, because it may be cut off from the store: it must be on the timeline of the present leader.
+fn may_be_replaced_leader(seen: &Observation, view: &ClusterView, member: &Member) -> bool {
+    let present =
+        view.leader_member().filter(|leader| leader.takes_writes()).and_then(|leader| leader.wal.timeline);
+    let present = present.unwrap_or(view.claim.timeline).min(view.claim.timeline);
+    primary::mode(seen) != SynchronousMode::Off && member.wal.timeline.unwrap_or_default() < present
 }
 
 /// Returns host and port of a member. `None` if its record is missing or cannot be read.
@@ -70,7 +81,7 @@ mod tests {
     use alloc::vec::Vec;
 
     use matriarch_config::ClusterConfig;
-    use matriarch_dcs::{Member, StatusRecord};
+    use matriarch_dcs::StatusRecord;
 
     use super::*;
     use crate::sample::{self, name};
