@@ -25,6 +25,7 @@ mod openapi;
 pub mod overview;
 mod password_queue;
 mod private_key;
+mod promotion;
 mod proxies;
 pub mod recording;
 mod response;
@@ -42,6 +43,7 @@ pub mod tls;
 pub mod wall_clock;
 
 pub use deletion_protection::{keeps_protection, protects};
+pub use promotion::record_promotion;
 
 /// The Patroni version that this node reports. Patroni members use it to choose their behaviour.
 pub const PATRONI_VERSION: &str = "4.1.5";

@@ -41,7 +41,7 @@ fn samples() -> Vec<Reason> {
         Reason::FollowRemote,
         Reason::DemoteCluster,
         Reason::WaitForPartner("it has not answered yet".into()),
-        Reason::PartnerLeads(Timeline(22)),
+        Reason::PartnerLeads,
         Reason::PartnerIsStandby,
         Reason::WaitForBootstrap,
         Reason::MayNotBootstrap,

@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 use crate::check::{self, CheckedDocument, DocumentKind};
 use crate::problem::{Problem, Severity, ValueOrigin};
 use crate::tree::YamlNode;
-use crate::{CrossSite, PermanentSlot, SlotMatcher, StandbyCluster, StoreConfig};
+use crate::{CrossSite, Generations, PermanentSlot, SlotMatcher, StandbyCluster, StoreConfig};
 use crate::{backup, check_postgresql, load, quantity, read, slots, standby, timing};
 
 /// The settings in force for the whole cluster.
@@ -43,6 +43,9 @@ pub struct ClusterConfig {
     /// The cluster that takes over if this one is lost (`partner_cluster`). It has a host.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub partner_cluster: Option<StandbyCluster>,
+    /// The promotions of this cluster and its partner (`generations`).
+    #[serde(default, skip_serializing_if = "Generations::is_empty")]
+    pub generations: Generations,
     /// `postgresql.use_pg_rewind`.
     pub use_pg_rewind: bool,
     /// Safety settings that cannot be read and have no last valid value. While there are any, the
@@ -190,6 +193,7 @@ impl Default for ClusterConfig {
             failsafe_mode: false,
             standby_cluster: None,
             partner_cluster: None,
+            generations: Generations::default(),
             use_pg_rewind: false,
             unreadable: Vec::new(),
             document: Value::Object(Map::new()),
@@ -233,6 +237,7 @@ impl ClusterConfig {
             tree.replace_invalid(path, &good);
         }
         let mut config = Self::read(&tree);
+        config.generations = Generations::read(document);
         config.document = document.clone();
         config.in_force = tree.to_json();
         let is_wrong = |key: &&String| {

@@ -21,6 +21,13 @@ pub struct StandbyCluster {
     pub application_name: Option<String>,
 }
 
+impl StandbyCluster {
+    /// Returns each of its servers.
+    pub fn hosts(&self) -> impl Iterator<Item = &str> {
+        self.host.iter().flat_map(|hosts| hosts.split(',')).map(str::trim).filter(|host| !host.is_empty())
+    }
+}
+
 /// The recovery parameters that the leader of a standby cluster takes from this section.
 pub(crate) const RECOVERY: [&str; 3] =
     ["restore_command", "archive_cleanup_command", "recovery_min_apply_delay"];

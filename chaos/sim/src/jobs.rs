@@ -205,7 +205,12 @@ impl World {
             }
             Task::Rewind { from } => return self.rewind_from(name, &self.partner_or(from)),
             Task::Reclone { removal_reason, leader, from, plain, .. } => {
-                return self.reclone(name, *removal_reason, leader, (from, *plain));
+                return self.reclone(
+                    name,
+                    *removal_reason,
+                    &self.partner_or(leader),
+                    (&self.partner_or(from), *plain),
+                );
             }
             Task::Retire { removal_reason, leader } => {
                 return self.retire(name, *removal_reason, leader.as_ref());

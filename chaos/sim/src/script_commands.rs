@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use matriarch_config::{NodeName, StandbyCluster};
+use matriarch_config::{Generations, NodeName, StandbyCluster};
 use matriarch_core::{BootstrapPermission, ReinitCheck, RequestedAction};
 use matriarch_dcs::{Failover, RestoreSource, SystemId, Timeline, Versioned};
 
@@ -313,6 +313,7 @@ impl World {
         {
             self.confirm_named_leader(named)?;
         }
+        let timeline = self.store.records.claimed.1;
         let settings = Arc::make_mut(&mut self.store.settings);
         match key {
             "pause" => settings.pause = value == "true",
@@ -326,7 +327,12 @@ impl World {
             "failsafe_mode" => settings.failsafe_mode = value == "true",
             "check_timeline" => settings.failover.check_timeline = value == "true",
             "partner" => settings.partner_cluster = standby(value),
-            "standby" => settings.standby_cluster = standby(value),
+            "standby" => {
+                let before = settings.clone();
+                settings.standby_cluster = standby(value);
+                settings.generations =
+                    Generations::after_change(&before, settings, timeline.0, Default::default());
+            }
             "slots" | "ignore_slots" => self.slots_setting(key, value)?,
             "use_slots" => settings.slots.enabled = value == "true",
             _ => self.synchronous_setting(key, value)?,

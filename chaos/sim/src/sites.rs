@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use matriarch_config::NodeName;
-use matriarch_core::{PARTNER, PartnerAnswer, PartnerState};
-use matriarch_dcs::Epoch;
+use matriarch_config::{Generations, NodeName};
+use matriarch_core::{PARTNER, PartnerAnswer, PartnerPrimary, PartnerState};
+use matriarch_dcs::{Epoch, Lsn};
 
 use super::network::Traffic;
 use super::script_commands::CommandResult;
@@ -51,23 +51,43 @@ impl World {
         };
         let partner = self.partner().filter(|partner| self.passes(Traffic::Wal, name, partner));
         let node = partner.map(|partner| &self.nodes[&partner]);
-        let state =
+        let (state, generations) =
             match node.and_then(|node| Some((node.server.primary, node.leader_history(Epoch::default())?))) {
                 Some((true, it)) => {
-                    PartnerState::Primary { timeline: it.timeline, switches: it.switches, settled: true }
+                    let (timeline, switches) = (it.timeline, it.switches);
+                    let primary = PartnerPrimary {
+                        timeline,
+                        switches,
+                        settled: true,
+                        other_version: None,
+                        oldest_wal: Lsn(0),
+                    };
+                    (PartnerState::Primary(primary), promoted_partner())
                 }
-                Some((false, it)) => PartnerState::Standby(it.timeline),
-                None => PartnerState::Unknown("it does not answer".to_owned()),
+                Some((false, _)) => (PartnerState::Standby, Generations::default()),
+                None => (PartnerState::Unknown("it does not answer".to_owned()), Generations::default()),
             };
-        self.daemon(name).members.partner = Some(PartnerAnswer { asked, state });
+        self.daemon(name).members.partner =
+            Some(PartnerAnswer { asked, state, generations, hosts: Vec::new() });
         true
     }
 
-    pub(super) fn follow_partner(&mut self, name: &NodeName) -> CommandResult {
+    /// Takes the generations of the partner. With `follows`, it also becomes the source of this cluster.
+    pub(super) fn record_partner(&mut self, name: &NodeName, follows: bool) -> CommandResult {
         self.asks(name, true)?;
         let settings = Arc::make_mut(&mut self.store.settings);
-        settings.standby_cluster = settings.partner_cluster.clone();
+        if follows {
+            settings.standby_cluster = settings.partner_cluster.clone();
+        }
+        if settings.standby_cluster.is_some() {
+            settings.generations = promoted_partner();
+        }
         self.store.records.config = Some(self.store.commit());
         Ok(())
     }
+}
+
+/// The generations of a partner that takes writes. It was promoted once, and knew of no promotion of this cluster.
+fn promoted_partner() -> Generations {
+    Generations::read(&serde_json::json!({"generations": [{"since": "partner", "timeline": 0}]}))
 }

@@ -174,7 +174,8 @@ impl World {
             Step::ClaimTimeline(claim) => self.claim(name, *claim)?,
             Step::Ask(names) => self.ask(name, names),
             Step::AskPartner => self.ask_partner(name),
-            Step::FollowPartner => self.follow_partner(name)?,
+            Step::FollowPartner => self.record_partner(name, true)?,
+            Step::UpdatePartner => self.record_partner(name, false)?,
             Step::AskToDetach(names) => self.ask_to_detach(name, names),
             Step::ReadLeaderHistory(of) => {
                 let at = self.now + ANSWER_DELAY;

@@ -30,4 +30,10 @@ pub(super) const KEYS: &[ConfigKey] = &[
         "",
         "The slot to stream from them, after they have taken over.",
     ),
+    dynamic(
+        "generations",
+        ValueType::Anything,
+        "",
+        "The promotions of this cluster and its partner. Only matriarch changes this.",
+    ),
 ];

@@ -75,7 +75,7 @@ const SPECIAL_CASES: [SpecialCase; 13] = [
     // An operator has changed the list of standbys, and this primary could be replaced.
     silent_leader::stop_if_commits_do_not_wait,
     // The partner cluster has taken over without the last WAL of this one.
-    partner::rewind,
+    partner::repair,
 ];
 
 /// Returns the decision of the first rule that applies. If it restarts the primary in place, the comparison of the

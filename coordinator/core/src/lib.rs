@@ -64,11 +64,11 @@ pub use observation::{
     AllowedRepairs, BootstrapPermission, DetachRequest, DiskState, FailsafeAnswer, FailsafeReply,
     FailsafeState, FailsafeVoters, FencerAnswer, HeldLease, Job, JobOutcome, JobsState, LeaderHistory,
     LeaderHost, LeaderKeyState, LeaderSilence, MemberPromise, Observation, OldRecords, OpenRequests,
-    OperatorRequest, OwnPromise, PartnerAnswer, PartnerState, Peer, PeerReply, ReinitCheck, RequestedAction,
-    RestoredStore, Storage, StoreState, SyncWrites, TakeoverState, ThisNode, Timelines,
+    OperatorRequest, OwnPromise, PartnerAnswer, PartnerPrimary, PartnerState, Peer, PeerReply, ReinitCheck,
+    RequestedAction, RestoredStore, Storage, StoreState, SyncWrites, TakeoverState, ThisNode, Timelines,
 };
 pub use obstacle::Obstacle;
-pub use partner::PARTNER;
+pub use partner::{CHOOSE_CLUSTER, PARTNER};
 pub use postgres::{
     Blockers, CommitProgress, ControlData, ControlState, DataDirState, Postgres, ProcessState,
     ReplicationSlot, RunningPostgres, Standby, Unfinished, Upstream, WalSender, WritesEnded,

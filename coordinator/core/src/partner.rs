@@ -5,21 +5,24 @@ use alloc::string::String;
 use core::time::Duration;
 
 use matriarch_config::NodeName;
-use matriarch_dcs::{Epoch, Moment, Timeline};
+use matriarch_dcs::{Epoch, Lsn, Moment};
 
 use crate::decision::Decision;
 use crate::failure::is_rejoin;
-use crate::memory::{Memory, PartnerMemory};
-use crate::observation::{LeaderHistory, Observation, PartnerState};
-use crate::postgres::{ControlState, DataDirState, ProcessState, Unfinished};
+use crate::memory::{Memory, PartnerMemory, StopIntent};
+use crate::observation::{LeaderHistory, Observation, PartnerAnswer, PartnerPrimary, PartnerState};
+use crate::postgres::{ControlData, ControlState, DataDirState, ProcessState, Unfinished};
 use crate::reason::Reason;
 use crate::replica::history::{HistoryComparison, compare_histories};
 use crate::step::Step;
 use crate::step_down;
-use crate::task::{StopMode, Task};
+use crate::task::{RemovalReason, StopMode, Task};
 
 /// Stands for the primary of the partner cluster where a task names a member.
 pub const PARTNER: &str = "the partner cluster";
+/// What an operator does if both clusters lead.
+pub const CHOOSE_CLUSTER: &str =
+    "choose the cluster that gives up its last commits, and run matriarchctl demote-cluster there";
 /// For this time after a node has seen its cluster at work, a new primary is an ordinary failover. It must not depend
 /// on the other site.
 const IN_SERVICE_TIME: Duration = Duration::from_secs(60);
@@ -38,9 +41,6 @@ pub fn update(memory: &mut PartnerMemory, seen: &Observation) {
     let streams = seen.standby().is_some_and(|(_, standby)| standby.streaming);
     let follows_primary = streams && seen.view().leader_member().is_some_and(|leader| leader.takes_writes());
     let takes_writes = follows_primary || (seen.is_primary() && seen.holds_lease());
-    if takes_writes {
-        memory.written_on = Some(seen.timeline());
-    }
     if takes_writes || seen.settings.standby_cluster.is_some() || seen.settings.pause {
         memory.in_service_at = Some(seen.now);
     }
@@ -51,10 +51,21 @@ pub fn update(memory: &mut PartnerMemory, seen: &Observation) {
     memory.fork = memory.fork.filter(|_| !is_repaired && seen.settings.standby_cluster.is_some());
 }
 
-/// Returns the state of the partner, if it was asked at `since` or later.
-fn state(seen: &Observation, since: Moment) -> Option<&PartnerState> {
-    let answer = seen.partner.as_ref()?;
-    (answer.asked >= since.max(seen.now - MAX_ANSWER_AGE)).then_some(&answer.state)
+/// Returns the answer of the partner, if it was asked at `since` or later.
+fn answer(seen: &Observation, since: Moment) -> Option<&PartnerAnswer> {
+    seen.partner.as_ref().filter(|answer| answer.asked >= since.max(seen.now - MAX_ANSWER_AGE))
+}
+
+/// Returns the primary of the partner, if this is its standby cluster and not paused.
+pub fn followed_primary(seen: &Observation) -> Option<&PartnerPrimary> {
+    let settings = &seen.settings;
+    if settings.partner_cluster.is_none() || settings.standby_cluster.is_none() || settings.pause {
+        return None;
+    }
+    match &answer(seen, Moment::default())?.state {
+        PartnerState::Primary(primary) => Some(primary),
+        PartnerState::Standby | PartnerState::Unknown(_) => None,
+    }
 }
 
 /// Adds a question to the decision, if the last one is older than `interval`.
@@ -70,10 +81,15 @@ fn ask(seen: &Observation, mut decision: Decision, interval: Duration) -> Decisi
 
 /// Returns the decision, or what replaces it because of the partner. `before` is the memory that it was made with.
 pub fn check(seen: &Observation, before: Memory, mut decision: Decision) -> Decision {
+    let last = answer(seen, Moment::default());
+    if seen.holds_lease() && seen.store.reachable && last.is_some_and(|last| has_news(seen, last)) {
+        decision.steps.push(Step::UpdatePartner);
+    }
     if seen.settings.standby_cluster.is_some() {
         let streams = seen.standby().is_some_and(|(_, standby)| standby.streaming);
-        let is_standby = matches!(state(seen, Moment::default()), Some(PartnerState::Standby(_)));
-        if is_standby && decision.because == Reason::StandbyLeading {
+        if last.is_some_and(|last| last.state == PartnerState::Standby)
+            && decision.because == Reason::StandbyLeading
+        {
             decision.because = Reason::PartnerIsStandby;
         }
         return match streams {
@@ -92,46 +108,42 @@ pub fn check(seen: &Observation, before: Memory, mut decision: Decision) -> Deci
     if !seen.is_primary() || !seen.holds_lease() {
         return decision;
     }
-    match state(seen, Moment::default()) {
-        Some(PartnerState::Primary { timeline, .. })
-            if *timeline > own_timeline(seen) && !seen.settings.pause =>
-        {
-            follow(seen, before, *timeline)
-        }
-        _ => ask(seen, decision, IDLE_INTERVAL),
+    if !seen.settings.pause && last.is_some_and(|last| last.generations.is_after(&seen.settings.generations))
+    {
+        return follow(seen, before);
     }
+    ask(seen, decision, IDLE_INTERVAL)
 }
 
-fn own_timeline(seen: &Observation) -> Timeline {
-    seen.timeline().max(seen.view().timeline())
+/// True if the settings lack a member of the partner, or a promotion of the primary that this cluster follows.
+fn has_news(seen: &Observation, answer: &PartnerAnswer) -> bool {
+    let known = || seen.settings.partner_cluster.iter().flat_map(|partner| partner.hosts());
+    answer.hosts.iter().any(|host| known().all(|known| known != host))
+        || (followed_primary(seen).is_some() && answer.generations != seen.settings.generations)
 }
 
-fn follow(seen: &Observation, memory: Memory, timeline: Timeline) -> Decision {
-    let decision = Decision::act(seen, memory, Reason::PartnerLeads(timeline), [Step::FollowPartner]);
-    ask(seen, decision, POLL_INTERVAL)
+fn follow(seen: &Observation, memory: Memory) -> Decision {
+    ask(seen, Decision::act(seen, memory, Reason::PartnerLeads, [Step::FollowPartner]), POLL_INTERVAL)
 }
 
-/// Returns what comes before the server takes writes. `None` if it may. A partner that leads on an earlier timeline is
-/// the one that must follow. But a cluster that was away does not know why it leads, and leaves that to a person.
+/// Returns what comes before the server takes writes. `None` if it may. A partner that leads in an earlier generation
+/// is the one that must follow. But a cluster that was away does not know why it leads, and leaves that to a person.
 fn before_writes(seen: &Observation, mut memory: Memory) -> Option<Decision> {
     if memory.partner.waits_since.is_none() {
         (memory.partner.waits_since, memory.partner.asked_at) = (Some(seen.now), None);
     }
-    let (since, own) = (memory.partner.waits_since.unwrap_or(seen.now), own_timeline(seen));
+    let (since, own) = (memory.partner.waits_since.unwrap_or(seen.now), &seen.settings.generations);
     let is_failover = memory.partner.in_service_at.is_some_and(|at| seen.now.since(at) < IN_SERVICE_TIME);
-    let why = match state(seen, since) {
-        Some(PartnerState::Primary { timeline, .. }) if *timeline > own => {
-            return Some(follow(seen, memory, *timeline));
+    let why = match answer(seen, since).map(|answer| (&answer.state, &answer.generations)) {
+        Some((_, theirs)) if theirs.is_after(own) => return Some(follow(seen, memory)),
+        Some((PartnerState::Primary(_), theirs)) if is_failover && own.is_after(theirs) => return None,
+        Some((PartnerState::Primary(_), _)) => alloc::format!("it takes writes, so {CHOOSE_CLUSTER}"),
+        Some(_) if is_failover => return None,
+        Some((_, theirs)) if !theirs.is_empty() && theirs != own && !own.is_after(theirs) => {
+            alloc::format!("both clusters were promoted, so {CHOOSE_CLUSTER}")
         }
-        Some(PartnerState::Primary { timeline, .. }) if *timeline == own || !is_failover => String::from(
-            "it takes writes, so choose the cluster that gives up its last commits, and run matriarchctl demote-cluster there",
-        ),
-        Some(PartnerState::Standby(timeline)) if *timeline > own => {
-            String::from("it has taken over, and has no primary at the moment")
-        }
-        Some(PartnerState::Primary { .. } | PartnerState::Standby(_)) => return None,
-        Some(PartnerState::Unknown(_)) if is_failover => return None,
-        Some(PartnerState::Unknown(why)) => alloc::format!(
+        Some((PartnerState::Standby, _)) => return None,
+        Some((PartnerState::Unknown(why), _)) => alloc::format!(
             "it may have taken over ({why}); if it certainly has not, run matriarchctl edit-config -s partner_cluster="
         ),
         None if is_failover && seen.now >= since + ANSWER_TIMEOUT => return None,
@@ -141,73 +153,112 @@ fn before_writes(seen: &Observation, mut memory: Memory) -> Option<Decision> {
     Some(if seen.now < since + ANSWER_TIMEOUT { decision.wake_by(since + ANSWER_TIMEOUT) } else { decision })
 }
 
-/// Rewinds a member of a standby cluster that has WAL which the partner lacks. Each member uses the primary of the
+/// Repairs a member of a standby cluster that has WAL which the partner lacks. Each member uses the primary of the
 /// partner as its source, because the leader here is a standby.
-pub fn rewind(seen: &Observation, memory: &Memory) -> Option<Decision> {
-    let settings = &seen.settings;
-    if settings.partner_cluster.is_none() || settings.standby_cluster.is_none() || settings.pause {
-        return None;
-    }
-    let PartnerState::Primary { timeline, switches, settled: true } = state(seen, Moment::default())? else {
-        return None;
-    };
-    let member = NodeName::new(PARTNER).ok()?;
+pub fn repair(seen: &Observation, memory: &Memory) -> Option<Decision> {
+    let (primary, partner) = (followed_primary(seen)?, NodeName::new(PARTNER).ok()?);
     let (is_gone, mut memory) = (seen.postgres.process == ProcessState::Gone, memory.clone());
-    let rewind = Task::Rewind { from: member.clone() };
+    let is_requested = seen.holds_lease() && matches!(memory.intent, Some(StopIntent::Reinitialize { .. }));
+    let copy = |removal_reason| Task::Reclone {
+        removal_reason,
+        leader: partner.clone(),
+        from: partner.clone(),
+        plain: true,
+        entry: None,
+    };
+    let rewind = Task::Rewind { from: partner.clone() };
     let (because, task) = match &seen.storage.data {
+        _ if is_requested => (Reason::Reinitialize, copy(RemovalReason::Reinitialize)),
         DataDirState::Unfinished(Unfinished::Rewind) if is_gone => {
             (Reason::UnfinishedDataDir(Unfinished::Rewind), rewind)
         }
         DataDirState::Present(control) => {
-            let has_failed = memory.last_failure(|task| matches!(task, Task::StartStandby { .. })).is_some();
-            let position = match seen.standby() {
-                Some((_, standby)) if standby.streaming => None,
-                Some((running, standby)) => {
-                    Some((running.timeline.max(control.wal_end_timeline()), standby.replayed))
-                }
-                None => Some(control.minimum_recovery.unwrap_or((control.timeline, control.checkpoint)))
-                    .filter(|_| is_gone && has_failed && !control.backup_label),
-            };
-            let history = LeaderHistory {
-                member,
-                epoch: Epoch::default(),
-                timeline: *timeline,
-                switches: switches.clone(),
-                settled: true,
-            };
-            let comparison = position
-                .map(|(own, end)| compare_histories(own, end, false, &seen.storage.timelines.own, &history));
-            let fork = match comparison {
-                Some(HistoryComparison::Diverged { fork }) => fork,
-                _ => memory.partner.fork.filter(|_| is_gone)?,
-            };
-            // Such a primary may be one that the partner has just replaced.
-            let obstacle = match position.is_some_and(|(own, _)| own >= *timeline) {
-                true => Some("the partner is on no later timeline"),
-                false => (!seen.me.repair.rewind || !control.rewindable)
-                    .then_some("pg_rewind is off or needs data checksums"),
-            };
-            if let Some(obstacle) = obstacle {
-                let why = alloc::format!(
-                    "it has WAL that the partner cluster lacks, and {obstacle}: create this cluster again"
-                );
-                return Some(Decision::wait(seen, memory, Reason::CannotRejoin(why)));
-            }
+            let fork = find_fork(seen, &memory, control, primary, &partner)?;
             memory.partner.fork = Some(fork);
+            // `pg_rewind` does nothing if both timelines have the same number.
+            let can_rewind = seen.me.repair.rewind
+                && control.rewindable
+                && control.wal_end_timeline() != primary.timeline
+                && fork >= primary.oldest_wal;
             let because = Reason::Diverged { fork, timeline: seen.timeline() };
             match control.state {
-                _ if !is_gone => return Some(step_down::stop(seen, memory, because, StopMode::Fast)),
+                _ if !can_rewind => (because, copy(RemovalReason::PartnerLeads)),
                 ControlState::ShutDown | ControlState::ShutDownInRecovery => (because, rewind),
+                _ if !is_gone => (because, rewind),
                 _ => (Reason::RecoverFirst, Task::RecoverCrash),
             }
         }
         _ => return None,
     };
-    let is_repair = |task: &Task| matches!(task, Task::Rewind { .. } | Task::RecoverCrash);
-    Some(match memory.failure_in_backoff(seen.now, is_repair).cloned() {
-        Some(failure) => {
+    let failure =
+        memory.failure_in_backoff(seen.now, |task| is_rejoin(task) || *task == Task::RecoverCrash).cloned();
+    let obstacle = obstacle_to_repair(seen, primary, is_requested);
+    if is_requested && (failure.is_some() || obstacle.is_some()) {
+        // The old data directory is still complete, so it starts again.
+        memory.intent = None;
+    }
+    Some(match (obstacle, failure) {
+        (Some(obstacle), _) => Decision::wait(seen, memory, obstacle),
+        _ if !is_gone => step_down::stop(seen, memory, because, StopMode::Fast),
+        (None, Some(failure)) => {
             Decision::wait(seen, memory, Reason::RejoinFailed(failure.what)).wake_by(failure.again)
         }
-        None => Decision::act(seen, memory, because, [Step::Begin(task)]),
+        (None, None) => Decision::act(seen, memory, because, [Step::Begin(task)]),
     })
+}
+
+/// Returns where the local WAL has left the history of the partner, if it has.
+fn find_fork(
+    seen: &Observation,
+    memory: &Memory,
+    control: &ControlData,
+    primary: &PartnerPrimary,
+    partner: &NodeName,
+) -> Option<Lsn> {
+    let is_gone = seen.postgres.process == ProcessState::Gone;
+    let has_failed = memory.last_failure(|task| matches!(task, Task::StartStandby { .. })).is_some();
+    // Compare a former primary before its first start: its WAL receiver could overwrite its own last WAL.
+    let is_due = is_gone && (has_failed || control.state == ControlState::ShutDown) && !control.backup_label;
+    let position = match seen.standby() {
+        Some((_, standby)) if standby.streaming => None,
+        Some((running, standby)) => {
+            Some((running.timeline.max(control.wal_end_timeline()), standby.replayed))
+        }
+        None if is_due => Some(control.minimum_recovery.unwrap_or((control.timeline, control.checkpoint))),
+        None => None,
+    };
+    let history = LeaderHistory {
+        member: partner.clone(),
+        epoch: Epoch::default(),
+        timeline: primary.timeline,
+        switches: primary.switches.clone(),
+        settled: primary.settled,
+    };
+    match position.map(|(own, end)| compare_histories(own, end, false, &seen.storage.timelines.own, &history))
+    {
+        Some(HistoryComparison::Diverged { fork }) => Some(fork),
+        _ if is_gone => memory.partner.fork,
+        _ => None,
+    }
+}
+
+/// Returns why the local data must not be replaced by those of this primary, at least for now.
+fn obstacle_to_repair(seen: &Observation, primary: &PartnerPrimary, is_requested: bool) -> Option<Reason> {
+    let own = &seen.storage.timelines.own;
+    let is_ancestor = own.starts_with(&primary.switches)
+        && own.get(primary.switches.len()).is_some_and(|(past, _)| *past == primary.timeline);
+    let why = match primary.other_version {
+        Some(version) => alloc::format!(
+            "the partner cluster runs PostgreSQL {version}: create this cluster again with that version, or give up \
+             the partner with matriarchctl edit-config -s partner_cluster= -s standby_cluster="
+        ),
+        None if is_requested => return None,
+        // Such a primary may be one that the partner has just replaced.
+        None if is_ancestor => String::from(
+            "the partner cluster is on a timeline that this one has left: if that stays so, run matriarchctl reinit",
+        ),
+        None if primary.settled => return None,
+        None => return NodeName::new(PARTNER).ok().map(Reason::WaitForLeaderCheckpoint),
+    };
+    Some(Reason::CannotRejoin(why))
 }

@@ -85,6 +85,8 @@ pub enum Step {
     AskPartner,
     /// Make this cluster a standby cluster of its partner.
     FollowPartner,
+    /// Add the new members of the partner cluster to the settings. In a standby cluster, also take its generations.
+    UpdatePartner,
     /// Read the timeline history of this member's server.
     ReadLeaderHistory(NodeName),
     /// Set the upstream of the standby; `None` stops streaming. Reloads instead of a restart if the
@@ -159,6 +161,7 @@ impl fmt::Display for Step {
             Self::RestoreConfig => f.write_str("write config"),
             Self::AskPartner => f.write_str("ask the partner cluster"),
             Self::FollowPartner => f.write_str("set standby_cluster"),
+            Self::UpdatePartner => f.write_str("record what the partner cluster has said"),
             Self::Acquire(_) => f.write_str("acquire lease"),
             Self::Fence(leader) => write!(f, "ask the fencer of {leader} to kill Postgres"),
             Self::RemoveLeader { leader, .. } => write!(f, "delete the leader key of {}", leader.name),

@@ -183,6 +183,8 @@ pub enum RemovalReason {
     FailedRestore,
     /// The data are of a major version that the cluster has left, by an upgrade or its undo.
     OtherVersion,
+    /// The data have WAL that the partner cluster lacks, and no rewind lets them follow it.
+    PartnerLeads,
 }
 
 impl fmt::Display for Task {

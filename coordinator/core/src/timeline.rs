@@ -19,10 +19,6 @@ use crate::step::Step;
 use crate::sync::{candidate, primary};
 use crate::task::Task;
 
-/// The numbers that the promotion of a standby cluster skips. Its partner may have used some for failovers while it was
-/// cut off, and the later timeline tells which of the two has taken over.
-const PARTNER_GAP: u32 = 20;
-
 /// What a member knows of leaders after a timeline.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LaterLeader {
@@ -78,11 +74,7 @@ pub fn promotion(seen: &Observation, memory: &Memory, epoch: Epoch) -> Vec<Step>
         true => skip_timelines(seen, highest_before_claim(seen, memory)),
         false => highest_used(seen, memory, Some(epoch)),
     };
-    // A demotion that is taken back is no takeover.
-    let follows_partner = seen.settings.partner_cluster.is_some()
-        && memory.partner.written_on != Some(seen.timeline())
-        && seen.postgres.upstream.as_ref().is_some_and(|upstream| upstream.member.is_none());
-    let above = Timeline(above.0.saturating_add(if follows_partner { PARTNER_GAP } else { 0 }));
+    let above = above.max(Timeline(seen.settings.generations.first_timeline().saturating_sub(1)));
     let next = Timeline(above.0.saturating_add(1));
     let claimed = is_view_older || (view.epoch == Some(epoch) && view.claim.timeline >= next);
     let claim = Step::ClaimTimeline(TimelineClaim { after: view.claim.revision, timeline: next });

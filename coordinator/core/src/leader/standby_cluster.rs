@@ -17,7 +17,7 @@ use crate::postgres::{ProcessState, RunningPostgres, Upstream};
 use crate::reason::Reason;
 use crate::step::Step;
 use crate::task::{StopMode, Task};
-use crate::{peers, step_down};
+use crate::{peers, replica, step_down};
 
 /// Returns where the leader of a standby cluster gets its WAL. `None` if this is not a standby
 /// cluster.
@@ -84,6 +84,12 @@ fn run_as_standby_leader(
     let wanted = wal_source(seen);
     if seen.postgres.upstream != wanted {
         return Decision::act(seen, memory, Reason::FollowRemote, [Step::Follow(wanted)]);
+    }
+    if let Some(timeline) = running.stuck_before
+        && !seen.settings.pause
+        && memory.failure_in_backoff(seen.now, |task| matches!(task, Task::Restart { .. })).is_none()
+    {
+        return replica::restart_standby(seen, &memory, Reason::StuckBeforeTimeline(timeline));
     }
     if !seen.store.reachable {
         return Decision::wait(seen, memory, Reason::StoreAwayLeaseHolds);

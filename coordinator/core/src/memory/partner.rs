@@ -1,6 +1,6 @@
 //! What a node remembers for the questions to the partner cluster.
 
-use matriarch_dcs::{Lsn, Moment, Timeline};
+use matriarch_dcs::{Lsn, Moment};
 use serde::{Deserialize, Serialize};
 
 /// What this node remembers for the questions to the partner cluster.
@@ -8,8 +8,6 @@ use serde::{Deserialize, Serialize};
 pub struct PartnerMemory {
     /// When this node last saw its own cluster at work.
     pub in_service_at: Option<Moment>,
-    /// The last timeline on which it saw its own cluster take writes.
-    pub written_on: Option<Timeline>,
     /// When it last asked the partner.
     pub asked_at: Option<Moment>,
     /// Since when a start as primary has waited for the partner.

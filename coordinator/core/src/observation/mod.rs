@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use crate::postgres::{DataDirState, Postgres, ProcessState, RunningPostgres, Standby};
 pub use crate::request::{OperatorRequest, ReinitCheck, RequestedAction};
 pub use failsafe::{FailsafeAnswer, FailsafeReply, FailsafeState, FailsafeVoters, MemberPromise, OwnPromise};
-pub use partner::{PartnerAnswer, PartnerState};
+pub use partner::{PartnerAnswer, PartnerPrimary, PartnerState};
 pub use silence::{FencerAnswer, LeaderHost, LeaderSilence};
 
 /// All data that a decision can use, besides the [`Memory`](crate::Memory).

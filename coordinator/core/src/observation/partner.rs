@@ -3,6 +3,7 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use matriarch_config::Generations;
 use matriarch_dcs::{Lsn, Moment, Timeline};
 use serde::{Deserialize, Serialize};
 
@@ -13,6 +14,10 @@ pub struct PartnerAnswer {
     pub asked: Moment,
     /// What they said.
     pub state: PartnerState,
+    /// The generations in which it leads. Empty if it is a standby cluster, or was never promoted.
+    pub generations: Generations,
+    /// The hosts of its members, as they have listed them.
+    pub hosts: Vec<String>,
 }
 
 /// The role of the partner cluster.
@@ -20,15 +25,23 @@ pub struct PartnerAnswer {
 pub enum PartnerState {
     /// No primary has answered, and no majority of standbys. Contains the reason.
     Unknown(String),
-    /// Most of its servers are standbys. Contains their highest timeline.
-    Standby(Timeline),
+    /// Most of its servers are standbys.
+    Standby,
     /// One of its servers takes writes.
-    Primary {
-        /// The timeline of that server.
-        timeline: Timeline,
-        /// Its past timelines and the positions where they ended, ascending.
-        switches: Vec<(Timeline, Lsn)>,
-        /// True if it has finished a checkpoint on its timeline.
-        settled: bool,
-    },
+    Primary(PartnerPrimary),
+}
+
+/// The server of the partner cluster that takes writes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PartnerPrimary {
+    /// Its timeline.
+    pub timeline: Timeline,
+    /// Its past timelines and the positions where they ended, ascending.
+    pub switches: Vec<(Timeline, Lsn)>,
+    /// True if it has finished a checkpoint on its timeline.
+    pub settled: bool,
+    /// Its major version, if that is not the one of this node.
+    pub other_version: Option<u32>,
+    /// The first position of the WAL that this node can get. 0 if that is unknown, or there is an archive.
+    pub oldest_wal: Lsn,
 }

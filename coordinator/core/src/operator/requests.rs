@@ -16,9 +16,9 @@ use crate::replica::upstream;
 use crate::reply::RequestReply;
 use crate::request::{OperatorRequest, ReinitCheck, RequestedAction};
 use crate::step::Step;
-use crate::step_down;
 use crate::sync::{client_gate, leave};
 use crate::task::{StopMode, Task};
+use crate::{partner, step_down};
 
 /// Handles the oldest request that can be decided now. Returns `None` if there is none.
 pub fn decide(seen: &Observation, memory: &Memory) -> Option<Decision> {
@@ -178,10 +178,11 @@ pub enum ReinitVerdict {
 
 /// Checks a reinitialize request before it is accepted. An empty data directory needs no check.
 pub fn may_reinitialize(seen: &Observation, id: u64, consent: &ReinitCheck) -> ReinitVerdict {
-    if seen.holds_lease() {
+    // The leader of a standby cluster gets its copy from the partner.
+    if seen.holds_lease() && partner::followed_primary(seen).is_none() {
         return ReinitVerdict::Reply(Step::Answer(id, RequestReply::IamLeader));
     }
-    if !matches!(seen.state_of_key(), LeaderKeyState::HeldBy(_)) {
+    if !seen.holds_lease() && !matches!(seen.state_of_key(), LeaderKeyState::HeldBy(_)) {
         return ReinitVerdict::Reply(Step::Answer(id, RequestReply::NoLeader));
     }
     match consent {

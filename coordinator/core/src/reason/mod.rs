@@ -231,8 +231,8 @@ pub enum Reason {
     DemoteCluster,
     /// The server takes no writes until the partner cluster has said that it is a standby cluster.
     WaitForPartner(String),
-    /// The partner cluster has taken over on this timeline, so this cluster becomes its standby cluster.
-    PartnerLeads(Timeline),
+    /// The partner cluster has taken over, so this cluster becomes its standby cluster.
+    PartnerLeads,
     /// This is a standby cluster, and its partner has no primary either.
     PartnerIsStandby,
     // handing over

@@ -58,7 +58,7 @@ impl fmt::Display for Reason {
             Self::FollowRemote => f.write_str("I hold the lock, and follow the other cluster (standby_cluster)"),
             Self::DemoteCluster => f.write_str("demoting: standby_cluster is set, so this cluster no longer accepts writes and follows the other one"),
             Self::WaitForPartner(why) => write!(f, "no writes until the partner cluster says that it is a standby cluster; {why}"),
-            Self::PartnerLeads(timeline) => write!(f, "the partner cluster has taken over (timeline {timeline}): this cluster becomes its standby cluster"),
+            Self::PartnerLeads => f.write_str("the partner cluster has taken over: this cluster becomes its standby cluster"),
             Self::PartnerIsStandby => f.write_str("neither this standby cluster nor its partner takes writes: if matriarchctl switchover --to-cluster was interrupted, run it again"),
             Self::CreatedCluster => f.write_str("initialized a new cluster"),
             Self::WaitForBootstrap => f.write_str("waiting for leader to bootstrap"),

@@ -206,7 +206,8 @@ pub fn audit_event(context: &JobContext, what: &str, removal_reason: RemovalReas
         | RemovalReason::FailedRewind
         | RemovalReason::Diverged
         | RemovalReason::FailedRestore
-        | RemovalReason::OtherVersion => event.who.clone(),
+        | RemovalReason::OtherVersion
+        | RemovalReason::PartnerLeads => event.who.clone(),
     };
     AuditEvent {
         who,

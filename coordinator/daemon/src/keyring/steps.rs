@@ -184,6 +184,10 @@ async fn check_change(context: &JobContext, change: KeyringChange) -> anyhow::Re
         (KeyringChange::Passwords, _) if settings.cluster.standby_cluster.is_some() => bail!(
             "the roles are those of the cluster that this one follows: change the passwords by hand, or promote it"
         ),
+        (KeyringChange::Passwords, _) if settings.cluster.partner_cluster.is_some() => bail!(
+            "the roles of the partner cluster would get the new passwords, and its daemons would not: change the \
+             passwords by hand, in both clusters"
+        ),
         // The keyring has room for two passwords, so the server must not need the one before.
         (KeyringChange::Passwords, Some(session)) if keyring.password_stage == PasswordStage::Retired => {
             let role = &settings.node.postgresql.roles.superuser;

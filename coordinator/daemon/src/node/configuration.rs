@@ -197,6 +197,7 @@ impl Node {
         }
         // The next cycle checks if the operator has changed the list.
         settings.standby_slots.clone_from(&self.config.settings.standby_slots);
+        settings.hosts.clone_from(&self.config.settings.hosts);
         for warning in &settings.postgres.warnings {
             tracing::warn!("{warning:#}");
         }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use matriarch_api::command::CommandReply;
 use matriarch_api::command::peers::DetachBody;
+use matriarch_config::NodeName;
 use matriarch_core::{
     ReinitCheck, RequestReply, RequestedAction, SlotChange, Step, StopIntent, StopMode, Task, Upstream,
 };
@@ -211,7 +212,8 @@ impl Node {
             }
             Step::Ask(names) => self.members.peers.ask(names, None),
             Step::AskPartner => self.ask_partner(),
-            Step::FollowPartner => self.follow_partner().await?,
+            Step::FollowPartner => self.record_partner(true).await?,
+            Step::UpdatePartner => self.record_partner(false).await?,
             Step::AskToDetach(names) => {
                 let held = self.lease.state.borrow().leading();
                 let me = &self.config.settings.node.name;
@@ -330,18 +332,14 @@ impl Node {
 
     /// Checks in the background if the local copy may be replaced. This asks the leader's server.
     fn begin_reinit_check(&mut self, id: u64) {
-        let Some(leader) = self
-            .store
-            .watched
-            .borrow()
-            .view
-            .as_ref()
-            .and_then(|view| Some(view.leader.as_ref()?.name.clone()))
-        else {
-            return;
+        let context = self.context();
+        let Some(leader) = context.view.leader.as_ref().map(|leader| leader.name.clone()) else { return };
+        // The leader of a standby cluster gets its copy from the partner.
+        let leader = match NodeName::new(matriarch_core::PARTNER) {
+            Ok(partner) if leader == self.config.settings.node.name => partner,
+            _ => leader,
         };
         let entry = self.requests.reinit_entry(id);
-        let context = self.context();
         self.requests.reinit_checks.begin(id, leader, entry, context);
         self.requests.set_reinit_check(id, ReinitCheck::Asked);
     }

@@ -323,6 +323,7 @@ impl Node {
         self.publisher.writes.note_admission(observation.store.view.is_some(), &decision);
         let obstacles = matriarch_core::obstacles(&observation, &decision.memory);
         self.check_slots(&observation).await;
+        self.list_hosts_for_partner();
         self.decisions.recorder.record(observation, memory, &decision);
         self.execute(&decision.steps).await;
         self.continue_upgrade();

@@ -55,23 +55,40 @@ impl Node {
     }
 
     /// Returns the leader's timeline and the postmaster, if this standby may be aimed at an abandoned timeline. That
-    /// happens if a leader archives its history file, and dies before a standby streams from it.
+    /// happens if a leader archives its history file, and dies before a standby streams from it, or if the source of a
+    /// standby cluster undoes an upgrade.
     async fn find_abandoned_timeline(&self) -> Option<(Timeline, u32)> {
-        let leader = self.store.watched.borrow().view.as_ref()?.leader_member()?.wal.timeline?;
+        let published = self.store.watched.borrow().view.as_ref()?.leader_member()?.wal.timeline?;
         let instance = &self.postgres.instance;
         let (own, pid) = (instance.last_status()?.1.timeline, instance.postmaster()?.pid());
-        if leader.0 <= own.0 + 1 || self.postgres.misled.is_some_and(|(known, _)| known == leader) {
-            return None;
-        }
-        let wal = self.config.settings.paths.wal();
-        let search = run_blocking(move || timeline_switch::knows_abandoned_timeline(&wal, own, leader));
-        tokio::time::timeout(READ_TIMEOUT, search).await.ok()?.ok()?.then_some((leader, pid))
+        let (wal, known) = (self.config.settings.paths.wal(), self.postgres.misled.map(|(known, _)| known));
+        let is_standby_cluster = self.config.settings.cluster.standby_cluster.is_some();
+        let search = run_blocking(move || {
+            let mut leader = published;
+            // The WAL receiver has fetched the history files of the other cluster.
+            while is_standby_cluster && wal.join(format!("{:08X}.history", leader.0 + 1)).try_exists()? {
+                leader.0 += 1;
+            }
+            let is_misled = known != Some(leader)
+                && leader.0 > own.0 + 1
+                && timeline_switch::knows_abandoned_timeline(&wal, own, leader)?;
+            Ok(is_misled.then_some((leader, pid)))
+        });
+        tokio::time::timeout(READ_TIMEOUT, search).await.ok()?.ok()?
     }
 
     /// Warns if this standby receives no WAL from its upstream server.
     pub(crate) async fn watch_stream(&mut self, because: &Reason) {
         let now = Moment::now();
-        let follows = matches!(because, Reason::Following(_)) && self.config.settings.node.tags.may_stream();
+        let settings = &self.config.settings;
+        let has_upstream = match because {
+            Reason::Following(_) => true,
+            Reason::StandbyLeading => {
+                settings.cluster.standby_cluster.as_ref().is_some_and(|source| source.host.is_some())
+            }
+            _ => false,
+        };
+        let follows = has_upstream && settings.node.tags.may_stream();
         let position = self
             .postgres
             .instance

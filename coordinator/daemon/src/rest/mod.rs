@@ -186,6 +186,7 @@ impl CommandRunner {
         if let Some(problem) = self.refusal(view.members.len(), &config.value, &document).await {
             return CommandReply::text(400, problem);
         }
+        matriarch_api::record_promotion(&view, &mut document);
         match self.dcs.write_config(&document, Some(config.revision)).await {
             Ok(true) => self.answer_when_visible(document).await,
             Ok(false) => CommandReply::text(409, ""),
@@ -194,7 +195,8 @@ impl CommandRunner {
     }
 
     /// `PUT /config`: replaces the document without a revision check, as Patroni does.
-    async fn put_config(&self, view: ClusterView, document: Value) -> CommandReply {
+    async fn put_config(&self, view: ClusterView, mut document: Value) -> CommandReply {
+        matriarch_api::record_promotion(&view, &mut document);
         let (refusal, members) = (matriarch_api::keeps_protection(&view, &document), view.members.len());
         let current = view.config.map(|config| config.value).unwrap_or_default();
         if patch::same(&current, &document) {

@@ -25,6 +25,11 @@ use matriarch_postgres::process::PidFile;
 use matriarch_postgres::{ConnectTarget, Conninfo, Paths, PostgresLogin};
 use rustix::process::geteuid;
 
+/// The parameter in which the partner cluster reads the generations, as JSON. A standby cluster does not set it.
+pub const GENERATIONS: &str = "matriarch.generations";
+/// The parameter in which it reads [`Settings::hosts`], separated by commas.
+pub const HOSTS: &str = "matriarch.hosts";
+
 /// All settings.
 #[derive(Debug, Clone)]
 pub struct Settings {
@@ -42,6 +47,8 @@ pub struct Settings {
     pub version: u32,
     /// `synchronized_standby_slots` for this member, if the operator has set it.
     pub standby_slots: Option<String>,
+    /// The hosts of the members, this one first. Empty without a partner cluster.
+    pub hosts: Vec<String>,
 }
 
 /// How to connect to the local server.
@@ -117,7 +124,7 @@ impl Settings {
         let postgres = MergedSettings::of(&node, &cluster, version / 10_000);
         let paths = paths(&node);
         let server = LocalConnection::of(&node, &postgres, &paths);
-        Self { node, cluster, postgres, paths, server, version, standby_slots: None }
+        Self { node, cluster, postgres, paths, server, version, standby_slots: None, hosts: Vec::new() }
     }
 
     /// Keeps the old address, because a running server changes it only when it is restarted.
@@ -235,9 +242,7 @@ impl Settings {
         let is_in = |other: &Option<StandbyCluster>| {
             other.as_ref().is_some_and(|other| {
                 other.port == port
-                    && other.host.as_deref().is_some_and(|hosts| {
-                        hosts == host || hosts.split(',').any(|one| one.trim() == host.trim())
-                    })
+                    && (other.host.as_deref() == Some(host) || other.hosts().any(|one| one == host.trim()))
             })
         };
         let is_partner = is_in(&self.cluster.partner_cluster);
@@ -271,6 +276,13 @@ impl Settings {
         parameters.extend(self.postgres.overlays.of(role).parameters.clone());
         if let (Some(listed), Some(names)) = (parameters.get_mut(STANDBY_SLOTS), &self.standby_slots) {
             listed.clone_from(names);
+        }
+        if self.cluster.standby_cluster.is_none() && !self.cluster.generations.is_empty() {
+            parameters
+                .insert(GENERATIONS.to_owned(), serde_json::json!(self.cluster.generations).to_string());
+        }
+        if !self.hosts.is_empty() {
+            parameters.insert(HOSTS.to_owned(), self.hosts.join(","));
         }
         parameters
     }

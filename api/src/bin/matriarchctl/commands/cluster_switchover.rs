@@ -84,14 +84,9 @@ impl SideState {
             "the members of {} need the same Postgres port, for standby_cluster",
             self.name
         );
-        let known = known.iter().filter_map(|known| known.host.as_deref()).flat_map(|hosts| hosts.split(','));
-        let hosts: BTreeSet<&str> = self
-            .list
-            .members
-            .iter()
-            .filter_map(|member| member.host.as_deref())
-            .chain(known.map(str::trim))
-            .collect();
+        let known = known.into_iter().flat_map(matriarch_config::StandbyCluster::hosts);
+        let hosts: BTreeSet<&str> =
+            self.list.members.iter().filter_map(|member| member.host.as_deref()).chain(known).collect();
         Ok(json!({"host": Vec::from_iter(hosts).join(","), "port": ports.first(), "primary_slot_name": slot}))
     }
 }
@@ -217,8 +212,7 @@ async fn urls_of(access: &ClusterAccess) -> anyhow::Result<Vec<String>> {
 /// Returns the likely URLs of the other cluster: its hosts, with the REST port of this one.
 fn guessed_urls(own: &SideState, own_url: &str) -> anyhow::Result<Vec<String>> {
     let named = own.settings.partner_cluster.iter().chain(&own.settings.standby_cluster);
-    let mut hosts: Vec<&str> =
-        named.filter_map(|it| it.host.as_deref()).flat_map(|hosts| hosts.split(',')).collect();
+    let mut hosts: Vec<&str> = named.flat_map(matriarch_config::StandbyCluster::hosts).collect();
     if hosts.is_empty() {
         // The leader of a standby cluster calls itself SCOPE/NAME.
         let senders = own.leader.get("replication").and_then(Value::as_array).into_iter().flatten();

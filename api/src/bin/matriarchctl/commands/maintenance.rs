@@ -179,7 +179,13 @@ pub async fn reinit(
     let chosen = if members.members.is_empty() {
         select::named(&seen.member_list, access.cluster(), &names, RoleArg::Replica)?
     } else {
-        choose(access, &seen, &names, RoleArg::Replica)?
+        // The leader of a standby cluster can get a copy from the partner cluster.
+        choose(
+            access,
+            &seen,
+            &names,
+            if seen.modes.standby_cluster { RoleArg::Any } else { RoleArg::Replica },
+        )?
     };
     select::confirm(&chosen, force.force, "reinitialize")?;
     let mut tally = FailureCount::new("reinitialize");
