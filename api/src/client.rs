@@ -64,6 +64,12 @@ pub enum LoginUse {
 }
 
 impl ClientSettings {
+    /// The same settings for calls to another cluster, which must not learn the password of this one.
+    #[must_use]
+    pub fn without_login(&self) -> Self {
+        Self { authentication: None, ..self.clone() }
+    }
+
     /// Settings for calls between members. The certificate chain is checked if `ctl` has a CA or
     /// client certificate. The host name is not checked (as in Patroni).
     #[must_use]

@@ -206,7 +206,12 @@ pub static JOIN: RestCall<NoBody, SentenceBody> = RestCall::get(
 async fn join(context: CallContext) -> TypedResponse<SentenceBody> {
     let asked = health::first(context.query(), "id").zip(context.node.view());
     let reply = match asked.and_then(|(id, view)| context.node.invitations.take(&id, &view, Moment::now())) {
-        Some(sealed) => CommandReply::text(200, sealed),
+        Some((name, sealed)) => {
+            let caller = context.head.extensions.get::<crate::state::Caller>();
+            let address = caller.map(|caller| caller.address.to_canonical().to_string()).unwrap_or_default();
+            tracing::warn!("{address} has used the token for {name}, and got the passwords of the cluster");
+            CommandReply::text(200, sealed)
+        }
         None => {
             CommandReply::text(404, "the token was used or has expired: run matriarchctl member add again")
         }

@@ -47,14 +47,14 @@ impl Invitations {
         Some(token)
     }
 
-    /// Removes the invitation with this id, and returns it if it is still valid.
-    pub(crate) fn take(&self, id: &str, view: &ClusterView, now: Moment) -> Option<String> {
+    /// Removes the invitation with this id, and returns the name of its member and its text, if it is still valid.
+    pub(crate) fn take(&self, id: &str, view: &ClusterView, now: Moment) -> Option<(String, String)> {
         let mut open = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let name =
             open.iter().find(|(_, one)| identity::is_equal(one.id.as_bytes(), id.as_bytes()))?.0.clone();
         open.remove(&name)
             .filter(|one| now < one.until && one.secret == view.protection.secret)
-            .map(|one| one.sealed)
+            .map(|one| (name, one.sealed))
     }
 }
 
@@ -81,7 +81,7 @@ mod tests {
         let invite = || invitations.add(&invitation, &view, now).unwrap();
         let (replaced, token) = (invite(), invite());
         assert_eq!(invitations.take(&id(&replaced), &view, now), None);
-        let sealed = invitations.take(&id(&token), &view, now).unwrap();
+        let (_, sealed) = invitations.take(&id(&token), &view, now).unwrap();
         assert_eq!(open(&token, &sealed).unwrap().host, "db4");
         assert!(open(&Secret::new(id(&token)), &sealed).is_none());
         assert_eq!(invitations.take(&id(&token), &view, now), None);

@@ -96,19 +96,11 @@ pub const OPERATE_PARAMETERS: &[&str] = &[
     "auto_explain.log_min_duration",
 ];
 
-/// The settings whose values may have several lines and tabs. Each format that gets them can hold these.
-const SEVERAL_LINES: &[&str] = &[
-    "*command",
-    "*.commands.*",
-    "*.callbacks.*",
-    "*.pre_promote",
-    "*.before_stop",
-    "*.pg_hba*",
-    "*.pg_ident*",
-    "*.log_line_prefix",
-    "*.sql",
-    "drill.queries.*",
-];
+/// The settings that are commands.
+const COMMANDS: &[&str] = &["*command", "*.commands.*", "*.callbacks.*", "*.pre_promote", "*.before_stop"];
+
+/// The other settings whose values may have several lines and tabs. Each format that gets them can hold these.
+const SEVERAL_LINES: &[&str] = &["*.pg_hba*", "*.pg_ident*", "*.log_line_prefix", "*.sql", "drill.queries.*"];
 
 /// The settings whose values are secret, besides options of pgBackRest.
 const SECRETS: &[&str] = &["*password", "*secret", "*token", "*_webhook", "*primary_conninfo"];
@@ -135,7 +127,9 @@ fn collect<'a>(before: &'a Value, after: &'a Value, path: &str, found: &mut Vec<
     // List the settings of a section also if it is new, was removed, or replaces another value.
     let keys = |value: &'a Value| value.as_object().into_iter().flat_map(Map::keys);
     let keys: std::collections::BTreeSet<&String> = keys(before).chain(keys(after)).collect();
-    if keys.is_empty() {
+    // A value that replaces a section, or is replaced by one, is a change of its own.
+    let is_value = |value: &Value| !value.is_object() && !value.is_null();
+    if keys.is_empty() || is_value(before) || is_value(after) {
         found.push(ChangedSetting { path: path.to_owned(), before, after });
     }
     for key in keys {
@@ -149,6 +143,14 @@ fn collect<'a>(before: &'a Value, after: &'a Value, path: &str, found: &mut Vec<
 #[must_use]
 pub fn differences(before: &Value, after: &Value) -> Vec<String> {
     changes(before, after).iter().map(|change| change.path.escape_debug().to_string()).collect()
+}
+
+/// Returns the path and the text of each setting that is a command.
+#[must_use]
+pub fn commands(document: &Value) -> Vec<(String, String)> {
+    let mut all = changes(&Value::Null, document);
+    all.retain(|setting| matches_any(COMMANDS, &setting.path.to_lowercase()));
+    all.into_iter().map(|setting| (setting.path, setting.after.to_string())).collect()
 }
 
 /// Returns the first changed setting that the role `operate` may not change.
@@ -190,7 +192,7 @@ fn may_operate(change: &ChangedSetting<'_>) -> bool {
 pub(crate) fn refusal(before: &Value, after: &Value) -> Option<String> {
     changes(before, after).into_iter().filter(|change| !change.after.is_null()).find_map(|change| {
         let (path, lower) = (change.path.escape_debug(), change.path.to_lowercase());
-        let may_have_lines = matches_any(SEVERAL_LINES, &lower);
+        let may_have_lines = matches_any(COMMANDS, &lower) || matches_any(SEVERAL_LINES, &lower);
         let is_forbidden =
             |letter: char| letter.is_control() && !(may_have_lines && "\t\n\r".contains(letter));
         if lower.contains(char::is_control) || has_letter(change.after, &is_forbidden) {
@@ -271,6 +273,15 @@ mod tests {
 
     use super::*;
 
+    #[test]
+    fn a_change_of_the_type_is_a_change() {
+        let with = |command: Value| json!({"postgresql": {"own": {"command": command}}});
+        let (text, section) = (with(json!("false")), with(json!({"x": {}})));
+        for (before, after) in [(&text, &section), (&section, &text)] {
+            assert_eq!(privileged_change(before, after).as_deref(), Some("postgresql.own.command"));
+        }
+    }
+
     /// Returns a document with one setting. Names of parameters keep their dots.
     fn with(path: &str, value: Value) -> Value {
         path.splitn(3, '.').collect::<Vec<_>>().iter().rev().fold(value, |below, key| json!({ *key: below }))
@@ -283,8 +294,8 @@ mod tests {
         assert_eq!(differences(&before, &after), ["a.c", "gone.x", "new.y.z", "ttl"]);
         assert_eq!(differences(&before, &before), Vec::<String>::new());
         assert_eq!(differences(&json!({}), &json!({"a": {}})), ["a"]);
-        assert_eq!(differences(&json!({"a": 1}), &json!({"a": {"b": 1}})), ["a.b"]);
-        assert_eq!(differences(&json!({"a": {"b": 1}}), &json!({"a": ""})), ["a.b"]);
+        assert_eq!(differences(&json!({"a": 1}), &json!({"a": {"b": 1}})), ["a", "a.b"]);
+        assert_eq!(differences(&json!({"a": {"b": 1}}), &json!({"a": ""})), ["a", "a.b"]);
     }
 
     #[test]
@@ -328,7 +339,8 @@ mod tests {
             let before = json!({"postgresql": {section: ""}});
             let after = json!({"postgresql": {section: {command: "true"}}});
             let found = privileged_change(&before, &after);
-            assert_eq!(found, Some(format!("postgresql.{section}.{command}")));
+            assert_eq!(found, Some(format!("postgresql.{section}")));
+            assert!(differences(&before, &after).contains(&format!("postgresql.{section}.{command}")));
         }
     }
 

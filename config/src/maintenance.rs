@@ -16,12 +16,18 @@ const DURATION: Duration = Duration::from_secs(3600);
 pub struct MaintenanceWindow {
     schedule: CronSchedule,
     duration: Duration,
+    /// The IP addresses of the HAProxy hosts that can hold up its work.
+    pub proxies: Vec<String>,
 }
 
 impl MaintenanceWindow {
     pub(crate) fn read(document: &YamlNode) -> Option<Self> {
         let schedule = CronSchedule::read(&read::text(document, "maintenance.schedule")?)?;
-        Some(Self { schedule, duration: read::seconds(document, "maintenance.duration").unwrap_or(DURATION) })
+        Some(Self {
+            schedule,
+            duration: read::seconds(document, "maintenance.duration").unwrap_or(DURATION),
+            proxies: read::names(document, "maintenance.proxies"),
+        })
     }
 
     /// Returns the start of the window that is open now.
@@ -38,8 +44,11 @@ mod tests {
 
     #[test]
     fn the_window_is_open_for_an_hour_on_sunday() {
-        let window =
-            MaintenanceWindow { schedule: CronSchedule::read("30 23 * * SUN").unwrap(), duration: DURATION };
+        let window = MaintenanceWindow {
+            schedule: CronSchedule::read("30 23 * * SUN").unwrap(),
+            duration: DURATION,
+            proxies: Vec::new(),
+        };
         let at = |time: &str| time.parse::<Timestamp>().unwrap();
         let since = |time| window.open_since(&at(time).to_zoned_datetime(jiff::tz::TimeZone::UTC));
         assert_eq!(since("2027-01-03T23:29:59Z"), None);

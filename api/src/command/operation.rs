@@ -21,15 +21,9 @@ pub static BEGIN_OPERATION: RestCall<OperationRequest, OperationStatus> = RestCa
     "/operation",
     &[202, 400, 409, 411, 422, 503],
     "Begins or schedules an operation, such as a rolling restart or a restore. Only one can be open.",
-    |context, request| {
-        if let OperationRequest::Credentials { change } = &request {
-            context.require_approver(&format!("the {}", change.title()))?;
-        }
-        if matches!(request, OperationRequest::MemberRemoval { .. }) {
-            context.require_approver("the removal of a member")?;
-        }
-        if matches!(&request, OperationRequest::MajorUpgrade(upgrade) if upgrade.bin_dir.is_some()) {
-            context.require_approver("an upgrade with other programs than the usual ones")?;
+    |context, request: OperationRequest| {
+        if !request.is_for_operate() {
+            context.require_approver(&request.title())?;
         }
         Ok(RestCommand::BeginOperation { by: context.caller(), request })
     },
@@ -81,6 +75,28 @@ pub enum OperationRequest {
         #[schemars(with = "String")]
         member: NodeName,
     },
+}
+
+impl OperationRequest {
+    /// True if the role `operate` may begin it. Such an operation loses no data, and runs no code of database users.
+    fn is_for_operate(&self) -> bool {
+        match self {
+            Self::RollingRestart(_) => true,
+            Self::MajorUpgrade(upgrade) => upgrade.action == UpgradeAction::CheckUndo,
+            Self::Restore { .. } | Self::Credentials { .. } | Self::MemberRemoval { .. } => false,
+        }
+    }
+
+    /// Its name in a refusal.
+    fn title(&self) -> String {
+        match self {
+            Self::RollingRestart(_) => "a rolling restart".to_owned(),
+            Self::Restore { .. } => "the restore of the cluster".to_owned(),
+            Self::Credentials { change } => format!("the {}", change.title()),
+            Self::MajorUpgrade(upgrade) => format!("the {}", upgrade.action.title()),
+            Self::MemberRemoval { .. } => "the removal of a member".to_owned(),
+        }
+    }
 }
 
 /// A part of a major upgrade.
@@ -199,6 +215,24 @@ impl From<&Operation> for OperationStatus {
             scheduled_at: operation.scheduled_at.clone(),
             state,
             text: operation.to_string(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_role_operate_begins_nothing_that_loses_data() {
+        let is_allowed =
+            |request| serde_json::from_value::<OperationRequest>(request).unwrap().is_for_operate();
+        assert!(is_allowed(json!({"kind": "rolling_restart"})));
+        assert!(!is_allowed(json!({"kind": "restore", "source": "undo"})));
+        for action in ["check", "upgrade", "undo", "finish", "release_backup"] {
+            assert!(!is_allowed(json!({"kind": "major_upgrade", "action": action})), "{action}");
         }
     }
 }

@@ -14,7 +14,7 @@ use crate::lenient::Lenient;
 pub static REINITIALIZE: RestCall<ReinitializeBody, SentenceBody> = RestCall::command(
     Method::POST,
     "/reinitialize",
-    &[200, 503],
+    &[200, 400, 503],
     "Clones this replica again (force, from_leader), or puts an entry of its quarantine back in \
      place of its data (entry).",
     |_, body: ReinitializeBody| Ok(body.command()),

@@ -514,6 +514,7 @@ byId("logout").addEventListener("click", () => {
 });
 byId("login").addEventListener("submit", async event => {
   event.preventDefault();
+  if (!window.isSecureContext) return logOut("The password would cross the network in clear text: open this page over HTTPS.");
   const bytes = new TextEncoder().encode(`${byId("user").value}:${byId("password").value}`);
   // It becomes the login only after the check. Otherwise an update of the page would use a wrong password too.
   const header = `Basic ${btoa(String.fromCharCode(...bytes))}`;

@@ -1,18 +1,12 @@
 //! Runs `matriarchctl` with a login, and answers its questions.
 
-use std::time::Duration;
-
-use crate::cluster::Cluster;
-use crate::cluster::process;
-
-/// Timeout of one command.
-const TIMEOUT: Duration = Duration::from_secs(60);
+use crate::cluster::{COMMAND_TIMEOUT, Cluster, process};
 
 impl Cluster {
     /// Runs `matriarchctl` with the user name and password `user`.
     ///
     /// # Errors
-    /// If it does not end within a minute.
+    /// If it does not end in time.
     pub async fn matriarchctl_as(
         &self,
         user: (&str, &str),
@@ -24,7 +18,7 @@ impl Cluster {
     /// The same, with an answer to its question.
     ///
     /// # Errors
-    /// If it does not end within a minute, and the errors of `answer`.
+    /// If it does not end in time, and the errors of `answer`.
     pub async fn matriarchctl_answered(
         &self,
         user: (&str, &str),
@@ -33,6 +27,6 @@ impl Cluster {
     ) -> anyhow::Result<process::ProgramOutput> {
         let mut command = self.controlling(&self.binary("matriarchctl"), args)?;
         command.env("MATRIARCHCTL_USER", user.0).env("MATRIARCHCTL_PASSWORD", user.1);
-        process::end_after(command, TIMEOUT, answer).await
+        process::end_after(command, COMMAND_TIMEOUT, answer).await
     }
 }

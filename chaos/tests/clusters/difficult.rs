@@ -15,7 +15,7 @@ use serde_json::json;
 use crate::backups::{
     TIMEOUT, directory, done, has_backup, in_copy, in_directory, moment, refused, shell, start_with,
 };
-use crate::quarantine::{reinitialize, users};
+use crate::quarantine::{BOB, reinitialize, users};
 use crate::requirements::require;
 
 /// The objects from before the backup. `VOLUMES` stands for the directory of the volumes.
@@ -266,7 +266,11 @@ async fn a_difficult_cluster_is_drilled_restored_and_brought_back() {
         question.contains("later rows: prices.") && question.contains("a new copy: orders."),
         "{question}"
     );
-    done(cluster, &["restore", "--accept", "--force"]).await;
+    refused(cluster, &["restore", "--accept", "--force"], "with the role approve").await;
+    let approver =
+        async |action| cluster.matriarchctl_as(BOB, &["restore", action, "--force"]).await.unwrap();
+    let said = approver("--accept").await;
+    assert_eq!(said.code, Some(0), "{said:?}\n{}", cluster.report());
     let leader = difficult.check("restore --accept", "1").await;
     let goes_on = "select (select count(*) from pg_subscription where subenabled) + count(database) from pg_replication_slots";
     assert!(done(cluster, &["list"]).await.contains("replication slot orders"));
@@ -275,9 +279,11 @@ async fn a_difficult_cluster_is_drilled_restored_and_brought_back() {
     let verifier =
         leader.cell("select rolpassword from pg_authid where rolname = 'replicator'").await.unwrap();
     leader.sql("alter role replicator password 'new'").await.unwrap();
-    refused(cluster, &["restore", "--undo", "--force"], "have changed since the last restore").await;
+    let said = approver("--undo").await;
+    assert!(said.code != Some(0) && said.err.contains("have changed since the last restore"), "{said:?}");
     leader.sql(&format!("alter role replicator password '{verifier}'")).await.unwrap();
-    done(cluster, &["restore", "--undo", "--force"]).await;
+    let said = approver("--undo").await;
+    assert_eq!(said.code, Some(0), "{said:?}\n{}", cluster.report());
     difficult.check("restore --undo", "1 2").await;
     difficult.write(3, "1 2 3").await;
 }

@@ -19,7 +19,7 @@ static CLUSTER: SharedCluster = SharedCluster::new(|| Spec::generated(3));
 
 pub type OperatorLogin = (&'static str, &'static str);
 pub const ALICE: OperatorLogin = ("alice", "alice's password");
-const BOB: OperatorLogin = ("bob", "bob's password");
+pub const BOB: OperatorLogin = ("bob", "bob's password");
 
 /// Settings for two users: alice may ask, and bob may approve.
 pub fn users() -> Value {

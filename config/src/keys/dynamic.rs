@@ -114,6 +114,12 @@ pub(super) const KEYS: &[ConfigKey] = &[
         "How long after that time it may still begin.",
     ),
     dynamic(
+        "maintenance.proxies",
+        ValueType::Names,
+        "",
+        "The HAProxy addresses that must reach each member first.",
+    ),
+    dynamic(
         "member_slots_ttl",
         ValueType::Seconds(0),
         "30min",

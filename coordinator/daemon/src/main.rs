@@ -138,10 +138,16 @@ fn main() -> ExitCode {
         Some(DaemonCommand::Container(args)) => run(commands::container::run(&args)),
         Some(DaemonCommand::Join(args)) => run(commands::join::run(&args)),
         Some(DaemonCommand::Check { configfile }) => {
-            run(commands::check::run(config_file(configfile).as_deref()))
+            let file = config_file(configfile);
+            run(async {
+                commands::as_owner_of(file.as_deref(), async || commands::check::run(file.as_deref()).await)
+            })
         }
         Some(DaemonCommand::Doctor { configfile }) => {
-            run(commands::doctor::run(config_file(configfile).as_deref()))
+            let file = config_file(configfile);
+            run(async {
+                commands::as_owner_of(file.as_deref(), async || commands::doctor::run(file.as_deref()).await)
+            })
         }
         Some(DaemonCommand::HealthChecks { lease_end, configfile }) => {
             run(startup::health_checks::answer_health_checks(

@@ -117,7 +117,9 @@ impl Dumper<'_> {
             let Some((host, port)) = member.and_then(|(_, member)| member.postgres_address()) else {
                 continue;
             };
-            match self.checked(&ConnectTarget { host, port, ..local.clone() }, Vec::new(), file).await {
+            let login = self.settings.login_at(&host, port, &self.settings.node.postgresql.roles.superuser);
+            let replica = ConnectTarget { host, port, database: database.to_owned(), login };
+            match self.checked(&replica, Vec::new(), file).await {
                 Ok(()) => return Ok(name),
                 Err(error) => {
                     tracing::warn!("the database {database} cannot be dumped from {name}: {error:#}");
@@ -135,9 +137,10 @@ impl Dumper<'_> {
         (table, database): (&str, Option<&str>),
         folder: PathBuf,
     ) -> anyhow::Result<PathBuf> {
+        // Keep `public` out of the search path: a function there could replace a built-in one, and run as a superuser.
         let sql = format!(
-            "SET search_path = pg_catalog, public; \
-             WITH RECURSIVE tree (oid, depth) AS (SELECT to_regclass({})::oid, 0 \
+            "WITH RECURSIVE tree (oid, depth) AS ( \
+             SELECT to_regclass(CASE cardinality(parse_ident({0})) WHEN 1 THEN 'public.' ELSE '' END || {0})::oid, 0 \
              UNION SELECT inhrelid, depth + 1 FROM pg_inherits, tree WHERE inhparent = tree.oid) \
              SELECT quote_ident(nspname) || '.' || quote_ident(relname), relpersistence \
              FROM tree JOIN pg_class USING (oid) JOIN pg_namespace AS n ON n.oid = relnamespace ORDER BY depth",

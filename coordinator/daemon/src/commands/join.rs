@@ -72,7 +72,7 @@ pub async fn run(args: &JoinArgs) -> anyhow::Result<i32> {
         || format!("matriarch {}", file.display()),
         |unit| format!("sudo systemctl enable --now {unit}"),
     );
-    check_host(&file).await.map_err(|error| anyhow!("{error:#}; then run: {start}"))?;
+    owner.run(async || check_host(&file).await).map_err(|error| anyhow!("{error:#}; then run: {start}"))?;
     match unit.filter(|_| rustix::process::geteuid().is_root()) {
         Some(unit) => {
             Program::new("systemctl").args(["enable", "--now", "--no-block", &unit]).succeed(TIMEOUT).await?;

@@ -18,3 +18,12 @@ fn service_of(file: &std::path::Path) -> Option<String> {
         name => (file.parent() == usual.parent()).then(|| format!("matriarch@{name}")),
     }
 }
+
+/// Runs a command that starts the programs of this configuration, with only the rights of its owner.
+pub(crate) fn as_owner_of(
+    file: Option<&std::path::Path>,
+    command: impl AsyncFnOnce() -> anyhow::Result<i32> + Send,
+) -> anyhow::Result<i32> {
+    // The command says better why the file cannot be read.
+    file.and_then(|file| new_files::FileOwner::of(file).ok()).unwrap_or_default().run(command)
+}

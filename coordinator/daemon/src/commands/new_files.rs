@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 use matriarch_config::{AUTHORITY_FILE, PASSWORD_FILES, Secret};
 use matriarch_postgres::files;
+use rustix::process::{Gid, Uid};
 
 use crate::keyring::authority::Authority;
 use crate::keyring::files::write_authority;
@@ -44,6 +45,7 @@ pub(super) fn is_local(host: &str) -> bool {
 
 /// Creates private files. As root they get the owner of the directory, because the daemon does not
 /// run as root.
+#[derive(Default)]
 pub(super) struct FileOwner {
     ids: Option<(u32, u32)>,
 }
@@ -53,6 +55,25 @@ impl FileOwner {
         let found = dir.metadata().with_context(|| format!("{} cannot be used", dir.display()))?;
         let is_root = rustix::process::geteuid().is_root();
         Ok(Self { ids: is_root.then(|| (found.uid(), found.gid())) })
+    }
+
+    /// Runs `work` in a thread that has only the rights of the owner. A configuration names programs, and its owner
+    /// must not become root through them.
+    pub(super) fn run<T: Send>(
+        &self,
+        work: impl AsyncFnOnce() -> anyhow::Result<T> + Send,
+    ) -> anyhow::Result<T> {
+        let in_thread = || {
+            if let Some((user, group)) = self.ids.filter(|(user, _)| *user != 0) {
+                let (user, group) = (Uid::from_raw(user), Gid::from_raw(group));
+                rustix::thread::set_thread_groups(&[group])?;
+                rustix::thread::set_thread_res_gid(group, group, group)?;
+                rustix::thread::set_thread_res_uid(user, user, user)?;
+            }
+            tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(work())
+        };
+        std::thread::scope(|scope| scope.spawn(in_thread).join())
+            .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     }
 
     fn change_owner(&self, path: &Path) -> std::io::Result<()> {

@@ -47,8 +47,8 @@ impl Monitor {
     ) -> Option<(u64, MaintenanceDuty)> {
         let (settings, status, now) = (self.input().settings, self.status(), wall_clock::now());
         status.lease?;
-        let start =
-            settings.postgres.maintenance.as_ref()?.open_since(&now.to_zoned_datetime(TimeZone::system()))?;
+        let maintenance = settings.postgres.maintenance.as_ref()?;
+        let start = maintenance.open_since(&now.to_zoned_datetime(TimeZone::system()))?;
         let start = start.as_second().cast_unsigned() * 1000;
         let mut window = OpenWindow {
             start,
@@ -61,15 +61,21 @@ impl Monitor {
             |window: &OpenWindow| maintenance_duty(view, &settings.cluster, &settings.node.name, window);
         // The warning needs a call to each member, so get it only if something is due.
         duty(&window)?;
-        window.proxy_warning = self.proxy_warning(view).await;
+        window.proxy_warning = self.proxy_warning(view, &maintenance.proxies).await;
         Some((start, duty(&window)?))
     }
 
-    /// Returns the first warning of `/overview` about a proxy. `None` also if there is no answer.
-    async fn proxy_warning(&self, view: &ClusterView) -> Option<String> {
+    /// Returns the first warning of `/overview` about a proxy. `None` also if there is no answer. Any client
+    /// can look like HAProxy, so only the `named` ones count.
+    async fn proxy_warning(&self, view: &ClusterView, named: &[String]) -> Option<String> {
         let url = call_url(view.leader_member()?.api_url.as_deref()?, "overview");
         let overview = self.client.ask("GET", &url, None, INTERVAL).await.ok()?.json()?;
-        overview.pointer("/warnings/0")?.as_str().map(str::to_owned)
+        let counts = |warning: &&str| match warning.strip_prefix("HAProxy at ") {
+            Some(rest) => named.iter().any(|address| rest.split(' ').next() == Some(address)),
+            None => true,
+        };
+        let warnings = overview.get("warnings")?.as_array()?.iter();
+        warnings.filter_map(|warning| warning.as_str()).find(counts).map(str::to_owned)
     }
 
     async fn restart(&self, view: &ClusterView, record: Result<Operation, String>) -> anyhow::Result<()> {

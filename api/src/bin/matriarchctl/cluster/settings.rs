@@ -109,13 +109,18 @@ impl CtlSettings {
 }
 
 /// Returns the client settings for members that are named by their addresses. They need no configuration file.
+/// These may be members of any cluster, so they get only the login of `--user`.
 #[must_use]
 pub fn client_without_store(arguments: &CtlArgs) -> ClientSettings {
-    CtlSettings::read(arguments).map(|settings| settings.client).unwrap_or_else(|_| {
-        let mut client = ClientSettings::default();
-        client.tls.verify = if arguments.insecure { VerifyServer::Nothing } else { VerifyServer::Name };
-        client
-    })
+    match CtlSettings::read(arguments) {
+        Ok(settings) if arguments.user.is_some() => settings.client,
+        Ok(settings) => settings.client.without_login(),
+        Err(_) => {
+            let mut client = ClientSettings::default();
+            client.tls.verify = if arguments.insecure { VerifyServer::Nothing } else { VerifyServer::Name };
+            client
+        }
+    }
 }
 
 fn client(config: &CtlConfig, insecure: bool) -> ClientSettings {

@@ -48,7 +48,7 @@ pub async fn edit(access: &ClusterAccess, args: &EditConfigArgs) -> anyhow::Resu
         );
     };
     let before = config.value;
-    let after = match changed(&before, args)? {
+    let mut after = match changed(&before, args)? {
         Some(after) => after,
         None => in_editor(&before, access.cluster())?,
     };
@@ -79,9 +79,11 @@ pub async fn edit(access: &ClusterAccess, args: &EditConfigArgs) -> anyhow::Resu
     if !args.force.force && !prompt::confirm("Apply these changes?")? {
         bail!("nothing was changed");
     }
-    let written = through_a_member(access, &after, config.revision).await?;
-    if !written && !access.write_settings(&after, config.revision).await? {
-        bail!("Config modification aborted due to concurrent changes: look at show-config and try again");
+    if !through_a_member(access, &after, config.revision).await? {
+        matriarch_api::record_promotion(&view, &mut after);
+        if !access.write_settings(&after, config.revision).await? {
+            bail!("Config modification aborted due to concurrent changes: look at show-config and try again");
+        }
     }
     say("Configuration changed")
 }
@@ -253,7 +255,7 @@ fn show_difference(before: &str, after: &str) -> anyhow::Result<()> {
             _ => "",
         };
         if coloured && !colour.is_empty() {
-            say(format!("\u{1b}[{colour}m{line}\u{1b}[0m"))?;
+            prompt::say_with_escapes(format!("\u{1b}[{colour}m{}\u{1b}[0m", prompt::printable(line)))?;
         } else {
             say(line)?;
         }

@@ -99,6 +99,12 @@ impl HaproxyServer {
                 member.name
             );
         };
+        if let Some(text) = [host, &rest_host].into_iter().find(|host| sanitized(host) != **host) {
+            bail!(
+                "{} has published {text:?}, which is not a host name: correct its connect_address",
+                member.name
+            );
+        }
         let tls = url.starts_with("https:");
         Ok(Self {
             name: sanitized(&member.name),
@@ -169,7 +175,8 @@ pub async fn haproxy(settings: &CtlSettings, args: &HaproxyArgs) -> anyhow::Resu
     if named.is_empty() {
         named.push(None);
     }
-    let (rest, mut parts, mut ports) = (MemberClient::new(&settings.client)?, Vec::new(), Vec::new());
+    let (rest, mut parts, mut ports) =
+        (MemberClient::new(&settings.client.without_login())?, Vec::new(), Vec::new());
     for (index, name) in (0..).zip(&named) {
         let (cluster, list) = read(settings, &rest, *name).await?;
         ensure!(!list.members.is_empty(), "cluster {cluster} has no members");
@@ -318,6 +325,7 @@ mod tests {
             "server node_1 [fd00::1]:5433 addr db1 port 8008"
         );
         assert_eq!(line("db1", "http://[fd00::1]:8008/"), "server node_1 db1:5433 addr [fd00::1] port 8008");
+        assert!(HaproxyServer::new(&member("db1\ndescription x", "http://a:1/")).is_err());
         assert!(HaproxyServer::new(&ListedMember { host: None, ..member("", "http://a:1/") }).is_err());
     }
 }

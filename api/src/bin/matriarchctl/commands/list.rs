@@ -55,7 +55,7 @@ pub async fn list(settings: &CtlSettings, args: &ListArgs, tree: bool) -> anyhow
     }
     loop {
         if interval.is_some() && std::io::stdout().is_terminal() {
-            say("\u{1b}[2J\u{1b}[1;1H")?;
+            crate::output::prompt::say_with_escapes("\u{1b}[2J\u{1b}[1;1H")?;
         }
         if args.timestamp {
             say(time::stamp(false))?;

@@ -28,20 +28,35 @@ pub fn keep_notes(keep: bool) -> Vec<String> {
 /// # Errors
 /// If standard output is closed.
 pub fn say(text: impl AsRef<str>) -> anyhow::Result<()> {
+    say_with_escapes(printable(text.as_ref()))
+}
+
+/// Like [`say`], for a line with escape sequences. Text from a member must have passed [`printable`].
+///
+/// # Errors
+/// If standard output is closed.
+pub fn say_with_escapes(text: impl AsRef<str>) -> anyhow::Result<()> {
     if report::keep_line(text.as_ref()) {
         return Ok(());
     }
     writeln!(io::stdout().lock(), "{}", text.as_ref()).context("standard output cannot be written")
 }
 
+/// Replaces the control characters in a text, except line feeds and tabs. A database user or another cluster may have
+/// written it, and a terminal would obey them.
+pub fn printable(text: &str) -> String {
+    text.replace(|letter: char| letter.is_control() && !"\n\t".contains(letter), "\u{fffd}")
+}
+
 /// Prints a line about the progress.
 pub fn note(text: impl AsRef<str>) {
+    let text = printable(text.as_ref());
     if let Some(notes) = NOTES.lock().unwrap_or_else(PoisonError::into_inner).as_mut() {
-        notes.push(text.as_ref().to_owned());
+        notes.push(text);
         return;
     }
     // Ignore errors, because there is no other way to report them.
-    let _ = writeln!(io::stderr().lock(), "{}", text.as_ref());
+    let _ = writeln!(io::stderr().lock(), "{text}");
 }
 
 /// Asks until there is an answer. An empty answer means `default`, if there is one. `advice` tells
