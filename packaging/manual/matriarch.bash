@@ -83,7 +83,7 @@ _matriarch() {
 
     case "${cmd}" in
         matriarch)
-            opts="-i -p -h --version --validate-config --ignore-listen-port --print --generate-sample-config --generate-config --dsn --members --name --scope --to --backup --stop-at-gap --credentials-file --stanza --repository-time --restore-from --help run container witness join check schema doctor guard shell help"
+            opts="-i -p -h --version --validate-config --ignore-listen-port --print --generate-sample-config --generate-config --dsn --members --name --scope --replace --to --backup --stop-at-gap --credentials-file --stanza --repository-time --restore-from --help run container witness join check schema doctor guard shell help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 1 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -151,7 +151,7 @@ _matriarch() {
             return 0
             ;;
         matriarch__subcmd__container)
-            opts="-h --members --statefulset --restore-from --to --backup --stop-at-gap --credentials-file --stanza --repository-time --help"
+            opts="-h --members --statefulset --restore-from --replace --to --backup --stop-at-gap --credentials-file --stanza --repository-time --help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0

@@ -1,6 +1,6 @@
 # Print an optspec for argparse to handle cmd's options that are independent of any subcommand.
 function __fish_matriarch_global_optspecs
-    string join \n version validate-config i/ignore-listen-port p/print generate-sample-config generate-config dsn= members= name= scope= to= backup= stop-at-gap credentials-file= stanza= repository-time= restore-from= h/help
+    string join \n version validate-config i/ignore-listen-port p/print generate-sample-config generate-config dsn= members= name= scope= replace to= backup= stop-at-gap credentials-file= stanza= repository-time= restore-from= h/help
 end
 
 function __fish_matriarch_needs_command
@@ -40,6 +40,7 @@ complete -c matriarch -n "__fish_matriarch_needs_command" -s i -l ignore-listen-
 complete -c matriarch -n "__fish_matriarch_needs_command" -s p -l print -d 'With --validate-config: print the merged configuration, without passwords'
 complete -c matriarch -n "__fish_matriarch_needs_command" -l generate-sample-config -d 'Write a configuration for a new node to CONFIGFILE, which must not exist, or print it'
 complete -c matriarch -n "__fish_matriarch_needs_command" -l generate-config -d 'Write a configuration for the Postgres server that runs here, or if there is none, for a new cluster; or print it'
+complete -c matriarch -n "__fish_matriarch_needs_command" -l replace -d 'With --restore-from: replace the lost cluster, with its backups, pools and alerts [default: make a copy]'
 complete -c matriarch -n "__fish_matriarch_needs_command" -l stop-at-gap -d 'With --restore-from: end at a WAL segment that is missing in the archive, and lose the later ones'
 complete -c matriarch -n "__fish_matriarch_needs_command" -s h -l help -d 'Print help'
 complete -c matriarch -n "__fish_matriarch_needs_command" -a "run" -d 'Run the daemon'
@@ -61,6 +62,7 @@ complete -c matriarch -n "__fish_matriarch_using_subcommand container" -l backup
 complete -c matriarch -n "__fish_matriarch_using_subcommand container" -l credentials-file -d 'With --restore-from: a file with options of pgBackRest, such as the keys, the endpoint and the pass phrase' -r -F
 complete -c matriarch -n "__fish_matriarch_using_subcommand container" -l stanza -d 'With --restore-from: the name of the cluster in the repository [default: --scope]' -r
 complete -c matriarch -n "__fish_matriarch_using_subcommand container" -l repository-time -d 'With --restore-from: read a bucket with versions as it was at this time, such as "2026-12-24 17:45:00+00"' -r
+complete -c matriarch -n "__fish_matriarch_using_subcommand container" -l replace -d 'With --restore-from: replace the lost cluster, with its backups, pools and alerts [default: make a copy]'
 complete -c matriarch -n "__fish_matriarch_using_subcommand container" -l stop-at-gap -d 'With --restore-from: end at a WAL segment that is missing in the archive, and lose the later ones'
 complete -c matriarch -n "__fish_matriarch_using_subcommand container" -s h -l help -d 'Print help'
 complete -c matriarch -n "__fish_matriarch_using_subcommand witness" -s h -l help -d 'Print help'

@@ -27,7 +27,7 @@ pub fn generate(
     let own: Value = serde_saphyr::from_str(&std::fs::read_to_string(node.file()).unwrap()).unwrap();
     let (file, mut command) = (node.dir.join("generated.yml"), Command::new(cluster.binary("matriarch")));
     command
-        .args(["--generate-config", "--members", "n1=127.0.0.1", "--restore-from"])
+        .args(["--generate-config", "--members", "n1=127.0.0.1", "--replace", "--restore-from"])
         .arg(repository)
         .args(more);
     command.env("PATRONI_POSTGRESQL_DATA_DIR", node.data()).arg(&file).current_dir(&node.dir);
@@ -191,6 +191,10 @@ async fn all_hosts_are_restored_twice() {
         leader.sql("insert into orders default values").await.unwrap();
     }
     done(&cluster, &["backup", "check"]).await;
+    let early = Cluster::prepare(Spec::generated(1)).await.unwrap();
+    let refusal = generate(&early, &early.nodes[0], &second, &["--scope", "demo"]).unwrap_err();
+    assert!(refusal.contains("still takes writes"), "{refusal}");
+    drop(early);
     leader.kill();
 
     for (rows, time) in times.iter().enumerate() {

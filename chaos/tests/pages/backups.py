@@ -78,6 +78,15 @@ def run(machine):
     play(n1, backups.command("backup check"))
     for host in members:
         host.run("systemctl stop matriarch")
+
+    # A copy for staging leaves no trace in the repository.
+    n1.run(f"rm -rf {DATA} {DATA}.* {FILE}")
+    play(n1, Page("operate/staging.md").block("--restore-from"), "it is a copy", fill={"10.0.1.1": "10.0.0.1"})
+    n1.run("systemctl start matriarch")
+    sql(healthy([n1])[0], "drop table last; select pg_switch_wal()")
+    assert sql(n1, "show archive_mode") == "off"
+    n1.run("systemctl stop matriarch")
+
     for host in members:
         host.run(f"rm -rf {DATA} {DATA}.* {FILE}")
         play(host, restore.block("--restore-from"), "was written")

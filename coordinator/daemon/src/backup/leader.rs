@@ -382,8 +382,7 @@ impl LeaderWork<'_> {
             return;
         };
         let saved = async {
-            let present =
-                Some((newest.label, SavedSettings::read(&self.context.settings, session, timelines).await?));
+            let present = Some((newest.label, SavedSettings::read(self.context, session, timelines).await?));
             if let Some((label, settings)) =
                 present.as_ref().filter(|_| self.archive_state.borrow().saved != present)
             {

@@ -10,6 +10,7 @@ mod drill;
 mod dump;
 mod from_replica;
 mod leader;
+mod ownership;
 mod pgbackrest;
 mod pgbackrest_conf;
 mod pgbackrest_info;
@@ -51,7 +52,9 @@ use crate::settings::Settings;
 
 /// Time between two checks of the schedule.
 const SCHEDULE_INTERVAL: Duration = Duration::from_secs(60);
-/// Time until the next try after an error. A failed backup costs much, so it is repeated less often.
+/// Time until the next try if Postgres did not answer. The backups are not known until then.
+const RECONNECT_DELAY: Duration = Duration::from_secs(5);
+/// Time until the next try after work has failed. A failed backup costs much, so it is repeated less often.
 const RETRY_DELAY: Duration = Duration::from_secs(600);
 /// The name of this work in the list of retries.
 const BACKUP: &str = "make and verify backups";
@@ -444,7 +447,13 @@ fn report(work: &LeaderWork<'_>, done: anyhow::Result<Duration>) -> (Duration, O
         }
         _ => [backup, repository].iter().for_each(|what| retries.succeeded(what)),
     }
-    (done.unwrap_or(RETRY_DELAY), why)
+    let pause = match done {
+        Ok(pause) => pause,
+        Err(_) if work.state.all.borrow().running.is_some() => RETRY_DELAY,
+        Err(error) if error.is::<matriarch_postgres::query::QueryError>() => RECONNECT_DELAY,
+        Err(_) => SCHEDULE_INTERVAL,
+    };
+    (pause, why)
 }
 
 /// Changes the state, and wakes the main loop to publish it.

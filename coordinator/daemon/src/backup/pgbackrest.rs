@@ -14,7 +14,9 @@ use matriarch_postgres::{ConnectTarget, conninfo, controldata, files, run_blocki
 use serde::Deserialize;
 
 use super::pgbackrest_conf;
-use super::pgbackrest_info::{ANNOTATION, BackupDetails, NO_BACKUP, NO_INFO_FILE, NO_STANZA, Stanza};
+use super::pgbackrest_info::{
+    ANNOTATION, BackupDetails, NO_BACKUP, NO_INFO_FILE, NO_STANZA, Stanza, StanzaArchive,
+};
 use super::repository::{Repositories, newest, other_cluster, place};
 use super::scratch::ScratchServer;
 use super::tool::{CpuPriority, LONG_TIMEOUT, SHORT_TIMEOUT};
@@ -56,6 +58,8 @@ pub(super) struct PgBackRest {
     background: CpuPriority,
     /// The major version of the local server, if there is one.
     major: Option<String>,
+    /// The number of the major version in the stanza whose archive is read. `None`: the newest.
+    archive_id: Option<u32>,
 }
 
 /// An entry in the output of `repo-ls`. A folder has no time.
@@ -117,6 +121,7 @@ impl PgBackRest {
             login,
             background,
             major: None,
+            archive_id: None,
         }
     }
 
@@ -260,16 +265,27 @@ impl PgBackRest {
         require_success(&program.run(SHORT_TIMEOUT).await?, "pgbackrest annotate (2.41 or later)")
     }
 
-    /// Returns the major version of Postgres that the stanza has now, and its backups, oldest first. `None` if there is
-    /// no such stanza.
-    pub(super) async fn existing_backups(&self) -> anyhow::Result<Option<(String, Vec<BackupEntry>)>> {
+    /// Chooses the major version of Postgres for a restore: that of the backup `label`, or else the one in use at
+    /// `time`, or else the newest. Returns it with its backups, oldest first. `None` if there is no such stanza.
+    pub(super) async fn choose_version(
+        &mut self,
+        label: Option<&str>,
+        time: Option<u64>,
+    ) -> anyhow::Result<Option<(String, Vec<BackupEntry>)>> {
         let found =
             self.read_stanza().await?.filter(|found| ![NO_STANZA, NO_INFO_FILE].contains(&found.status.code));
-        found
-            .map(|found| {
-                Ok((found.owner().map(|owner| owner.version.clone()).unwrap_or_default(), found.backups()?))
-            })
-            .transpose()
+        let Some(mut found) = found else { return Ok(None) };
+        found.go_back(label, time);
+        self.archive_id = found.owner().map(|owner| owner.id);
+        Ok(Some((found.owner().map(|owner| owner.version.clone()).unwrap_or_default(), found.backups()?)))
+    }
+
+    /// Returns when the newest WAL segment was archived, in seconds since 1970.
+    pub(super) async fn archived_at(&self) -> anyhow::Result<Option<u64>> {
+        let newest = self.read_stanza().await?.and_then(|mut found| found.archive.pop());
+        let Some(StanzaArchive { id, max: Some(segment) }) = newest else { return Ok(None) };
+        let folder = format!("archive/{}/{id}/{}", self.stanza, segment.get(..16).unwrap_or_default());
+        Ok(self.file_times(&folder).await.context("listing the archive")?.into_iter().max())
     }
 
     /// Removes the backups that are too old, and their WAL. With `keeps_old`, the last full backup of each earlier
@@ -356,11 +372,15 @@ impl PgBackRest {
     /// pgBackRest keeps a copy of each manifest in `backup.history`.
     async fn history(&self) -> anyhow::Result<Vec<u64>> {
         let folder = format!("backup/{}/backup.history", self.stanza);
+        self.file_times(&folder).await.context("listing the history of the backups")
+    }
+
+    /// Returns the time of each file below a folder of the repository, in seconds since 1970.
+    async fn file_times(&self, folder: &str) -> anyhow::Result<Vec<u64>> {
         let list =
-            self.in_repository("repo-ls", CpuPriority::NORMAL).args(["--recurse", "--output=json", &folder]);
-        let listed = list.succeed(SHORT_TIMEOUT).await.context("listing the history of the backups")?;
-        let files: BTreeMap<String, ListedFile> = serde_json::from_str(without_warnings(&listed.text()))
-            .context("the history of the backups cannot be read")?;
+            self.in_repository("repo-ls", CpuPriority::NORMAL).args(["--recurse", "--output=json", folder]);
+        let listed = list.succeed(SHORT_TIMEOUT).await?;
+        let files: BTreeMap<String, ListedFile> = serde_json::from_str(without_warnings(&listed.text()))?;
         Ok(files.into_values().filter_map(|file| file.time).collect())
     }
 
@@ -422,8 +442,9 @@ impl PgBackRest {
         // Each major upgrade begins a folder, such as `15-1`. Its folders have 256 segments each.
         let archive = format!("archive/{}", self.stanza);
         let number = |name: &String| name.split_once('-')?.1.parse::<u32>().ok();
-        let newest =
-            list(&archive).await?.into_iter().filter(|name| number(name).is_some()).max_by_key(number);
+        let is_meant =
+            |name: &String| number(name).is_some_and(|id| self.archive_id.is_none_or(|meant| id == meant));
+        let newest = list(&archive).await?.into_iter().filter(is_meant).max_by_key(number);
         let Some(newest) = newest else { return Ok(BTreeSet::new()) };
         let mut segments = BTreeSet::new();
         let is_wanted = |folder: &&String| {

@@ -36,13 +36,16 @@ pub(super) struct Stanza {
 
 #[derive(Debug, Deserialize)]
 pub(super) struct StanzaArchive {
+    /// Its folder, such as `15-1`.
+    #[serde(default)]
+    pub id: String,
     /// The last WAL segment.
     pub max: Option<String>,
 }
 
 #[derive(Debug, Deserialize)]
 pub(super) struct StanzaCluster {
-    id: u32,
+    pub id: u32,
     #[serde(rename = "system-id", default)]
     pub system_id: u64,
     /// The major version.
@@ -135,6 +138,18 @@ impl Stanza {
     /// Returns the cluster that uses the stanza now.
     pub(super) fn owner(&self) -> Option<&StanzaCluster> {
         self.db.iter().max_by_key(|owner| owner.id)
+    }
+
+    /// Forgets the major versions after the one that made the backup `label`, or else the last backup before `time`, in
+    /// seconds since 1970. The stanza then looks as it did at that time.
+    pub(super) fn go_back(&mut self, label: Option<&str>, time: Option<u64>) {
+        let is_meant = |backup: &&StanzaBackup| match label {
+            Some(label) => backup.label == label,
+            None => time.is_some_and(|time| backup.timestamp.stop < time),
+        };
+        if let Some(id) = self.backup.iter().rfind(is_meant).map(|backup| backup.database.id) {
+            self.db.retain(|cluster| cluster.id <= id);
+        }
     }
 
     /// Returns the labels of the full backups that are not the last one of their major version.

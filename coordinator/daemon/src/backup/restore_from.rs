@@ -16,10 +16,10 @@ use serde_json::{Map, Value, json};
 
 use super::archive_gaps::ArchivedSegments;
 use super::pgbackrest::{PgBackRest, read_credentials};
-use super::pgbackrest_conf;
 use super::saved_settings::SavedSettings;
 use super::target::{self, RecoveryTarget, RestorePlan};
 use super::tool::SHORT_TIMEOUT;
+use super::{ownership, pgbackrest_conf};
 use crate::data_dir::{device_of, free_space, is_empty};
 
 /// The options of the command line.
@@ -28,6 +28,9 @@ pub struct RestoreFromArgs {
     /// A new cluster gets the data and the settings of the backups in this directory or s3://BUCKET/PATH
     #[arg(long, value_name = "REPOSITORY", value_parser = repository)]
     pub restore_from: Option<Repository>,
+    /// With --restore-from: replace the lost cluster, with its backups, pools and alerts [default: make a copy]
+    #[arg(long, requires = "restore_from")]
+    replace: bool,
     /// With --restore-from: a time with its zone, an LSN or point:NAME [default: the end of the archive]
     #[arg(long, requires = "restore_from", value_name = "TARGET")]
     to: Option<String>,
@@ -89,9 +92,12 @@ impl RestoreFromArgs {
         node: &mut NewNode,
     ) -> anyhow::Result<()> {
         let stanza = self.stanza.clone().unwrap_or_else(|| node.scope.clone());
-        let tool = PgBackRest::for_reading(conf.to_owned(), stanza.clone(), repository.to_string());
-        let found = tool.existing_backups().await?.filter(|(_, backups)| !backups.is_empty());
-        let Some((version, backups)) = found else {
+        let mut tool = PgBackRest::for_reading(conf.to_owned(), stanza.clone(), repository.to_string());
+        let time = self.to.as_deref().and_then(|to| to.parse::<jiff::Timestamp>().ok());
+        let found = tool
+            .choose_version(self.backup.as_deref(), time.map(|time| time.as_second().unsigned_abs()))
+            .await?;
+        let Some((version, backups)) = found.filter(|(_, backups)| !backups.is_empty()) else {
             bail!(
                 "{repository} has no backup of a cluster {stanza}: check the location, and name the cluster \
                  with --scope. If objects were deleted in a versioned bucket, add --repository-time"
@@ -117,6 +123,9 @@ impl RestoreFromArgs {
             let obstacle = check_places(&BTreeMap::from([(place.clone(), 0)])).err();
             obstacle.inspect(|why| eprintln!("the WAL stays in the data directory, because {why}")).is_none()
         });
+        if self.replace {
+            ownership::check_lost(&tool, &saved, node).await?;
+        }
         let command = restore_command(conf, &stanza, &paths.data_dir, &plan, wal_dir.as_deref())?;
         // Postgres needs the directory of a tablespace that is newer than the backup.
         for place in sizes.keys().filter(|place| !place.starts_with(&paths.data_dir)) {
@@ -129,18 +138,18 @@ impl RestoreFromArgs {
             asked.0.unwrap_or_default()
         );
 
-        let mut dcs = self.shared_settings(&saved, repository, &stanza)?;
-        // The second repository may be gone too. The leader then says so.
-        if let Ok(Some(second)) = self.later_second_repository(&dcs, (&tool, conf), &stanza).await {
+        let mut dcs = shared_settings(&saved);
+        if self.replace {
+            eprintln!("it replaces the lost cluster, and takes over its backups, pools and alerts");
+            self.take_over_repositories(&mut dcs, repository, (&tool, conf), &stanza).await?;
+        } else {
             eprintln!(
-                "the second repository {second} has a later timeline, so it is left out: if you want its data, restore \
-                 from it. Otherwise set backup.second_repository to a new place"
+                "it is a copy, which only reads the repository, and lacks these settings: {}. If it must replace a \
+                 lost cluster, add --replace",
+                ownership::make_copy(&mut dcs).join(", ")
             );
-            set(&mut dcs, &["backup", "second_repository"], Value::Null);
-            if let Some(options) = dcs.pointer_mut("/backup/options").and_then(Value::as_object_mut) {
-                options.retain(|name, _| repository_option(name).is_none_or(|(number, _)| number == 1));
-            }
         }
+        describe_access(&dcs, &saved);
         let mut postgresql = json!({"authentication": {
             "superuser": {"username": saved.superuser}, "replication": {"username": saved.replication},
         }});
@@ -215,14 +224,14 @@ impl RestoreFromArgs {
         Ok((theirs? > first.last_timeline().await?).then_some(second))
     }
 
-    /// Returns the shared settings of the new cluster. Its backups go on in this repository.
-    fn shared_settings(
+    /// Lets the backups of the new cluster go on in this repository, and in the second one if that is safe.
+    async fn take_over_repositories(
         &self,
-        saved: &SavedSettings,
+        dcs: &mut Value,
         repository: &Repository,
+        first: (&PgBackRest, &Path),
         stanza: &str,
-    ) -> anyhow::Result<Value> {
-        let mut dcs = saved.document.clone();
+    ) -> anyhow::Result<()> {
         let second =
             dcs.pointer("/backup/second_repository").and_then(Value::as_str).and_then(Repository::read);
         if second.as_ref() == Some(repository) {
@@ -233,8 +242,8 @@ impl RestoreFromArgs {
                 Some(_) => None,
                 None => Some((name, value)),
             });
-            set(&mut dcs, &["backup", "options"], options.collect::<Map<_, _>>().into());
-            set(&mut dcs, &["backup", "second_repository"], Value::Null);
+            set(dcs, &["backup", "options"], options.collect::<Map<_, _>>().into());
+            set(dcs, &["backup", "second_repository"], Value::Null);
         }
         let mut place = repository.to_string();
         if let Some(time) = &self.repository_time {
@@ -246,32 +255,61 @@ impl RestoreFromArgs {
             );
             eprintln!("new backups go to {place}");
         }
-        set(&mut dcs, &["backup", "repository"], place.into());
-        set(&mut dcs, &["backup", "stanza"], stanza.into());
+        set(dcs, &["backup", "repository"], place.into());
+        set(dcs, &["backup", "stanza"], stanza.into());
         set(
-            &mut dcs,
+            dcs,
             &["backup", "credentials_file"],
             json!(self.credentials_file.as_ref().map(std::path::absolute).transpose()?),
         );
-        set(&mut dcs, &["pause"], Value::Null);
-        if !saved.libraries.is_empty() {
-            set(
-                &mut dcs,
-                &["postgresql", "parameters", "shared_preload_libraries"],
-                saved.libraries.clone().into(),
+        // The second repository may be gone too. The leader then says so.
+        if let Ok(Some(second)) = self.later_second_repository(dcs, first, stanza).await {
+            eprintln!(
+                "the second repository {second} has a later timeline, so it is left out: if you want its data, restore \
+                 from it. Otherwise set backup.second_repository to a new place"
             );
+            set(dcs, &["backup", "second_repository"], Value::Null);
+            if let Some(options) = dcs.pointer_mut("/backup/options").and_then(Value::as_object_mut) {
+                options.retain(|name, _| repository_option(name).is_none_or(|(number, _)| number == 1));
+            }
         }
-        if let Some(slots) = dcs.get_mut("slots").and_then(Value::as_object_mut) {
-            slots.retain(|name, slot| {
+        Ok(())
+    }
+}
+
+/// Returns the shared settings of the new cluster.
+fn shared_settings(saved: &SavedSettings) -> Value {
+    let mut dcs = saved.document.clone();
+    set(&mut dcs, &["pause"], Value::Null);
+    if !saved.libraries.is_empty() {
+        set(
+            &mut dcs,
+            &["postgresql", "parameters", "shared_preload_libraries"],
+            saved.libraries.clone().into(),
+        );
+    }
+    if let Some(slots) = dcs.get_mut("slots").and_then(Value::as_object_mut) {
+        slots.retain(|name, slot| {
                 let is_logical = slot.get("plugin").is_some();
                 if is_logical {
                     eprintln!("the logical slot {name} is left out, because its reader would skip changes: add it to slots again, and copy the data again");
                 }
                 !is_logical
             });
-        }
-        Ok(dcs)
     }
+    dcs
+}
+
+/// Prints the settings that run commands or admit clients without a password. A writer of the repository could have
+/// added them.
+fn describe_access(dcs: &Value, saved: &SavedSettings) {
+    for (path, command) in matriarch_config::command_settings::commands(dcs) {
+        eprintln!("the saved settings run a command: {} is {command}", path.escape_debug());
+    }
+    for rule in saved.hba.iter().filter(|rule| rule.split_whitespace().any(|word| word == "trust")) {
+        eprintln!("a saved access rule asks for no password: {}", rule.escape_debug());
+    }
+    eprintln!("the repository does not have matriarch.users: add them to the file of each node again");
 }
 
 /// Sets a value below these keys. Null removes it, except from `pg_hba`, where it removes the generated rules.
@@ -377,22 +415,37 @@ fn restore_command(
     Ok(format!("pgbackrest {} restore", words.collect::<anyhow::Result<Vec<_>>>()?.join(" ")))
 }
 
-/// Returns the saved access rules, after those that let the new members in.
+/// Returns the saved access rules, and those that let the new members in. Rules with a host name come as late as they
+/// can, because Postgres asks DNS about each client that reaches one.
 fn hba_rules(saved: &SavedSettings, node: &NewNode) -> Vec<String> {
     let SavedSettings { superuser, replication, password_encryption: method, .. } = saved;
-    let address = |host: &str| match host.trim_matches(['[', ']']).parse::<std::net::IpAddr>() {
-        Ok(ip) => format!("{ip}/{}", if ip.is_ipv4() { 32 } else { 128 }),
-        Err(_) => host.to_owned(),
-    };
     let mut hosts: Vec<&str> = node.others.iter().chain([&node.host]).map(String::as_str).collect();
     hosts.sort_unstable();
-    let of_members = ["127.0.0.1", "::1"].into_iter().chain(hosts).map(address).flat_map(|address| {
-        [
+    let (mut rules, mut by_name) = (Vec::new(), Vec::new());
+    for host in ["127.0.0.1", "::1"].into_iter().chain(hosts) {
+        let (list, address) = match host.trim_matches(['[', ']']).parse::<std::net::IpAddr>() {
+            Ok(ip) => (&mut rules, format!("{ip}/{}", if ip.is_ipv4() { 32 } else { 128 })),
+            Err(_) => (&mut by_name, host.to_owned()),
+        };
+        let new = [
             format!("host all \"{superuser}\" {address} {method}"),
             format!("host replication \"{replication}\" {address} {method}"),
-        ]
-    });
-    let mut rules: Vec<String> = of_members.filter(|rule| !saved.hba.contains(rule)).collect();
-    rules.extend(saved.hba.iter().cloned());
+        ];
+        list.extend(new.into_iter().filter(|rule| !saved.hba.contains(rule)));
+    }
+    let admits_members = |rule: &&String| {
+        let mut words = rule.split_whitespace();
+        words.next() == Some("local") || words.any(|word| ["scram-sha-256", "md5", "trust"].contains(&word))
+    };
+    let harmless = saved.hba.iter().take_while(admits_members).count();
+    rules.extend(
+        saved
+            .hba
+            .iter()
+            .take(harmless)
+            .cloned()
+            .chain(by_name)
+            .chain(saved.hba.iter().skip(harmless).cloned()),
+    );
     rules
 }

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::archiver::query_value;
 use super::pgbackrest::PgBackRest;
 use super::target::ClusterTimelines;
-use crate::settings::Settings;
+use crate::jobs::JobContext;
 
 /// The size of each tablespace with a place of its own, and with an empty place that of the data directory.
 const SIZES: &str =
@@ -39,6 +39,12 @@ pub(crate) struct SavedSettings {
     pub(super) timelines: ClusterTimelines,
     /// The bytes in each tablespace, by its place. The data directory has an empty place.
     pub sizes: BTreeMap<String, u64>,
+    /// The REST URL of each member.
+    #[serde(default)]
+    pub members: Vec<String>,
+    /// The system identifier, as `GET /patroni` shows it.
+    #[serde(default)]
+    pub system_id: String,
 }
 
 impl SavedSettings {
@@ -60,10 +66,11 @@ impl SavedSettings {
 
     /// Reads them from the leader. The sizes are 0, so that only a new tablespace is a change.
     pub(super) async fn read(
-        settings: &Settings,
+        context: &JobContext,
         session: &PostgresSession,
         timelines: &ClusterTimelines,
     ) -> anyhow::Result<Self> {
+        let settings = &context.settings;
         let (hba_file, paths) = (query_value(session, "SHOW hba_file").await?, settings.paths.clone());
         let read = run_blocking(move || {
             let links = paths::links(&paths.data_dir)?;
@@ -87,6 +94,8 @@ impl SavedSettings {
             segment_size: controldata::read(&settings.paths).await?.wal_segment_size,
             timelines: timelines.clone(),
             sizes: tablespaces.iter().map(|(_, place)| (place.display().to_string(), 0)).collect(),
+            members: context.view.members.values().filter_map(|member| member.api_url.clone()).collect(),
+            system_id: session.system_id().to_string(),
         })
     }
 
