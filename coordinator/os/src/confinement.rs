@@ -23,6 +23,12 @@ pub fn is_available() -> bool {
     required.handle_access(AccessFs::from_write(ABI::V1)).and_then(Ruleset::create).is_ok()
 }
 
+/// Returns true if a confined program can link a file into another directory. Linux 5.13 to 5.18 forbids that.
+pub fn allows_links() -> bool {
+    let required = Ruleset::default().set_compatibility(CompatLevel::HardRequirement);
+    !is_available() || required.handle_access(AccessFs::Refer).and_then(Ruleset::create).is_ok()
+}
+
 /// Forbids the program and its children to write, create or remove files outside these directories,
 /// also through symbolic links. They cannot gain privileges either, as with `sudo`. Without
 /// [Landlock](is_available), nothing is forbidden.

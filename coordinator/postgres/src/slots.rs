@@ -275,9 +275,31 @@ pub fn copy_slot(paths: &Paths, _proof: &Stopped, original: &LeaderSlot) -> io::
 const MAGIC: (usize, u32) = (0, 0x0105_1CA1);
 const CHECKSUM: usize = 4;
 const VERSION: (usize, u32) = (8, 5);
+const DATABASE: usize = 80;
 const LENGTH: usize = 200;
 const SYNCED: usize = 193;
 const FAILOVER: usize = 194;
+
+/// Drops the logical slots of a stopped server, and returns their names. SQL cannot drop a synchronized slot on a
+/// standby. Postgres removes the renamed directories at its start. Blocking.
+///
+/// # Errors
+/// If `pg_replslot` cannot be read or written.
+pub fn drop_logical(paths: &Paths) -> io::Result<Vec<String>> {
+    let mut names = Vec::new();
+    for entry in fs::read_dir(paths.data_dir.join("pg_replslot"))? {
+        let slot = entry?.path();
+        if slot.extension().is_some() || !slot.is_dir() {
+            continue;
+        }
+        if fs::read(slot.join("state"))?.get(DATABASE..DATABASE + 4).is_some_and(|oid| oid != [0; 4]) {
+            rustix::fs::rename(&slot, slot.with_extension("tmp"))?;
+            files::sync_parent(&slot)?;
+            names.push(slot.file_name().unwrap_or_default().to_string_lossy().into_owned());
+        }
+    }
+    Ok(names)
+}
 
 /// Returns the state file with the flag `synced` set. `None` if the version is unknown, the file is
 /// damaged, or the slot is not a failover slot.
@@ -324,6 +346,17 @@ mod tests {
             file[at..at + part.len()].copy_from_slice(part);
         }
         file
+    }
+
+    #[test]
+    fn only_logical_slots_are_dropped() {
+        let dir = tempfile::tempdir().unwrap();
+        for (name, state) in [("feed", written()), ("n2", vec![0; LENGTH])] {
+            let slot = dir.path().join("pg_replslot").join(name);
+            fs::create_dir_all(&slot).and_then(|()| fs::write(slot.join("state"), state)).unwrap();
+        }
+        assert_eq!(drop_logical(&Paths::new(dir.path())).unwrap(), ["feed"]);
+        assert_eq!(drop_logical(&Paths::new(dir.path())).unwrap(), [""; 0]);
     }
 
     #[test]

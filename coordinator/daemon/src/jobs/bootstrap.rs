@@ -359,8 +359,16 @@ pub async fn clone(
         }
         program.succeed(operator_command::POST_BOOTSTRAP_TIMEOUT).await?;
         let found = finish_directory(context).await?;
-        if let Some(system_id) = system_id.filter(|system_id| *system_id != found) {
-            anyhow::bail!("it made system identifier {found}, the cluster has {system_id}");
+        if let Some(system_id) = system_id.filter(|system_id| *system_id != found.system_id) {
+            anyhow::bail!("it made system identifier {}, the cluster has {system_id}", found.system_id);
+        }
+        if let Some(upgrade) =
+            context.view.upgrade.as_ref().filter(|upgrade| upgrade.is_obsolete(found.timeline))
+        {
+            anyhow::bail!(
+                "it restored data from before the change to PostgreSQL {}: make a new backup",
+                upgrade.major()
+            );
         }
         let paths = settings.paths.clone();
         run_blocking(move || {
@@ -412,8 +420,8 @@ async fn begin(context: &JobContext, what: String) -> anyhow::Result<()> {
 }
 
 /// Checks that the command created a data directory, adds the configuration files, and syncs it.
-/// Returns its system identifier.
-async fn finish_directory(context: &JobContext) -> anyhow::Result<matriarch_dcs::SystemId> {
+/// Returns its control file.
+async fn finish_directory(context: &JobContext) -> anyhow::Result<controldata::ControlFile> {
     let paths = context.settings.paths.clone();
     let control = controldata::read(&paths).await.context("it left no data directory for this Postgres")?;
     run_blocking(move || {
@@ -424,7 +432,7 @@ async fn finish_directory(context: &JobContext) -> anyhow::Result<matriarch_dcs:
         initdb_clone::forget_rewind(&paths)
     })
     .await?;
-    Ok(control.system_id)
+    Ok(control)
 }
 
 /// Moves what a failed command left to the quarantine, so that the next command finds an empty

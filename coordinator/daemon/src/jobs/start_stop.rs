@@ -131,10 +131,14 @@ async fn write_standby_conf(
     let follows = upstream.is_some_and(|upstream| upstream.member.is_some());
     archive::hide_foreign_timeline(context, &mut conf, follows, wal_end).await?;
     archive::skip_segments_of_copy(context).await?;
-    if context.view.upgrade.as_ref().is_some_and(|upgrade| wal_end.0 < upgrade.timeline) && !follows {
+    if let Some(upgrade) = &context.view.upgrade
+        && wal_end.0 < upgrade.timeline
+        && !follows
+    {
         // Only an undo starts these data. The newest timeline in the archive is of the new major version.
         let recovery = conf.recovery.get_or_insert_default();
         recovery.insert("recovery_target_timeline".to_owned(), "current".to_owned());
+        super::upgrade::prepare_undo(context, upgrade).await?;
     }
     conf.keeps_upstream = keeps_upstream;
     conf::write_async(&settings.paths, &conf).await?;
@@ -360,6 +364,16 @@ pub async fn promote(context: &JobContext, epoch: Epoch, above: Timeline) -> any
     promoted?;
     if conf::write_async(&settings.paths, &settings.primary_conf()).await?.needs_reload() {
         start_stop::reload(postmaster)?;
+    }
+    if context
+        .view
+        .upgrade
+        .as_ref()
+        .is_some_and(|upgrade| upgrade.undone.is_some() && status.timeline < upgrade.timeline)
+    {
+        point_in_time::disable_subscriptions(session)
+            .await
+            .unwrap_or_else(|error| tracing::error!("{error:#}"));
     }
     Ok(JobEffect::Promoted)
 }

@@ -11,9 +11,9 @@ use matriarch_postgres::upgrade::bundle::{self, RelationFiles};
 use matriarch_postgres::upgrade::carried::{self, CarriedState};
 use matriarch_postgres::upgrade::private_server::{self, PrivateAccess, PrivateServer};
 use matriarch_postgres::upgrade::{self, ClusterTemplate, inspection};
-use matriarch_postgres::{Paths, controldata, run_blocking};
+use matriarch_postgres::{Paths, controldata, run_blocking, slots};
 
-use crate::data_dir::{reached, upgrade as workspace};
+use crate::data_dir::{approvals, reached, upgrade as workspace};
 use crate::jobs::{JobContext, JobEffect, archive, start_stop};
 use crate::settings::programs;
 
@@ -102,7 +102,7 @@ async fn build(context: &JobContext, work: &Upgrade) -> anyhow::Result<()> {
     reached("upgrade-linked");
     repair(old).await?;
     upgrade::continue_history((old, &control), &new, plan).await?;
-    let private = PrivateServer::start(&new, &access.settings(plan.to)).await?;
+    let private = PrivateServer::start(&new, &access, &access.settings(plan.to)).await?;
     state.restore(old, &access.server).await?;
     private.stop().await?;
     let old = old.clone();
@@ -163,4 +163,25 @@ pub(super) async fn install(context: &JobContext) -> anyhow::Result<JobEffect> {
     }
     reached("upgrade-installed");
     Ok(JobEffect::DataReplaced)
+}
+
+/// Prepares the start of the standby that has stayed on the old version. Like a restore, an undo takes commits back, so
+/// it obeys deletion protection, and drops the logical slots.
+///
+/// # Errors
+/// If this member is protected and the undo has not begun, or a slot cannot be dropped.
+pub(super) async fn prepare_undo(context: &JobContext, upgrade: &MajorUpgrade) -> anyhow::Result<()> {
+    let (paths, setting) =
+        (context.settings.paths.clone(), context.settings.postgres.matriarch.deletion_protection);
+    ensure!(
+        upgrade.undone.is_some() || !approvals::is_protected(&paths, setting),
+        "deletion protection is on: two people switch it off for this member, with matriarchctl approvals ask and the \
+         action unprotect"
+    );
+    for name in run_blocking(move || slots::drop_logical(&paths)).await? {
+        tracing::warn!(
+            "the logical slot {name} is dropped, because its reader would skip the rows after an undo"
+        );
+    }
+    Ok(())
 }

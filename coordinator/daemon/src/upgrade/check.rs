@@ -74,14 +74,16 @@ pub(super) async fn run(
     let template = ClusterTemplate::read(&session).await?;
     let scratch = Scratch {
         settings,
-        access: PrivateAccess::new(&template.superuser)?,
+        access: PrivateAccess::new(&template.superuser)?
+            .confined_to(workspace::SCRATCH.map(|part| workspace::path(&settings.paths, part)).into()),
         template,
         bin_dir: &bin_dir,
         from,
         to,
     };
     scratch.check_settings(session.hba_file(), report).await?;
-    if settings.paths.data_dir.starts_with(format!("/var/lib/postgresql/{from}")) {
+    let data_dir = settings.paths.data_dir.clone();
+    if run_blocking(move || Ok(belongs_to_package(&data_dir, from))).await? {
         report.notes.push(format!(
             "The data stay in {}. Never purge the package postgresql-{from}, because that deletes them: only remove it",
             settings.paths.data_dir.display()
@@ -104,6 +106,24 @@ pub(super) async fn run(
         }
     }
     jobs::upgrade::discard(&settings.paths, None).await
+}
+
+/// True if the purge of Debian's package for this version would delete the data directory. It drops each cluster that
+/// has a configuration in `/etc/postgresql`. Blocking.
+fn belongs_to_package(data_dir: &Path, major: u32) -> bool {
+    let names_data = |conf: String| {
+        let values =
+            conf.lines().filter_map(|line| line.trim().strip_prefix("data_directory")?.split('\'').nth(1));
+        values
+            .map(Path::new)
+            .any(|named| named == data_dir || named.canonicalize().ok() == data_dir.canonicalize().ok())
+    };
+    let clusters = std::fs::read_dir(format!("/etc/postgresql/{major}")).into_iter().flatten().flatten();
+    let mut files = clusters.flat_map(|cluster| {
+        ["postgresql.conf", "postgresql.base.conf"].map(|name| cluster.path().join(name))
+    });
+    data_dir.starts_with(format!("/var/lib/postgresql/{major}"))
+        || files.any(|file| std::fs::read_to_string(file).is_ok_and(names_data))
 }
 
 async fn check_standby(
@@ -198,11 +218,11 @@ impl Scratch<'_> {
                 "PostgreSQL {to} does not start with these settings and access rules: correct them. {error:#}"
             )
         };
-        let server = PrivateServer::start(&paths, &overrides).await.map_err(refused)?;
+        let server = PrivateServer::start(&paths, &self.access, &overrides).await.map_err(refused)?;
         report.problems.extend(inspection::missing_extensions(&settings.local(), &self.access.server).await?);
         server.stop().await?;
         overrides.extend(hba_file.map(|file| ("hba_file", file.to_owned())));
-        PrivateServer::start(&paths, &overrides).await.map_err(refused)?.stop().await
+        PrivateServer::start(&paths, &self.access, &overrides).await.map_err(refused)?.stop().await
     }
 
     /// Lets pgBackRest create a stanza for the scratch server, if it archives the WAL.
@@ -238,13 +258,11 @@ impl Scratch<'_> {
             .args(["--lock-wait-timeout=60s", "--file"]);
         dump.arg(&schema).succeed(UPGRADE_WORK_TIMEOUT).await?;
         self.template.initdb(&old, *from).await?;
-        let scratch = PrivateServer::start(&old, &access.settings(*from)).await?;
+        let scratch = PrivateServer::start(&old, access, &access.settings(*from)).await?;
         // Errors are ignored, because the script also creates the superuser.
-        let load = client(real, "psql", "--dbname", (&access.server, settings.version)).args([
-            "--no-psqlrc",
-            "--quiet",
-            "--file",
-        ]);
+        let load = access
+            .confine(client(real, "psql", "--dbname", (&access.server, settings.version)))
+            .args(["--no-psqlrc", "--quiet", "--file"]);
         load.arg(&schema).succeed(UPGRADE_WORK_TIMEOUT).await?;
         scratch.stop().await?;
         let before = Moment::now();

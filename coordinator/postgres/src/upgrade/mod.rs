@@ -150,7 +150,10 @@ pub async fn pg_upgrade(
         settings.iter().map(|(name, value)| format!("-c '{name}={value}' ")).collect::<String>()
     };
     let jobs = std::thread::available_parallelism().map_or(1, usize::from).min(16);
-    let mut program = Program::new(new.program("pg_upgrade"));
+    let mut program = access.confine(Program::new(new.program("pg_upgrade")));
+    if !access.is_confined() || matriarch_os::confinement::allows_links() {
+        program = program.arg("--link");
+    }
     for (side, paths) in [("old", old), ("new", new)] {
         let bin_dir = paths.program_dir().context("postgres is not in PATH: set postgresql.bin_dir")?;
         program = program
@@ -161,12 +164,7 @@ pub async fn pg_upgrade(
         program = program.args([format!("--{side}-options"), options(paths, from)]);
     }
     let program = program
-        .args([
-            "--link",
-            "--no-sync",
-            &format!("--jobs={jobs}"),
-            &format!("--username={}", access.server.login.user),
-        ])
+        .args(["--no-sync", &format!("--jobs={jobs}"), &format!("--username={}", access.server.login.user)])
         .args(["--socketdir", &access.server.host])
         .env("PGOPTIONS", query::options(0, true))
         .in_dir(&access.server.host)

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
@@ -26,6 +27,8 @@ pub struct PrivateAccess {
     directory: TempDir,
     /// The server, with the superuser.
     pub server: ConnectTarget,
+    /// The directories of scratch servers. They may write nowhere else. Empty for the servers of a real upgrade.
+    scratch: Vec<PathBuf>,
 }
 
 impl PrivateAccess {
@@ -43,7 +46,32 @@ impl PrivateAccess {
         let options = [("require_auth".to_owned(), String::new())].into();
         let login = PostgresLogin { user: superuser.to_owned(), options, ..PostgresLogin::default() };
         let (host, database) = (directory.path().display().to_string(), "template1".to_owned());
-        Ok(Self { directory, server: ConnectTarget { host, port: PORT, database, login } })
+        Ok(Self {
+            directory,
+            server: ConnectTarget { host, port: PORT, database, login },
+            scratch: Vec::new(),
+        })
+    }
+
+    /// Confines its servers to these data directories. Loading a schema can run the functions of database users as a
+    /// superuser.
+    #[must_use]
+    pub fn confined_to(self, scratch: Vec<PathBuf>) -> Self {
+        Self { scratch, ..self }
+    }
+
+    /// True if its servers are scratch servers.
+    pub fn is_confined(&self) -> bool {
+        !self.scratch.is_empty()
+    }
+
+    /// Confines a server, or a program that starts one, if it is a scratch server.
+    pub fn confine(&self, program: Program) -> Program {
+        if !self.is_confined() {
+            return program;
+        }
+        let own = self.directory.path();
+        program.env("TMPDIR", own).writing_only_in(self.scratch.iter().cloned().chain([own.to_owned()]))
     }
 
     /// The settings that override those of a server with at least this major version. Without workers, no subscription
@@ -61,6 +89,8 @@ impl PrivateAccess {
             (0, "shared_buffers", "128MB"),
             (0, "huge_pages", "off"),
             (0, "jit", "off"),
+            // The default needs files in /dev/shm.
+            (0, "dynamic_shared_memory_type", "mmap"),
             (15, "archive_library", ""),
             (17, "event_triggers", "off"),
             (17, "summarize_wal", "off"),
@@ -85,8 +115,13 @@ impl PrivateServer {
     ///
     /// # Errors
     /// With the end of its log.
-    pub async fn start(paths: &Paths, settings: &BTreeMap<&str, String>) -> anyhow::Result<Self> {
-        let program = Program::new(paths.program("postgres"))
+    pub async fn start(
+        paths: &Paths,
+        access: &PrivateAccess,
+        settings: &BTreeMap<&str, String>,
+    ) -> anyhow::Result<Self> {
+        let program = access
+            .confine(Program::new(paths.program("postgres")))
             .args(paths.server_arguments(&paths.conf()))
             .in_dir(&paths.data_dir);
         let mut running = JoinSet::new();
