@@ -316,7 +316,8 @@ async fn users_are_logged_in_again() {
     let dcs = connect(login("robin"), TIMEOUT).await;
     let mut follower = Follower::new(&dcs);
     sees(&mut follower, 2).await;
-    let session = dcs.open_session(TTL).await.unwrap();
+    // The lease outlasts the test. Nothing renews it between the steps, and each login costs etcd a bcrypt hash.
+    let session = dcs.open_session(TTL * 60).await.unwrap();
     let leadership = won(&dcs, &name("n1"), &session).await;
     // A simple token expires after 1 s without use, so 2 s without a request are enough.
     tokio::time::sleep(Duration::from_secs(2)).await;
@@ -326,7 +327,7 @@ async fn users_are_logged_in_again() {
     server.start();
     let since = session.renewed();
     while let Err(error) = dcs.renew(&session, &leadership).await {
-        assert!(Moment::now().since(since) < Duration::from_secs(8), "{error}");
+        assert!(Moment::now().since(since) < TTL * 6, "{error}");
     }
     write(&dcs, 4).await;
     sees(&mut follower, 4).await;
