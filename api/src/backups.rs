@@ -9,6 +9,9 @@ use serde::{Deserialize, Serialize};
 pub struct BackupCatalog {
     /// The complete backups, oldest first.
     pub backups: Vec<BackupEntry>,
+    /// The backups from before each major upgrade, oldest first.
+    #[serde(default)]
+    pub earlier: Vec<EarlierBackups>,
     /// What runs now.
     pub running: Option<RunningBackupWork>,
     /// When the repository was last read.
@@ -164,6 +167,15 @@ pub struct BackupEntry {
     pub has_errors: bool,
 }
 
+/// The backups of a major version that the cluster no longer runs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct EarlierBackups {
+    /// The major version.
+    pub version: u32,
+    /// Its complete backups, oldest first.
+    pub backups: Vec<BackupEntry>,
+}
+
 /// What runs now.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "RunningBackup")]
@@ -184,6 +196,12 @@ pub struct RestoredCopy {
     /// The backup from which it is restored.
     #[serde(default)]
     pub backup: String,
+    /// The timeline along which the WAL is replayed.
+    #[serde(default)]
+    pub timeline: u32,
+    /// Its major version, if the backup is from before an upgrade.
+    #[serde(default)]
+    pub earlier_version: Option<u32>,
     /// The directory that was chosen for it.
     #[serde(default)]
     pub into: Option<String>,
@@ -215,6 +233,19 @@ pub struct RestoredCopy {
     /// True if it lies on the disk, although it cannot be read. It can be discarded.
     #[serde(default)]
     pub is_left: bool,
+}
+
+impl RestoredCopy {
+    /// Says why it cannot replace the data of the cluster.
+    #[must_use]
+    pub fn why_not_acceptable(&self) -> Option<String> {
+        self.earlier_version.map(|version| {
+            format!(
+                "this copy is from before a major upgrade, so it cannot replace the data: fetch tables from it, or make a \
+                 cluster on PostgreSQL {version} with --restore-from"
+            )
+        })
+    }
 }
 
 /// The replay of WAL in a copy. The positions are LSNs, as numbers.

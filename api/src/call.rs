@@ -184,6 +184,12 @@ impl CallContext {
         ))
     }
 
+    /// Returns the address of the client, for the log.
+    pub(crate) fn address(&self) -> String {
+        let caller = self.head.extensions.get::<crate::state::Caller>();
+        caller.map(|caller| caller.address.to_canonical().to_string()).unwrap_or_default()
+    }
+
     /// Returns the part of the URL after the `?`.
     pub(crate) fn query(&self) -> &str {
         self.head.uri.query().unwrap_or_default()

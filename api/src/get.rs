@@ -134,6 +134,7 @@ pub(crate) static CALLS: &[&dyn AnyCall] = &[
     &BACKUPS,
     &CHALLENGE,
     &JOIN,
+    &KEYRING,
     &RestCall::get(
         "/troubleshooting",
         &[200],
@@ -207,8 +208,7 @@ async fn join(context: CallContext) -> TypedResponse<SentenceBody> {
     let asked = health::first(context.query(), "id").zip(context.node.view());
     let reply = match asked.and_then(|(id, view)| context.node.invitations.take(&id, &view, Moment::now())) {
         Some((name, sealed)) => {
-            let caller = context.head.extensions.get::<crate::state::Caller>();
-            let address = caller.map(|caller| caller.address.to_canonical().to_string()).unwrap_or_default();
+            let address = context.address();
             tracing::warn!("{address} has used the token for {name}, and got the passwords of the cluster");
             CommandReply::text(200, sealed)
         }
@@ -216,6 +216,30 @@ async fn join(context: CallContext) -> TypedResponse<SentenceBody> {
             CommandReply::text(404, "the token was used or has expired: run matriarchctl member add again")
         }
     };
+    TypedResponse::raw(reply.into_response())
+}
+
+/// `GET /matriarch/keyring`. It needs no login, because the caller may have missed a change of the passwords.
+pub static KEYRING: RestCall<NoBody, SentenceBody> = RestCall::get(
+    "/matriarch/keyring",
+    &[200, 403, 503],
+    "A member fetches a newer certificate authority and newer passwords. The answer is sealed to its key.",
+    |context, NoBody| keyring(context).boxed(),
+)
+.query(&[("request", "string", "The first message of a Noise handshake with the key of the member.")]);
+
+async fn keyring(context: CallContext) -> TypedResponse<SentenceBody> {
+    let request = health::first(context.query(), "request").unwrap_or_default().into_owned();
+    let from = context.address();
+    let command = crate::command::RestCommand::Keyring { request, from: from.clone() };
+    let reply = context.node.send_command(Ok(command)).await;
+    if reply.code == 403 {
+        let mut refusals = context.node.refusals.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let why = "a request for the keyring was refused: it has no key of a member";
+        if let Some(line) = refusals.line_to_log(why, Moment::now()) {
+            tracing::warn!("{line}. It came from {from}");
+        }
+    }
     TypedResponse::raw(reply.into_response())
 }
 

@@ -133,6 +133,8 @@ pub struct ReplicationStatus {
     pub copy_failed: String,
     /// True if the daemon has completed a copy since its start, and begun no other.
     pub has_copied: Option<bool>,
+    /// The role of the partner cluster, `primary` or `standby`, if this node has lately logged in there.
+    pub partner: Option<&'static str>,
     /// Logical slots whose clients could continue if this node became leader. `None` on a standby
     /// that does not get slots.
     pub logical_slots: Option<Vec<String>>,
@@ -244,6 +246,7 @@ impl NodeStatus {
                 copying: String::new(),
                 copy_failed: String::new(),
                 has_copied: None,
+                partner: None,
                 logical_slots: None,
             },
             store: StoreStatus {

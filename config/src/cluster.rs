@@ -10,7 +10,9 @@ use serde_json::{Map, Value, json};
 use crate::check::{self, CheckedDocument, DocumentKind};
 use crate::problem::{Problem, Severity, ValueOrigin};
 use crate::tree::YamlNode;
-use crate::{CrossSite, Generations, PermanentSlot, SlotMatcher, StandbyCluster, StoreConfig};
+use crate::{
+    ClusterSwitchover, CrossSite, Generations, PermanentSlot, SlotMatcher, StandbyCluster, StoreConfig,
+};
 use crate::{backup, check_postgresql, load, quantity, read, slots, standby, timing};
 
 /// The settings in force for the whole cluster.
@@ -251,6 +253,13 @@ impl ClusterConfig {
         (config, problems)
     }
 
+    /// The switchover to the partner cluster, while this cluster is demoted for it.
+    #[must_use]
+    pub fn switchover(&self) -> Option<ClusterSwitchover> {
+        self.standby_cluster.as_ref().and(self.partner_cluster.as_ref())?;
+        ClusterSwitchover::read(&self.document)
+    }
+
     /// Warns about a short `ttl`, if it causes problems with this store.
     #[must_use]
     pub fn short_ttl(&self, store: &StoreConfig) -> Option<Problem> {
@@ -281,6 +290,16 @@ impl ClusterConfig {
     pub fn new_problem(before: &Value, after: &Value) -> Option<String> {
         if let Some(why) = crate::command_settings::refusal(before, after) {
             return Some(format!("{why}; nothing was changed"));
+        }
+        let read = |document: &Value| Self::from_document(document).0;
+        if read(before).switchover().is_some_and(|switchover| switchover.wal_end.is_some())
+            && let Self { standby_cluster: None, partner_cluster: Some(_), .. } = read(after)
+        {
+            return Some(
+                "this cluster has handed over, so its partner may be taking writes: promote that one, or if it is lost, \
+                 run matriarchctl edit-config -s partner_cluster= first; nothing was changed"
+                    .to_owned(),
+            );
         }
         let errors = |document: &Value| {
             let mut problems = Self::wrong_values(document);

@@ -14,8 +14,6 @@ const MAX_GENERATIONS: usize = 16;
 /// The first timeline of a generation is at least this much later than the last known one. The partner may use the
 /// numbers in between for failovers, and nothing can tell two timelines apart that have the same number and beginning.
 const MIN_TIMELINE_STEP: u32 = 4;
-/// The step is one of this many, so that two clusters that are both promoted choose different numbers.
-const TIMELINE_STEPS: u32 = 16;
 
 /// The time from one promotion of a cluster to the next.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,7 +68,7 @@ impl Generations {
     }
 
     /// Returns the generations after an operator's change of the settings. `timeline` is the highest one that the
-    /// cluster knows.
+    /// cluster knows, and `first_host` that of its members which sorts first.
     ///
     /// A generation begins when a standby cluster is promoted, and when a cluster gives up its partner, because it
     /// then takes writes without asking.
@@ -78,7 +76,7 @@ impl Generations {
     pub fn after_change(
         before: &ClusterConfig,
         after: &ClusterConfig,
-        timeline: u32,
+        (timeline, first_host): (u32, &str),
         now: Timestamp,
     ) -> Self {
         let mut list = before.generations.0.clone();
@@ -87,8 +85,16 @@ impl Generations {
         if after.standby_cluster.is_none()
             && (is_promoted || (had_partner && after.partner_cluster.is_none()))
         {
-            let step = MIN_TIMELINE_STEP + now.subsec_microsecond().unsigned_abs() % TIMELINE_STEPS;
-            let timeline = if is_promoted && had_partner { timeline.saturating_add(step) } else { timeline };
+            let timeline = match before.partner_cluster.as_ref().filter(|_| is_promoted) {
+                Some(partner) => {
+                    // One cluster takes even numbers and the other odd ones, because both may be promoted at one
+                    // position.
+                    let is_odd = partner.hosts().any(|host| host < first_host);
+                    let earliest = timeline.saturating_add(MIN_TIMELINE_STEP);
+                    earliest.saturating_add((earliest ^ u32::from(is_odd)) & 1)
+                }
+                None => timeline,
+            };
             list.push(Generation { since: now.to_string(), timeline });
         }
         Self(list.split_off(list.len().saturating_sub(MAX_GENERATIONS)))
@@ -108,7 +114,7 @@ mod tests {
             generations.write(&mut document);
             ClusterConfig::from_document(&document).0
         });
-        Generations::after_change(&before, &after, 7, Timestamp::from_second(second).unwrap())
+        Generations::after_change(&before, &after, (7, "east"), Timestamp::from_second(second).unwrap())
     }
 
     fn promoted(generations: &Generations, second: i64) -> Generations {
@@ -126,6 +132,20 @@ mod tests {
         let unaware = promoted(&promoted(&first, 200), 300);
         assert!(!unaware.is_after(&west) && !west.is_after(&unaware));
         assert!(west.first_timeline() > 8);
+    }
+
+    #[test]
+    fn two_clusters_never_begin_the_same_timeline() {
+        let first = |timeline, own, partner: &str| {
+            let sections =
+                json!({"standby_cluster": {"host": partner}, "partner_cluster": {"host": partner}});
+            let (before, after) = (ClusterConfig::from_document(&sections).0, ClusterConfig::default());
+            Generations::after_change(&before, &after, (timeline, own), Timestamp::UNIX_EPOCH)
+                .first_timeline()
+        };
+        for (east, west) in [(1, 1), (1, 2), (2, 1), (2, 2)] {
+            assert_ne!(first(east, "db1", "db4,db2"), first(west, "db2", "db1,db3"));
+        }
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! The keyring: the certificate authority and the passwords that the members change together. Each daemon keeps its
 //! copy beside the data directory (docs/src/decisions/0155-keyring.md).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -33,6 +33,8 @@ pub struct Keyring {
     pub revision: u64,
     /// Differs between two keyrings with the same revision.
     pub id: String,
+    /// The revision with which the last change began. A member that has another one has missed that beginning.
+    pub change: u64,
     /// How the members use the authority.
     pub tls: TlsMode,
     /// The key and the certificate of the authority, then the certificates by which earlier authorities have signed
@@ -44,6 +46,16 @@ pub struct Keyring {
     pub passwords: BTreeMap<String, (String, String)>,
     /// How far that change is.
     pub password_stage: PasswordStage,
+    /// The sections whose password any change has replaced. All members have the same one there.
+    pub changed_sections: BTreeSet<String>,
+}
+
+impl Keyring {
+    /// Begins a change to these passwords: the old and the new one of each section.
+    pub fn distribute(&mut self, passwords: BTreeMap<String, (String, String)>) {
+        self.changed_sections.extend(passwords.keys().cloned());
+        (self.passwords, self.password_stage) = (passwords, PasswordStage::Distributed);
+    }
 }
 
 impl fmt::Debug for Keyring {

@@ -9,6 +9,7 @@ mod bootstrap;
 mod check;
 mod check_postgresql;
 mod cluster;
+mod cluster_switchover;
 pub mod command_settings;
 mod ctl;
 mod custom_methods;
@@ -80,6 +81,7 @@ pub use cluster::{
     ClusterConfig, ClusterModes, FailoverSettings, SlotSettings, SynchronousMode, SynchronousSettings,
     new_cluster_ttl,
 };
+pub use cluster_switchover::ClusterSwitchover;
 pub use custom_methods::{CustomMethod, ReplicaMethod};
 pub use drill::DrillSettings;
 pub use dump::DumpSettings;
@@ -95,7 +97,9 @@ pub use merged_settings::{
     CloneSettings, MergedSettings, OperatorCommands, RecoverySettings, RepairSettings,
 };
 pub use name::{BadName, NodeName};
-pub use new_cluster::{AUTHORITY_FILE, NewNode, PASSWORD_FILES, PORTS, WITNESS, named_address};
+pub use new_cluster::{
+    AUTHORITY_FILE, NewNode, PASSWORD_FILES, PORTS, WITNESS, WITNESS_PASSWORD_FILE, named_address,
+};
 pub use node::{
     LeaseFirewall, MatriarchConfig, NodeConfig, RecorderConfig, RewindPolicy, WatchdogConfig, WatchdogMode,
 };

@@ -117,7 +117,10 @@ fn read_all(argument: Option<&Path>, environment: impl Iterator<Item = (String, 
     let checked = check::check(&tree, DocumentKind::Local, &methods(&tree));
     problems.extend(checked.problems);
     legacy::one_etcd(&mut tree);
-    let node = NodeConfig::from_tree(&tree, &machine, &mut problems);
+    let mut node = NodeConfig::from_tree(&tree, &machine, &mut problems);
+    if let Some(node) = &mut node {
+        node.secret_files.extend(argument.map(Path::to_owned));
+    }
     let unsafe_to_ignore = checked.unsafe_to_ignore;
     PartialConfig { tree, node, problems: sorted(problems), unsafe_to_ignore, consumed }
 }

@@ -74,6 +74,9 @@ pub const PASSWORD_FILES: [(&str, &str); 4] = [
     ("postgresql.authentication.replication", "replication"),
 ];
 
+/// The file with the password of the witnesses, beside the password files.
+pub const WITNESS_PASSWORD_FILE: &str = "witness";
+
 /// The file with the certificate authority of a new cluster, beside the password files.
 pub const AUTHORITY_FILE: &str = "authority.pem";
 
@@ -97,6 +100,23 @@ impl NewNode {
         }
     }
 
+    /// The rules of `pg_hba.conf`. In a cluster with a certificate authority, the roles of matriarch need TLS.
+    fn access_rules(&self) -> Vec<String> {
+        let mut rules = Vec::new();
+        if self.peer {
+            rules.push("local all postgres peer");
+        }
+        rules.push("local all all scram-sha-256");
+        if self.passwords.is_some() {
+            rules.push("hostnossl all postgres,replicator all reject");
+            rules.push("hostssl replication replicator all scram-sha-256");
+        } else {
+            rules.push("host replication replicator all scram-sha-256");
+        }
+        rules.push("host all all all scram-sha-256");
+        rules.into_iter().map(str::to_owned).collect()
+    }
+
     /// Adds rules for the roles of matriarch. If the server rejects some hosts, only the members come before that rule.
     fn admit_members(&self, superuser: &str, hba: &mut Vec<String>) {
         // The method md5 takes both kinds of stored passwords, and uses SCRAM where it can.
@@ -107,8 +127,8 @@ impl NewNode {
                 Err(_) => host.to_owned(),
             };
             [
-                format!("host all \"{superuser}\" {address} md5"),
-                format!("host replication replicator {address} md5"),
+                format!("hostssl all \"{superuser}\" {address} md5"),
+                format!("hostssl replication replicator {address} md5"),
             ]
         };
         if let Some(at) = hba.iter().position(|rule| rule.split_whitespace().any(|word| word == "reject")) {
@@ -188,6 +208,7 @@ impl NewNode {
     ) -> Result<String, Problem> {
         let Environment { tree: given, whole, .. } = environment::read(variables);
         let mut tree = self.tree(given)?;
+        tree.take_at("raft.witnesses");
         if let Some(rules) = tree.take_at("postgresql.pg_hba") {
             tree.put("bootstrap.dcs.postgresql.pg_hba", rules);
         }
@@ -230,14 +251,7 @@ impl NewNode {
         }
         put(&mut tree, "postgresql.authentication.superuser.username", "postgres");
         put(&mut tree, "postgresql.authentication.replication.username", "replicator");
-        let rules = [
-            "local all postgres peer",
-            "local all all scram-sha-256",
-            "host all all all scram-sha-256",
-            "host replication replicator all scram-sha-256",
-        ];
-        let rules = rules.iter().skip(usize::from(!self.peer)).map(|rule| (*rule).to_owned());
-        tree.put("postgresql.pg_hba", list(&rules.collect::<Vec<_>>()));
+        tree.put("postgresql.pg_hba", list(&self.access_rules()));
         let other_store = ["etcd", "etcd3"].iter().any(|store| given.get(store).is_some());
         if !other_store {
             put(&mut tree, "raft.data_dir", &format!("{data_dir}.raft"));
@@ -260,6 +274,9 @@ impl NewNode {
         }
         if let Some(dir) = &self.passwords {
             put(&mut tree, "matriarch.tls.authority_file", &path(&dir.join(AUTHORITY_FILE)));
+            if !other_store && given.at("raft.witnesses.password").is_none() {
+                put(&mut tree, "raft.witnesses.password_file", &path(&dir.join(WITNESS_PASSWORD_FILE)));
+            }
         }
         if let Some(restored) = &self.restored {
             tree.take("bootstrap");
@@ -275,6 +292,7 @@ impl NewNode {
             let dir = self.own_dir.clone().unwrap_or_else(|| Path::new(STATE_DIR).join(&self.scope));
             put(&mut tree, "raft.data_dir", &path(&dir.join("raft")));
             put(&mut tree, "raft.witness", "true");
+            tree.take_at("raft.password_file");
         }
         tree.merge(given);
         Ok(tree)
@@ -326,6 +344,7 @@ mod tests {
         for name in PASSWORD_FILES.map(|(_, name)| name).into_iter().chain([AUTHORITY_FILE]) {
             std::fs::write(dir.path().join(name), "0123456789abcdef").unwrap();
         }
+        std::fs::write(dir.path().join(WITNESS_PASSWORD_FILE), "fedcba9876543210").unwrap();
         let node = NewNode { passwords: Some(dir.path().to_owned()), ..node };
         std::fs::write(&file, node.write(std::iter::empty()).unwrap()).unwrap();
         crate::load(Some(&file), std::iter::empty()).unwrap()
@@ -386,7 +405,8 @@ mod tests {
         let mut hba = vec![own.to_owned(), reject.to_owned()];
         NewNode { others: vec!["10.0.0.2".to_owned()], ..node() }.admit_members("postgres", &mut hba);
         let at = |rule: &str| hba.iter().position(|line| line == rule).unwrap();
-        let order = [own, "host all \"postgres\" 10.0.0.2/32 md5", reject, "host all \"postgres\" all md5"];
+        let order =
+            [own, "hostssl all \"postgres\" 10.0.0.2/32 md5", reject, "hostssl all \"postgres\" all md5"];
         assert!(order.map(at).is_sorted(), "{hba:?}");
     }
 }

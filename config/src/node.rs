@@ -54,6 +54,8 @@ pub struct NodeConfig {
     pub hooks: Hooks,
     /// The certificate authority and the passwords that the members change together.
     pub keyring: KeyringConfig,
+    /// The files of this configuration, and those with its passwords and keys.
+    pub secret_files: Vec<std::path::PathBuf>,
 }
 
 /// Whether a watchdog is used (`watchdog.mode`).
@@ -242,6 +244,7 @@ impl NodeConfig {
             matriarch,
             hooks: Hooks::read(tree),
             keyring,
+            secret_files: crate::password_file::secret_files(tree),
         };
         Some(node.with_keyring())
     }

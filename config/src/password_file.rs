@@ -8,12 +8,13 @@ use crate::read;
 use crate::tree::{YamlNode, YamlValue};
 
 /// Sections that have a `password`.
-pub(crate) const SECTIONS: [&str; 9] = [
+pub(crate) const SECTIONS: [&str; 10] = [
     "restapi.authentication",
     "ctl.authentication",
     "etcd3",
     "etcd",
     "raft",
+    "raft.witnesses",
     "postgresql.authentication.superuser",
     "postgresql.authentication.replication",
     "postgresql.authentication.rewind",

@@ -28,6 +28,8 @@ pub struct RaftConfig {
     pub password: Option<Secret>,
     /// The previous password. It is accepted until all members and clients have the new one.
     pub old_password: Option<Secret>,
+    /// The password of the witnesses. A member without [`Self::password`] can only vote.
+    pub witness_password: Option<Secret>,
     /// The file for a generated password, if no password is set and the store has only one local
     /// member.
     pub password_file: Option<PathBuf>,
@@ -76,6 +78,7 @@ impl RaftConfig {
             partner_addrs: Vec::new(),
             password: None,
             old_password: None,
+            witness_password: None,
             password_file: Some(data_dir.join(PASSWORD)),
             data_dir,
             scope: read::text(tree, "scope"),
@@ -158,17 +161,31 @@ impl RaftConfig {
             let found = "is set without raft.password".to_owned();
             wrong("raft.old_password", found, "write the new password as raft.password, or remove this one");
         }
+        let witness_password = read::secret(tree, "raft.witnesses.password");
+        if witness_password.is_some() && password.is_none() && !read::boolean(tree, "raft.witness", false) {
+            let found = "is set without raft.password".to_owned();
+            wrong(
+                "raft.witnesses.password",
+                found,
+                "write raft.password too, or remove raft.witnesses; a witness needs witness: true",
+            );
+        }
+        if witness_password.is_some() && [&password, &old_password].contains(&&witness_password) {
+            let found = "is a password of the members, so a witness could run commands on them".to_owned();
+            wrong("raft.witnesses.password", found, "write another password");
+        }
         // Without a password, other users of this host could change the settings, and so run
         // commands as the user of Postgres.
         let is_local = |address: &Address| address.is_loopback();
         let alone = partner_addrs.is_empty()
             && self_addr.as_ref().is_some_and(is_local)
             && bind_addr.as_ref().is_none_or(is_local);
-        let generates_password = password.is_none() && tls.is_none() && alone;
+        let generates_password = password.is_none() && witness_password.is_none() && tls.is_none() && alone;
         Self {
             bind_addr,
             password,
             old_password,
+            witness_password,
             password_file: data_dir.as_ref().filter(|_| generates_password).map(|dir| dir.join(PASSWORD)),
             scope: read::text(tree, "scope"),
             name: read::text(tree, "name"),
@@ -193,6 +210,14 @@ impl RaftConfig {
         let password_advice =
             "write the same long random text for all members, such as openssl rand -hex 24 prints";
         let mut problems = Vec::new();
+        if raft.password.is_some() && read::boolean(tree, "raft.witness", false) {
+            problems.push(warning(
+                "raft.password",
+                "lets this witness change the cluster's settings, and so run commands on the members"
+                    .to_owned(),
+                "write raft.witnesses.password for all members, and give the witness only that one",
+            ));
+        }
         for (key, password) in [("raft.password", &raft.password), ("raft.old_password", &raft.old_password)]
         {
             let length = password.as_ref().map_or(SHORTEST_PASSWORD, |text| text.reveal().chars().count());
@@ -203,7 +228,7 @@ impl RaftConfig {
                 problems.push(warning(key, found, password_advice));
             }
         }
-        match (&raft.password, &raft.tls) {
+        match (raft.password.as_ref().or(raft.witness_password.as_ref()), &raft.tls) {
             (None, Some(_)) => problems.push(warning(
                 "raft.cacert",
                 "opens the embedded store to every certificate of this authority, for any host or user".to_owned(),

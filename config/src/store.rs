@@ -11,6 +11,7 @@ use crate::tree::YamlNode;
 
 /// The store of a node.
 #[derive(Debug, Clone, PartialEq)]
+#[allow(clippy::large_enum_variant, reason = "a process has only one")]
 pub enum StoreConfig {
     /// etcd, v3 API.
     Etcd(EtcdConfig),

@@ -47,6 +47,8 @@ pub enum RecordKey {
     Audit(NodeName),
     /// `matriarch/removed/<name>`: a member that was removed on purpose (only matriarch).
     Removed(NodeName),
+    /// `matriarch/keys/<name>`: the public key of a member (only matriarch).
+    MemberKey(NodeName),
     /// `matriarch/cluster_lock`: the lock for actions on a data directory, with its own lease (only
     /// matriarch).
     ClusterLock,
@@ -122,6 +124,7 @@ impl ClusterKeys {
             RecordKey::Operation => format!("{base}/matriarch/operation"),
             RecordKey::Audit(name) => format!("{base}/matriarch/audit/{name}"),
             RecordKey::Removed(name) => format!("{base}/matriarch/removed/{name}"),
+            RecordKey::MemberKey(name) => format!("{base}/matriarch/keys/{name}"),
             RecordKey::ClusterLock => format!("{base}/matriarch/cluster_lock"),
         }
     }
@@ -156,6 +159,7 @@ impl ClusterKeys {
                 ("members", name) => RecordKey::Member(NodeName::new(name).ok()?),
                 ("matriarch/audit", name) => RecordKey::Audit(NodeName::new(name).ok()?),
                 ("matriarch/removed", name) => RecordKey::Removed(NodeName::new(name).ok()?),
+                ("matriarch/keys", name) => RecordKey::MemberKey(NodeName::new(name).ok()?),
                 _ => return None,
             },
         })
@@ -202,6 +206,7 @@ mod tests {
             RecordKey::Voters,
             RecordKey::Audit(name("node1")),
             RecordKey::Removed(name("node1")),
+            RecordKey::MemberKey(name("node1")),
             RecordKey::ClusterLock,
             RecordKey::Unprotected,
             RecordKey::Secret,

@@ -42,13 +42,13 @@ pub use operation::{
 };
 pub use records::{
     ClaimRecord, ClusterView, Epoch, Failover, FailsafeRecords, FlushedWal, HistoryRow, Initialize,
-    LastRestore, Leader, ProtectionRecords, Revision, StatusRecord, SyncState, Versioned,
+    LastRestore, Leader, ProtectionRecords, PublishedKey, Revision, StatusRecord, SyncState, Versioned,
 };
 pub use store::StoreError;
 pub use store::etcd::change_etcd;
 pub use store::faulty::{FaultQueue, RequestFault, RequestKind, WatchFault};
 pub use store::memory::{MemoryStore, StoreFlaw};
 pub use store::raft::{
-    EmbeddedMember, MemberAction, MemberChange, RAFT_CLOCK, RawKey, RawStore, StoreMember,
+    EmbeddedMember, MemberAction, MemberChange, RAFT_CLOCK, RawKey, RawStore, StoreMember, witness_password,
 };
 pub use timer::SuspendTimer;

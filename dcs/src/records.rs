@@ -124,6 +124,19 @@ pub struct ProtectionRecords {
     /// The secret that matriarch members use to authenticate to each other. It is never serialized.
     #[serde(skip)]
     pub secret: Option<Secret>,
+    /// The public keys of the members, including those that are away or removed. No decision depends on them, so they
+    /// are not serialized.
+    #[serde(skip)]
+    pub keys: BTreeMap<NodeName, PublishedKey>,
+}
+
+/// The record `matriarch/keys/<name>`. It has no lease, so a member that was away is still known by it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PublishedKey {
+    /// The public X25519 key, in Base64.
+    pub key: String,
+    /// The last `api_url` of the member.
+    pub api_url: String,
 }
 
 /// The records of failsafe mode.
@@ -189,6 +202,23 @@ impl ClusterView {
     #[must_use]
     pub fn is_missing(&self, name: &NodeName) -> bool {
         !self.members.contains_key(name) && !self.removed.contains_key(name)
+    }
+
+    /// The keys that are valid: the removal of a member revokes its key.
+    #[must_use]
+    pub fn member_keys(&self) -> BTreeMap<NodeName, PublishedKey> {
+        let mut keys = self.protection.keys.clone();
+        keys.retain(|name, _| !self.removed.contains_key(name));
+        keys
+    }
+
+    /// The REST host of each removed member, unless a present member has that host too.
+    #[must_use]
+    pub fn removed_hosts(&self) -> BTreeMap<NodeName, String> {
+        let host = |key: &PublishedKey| Some(crate::url::rest_address(&key.api_url)?.0);
+        let present: Vec<String> = self.member_keys().values().filter_map(host).collect();
+        let all = self.protection.keys.iter().filter_map(|(name, key)| Some((name.clone(), host(key)?)));
+        all.filter(|(_, host)| !present.contains(host)).collect()
     }
 
     /// The operation that has no result yet.

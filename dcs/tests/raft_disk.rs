@@ -86,6 +86,7 @@ async fn this_program_is_a_member_when_told_so() {
         data_dir: parts[2].into(),
         password: Some(Secret::new("a secret of the members".to_owned())),
         old_password: None,
+        witness_password: None,
         password_file: None,
         scope: None,
         name: None,

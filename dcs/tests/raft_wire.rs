@@ -211,6 +211,63 @@ async fn the_password_changes_while_the_store_runs() {
     assert!(members.get(0).reload(&open).is_err());
 }
 
+/// A witness carries a write from a member that has died to one that was away. Its log has no value in clear text, and
+/// its password opens nothing for a client.
+#[tokio::test]
+async fn a_witness_carries_records_that_it_cannot_read() {
+    let (mut members, of_witness) = (RaftMembers::new(3), "only for a vote");
+    for (index, config) in members.configs.iter_mut().enumerate() {
+        config.witness_password = Some(Secret::new(of_witness.to_owned()));
+        config.scope = Some("main".to_owned());
+        config.name = Some(format!("n{index}"));
+    }
+    (members.configs[2].password, members.configs[2].name) = (None, None);
+    (0..3).for_each(|member| members.start(member));
+    written(|| async { members.dcs(1).write_status(&status(1)).await }).await;
+    members.crash(1).await;
+    // The second round is longer than the log, so it needs a snapshot.
+    for (from, to, lsns) in [(0, 1, 7_654_321..7_654_322), (1, 0, 8_765_000..8_765_600)] {
+        let last = lsns.end - 1;
+        for lsn in lsns {
+            written(|| async { members.dcs(from).write_status(&status(lsn)).await }).await;
+        }
+        members.crash(from).await;
+        members.start(to);
+        let view = written(|| async { members.dcs(to).load().await }).await;
+        assert_eq!(view.status.optime, Some(Lsn(last)));
+        let log = String::from_utf8_lossy(&std::fs::read(members.file(2)).unwrap()).into_owned();
+        assert!(log.contains("sealed:") && !log.contains("optime\\\""), "the witness can read the records");
+    }
+    members.start(1);
+    load(members.client()).await.unwrap();
+    load(with_password(members.client(), Some(of_witness))).await.unwrap_err();
+}
+
+/// A host that knows the password of the witnesses cannot take the place of a member that is down.
+#[tokio::test]
+async fn the_password_of_the_witnesses_opens_no_other_place() {
+    let mut members = RaftMembers::new(3);
+    for (index, config) in members.configs.iter_mut().enumerate() {
+        config.witness_password = Some(Secret::new("only for a vote".to_owned()));
+        (config.scope, config.name) = (Some("main".to_owned()), Some(format!("n{index}")));
+    }
+    (0..3).for_each(|member| members.start(member));
+    let has_names = |all: &[matriarch_dcs::StoreMember]| all.iter().all(|member| !member.name.is_empty());
+    for member in 0..2 {
+        while !has_names(&written(|| async { members.dcs(member).store_members().await }).await) {
+            written(|| async { members.dcs(member).write_status(&status(1)).await }).await;
+        }
+    }
+    members.crash(2).await;
+    members.forget(2);
+    (members.configs[2].password, members.configs[2].name) = (None, None);
+    members.start(2);
+    // A member with a new disk joins within an election timeout.
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    let all = written(|| async { members.dcs(0).store_members().await }).await;
+    assert!(all.len() == 3 && has_names(&all), "{all:?}");
+}
+
 /// If a password is withdrawn, connections that used it are closed, for example a watch.
 #[tokio::test]
 async fn a_withdrawn_password_ends_its_connections() {

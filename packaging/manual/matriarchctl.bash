@@ -73,6 +73,9 @@ _matriarchctl() {
             matriarchctl,operation)
                 cmd="matriarchctl__subcmd__operation"
                 ;;
+            matriarchctl,pair-cluster)
+                cmd="matriarchctl__subcmd__pair__subcmd__cluster"
+                ;;
             matriarchctl,pause)
                 cmd="matriarchctl__subcmd__pause"
                 ;;
@@ -270,6 +273,9 @@ _matriarchctl() {
                 ;;
             matriarchctl__subcmd__help,operation)
                 cmd="matriarchctl__subcmd__help__subcmd__operation"
+                ;;
+            matriarchctl__subcmd__help,pair-cluster)
+                cmd="matriarchctl__subcmd__help__subcmd__pair__subcmd__cluster"
                 ;;
             matriarchctl__subcmd__help,pause)
                 cmd="matriarchctl__subcmd__help__subcmd__pause"
@@ -527,7 +533,7 @@ _matriarchctl() {
 
     case "${cmd}" in
         matriarchctl)
-            opts="-c -d -k -h -V --config-file --dcs --dcs-url --insecure --url --user --help --version list topology top activity history version dsn connection-string haproxy query show-config edit-config why switchover failover restart operation reload reinit pause resume demote-cluster promote-cluster flush handover member store backup restore quarantine audit approvals tls upgrade new-passwords hash-password remove help"
+            opts="-c -d -k -h -V --config-file --dcs --dcs-url --insecure --url --user --help --version list topology top activity history version dsn connection-string haproxy query show-config edit-config why switchover failover restart operation reload reinit pause resume demote-cluster promote-cluster pair-cluster flush handover member store backup restore quarantine audit approvals tls upgrade new-passwords hash-password remove help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 1 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -1471,7 +1477,7 @@ _matriarchctl() {
             return 0
             ;;
         matriarchctl__subcmd__help)
-            opts="list topology top activity history version dsn connection-string haproxy query show-config edit-config why switchover failover restart operation reload reinit pause resume demote-cluster promote-cluster flush handover member store backup restore quarantine audit approvals tls upgrade new-passwords hash-password remove help"
+            opts="list topology top activity history version dsn connection-string haproxy query show-config edit-config why switchover failover restart operation reload reinit pause resume demote-cluster promote-cluster pair-cluster flush handover member store backup restore quarantine audit approvals tls upgrade new-passwords hash-password remove help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -1919,6 +1925,20 @@ _matriarchctl() {
             return 0
             ;;
         matriarchctl__subcmd__help__subcmd__operation)
+            opts=""
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarchctl__subcmd__help__subcmd__pair__subcmd__cluster)
             opts=""
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
@@ -2591,6 +2611,32 @@ _matriarchctl() {
                 return 0
             fi
             case "${prev}" in
+                --format)
+                    COMPREPLY=($(compgen -W "text json" -- "${cur}"))
+                    return 0
+                    ;;
+                -f)
+                    COMPREPLY=($(compgen -W "text json" -- "${cur}"))
+                    return 0
+                    ;;
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarchctl__subcmd__pair__subcmd__cluster)
+            opts="-f -h --with --format --help"
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                --with)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
                 --format)
                     COMPREPLY=($(compgen -W "text json" -- "${cur}"))
                     return 0

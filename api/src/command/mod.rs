@@ -50,7 +50,6 @@ pub(crate) static CALLS: &[&dyn AnyCall] = &[
     &peers::DETACH,
     &peers::LAST_WAL,
     &peers::BUNDLE,
-    &peers::KEYRING,
     &quarantine::LIST_ENTRIES,
     &quarantine::SHOW_ENTRY,
     &quarantine::AUDIT,
@@ -129,7 +128,12 @@ pub enum RestCommand {
     /// `POST /matriarch/upgrade`.
     Bundle(peers::BundleBody),
     /// `GET /matriarch/keyring`.
-    Keyring,
+    Keyring {
+        /// The first message of the handshake, in Base64.
+        request: String,
+        /// The address of the caller, for the log.
+        from: String,
+    },
     /// Stops the daemon and leaves PostgreSQL running (`matriarchctl handover`, `POST
     /// /matriarch/handover`).
     LeaveRunning,
@@ -156,7 +160,6 @@ impl RestCommand {
             | Self::DetachRequest { .. }
             | Self::LastWal(_)
             | Self::Bundle(_)
-            | Self::Keyring
             | Self::Invite(_)
             | Self::ShowActivity { .. }
             | Self::EndSession { .. }
@@ -171,6 +174,7 @@ impl RestCommand {
             | Self::PutConfig(_)
             | Self::Quarantine(_)
             | Self::Audit
+            | Self::Keyring { .. }
             | Self::Consult(_)
             | Self::Failsafe(_) => false,
         }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::{CommandReply, RestCommand};
-use crate::call::{NoBody, RestCall, SentenceBody};
+use crate::call::{RestCall, SentenceBody};
 use crate::lenient::Lenient;
 use crate::routes::AllowedCallers;
 use crate::state::ApiState;
@@ -57,16 +57,6 @@ pub static BUNDLE: RestCall<BundleBody, SentenceBody> = RestCall::command(
 )
 .callers(AllowedCallers::Members)
 .hint("only a standby can make this call");
-
-/// `GET /matriarch/keyring`.
-pub static KEYRING: RestCall<NoBody, SentenceBody> = RestCall::command(
-    Method::GET,
-    "/matriarch/keyring",
-    &[200, 503],
-    "A member fetches a newer certificate authority and newer passwords. The answer is encrypted.",
-    |_, NoBody| Ok(RestCommand::Keyring),
-)
-.callers(AllowedCallers::Members);
 
 /// A request for a piece of the upgraded catalogs. Only members send it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

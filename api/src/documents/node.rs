@@ -193,6 +193,9 @@ pub struct DaemonDocument {
     /// The daemon has completed a copy since its start, and begun no other.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub has_copied: Option<bool>,
+    /// The role of the partner cluster, primary or standby, if this node has lately logged in there.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub partner: Option<&'static str>,
     /// Logical slots whose readers could go on if it led.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub logical_slots: Option<Vec<String>>,
@@ -331,6 +334,7 @@ fn daemon(status: &NodeStatus) -> DaemonDocument {
         copying: status.replication.copying.clone(),
         copy_failed: status.replication.copy_failed.clone(),
         has_copied: status.replication.has_copied,
+        partner: status.replication.partner,
         logical_slots: status.replication.logical_slots.clone(),
         retrying: status.retrying.clone(),
     }

@@ -176,7 +176,7 @@ async fn the_table_of_callers_is_up_to_date() {
         - *sets a command*: `PATCH` or `PUT /config` with a setting that is not\n  \
         [known to be harmless](../operate/security.md#what-the-role-operate-may-change).\n\
         - *failsafe*: `POST /failsafe`, which Patroni calls too.\n\
-        - *calls of members*: `/matriarch/detach`, `/matriarch/wal` and `/matriarch/keyring`.\n\n"
+        - *calls of members*: `/matriarch/detach`, `/matriarch/wal` and `/matriarch/upgrade`.\n\n"
         .to_owned();
     page += &format!("| who calls | {} |\n|---|---|---|---|---|---|\n", KINDS.join(" | "));
     for caller in callers() {

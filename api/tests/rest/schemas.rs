@@ -121,6 +121,7 @@ fn full(mut status: NodeStatus) -> NodeStatus {
         s.replication.copying = text();
         s.replication.copy_failed = text();
         s.replication.has_copied = Some(true);
+        s.replication.partner = Some("standby");
         s.replication.logical_slots = Some(vec![text()]);
         s.store.leader_known = false;
         s.store.never_answered = true;

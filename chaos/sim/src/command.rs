@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use anyhow::Context;
 use clap::Args;
 
+use super::two_clusters::TwoClusters;
 use super::{catalogue, parallel, random_script, reasons, run, shrink};
 
 /// Number of runs that should cover every row and reason.
@@ -31,6 +32,9 @@ pub struct SimArgs {
     /// Run the schedule in this file (with the random choices of --seed), and print its transcript.
     #[arg(long)]
     schedule: Option<PathBuf>,
+    /// Simulate a cluster and its partner cluster
+    #[arg(long, conflicts_with_all = ["schedule", "minutes", "threads"])]
+    two_clusters: bool,
 }
 
 /// Runs the simulations and prints the result.
@@ -38,6 +42,9 @@ pub struct SimArgs {
 /// # Errors
 /// If a rule was broken: the seed that shows it.
 pub fn run(asked: &SimArgs) -> anyhow::Result<()> {
+    if asked.two_clusters {
+        return two_clusters(asked);
+    }
     if asked.seed.is_some() || asked.schedule.is_some() {
         let seed = asked.seed.unwrap_or(0);
         let schedule = match &asked.schedule {
@@ -125,5 +132,27 @@ fn one(seed: u64, schedule: &str) -> anyhow::Result<()> {
         "seed {seed}: {}",
         world.outcome.violations.join("; ")
     );
+    Ok(())
+}
+
+/// Simulates two clusters for each seed. With `--seed`, prints what has happened.
+fn two_clusters(asked: &SimArgs) -> anyhow::Result<()> {
+    let seeds = asked.seed.map_or(asked.from..asked.from + asked.seeds, |seed| seed..seed + 1);
+    let (mut promotions, mut returns, mut failed) = (0, 0, 0);
+    for seed in seeds.clone() {
+        let pair = TwoClusters::play(seed, asked.seed.is_some());
+        if asked.seed.is_some() {
+            print!("{}", pair.transcript());
+        }
+        (promotions, returns) = (promotions + pair.promotions, returns + pair.returns);
+        let violations = pair.violations();
+        if !violations.is_empty() {
+            println!("seed {seed}: {}", violations.join("; "));
+            failed += 1;
+        }
+    }
+    let count = seeds.end - seeds.start;
+    println!("{count} seeds: {promotions} promotions; {returns} times a cluster found that it was replaced");
+    anyhow::ensure!(failed == 0, "{failed} of {count} seeds broke an invariant");
     Ok(())
 }

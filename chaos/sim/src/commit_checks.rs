@@ -79,7 +79,8 @@ impl World {
         let pauses = node.daemon.as_ref().is_some_and(|daemon| daemon.settings.pause);
         let rests =
             !self.has_lease(name) && (pauses || node.server.writes.unwatched && self.is_old_epoch_allowed());
-        if promises && !self.store.settings.pause && !rests {
+        // A standby cluster has no synchronous mode, even if its last primary has not stopped yet.
+        if promises && !self.store.settings.pause && !rests && self.store.settings.standby_cluster.is_none() {
             keep(&mut self.checks.commits.promised, log);
         }
         let Some(epoch) = self.nodes[name].server.writes.epoch.filter(|_| !self.store.settings.pause) else {
@@ -218,7 +219,7 @@ impl World {
             let node = &self.nodes[name];
             let server = &node.server;
             let open = server.serves_clients() && !server.commits.closed && node.stopped.host.is_none();
-            if !open || server.commits.waiting.len() >= PATIENT {
+            if !open || node.outside || server.commits.waiting.len() >= PATIENT {
                 continue;
             }
             let bytes = 1 + self.chances.roll(RandomPurpose::Clients, 0x20);

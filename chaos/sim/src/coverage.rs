@@ -65,7 +65,7 @@ impl World {
 
     /// Returns the number of servers that take writes.
     pub(super) fn writers(&self) -> usize {
-        self.nodes.values().filter(|node| node.server.writable()).count()
+        self.nodes.values().filter(|node| !node.outside && node.server.writable()).count()
     }
 
     /// Marks rows when a daemon dies, alone or with its host, depending on its present work.

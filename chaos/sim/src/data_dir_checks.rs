@@ -17,7 +17,8 @@ impl World {
 
     /// Returns the result of the check before the server is stopped.
     pub(super) fn check_reinitialize(&self, name: &NodeName) -> ReinitCheck {
-        let leader = self.store.records.leader.as_ref().map(|leader| leader.name.clone());
+        let own = self.store.records.leader.as_ref().map(|leader| leader.name.clone());
+        let leader = self.partner().filter(|_| self.store.settings.standby_cluster.is_some()).or(own);
         if self.nodes[name].faults.refused {
             return ReinitCheck::Refused(AT_RISK.into());
         }
@@ -51,7 +52,9 @@ impl World {
                 && unfinished == Some(Unfinished::Bootstrap) => {}
             None => return Err("refused: nothing proves another copy".into()),
             Some(leader) => {
-                let holds = self.store.records.leader.as_ref().is_some_and(|held| held.name == *leader);
+                let is_partner = self.nodes.get(leader).is_some_and(|node| node.outside);
+                let holds =
+                    is_partner || self.store.records.leader.as_ref().is_some_and(|held| held.name == *leader);
                 let writable = self.nodes.get(leader).is_some_and(|node| node.server.writable());
                 if !holds || !writable || !self.linked(name, leader) {
                     return Err(format!("refused: {leader} does not prove to lead and to take writes"));

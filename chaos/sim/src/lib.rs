@@ -62,6 +62,7 @@ mod store;
 mod suspended;
 mod synchronous;
 mod target;
+mod two_clusters;
 mod upgrade;
 
 use std::collections::BTreeSet;
@@ -105,6 +106,8 @@ pub struct World {
     pub checks: CheckState,
     /// True if all nodes have `matriarch.remote_fencing`. Scripts switch it on.
     remote_fencing: bool,
+    /// What the partner cluster tells, if it is simulated too.
+    partner_cluster: Option<two_clusters::PartnerView>,
     /// What the simulation has found so far.
     pub outcome: SimOutcome,
     /// Time of the clients' next write.

@@ -331,7 +331,7 @@ impl World {
                 let before = settings.clone();
                 settings.standby_cluster = standby(value);
                 settings.generations =
-                    Generations::after_change(&before, settings, timeline.0, Default::default());
+                    Generations::after_change(&before, settings, (timeline.0, ""), Default::default());
             }
             "slots" | "ignore_slots" => self.slots_setting(key, value)?,
             "use_slots" => settings.slots.enabled = value == "true",

@@ -27,7 +27,7 @@ impl World {
         pairs.try_for_each(|(one, other)| self.verb(&["cut", one.as_str(), other.as_str()]))
     }
 
-    fn partner(&self) -> Option<NodeName> {
+    pub(super) fn partner(&self) -> Option<NodeName> {
         let host = self.store.settings.partner_cluster.as_ref()?.host.as_ref()?;
         NodeName::new(host).ok().filter(|name| self.nodes.get(name).is_some())
     }
@@ -67,20 +67,34 @@ impl World {
                 Some((false, _)) => (PartnerState::Standby, Generations::default()),
                 None => (PartnerState::Unknown("it does not answer".to_owned()), Generations::default()),
             };
+        let (state, generations) = match (&self.partner_cluster, state) {
+            (Some(partner), PartnerState::Standby) if !partner.has_majority => {
+                (PartnerState::Unknown("most of it does not answer".to_owned()), partner.generations.clone())
+            }
+            (Some(partner), state @ (PartnerState::Standby | PartnerState::Primary(_))) => {
+                (state, partner.generations.clone())
+            }
+            (_, state) => (state, generations),
+        };
         self.daemon(name).members.partner =
-            Some(PartnerAnswer { asked, state, generations, hosts: Vec::new() });
+            Some(PartnerAnswer { asked, state, generations, hosts: Vec::new(), removed: Vec::new() });
         true
     }
 
     /// Takes the generations of the partner. With `follows`, it also becomes the source of this cluster.
     pub(super) fn record_partner(&mut self, name: &NodeName, follows: bool) -> CommandResult {
         self.asks(name, true)?;
+        let answer = self.daemon(name).members.partner.clone().ok_or("the partner has not answered")?;
         let settings = Arc::make_mut(&mut self.store.settings);
-        if follows {
+        // An operator may have promoted this cluster since the decision.
+        let is_replaced = follows && answer.generations.is_after(&settings.generations);
+        if is_replaced {
             settings.standby_cluster = settings.partner_cluster.clone();
         }
-        if settings.standby_cluster.is_some() {
-            settings.generations = promoted_partner();
+        if is_replaced
+            || (settings.standby_cluster.is_some() && matches!(answer.state, PartnerState::Primary(_)))
+        {
+            settings.generations = answer.generations;
         }
         self.store.records.config = Some(self.store.commit());
         Ok(())

@@ -154,7 +154,12 @@ impl SimStore {
             },
             epoch: self.records.epoch,
             claim: ClaimRecord { timeline: self.records.claimed.1, revision: self.records.claimed.0 },
-            protection: ProtectionRecords { audits: BTreeMap::new(), unprotected: None, secret: None },
+            protection: ProtectionRecords {
+                audits: BTreeMap::new(),
+                unprotected: None,
+                secret: None,
+                keys: BTreeMap::new(),
+            },
         });
         self.snapshot = Some(view.clone());
         view

@@ -114,7 +114,7 @@ impl PgBouncer {
         let prepared = if keeps_prepared_statements().await? { "max_prepared_statements = 200" } else { "" };
         let text = format!(
             "[pgbouncer]\nlisten_addr = {}\nlisten_port = {}\nunix_socket_dir =\npool_mode = transaction\n\
-             tcp_user_timeout = 5000\n{prepared}\n\
+             tcp_user_timeout = 5000\nserver_tls_sslmode = prefer\n{prepared}\n\
              auth_type = scram-sha-256\nauth_file = {}\nadmin_users = {console}\n{settings}\n",
             address.ip(),
             address.port(),

@@ -7,9 +7,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::Context;
+use matriarch_api::tls::{self, ClientFiles, VerifyServer};
 use tokio::task::JoinSet;
 use tokio_postgres::error::SqlState;
-use tokio_postgres::{AsyncMessage, Client, NoTls, SimpleQueryMessage};
+use tokio_postgres::{AsyncMessage, Client, SimpleQueryMessage};
+use tokio_postgres_rustls::MakeRustlsConnect;
 
 use crate::cluster::passwords;
 
@@ -39,10 +41,15 @@ impl SqlSession {
         let mut config = tokio_postgres::Config::new();
         config.host(server.ip().to_string()).port(server.port()).user(user).dbname("postgres");
         config.application_name("matriarch-chaos").tcp_user_timeout(limit);
+        // As libpq does by default, use TLS if the server has it. The generated rules require it for the superuser.
+        let tls = MakeRustlsConnect::new(tls::client(&ClientFiles {
+            verify: VerifyServer::Nothing,
+            ..ClientFiles::default()
+        })?);
         let mut passwords = passwords::of_superuser(server.ip()).into_iter();
         let log_in = async {
             loop {
-                match config.password(passwords.next().unwrap_or_default()).connect(NoTls).await {
+                match config.password(passwords.next().unwrap_or_default()).connect(tls.clone()).await {
                     Err(error)
                         if error.code() == Some(&SqlState::INVALID_PASSWORD) && passwords.len() > 0 => {}
                     ended => return ended,

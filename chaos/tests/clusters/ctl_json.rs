@@ -54,6 +54,7 @@ const COMMANDS: &[(&str, &str, i32)] = &[
     // Nothing is on standard input, so the question has no answer.
     ("demote-cluster", "--host 127.0.0.1", 1),
     ("promote-cluster", "--force", 1),
+    ("pair-cluster", "", 1),
     ("flush", "CLUSTER switchover --force", 0),
     ("handover", "CLUSTER REPLICA", 1),
     ("store members", "", 0),
@@ -62,7 +63,8 @@ const COMMANDS: &[(&str, &str, i32)] = &[
     ("store dump", "", 0),
     ("store load", "/no/such/file --force", 1),
     ("store new-secret", "", 0),
-    ("tls off", "--force", 0),
+    // The generated rules require TLS.
+    ("tls off", "--force", 1),
     ("tls on", "--force", 0),
     ("tls new-authority", "--force", 0),
     ("new-passwords", "--force", 0),

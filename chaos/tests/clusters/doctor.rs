@@ -16,8 +16,17 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Ends of files that the running daemon may create at any time. It replaces its files with temporary
 /// ones.
-const OF_DAEMON: [&str; 8] =
-    [".matriarch-new", ".approvals", ".audit", ".decisions", ".known", ".promise", ".promoted", ".secret"];
+const OF_DAEMON: [&str; 9] = [
+    ".key",
+    ".matriarch-new",
+    ".approvals",
+    ".audit",
+    ".decisions",
+    ".known",
+    ".promise",
+    ".promoted",
+    ".secret",
+];
 
 /// Runs the doctor as the user of the node.
 async fn doctor(program: &Path, node: &ClusterNode) -> ProgramOutput {

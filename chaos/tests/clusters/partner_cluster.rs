@@ -13,9 +13,9 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::Command;
 
+use crate::backups::{done, size_of_run};
+
 const TIMEOUT: Duration = Duration::from_secs(120);
-/// Less than the minute after which `list` shows any wait.
-const WARNING_TIMEOUT: Duration = Duration::from_secs(50);
 
 /// Waits until all members of `standby` have a new row of `primary`.
 async fn follows(standby: &Cluster, primary: &Cluster, mark: &str) {
@@ -27,7 +27,22 @@ async fn follows(standby: &Cluster, primary: &Cluster, mark: &str) {
     }
 }
 
+/// Waits until `new` has a primary, and `old` follows it.
+async fn follows_after_promotion(old: &Cluster, new: &Cluster) {
+    let is_promoted = until(TIMEOUT, "the promotion", async || {
+        for node in &new.nodes {
+            if node.get("/primary").await?.status == 200 {
+                return Ok(Some(()));
+            }
+        }
+        Ok(None)
+    });
+    is_promoted.await.unwrap_or_else(|error| panic!("{error:#}\n{}{}", old.report(), new.report()));
+    follows(old, new, "promoted").await;
+}
+
 /// Ends the command while the switchover waits for a standby of the west, which could lead there without the last WAL.
+/// The leaders finish it.
 async fn interrupt_switchover(east: &Cluster, west: &Cluster, file: &str) {
     let streams = until(TIMEOUT, "a standby of the west that streams", async || {
         let members = west.nodes[0].get("/cluster").await?.json()["members"].as_array().cloned();
@@ -41,7 +56,7 @@ async fn interrupt_switchover(east: &Cluster, west: &Cluster, file: &str) {
     standby.signal(Signal::STOP);
     let mut command = Command::from(command).stderr(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
     let (mut lines, mut said) = (BufReader::new(command.stderr.take().unwrap()).lines(), String::new());
-    while !said.contains("waiting until the other cluster") {
+    while !said.contains("waiting until the other cluster is promoted") {
         said += &lines.next_line().await.unwrap().unwrap_or_else(|| panic!("it has ended: {said}"));
     }
     let next = tokio::time::timeout(Duration::from_secs(2), lines.next_line()).await;
@@ -49,12 +64,7 @@ async fn interrupt_switchover(east: &Cluster, west: &Cluster, file: &str) {
     // A shell starts its background jobs with SIGINT ignored, and this command would inherit that.
     command.kill().await.unwrap();
     standby.signal(Signal::CONT);
-    let warns = until(WARNING_TIMEOUT, "a warning in list", async || {
-        let listed = east.matriarchctl(&["list"]).await?.out;
-        anyhow::ensure!(listed.contains("neither this standby cluster nor its partner"), "{listed}");
-        Ok(Some(()))
-    });
-    east.explain(warns.await).unwrap();
+    follows_after_promotion(east, west).await;
 }
 
 #[tokio::test]
@@ -66,25 +76,22 @@ async fn two_clusters_change_places_and_a_lost_one_follows() {
     clients::tables(primary).await.unwrap();
     let hosts: Vec<String> = east.servers().iter().map(|server| server.ip().to_string()).collect();
     let source = json!({"standby_cluster": {"host": hosts.join(","), "port": primary.postgres.port()}});
-    let west = Cluster::start(spec().dcs(&source)).await.unwrap();
+    // The record of a frozen member must outlast the switchover.
+    let west = Cluster::start(spec().dcs(&source).dcs(&json!({"ttl": 60}))).await.unwrap();
     follows(&west, &east, "created").await;
 
     let file = west.nodes[0].file().display().to_string();
-    interrupt_switchover(&east, &west, &file).await;
-
     let (history, all) = (HistoryWriter::new(Moment::now()), [east.servers(), west.servers()].concat());
     let writers = RunningClients::inserting(None, &all, &history);
-    for (from, to, named) in [(&east, &west, &[file.as_str()][..]), (&west, &east, &[])] {
-        let said =
-            from.matriarchctl(&[&["switchover", "--force", "--to-cluster"], named].concat()).await.unwrap();
-        assert_eq!(said.code, Some(0), "{said:?}\n{}{}", from.report(), to.report());
-        follows(from, to, &format!("{named:?}")).await;
-        let is_listed = until(TIMEOUT, "a standby that streams", async || {
-            let listed = from.matriarchctl(&["list", "-f", "tsv"]).await?.out;
-            Ok(listed.contains("Replica\tstreaming").then_some(()))
-        });
-        from.explain(is_listed.await).unwrap();
-    }
+    interrupt_switchover(&east, &west, &file).await;
+    let is_listed = until(TIMEOUT, "a standby that streams", async || {
+        let listed = east.matriarchctl(&["list", "-f", "tsv"]).await?.out;
+        Ok(listed.contains("Replica\tstreaming").then_some(()))
+    });
+    east.explain(is_listed.await).unwrap();
+    let said = west.matriarchctl(&["switchover", "--force", "--to-cluster"]).await.unwrap();
+    assert_eq!(said.code, Some(0), "{said:?}\n{}{}", west.report(), east.report());
+    follows(&west, &east, "switched back").await;
     let inserts = writers.stop().await.inserts;
     let confirmed =
         inserts.iter().filter(|row| row.outcome == AttemptOutcome::Ok).map(|row| row.id.to_string());
@@ -116,4 +123,126 @@ async fn two_clusters_change_places_and_a_lost_one_follows() {
         Ok(search.status()?.success().then_some(()))
     });
     east.explain(has_kept.await).unwrap();
+}
+
+/// Waits until exactly one cluster takes writes, and all members of both have its last row. Returns that cluster first.
+async fn settled<'a>(clusters: [&'a Cluster; 2], mark: &str) -> [&'a Cluster; 2] {
+    let is_settled = until(TIMEOUT * 2, "one cluster that follows the other", async || {
+        let mut primaries = Vec::new();
+        for (side, cluster) in clusters.into_iter().enumerate() {
+            for node in &cluster.nodes {
+                if node.get("/primary").await?.status == 200 {
+                    primaries.push((side, node));
+                }
+            }
+        }
+        let [(side, primary)] = primaries[..] else { anyhow::bail!("{} primaries", primaries.len()) };
+        primary.sql(&format!("insert into marks values ('{mark}')")).await?;
+        for node in clusters.into_iter().flat_map(|cluster| &cluster.nodes) {
+            let has_mark =
+                node.cell(&format!("select count(*) > 0 from marks where mark = '{mark}'")).await?;
+            anyhow::ensure!(has_mark == "t", "{} lacks the row", node.postgres);
+        }
+        Ok(Some([clusters[side], clusters[1 - side]]))
+    });
+    let reports = || format!("{}{}", clusters[0].report(), clusters[1].report());
+    is_settled.await.unwrap_or_else(|error| panic!("{mark}: {error:#}\n{}", reports()))
+}
+
+/// Runs a command, and kills a random host of either cluster in the middle. In one of three runs, the command dies too.
+async fn with_a_fault(clusters: [&Cluster; 2], command: &[&str], random: &mut fastrand::Rng) {
+    let hit = clusters[random.usize(..2)];
+    let (node, delay) =
+        (&hit.nodes[random.usize(..hit.nodes.len())], Duration::from_millis(random.u64(..4000)));
+    let (limit, away) =
+        (if random.u8(..3) == 0 { delay } else { TIMEOUT }, Duration::from_millis(random.u64(..8000)));
+    let fault = async {
+        tokio::time::sleep(delay).await;
+        node.kill();
+        tokio::time::sleep(away).await;
+        node.start().unwrap();
+    };
+    let (said, ()) = tokio::join!(tokio::time::timeout(limit, clusters[0].matriarchctl(command)), fault);
+    let code = said.ok().and_then(Result::ok).and_then(|said| said.code);
+    println!("{command:?}, {} killed after {delay:?}: exit status {code:?}", node.postgres.ip());
+}
+
+/// The standby cluster must get new passwords, because it may be promoted. With `MATRIARCH_TEST_MINUTES`, larger
+/// clusters go on with [`random_rounds`].
+#[tokio::test]
+async fn new_passwords_reach_the_partner() {
+    let minutes = size_of_run("MATRIARCH_TEST_MINUTES", 0);
+    let [in_east, in_west] = if minutes == 0 { [1, 1] } else { [3, 2] };
+    let east = Cluster::healthy(Spec::generated(in_east)).await.unwrap();
+    let (primary, _) = east.roles().await.unwrap();
+    primary.sql("create table marks (mark text)").await.unwrap();
+    clients::tables(primary).await.unwrap();
+    let hosts: Vec<String> = east.servers().iter().map(|server| server.ip().to_string()).collect();
+    let source = json!({"standby_cluster": {"host": hosts.join(","), "port": primary.postgres.port()}});
+    let west = Cluster::start(Spec::generated(in_west).dcs(&source)).await.unwrap();
+    settled([&east, &west], "created").await;
+
+    let read = |cluster: &Cluster, name: &str| {
+        std::fs::read_to_string(cluster.nodes[0].dir.join("passwords").join(name)).unwrap()
+    };
+    let before = read(&west, "replication");
+    done(&east, &["pair-cluster", "--with", &file(&west)]).await;
+    done(&east, &["new-passwords", "--force"]).await;
+    let is_shared = |name| read(&west, name) == read(&east, name);
+    let has_switched = async || Ok(["superuser", "replication"].into_iter().all(is_shared).then_some(()));
+    west.explain(until(TIMEOUT, "the new passwords in the west", has_switched).await).unwrap();
+    assert!(read(&west, "replication") != before && !is_shared("raft"));
+
+    // The other members of the west take the passwords a moment later.
+    let switches = until(TIMEOUT, "a switchover", async || {
+        let said = east.matriarchctl(&["switchover", "--force", "--to-cluster", &file(&west)]).await?;
+        anyhow::ensure!(said.code == Some(0), "{said:?}");
+        Ok(Some(()))
+    });
+    east.explain(switches.await).unwrap();
+    follows(&east, &west, "with new passwords").await;
+    random_rounds([&west, &east], minutes.into()).await;
+}
+
+fn file(cluster: &Cluster) -> String {
+    cluster.nodes[0].file().display().to_string()
+}
+
+/// Random switchovers, changes of the passwords and lost sites. No commit may be lost that the leading cluster has
+/// confirmed. That one comes first in `sides`. `MATRIARCH_TEST_SEED` sets the seed.
+async fn random_rounds(mut sides: [&Cluster; 2], minutes: u64) {
+    let mut random = fastrand::Rng::with_seed(size_of_run("MATRIARCH_TEST_SEED", 1).into());
+    let (end, all) =
+        (Moment::now() + Duration::from_secs(minutes * 60), sides.map(Cluster::servers).concat());
+    for round in (1..).take_while(|_| Moment::now() < end) {
+        let ([leading, standby], kind) = (sides, random.u8(..6));
+        if kind == 0 {
+            println!("the leading site is lost");
+            leading.nodes.iter().for_each(matriarch_chaos::ClusterNode::kill);
+            done(standby, &["promote-cluster", "--force"]).await;
+        }
+        let writers = RunningClients::inserting(None, &all, &HistoryWriter::new(Moment::now()));
+        match kind {
+            0 => leading.nodes.iter().for_each(|node| node.start().unwrap()),
+            1 => with_a_fault(sides, &["new-passwords", "--force"], &mut random).await,
+            2 => with_a_fault(sides, &["switchover", "--force"], &mut random).await,
+            _ => {
+                with_a_fault(sides, &["switchover", "--force", "--to-cluster", &file(standby)], &mut random)
+                    .await;
+            }
+        }
+        settled(sides, &format!("round {round}")).await;
+        let inserts = writers.stop().await.inserts;
+        sides = settled(sides, &format!("end of round {round}")).await;
+        let (primary, _) = sides[0].roles().await.unwrap();
+        let rows: BTreeSet<String> =
+            primary.sql("select id from writes").await.unwrap().concat().into_iter().collect();
+        let confirmed =
+            inserts.iter().filter(|row| row.outcome == AttemptOutcome::Ok).map(|row| row.id.to_string());
+        let lost: Vec<String> = confirmed.filter(|id| !rows.contains(id)).collect();
+        assert!(lost.is_empty(), "round {round} has lost {lost:?}\n{}{}", leading.report(), standby.report());
+        println!("round {round}: {} rows, none lost", rows.len());
+        primary.sql("truncate writes").await.unwrap();
+        sides = settled(sides, &format!("after round {round}")).await;
+    }
 }

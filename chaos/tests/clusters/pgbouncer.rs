@@ -263,8 +263,10 @@ async fn a_restarted_pgbouncer_gets_the_address_again() {
 /// settings and a new daemon beside the same primary must leave PgBouncer's connections alone.
 #[tokio::test]
 async fn pgbouncer_keeps_its_connections_while_the_primary_stays() {
-    let cluster = Cluster::healthy(Spec::generated(1)).await.unwrap();
-    let (leader, bouncer) = (&cluster.nodes[0], PgBouncer::start(&cluster, 0, None, "").await.unwrap());
+    // With TLS, PgBouncer 1.18 renews them at each `RELOAD` (findings/pgbouncer-reload-with-tls.sh).
+    let cluster = Cluster::healthy(Spec::like_patroni(1)).await.unwrap();
+    let bouncer = PgBouncer::start(&cluster, 0, None, "server_tls_sslmode = disable").await.unwrap();
+    let leader = &cluster.nodes[0];
     let mut section = section(&cluster, &[bouncer.address]);
     configure(&cluster, &[section.clone()], &[&bouncer]).await;
     let client = SqlSession::open(bouncer.address, STATEMENT).await.unwrap();

@@ -120,7 +120,7 @@ async fn a_wrong_password_is_told() {
 #[tokio::test]
 async fn a_missing_password_is_told() {
     let damage = async |_: &Cluster, node: &ClusterNode| {
-        node.edit(&json!({"raft": {"password": null, "password_file": null}})).unwrap();
+        node.edit(&json!({"raft": {"password": null, "password_file": null, "witnesses": null}})).unwrap();
     };
     let repair =
         async |node: &ClusterNode| node.edit(&json!({"raft": {"password": STORE_PASSWORD}})).unwrap();
@@ -180,7 +180,7 @@ async fn an_open_store_listens_on_loopback_only() {
     let node = &cluster.nodes[0];
     let port = store_address(0, cluster.net()).rsplit_once(':').unwrap().1.to_owned();
     node.edit(
-        &json!({"raft": {"password": null, "password_file": null, "bind_addr": format!("0.0.0.0:{port}")}}),
+        &json!({"raft": {"password": null, "password_file": null, "witnesses": null, "bind_addr": format!("0.0.0.0:{port}")}}),
     )
     .unwrap();
     node.start().unwrap();
@@ -284,7 +284,7 @@ async fn members_verify_each_others_certificates() {
         let address = store_address(index, cluster.net());
         let [cert, key] = authority.issue(node, address.rsplit_once(':').unwrap().0);
         let cacert = place(node, "ca.crt", &authority.cert.pem());
-        node.edit(&json!({"raft": {"password": null, "password_file": null, "cacert": cacert, "cert": cert, "key": key}})).unwrap();
+        node.edit(&json!({"raft": {"password": null, "password_file": null, "witnesses": null, "cacert": cacert, "cert": cert, "key": key}})).unwrap();
         node.start().unwrap();
     }
     cluster.wait_healthy(TIMEOUT).await.unwrap();

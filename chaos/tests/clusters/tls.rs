@@ -166,7 +166,10 @@ async fn no_secret_and_no_row_crosses_the_network_in_clear_text() {
     tokio::time::sleep(cluster.ttl()).await;
     psql(&cluster, &target, insert).await.unwrap();
     cluster.store.thaw();
-    cluster.wait_healthy(TIMEOUT).await.unwrap().sql("select 'a public ' || 'row'").await.unwrap();
+    let in_clear_text =
+        format!("host={} sslmode=disable", cluster.wait_healthy(TIMEOUT).await.unwrap().postgres.ip());
+    psql(&cluster, &format!("{in_clear_text} user=postgres"), "select 1").await.unwrap_err();
+    psql(&cluster, &format!("{in_clear_text} dbname=postgres"), "select 'a public ' || 'row'").await.unwrap();
     let has = |text: &str| {
         let mut grep = Command::new("grep");
         grep.args(["-qaF", "-e", text]).arg(cluster.dir().join("packets")).status().unwrap().success()
@@ -192,7 +195,10 @@ async fn no_secret_and_no_row_crosses_the_network_in_clear_text() {
 #[tokio::test]
 async fn a_running_cluster_gets_tls_behind_haproxy() {
     let cluster = generated().await;
-    cluster.nodes.iter().for_each(|node| node.edit(&json!({"matriarch": {"tls": null}})).unwrap());
+    let rules =
+        ["local all all peer", "host all all all scram-sha-256", "host replication all all scram-sha-256"];
+    let without_tls = json!({"matriarch": {"tls": null}, "postgresql": {"pg_hba": rules}});
+    cluster.nodes.iter().for_each(|node| node.edit(&without_tls).unwrap());
     let leader = start(&cluster).await;
     assert_eq!(leader.cell(ENCRYPTED).await.unwrap(), "0");
     refused(&cluster, &["tls", "new-authority", "--force"], "run matriarchctl tls on").await;
@@ -295,10 +301,8 @@ async fn a_host_that_was_off_comes_back() {
     away.stop(TIMEOUT).await.unwrap();
     done(&cluster, &["new-passwords", "--force"]).await;
     away.start().unwrap();
-    cluster.wait_log(away, "copy the password files there from another member", TIMEOUT).await.unwrap();
-    shell(&away.dir, &format!("cp -a ../{}/passwords .", leader.name));
-    away.signal(Signal::HUP);
     wait_encrypted(&cluster, "2").await;
+    assert_eq!(read(away.dir.join("passwords/raft")), read(leader.dir.join("passwords/raft")));
     assert_eq!(leader.postmaster(), primary);
 }
 
@@ -352,7 +356,7 @@ async fn a_change_spares_a_backup_a_delayed_replica_and_hostssl() {
         Ok((psql(&cluster, &target, "show recovery_min_apply_delay").await? == "1h").then_some(()))
     };
     cluster.explain(until(TIMEOUT, "the delay", is_delayed).await).unwrap();
-    refused(&cluster, &["tls", "off", "--force"], "has hostssl").await;
+    refused(&cluster, &["tls", "off", "--force"], "requires TLS").await;
 
     has_backup(&cluster, leader).await;
     let backup = done(&cluster, &["backup", "run"]);

@@ -1,13 +1,12 @@
 //! Major upgrades with real programs: the way there, the way back, refusals, and faults in each phase.
 
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use matriarch_chaos::cluster::pgbouncer::{PgBouncer, section};
 use matriarch_chaos::cluster::spec::SUPERUSER_PASSWORD;
 use matriarch_chaos::cluster::sql::SqlSession;
-use matriarch_chaos::cluster::user::RunAs;
 use matriarch_chaos::cluster::{disk, packages, process};
 use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
 use matriarch_dcs::{Moment, Operation, UpgradePhase, Work};
@@ -112,28 +111,6 @@ impl Writer {
     }
 }
 
-/// Reads the first backup with the commands of the page. Returns the number of its rows in `orders`.
-async fn rows_in_old_backup(cluster: &Cluster, node: &ClusterNode, old: &Path, pgbackrest: &Path) -> String {
-    let mut script =
-        PAGE.split("```").find_map(|block| block.strip_prefix("sh\npgbackrest")).unwrap().to_owned();
-    let label = shell(cluster.dir(), "basename $(ls -d backups/backup/*/*F | head -1)");
-    for (word, path) in
-        [("DATA_DIR", node.data()), ("EMPTY", directory(cluster, "old")), ("OLD_BIN_DIR", old.into())]
-    {
-        script = script.replace(word, path.to_str().unwrap());
-    }
-    let script = script.replace("CLUSTER", &cluster.spec.scope).replace("LABEL", &label);
-    let mut command = std::process::Command::new("sh");
-    RunAs::choose().unwrap().apply(&mut command);
-    command
-        .current_dir(&node.dir)
-        .args(["-ec", &format!("PATH={}:$PATH; pgbackrest{script}", pgbackrest.display())]);
-    let started = process::run(command, TIMEOUT).await;
-    assert!(started.is_ok(), "{started:?} {}", shell(cluster.dir(), "cat old/log || true"));
-    let session = SqlSession::open(SocketAddr::new(node.postgres.ip(), 5555), TIMEOUT).await.unwrap();
-    session.rows("select count(*) from orders", TIMEOUT).await.unwrap().concat().concat()
-}
-
 const COUNTED: &str = "create table counted (id serial primary key)";
 
 /// `MATRIARCH_TEST_UPGRADE_FROM` sets the old version. Postgres 15.20 cannot be upgraded to 18.6.
@@ -154,6 +131,7 @@ async fn a_difficult_cluster_is_upgraded_without_a_failed_statement() {
     let extra = "alter role all set lock_timeout = '77s'; create extension amcheck; create statistics both_ids on id, (-id) from late;
         select pg_replication_origin_create('own'), pg_replication_origin_advance('own', '1/23')";
     leader.sql(&format!("{COUNTED}; {extra}")).await.unwrap();
+    let before_upgrade = moment(leader).await;
     let bouncer = PgBouncer::start(cluster, 0, None, "query_wait_timeout = 600").await.unwrap();
     let mut section = section(cluster, &[bouncer.address]);
     section["pause_timeout"] = json!(600);
@@ -204,7 +182,11 @@ async fn a_difficult_cluster_is_upgraded_without_a_failed_statement() {
     };
     done(cluster, &["backup", "verify"]).await;
     assert_eq!(full_backups().await, "2", "one of each version");
-    assert_eq!(rows_in_old_backup(cluster, leader, &programs(from), &newer).await, "1");
+    let listed = done(cluster, &["backup", "list"]).await;
+    assert!(listed.contains(&format!("Backups of PostgreSQL {from}")), "{listed}");
+    let old_state =
+        "select current_setting('server_version_num')::int / 10000 || ' ' || count(*) from counted";
+    assert_eq!(restored(cluster, &["--to", &before_upgrade], old_state).await, format!("{from} 0"));
     succeeds(cluster, "--release-backup", &[]).await;
     assert_eq!(full_backups().await, "1");
 

@@ -100,6 +100,11 @@ def run(machine):
     healthy(members)
     play(n1, [runbook.command("check_timeline=false"), runbook.command("audit verify")])
     play(n1, runbook.command("doctor FILE"), "other members that answer", user="postgres", fill={"FILE": FILE})
+    assert "requires TLS" in n1.run("! matriarchctl tls off --force 2>&1")
+    for host in members:
+        play(host, Page("operate/tls.md").block("hostnossl"))
+    rules = "select count(*) from pg_hba_file_rules where type in ('hostssl', 'hostnossl')"
+    until("the new rules", lambda: all(sql(host, rules).strip() == "0" for host in members))
     for change in ["tls off", "tls on", "tls new-authority", "new-passwords"]:
         play(n1, Page("operate/tls.md").block(change), "Success")
     healthy(members)
@@ -152,6 +157,7 @@ shop = host=10.0.0.1 port=5432
 [pgbouncer]
 listen_addr = *
 pool_mode = transaction
+server_tls_sslmode = prefer
 auth_type = scram-sha-256
 auth_file = /etc/pgbouncer/userlist.txt
 admin_users = matriarch

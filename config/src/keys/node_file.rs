@@ -226,6 +226,13 @@ pub(super) const KEYS: &[ConfigKey] = &[
         "The previous password. It is accepted until every member has the new one.",
     ),
     key(
+        "raft.witnesses.password",
+        ValueType::Secret,
+        "",
+        "A password that only allows a vote. The members have both passwords, and a witness has only this one.",
+    ),
+    key("raft.witnesses.password_file", ValueType::Path, "", PASSWORD_FILE),
+    key(
         "raft.cacert",
         ValueType::Path,
         "",

@@ -36,4 +36,10 @@ pub(super) const KEYS: &[ConfigKey] = &[
         "",
         "The promotions of this cluster and its partner. Only matriarch changes this.",
     ),
+    dynamic(
+        "cluster_switchover",
+        ValueType::Anything,
+        "",
+        "The state of switchover --to-cluster, until one of the two clusters is promoted. Only matriarch changes this.",
+    ),
 ];

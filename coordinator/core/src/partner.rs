@@ -94,8 +94,10 @@ pub fn check(seen: &Observation, before: Memory, mut decision: Decision) -> Deci
         }
         return match streams {
             true if !seen.holds_lease() => decision,
-            true => ask(seen, decision, IDLE_INTERVAL),
-            false => ask(seen, decision, POLL_INTERVAL),
+            true if last.is_none_or(|last| last.state != PartnerState::Standby) => {
+                ask(seen, decision, IDLE_INTERVAL)
+            }
+            _ => ask(seen, decision, POLL_INTERVAL),
         };
     }
     let starts_primary = decision
@@ -110,15 +112,23 @@ pub fn check(seen: &Observation, before: Memory, mut decision: Decision) -> Deci
     }
     if !seen.settings.pause && last.is_some_and(|last| last.generations.is_after(&seen.settings.generations))
     {
-        return follow(seen, before);
+        if seen.jobs.running.is_some() {
+            return follow(seen, before);
+        }
+        // Stop first, because the write may fail: in failsafe mode, a primary outlives the store.
+        let mut decision = step_down::stop(seen, before, Reason::PartnerLeads, StopMode::Fast);
+        decision.steps.push(Step::FollowPartner);
+        return decision;
     }
     ask(seen, decision, IDLE_INTERVAL)
 }
 
-/// True if the settings lack a member of the partner, or a promotion of the primary that this cluster follows.
+/// True if the settings lack a change of the partner's members, or a promotion of the primary that this cluster
+/// follows.
 fn has_news(seen: &Observation, answer: &PartnerAnswer) -> bool {
     let known = || seen.settings.partner_cluster.iter().flat_map(|partner| partner.hosts());
     answer.hosts.iter().any(|host| known().all(|known| known != host))
+        || known().any(|known| answer.removed.iter().any(|host| host == known))
         || (followed_primary(seen).is_some() && answer.generations != seen.settings.generations)
 }
 

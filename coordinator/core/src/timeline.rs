@@ -75,7 +75,8 @@ pub fn promotion(seen: &Observation, memory: &Memory, epoch: Epoch) -> Vec<Step>
         false => highest_used(seen, memory, Some(epoch)),
     };
     let above = above.max(Timeline(seen.settings.generations.first_timeline().saturating_sub(1)));
-    let next = Timeline(above.0.saturating_add(1));
+    let next = next_timeline(seen, above);
+    let above = Timeline(next.0.saturating_sub(1));
     let claimed = is_view_older || (view.epoch == Some(epoch) && view.claim.timeline >= next);
     let claim = Step::ClaimTimeline(TimelineClaim { after: view.claim.revision, timeline: next });
     let promote = Step::Begin(Task::Promote { epoch, above });
@@ -106,7 +107,7 @@ fn acquire_step(seen: &Observation, memory: &Memory) -> Step {
     // The leader of a standby cluster creates no timeline. It reserves one when it is promoted.
     let creates_timeline = !seen.is_primary() && seen.settings.standby_cluster.is_none();
     let timeline = if creates_timeline {
-        Timeline(skip_timelines(seen, used).0.saturating_add(1))
+        next_timeline(seen, skip_timelines(seen, used))
     } else if seen.is_primary() && seen.view().claim.timeline > seen.timeline() {
         // Reserve a number above that of a member that was never promoted. Otherwise a backup of the store
         // from that member's epoch would not look old.
@@ -134,6 +135,14 @@ fn first_timeline(seen: &Observation, memory: &Memory) -> Timeline {
         }
         _ => Timeline(0),
     }
+}
+
+/// Returns the number after `used`. A cluster that was promoted beside its partner stays with the even or the odd
+/// numbers of its generation, because the partner has the others.
+fn next_timeline(seen: &Observation, used: Timeline) -> Timeline {
+    let (next, generations) = (used.0.saturating_add(1), &seen.settings.generations);
+    let is_shared = seen.settings.partner_cluster.is_some() && !generations.is_empty();
+    Timeline(next.saturating_add(u32::from(is_shared && next % 2 != generations.first_timeline() % 2)))
 }
 
 /// After a store reset, skips some timeline numbers, because silent members may have used them. The

@@ -1,5 +1,5 @@
-//! Lets the kernel forbid that a program changes files outside some directories (`landlock(7)`), and
-//! shows it other directories in place of some (`mount_namespaces(7)`).
+//! Lets the kernel keep a program from the files and the servers of this host (`landlock(7)`), and shows it other
+//! directories in place of some (`mount_namespaces(7)`).
 
 use std::ffi::{CStr, CString};
 use std::io;
@@ -9,13 +9,35 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use landlock::{
-    ABI, AccessFs, CompatLevel, Compatible as _, Ruleset, RulesetAttr as _, RulesetCreated,
-    RulesetCreatedAttr as _, RulesetError, path_beneath_rules,
+    ABI, AccessFs, AccessNet, CompatLevel, Compatible as _, Ruleset, RulesetAttr as _, RulesetCreated,
+    RulesetCreatedAttr as _, RulesetError, Scope, path_beneath_rules,
 };
 use rustix::fs::{Mode, OFlags};
 
 /// Files that each program may write. A backend resets its `oom_score_adj` in `/proc`.
 const ALWAYS_WRITABLE: [&str; 3] = ["/dev/null", "/dev/zero", "/proc"];
+
+/// What a program and its children may reach, also through symbolic links. They cannot gain privileges either, as with
+/// `sudo`. The kernel enforces what it can: files since Linux 5.13, TCP since 6.7, signals since 6.12, and Unix sockets
+/// since 7.1.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Sandbox {
+    /// The only directories in which it may write, create or remove files.
+    pub own: Vec<PathBuf>,
+    /// What else it can reach.
+    pub reach: Reach,
+}
+
+/// What a program in a sandbox can reach outside its own directories.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Reach {
+    /// It may read each file, and use the network. For a program that runs no function of a database user, such as
+    /// one that fetches a backup or WAL.
+    Everything,
+    /// It may read all files but these, and can neither connect to a server nor signal a process. For a server
+    /// that may call the functions of any database user.
+    AllFilesBut(Vec<PathBuf>),
+}
 
 /// Returns true if the kernel can confine a program: Linux 5.13 or newer, with Landlock enabled.
 pub fn is_available() -> bool {
@@ -29,15 +51,13 @@ pub fn allows_links() -> bool {
     !is_available() || required.handle_access(AccessFs::Refer).and_then(Ruleset::create).is_ok()
 }
 
-/// Forbids the program and its children to write, create or remove files outside these directories,
-/// also through symbolic links. They cannot gain privileges either, as with `sudo`. Without
-/// [Landlock](is_available), nothing is forbidden.
+/// Puts the program into the sandbox. Without [Landlock](is_available), nothing is forbidden.
 ///
 /// # Errors
 /// If the kernel refuses the rules.
 #[allow(unsafe_code, reason = "std has no way to restrict only the child")]
-pub(crate) fn confine(command: &mut Command, writable: &[PathBuf]) -> io::Result<()> {
-    let mut rules = Some(rules(writable).map_err(io::Error::other)?);
+pub(crate) fn confine(command: &mut Command, sandbox: &Sandbox) -> io::Result<()> {
+    let mut rules = Some(rules(sandbox).map_err(io::Error::other)?);
     // SAFETY: the closure runs after fork, where only async-signal-safe calls are allowed. It makes
     // three system calls, allocates nothing and takes no lock.
     unsafe {
@@ -85,20 +105,47 @@ pub(crate) fn mount_over(command: &mut Command, mounts: &[(PathBuf, PathBuf)]) -
     Ok(())
 }
 
-fn rules(writable: &[PathBuf]) -> Result<RulesetCreated, RulesetError> {
-    let changes = AccessFs::from_write(ABI::V3);
-    Ruleset::default()
-        .handle_access(changes)?
+fn rules(sandbox: &Sandbox) -> Result<RulesetCreated, RulesetError> {
+    let mut guarded = AccessFs::from_write(ABI::V3);
+    let (mut ruleset, mut readable) = (Ruleset::default(), Vec::new());
+    if let Reach::AllFilesBut(hidden) = &sandbox.reach {
+        guarded |= AccessFs::ReadFile | AccessFs::ResolveUnix;
+        ruleset = ruleset
+            .handle_access(AccessNet::ConnectTcp | AccessNet::BindTcp)?
+            .scope(Scope::Signal | Scope::AbstractUnixSocket)?;
+        let hidden: Vec<PathBuf> = hidden.iter().filter_map(|path| path.canonicalize().ok()).collect();
+        list_all_but(Path::new("/"), &hidden, &mut readable);
+    }
+    ruleset
+        .handle_access(guarded)?
         .create()?
-        .add_rules(path_beneath_rules(writable, changes))?
+        .add_rules(path_beneath_rules(&sandbox.own, guarded))?
+        .add_rules(path_beneath_rules(readable, AccessFs::ReadFile))?
         .add_rules(path_beneath_rules(ALWAYS_WRITABLE, AccessFs::WriteFile | AccessFs::Truncate))
+}
+
+/// Lists the largest parts of the tree at `path` that contain nothing hidden, because Landlock can only allow. A link
+/// is left out: its rule would be one for its target.
+fn list_all_but(path: &Path, hidden: &[PathBuf], found: &mut Vec<PathBuf>) {
+    if !hidden.iter().any(|one| one.starts_with(path)) {
+        found.push(path.to_owned());
+    } else if !hidden.iter().any(|one| one == path) {
+        for entry in std::fs::read_dir(path).into_iter().flatten().flatten() {
+            if entry.file_type().is_ok_and(|kind| !kind.is_symlink()) {
+                list_all_but(&entry.path(), hidden, found);
+            }
+        }
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
 
+    use super::*;
     use crate::program::Program;
+
+    const TIMEOUT: Duration = Duration::from_secs(60);
 
     #[tokio::test]
     async fn a_confined_program_changes_only_its_own_directory() {
@@ -107,9 +154,36 @@ mod tests {
         let script = "echo a > mine && ln -s \"$0\" link && cat link/kept > /dev/null || exit 1; \
                       echo b > link/kept; touch link/new; rm link/kept; exit 0";
         let program = Program::new("sh").args(["-c", script]).arg(other.path()).in_dir(own.path());
-        program.writing_only_in([own.path().to_owned()]).succeed(Duration::from_secs(60)).await.unwrap();
+        let sandbox = Sandbox { own: vec![own.path().to_owned()], reach: Reach::Everything };
+        program.in_sandbox(sandbox).succeed(TIMEOUT).await.unwrap();
         assert_eq!(std::fs::read_to_string(other.path().join("kept")).unwrap(), "rows");
         assert_eq!(std::fs::read_dir(other.path()).unwrap().count(), 1);
         std::fs::write(other.path().join("kept"), "this process is not confined").unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_scratch_server_reads_no_hidden_file_and_reaches_no_server() {
+        let dir = tempfile::tempdir().unwrap();
+        let (secrets, own) = (dir.path().join("secrets"), dir.path().join("secrets/copy"));
+        std::fs::create_dir_all(&own).unwrap();
+        for file in ["open", "secrets/key", "secrets/copy/rows"] {
+            std::fs::write(dir.path().join(file), "text").unwrap();
+        }
+        std::os::unix::fs::symlink(&secrets, dir.path().join("link")).unwrap();
+        let server = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let connect = format!(": < /dev/tcp/127.0.0.1/{}", server.local_addr().unwrap().port());
+        let succeeds = async |script: &str, reach: &Reach| {
+            let sandbox = Sandbox { own: vec![own.clone()], reach: reach.clone() };
+            let program = Program::new("bash").args(["-c", script]).in_dir(dir.path());
+            program.in_sandbox(sandbox).succeed(TIMEOUT).await.is_ok()
+        };
+        let closed = Reach::AllFilesBut(vec![secrets.clone()]);
+        assert!(succeeds("cat open secrets/copy/rows", &closed).await);
+        let required = Ruleset::default().set_compatibility(CompatLevel::HardRequirement);
+        let guards_tcp = required.handle_access(AccessNet::ConnectTcp).is_ok();
+        for script in ["cat secrets/key", "cat link/key"].into_iter().chain(guards_tcp.then_some(&*connect)) {
+            assert!(succeeds(script, &Reach::Everything).await, "{script}");
+            assert!(!succeeds(script, &closed).await, "{script}");
+        }
     }
 }

@@ -20,7 +20,7 @@ use rustix::thread::{CapabilitySet, configure_capability_in_ambient_set};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::process::{Child, ChildStderr, ChildStdout};
 
-use crate::confinement::{confine, mount_over};
+use crate::confinement::{Sandbox, confine, mount_over};
 use crate::pidfd::Pidfd;
 
 /// Limit for standard output: the first bytes are kept.
@@ -113,8 +113,8 @@ pub struct Program {
     keep_environment: bool,
     keep_net_admin: bool,
     input: Option<Vec<u8>>,
-    /// The only directories that it may change. `None` allows all.
-    writable: Option<Vec<PathBuf>>,
+    /// What it may reach. `None` allows all.
+    sandbox: Option<Sandbox>,
     /// Directories, each with the place at which the program sees it.
     mounts: Vec<(PathBuf, PathBuf)>,
 }
@@ -133,7 +133,7 @@ impl Program {
             keep_environment: false,
             keep_net_admin: false,
             input: None,
-            writable: None,
+            sandbox: None,
             mounts: Vec::new(),
         }
     }
@@ -192,9 +192,9 @@ impl Program {
         self
     }
 
-    /// Allows changes only below these directories, if the kernel [can enforce it](crate::confinement).
-    pub fn writing_only_in(mut self, directories: impl IntoIterator<Item = PathBuf>) -> Self {
-        self.writable = Some(directories.into_iter().collect());
+    /// Runs it in this sandbox.
+    pub fn in_sandbox(mut self, sandbox: Sandbox) -> Self {
+        self.sandbox = Some(sandbox);
         self
     }
 
@@ -302,8 +302,18 @@ impl Program {
         let mut command = std::process::Command::new(&self.path);
         command.args(&self.args);
         let daemon_env = std::env::vars_os();
-        let child_env =
+        let mut child_env =
             if self.keep_environment { kept_environment(daemon_env) } else { clean_environment(daemon_env) };
+        if self
+            .sandbox
+            .as_ref()
+            .is_some_and(|sandbox| matches!(sandbox.reach, crate::confinement::Reach::AllFilesBut(_)))
+        {
+            // Any other variable may hold a secret, such as the keys of a repository.
+            let is_needed =
+                |name: &str| ["PATH", "LANG", "TZ", "LD_", "LC_"].iter().any(|start| name.starts_with(start));
+            child_env.retain(|name, _| name.to_str().is_some_and(is_needed));
+        }
         command.env_clear().envs(child_env).envs(&self.env);
         if let Some(dir) = &self.dir {
             command.current_dir(dir);
@@ -321,10 +331,9 @@ impl Program {
         if !self.mounts.is_empty() {
             mount_over(&mut command, &self.mounts).map_err(start_error)?;
         }
-        if let Some(writable) = &self.writable {
-            let mounted = self.mounts.iter().map(|(directory, _)| directory);
-            let writable: Vec<PathBuf> = writable.iter().chain(mounted).cloned().collect();
-            confine(&mut command, &writable).map_err(start_error)?;
+        if let Some(mut sandbox) = self.sandbox.clone() {
+            sandbox.own.extend(self.mounts.iter().map(|(directory, _)| directory.clone()));
+            confine(&mut command, &sandbox).map_err(start_error)?;
         }
         Ok(command)
     }

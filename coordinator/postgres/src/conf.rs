@@ -589,12 +589,12 @@ mod tests {
     #[test]
     fn the_files_have_patronis_scheme() {
         let (_dir, paths) = directory();
-        let upstream = ConnectTarget {
-            host: "h".into(),
-            port: 1,
-            database: "postgres".into(),
-            login: PostgresLogin::default(),
-        };
+        let upstream = ConnectTarget::new(
+            ("h", 1),
+            "postgres",
+            PostgresLogin::default(),
+            crate::ServerProof::AsConfigured,
+        );
         let info = Conninfo::primary(&upstream, "n2", None, None);
         let conf = Conf {
             parameters: map(&[("wal_level", "replica"), ("archive_command", "cp '%p' \\x\n")]),

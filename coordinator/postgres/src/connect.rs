@@ -155,7 +155,7 @@ async fn connect_with(
 
 async fn open_tcp(target: &ConnectTarget, config: &Config) -> io::Result<TcpStream> {
     let socket = TcpStream::connect((target.host.as_str(), target.port)).await?;
-    if let Some(owner) = target.login.server_owner {
+    if let Some(owner) = target.server_owner {
         check_listener(&socket, owner).await?;
     }
     socket.set_nodelay(true)?;

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use matriarch_config::Secret;
 use matriarch_config::quoting::{LIBPQ_SPACES, Unquotable, conninfo_value, pgpass_line};
+use matriarch_os::program::Program;
 
 use crate::{files, password_guard};
 
@@ -23,8 +24,6 @@ pub struct PostgresLogin {
     pub options: BTreeMap<String, String>,
     /// True for the roles for replication and `pg_rewind`, which need not be superusers.
     pub is_ordinary: bool,
-    /// The ID of the user who must own the listener, if that is on this host.
-    pub server_owner: Option<u32>,
 }
 
 impl PostgresLogin {
@@ -44,18 +43,129 @@ impl PostgresLogin {
     }
 }
 
-/// A server, a database, and the login.
+/// How a server proves that it is the right one, before it gets a login.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ServerProof {
+    /// It has a Unix socket, or an address of this host.
+    Local {
+        /// The ID of the user who must own the listener. `None` if no other user can have bound that address.
+        owner: Option<u32>,
+    },
+    /// It has a certificate of the authority in this file.
+    Certificate(PathBuf),
+    /// It knows the password, and proves that with SCRAM for its own TLS connection.
+    ChannelBinding,
+    /// The same, but a server without TLS proves only that it knows the password. No option turns that off.
+    Partner {
+        /// True if this cluster requires TLS.
+        has_tls: bool,
+    },
+    /// Only what the options of the login ask for. This is the exception for files without TLS, such as Patroni's. The
+    /// server gets no clear-text password, unless `require_auth` allows it.
+    AsConfigured,
+}
+
+/// A server and the login for it. Sessions, connection strings, password files and client programs all take this type.
+/// Its host cannot be replaced, so a login never goes to another server than the one whose proof it demands.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConnectTarget {
-    /// A host name, an IP address, or the absolute path of a socket directory.
-    pub host: String,
-    /// The port.
-    pub port: u16,
+    pub(crate) host: String,
+    pub(crate) port: u16,
     /// The database.
     pub database: String,
-    /// The login.
-    pub login: PostgresLogin,
+    pub(crate) login: PostgresLogin,
+    /// The ID of the user who must own the listener, if that is on this host.
+    pub(crate) server_owner: Option<u32>,
 }
+
+impl ConnectTarget {
+    /// Adds the options of libpq that enforce `proof` to the login. `host` is a host name, an IP address, or the
+    /// absolute path of a socket directory.
+    pub fn new(
+        (host, port): (&str, u16),
+        database: &str,
+        mut login: PostgresLogin,
+        proof: ServerProof,
+    ) -> Self {
+        if matches!(proof, ServerProof::ChannelBinding | ServerProof::Partner { has_tls: true }) {
+            login.options.entry("channel_binding".to_owned()).or_insert_with(|| "require".to_owned());
+        }
+        let mut server_owner = None;
+        match proof {
+            ServerProof::Local { owner } => server_owner = owner,
+            ServerProof::Certificate(root) => {
+                login.options.insert("sslmode".to_owned(), "verify-ca".to_owned());
+                login.options.insert("sslrootcert".to_owned(), root.display().to_string());
+            }
+            ServerProof::Partner { .. } if !login.checks_certificate() => {
+                login.options.entry("require_auth".to_owned()).or_insert_with(|| "scram-sha-256".to_owned());
+            }
+            ServerProof::Partner { .. } | ServerProof::ChannelBinding | ServerProof::AsConfigured => {}
+        }
+        Self { host: host.to_owned(), port, database: database.to_owned(), login, server_owner }
+    }
+
+    /// A host name, an IP address, or the absolute path of a socket directory.
+    pub fn host(&self) -> &str {
+        &self.host
+    }
+
+    /// The port.
+    pub fn port(&self) -> u16 {
+        self.port
+    }
+
+    /// The login.
+    pub fn login(&self) -> &PostgresLogin {
+        &self.login
+    }
+
+    /// Returns the same server and login with another database.
+    #[must_use]
+    pub fn in_database(&self, database: &str) -> Self {
+        Self { database: database.to_owned(), ..self.clone() }
+    }
+
+    /// Tries the other password of a change first, if there is one.
+    #[must_use]
+    pub fn with_other_password_first(mut self) -> Self {
+        if self.login.other_password.is_some() {
+            std::mem::swap(&mut self.login.password, &mut self.login.other_password);
+        }
+        self
+    }
+
+    /// True if only this server can read what a session sends and receives.
+    pub fn is_private(&self) -> bool {
+        self.login.checks_certificate()
+            || self.login.options.get("channel_binding").is_some_and(|mode| mode == "require")
+    }
+
+    /// Gives a client program the server, the login and the proof, in the variables of libpq. Blocking.
+    pub fn log_in(&self, mut program: Program) -> Program {
+        let words = Conninfo::to(self, None);
+        for (keyword, variable) in VARIABLES {
+            if let Some(value) = words.get(keyword).filter(|value| !value.is_empty()) {
+                program = program.env(variable, value);
+            }
+        }
+        match self.login.current_password() {
+            Some(password) => program.env("PGPASSWORD", password.reveal()),
+            None => program,
+        }
+    }
+}
+
+/// The keywords that name a server and its proof, with their environment variables.
+const VARIABLES: [(&str, &str); 7] = [
+    ("host", "PGHOST"),
+    ("port", "PGPORT"),
+    ("user", "PGUSER"),
+    ("sslmode", "PGSSLMODE"),
+    ("sslrootcert", "PGSSLROOTCERT"),
+    ("channel_binding", "PGCHANNELBINDING"),
+    ("require_auth", "PGREQUIREAUTH"),
+];
 
 /// A libpq connection string, as keywords and values.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -272,7 +382,7 @@ mod tests {
             password: Some(Secret::new("p:a\\s".into())),
             ..PostgresLogin::default()
         };
-        ConnectTarget { host: host.into(), port: 30542, database: "postgres".into(), login }
+        ConnectTarget::new((host, 30542), "postgres", login, ServerProof::AsConfigured)
     }
 
     /// The expected text was taken from Patroni (P134, P135).

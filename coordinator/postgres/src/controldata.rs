@@ -88,6 +88,8 @@ pub struct ControlFile {
     pub redo: Lsn,
     /// Timeline of the latest checkpoint.
     pub timeline: Timeline,
+    /// The next transaction ID at the latest checkpoint, with its epoch.
+    pub next_xid: u64,
     /// Position up to which a standby must replay to be consistent. 0 on a primary.
     pub min_recovery: Lsn,
     /// Timeline of `min_recovery`. 0 on a primary.
@@ -151,6 +153,14 @@ pub async fn read_from(paths: &Paths, data_dir: &Path) -> Result<ControlFile, Co
     parse(&program.succeed(TIMEOUT).await.map_err(ControlError::Run)?.text())
 }
 
+const NEXT_XID: &str = "Latest checkpoint's NextXID";
+
+/// Reads `EPOCH:XID`.
+fn full_xid(text: &str) -> Option<u64> {
+    let (epoch, xid) = text.split_once(':')?;
+    Some(u64::from(epoch.parse::<u32>().ok()?) << 32 | u64::from(xid.parse::<u32>().ok()?))
+}
+
 fn parse(text: &str) -> Result<ControlFile, ControlError> {
     let fields: BTreeMap<&str, &str> =
         text.lines().filter_map(|line| line.split_once(':')).map(|(k, v)| (k.trim(), v.trim())).collect();
@@ -166,6 +176,7 @@ fn parse(text: &str) -> Result<ControlFile, ControlError> {
         checkpoint: lsn("Latest checkpoint location")?,
         redo: lsn("Latest checkpoint's REDO location")?,
         timeline: timeline("Latest checkpoint's TimeLineID")?,
+        next_xid: full_xid(get(NEXT_XID)?).ok_or(ControlError::Field { field: NEXT_XID })?,
         min_recovery: lsn("Minimum recovery ending location")?,
         min_recovery_timeline: timeline("Min recovery ending loc's timeline")?,
         wal_log_hints: get("wal_log_hints setting")? == "on",
@@ -228,6 +239,7 @@ Latest checkpoint location:           0/5000060
 Latest checkpoint's REDO location:    0/5000028
 Latest checkpoint's TimeLineID:       2
 Latest checkpoint's PrevTimeLineID:   1
+Latest checkpoint's NextXID:          0:745
 Minimum recovery ending location:     0/50000D8
 Min recovery ending loc's timeline:   2
 wal_log_hints setting:                on

@@ -39,7 +39,7 @@ pub mod upgrade;
 pub mod waiting_commits;
 pub mod waldump;
 
-pub use conninfo::{ConnectTarget, Conninfo, PostgresLogin};
+pub use conninfo::{ConnectTarget, Conninfo, PostgresLogin, ServerProof};
 pub use paths::Paths;
 pub use process::{FoundProcesses, Postmaster, Stopped};
 pub use query::PostgresSession;

@@ -123,8 +123,8 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
-    use crate::PostgresLogin;
     use crate::query::{PostgresSession, SessionTimeouts};
+    use crate::{PostgresLogin, ServerProof};
 
     const ASKS_FOR_PASSWORD: &[u8] = b"R\0\0\0\x08\0\0\0\x03";
     const TRUSTS: &[u8] = b"R\0\0\0\x08\0\0\0\0Z\0\0\0\x05I";
@@ -139,12 +139,8 @@ mod tests {
             options,
             ..Default::default()
         };
-        let target = ConnectTarget {
-            host: "127.0.0.1".into(),
-            port: listener.local_addr().unwrap().port(),
-            database: "b".into(),
-            login,
-        };
+        let port = listener.local_addr().unwrap().port();
+        let target = ConnectTarget::new(("127.0.0.1", port), "b", login, ServerProof::AsConfigured);
         let listen = async {
             let (mut socket, _) = listener.accept().await.unwrap();
             let mut bytes = vec![0; socket.read_u32().await.unwrap() as usize - 4];
@@ -167,10 +163,10 @@ mod tests {
     #[tokio::test]
     async fn a_listener_of_another_user_gets_no_login() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let server_owner = Some(rustix::process::geteuid().as_raw() + 1);
-        let login = PostgresLogin { user: "a".into(), server_owner, ..Default::default() };
+        let owner = Some(rustix::process::geteuid().as_raw() + 1);
+        let login = PostgresLogin { user: "a".into(), ..Default::default() };
         let port = listener.local_addr().unwrap().port();
-        let target = ConnectTarget { host: "127.0.0.1".into(), port, database: "b".into(), login };
+        let target = ConnectTarget::new(("127.0.0.1", port), "b", login, ServerProof::Local { owner });
         let error = PostgresSession::open(&target, SessionTimeouts::default()).await.unwrap_err();
         assert!(error.to_string().contains("is not this Postgres"), "{error}");
         let (mut socket, _) = listener.accept().await.unwrap();

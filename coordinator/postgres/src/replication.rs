@@ -176,8 +176,9 @@ pub(crate) fn segments_after(wal: &Path, known: Timeline) -> io::Result<Vec<Segm
 
 /// Reads the timeline history of a server. The role must be a superuser or the one for `pg_rewind`.
 pub async fn timeline_history(session: &PostgresSession) -> Result<TimelineHistory, QueryError> {
+    // The last restart point of a standby can be minutes older than the timeline that it receives.
     let sql = "SELECT NOT pg_is_in_recovery(), c.timeline_id, \
-         CASE WHEN pg_is_in_recovery() THEN c.timeline_id ELSE \
+         CASE WHEN pg_is_in_recovery() THEN greatest(c.timeline_id, (SELECT received_tli FROM pg_stat_wal_receiver)) ELSE \
            ('x' || substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8))::bit(32)::int4 END \
          FROM pg_control_checkpoint() AS c";
     let rows = session.query(sql, &[]).await?;

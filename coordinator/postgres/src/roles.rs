@@ -98,7 +98,6 @@ pub async fn open_check_session(
             password: Some(password.clone()),
             other_password: None,
             password_file: None,
-            server_owner: server.login.server_owner,
             options: options.map(|(name, value)| (name.clone(), value.clone())).collect(),
             is_ordinary: true,
         };

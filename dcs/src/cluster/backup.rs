@@ -117,6 +117,8 @@ fn is_copied(keys: &ClusterKeys, key: &str) -> bool {
                 | RecordKey::ClusterLock
                 // Backups contain no secret. The members write their secret into the new store.
                 | RecordKey::Secret
+                // A backup must not bring a revoked key back. The members publish theirs again.
+                | RecordKey::MemberKey(_)
         )
     )
 }

@@ -190,17 +190,17 @@ impl Dcs {
     }
 
     /// Notes that a member was removed on purpose, with its address in the embedded store or an empty text. `None` lets
-    /// it join again. No guard.
+    /// it join again, with a new key. No guard.
     ///
     /// # Errors
     /// [`StoreError::Unknown`] if the result is unknown; you can try again.
     pub async fn set_removed(&self, name: &NodeName, store_address: Option<&str>) -> Result<(), StoreError> {
         let key = self.path(&RecordKey::Removed(name.clone()));
-        let write = match store_address {
-            Some(address) => put(key, address.to_owned()),
-            None => Write::Delete(key),
+        let then = match store_address {
+            Some(address) => vec![put(key, address.to_owned())],
+            None => vec![Write::Delete(key), Write::Delete(self.path(&RecordKey::MemberKey(name.clone())))],
         };
-        self.commit(&Txn { then: vec![write], ..Txn::default() }).await.map(drop)
+        self.commit(&Txn { then, ..Txn::default() }).await.map(drop)
     }
 
     /// Writes the leader's position and slots. No guard, because only the leader writes them.

@@ -1,5 +1,5 @@
 //! Records for security: the last line of each node's audit log, the temporary switch that disables
-//! the protection, and the secret that members use to authenticate to each other.
+//! the protection, and the secret and the keys with which members authenticate to each other.
 
 use std::time::Duration;
 
@@ -7,6 +7,7 @@ use matriarch_config::{NodeName, Secret};
 
 use crate::cluster::Dcs;
 use crate::keys::RecordKey;
+use crate::records::PublishedKey;
 use crate::store::{Condition, StoreError, Txn, Write};
 
 impl Dcs {
@@ -39,6 +40,17 @@ impl Dcs {
         let write = Write::Put { key: key.clone(), value: secret.reveal().to_owned(), lease: 0 };
         let txn = Txn { when: vec![Condition::Absent(key)], then: vec![write], read: None };
         Ok(self.commit(&txn).await?.held)
+    }
+
+    /// Publishes the key of this member. Guard: it was not removed.
+    ///
+    /// # Errors
+    /// [`StoreError::Unknown`] if the result is unknown; you can try again.
+    pub async fn write_member_key(&self, me: &NodeName, key: &PublishedKey) -> Result<(), StoreError> {
+        let value = serde_json::json!(key).to_string();
+        let write = Write::Put { key: self.path(&RecordKey::MemberKey(me.clone())), value, lease: 0 };
+        let when = vec![Condition::Absent(self.path(&RecordKey::Removed(me.clone())))];
+        self.commit(&Txn { when, then: vec![write], read: None }).await.map(drop)
     }
 
     /// Replaces the members' secret. No guard: of two new secrets, either is good. All members use

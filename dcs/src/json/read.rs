@@ -63,6 +63,9 @@ pub(crate) fn view<'a>(
             Some(RecordKey::Audit(name)) => {
                 view.protection.audits.insert(name, value.to_owned());
             }
+            Some(RecordKey::MemberKey(name)) => {
+                view.protection.keys.extend(serde_json::from_str(value).ok().map(|key| (name, key)));
+            }
             Some(RecordKey::Removed(name)) => drop(view.removed.insert(name, value.to_owned())),
             Some(RecordKey::Leader) => view.leader = Some(leader(record)),
             Some(RecordKey::Member(name)) => {

@@ -30,6 +30,7 @@ impl RaftMembers {
             data_dir: dir.path().join(format!("m{own}")),
             password: Some(Secret::new("a secret of the members".to_owned())),
             old_password: None,
+            witness_password: None,
             password_file: None,
             scope: None,
             name: None,

@@ -136,6 +136,8 @@ pub fn standby_is_ready(&Candidate { seen, candidacy, .. }: &Candidate) -> Verdi
         _ if !matches!(seen.storage.data, DataDirState::Present(_)) => Some(Obstacle::NoData),
         None => Some(Obstacle::NotRunning("not running".into())),
         Some(running) if running.settings_too_low => Some(Obstacle::LowSettings),
+        // All members of a replaced cluster are rewound, and only a leader can fetch the WAL that they lack.
+        Some(_) if crate::partner::followed_primary(seen).is_some() => None,
         Some(running) => {
             seen.postgres.catch_up_to.filter(|to| running.wal_end.at_least() < *to).map(Obstacle::CatchingUp)
         }

@@ -37,7 +37,15 @@ pub fn maintain(
     let is_recent = memory.leader.history_written.is_some_and(|(timeline, at)| {
         timeline == running.timeline && seen.now.since(at) < HISTORY_RETRY_PAUSE
     });
-    if view.timeline() != running.timeline && running.timeline.0 > 0 && !first && !is_recent {
+    // The leader of a standby cluster may have a new copy of its partner, with another timeline of the same number.
+    let is_replaced = seen.settings.standby_cluster.is_some()
+        && !crate::replica::history::is_in_cluster_history(
+            view,
+            running.timeline,
+            &seen.storage.timelines.own,
+        );
+    let is_outdated = view.timeline() != running.timeline || is_replaced;
+    if is_outdated && running.timeline.0 > 0 && !first && !is_recent {
         memory.leader.history_written = Some((running.timeline, seen.now));
         steps.push(Step::WriteHistory);
     }

@@ -18,6 +18,9 @@ pub struct PartnerAnswer {
     pub generations: Generations,
     /// The hosts of its members, as they have listed them.
     pub hosts: Vec<String>,
+    /// The hosts of the members that it has removed.
+    #[serde(default)]
+    pub removed: Vec<String>,
 }
 
 /// The role of the partner cluster.

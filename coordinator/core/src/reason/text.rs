@@ -59,7 +59,7 @@ impl fmt::Display for Reason {
             Self::DemoteCluster => f.write_str("demoting: standby_cluster is set, so this cluster no longer accepts writes and follows the other one"),
             Self::WaitForPartner(why) => write!(f, "no writes until the partner cluster says that it is a standby cluster; {why}"),
             Self::PartnerLeads => f.write_str("the partner cluster has taken over: this cluster becomes its standby cluster"),
-            Self::PartnerIsStandby => f.write_str("neither this standby cluster nor its partner takes writes: if matriarchctl switchover --to-cluster was interrupted, run it again"),
+            Self::PartnerIsStandby => f.write_str("neither this standby cluster nor its partner takes writes: unless a switchover between them is under way, run matriarchctl promote-cluster in one of them"),
             Self::CreatedCluster => f.write_str("initialized a new cluster"),
             Self::WaitForBootstrap => f.write_str("waiting for leader to bootstrap"),
             Self::CustomBootstrapElsewhere(name) => write!(f, "not running initdb: {name} creates the cluster with its bootstrap.method; if that fails, read its log; for an empty cluster, remove the method and restart all daemons"),

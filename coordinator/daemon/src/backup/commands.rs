@@ -7,6 +7,7 @@ use anyhow::{Context as _, bail, ensure};
 use matriarch_api::backups::BackupEntry;
 use matriarch_config::{BackupCommands, BackupConfig};
 use matriarch_dcs::{Lsn, SystemId};
+use matriarch_os::confinement::Reach;
 use matriarch_os::program::{Output, Program};
 use matriarch_postgres::{ConnectTarget, paths, run_blocking};
 use serde::Deserialize;
@@ -59,20 +60,14 @@ impl CommandTool {
 
     fn shell(&self, line: &str, priority: CpuPriority) -> Program {
         let program = priority.program("/bin/sh").arg("-c").arg(format!("{}{line}", self.prefix));
-        let program = program
-            .env("PGHOST", &self.server.host)
-            .env("PGPORT", self.server.port.to_string())
-            .env("PGUSER", &self.server.login.user)
+        self.server
+            .log_in(program)
             .env("PGDATABASE", &self.server.database)
             .env("PGDATA", &self.data_dir)
             .env("RETENTION_DAYS", (self.retention.as_secs() / 86_400).to_string())
             // Some tools print times without their zone.
             .env("TZ", "UTC")
-            .env("PGTZ", "UTC");
-        match self.server.login.current_password() {
-            Some(password) => program.env("PGPASSWORD", password.reveal()),
-            None => program,
-        }
+            .env("PGTZ", "UTC")
     }
 
     pub(super) async fn catalog(
@@ -126,7 +121,9 @@ impl CommandTool {
             !links.iter().any(|(link, _)| link.iter().any(|part| part == "pg_tblspc")),
             "this cluster has tablespaces, and backup.commands.restore could overwrite them: restore on another host"
         );
-        let program = to.confine(self.shell(&self.commands.restore, to.priority)).env("BACKUP", label);
+        let program = to
+            .confine(self.shell(&self.commands.restore, to.priority), Reach::Everything)
+            .env("BACKUP", label);
         let to = &to.paths.data_dir;
         // A command that forgets $DIRECTORY must not write into the data directory.
         require_success("restore", program.env("DIRECTORY", to).env("PGDATA", to).run(LONG_TIMEOUT).await?)

@@ -95,7 +95,8 @@ async fn describe_file(context: &JobContext, path: &str, source: &str) -> anyhow
         let Some((host, port)) = record.postgres_address() else {
             continue;
         };
-        copies.push(match read_table(&ConnectTarget { host, port, ..target.clone() }, relation).await {
+        let server = context.settings.remote_superuser(&host, port).in_database(database);
+        copies.push(match read_table(&server, relation).await {
             Ok(()) => format!("{member} has a good copy"),
             Err(error) if error.code() == Some(DATA_CORRUPTED) => {
                 format!("the copy of {member} is damaged too")

@@ -109,7 +109,7 @@ impl RestoreDrill<'_> {
             };
             let restored = async {
                 server.restore((settings, self.backup, self.tool), &plan, self.source, progress).await?;
-                let recovered = recovery::recover(&server, |_, _| ()).await;
+                let recovered = recovery::recover(settings, &server, |_, _| ()).await;
                 recovered.with_context(|| {
                     format!("the backup {} cannot be recovered up to now", plan.backup.label)
                 })
@@ -118,7 +118,7 @@ impl RestoreDrill<'_> {
                 .await
                 .map_err(|_| ended("the restore"))??;
             result.restore_seconds = Some(Moment::now().since(started_at).as_secs_f64());
-            let (live, copy) = (self.in_database(settings.local()), self.in_database(server.address.clone()));
+            let (live, copy) = (self.in_database(&settings.local()), self.in_database(&server.address));
             tokio::select! {
                 ended = &mut running => bail!("the server of the copy has exited: {}", ended?.tail()),
                 checked = run_checks(&server, drill, (&live, &copy), samples, result) => checked?,
@@ -153,11 +153,8 @@ impl RestoreDrill<'_> {
         Ok(server)
     }
 
-    fn in_database(&self, server: ConnectTarget) -> ConnectTarget {
-        ConnectTarget {
-            database: self.backup.drill.database.clone().unwrap_or(server.database.clone()),
-            ..server
-        }
+    fn in_database(&self, server: &ConnectTarget) -> ConnectTarget {
+        server.in_database(self.backup.drill.database.as_ref().unwrap_or(&server.database))
     }
 
     /// Writes a restore point, and waits until it is archived. Returns the state of the compared
@@ -169,7 +166,7 @@ impl RestoreDrill<'_> {
         result: &mut DrillResult,
     ) -> anyhow::Result<Vec<TableSample>> {
         let drill = &self.backup.drill;
-        let reader = open_session(&self.in_database(self.settings.local())).await?;
+        let reader = open_session(&self.in_database(&self.settings.local())).await?;
         let watcher = PostgresSession::open(&self.settings.local(), CHECK_TIMEOUTS).await?;
         let segment =
             query_value(&reader, &format!("SELECT pg_walfile_name(pg_create_restore_point('{point}'))"))
@@ -444,7 +441,7 @@ async fn amcheck(server: &ScratchServer) -> anyhow::Result<String> {
     let program = server.priority.program(server.paths.program("pg_amcheck"));
     let output = program
         .args(["--all", "--install-missing", "--heapallindexed", "--no-password"])
-        .args(["-h", &address.host, "-p", &address.port.to_string(), "-U", &address.login.user])
+        .args(["-h", address.host(), "-p", &address.port().to_string(), "-U", &address.login().user])
         .env("PGOPTIONS", "-c default_transaction_read_only=off -c statement_timeout=0")
         .in_c_locale()
         .run(LONG_TIMEOUT)

@@ -99,10 +99,7 @@ pub(super) struct Dumper<'a> {
 impl Dumper<'_> {
     /// Dumps a database from the first replica with which that succeeds, or else from the leader. Returns the member.
     async fn database(&self, context: &JobContext, database: &str, file: &Path) -> anyhow::Result<String> {
-        let (me, local) = (
-            &self.settings.node.name,
-            ConnectTarget { database: database.to_owned(), ..self.settings.local() },
-        );
+        let (me, local) = (&self.settings.node.name, self.settings.local().in_database(database));
         let session = PostgresSession::open(&local, LONG_TIMEOUTS).await?;
         // On a standby, pg_dump leaves out the rows of unlogged tables.
         let needs_primary =
@@ -117,8 +114,7 @@ impl Dumper<'_> {
             let Some((host, port)) = member.and_then(|(_, member)| member.postgres_address()) else {
                 continue;
             };
-            let login = self.settings.login_at(&host, port, &self.settings.node.postgresql.roles.superuser);
-            let replica = ConnectTarget { host, port, database: database.to_owned(), login };
+            let replica = self.settings.remote_superuser(&host, port).in_database(database);
             match self.checked(&replica, Vec::new(), file).await {
                 Ok(()) => return Ok(name),
                 Err(error) => {
@@ -150,7 +146,7 @@ impl Dumper<'_> {
         for name in
             databases(server).await?.into_iter().filter(|name| database.is_none_or(|wanted| wanted == name))
         {
-            let target = ConnectTarget { database: name, ..server.clone() };
+            let target = server.in_database(&name);
             let rows = PostgresSession::open(&target, LONG_TIMEOUTS).await?.simple(&sql).await?;
             found.extend((!rows.is_empty()).then_some((target, rows)));
         }
@@ -213,10 +209,10 @@ impl Dumper<'_> {
         let is_plain = own == "SQL_ASCII" || options.iter().all(|option| option.is_ascii());
         let encoding = if is_plain { own.as_str() } else { "UTF8" };
         // The owner of a database can give it a role, timeouts and a client encoding.
-        let mut program = program.env("PGOPTIONS", query::options(0, true)).env("PGCLIENTENCODING", encoding);
-        if let Some(password) = server.login.current_password() {
-            program = program.env("PGPASSWORD", password.reveal());
-        }
+        let program = server
+            .log_in(program)
+            .env("PGOPTIONS", query::options(0, true))
+            .env("PGCLIENTENCODING", encoding);
         let program =
             program.args(["--no-password", LOCK_TIMEOUT, "--dbname", &conninfo, "--file"]).arg(file);
         Ok(program.succeed(LONG_TIMEOUT).await.map(drop)?)

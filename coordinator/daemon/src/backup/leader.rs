@@ -61,6 +61,8 @@ pub(super) struct ReportedFailure(String);
 pub(super) struct ArchiveKnowledge {
     /// The timelines, from the time at which the catalogue was read.
     pub timelines: Option<ClusterTimelines>,
+    /// The last timeline before each major upgrade.
+    pub before_upgrades: Vec<Ancestry>,
     /// The timeline up to which the gaps in the archive were closed.
     filled_timeline: Option<u32>,
     /// When a gap was found that cannot be closed, in seconds since 1970.
@@ -283,7 +285,10 @@ impl LeaderWork<'_> {
         let session = PostgresSession::open(&context.settings.local(), archiver::LONG_TIMEOUTS).await?;
         let known = Repositories::read(&context.dcs).await;
         let backups = tool.catalog(&known, session.system_id()).await?;
-        let present = Ancestry::of_primary(&context.settings.paths, &session).await?;
+        let mut before_upgrades = Ancestry::of_each_version(&context.settings.paths, &session).await?;
+        let present = before_upgrades.pop().unwrap_or_default();
+        // An upgrade, and its undo, begin a new timeline.
+        let earlier = if present.timeline > 1 { tool.earlier_backups().await? } else { Vec::new() };
         let is_known = known.is_ok();
         let is_inherited = known.as_ref().is_ok_and(|known| !known.has_backup_in(&place))
             && backups.last().is_some_and(|newest| (1..present.timeline).contains(&newest.timeline));
@@ -306,8 +311,11 @@ impl LeaderWork<'_> {
             ),
             None => self.retries.succeeded(ARCHIVE),
         }
-        self.archive_state.send_modify(|knowledge| knowledge.timelines = Some(timelines.clone()));
+        self.archive_state.send_modify(|knowledge| {
+            (knowledge.timelines, knowledge.before_upgrades) = (Some(timelines.clone()), before_upgrades);
+        });
         state.update(|state| {
+            state.earlier = earlier;
             (state.backups, state.archived_at, state.read_at) = (backups, archived_at, Some(unix_time()));
         });
         self.show_next_drill();

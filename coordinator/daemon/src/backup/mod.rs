@@ -186,9 +186,16 @@ impl BackupWorker {
             ));
         }
         let asked = (request.to.as_deref(), request.backup.as_deref());
+        let before_upgrades = self.archive_state.iter().map(|known| known.borrow().before_upgrades.clone());
+        let before_upgrades = before_upgrades.max_by_key(Vec::len).unwrap_or_default();
         let (mut plans, mut refusal) = (Vec::new(), None);
         for (repository, place) in known.repositories() {
-            match target::plan_without_damage(asked, repository, &timelines, unix_time()) {
+            let planned =
+                target::plan_without_damage(asked, repository, &timelines, unix_time()).or_else(|why| {
+                    let earlier = (repository.earlier.as_slice(), before_upgrades.as_slice());
+                    target::plan_before_upgrade(asked, earlier, &timelines, unix_time()).unwrap_or(Err(why))
+                });
+            match planned {
                 Ok(plan) => plans.push((repository.is_damaged(&plan.backup), !place.is_empty(), plan)),
                 Err(why) => _ = refusal.get_or_insert(why),
             }

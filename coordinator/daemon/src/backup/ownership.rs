@@ -18,12 +18,13 @@ use super::pgbackrest::PgBackRest;
 use super::saved_settings::SavedSettings;
 
 /// The settings with which a cluster reaches beyond its own hosts, or is reached by others. A copy gets none of them.
-const OWNED: [&str; 14] = [
+const OWNED: [&str; 15] = [
     "backup",
     "drill",
     "dump",
     "pgbouncer",
     "partner_cluster",
+    "cluster_switchover",
     "slots",
     "matriarch.event_command",
     "matriarch.event_webhook",

@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
-use matriarch_api::backups::{BackupEntry, ReplicaFiles};
+use matriarch_api::backups::{BackupEntry, EarlierBackups, ReplicaFiles};
 use matriarch_config::{BackupConfig, private_text};
 use matriarch_dcs::{Lsn, Moment, SystemId};
+use matriarch_os::confinement::Reach;
 use matriarch_os::program::{Output, Program, tail};
-use matriarch_postgres::PostgresLogin;
-use matriarch_postgres::{ConnectTarget, conninfo, controldata, files, run_blocking};
+use matriarch_postgres::{PostgresLogin, conninfo, controldata, files, run_blocking};
 use serde::Deserialize;
 
 use super::pgbackrest_conf;
@@ -79,11 +79,10 @@ impl PgBackRest {
         let numbers: &[u32] = if tool.archives_to_second(settings, backup).await { &[1, 2] } else { &[1] };
         tool.write_settings(settings, backup, numbers).await?;
         if backup.from_replica {
-            let (to, any_host) = (
-                tool.file.with_file_name(PGPASS_FILE),
-                ConnectTarget { host: String::new(), ..settings.local() },
-            );
-            run_blocking(move || conninfo::write_pgpass(&to, &[&any_host])).await?;
+            // pgBackRest connects to the default socket as `localhost`, and to any other under its path.
+            let (to, socket) = (tool.file.with_file_name(PGPASS_FILE), settings.socket_directory());
+            let server = settings.local_at(socket.as_deref().unwrap_or("localhost"));
+            run_blocking(move || conninfo::write_pgpass(&to, &[&server])).await?;
         }
         Ok(tool)
     }
@@ -98,7 +97,7 @@ impl PgBackRest {
     fn new(settings: &Settings, backup: &BackupConfig, is_second: bool) -> Self {
         let first = matriarch_config::pgbackrest_file(&settings.paths.data_dir);
         let (file, number) = if is_second { (first.with_file_name(SECOND_FILE), 2) } else { (first, 1) };
-        let ConnectTarget { login, database, .. } = settings.local();
+        let (login, database) = (settings.local().login().clone(), settings.node.postgresql.database.clone());
         Self {
             number,
             login: (login.user.clone(), database),
@@ -280,6 +279,11 @@ impl PgBackRest {
         Ok(Some((found.owner().map(|owner| owner.version.clone()).unwrap_or_default(), found.backups()?)))
     }
 
+    /// Returns the backups from before each major upgrade, oldest first.
+    pub(super) async fn earlier_backups(&self) -> anyhow::Result<Vec<EarlierBackups>> {
+        Ok(self.read_stanza().await?.map(Stanza::earlier_backups).unwrap_or_default())
+    }
+
     /// Returns when the newest WAL segment was archived, in seconds since 1970.
     pub(super) async fn archived_at(&self) -> anyhow::Result<Option<u64>> {
         let newest = self.read_stanza().await?.and_then(|mut found| found.archive.pop());
@@ -427,7 +431,10 @@ impl PgBackRest {
             // With these options of the operator, files would go to their places in the running server.
             .args(["--reset-link-all", "--reset-link-map", "--reset-tablespace-map"])
             .arg(format!("--tablespace-map-all={}", to.tablespaces().display()));
-        require_success(&run_with_progress(to.confine(program), progress).await?, "the restore")
+        require_success(
+            &run_with_progress(to.confine(program, Reach::Everything), progress).await?,
+            "the restore",
+        )
     }
 
     /// Returns the names of the WAL segments in the archive. It may leave out those before `from`.

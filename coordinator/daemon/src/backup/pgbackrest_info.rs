@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use anyhow::bail;
-use matriarch_api::backups::BackupEntry;
+use matriarch_api::backups::{BackupEntry, EarlierBackups};
 use matriarch_dcs::Lsn;
 use serde::Deserialize;
 
@@ -174,6 +174,20 @@ impl Stanza {
             }
             _ => why.clone(),
         })
+    }
+
+    /// Returns the backups from before each major upgrade, oldest first.
+    pub(super) fn earlier_backups(mut self) -> Vec<EarlierBackups> {
+        let owner = self.owner().map(|owner| owner.id);
+        let mut earlier = Vec::new();
+        for cluster in self.db.iter().filter(|cluster| Some(cluster.id) != owner) {
+            let own = self.backup.extract_if(.., |backup| backup.database.id == cluster.id);
+            let backups: Vec<BackupEntry> = own.map(StanzaBackup::entry).collect();
+            if let (Ok(version), false) = (cluster.version.parse(), backups.is_empty()) {
+                earlier.push(EarlierBackups { version, backups });
+            }
+        }
+        earlier
     }
 
     /// Returns the backups since the last major upgrade, oldest first. This version cannot start older ones.

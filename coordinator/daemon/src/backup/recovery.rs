@@ -6,15 +6,19 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use matriarch_dcs::{Lsn, Moment};
-use matriarch_os::confinement;
+use matriarch_os::confinement::{self, Reach};
 use matriarch_os::program::{CommandError, Output, Program};
+use matriarch_postgres::process::{self, FoundProcesses};
 use matriarch_postgres::query::PostgresSession;
 use matriarch_postgres::{controldata, files, run_blocking, waldump};
+use rustix::process::Signal;
 use tokio::sync::watch;
 
 use super::archiver::LONG_TIMEOUTS;
 use super::scratch::{CONF, CopyTablespace, NEWER_BACKUP, ScratchServer};
 use super::tool::SHORT_TIMEOUT;
+use crate::settings::Settings;
+use crate::settings::sandbox::scratch_reach;
 
 /// The start of the error text if a recovery has replayed all WAL, and has not reached its target.
 pub(super) const END_OF_ARCHIVE: &str = "the WAL in the archive ends";
@@ -62,30 +66,51 @@ fn restored_segment(line: &str) -> Option<String> {
     (!name.contains('.')).then(|| name.to_owned())
 }
 
-/// Starts the server, and waits until it was promoted at its target. Returns it, with the time of the last replayed
-/// commit. `progress` receives the position, and why it stands.
+/// Recovers the copy up to its target, and starts its server for queries. Returns it, with the time of the last
+/// replayed commit. `progress` receives the position, and why it stands.
+///
+/// Only the recovery needs the repository and its keys. Queries may call the functions of any user, so they get a new
+/// server that reaches nothing.
 ///
 /// # Errors
 /// If the target is not reached. The text says why.
 pub(super) async fn recover(
+    settings: &Settings,
     server: &ScratchServer,
-    mut progress: impl FnMut(Option<Lsn>, Option<String>),
+    progress: impl FnMut(Option<Lsn>, Option<String>),
 ) -> anyhow::Result<(RunningCopy, Option<String>)> {
+    let promoted = start(server, Reach::Everything, progress).await?;
+    let session = PostgresSession::open(&server.address, LONG_TIMEOUTS).await?;
+    let reached = session.simple("SELECT pg_last_xact_replay_timestamp()").await?;
+    drop(session);
+    if let FoundProcesses::Running(postmaster) = process::find(&server.paths)? {
+        postmaster.signal(Signal::INT)?;
+    }
+    // Its shutdown checkpoint writes what the recovery has changed.
+    let ended = tokio::time::timeout(SILENCE_TIMEOUT, promoted).await.context("the copy did not stop")??;
+    ensure!(ended.code == Some(0), "the copy did not stop cleanly: {}", ended.tail());
+    let settings = settings.clone();
+    let reach = run_blocking(move || scratch_reach(&settings)).await?;
+    let running = start(server, reach, |_, _| ()).await?;
+    Ok((running, reached.into_iter().flatten().flatten().next()))
+}
+
+/// Starts the server, and waits until it takes connections.
+async fn start(
+    server: &ScratchServer,
+    reach: Reach,
+    mut progress: impl FnMut(Option<Lsn>, Option<String>),
+) -> anyhow::Result<RunningCopy> {
     let segment_size = controldata::read(&server.paths).await?.wal_segment_size.max(1);
     for _ in 0..MAX_STARTS {
         let (late, unmounted) = late_tablespaces(server).await?;
         let (log, lines) = watch::channel(ServerLog::default());
-        let mut running: RunningCopy = Box::pin(
-            server.server(&late).watch(MAX_RUN_TIME, move |bytes| log.send_modify(|log| log.add(bytes))),
-        );
+        let program = server.server(&late, reach.clone());
+        let mut running: RunningCopy =
+            Box::pin(program.watch(MAX_RUN_TIME, move |bytes| log.send_modify(|log| log.add(bytes))));
         let log = tokio::select! {
             ended = &mut running => ended?.errors(),
-            ready = wait_until_ready(lines, segment_size, &mut progress) => {
-                ready?;
-                let session = PostgresSession::open(&server.address, LONG_TIMEOUTS).await?;
-                let reached = session.simple("SELECT pg_last_xact_replay_timestamp()").await?;
-                return Ok((running, reached.into_iter().flatten().flatten().next()));
-            }
+            ready = wait_until_ready(lines, segment_size, &mut progress) => return ready.map(|()| running),
         };
         if let Some(why) = unmounted.filter(|_| log.contains("pg_tblspc")) {
             bail!(why);

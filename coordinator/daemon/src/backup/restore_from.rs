@@ -428,8 +428,8 @@ fn hba_rules(saved: &SavedSettings, node: &NewNode) -> Vec<String> {
             Err(_) => (&mut by_name, host.to_owned()),
         };
         let new = [
-            format!("host all \"{superuser}\" {address} {method}"),
-            format!("host replication \"{replication}\" {address} {method}"),
+            format!("hostssl all \"{superuser}\" {address} {method}"),
+            format!("hostssl replication \"{replication}\" {address} {method}"),
         ];
         list.extend(new.into_iter().filter(|rule| !saved.hba.contains(rule)));
     }

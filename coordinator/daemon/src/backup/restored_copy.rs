@@ -24,7 +24,7 @@ use super::target::{RecoveryTarget, RestorePlan};
 use super::tool::{BackupTool, CpuPriority};
 use super::{SharedBackups, before_accept, update_state};
 use crate::jobs::point_in_time::ReleasedCopy;
-use crate::settings::Settings;
+use crate::settings::{Settings, programs};
 
 /// How long the server runs, at most. Then the copy is removed.
 const MAX_LIFETIME: Duration = Duration::from_secs(12 * 3600);
@@ -87,7 +87,23 @@ impl ServedCopy {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return None,
             Err(error) => RestoredCopy { problem: error.to_string(), ..RestoredCopy::default() },
         };
-        Some(Self::new(settings, state, copy))
+        let mut existing = Self::new(settings, state, copy);
+        if let Err(error) = existing.choose_programs().await {
+            tracing::warn!("{error:#}");
+        }
+        Some(existing)
+    }
+
+    /// Gives a copy from before an upgrade the programs of its version.
+    async fn choose_programs(&mut self) -> anyhow::Result<()> {
+        if let Some(version) = self.copy.earlier_version {
+            let found = programs::find(&self.settings, version, None, false).await;
+            let advice = |_| {
+                anyhow::anyhow!("the backup is of PostgreSQL {version}: install that version on the leader")
+            };
+            self.server.paths.bin_dir = Some(found.map_err(advice)?);
+        }
+        Ok(())
     }
 
     /// Restores the copy, serves it until `end` or the time limit, and removes it.
@@ -97,7 +113,6 @@ impl ServedCopy {
             // A new directory may contain other files, so nothing is removed.
             Err(error) => return self.show_end(Err(error), order.earlier.is_some()),
         };
-        (self.copy.backup, self.copy.size) = (plan.backup.label.clone(), plan.backup.size);
         let served = async {
             let table = order.table.clone();
             let replay = self.restore(order, &tool, plan).await?;
@@ -134,8 +149,7 @@ impl ServedCopy {
             request = end => {
                 // `served` still holds the server, which is killed if this does not stop it.
                 let Ok(StopRequest { is_accepted, reply }) = request else { return Some(self.server.stop().await) };
-                let prepared =
-                    if is_accepted { before_accept::prepare_accept(&self.settings, &self.server.address).await } else { Ok(()) };
+                let prepared = if is_accepted { self.prepare_accept().await } else { Ok(()) };
                 if let Err(error) = self.server.stop().await {
                     return Some(Err(error));
                 }
@@ -145,6 +159,13 @@ impl ServedCopy {
                 None
             }
         }
+    }
+
+    async fn prepare_accept(&self) -> anyhow::Result<()> {
+        if let Some(why) = self.copy.why_not_acceptable() {
+            bail!(why);
+        }
+        before_accept::prepare_accept(&self.settings, &self.server.address).await
     }
 
     /// Serves the copy that an earlier daemon has left. If it was not complete, only lists it.
@@ -237,8 +258,16 @@ impl ServedCopy {
                 let tool = BackupTool::prepare(&self.settings, &order.backup, *is_second).await?;
                 let no_record: anyhow::Result<Repositories> =
                     Err(anyhow::anyhow!("a restore creates no repository"));
-                let (backups, label) =
+                let (mut backups, label) =
                     (tool.catalog(&no_record, order.source.system_id).await?, &plan.backup.label);
+                if plan.earlier_version.is_some() {
+                    backups = tool
+                        .earlier_backups()
+                        .await?
+                        .into_iter()
+                        .flat_map(|earlier| earlier.backups)
+                        .collect();
+                }
                 ensure!(
                     backups.iter().any(|entry| entry.label == *label),
                     "the backup {label} is gone: try again"
@@ -259,8 +288,12 @@ impl ServedCopy {
     }
 
     /// Checks the repository and the free space, and creates the directory of a new copy.
-    async fn begin(&self, order: &CopyOrder) -> anyhow::Result<(BackupTool, RestorePlan)> {
-        let (settings, (tool, plan)) = (&self.settings, self.choose(order).await?);
+    async fn begin(&mut self, order: &CopyOrder) -> anyhow::Result<(BackupTool, RestorePlan)> {
+        let (tool, plan) = self.choose(order).await?;
+        (self.copy.backup, self.copy.size) = (plan.backup.label.clone(), plan.backup.size);
+        (self.copy.timeline, self.copy.earlier_version) = (plan.timeline, plan.earlier_version);
+        self.choose_programs().await?;
+        let settings = &self.settings;
         if order.earlier.is_none() {
             self.server.check_space(settings, scratch::expected_size(settings, &plan).await).await?;
             if self.copy.into.is_none() {
@@ -304,7 +337,9 @@ impl ServedCopy {
                 bail!("{lsn} is in the future: the latest LSN that works is {end}")
             }
             // Without a target, the recovery would end at a missing segment and not say so.
-            (Ok(end), RecoveryTarget::Latest) => plan.target = RecoveryTarget::Lsn(end),
+            (Ok(end), RecoveryTarget::Latest) if plan.earlier_version.is_none() => {
+                plan.target = RecoveryTarget::Lsn(end);
+            }
             (Ok(_), _) => {}
             (Err(error), _) => tracing::warn!("the newest WAL may be missing in the copy: {error:#}"),
         }
@@ -329,9 +364,9 @@ impl ServedCopy {
             });
             self.update(|copy| (copy.replay, copy.waits_for) = (replay, waits_for));
         };
-        recovery::recover(&self.server, progress).await.map_err(|why| match &self.copy.target {
+        recovery::recover(&self.settings, &self.server, progress).await.map_err(|why| match &self.copy.target {
             target if target.starts_with("point:") && why.to_string().starts_with(recovery::END_OF_ARCHIVE) => {
-                anyhow::anyhow!("the restore point {target} was not found: check its name. The search has ended, because {why}")
+                anyhow::anyhow!("the restore point {target} was not found: check its name, or name a backup from before an upgrade with --backup. The search has ended, because {why}")
             }
             target => why.context(format!("the copy did not reach {target}")),
         })
@@ -368,8 +403,12 @@ impl ServedCopy {
         };
         let compared = async {
             let (user, socket, goes_back) =
-                (address.login.user.clone(), Some(address.host.clone()), describe().await);
-            tracing::info!("a copy of {} can be read: psql -h {} -U {user}", self.copy.target, address.host);
+                (address.login().user.clone(), Some(address.host().to_owned()), describe().await);
+            tracing::info!(
+                "a copy of {} can be read: psql -h {} -U {user}",
+                self.copy.target,
+                address.host()
+            );
             self.publish(RestoredCopy { socket, user, reached, since, goes_back, ..self.copy.clone() })
                 .await?;
             loop {

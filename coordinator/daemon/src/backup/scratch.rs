@@ -2,7 +2,7 @@
 //! Postgres can connect to it. Drills and copies for people use this.
 //!
 //! The copy runs on the host of the primary, as the same user, and its WAL has the primary's paths. So
-//! the kernel confines all its programs to its own directories.
+//! all its programs run in a sandbox.
 
 use std::fs::{DirBuilder, Metadata};
 use std::io;
@@ -13,10 +13,13 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow, bail, ensure};
 use matriarch_config::BackupConfig;
 use matriarch_dcs::{SystemId, Timeline};
+use matriarch_os::confinement::{Reach, Sandbox};
 use matriarch_os::program::Program;
 use matriarch_postgres::process::{self, FoundProcesses};
 use matriarch_postgres::query::PostgresSession;
-use matriarch_postgres::{ConnectTarget, Paths, conf, controldata, files, paths, promote, run_blocking};
+use matriarch_postgres::{
+    ConnectTarget, Paths, ServerProof, conf, controldata, files, paths, promote, run_blocking,
+};
 use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
 
@@ -46,6 +49,9 @@ const INHERITED: &str = "SELECT name, setting FROM pg_settings WHERE name IN ('m
     OR (name LIKE '%.%' AND source IN ('configuration file', 'command line')) \
     UNION ALL SELECT name, setting FROM pg_file_settings \
     WHERE applied AND name LIKE '%.%' AND lower(name) NOT IN (SELECT lower(name) FROM pg_settings)";
+/// Those of [`INHERITED`] that an older version does not know, or that lead to the files of this one.
+const OF_ONE_VERSION: [&str; 3] =
+    ["max_active_replication_origins", "extension_control_path", "dynamic_library_path"];
 pub(super) const CONF: &str = "matriarch.copy.conf";
 const HBA: &str = "matriarch.copy.hba.conf";
 
@@ -79,14 +85,15 @@ pub(super) struct SourceCluster {
 }
 
 impl ScratchServer {
-    /// `port` is part of the name of the socket, which is in the private folder of the backups.
+    /// `port` is part of the name of the socket. Its directory is in the private folder of the backups.
     pub(super) fn new(settings: &Settings, data_dir: PathBuf, port: u16, priority: CpuPriority) -> Self {
         let postgresql = &settings.node.postgresql;
-        let host = matriarch_config::backup_folder(&settings.paths.data_dir).display().to_string();
-        let (database, login) = (postgresql.database.clone(), login(&postgresql.roles.superuser));
+        let host =
+            matriarch_config::backup_folder(&settings.paths.data_dir).join("run").display().to_string();
+        let (login, proof) = (login(&postgresql.roles.superuser), ServerProof::Local { owner: None });
+        let address = ConnectTarget::new((&host, port), &postgresql.database, login, proof);
         let paths = Paths { data_dir, config_dir: None, ..settings.paths.clone() };
-        let live = settings.paths.data_dir.clone();
-        Self { paths, address: ConnectTarget { host, port, database, login }, priority, live }
+        Self { paths, address, priority, live: settings.paths.data_dir.clone() }
     }
 
     /// The directory for the tablespaces of the backup.
@@ -104,14 +111,15 @@ impl ScratchServer {
     }
 
     /// Lets a program write only into the directories of the copy, and into that of its socket.
-    pub(super) fn confine(&self, program: Program) -> Program {
+    pub(super) fn confine(&self, program: Program, reach: Reach) -> Program {
         // pgBackRest would otherwise share these directories with the running server.
         let variables = ["TMPDIR", "PGBACKREST_SPOOL_PATH", "PGBACKREST_LOCK_PATH", "PGBACKREST_LOG_PATH"];
         let program =
             variables.iter().fold(program, |program, name| program.env(name, self.temporary_files()));
         // The process for asynchronous archiving would outlive the server, and write while the copy is removed.
         let program = program.env("PGBACKREST_ARCHIVE_ASYNC", "n");
-        program.writing_only_in(self.directories().into_iter().chain([PathBuf::from(&self.address.host)]))
+        let own = self.directories().into_iter().chain([PathBuf::from(self.address.host())]).collect();
+        program.in_sandbox(Sandbox { own, reach })
     }
 
     /// Checks the free space for a copy of about this size, in bytes.
@@ -133,8 +141,9 @@ impl ScratchServer {
     /// Creates the directory. It must be new or empty, because it is removed later.
     pub(super) async fn create(&self, settings: &Settings) -> anyhow::Result<()> {
         let (path, live) = (self.paths.data_dir.clone(), settings.paths.data_dir.clone());
-        let directories = self.directories();
+        let (directories, socket) = (self.directories(), PathBuf::from(self.address.host()));
         let created = run_blocking(move || {
+            private_directory(&socket)?;
             let parent = path.parent().unwrap_or(&path).canonicalize()?;
             if parent.starts_with(live.canonicalize()?) {
                 return Err(io::Error::other("it is inside the data directory"));
@@ -184,7 +193,13 @@ impl ScratchServer {
         );
         let server = self.clone();
         run_blocking(move || Ok(server.keep_apart(tablespaces))).await??;
-        let live = PostgresSession::open(&settings.local(), LONG_TIMEOUTS).await?.simple(INHERITED).await?;
+        let mut live =
+            PostgresSession::open(&settings.local(), LONG_TIMEOUTS).await?.simple(INHERITED).await?;
+        if plan.earlier_version.is_some() {
+            live.retain(
+                |row| !matches!(row.first(), Some(Some(name)) if OF_ONE_VERSION.contains(&name.as_str())),
+            );
+        }
         let mut parameters = plan.parameters();
         parameters.push(("restore_command", tool.restore_command(settings, backup)));
         parameters
@@ -297,9 +312,9 @@ impl ScratchServer {
     fn conf(&self, recovery: &[(&str, String)]) -> String {
         let texts = [
             ("listen_addresses", String::new()),
-            ("port", self.address.port.to_string()),
+            ("port", self.address.port().to_string()),
             // Only this user can enter the directory of the socket.
-            ("unix_socket_directories", self.address.host.clone()),
+            ("unix_socket_directories", self.address.host().to_owned()),
             ("hba_file", self.paths.data_dir.join(HBA).display().to_string()),
         ];
         let fixed = [
@@ -327,10 +342,10 @@ impl ScratchServer {
     }
 
     /// Returns the program of the server. The WAL names the places of these tablespaces.
-    pub(super) fn server(&self, late: &[CopyTablespace]) -> Program {
+    pub(super) fn server(&self, late: &[CopyTablespace], reach: Reach) -> Program {
         let paths = &self.paths;
         let program = self
-            .confine(self.priority.program(paths.program("postgres")))
+            .confine(self.priority.program(paths.program("postgres")), reach)
             .args(paths.server_arguments(&paths.data_dir.join(CONF)))
             .in_dir(&paths.data_dir)
             // For restore_command: pgBackRest compares the working directory with this path.
@@ -348,7 +363,7 @@ impl ScratchServer {
         }
         process::kill_all(&self.paths, STOP_TIMEOUT).await?;
         // Remove the lock files of a killed server. If its process ID is reused, no server could start.
-        let lock = Path::new(&self.address.host).join(format!(".s.PGSQL.{}.lock", self.address.port));
+        let lock = Path::new(self.address.host()).join(format!(".s.PGSQL.{}.lock", self.address.port()));
         for file in [self.paths.pid_file(), lock] {
             files::remove(&file)?;
         }
@@ -444,7 +459,7 @@ mod tests {
         }
         symlink(&place, live.join("pg_tblspc/16384")).unwrap();
         let login = matriarch_postgres::PostgresLogin::default();
-        let address = ConnectTarget { host: String::new(), port: 1, database: String::new(), login };
+        let address = ConnectTarget::new(("", 1), "", login, ServerProof::Local { owner: None });
         let server = ScratchServer { paths: Paths::new(&copy), address, priority: CpuPriority::NORMAL, live };
         private_directory(&server.tablespaces()).unwrap();
         server.keep_apart(Vec::new()).unwrap();

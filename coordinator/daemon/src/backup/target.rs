@@ -2,7 +2,7 @@
 //! tools choose the newest of each, which is wrong after the cluster was restored once.
 
 use jiff::Timestamp;
-use matriarch_api::backups::{BackupCatalog, BackupEntry};
+use matriarch_api::backups::{BackupCatalog, BackupEntry, EarlierBackups};
 use matriarch_dcs::Lsn;
 use serde::{Deserialize, Serialize};
 
@@ -45,6 +45,8 @@ pub(super) struct RestorePlan {
     /// The timeline along which the WAL is replayed.
     pub timeline: u32,
     pub target: RecoveryTarget,
+    /// The major version of the backup, if it is from before an upgrade.
+    pub earlier_version: Option<u32>,
 }
 
 impl RecoveryTarget {
@@ -112,7 +114,12 @@ pub(super) fn plan(
         (Some(to), _) => (to, RecoveryTarget::read(to)?),
         (None, Some(backup)) => {
             let (backup, timeline) = (backup.clone(), backup.timeline);
-            return Ok(RestorePlan { backup, timeline, target: RecoveryTarget::Backup });
+            return Ok(RestorePlan {
+                backup,
+                timeline,
+                target: RecoveryTarget::Backup,
+                earlier_version: None,
+            });
         }
         (None, None) => return Err("to is missing: a time, an LSN, point:NAME or latest".to_owned()),
     };
@@ -154,7 +161,37 @@ pub(super) fn plan(
         RecoveryTarget::Point(_) => first,
         RecoveryTarget::Backup | RecoveryTarget::Latest => newest_first.next().unwrap_or(first),
     };
-    Ok(RestorePlan { backup: backup.clone(), timeline: ancestry.timeline, target })
+    Ok(RestorePlan { backup: backup.clone(), timeline: ancestry.timeline, target, earlier_version: None })
+}
+
+/// Like [`plan`], with the backups from before each upgrade. `before_upgrades` has the last timeline of each version.
+/// `None` if the request is not for such a backup.
+pub(super) fn plan_before_upgrade(
+    (to, label): (Option<&str>, Option<&str>),
+    (earlier, before_upgrades): (&[EarlierBackups], &[Ancestry]),
+    timelines: &ClusterTimelines,
+    now: u64,
+) -> Option<Result<RestorePlan, String>> {
+    let has_position =
+        matches!(to.map(RecoveryTarget::read), Some(Ok(RecoveryTarget::Time(_) | RecoveryTarget::Lsn(_))));
+    let mut outcome = None;
+    for EarlierBackups { version, backups } in earlier.iter().rev() {
+        if !label.map_or(has_position, |label| backups.iter().any(|entry| entry.label == label)) {
+            continue;
+        }
+        // After an undo, the history leads through the old version again, and not through the one that was undone.
+        let mut histories = before_upgrades.iter().chain([&timelines.present]);
+        let present = histories.find(|history| backups.iter().any(|entry| history.contains(entry))).cloned();
+        let Some(present) = present.or_else(|| label.map(|_| Ancestry::default())) else { continue };
+        let mut restores = timelines.restores.clone();
+        restores.iter_mut().for_each(|all| all.retain(|restore| restore.before.timeline <= present.timeline));
+        let planned = plan((to, label), backups, &ClusterTimelines { present, restores }, now);
+        outcome = Some(planned.map(|plan| RestorePlan { earlier_version: Some(*version), ..plan }));
+        if matches!(outcome, Some(Ok(_))) {
+            break;
+        }
+    }
+    outcome
 }
 
 /// Like [`plan`], but uses a damaged backup only if no other one leads to the target.

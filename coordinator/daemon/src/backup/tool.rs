@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use matriarch_api::backups::BackupEntry;
+use matriarch_api::backups::{BackupEntry, EarlierBackups};
 use matriarch_config::BackupConfig;
 use matriarch_dcs::SystemId;
 use matriarch_os::program::Program;
@@ -79,6 +79,14 @@ impl BackupTool {
         match self {
             Self::PgBackRest(tool) => tool.details(label).await,
             Self::Commands(_) => Ok(BackupDetails::default()),
+        }
+    }
+
+    /// Returns the backups from before each major upgrade, oldest first, if the tool can tell them apart.
+    pub(super) async fn earlier_backups(&self) -> anyhow::Result<Vec<EarlierBackups>> {
+        match self {
+            Self::PgBackRest(tool) => tool.earlier_backups().await,
+            Self::Commands(_) => Ok(Vec::new()),
         }
     }
 

@@ -15,10 +15,12 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use matriarch_api::sites::{SiteHost, SiteLayout};
-use matriarch_config::{ClusterConfig, NewNode, Passwords, RunningServer, SampleInput, Secret, WITNESS};
+use matriarch_config::{
+    ClusterConfig, NewNode, Passwords, RunningServer, SampleInput, Secret, WITNESS, WITNESS_PASSWORD_FILE,
+};
 use matriarch_postgres::paths::DEFAULT_SOCKET_DIRS;
 use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
-use matriarch_postgres::{ConnectTarget, Conninfo, PostgresLogin, files};
+use matriarch_postgres::{ConnectTarget, Conninfo, PostgresLogin, ServerProof, files};
 
 use super::new_files::{FileOwner, PASSWORDS, directories, is_local, new_password};
 use super::running_server::{self, FoundServer};
@@ -86,13 +88,13 @@ async fn read_server(dsn: Option<&str>) -> anyhow::Result<FoundServer> {
     let place = |name: &str| settings.get(name).map(PathBuf::from).with_context(|| format!("no {name}"));
     let (data_dir, hba, ident) = (place("data_directory")?, place("hba_file")?, place("ident_file")?);
     let bin_dir = postmaster_bin_dir(&data_dir)?;
-    let mut login = target.login.options.clone();
-    login.insert("username".to_owned(), target.login.user.clone());
+    let mut login = target.login().options.clone();
+    login.insert("username".to_owned(), target.login().user.clone());
     let server = RunningServer {
         hba: significant_lines(&hba)?,
         ident: significant_lines(&ident)?,
         login,
-        password: target.login.password.clone(),
+        password: target.login().password.clone(),
         settings,
     };
     Ok(FoundServer { session, server, data_dir, bin_dir })
@@ -200,20 +202,11 @@ fn target(dsn: Option<&str>, variable: impl Fn(&str) -> Option<String>) -> anyho
     let user = find("user", "PGUSER").or_else(own_user).context("no user name: give --dsn or PGUSER")?;
     let options =
         COPIED_OPTIONS.iter().filter_map(|(word, name)| Some(((*word).to_owned(), find(word, name)?)));
-    Ok(ConnectTarget {
-        host,
-        port: port.parse().with_context(|| format!("{port:?} is not a port"))?,
-        database: find("dbname", "PGDATABASE").unwrap_or_else(|| "postgres".to_owned()),
-        login: PostgresLogin {
-            user,
-            password: find("password", "PGPASSWORD").map(Secret::new),
-            other_password: None,
-            password_file: None,
-            options: options.collect(),
-            is_ordinary: false,
-            server_owner: None,
-        },
-    })
+    let port = port.parse().with_context(|| format!("{port:?} is not a port"))?;
+    let database = find("dbname", "PGDATABASE").unwrap_or_else(|| "postgres".to_owned());
+    let password = find("password", "PGPASSWORD").map(Secret::new);
+    let login = PostgresLogin { user, password, options: options.collect(), ..PostgresLogin::default() };
+    Ok(ConnectTarget::new((&host, port), &database, login, ServerProof::AsConfigured))
 }
 
 /// Converts `postgres://user:password@host:port/database?word=value` to keywords.
@@ -426,12 +419,15 @@ pub async fn of_new_cluster(
         owner.make_dir(own_dir)?;
     }
     if node.is_witness {
-        let password = dir.join(PASSWORDS).join("raft");
-        ensure!(
-            password.try_exists()?,
-            "{} is missing: copy it from a database host first",
-            password.display()
-        );
+        let passwords = dir.join(PASSWORDS);
+        owner.make_witness_password(&passwords)?;
+        if passwords.join("raft").try_exists()? {
+            eprintln!(
+                "warning: with the other files in {}, this host can run commands on the members: delete all but \
+                 {WITNESS_PASSWORD_FILE}",
+                passwords.display()
+            );
+        }
     } else {
         owner.make_passwords(&dir.join(PASSWORDS))?;
     }
@@ -504,14 +500,14 @@ mod tests {
     fn a_server_is_found_by_string_url_and_variables() {
         let variable = |name: &str| (name == "PGPASSWORD" || name == "PGPORT").then(|| "5433".to_owned());
         let found = target(Some("host=db1 user=root sslmode=require"), variable).unwrap();
-        assert_eq!((found.host.as_str(), found.port, found.login.user.as_str()), ("db1", 5433, "root"));
-        assert_eq!(found.login.options.get("sslmode").map(String::as_str), Some("require"));
-        assert_eq!(found.login.password, Some(Secret::new("5433".to_owned())));
+        assert_eq!((found.host(), found.port(), found.login().user.as_str()), ("db1", 5433, "root"));
+        assert_eq!(found.login().options.get("sslmode").map(String::as_str), Some("require"));
+        assert_eq!(found.login().password, Some(Secret::new("5433".to_owned())));
         let found = target(Some("postgres://a:p%40w@[::1]:77/x?sslmode=disable"), variable).unwrap();
-        assert_eq!((found.host.as_str(), found.port, found.database.as_str()), ("::1", 77, "x"));
-        assert_eq!(found.login.password, Some(Secret::new("p@w".to_owned())));
+        assert_eq!((found.host(), found.port(), found.database.as_str()), ("::1", 77, "x"));
+        assert_eq!(found.login().password, Some(Secret::new("p@w".to_owned())));
         let found = target(Some("postgres:///x?host=%2Frun%2Fpostgresql&user=a+b"), variable).unwrap();
-        assert_eq!((found.host.as_str(), found.login.user.as_str()), ("/run/postgresql", "a+b"));
+        assert_eq!((found.host(), found.login().user.as_str()), ("/run/postgresql", "a+b"));
         assert!(target(Some("postgres:///x?host=%2"), variable).is_err());
         let wrong = target(Some("postgres://a:hidden@b:port/"), variable).unwrap_err();
         assert!(!format!("{wrong:#}").contains("hidden"), "{wrong:#}");

@@ -7,7 +7,7 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as 
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
-use matriarch_config::{AUTHORITY_FILE, PASSWORD_FILES, Secret};
+use matriarch_config::{AUTHORITY_FILE, PASSWORD_FILES, Secret, WITNESS_PASSWORD_FILE};
 use matriarch_postgres::files;
 use rustix::process::{Gid, Uid};
 
@@ -106,11 +106,25 @@ impl FileOwner {
             }
             self.replace(&file, new_password()?.reveal())?;
         }
+        self.make_witness_password(dir)?;
         let file = dir.join(AUTHORITY_FILE);
         if !file.try_exists()? {
             self.replace_authority(&file, &Authority::new(None)?)?;
         }
         Ok(())
+    }
+
+    /// Creates the password of the witnesses if it is missing. It is a hash of the store's password, so hosts that were
+    /// given the other passwords agree on it.
+    pub(super) fn make_witness_password(&self, dir: &Path) -> anyhow::Result<()> {
+        let file = dir.join(WITNESS_PASSWORD_FILE);
+        if file.try_exists()? {
+            return Ok(());
+        }
+        let of_store = std::fs::read_to_string(dir.join("raft"))
+            .with_context(|| format!("{} is missing: copy it from a database host first", file.display()))?;
+        let of_store = Secret::new(of_store.trim_end_matches(['\r', '\n']).to_owned());
+        self.replace(&file, matriarch_dcs::witness_password(&of_store).reveal())
     }
 
     /// Writes a private file, with a line break at its end.

@@ -221,7 +221,7 @@ pub async fn recover(context: &JobContext, epoch: Epoch) -> anyhow::Result<()> {
             return Err(error).context(why);
         }
         // The socket is in the data directory, whose path may be too long for a socket address.
-        let target = ConnectTarget { host: format!("/proc/{}/cwd", postmaster.pid()), ..settings.local() };
+        let target = settings.local_at(&format!("/proc/{}/cwd", postmaster.pid()));
         let ended = tokio::select! {
             ended = end_of_recovery(context, &target), if pauses => ended?,
             () = postmaster.exited(), if pauses => anyhow::bail!("the restored server exited before it had recovered. {}", log_tail(context, &postmaster)),
@@ -287,8 +287,8 @@ async fn end_of_recovery(context: &JobContext, target: &ConnectTarget) -> anyhow
                     "the restored server is paused at its recovery target and can be read (psql -h {} -p {} \
                      -U {}): to let it continue and lead, run SELECT pg_wal_replay_resume() there",
                     settings.paths.data_dir.display(),
-                    target.port,
-                    target.login.user,
+                    target.port(),
+                    target.login().user,
                 );
             }
         }

@@ -40,7 +40,8 @@ pub struct ReceivedWal {
 /// that user may read all WAL through replication too.
 pub fn key(settings: &Settings, view: &ClusterView) -> anyhow::Result<SealingKey> {
     let secret = view.protection.secret.as_ref().context("the store has no secret of the members")?;
-    SealingKey::new(secret, settings.source("", 0).login.password.as_ref()).context("no key can be derived")
+    SealingKey::new(secret, settings.node.postgresql.roles.replication.password.as_ref())
+        .context("no key can be derived")
 }
 
 /// Returns the text to which a piece is bound, so that it cannot be used elsewhere.

@@ -51,16 +51,28 @@ impl Ancestry {
     /// # Errors
     /// If Postgres is not a primary, or the file cannot be read.
     pub async fn of_primary(paths: &Paths, session: &PostgresSession) -> anyhow::Result<Self> {
+        Ok(Self::of_each_version(paths, session).await?.pop().unwrap_or_default())
+    }
+
+    /// Like [`Self::of_primary`], with the last timeline before each major upgrade first. No recovery leads across one.
+    ///
+    /// # Errors
+    /// If Postgres is not a primary, or the file cannot be read.
+    pub async fn of_each_version(paths: &Paths, session: &PostgresSession) -> anyhow::Result<Vec<Self>> {
         let server_status = session.status().await?;
         ensure!(!server_status.in_recovery, "Postgres does not take writes");
         let (wal, timeline) = (paths.wal(), server_status.timeline);
         let history = run_blocking(move || replication::local_history(&wal, timeline)).await;
-        let history = history.context("reading the timeline history")?.unwrap_or_default();
-        // No recovery leads across a major upgrade.
-        let history = history.rsplit(|switch| switch.reason.starts_with(MajorUpgrade::HISTORY_REASON)).next();
-        let switches =
-            history.unwrap_or_default().iter().map(|switch| (switch.timeline.0, switch.at.0)).collect();
-        Ok(Self { timeline: timeline.0, switches })
+        let (mut versions, mut switches) = (Vec::new(), Vec::new());
+        for switch in history.context("reading the timeline history")?.unwrap_or_default() {
+            if switch.reason.starts_with(MajorUpgrade::HISTORY_REASON) {
+                versions.push(Self { timeline: switch.timeline.0, switches: std::mem::take(&mut switches) });
+            } else {
+                switches.push((switch.timeline.0, switch.at.0));
+            }
+        }
+        versions.push(Self { timeline: timeline.0, switches });
+        Ok(versions)
     }
 
     /// Returns true if a recovery from this backup can reach the timeline.

@@ -223,7 +223,11 @@ pub(super) async fn divergence_point(
 }
 
 /// Copies the WAL that a repair could lose: that after the fork.
-async fn save_wal(context: &JobContext, stopped: Stopped, fork: Lsn) -> anyhow::Result<(Stopped, WalBackup)> {
+pub(super) async fn save_wal(
+    context: &JobContext,
+    stopped: Stopped,
+    fork: Lsn,
+) -> anyhow::Result<(Stopped, WalBackup)> {
     let paths = context.settings.paths.clone();
     let quarantine = context.settings.node.matriarch.quarantine_dir.clone();
     let control = controldata::read(&paths).await?;
@@ -363,7 +367,7 @@ pub async fn run_pg_rewind(
     let archives_all = archive::read_parameter(paths, "archive_mode").await.as_deref() == Some("always");
     let mut mark = UnfinishedMark {
         unarchived,
-        what: format!("a rewind from {}:{}", options.source.host, options.source.port),
+        what: format!("a rewind from {}:{}", options.source.host(), options.source.port()),
         minimum_lsn: Some(options.minimum_lsn.0),
         log: Some(saved_wal.directory().to_owned()),
         ..UnfinishedMark::default()

@@ -67,6 +67,7 @@ pub(super) async fn start_standby_from(
     start_stop::prepare_directories(&settings.paths).await?;
     let control = controldata::read(&settings.paths).await?;
     last_wal::erase_received(context, &control).await?;
+    let stopped = save_own_wal(context, stopped, &control).await?;
     let ((own, reached), paths) = (local_wal_end(context, &control).await, settings.paths.clone());
     let foreign = run_blocking(move || {
         let foreign = promote::remove_foreign_histories(&paths, own, reached)?;
@@ -82,6 +83,27 @@ pub(super) async fn start_standby_from(
     let conf = write_standby_conf(context, upstream, &control, (own, reached), keeps_upstream).await?;
     let wait = timeout.unwrap_or(settings.postgres.pg_ctl_timeout).min(CONSISTENCY_TIMEOUT);
     start(context, stopped, (StartRole::Standby, upstream), &conf, None, wait, false).await
+}
+
+/// Copies the last WAL of a former primary into the quarantine, before it first follows another cluster. If that one
+/// has a timeline with the same number, the WAL receiver overwrites the last segment (seen with PostgreSQL 18.6).
+async fn save_own_wal(
+    context: &JobContext,
+    stopped: Stopped,
+    control: &controldata::ControlFile,
+) -> anyhow::Result<Stopped> {
+    let paths = &context.settings.paths;
+    if context.settings.cluster.standby_cluster.is_none() {
+        return Ok(stopped);
+    }
+    let label = paths.data_dir.join("backup_label");
+    let from = match control.state {
+        _ if run_blocking(move || label.try_exists()).await? => return Ok(stopped),
+        controldata::DbState::ShutDown => control.checkpoint,
+        controldata::DbState::InProduction => waldump::replay_end(paths, control).await,
+        _ => return Ok(stopped),
+    };
+    Ok(super::rewind::save_wal(context, stopped, from).await?.0)
 }
 
 /// Lets Postgres find all WAL that this standby has confirmed, also after it has learned of a later timeline.

@@ -54,8 +54,8 @@ impl Authority {
             KeyPair::from_pem(parts.next().unwrap_or_default()).context("it does not begin with a key")?;
         let mut certificates = parts.map(|part| format!("{BEGIN_CERTIFICATE}{}\n", part.trim_end()));
         let root = certificates.next().context("it has no certificate")?;
-        let (der, id) = (CertificateDer::from_pem_slice(root.as_bytes())?, id(&key));
-        ensure!(der.windows(id.len()).any(|part| part == id.as_bytes()), "it was not created by matriarch");
+        let der = CertificateDer::from_pem_slice(root.as_bytes())?;
+        ensure!(has_id(&der, &key), "it was not created by matriarch");
         Ok(Self { key, root, cross: certificates.collect() })
     }
 
@@ -72,6 +72,14 @@ impl Authority {
     /// A short text that differs for each authority.
     pub fn id(&self) -> String {
         id(&self.key)
+    }
+
+    /// True if this authority has replaced `earlier`, directly or through others. Clients of `earlier` then trust it.
+    pub fn follows(&self, earlier: &Self) -> bool {
+        let names = |certificate: &String| {
+            CertificateDer::from_pem_slice(certificate.as_bytes()).is_ok_and(|der| has_id(&der, &earlier.key))
+        };
+        self.id() != earlier.id() && self.cross.iter().any(names)
     }
 
     /// Returns a new key, and its certificate for these host names and addresses with its chain (PEM). `end` is the
@@ -133,6 +141,12 @@ fn common_name(text: &str) -> DistinguishedName {
     name
 }
 
+/// True if the subject or the issuer of the certificate is the authority with this key.
+fn has_id(certificate: &[u8], key: &KeyPair) -> bool {
+    let id = id(key);
+    certificate.windows(id.len()).any(|part| part == id.as_bytes())
+}
+
 fn id(key: &KeyPair) -> String {
     matriarch_api::identity::fingerprint(key.public_key_raw())
         .iter()
@@ -179,6 +193,15 @@ mod tests {
             let said = verify.arg("-untrusted").args([&server, &server]).output().unwrap();
             assert_eq!(said.status.success(), index > 0, "{index}: {said:?}");
         }
+    }
+
+    #[test]
+    fn an_authority_follows_only_those_that_it_has_replaced() {
+        let first = Authority::new(None).unwrap();
+        let [second, rival] = [(); 2].map(|()| Authority::new(Some(&first)).unwrap());
+        let third = Authority::new(Some(&second)).unwrap();
+        assert!(second.follows(&first) && third.follows(&first) && third.follows(&second));
+        assert!(!first.follows(&second) && !second.follows(&second) && !third.follows(&rival));
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Writes the keyring and the files that follow from it. All functions block.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -40,13 +40,14 @@ pub fn prepare(node: &NodeConfig) -> anyhow::Result<()> {
 /// Saves a keyring. It is written last, so that an interrupted call is repeated.
 pub fn save(node: &NodeConfig, keyring: &Keyring) -> anyhow::Result<()> {
     let config = &node.keyring;
-    for (section, own) in
-        config.passwords.iter().filter(|_| keyring.password_stage != PasswordStage::Distributed)
-    {
-        let change = keyring.passwords.get(section).filter(|(old, _)| own.value.reveal() == old);
-        if let Some(((_, new), file)) = change.zip(own.file.as_ref()) {
-            write(&target(file), &format!("{new}\n"), 0o600)?;
+    if keyring.password_stage != PasswordStage::Distributed {
+        let mut due = BTreeMap::new();
+        for (section, (old, new)) in &keyring.passwords {
+            if config.passwords.get(section).is_some_and(|own| own.value.reveal() == old) {
+                due.insert(section.clone(), new.clone());
+            }
         }
+        write_passwords(node, &due)?;
     }
     renew(node, keyring)?;
     // Keep the folder current that people copy to new hosts. It may be read-only, and members do not depend on it.
@@ -57,6 +58,18 @@ pub fn save(node: &NodeConfig, keyring: &Keyring) -> anyhow::Result<()> {
         tracing::warn!("{error:#}: it keeps an earlier authority");
     }
     write(&config.file, &serde_json::to_string_pretty(keyring)?, 0o600)
+}
+
+/// Writes these passwords into the files of their sections. A password without a file stays.
+pub fn write_passwords(node: &NodeConfig, passwords: &BTreeMap<String, String>) -> anyhow::Result<()> {
+    for (section, own) in &node.keyring.passwords {
+        if let (Some(new), Some(file)) = (passwords.get(section), &own.file)
+            && own.value.reveal() != new
+        {
+            write(&target(file), &format!("{new}\n"), 0o600)?;
+        }
+    }
+    Ok(())
 }
 
 /// Writes the file of an authority, and its certificate beside it. Returns both paths.

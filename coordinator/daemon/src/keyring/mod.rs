@@ -2,5 +2,8 @@
 //! uses these parts in `node/keyring.rs`.
 
 pub mod authority;
+pub mod exchange;
 pub mod files;
+pub mod member_keys;
+pub mod partner;
 pub mod steps;

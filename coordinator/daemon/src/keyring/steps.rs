@@ -1,29 +1,22 @@
-//! Makes the keyring of the next step, sends a keyring to another member, and checks that one works.
+//! Makes the keyring of the next step, and checks that one works.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use matriarch_api::client::{ClientSettings, RestClient};
-use matriarch_api::command::peers::KEYRING;
-use matriarch_api::sealing::SealingKey;
-use matriarch_api::tls::VerifyServer;
 use matriarch_config::{Keyring, NodeConfig, PasswordStage, Secret, StoreConfig, TlsMode};
-use matriarch_dcs::{ClusterView, CredentialsChange, KeyringChange, KeyringStep, Member};
+use matriarch_dcs::{CredentialsChange, KeyringChange, KeyringStep, StoreMember};
 use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
 use matriarch_postgres::roles::StoredPassword;
-use matriarch_postgres::{ConnectTarget, run_blocking};
+use matriarch_postgres::{ConnectTarget, ServerProof, run_blocking};
 
 use super::authority::Authority;
-use super::files;
+use super::{files, member_keys, partner};
 use crate::jobs::JobContext;
 
-/// Time limit for the answer of a member.
-pub const TIMEOUT: Duration = Duration::from_secs(3);
-/// The context of a sealed keyring.
-const CONTEXT: &str = "keyring";
+/// The section with the password of the embedded store.
+pub(super) const STORE: &str = "raft";
 
-fn random() -> anyhow::Result<String> {
+pub(super) fn random() -> anyhow::Result<String> {
     Ok(format!(
         "{:032x}",
         matriarch_api::identity::random().context("the system provides no random numbers")?
@@ -37,6 +30,15 @@ pub async fn next_keyring(context: &JobContext, work: CredentialsChange) -> anyh
         work.step == 0 || before.revision + 1 == work.revision,
         "no member has the keyring of the previous step"
     );
+    if matches!(work.step(), Some(KeyringStep::SwitchPasswords | KeyringStep::RetirePasswords)) {
+        let mut roles = context.settings.node.postgresql.roles.by_section();
+        ensure!(
+            context.settings.cluster.standby_cluster.is_none()
+                || !roles.any(|(section, _)| before.passwords.contains_key(section)),
+            "this cluster has become a standby cluster during the change, so it cannot change its roles: run \
+             matriarchctl new-passwords in the other one"
+        );
+    }
     let mut next = Keyring { revision: work.revision, id: random()?, ..before.clone() };
     match work.step().context("this version does not know the step: upgrade it")? {
         // Never go a step back: a second request must not weaken or start anything.
@@ -58,75 +60,41 @@ pub async fn next_keyring(context: &JobContext, work: CredentialsChange) -> anyh
         KeyringStep::RetireAuthority => next.former_roots.clear(),
         // Finish an interrupted change. With a third password, some member could be left behind.
         KeyringStep::DistributePasswords if before.password_stage == PasswordStage::Switched => {}
-        KeyringStep::DistributePasswords => {
-            (next.passwords, next.password_stage) =
-                (new_passwords(context).await?, PasswordStage::Distributed);
-        }
+        KeyringStep::DistributePasswords => next.distribute(new_passwords(context).await?),
         KeyringStep::SwitchPasswords => next.password_stage = PasswordStage::Switched,
         KeyringStep::RetirePasswords => next.password_stage = PasswordStage::Retired,
-        KeyringStep::Check | KeyringStep::NewSecret => {}
+        KeyringStep::Check => next.change = work.revision,
+        KeyringStep::NewSecret => {}
     }
     Ok(next)
 }
 
 /// Returns the old and a new password for each section. Equal ones stay equal, because they may share a file or a role.
 async fn new_passwords(context: &JobContext) -> anyhow::Result<BTreeMap<String, (String, String)>> {
-    let node = &context.settings.node;
+    let (node, cluster) = (&context.settings.node, &context.settings.cluster);
+    let own = |section: &str| node.keyring.passwords.get(section).map(|own| own.value.reveal());
+    let mut kept = Vec::new();
     // A witness has no REST API, so it cannot receive a password.
-    let is_embedded = node.store.as_ref().is_some_and(StoreConfig::is_embedded);
-    let has_witness =
-        is_embedded && context.dcs.store_members().await?.iter().any(|member| member.name.is_empty());
-    let kept = node.keyring.passwords.get("raft").filter(|_| has_witness).map(|own| &own.value);
+    if node.store.as_ref().is_some_and(StoreConfig::is_embedded)
+        && context.dcs.store_members().await?.iter().any(StoreMember::needs_store_password_by_hand)
+    {
+        kept.extend(own(STORE));
+    }
+    // A standby cluster has the roles of its source. It gets its other passwords from a partner too, except the
+    // store's.
+    for section in node.keyring.passwords.keys().filter(|_| cluster.standby_cluster.is_some()) {
+        let is_role = node.postgresql.roles.by_section().any(|(role, _)| role == section);
+        if is_role || (cluster.partner_cluster.is_some() && section != STORE) {
+            kept.extend(own(section));
+        }
+    }
     let (mut successors, mut passwords) = (BTreeMap::new(), BTreeMap::new());
-    for (section, own) in node.keyring.passwords.iter().filter(|(_, own)| Some(&own.value) != kept) {
+    for (section, own) in node.keyring.passwords.iter().filter(|(_, own)| !kept.contains(&own.value.reveal()))
+    {
         let new: &String = successors.entry(own.value.reveal()).or_insert(random()?);
         passwords.insert(section.clone(), (own.value.reveal().to_owned(), new.clone()));
     }
     Ok(passwords)
-}
-
-/// Returns the keys with which a keyring may be sealed. The first is known to all members, also during a change of the
-/// passwords. The store alone does not give them.
-fn sealing_keys(node: &NodeConfig, view: &ClusterView) -> anyhow::Result<Vec<SealingKey>> {
-    let secret = view.protection.secret.as_ref().context("the store has no secret of the members")?;
-    let role = &node.postgresql.roles.replication;
-    let mut passwords = [role.password.as_ref(), role.other_password.as_ref().or(role.password.as_ref())];
-    if node.keyring.saved.password_stage == PasswordStage::Switched {
-        passwords.reverse();
-    }
-    Ok(passwords.into_iter().filter_map(|password| SealingKey::new(secret, password)).collect())
-}
-
-/// Returns the keyring of this node for another member.
-pub fn sealed(node: &NodeConfig, view: &ClusterView) -> anyhow::Result<String> {
-    let (keys, bytes) = (sealing_keys(node, view)?, serde_json::to_vec(&node.keyring.saved)?);
-    keys.first().and_then(|key| key.seal(CONTEXT, bytes)).context("the system provides no random numbers")
-}
-
-/// Fetches the keyring of a member.
-pub async fn fetch(context: &JobContext, member: &Member) -> anyhow::Result<Keyring> {
-    if member.keyring.is_absent() {
-        return Ok(Keyring::default());
-    }
-    // This node may not know the member's authority yet. The signature and the seal prove who has answered.
-    let mut settings = ClientSettings::for_peers(&context.settings.node.ctl);
-    settings.tls.verify = VerifyServer::Nothing;
-    let client = RestClient::new(&settings)?;
-    client.set_members(&context.view);
-    let url = member.api_url.as_deref().context("it has published no address")?;
-    let url = matriarch_dcs::url::call_url(url, KEYRING.route.path.trim_start_matches('/'));
-    let answer = client.ask("GET", &url, None, TIMEOUT).await?;
-    ensure!(answer.code == 200, "it answered {}: {}", answer.code, answer.text());
-    let opened = sealing_keys(&context.settings.node, &context.view)?
-        .iter()
-        .find_map(|key| key.open(CONTEXT, &answer.text()));
-    let bytes = opened.context(
-        "this node has another replication password: if the passwords were changed while this host was off, copy the \
-         password files from another member, and reload",
-    )?;
-    let keyring: Keyring = serde_json::from_slice(&bytes)?;
-    ensure!(keyring.revision >= member.keyring.revision, "its keyring is older than its record says");
-    Ok(keyring)
 }
 
 /// Checks that this node is ready for the step after the open one, and does the leader's part of it.
@@ -144,7 +112,11 @@ pub async fn confirm(
         Some(change) if step == Some(KeyringStep::Check) => check_change(context, change).await?,
         Some(KeyringChange::TlsOn | KeyringChange::Authority) => check_certificate(context).await?,
         Some(KeyringChange::Passwords) => {
-            ensure!(is_primary || !leads, "Postgres takes no writes: wait until it does");
+            let is_standby_cluster = settings.cluster.standby_cluster.is_some();
+            ensure!(
+                is_primary || !leads || is_standby_cluster,
+                "Postgres takes no writes: wait until it does"
+            );
             let node = settings.node.clone();
             run_blocking(move || Ok(check_password_files(&node))).await??;
         }
@@ -153,8 +125,15 @@ pub async fn confirm(
     if is_primary {
         set_role_passwords(context, step).await?;
     }
-    if leads && step == Some(KeyringStep::NewSecret) {
-        context.dcs.replace_secret(&Secret::new(random()? + &random()?)).await?;
+    if is_primary && open.is_some_and(|work| work.change == KeyringChange::Passwords) {
+        partner::confirm(context, step).await?;
+    }
+    if step == Some(KeyringStep::NewSecret) {
+        // From now on these hosts cannot log in again.
+        member_keys::end_sessions(context).await?;
+        if leads {
+            context.dcs.replace_secret(&Secret::new(random()? + &random()?)).await?;
+        }
     }
     Ok(())
 }
@@ -169,25 +148,34 @@ async fn check_change(context: &JobContext, change: KeyringChange) -> anyhow::Re
                 bail!("{key} is set, and the other members may not trust that certificate: remove it");
             }
         }
+        (KeyringChange::Authority, _)
+            if settings.cluster.standby_cluster.is_some() && settings.cluster.partner_cluster.is_some() =>
+        {
+            bail!(
+                "two new authorities could not call each other: run this in the partner cluster, and this one follows"
+            )
+        }
         (KeyringChange::Authority, _) => ensure!(
             keyring.tls != TlsMode::Off,
             "there is no certificate of matriarch: run matriarchctl tls on, or replace your own certificates"
         ),
         (KeyringChange::TlsOff, Some(session)) if settings.tls() != TlsMode::Off => {
-            let rules = "SELECT line_number FROM pg_catalog.pg_hba_file_rules WHERE type = 'hostssl'";
+            let rules = "SELECT line_number FROM pg_catalog.pg_hba_file_rules WHERE type = 'hostssl' \
+                OR (type = 'hostnossl' AND auth_method = 'reject')";
             if let Some(line) = session.simple(rules).await?.into_iter().flatten().flatten().next() {
                 bail!(
-                    "line {line} of pg_hba.conf has hostssl, which matches no client without TLS: write host in its place"
+                    "line {line} of pg_hba.conf requires TLS: in postgresql.pg_hba, write host for hostssl, and remove \
+                     each hostnossl that rejects"
                 );
             }
         }
-        (KeyringChange::Passwords, _) if settings.cluster.standby_cluster.is_some() => bail!(
-            "the roles are those of the cluster that this one follows: change the passwords by hand, or promote it"
-        ),
-        (KeyringChange::Passwords, _) if settings.cluster.partner_cluster.is_some() => bail!(
-            "the roles of the partner cluster would get the new passwords, and its daemons would not: change the \
-             passwords by hand, in both clusters"
-        ),
+        (KeyringChange::Passwords, _)
+            if settings.cluster.standby_cluster.is_some() && partner::awaits_switch(&settings.node) =>
+        {
+            bail!(
+                "the partner cluster has not finished its change of the passwords: run matriarchctl new-passwords there"
+            )
+        }
         // The keyring has room for two passwords, so the server must not need the one before.
         (KeyringChange::Passwords, Some(session)) if keyring.password_stage == PasswordStage::Retired => {
             let role = &settings.node.postgresql.roles.superuser;
@@ -210,9 +198,9 @@ async fn check_certificate(context: &JobContext) -> anyhow::Result<()> {
     if settings.postgres.own_tls.is_some() {
         return Ok(());
     }
-    let host = settings.node.postgresql.listen.local_host().to_owned();
-    let mut target = ConnectTarget { host, ..settings.local() };
-    target.login.options.extend(settings.verifying_options());
+    let (local, host) = (settings.local(), settings.node.postgresql.listen.local_host());
+    let proof = ServerProof::Certificate(settings.node.keyring.root_file());
+    let target = ConnectTarget::new((host, local.port()), &local.database, local.login().clone(), proof);
     match PostgresSession::open(&target, SessionTimeouts::default()).await {
         Err(error) if error.code().is_none() && error.server_error().is_some() => {
             bail!(
@@ -231,13 +219,23 @@ fn check_password_files(node: &NodeConfig) -> anyhow::Result<()> {
             [old, new].iter().any(|known| own.value.reveal() == *known),
             "{section}.password differs from that of the leader: set the same one on all members"
         );
+    }
+    check_writable(node, &node.keyring.saved)
+}
+
+/// Checks that this node can write and use the new passwords of this keyring. Blocking.
+pub fn check_writable(node: &NodeConfig, keyring: &Keyring) -> anyhow::Result<()> {
+    for section in keyring.passwords.keys() {
+        let Some(own) = node.keyring.passwords.get(section) else { continue };
         ensure!(
             own.file.as_deref().is_some_and(files::is_writable),
             "{section}.password is not in a file that matriarch may replace: on each member, write it into a \
              file in a directory owned by the Postgres user, and name that as {section}.password_file instead"
         );
     }
-    if let Some(StoreConfig::Raft(raft)) = &node.store {
+    if let Some(StoreConfig::Raft(raft)) = &node.store
+        && keyring.passwords.contains_key(STORE)
+    {
         ensure!(
             raft.self_addr.is_some(),
             "the daemon is only a client of the store, and would need a restart: set raft.self_addr"
@@ -257,9 +255,9 @@ async fn set_role_passwords(context: &JobContext, step: Option<KeyringStep>) -> 
         return Ok(());
     }
     let mut server = context.settings.local();
-    if step == Some(KeyringStep::SwitchPasswords) && server.login.other_password.is_some() {
+    if step == Some(KeyringStep::SwitchPasswords) {
         // Try the old one first, so that the log of Postgres shows no failed login.
-        std::mem::swap(&mut server.login.password, &mut server.login.other_password);
+        server = server.with_other_password_first();
     }
     let session = PostgresSession::open(&server, SessionTimeouts::default()).await?;
     for (role, (old, new)) in changes {

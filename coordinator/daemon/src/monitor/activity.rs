@@ -51,7 +51,7 @@ async fn add_databases(server: ConnectTarget, found: &mut Activity) -> Result<()
         activity::add_databases(&PostgresSession::open(&server, SessionTimeouts::default()).await?, found)
             .await?;
     for database in databases {
-        let target = ConnectTarget { database, ..server.clone() };
+        let target = server.in_database(&database);
         let read = async {
             activity::add_database(&PostgresSession::open(&target, SessionTimeouts::default()).await?, found)
                 .await

@@ -2,19 +2,19 @@
 //! certificate. One piece of work runs at a time, beside the jobs, so it never delays a failover
 //! (docs/src/decisions/0155-keyring.md).
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::Context as _;
 use matriarch_api::client::CallError;
-use matriarch_api::command::CommandReply;
-use matriarch_config::{Keyring, NodeName, TlsMode};
+use matriarch_config::{Keyring, NodeName, PasswordStage, TlsMode};
 use matriarch_core::operation::{KeyringDuty, keyring_duty, open_change};
-use matriarch_dcs::{CredentialsChange, Epoch, Member, MemberKeyring, Moment};
+use matriarch_dcs::{CredentialsChange, Epoch, Member, MemberKeyring, Moment, PublishedKey};
 use matriarch_postgres::run_blocking;
 use tokio::task::JoinSet;
 
 use crate::jobs::JobContext;
-use crate::keyring::{files, steps};
+use crate::keyring::{exchange, files, member_keys, partner, steps};
 use crate::node::Node;
 
 /// The longest time between two checks of the certificates.
@@ -34,6 +34,12 @@ pub struct KeyringWorker {
     /// When the certificates are checked next.
     pub check_at: Moment,
     retry_at: Moment,
+    /// When a node without the store next asks the others for a newer keyring.
+    catch_up_at: Option<Moment>,
+    /// What the keys of the members were last updated for.
+    keys: Option<KeysState>,
+    /// The partner's revision and the own one that this leader has compared last, and when.
+    compared: Option<((u64, u64), Moment)>,
     /// The last state that was confirmed.
     confirmed: Option<KeyringState>,
     /// Why the last work failed.
@@ -49,8 +55,24 @@ struct KeyringState {
     primary_in: Option<Epoch>,
 }
 
+/// What the file with the keys of the members depends on.
+#[derive(Debug, Clone, PartialEq)]
+struct KeysState {
+    valid: BTreeMap<NodeName, PublishedKey>,
+    /// The revision with which the last change of the keyring began.
+    change: u64,
+    /// The `api_url` in the record of this member.
+    listed_url: Option<String>,
+}
+
 #[derive(Debug, Clone)]
 enum KeyringWork {
+    /// Save the keys of the members, and publish the own one.
+    UpdateKeys(KeysState),
+    /// Ask the known members for a newer keyring.
+    CatchUp,
+    /// Follow the partner cluster. It has these revisions of its keyring and of the own one. True if they are new.
+    FollowPartner((u64, u64), bool),
     /// Take the keyring of this member.
     Fetch(NodeName, Box<Member>),
     /// Make the keyring of this step.
@@ -66,11 +88,34 @@ impl KeyringWork {
     async fn run(&self, context: &JobContext) -> anyhow::Result<bool> {
         let node = context.settings.node.clone();
         let keyring = match self {
-            Self::Fetch(name, member) => {
-                let keyring = steps::fetch(context, member).await;
-                let keyring = keyring.with_context(|| format!("the keyring of {name} cannot be fetched"))?;
-                log_replacement(name, &node.keyring.saved, &keyring);
+            Self::UpdateKeys(_) => return member_keys::update(context).await.map(|()| false),
+            Self::CatchUp => return exchange::catch_up(&node).await,
+            Self::FollowPartner(_, has_news) => {
+                let Some(keyring) = partner::next_keyring(context, *has_news).await? else {
+                    return Ok(false);
+                };
+                check_partner_passwords(context, &keyring).await?;
+                tracing::info!(
+                    "revision {} of the keyring follows a change in the partner cluster",
+                    keyring.revision
+                );
                 keyring
+            }
+            Self::Fetch(name, member) if member.keyring.is_absent() => {
+                log_replacement(name, &node.keyring.saved, &Keyring::default());
+                Keyring::default()
+            }
+            Self::Fetch(name, member) => {
+                let fetched = async {
+                    let key = context.view.member_keys().remove(name).context("it has published no key")?;
+                    let sent = exchange::fetch(&node, &key, member.keyring.revision).await?;
+                    sent.context("its keyring is older than its record says")
+                };
+                let sent =
+                    fetched.await.with_context(|| format!("the keyring of {name} cannot be fetched"))?;
+                check_partner_passwords(context, &sent.keyring).await?;
+                log_replacement(name, &node.keyring.saved, &sent.keyring);
+                return run_blocking(move || Ok(sent.save(&node))).await?.map(|()| true);
             }
             Self::Step(work) => steps::next_keyring(context, *work).await?,
             Self::Confirm(state, open) => {
@@ -87,6 +132,17 @@ impl KeyringWork {
         };
         run_blocking(move || Ok(files::save(&node, &keyring))).await?.map(|()| true)
     }
+}
+
+/// Refuses new passwords of the partner that this node could not switch to. The partner then keeps the old ones.
+async fn check_partner_passwords(context: &JobContext, keyring: &Keyring) -> anyhow::Result<()> {
+    let is_of_partner =
+        context.settings.cluster.standby_cluster.is_some() && open_change(&context.view).is_none();
+    if !is_of_partner || keyring.password_stage != PasswordStage::Distributed {
+        return Ok(());
+    }
+    let (node, keyring) = (context.settings.node.clone(), keyring.clone());
+    run_blocking(move || Ok(steps::check_writable(&node, &keyring))).await?
 }
 
 fn log_replacement(source: &NodeName, own: &Keyring, new: &Keyring) {
@@ -116,7 +172,7 @@ async fn check_members(context: &JobContext) {
     let mut calls = JoinSet::new();
     for url in urls {
         let (client, url) = (context.client.clone(), matriarch_dcs::url::call_url(url, "liveness"));
-        calls.spawn(async move { client.ask("GET", &url, None, steps::TIMEOUT).await.err() });
+        calls.spawn(async move { client.ask("GET", &url, None, exchange::TIMEOUT).await.err() });
     }
     let errors = calls.join_all().await.into_iter().flatten();
     let cause = errors
@@ -165,27 +221,43 @@ impl Node {
             || self.postgres.instance.postmaster().is_none();
         // A node that is not a member yet must not take the secrets of what may be another cluster.
         let view = if self.publisher.writes.admitted { view } else { std::sync::Arc::default() };
-        let work = match keyring_duty(
-            &view,
-            &settings.node.name,
-            &self.keyring.published,
-            epoch.is_some(),
-            is_confirmed,
-        ) {
+        let duty =
+            keyring_duty(&view, &settings.node.name, &self.keyring.published, epoch.is_some(), is_confirmed);
+        let keys = KeysState {
+            valid: view.member_keys(),
+            change: saved.change,
+            listed_url: view.members.get(&settings.node.name).and_then(|own| own.api_url.clone()),
+        };
+        let is_reachable = self.store.watched.borrow().reachable;
+        let has_new_keys =
+            is_reachable && keys.listed_url.is_some() && self.keyring.keys.as_ref() != Some(&keys);
+        if is_reachable {
+            self.keyring.catch_up_at = None;
+        } else {
+            self.keyring.catch_up_at.get_or_insert(now + exchange::CATCH_UP_INTERVAL);
+        }
+        let work = match duty {
             _ if now >= self.keyring.check_at => KeyringWork::Renew,
             _ if now < self.keyring.retry_at => {
                 return self.wakeup.at = self.wakeup.at.min(self.keyring.retry_at);
             }
+            // Before all else, so that no new secret reaches a key that was revoked.
+            _ if has_new_keys => KeyringWork::UpdateKeys(keys),
+            _ if self.keyring.catch_up_at.is_some_and(|at| now >= at) => KeyringWork::CatchUp,
             Some(KeyringDuty::Fetch(name, member)) => {
                 KeyringWork::Fetch(name.clone(), Box::new(member.clone()))
             }
             Some(KeyringDuty::Make(work)) => KeyringWork::Step(work),
             Some(KeyringDuty::Confirm(work)) if is_applied => KeyringWork::Confirm(state, work),
-            _ => {
-                self.keyring.problem = None;
-                self.retries.succeeded(UPDATE);
-                return self.wakeup.at = self.wakeup.at.min(self.keyring.check_at);
-            }
+            _ => match self.partner_work().filter(|_| epoch.is_some() && open.is_none()) {
+                Some(work) => work,
+                None => {
+                    self.keyring.problem = None;
+                    self.retries.succeeded(UPDATE);
+                    let due = self.keyring.catch_up_at.unwrap_or(self.keyring.check_at);
+                    return self.wakeup.at = self.wakeup.at.min(due).min(self.keyring.check_at);
+                }
+            },
         };
         if matches!(work, KeyringWork::Renew) {
             self.keyring.check_at = now + CHECK_INTERVAL.min(settings.node.keyring.lifetime / 6);
@@ -197,9 +269,24 @@ impl Node {
         });
     }
 
+    /// Returns the work of a leader for its partner: after one of the two keyrings has changed, and while a step is
+    /// left.
+    fn partner_work(&self) -> Option<KeyringWork> {
+        let settings = &self.config.settings;
+        settings.cluster.partner_cluster.as_ref()?;
+        let revisions = (self.members.partner.keyring_revision(), settings.node.keyring.saved.revision);
+        let has_news = revisions.0 > 0 && self.keyring.compared.is_none_or(|(last, _)| last != revisions);
+        let is_due = self.keyring.compared.is_none_or(|(_, at)| Moment::now().since(at) >= RETRY_DELAY);
+        (has_news || (is_due && partner::is_unfinished(&settings.node)))
+            .then_some(KeyringWork::FollowPartner(revisions, has_news))
+    }
+
     /// Uses the files that the work has written.
     pub(crate) fn finish_keyring_work(&mut self, FinishedWork((work, result)): FinishedWork) {
         let now = Moment::now();
+        if matches!(work, KeyringWork::CatchUp) {
+            self.keyring.catch_up_at = None;
+        }
         let result = result.map_err(|error| format!("{error:#}")).and_then(|has_changed| match work {
             KeyringWork::Confirm(state, _) => {
                 self.keyring.confirmed = Some(state);
@@ -210,8 +297,16 @@ impl Node {
                 self.use_configuration(self.config.settings.node.as_ref().clone());
                 Ok(())
             }
-            KeyringWork::Renew => Ok(()),
-            KeyringWork::Fetch(..) | KeyringWork::Step(_) => self.reload(),
+            _ if has_changed => self.reload(),
+            KeyringWork::UpdateKeys(keys) => {
+                self.keyring.keys = Some(keys);
+                Ok(())
+            }
+            KeyringWork::FollowPartner(revisions, _) => {
+                self.keyring.compared = Some((revisions, now));
+                Ok(())
+            }
+            _ => Ok(()),
         });
         if self.retries.is_known(VERIFY) {
             self.keyring.check_at = self.keyring.check_at.min(now + RECHECK_INTERVAL);
@@ -225,15 +320,6 @@ impl Node {
                 tracing::warn!("{why}");
             }
             (self.keyring.problem, self.keyring.retry_at) = (Some(why), now + RETRY_DELAY);
-        }
-    }
-
-    /// `GET /matriarch/keyring`.
-    pub(crate) fn send_keyring(&self) -> CommandReply {
-        let view = self.store.watched.borrow().view.clone().unwrap_or_default();
-        match steps::sealed(&self.config.settings.node, &view) {
-            Ok(sealed) => CommandReply::text(200, sealed),
-            Err(error) => CommandReply::text(503, format!("{error:#}")),
         }
     }
 }

@@ -3,6 +3,7 @@
 
 pub(crate) mod callbacks;
 mod closed_port;
+mod cluster_switchover;
 pub(crate) mod configuration;
 mod cut_off;
 pub(crate) mod decisions;
@@ -327,6 +328,7 @@ impl Node {
         self.decisions.recorder.record(observation, memory, &decision);
         self.execute(&decision.steps).await;
         self.continue_upgrade();
+        self.continue_cluster_switchover();
         self.decisions.last = Some(decision);
         self.publish(&obstacles).await;
     }

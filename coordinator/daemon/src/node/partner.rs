@@ -4,16 +4,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use matriarch_config::{ClusterConfig, Generations, StandbyCluster};
+use matriarch_config::{ClusterConfig, ClusterSwitchover, Generations, StandbyCluster};
 use matriarch_core::{CHOOSE_CLUSTER, PartnerAnswer, PartnerPrimary, PartnerState};
-use matriarch_dcs::{Lsn, Moment, SystemId};
+use matriarch_dcs::{ClusterView, Lsn, Moment, SystemId};
 use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
 use matriarch_postgres::{ConnectTarget, replication, waldump};
 use serde_json::Value;
 use tokio::task::JoinSet;
 
 use crate::node::Node;
-use crate::settings::{GENERATIONS, HOSTS};
+use crate::node::cluster_switchover::SwitchoverWorker;
+use crate::settings::{GENERATIONS, HOSTS, KEYRING_REVISION, SWITCHOVER, Settings, SwitchoverOffer};
 
 /// Time limit for all queries to one server.
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -29,11 +30,18 @@ const AGREE: &str = "agree with the partner cluster on which one leads";
 pub struct Partner {
     asking: JoinSet<PartnerReply>,
     last: Option<PartnerReply>,
+    pub(super) switchover: SwitchoverWorker,
 }
 
+/// The answers of all servers.
 #[derive(Debug)]
-struct PartnerReply {
-    answer: PartnerAnswer,
+pub(super) struct PartnerReply {
+    pub answer: PartnerAnswer,
+    /// The end of the WAL of its most advanced standby.
+    pub wal_end: Lsn,
+    /// Its switchover to this cluster.
+    pub offer: Option<SwitchoverOffer>,
+    keyring_revision: u64,
     /// Host and port of the server that takes writes.
     primary: Option<(String, u16)>,
     /// The major version of a server, if it is not that of this node.
@@ -57,14 +65,38 @@ struct ServerAnswer {
     generations: Generations,
     /// The hosts of its cluster, its own first. Empty if it does not tell them.
     hosts: Vec<String>,
+    removed: Vec<String>,
+    /// The end of its WAL, if it is a standby.
+    wal_end: Lsn,
+    offer: Option<SwitchoverOffer>,
+    keyring_revision: u64,
 }
 
 impl Partner {
-    /// Waits for the next answer.
+    /// Waits for the next answer, or for the end of a step of a switchover.
     pub async fn next(&mut self) {
-        match self.asking.join_next().await {
-            Some(reply) => self.last = reply.ok(),
-            None => std::future::pending().await,
+        tokio::select! {
+            Some(reply) = self.asking.join_next() => self.last = reply.ok(),
+            () = self.switchover.next() => {}
+        }
+    }
+
+    /// The revision of the partner's keyring in the last answer; 0 if it has told none.
+    pub fn keyring_revision(&self) -> u64 {
+        self.last.as_ref().map_or(0, |reply| reply.keyring_revision)
+    }
+
+    /// True if the partner hands over to this cluster, by its last answer.
+    pub(super) fn has_offer(&self) -> bool {
+        self.last.as_ref().is_some_and(|reply| reply.offer.is_some())
+    }
+
+    /// What the last answer says about the partner. `None` if it was not verified.
+    pub fn role(&self) -> Option<&'static str> {
+        match self.last.as_ref()?.answer.state {
+            PartnerState::Primary(_) => Some("primary"),
+            PartnerState::Standby => Some("standby"),
+            PartnerState::Unknown(_) => None,
         }
     }
 
@@ -127,6 +159,7 @@ impl Node {
             hosts.extend(
                 others.filter(|(host, port)| *host != own.host && *port == own.port).map(|(host, _)| host),
             );
+            hosts.extend(view.removed_hosts().into_values().map(|host| format!("-{host}")));
         }
         let is_listed =
             |slot: &String| view.members.keys().any(|name| matriarch_core::slot_name(name.as_str()) == *slot);
@@ -142,27 +175,10 @@ impl Node {
     /// Begins a question to all servers of the partner, unless one is open.
     pub(super) fn ask_partner(&mut self) {
         let settings = &self.config.settings;
-        let Some(partner) =
-            settings.cluster.partner_cluster.as_ref().filter(|_| self.members.partner.asking.is_empty())
-        else {
-            return;
-        };
-        let view = self.store.watched.borrow().view.clone().unwrap_or_default();
-        let members: Vec<_> = view.members.values().filter_map(|it| it.postgres_address()).collect();
-        let servers = partner
-            .hosts()
-            .filter(|host| !members.contains(&((*host).to_owned(), partner.port)))
-            .map(|host| settings.remote(host, partner.port));
-        let recovery = &settings.postgres.recovery;
-        let has_archive =
-            [&recovery.standby, &recovery.standby_leader].iter().any(|it| it.contains_key("restore_command"));
-        let own = OwnCluster {
-            system_id: view.initialize.system_id(),
-            major: settings.version / 10_000,
-            generations: settings.cluster.generations.clone(),
-            only_streams: settings.cluster.standby_cluster.is_some() && !has_archive,
-        };
-        self.members.partner.asking.spawn(ask(servers.collect(), own));
+        if settings.cluster.partner_cluster.is_some() && self.members.partner.asking.is_empty() {
+            let view = self.store.watched.borrow().view.clone().unwrap_or_default();
+            self.members.partner.asking.spawn(question(settings, &view));
+        }
     }
 
     /// Writes the last answer into the settings of the cluster. With `may_follow`, a partner that has taken over also
@@ -187,31 +203,49 @@ impl Node {
     }
 }
 
+/// Asks all servers of the partner.
+pub(super) fn question(
+    settings: &Settings,
+    view: &ClusterView,
+) -> impl Future<Output = PartnerReply> + use<> {
+    let recovery = &settings.postgres.recovery;
+    let has_archive =
+        [&recovery.standby, &recovery.standby_leader].iter().any(|it| it.contains_key("restore_command"));
+    let own = OwnCluster {
+        system_id: view.initialize.system_id(),
+        major: settings.version / 10_000,
+        generations: settings.cluster.generations.clone(),
+        only_streams: settings.cluster.standby_cluster.is_some() && !has_archive,
+    };
+    ask(settings.partner_servers(view, Settings::remote), own)
+}
+
 /// Returns the settings with what the partner has said. It compares the generations again, because an operator may have
 /// promoted this cluster since the decision.
 fn with_answer(before: &Value, answer: &PartnerAnswer, may_follow: bool) -> Value {
     let (cluster, mut document) = (ClusterConfig::from_document(before).0, before.clone());
     let Some(partner) = &cluster.partner_cluster else { return document };
-    let mut add_hosts = |name: &str, section: &StandbyCluster| {
+    let mut update_hosts = |name: &str, section: &StandbyCluster| {
         let new = answer
             .hosts
             .iter()
             .map(String::as_str)
             .filter(|host| section.hosts().all(|known| known != *host));
-        let all: Vec<&str> = section.hosts().chain(new).collect();
-        if all.len() > section.hosts().count() {
+        let kept = section.hosts().filter(|host| answer.removed.iter().all(|removed| removed != host));
+        let all: Vec<&str> = kept.chain(new).collect();
+        if !all.is_empty() && !all.iter().copied().eq(section.hosts()) {
             matriarch_config::patch::merge(
                 &mut document,
                 &serde_json::json!({name: {"host": all.join(",")}}),
             );
         }
     };
-    add_hosts("partner_cluster", partner);
+    update_hosts("partner_cluster", partner);
     // A source with other hosts is not the partner, but for example a proxy in front of it.
     let is_partner =
         |source: &&StandbyCluster| source.hosts().any(|host| partner.hosts().any(|it| it == host));
     if let Some(source) = cluster.standby_cluster.as_ref().filter(is_partner) {
-        add_hosts("standby_cluster", source);
+        update_hosts("standby_cluster", source);
     }
     let is_replaced = may_follow && answer.generations.is_after(&cluster.generations);
     if is_replaced {
@@ -221,6 +255,9 @@ fn with_answer(before: &Value, answer: &PartnerAnswer, may_follow: bool) -> Valu
     if is_replaced || (cluster.standby_cluster.is_some() && matches!(answer.state, PartnerState::Primary(_)))
     {
         answer.generations.write(&mut document);
+        if answer.generations.is_after(&cluster.generations) {
+            ClusterSwitchover::write(None, &mut document);
+        }
     }
     document
 }
@@ -234,7 +271,7 @@ async fn ask(servers: Vec<ConnectTarget>, own: OwnCluster) -> PartnerReply {
         let own = own.clone();
         questions.spawn(async move {
             let answer = tokio::time::timeout(TIMEOUT, ask_server(&server, &own)).await;
-            ((server.host, server.port), answer.context("it does not answer").flatten())
+            ((server.host().to_owned(), server.port()), answer.context("it does not answer").flatten())
         });
     }
     let answer = PartnerAnswer {
@@ -242,8 +279,16 @@ async fn ask(servers: Vec<ConnectTarget>, own: OwnCluster) -> PartnerReply {
         state: PartnerState::Standby,
         generations: Generations::default(),
         hosts: Vec::new(),
+        removed: Vec::new(),
     };
-    let mut reply = PartnerReply { answer, primary: None, other_version: None };
+    let mut reply = PartnerReply {
+        answer,
+        wal_end: Lsn(0),
+        offer: None,
+        keyring_revision: 0,
+        primary: None,
+        other_version: None,
+    };
     let (mut standbys, mut members, mut failures) = (0, None, Vec::new());
     while let Some(Ok((address, answer))) = questions.join_next().await {
         let server = match answer {
@@ -258,8 +303,16 @@ async fn ask(servers: Vec<ConnectTarget>, own: OwnCluster) -> PartnerReply {
         }
         // If this server has another address in its own cluster, the listed ones may not work from here.
         if server.hosts.first() == Some(&address.0) && server.hosts.len() > reply.answer.hosts.len() {
-            reply.answer.hosts = server.hosts;
+            (reply.answer.hosts, reply.answer.removed) = (server.hosts, server.removed);
         }
+        reply.wal_end = reply.wal_end.max(server.wal_end);
+        reply.keyring_revision = reply.keyring_revision.max(server.keyring_revision);
+        // An offer counts until either cluster is promoted. A server may lag, and lack the end of the WAL.
+        let is_current = |offer: &SwitchoverOffer| {
+            offer.generations == own.generations || offer.generations.is_after(&own.generations)
+        };
+        let offers = reply.offer.take().into_iter().chain(server.offer).filter(is_current);
+        reply.offer = offers.max_by_key(|offer| offer.wal_end);
         let is_replaced = reply.answer.generations.is_after(&own.generations);
         if !is_replaced && (server.primary.is_some() || !server.generations.is_empty()) {
             reply.answer.generations = server.generations;
@@ -268,6 +321,7 @@ async fn ask(servers: Vec<ConnectTarget>, own: OwnCluster) -> PartnerReply {
         match server.primary {
             Some(primary) => {
                 (reply.answer.state, reply.primary) = (PartnerState::Primary(primary), Some(address));
+                reply.offer = None;
                 return reply;
             }
             None => standbys += 1,
@@ -304,9 +358,14 @@ async fn ask_server(server: &ConnectTarget, own: &OwnCluster) -> anyhow::Result<
             },
         });
     }
-    let sql = format!("SELECT current_setting('{GENERATIONS}', true), current_setting('{HOSTS}', true)");
+    let parameters = [GENERATIONS, HOSTS, SWITCHOVER, KEYRING_REVISION];
+    let sql = format!(
+        "SELECT {}, CASE WHEN pg_is_in_recovery() THEN greatest(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn()) END",
+        parameters.map(|name| format!("current_setting('{name}', true)")).join(", ")
+    );
     let mut values = session.simple(&sql).await?.into_iter().flatten().map(Option::unwrap_or_default);
-    let (generations, hosts) = (values.next().unwrap_or_default(), values.next().unwrap_or_default());
+    let [generations, hosts, offer, keyring_revision, wal_end] =
+        [(); 5].map(|()| values.next().unwrap_or_default());
     let generations = match generations.as_str() {
         "" => Generations::default(),
         text => serde_json::from_str(text).with_context(|| format!("its {GENERATIONS} cannot be read"))?,
@@ -314,8 +373,17 @@ async fn ask_server(server: &ConnectTarget, own: &OwnCluster) -> anyhow::Result<
     let is_host = |host: &&str| {
         !host.is_empty() && host.chars().all(|it| it.is_ascii_alphanumeric() || "-_.:".contains(it))
     };
-    let hosts = hosts.split(',').filter(is_host).map(str::to_owned).collect();
-    Ok(ServerAnswer { primary, other_version, generations, hosts })
+    let listed = || hosts.split(',').filter(is_host);
+    Ok(ServerAnswer {
+        primary,
+        other_version,
+        generations,
+        hosts: listed().filter(|host| !host.starts_with('-')).map(str::to_owned).collect(),
+        removed: listed().filter_map(|host| host.strip_prefix('-')).map(str::to_owned).collect(),
+        wal_end: wal_end.parse().unwrap_or_default(),
+        offer: serde_json::from_str(&offer).ok(),
+        keyring_revision: keyring_revision.parse().unwrap_or_default(),
+    })
 }
 
 /// Returns the first position in `pg_wal` of this server. `None` if it does not tell it.
@@ -340,9 +408,10 @@ mod tests {
             state: PartnerState::Standby,
             generations: Generations::read(&json!({"generations": [west]})),
             hosts: vec!["b".to_owned(), "a".to_owned()],
+            removed: vec!["gone".to_owned()],
         };
         let partner = json!({"host": "a,b"});
-        let replaced = with_answer(&json!({"partner_cluster": {"host": "a"}}), &answer, true);
+        let replaced = with_answer(&json!({"partner_cluster": {"host": "gone,a"}}), &answer, true);
         assert_eq!(
             replaced,
             json!({"partner_cluster": partner, "standby_cluster": partner, "generations": [west]})

@@ -133,7 +133,7 @@ async fn apply_change(settings: &Settings, change: &SlotChange) -> Result<(), Qu
     else {
         return Ok(());
     };
-    let target = matriarch_postgres::ConnectTarget { database: database.clone(), ..settings.local() };
+    let target = settings.local().in_database(database);
     let timeouts = SessionTimeouts { deadline: CHANGE_TIMEOUT, statement_timeout: Duration::ZERO };
     let session = tokio::time::timeout(TIMEOUT, PostgresSession::open(&target, timeouts));
     let session = session.await.map_err(|_| QueryError::TimedOut(TIMEOUT))??;

@@ -83,7 +83,6 @@ impl Node {
                 let reply = activity::end_session(self.context(), by, request);
                 return self.requests.answer_later(answer, reply);
             }
-            RestCommand::Keyring => self.send_keyring(),
             RestCommand::Backup(request) => {
                 let reply = self.backup(request);
                 // The client asks for the state next, and must not get that from before its request.

@@ -6,7 +6,6 @@ use std::time::Duration;
 use matriarch_config::{NodeName, SmokeTestConfig, private_text};
 use matriarch_dcs::{Failover, Moment};
 use matriarch_os::operator_command;
-use matriarch_postgres::ConnectTarget;
 use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
 use matriarch_postgres::roles::{CHECK_ROLE, open_check_session};
 use tokio::task::JoinSet;
@@ -172,17 +171,14 @@ async fn run(setting: &SmokeTestConfig, context: &JobContext) -> Result<(), Stri
     if let Some(line) = &setting.command {
         let program = operator_command::program("matriarch.smoke_test.command", line);
         let program = program.map_err(|error| format!("{error:#}"))?;
-        let program = program.env("PGHOST", &server.host).env("PGPORT", server.port.to_string());
+        let program = program.env("PGHOST", server.host()).env("PGPORT", server.port().to_string());
         program.succeed(setting.timeout).await.map_err(|error| error.to_string())?;
     }
     let Some(sql) = &setting.sql else { return Ok(()) };
     let timeouts = SessionTimeouts { statement_timeout: setting.timeout, ..SessionTimeouts::default() };
     let admin = PostgresSession::open(&server, timeouts).await.map_err(|error| error.to_string())?;
     // The socket may let in only users of the system.
-    let by_tcp = ConnectTarget {
-        host: context.settings.node.postgresql.listen.local_host().to_owned(),
-        ..server.clone()
-    };
+    let by_tcp = context.settings.local_at(context.settings.node.postgresql.listen.local_host());
     let session = open_check_session(&admin, &[server, by_tcp], timeouts)
         .await
         .map_err(|error| format!("{error:#}"))?;

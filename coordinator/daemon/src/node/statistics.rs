@@ -221,7 +221,7 @@ async fn read_rows(
     let mut rows = BTreeMap::new();
     let names = session.simple(NAMES).await?.into_iter().filter_map(|row| row.into_iter().next().flatten());
     for database in names.take(MAX_DATABASES) {
-        let target = ConnectTarget { database: database.clone(), ..target.clone() };
+        let target = target.in_database(&database);
         // A database may refuse connections, or be dropped in the meantime.
         let Ok(other) = PostgresSession::open(&target, SessionTimeouts::default()).await else { continue };
         if let Some(row) = other.simple(ROWS).await.unwrap_or_default().first() {

@@ -191,8 +191,8 @@ pub async fn check_logins(settings: &Settings) -> LoginProblems {
 fn login_failure(settings: &Settings, error: &QueryError) -> String {
     let target = settings.local();
     match (error.refused_login(), error.login_advice()) {
-        (Some(why), Some(advice)) => format!("{} cannot log in ({why}): {advice}", target.login.user),
-        (Some(why), None) => wrong_password("superuser", &target.login.user, &why),
+        (Some(why), Some(advice)) => format!("{} cannot log in ({why}): {advice}", target.login().user),
+        (Some(why), None) => wrong_password("superuser", &target.login().user, &why),
         (None, _) => format!(
             "{}; correct postgresql.listen, or unix_socket_directories if use_unix_socket is on",
             error_chain(error)
@@ -342,17 +342,14 @@ async fn refused_replication(settings: &Settings) -> Option<String> {
     let address = &settings.server.address;
     let target: ConnectTarget = settings.source(&address.host, address.port);
     let info = Conninfo::to(&target, None).with("connect_timeout", "3").text(settings.version);
-    let mut program = Program::new(settings.paths.program("pg_receivewal"))
+    let program = Program::new(settings.paths.program("pg_receivewal"))
         .args(["--drop-slot", "--no-password"])
         .arg(format!("--slot={NO_SLOT}"))
         .arg(format!("--dbname={info}"))
         .in_c_locale();
-    if let Some(password) = &target.login.password {
-        program = program.env("PGPASSWORD", password.reveal());
-    }
-    let output = program.run(LOGIN_TIMEOUT).await.ok()?.errors();
+    let output = target.log_in(program).run(LOGIN_TIMEOUT).await.ok()?.errors();
     let why = refusal(&output)?;
-    Some(wrong_password("replication", &target.login.user, why))
+    Some(wrong_password("replication", &target.login().user, why))
 }
 
 /// Finds the server's refusal in the output, in any language: server messages have a severity and

@@ -133,6 +133,10 @@ impl Node {
             why => (why, "fix the error in that line; pg_hba.conf and max_wal_senders are the leader's"),
         };
         self.retries.state_since(RECEIVE, why, way_out, since);
+        if *because == Reason::StandbyLeading {
+            // No member of this cluster gets WAL, although each of the others streams.
+            self.retries.alarm(RECEIVE, Some(why.to_owned()), way_out);
+        }
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use matriarch_config::{Address, PgBouncerConfig};
 use matriarch_postgres::query::{QueryError, open_console};
-use matriarch_postgres::{ConnectTarget, PostgresLogin};
+use matriarch_postgres::{ConnectTarget, PostgresLogin, ServerProof};
 use tokio::task::JoinSet;
 use tokio_postgres::{Client, SimpleQueryMessage, SimpleQueryRow};
 
@@ -66,20 +66,15 @@ impl Console {
     }
 
     async fn connect(config: &PgBouncerConfig, address: &Address) -> Result<Self, ConsoleError> {
-        let target = ConnectTarget {
-            host: address.host.clone(),
-            port: address.port,
-            database: "pgbouncer".to_owned(),
-            login: PostgresLogin {
-                user: config.username.clone(),
-                password: config.password.clone(),
-                other_password: None,
-                password_file: None,
-                options: config.tls.clone(),
-                is_ordinary: true,
-                server_owner: None,
-            },
+        let login = PostgresLogin {
+            user: config.username.clone(),
+            password: config.password.clone(),
+            options: config.tls.clone(),
+            is_ordinary: true,
+            ..PostgresLogin::default()
         };
+        let target =
+            ConnectTarget::new((&address.host, address.port), "pgbouncer", login, ServerProof::AsConfigured);
         let mut connection = JoinSet::new();
         match open_console(&target, ANSWER_TIMEOUT, &mut connection).await {
             Ok(client) => Ok(Self { client, connection }),

@@ -131,6 +131,17 @@ impl CommandRunner {
         match command {
             RestCommand::Quarantine(entry) => return self.records.quarantine(entry).await,
             RestCommand::Audit => return self.records.audit().await,
+            RestCommand::Keyring { request, from } => {
+                let Some(trial) = &self.trial else { return CommandReply::text(503, "") };
+                let cluster = (self.records.paths.clone(), self.status.borrow().scope.clone());
+                return crate::keyring::exchange::answer(
+                    trial.source.without_server(),
+                    cluster,
+                    request,
+                    from,
+                )
+                .await;
+            }
             RestCommand::Consult(approval) => return self.handle_approvals(approval).await,
             _ => {}
         }

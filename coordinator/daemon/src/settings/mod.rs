@@ -2,6 +2,7 @@
 //! Postgres. A reload replaces all of them.
 
 pub(crate) mod programs;
+pub(crate) mod sandbox;
 pub(crate) mod source;
 
 use std::collections::BTreeMap;
@@ -13,8 +14,8 @@ use std::sync::Arc;
 
 use matriarch_config::hba::{RequiredLogin, rejects};
 use matriarch_config::{
-    Address, BootstrapMethod, ClusterConfig, Credentials, Listen, MergedSettings, NodeConfig, NodeName,
-    RestApiConfig, SettingsRole, StandbyCluster, TlsMode,
+    Address, BootstrapMethod, ClusterConfig, Credentials, Generations, Listen, MergedSettings, NodeConfig,
+    NodeName, RestApiConfig, SettingsRole, StandbyCluster, TlsMode,
 };
 use matriarch_core::slots::STANDBY_SLOTS;
 use matriarch_core::{AllowedRepairs, BootstrapPermission, ThisNode, Upstream};
@@ -22,13 +23,27 @@ use matriarch_dcs::ClusterView;
 use matriarch_postgres::conf::{self, Conf, STANDBY_NAMES};
 use matriarch_postgres::hba_lockout::AllowedRoles;
 use matriarch_postgres::process::PidFile;
-use matriarch_postgres::{ConnectTarget, Conninfo, Paths, PostgresLogin};
+use matriarch_postgres::{ConnectTarget, Conninfo, Paths, PostgresLogin, ServerProof};
 use rustix::process::geteuid;
 
 /// The parameter in which the partner cluster reads the generations, as JSON. A standby cluster does not set it.
 pub const GENERATIONS: &str = "matriarch.generations";
 /// The parameter in which it reads [`Settings::hosts`], separated by commas.
 pub const HOSTS: &str = "matriarch.hosts";
+/// The parameter in which it reads a [`SwitchoverOffer`], as JSON.
+pub const SWITCHOVER: &str = "matriarch.switchover";
+/// The parameters in which it reads the revision of the keyring, and the path of that file.
+pub const KEYRING_REVISION: &str = "matriarch.keyring_revision";
+pub const KEYRING_FILE: &str = "matriarch.keyring_file";
+
+/// What a cluster tells its partner during `switchover --to-cluster`.
+#[derive(Debug, Clone, serde::Serialize, serde::Deserialize)]
+pub struct SwitchoverOffer {
+    /// The generations in which it has led. A later promotion ends the offer.
+    pub generations: Generations,
+    /// The partner may promote itself with the WAL up to here. `None`: not yet.
+    pub wal_end: Option<u64>,
+}
 
 /// All settings.
 #[derive(Debug, Clone)]
@@ -47,7 +62,8 @@ pub struct Settings {
     pub version: u32,
     /// `synchronized_standby_slots` for this member, if the operator has set it.
     pub standby_slots: Option<String>,
-    /// The hosts of the members, this one first. Empty without a partner cluster.
+    /// The hosts of the members, this one first. Those of removed members begin with `-`. Empty without a partner
+    /// cluster.
     pub hosts: Vec<String>,
 }
 
@@ -180,30 +196,24 @@ impl Settings {
 
     /// The local server, with the superuser.
     pub fn local(&self) -> ConnectTarget {
+        self.local_at(&self.server.host)
+    }
+
+    /// The same at another socket directory, or at another of its listen addresses.
+    pub fn local_at(&self, host: &str) -> ConnectTarget {
         let postgresql = &self.node.postgresql;
-        let mut login =
-            PostgresLogin { server_owner: self.server.owner, ..login(&postgresql.roles.superuser) };
+        let mut login = login(&postgresql.roles.superuser);
         // The daemon must get in whatever the clock and the certificate say.
         if self.tls() != TlsMode::Off {
             login.options.entry("sslmode".to_owned()).or_insert_with(|| "prefer".to_owned());
         }
-        ConnectTarget {
-            host: self.server.host.clone(),
-            port: self.server.port,
-            database: postgresql.database.clone(),
-            login,
-        }
+        let proof = ServerProof::Local { owner: self.server.owner };
+        ConnectTarget::new((host, self.server.port), &postgresql.database, login, proof)
     }
 
     /// How Postgres and its clients use the authority of the cluster.
     pub fn tls(&self) -> TlsMode {
         if self.postgres.own_tls.is_some() { TlsMode::Off } else { self.node.keyring.saved.tls }
-    }
-
-    /// The keywords of libpq with which a client accepts only a member's certificate.
-    pub fn verifying_options(&self) -> [(String, String); 2] {
-        let root = self.node.keyring.root_file().display().to_string();
-        [("sslmode".to_owned(), "verify-ca".to_owned()), ("sslrootcert".to_owned(), root)]
     }
 
     /// Roles that may still log in while clients may not.
@@ -215,48 +225,56 @@ impl Settings {
         }
     }
 
-    /// Another member's server, with the rewind role or the superuser.
+    /// Another server, with the rewind role or the superuser.
     pub fn remote(&self, host: &str, port: u16) -> ConnectTarget {
-        let postgresql = &self.node.postgresql;
-        let credentials = postgresql.rewind_login();
-        ConnectTarget {
-            host: host.to_owned(),
-            port,
-            database: postgresql.database.clone(),
-            login: self.login_at(host, port, credentials),
-        }
+        self.other_server(host, port, self.node.postgresql.rewind_login())
     }
 
-    /// Another member's server, with the replication role.
+    /// Another server, with the replication role.
     pub fn source(&self, host: &str, port: u16) -> ConnectTarget {
-        let postgresql = &self.node.postgresql;
-        let login = self.login_at(host, port, &postgresql.roles.replication);
-        ConnectTarget { host: host.to_owned(), port, database: postgresql.database.clone(), login }
+        self.other_server(host, port, &self.node.postgresql.roles.replication)
     }
 
-    /// The login of a role that may or may not be the superuser. A member proves who it is with its certificate. A
-    /// server of another cluster may have another authority, so it proves with SCRAM that it knows the password.
-    pub fn login_at(&self, host: &str, port: u16, credentials: &Credentials) -> PostgresLogin {
-        let is_ordinary = credentials.username != self.node.postgresql.roles.superuser.username;
-        let mut login = PostgresLogin { is_ordinary, ..login(credentials) };
+    /// Another server, with the superuser.
+    pub fn remote_superuser(&self, host: &str, port: u16) -> ConnectTarget {
+        self.other_server(host, port, &self.node.postgresql.roles.superuser)
+    }
+
+    /// The servers of the partner cluster, each with this login. A member of this cluster is never one of them.
+    pub fn partner_servers(
+        &self,
+        view: &ClusterView,
+        login: fn(&Self, &str, u16) -> ConnectTarget,
+    ) -> Vec<ConnectTarget> {
+        let Some(partner) = &self.cluster.partner_cluster else { return Vec::new() };
+        let members: Vec<_> = view.members.values().filter_map(|it| it.postgres_address()).collect();
+        let hosts = partner.hosts().filter(|host| !members.contains(&((*host).to_owned(), partner.port)));
+        hosts.map(|host| login(self, host, partner.port)).collect()
+    }
+
+    /// A member proves who it is with its certificate. A server of another cluster may have another authority, so it
+    /// proves with SCRAM that it knows the password.
+    fn other_server(&self, host: &str, port: u16, credentials: &Credentials) -> ConnectTarget {
+        let postgresql = &self.node.postgresql;
+        let is_ordinary = credentials.username != postgresql.roles.superuser.username;
         let is_in = |other: &Option<StandbyCluster>| {
             other.as_ref().is_some_and(|other| {
                 other.port == port
                     && (other.host.as_deref() == Some(host) || other.hosts().any(|one| one == host.trim()))
             })
         };
-        let is_partner = is_in(&self.cluster.partner_cluster);
-        if self.tls() == TlsMode::Required {
-            if is_partner || is_in(&self.cluster.standby_cluster) {
-                login.options.entry("channel_binding".to_owned()).or_insert_with(|| "require".to_owned());
-            } else {
-                login.options.extend(self.verifying_options());
-            }
-        }
-        if is_partner && !login.checks_certificate() {
-            login.options.entry("require_auth".to_owned()).or_insert_with(|| "scram-sha-256".to_owned());
-        }
-        login
+        let has_tls = self.tls() == TlsMode::Required;
+        let proof = if is_in(&self.cluster.partner_cluster) {
+            ServerProof::Partner { has_tls }
+        } else if !has_tls {
+            ServerProof::AsConfigured
+        } else if is_in(&self.cluster.standby_cluster) {
+            ServerProof::ChannelBinding
+        } else {
+            ServerProof::Certificate(self.node.keyring.root_file())
+        };
+        let login = PostgresLogin { is_ordinary, ..login(credentials) };
+        ConnectTarget::new((host, port), &postgresql.database, login, proof)
     }
 
     /// All servers of an upstream, each with both roles, for the password file.
@@ -280,6 +298,18 @@ impl Settings {
         if self.cluster.standby_cluster.is_none() && !self.cluster.generations.is_empty() {
             parameters
                 .insert(GENERATIONS.to_owned(), serde_json::json!(self.cluster.generations).to_string());
+        }
+        if let Some(switchover) = self.cluster.switchover() {
+            let offer = SwitchoverOffer {
+                generations: self.cluster.generations.clone(),
+                wal_end: switchover.wal_end,
+            };
+            parameters.insert(SWITCHOVER.to_owned(), serde_json::json!(offer).to_string());
+        }
+        if self.cluster.partner_cluster.is_some() {
+            let keyring = &self.node.keyring;
+            parameters.insert(KEYRING_REVISION.to_owned(), keyring.saved.revision.to_string());
+            parameters.insert(KEYRING_FILE.to_owned(), keyring.file.display().to_string());
         }
         if !self.hosts.is_empty() {
             parameters.insert(HOSTS.to_owned(), self.hosts.join(","));
@@ -332,7 +362,7 @@ impl Settings {
         let source = upstream.filter(|upstream| !upstream.host.is_empty()).map(|upstream| {
             let target = self.source(&upstream.host, upstream.port);
             let krbsrvname = self.node.postgresql.krbsrvname.as_deref();
-            let passfile = target.login.password.is_some().then_some(self.paths.pgpass.as_path());
+            let passfile = target.login().password.is_some().then_some(self.paths.pgpass.as_path());
             // The other cluster may have a member with the same name. A slash makes the name
             // unique.
             let configured =
@@ -399,7 +429,6 @@ pub fn login(credentials: &Credentials) -> PostgresLogin {
         password_file: credentials.password_file.clone(),
         options,
         is_ordinary: false,
-        server_owner: None,
     }
 }
 
@@ -456,13 +485,13 @@ pub fn hba_refusal(settings: &Settings, conf: &Conf, alone: bool) -> Option<Stri
         return None;
     }
     let (target, replication) = (settings.local(), &settings.node.postgresql.roles.replication.username);
-    let role = match target.login.user.as_str() {
+    let role = match target.login().user.as_str() {
         "" => return None,
         role => role,
     };
-    let addresses = match target.host.starts_with('/') {
+    let addresses = match target.host().starts_with('/') {
         true => vec![None],
-        false => login_sources(&target.host, target.port).into_iter().map(Some).collect(),
+        false => login_sources(target.host(), target.port()).into_iter().map(Some).collect(),
     };
     let is_rejected = |address: Option<IpAddr>| {
         rejects(&conf.hba, &RequiredLogin { address, database: Some(&target.database), role })

@@ -248,6 +248,7 @@ fn with_new_password(old: &RaftConfig, new: &RaftConfig) -> RaftConfig {
     RaftConfig {
         password: new.password.clone(),
         old_password: new.old_password.clone(),
+        witness_password: new.witness_password.clone(),
         password_file: new.password_file.clone().filter(|_| new.data_dir == old.data_dir),
         tls: new.tls.clone(),
         ..old.clone()

@@ -30,6 +30,7 @@ use tokio::sync::{mpsc, watch};
 use super::StartupChecks;
 use super::health_checks::HealthCheckProcess;
 use crate::events::{Events, WriteState};
+use crate::keyring::exchange;
 use crate::lease::error_chain;
 use crate::log::RateLimit;
 use crate::log::retries::{Retries, STORE};
@@ -63,6 +64,7 @@ pub(super) async fn wait(
     let keys = ClusterKeys::new(&checks.node.namespace, &checks.node.scope);
     let mut trying = std::pin::pin!(keep_trying(&keys, checks.connection.clone(), &rest));
     let mut serving = std::pin::pin!(rest.serve());
+    let mut catching_up = std::pin::pin!(catch_up(checks.node.clone()));
     let mut demoting = std::pin::pin!(stop_primaries(&paths, &scope, grace_end, retries));
     let mut reporting = std::pin::pin!(report_outage(checks.node.clone(), checks.version, &paths, retries));
     let node = checks.node.clone();
@@ -85,14 +87,14 @@ pub(super) async fn wait(
             never = &mut reporting => match never {},
             never = &mut scaling => match never {},
             never = &mut serving => match never {},
-            Some(pending) = inbox.recv() => {
-                if pending.command != RestCommand::Reload {
-                    let why = "this node waits for the store: matriarchctl why says what to do";
+            () = &mut catching_up => None,
+            Some(PendingCommand { command, answer }) = inbox.recv() => {
+                if command != RestCommand::Reload {
                     // The client may have closed the connection.
-                    let _ = pending.answer.send(CommandReply::text(503, why));
+                    let _ = answer.send(answer_early(checks, command).await);
                     continue;
                 }
-                Some(pending.answer)
+                Some(answer)
             }
             signal = checks.signals.recv() => {
                 if signal != Some(Signal::Reload) {
@@ -106,11 +108,41 @@ pub(super) async fn wait(
         };
         let done = reload(checks);
         trying.set(keep_trying(&keys, checks.connection.clone(), &rest));
+        catching_up.set(catch_up(checks.node.clone()));
         if let Some(reply) = reply {
             let _ = reply.send(match done {
                 Ok(()) => CommandReply::text(202, "reload scheduled"),
                 Err(why) => CommandReply::text(500, why),
             });
+        }
+    }
+}
+
+/// Answers a command during the wait. The store may need the vote of a member that first needs the keyring.
+async fn answer_early(checks: &mut StartupChecks, command: RestCommand) -> CommandReply {
+    let RestCommand::Keyring { request, from } = command else {
+        return CommandReply::text(503, "this node waits for the store: matriarchctl why says what to do");
+    };
+    let cluster = (checks.paths.clone(), checks.node.scope.clone());
+    let answer = exchange::answer(checks.source.without_server(), cluster, request, from);
+    tokio::time::timeout(RETRY_DELAY, answer)
+        .await
+        .unwrap_or_else(|_| CommandReply::text(503, "its disk is slow"))
+}
+
+/// Returns when this node has fetched a newer keyring. The password of the store may have changed while it was off.
+async fn catch_up(node: Arc<NodeConfig>) {
+    let mut log_limit = RateLimit::default();
+    loop {
+        tokio::time::sleep(exchange::CATCH_UP_INTERVAL).await;
+        match exchange::catch_up(&node).await {
+            Ok(true) => return,
+            Ok(false) => {}
+            Err(error) => {
+                if log_limit.allows_rarely(&error.to_string(), Moment::now()) {
+                    tracing::warn!("{error:#}");
+                }
+            }
         }
     }
 }

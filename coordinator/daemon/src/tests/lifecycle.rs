@@ -552,7 +552,7 @@ fn refused_connections_are_noticed() {
     real(async |bench: &TestDir| {
         let (node, postmaster, session) = bench.primary("n1").await;
         let target = node.target();
-        let (host, port) = (target.host.as_str(), target.port);
+        let (host, port) = (target.host(), target.port());
         assert_eq!(test(host, port, None, LONG).await, ConnectionTest::Accepted);
         postmaster.signal(Signal::STOP).unwrap();
         assert!(!session.status().await.unwrap().in_recovery);

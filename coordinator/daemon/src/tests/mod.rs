@@ -169,12 +169,8 @@ impl TestInstance {
     }
 
     pub fn target(&self) -> ConnectTarget {
-        ConnectTarget {
-            host: self.sockets().into(),
-            port: 5432,
-            database: "postgres".into(),
-            login: self.login(),
-        }
+        let proof = matriarch_postgres::ServerProof::Local { owner: None };
+        ConnectTarget::new((self.sockets(), 5432), "postgres", self.login(), proof)
     }
 
     pub fn conf(&self, upstream: Option<&TestInstance>) -> Conf {

@@ -172,9 +172,10 @@ fn sessions_are_encrypted_as_asked() {
                 .unwrap();
         start_stop::wait_ready(&node.paths, &postmaster, LONG).await.unwrap();
         let ask = async |host: &str, options: &[(&str, &str)]| {
-            let mut target = node.target();
-            (target.host, target.port) = (host.into(), free);
-            target.login.options = options.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
+            let mut login = node.login();
+            login.options = options.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
+            let proof = matriarch_postgres::ServerProof::AsConfigured;
+            let target = matriarch_postgres::ConnectTarget::new((host, free), "postgres", login, proof);
             let session = PostgresSession::open(&target, SessionTimeouts::default()).await?;
             let rows = session.simple("SELECT ssl FROM pg_stat_ssl WHERE pid = pg_backend_pid()").await?;
             Ok::<_, QueryError>(rows.concat().into_iter().flatten().collect::<String>())

@@ -1,12 +1,13 @@
 //! Checks that this member can be upgraded, with scratch servers of the new version. The leader also rehearses
 //! `pg_upgrade` on a copy of the schema, because `pg_upgrade --check` misses objects that cannot be restored.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, ensure};
 use matriarch_core::operation::UPGRADE_WORK_TIMEOUT;
 use matriarch_dcs::{Moment, Upgrade, UpgradeReport};
+use matriarch_os::confinement::{Reach, Sandbox};
 use matriarch_os::program::Program;
 use matriarch_postgres::parameters::{self, ParameterCatalog};
 use matriarch_postgres::upgrade::private_server::{PrivateAccess, PrivateServer};
@@ -18,6 +19,7 @@ use super::standby::is_delayed;
 use crate::data_dir::{self, upgrade as workspace};
 use crate::jobs::upgrade::paths_of;
 use crate::jobs::{self, JobContext};
+use crate::settings::sandbox::scratch_reach;
 use crate::settings::{Settings, programs};
 
 /// From this version on, `pg_upgrade` keeps the numbers of files, databases and tablespaces.
@@ -72,16 +74,12 @@ pub(super) async fn run(
         return Ok(());
     }
     let template = ClusterTemplate::read(&session).await?;
-    let scratch = Scratch {
-        settings,
-        access: PrivateAccess::new(&template.superuser)?
-            .confined_to(workspace::SCRATCH.map(|part| workspace::path(&settings.paths, part)).into()),
-        template,
-        bin_dir: &bin_dir,
-        from,
-        to,
-    };
-    scratch.check_settings(session.hba_file(), report).await?;
+    let own = workspace::SCRATCH.map(|part| workspace::path(&settings.paths, part)).to_vec();
+    let (known, access) = (context.settings.clone(), PrivateAccess::new(&template.superuser)?);
+    let reach = run_blocking(move || scratch_reach(&known)).await?;
+    let access = access.in_sandbox(Sandbox { own: own.clone(), reach });
+    let scratch = Scratch { settings, access, template, bin_dir: &bin_dir, from, to };
+    scratch.check_settings(own, session.hba_file(), report).await?;
     let data_dir = settings.paths.data_dir.clone();
     if run_blocking(move || Ok(belongs_to_package(&data_dir, from))).await? {
         report.notes.push(format!(
@@ -187,8 +185,16 @@ struct Scratch<'a> {
 }
 
 impl Scratch<'_> {
-    /// Starts the new version with this member's settings and access rules, and loads the extensions.
-    async fn check_settings(&self, hba_file: Option<&str>, report: &mut UpgradeReport) -> anyhow::Result<()> {
+    /// Starts the new version with this member's settings and access rules, and loads the extensions. That server
+    /// reads the real configuration and certificates. It has no schema, so no function of a user runs there.
+    async fn check_settings(
+        &self,
+        own: Vec<PathBuf>,
+        hba_file: Option<&str>,
+        report: &mut UpgradeReport,
+    ) -> anyhow::Result<()> {
+        let access = PrivateAccess::new(&self.template.superuser)?
+            .in_sandbox(Sandbox { own, reach: Reach::Everything });
         let (Self { settings, to, .. }, [part, ..]) = (self, workspace::SCRATCH);
         let paths = paths_of(&settings.paths, part, Some(self.bin_dir));
         self.template.initdb(&paths, *to).await?;
@@ -211,18 +217,18 @@ impl Scratch<'_> {
             std::fs::write(scratch.conf(), conf::lines(&real, &wanted, &wanted.parameters))
         })
         .await?;
-        let mut overrides = self.access.settings(*to);
+        let mut overrides = access.settings(*to);
         overrides.extend(["archive_mode", "fsync"].map(|name| (name, "off".to_owned())));
         let refused = |error| {
             anyhow!(
                 "PostgreSQL {to} does not start with these settings and access rules: correct them. {error:#}"
             )
         };
-        let server = PrivateServer::start(&paths, &self.access, &overrides).await.map_err(refused)?;
-        report.problems.extend(inspection::missing_extensions(&settings.local(), &self.access.server).await?);
+        let server = PrivateServer::start(&paths, &access, &overrides).await.map_err(refused)?;
+        report.problems.extend(inspection::missing_extensions(&settings.local(), &access.server).await?);
         server.stop().await?;
         overrides.extend(hba_file.map(|file| ("hba_file", file.to_owned())));
-        PrivateServer::start(&paths, &self.access, &overrides).await.map_err(refused)?.stop().await
+        PrivateServer::start(&paths, &access, &overrides).await.map_err(refused)?.stop().await
     }
 
     /// Lets pgBackRest create a stanza for the scratch server, if it archives the WAL.
@@ -230,7 +236,7 @@ impl Scratch<'_> {
         if self.settings.postgres.backup.as_ref().is_none_or(|backup| backup.commands.is_some()) {
             return Ok(());
         }
-        let folder = &self.access.server.host;
+        let folder = self.access.server.host();
         let program = Program::new("pgbackrest")
             .args(["--no-config", "--no-online", "--stanza=check", "--log-level-file=off"])
             .args([format!("--repo1-path={folder}"), format!("--lock-path={folder}")])
@@ -246,7 +252,8 @@ impl Scratch<'_> {
         let (real, server) = (&settings.paths, settings.local());
         let (old, new) =
             (paths_of(real, old, real.bin_dir.as_deref()), paths_of(real, new, Some(self.bin_dir)));
-        let schema = workspace::path(real, "schema.sql");
+        self.template.initdb(&old, *from).await?;
+        let schema = old.data_dir.join("schema.sql");
         let dump = client(real, "pg_dumpall", "--dbname", (&server, settings.version))
             .args([
                 "--schema-only",
@@ -257,7 +264,6 @@ impl Scratch<'_> {
             ])
             .args(["--lock-wait-timeout=60s", "--file"]);
         dump.arg(&schema).succeed(UPGRADE_WORK_TIMEOUT).await?;
-        self.template.initdb(&old, *from).await?;
         let scratch = PrivateServer::start(&old, access, &access.settings(*from)).await?;
         // Errors are ignored, because the script also creates the superuser.
         let load = access

@@ -31,9 +31,9 @@ pub async fn run(duty: UpgradeDuty, context: JobContext) {
             standby::link(&context, work).await.map(|note| report.notes.push(note))
         }
         (UpgradeDuty::Analyze, Some(work)) => analyze(&context, work, &mut report).await,
-        (UpgradeDuty::CountWrites, _) => {
-            inspection::writes_since_upgrade(&server).await.map(|notes| report.notes = notes)
-        }
+        (UpgradeDuty::CountWrites, _) => inspection::writes_since_upgrade(&server, &context.settings.paths)
+            .await
+            .map(|notes| report.notes = notes),
     };
     report.problems.extend(done.err().map(|error| format!("{error:#}")));
     report.problems.iter().for_each(|problem| tracing::warn!("major upgrade: {problem}"));
@@ -94,11 +94,7 @@ fn client(paths: &Paths, name: &str, option: &str, (server, version): (&ConnectT
         .with_long_timeouts()
         .with("options", &query::options(0, true))
         .text(version);
-    let program = Program::new(paths.program(name)).args(["--no-password", option, &conninfo]).in_c_locale();
-    match server.login.current_password() {
-        Some(password) => program.env("PGPASSWORD", password.reveal()),
-        None => program,
-    }
+    server.log_in(Program::new(paths.program(name))).args(["--no-password", option, &conninfo]).in_c_locale()
 }
 
 /// Collects the statistics that `pg_upgrade` has not kept, and names the extensions that can be updated.

@@ -134,7 +134,10 @@ pub async fn outdated_extensions(server: &ConnectTarget) -> anyhow::Result<Optio
 ///
 /// # Errors
 /// If a query fails.
-pub async fn writes_since_upgrade(server: &ConnectTarget) -> anyhow::Result<Vec<String>> {
+pub async fn writes_since_upgrade(
+    server: &ConnectTarget,
+    paths: &crate::Paths,
+) -> anyhow::Result<Vec<String>> {
     let session = connect(server, &server.database).await?;
     let consumers = (
         "SELECT slot_name FROM pg_replication_slots WHERE slot_type = 'logical'",
@@ -145,10 +148,33 @@ pub async fn writes_since_upgrade(server: &ConnectTarget) -> anyhow::Result<Vec<
         "Subscriptions do not receive their rows since the upgrade again ({}): copy their tables again",
     );
     let tables = ask_each_database(server, WRITTEN_TABLES).await?;
-    Ok([tables, ask(&session, consumers).await?, ask(&session, subscriptions).await?]
-        .into_iter()
-        .flatten()
-        .collect())
+    Ok([
+        transactions_since_upgrade(&session, paths).await?,
+        tables,
+        ask(&session, consumers).await?,
+        ask(&session, subscriptions).await?,
+    ]
+    .into_iter()
+    .flatten()
+    .collect())
+}
+
+/// Counts the transactions that have written since the last upgrade. Unlike the counters of the tables, this number
+/// survives a switchover and a crash.
+async fn transactions_since_upgrade(
+    session: &PostgresSession,
+    paths: &crate::Paths,
+) -> anyhow::Result<Option<String>> {
+    let (wal, timeline) = (paths.wal(), session.status().await?.timeline);
+    let history = crate::run_blocking(move || crate::replication::local_history(&wal, timeline)).await?;
+    let first =
+        history.iter().flatten().rev().find_map(|switch| {
+            switch.reason.split_once(super::BEFORE_TRANSACTION)?.1.trim().parse::<u64>().ok()
+        });
+    let Some(first) = first else { return Ok(None) };
+    let sql = format!("SELECT txid_snapshot_xmax(txid_current_snapshot()) - {first}");
+    let count = session.simple(&sql).await?.into_iter().flatten().flatten().next().unwrap_or_default();
+    Ok(Some(format!("{count} transactions have written since the upgrade, including those of ANALYZE")))
 }
 
 /// Returns the extensions and libraries that the `old` server uses and the `new` one lacks.

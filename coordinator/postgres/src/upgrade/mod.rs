@@ -36,7 +36,7 @@ const NEEDED_SETTINGS: &str = "SELECT name, setting FROM pg_settings WHERE sourc
 /// # Errors
 /// If the login fails.
 pub async fn connect(server: &ConnectTarget, database: &str) -> Result<PostgresSession, QueryError> {
-    let target = ConnectTarget { database: database.to_owned(), ..server.clone() };
+    let target = server.in_database(database);
     let timeouts = SessionTimeouts { deadline: TIMEOUT, statement_timeout: TIMEOUT };
     let session = PostgresSession::open(&target, timeouts).await?;
     session.simple("SET search_path = pg_catalog, pg_temp").await?;
@@ -212,6 +212,10 @@ pub fn reenable(data_dir: &Path) -> io::Result<()> {
     if !control.try_exists()? && renamed.try_exists()? { files::rename(&renamed, &control) } else { Ok(()) }
 }
 
+/// In the history, the first transaction ID of the new version follows this. Every member has that file, so any leader
+/// can count the transactions since the upgrade.
+const BEFORE_TRANSACTION: &str = " before transaction ";
+
 /// Gives the new data directory the system identifier of the old one, and the timeline after it. Its WAL then has names
 /// that no archive knows, and a history that continues the old one.
 ///
@@ -240,8 +244,9 @@ pub async fn continue_history(
     reset.arg(&new.data_dir).in_c_locale().succeed(TIMEOUT).await?;
     let name = |timeline: u32| format!("{timeline:08X}.history");
     let (past, wal, file) = (old.wal().join(name(control.timeline.0)), new.wal(), name(upgrade.timeline.0));
-    let (left, dir, reason) =
-        (control.timeline, new.data_dir.clone(), format!("{}{}", MajorUpgrade::HISTORY_REASON, upgrade.to));
+    let next_xid = controldata::read(new).await?.next_xid;
+    let reason = format!("{}{}{BEFORE_TRANSACTION}{next_xid}", MajorUpgrade::HISTORY_REASON, upgrade.to);
+    let (left, dir) = (control.timeline, new.data_dir.clone());
     Ok(run_blocking(move || {
         let first = controldata::head(&dir)
             .ok_or_else(|| io::Error::other("pg_resetwal left no control file"))?

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
+use matriarch_os::confinement::Sandbox;
 use matriarch_os::program::{CommandError, Output, Program};
 use tempfile::TempDir;
 use tokio::task::JoinSet;
@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use super::TIMEOUT;
 use crate::process::{self, PidFile};
 use crate::start_stop::{self, ShutdownMode};
-use crate::{ConnectTarget, FoundProcesses, Paths, PostgresLogin};
+use crate::{ConnectTarget, FoundProcesses, Paths, PostgresLogin, ServerProof};
 
 /// The port that `pg_upgrade` uses. It is only part of the name of a socket.
 const PORT: u16 = 50432;
@@ -27,8 +27,8 @@ pub struct PrivateAccess {
     directory: TempDir,
     /// The server, with the superuser.
     pub server: ConnectTarget,
-    /// The directories of scratch servers. They may write nowhere else. Empty for the servers of a real upgrade.
-    scratch: Vec<PathBuf>,
+    /// The sandbox of scratch servers. `None` for the servers of a real upgrade.
+    sandbox: Option<Sandbox>,
 }
 
 impl PrivateAccess {
@@ -45,33 +45,29 @@ impl PrivateAccess {
         fs::write(directory.path().join("hba"), "local all all trust\n")?;
         let options = [("require_auth".to_owned(), String::new())].into();
         let login = PostgresLogin { user: superuser.to_owned(), options, ..PostgresLogin::default() };
-        let (host, database) = (directory.path().display().to_string(), "template1".to_owned());
-        Ok(Self {
-            directory,
-            server: ConnectTarget { host, port: PORT, database, login },
-            scratch: Vec::new(),
-        })
+        let (host, proof) = (directory.path().display().to_string(), ServerProof::Local { owner: None });
+        let server = ConnectTarget::new((&host, PORT), "template1", login, proof);
+        Ok(Self { directory, server, sandbox: None })
     }
 
-    /// Confines its servers to these data directories. Loading a schema can run the functions of database users as a
-    /// superuser.
+    /// Puts its servers into this sandbox. Loading a schema can run the functions of database users as a superuser.
     #[must_use]
-    pub fn confined_to(self, scratch: Vec<PathBuf>) -> Self {
-        Self { scratch, ..self }
+    pub fn in_sandbox(self, mut sandbox: Sandbox) -> Self {
+        sandbox.own.push(self.directory.path().to_owned());
+        Self { sandbox: Some(sandbox), ..self }
     }
 
     /// True if its servers are scratch servers.
     pub fn is_confined(&self) -> bool {
-        !self.scratch.is_empty()
+        self.sandbox.is_some()
     }
 
     /// Confines a server, or a program that starts one, if it is a scratch server.
     pub fn confine(&self, program: Program) -> Program {
-        if !self.is_confined() {
-            return program;
+        match &self.sandbox {
+            Some(sandbox) => program.env("TMPDIR", self.directory.path()).in_sandbox(sandbox.clone()),
+            None => program,
         }
-        let own = self.directory.path();
-        program.env("TMPDIR", own).writing_only_in(self.scratch.iter().cloned().chain([own.to_owned()]))
     }
 
     /// The settings that override those of a server with at least this major version. Without workers, no subscription

@@ -81,6 +81,7 @@ pub(crate) fn settings(address: &Address, data_dir: PathBuf, password: Option<&s
         data_dir,
         password: password.map(|text| Secret::new(text.to_owned())),
         old_password: None,
+        witness_password: None,
         password_file: None,
         scope: Some("batman".to_owned()),
         site: None,

@@ -37,8 +37,8 @@ pub(crate) enum LinkError {
     #[error("no answer within {}", crate::format_duration(.0))]
     Silent(Duration),
     #[error(
-        "it does not know the password of the embedded store (raft.password), or it is not a member: if the passwords were \
-         changed while a host was off, copy the password files there from another member, and reload its daemon"
+        "it does not know the password of the embedded store (raft.password), or it is not a member: a member that \
+         has missed new-passwords fetches them itself; on any other host, copy the password files from a member, and reload"
     )]
     Password,
     #[error(
@@ -66,6 +66,10 @@ pub(crate) enum LinkError {
          embedded store (raft), and each cluster needs a store of its own"
     )]
     Scope { connects: String, listens: String },
+    #[error(
+        "it is a witness: it serves no clients, and a member needs its password as raft.witnesses.password"
+    )]
+    Witness,
     #[error("it does not know yet which cluster it belongs to, and is asking the members that it knows")]
     Nameless,
     #[error("it refused: {0}")]
@@ -209,6 +213,11 @@ impl Security {
         };
         let them: Hello =
             serde_json::from_slice(&greeting).map_err(|error| FrameError::Garbage(error.to_string()))?;
+        // Only a witness may use the key of the witnesses. Two members end up with it if their passwords differ.
+        let is_witness = them.member != 0 && them.name.is_empty();
+        if self.is_witness_key(&proved) && !self.only_votes() && !is_witness {
+            return Err(LinkError::Password);
+        }
         let (reader, writer) = tokio::io::split(stream);
         let receiver = FrameReader { stream: BufReader::new(reader), cipher: read_cipher };
         let mut sender = FrameWriter { stream: writer, cipher: write_cipher };

@@ -70,6 +70,17 @@ pub struct StoreMember {
     /// Its site, if it has one and has connected to the member that answered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub site: Option<String>,
+    /// True if it is a witness that has connected to the member that answered with its own password.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub only_votes: bool,
+}
+
+impl StoreMember {
+    /// True if it is a witness that may use `raft.password`. It has no REST API, so no new password can be sent to it.
+    #[must_use]
+    pub fn needs_store_password_by_hand(&self) -> bool {
+        self.name.is_empty() && !self.only_votes
+    }
 }
 
 impl EmbeddedMember {
@@ -180,6 +191,7 @@ impl EmbeddedMember {
             silent: Duration::ZERO,
             name: names.get(&id).cloned().unwrap_or_default(),
             site: transport.site(id),
+            only_votes: transport.only_votes(id),
         };
         others.into_iter().chain([(transport.member, transport.address.clone())]).map(member).collect()
     }

@@ -27,8 +27,8 @@ pub(crate) const VERSION: u32 = 3;
 const NOISE_PROTOCOL: &str = "Noise_NNpsk2_25519_ChaChaPoly_SHA256";
 /// The position of the pre-shared key in the pattern.
 const PSK_POSITION: usize = 2;
-/// Maximum number of passwords that a client can try: the current and the previous one.
-const MAX_PASSWORDS: usize = 2;
+/// Maximum number of passwords that a client can try: the current one, the previous one, and that of the witnesses.
+const MAX_PASSWORDS: usize = 3;
 
 /// What each side sends in clear text: only what is needed to select the key. The server's
 /// preamble is the prologue of the handshake. The client's can only lead to a refusal.
@@ -39,6 +39,9 @@ struct Preamble {
     passwords: usize,
     /// The sender's cluster; empty if it is not known yet.
     scope: String,
+    /// True if the sender has only the password of the witnesses.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    only_votes: bool,
 }
 
 /// The part of the preamble that is the same in all versions.
@@ -67,6 +70,9 @@ pub(crate) async fn as_client(
     frame::write(stream, &ours.encode()).await?;
     let prologue = frame::read(stream, LONGEST_HELLO).await?;
     let theirs = ours.check(&prologue)?;
+    if theirs.only_votes && !security.knows_witnesses() {
+        return Err(LinkError::Witness);
+    }
     let cluster = common_cluster(&ours, &theirs)?;
     let first = frame::read(stream, LONGEST_HELLO).await?;
     let mut attempts = Vec::new();
@@ -120,7 +126,12 @@ pub(crate) async fn as_server(
 
 impl Preamble {
     fn of(security: &Security) -> Self {
-        Self { matriarch: VERSION, passwords: security.password_count(), scope: security.cluster() }
+        Self {
+            matriarch: VERSION,
+            passwords: security.password_count(),
+            scope: security.cluster(),
+            only_votes: security.only_votes(),
+        }
     }
 
     fn encode(&self) -> Vec<u8> {

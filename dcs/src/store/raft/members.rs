@@ -298,7 +298,7 @@ impl RaftNode {
     }
 
     /// Transfers the leadership to the member with the most log entries.
-    fn transfer_leader_to(&mut self, reachable: Vec<u64>) {
+    pub fn transfer_leader_to(&mut self, reachable: Vec<u64>) {
         let matched = |id: &u64| self.raw.raft.prs().get(*id).map_or(0, |progress| progress.matched);
         if let Some(target) = reachable.into_iter().max_by_key(matched) {
             self.raw.transfer_leader(target);

@@ -35,6 +35,7 @@ mod ticks;
 mod transport;
 mod unauthenticated;
 mod watch;
+mod witness;
 
 #[cfg(test)]
 mod access_tests;
@@ -55,6 +56,7 @@ use matriarch_config::RaftConfig;
 pub use self::embedded::{EmbeddedMember, StoreMember};
 pub use self::member_change::{MemberAction, MemberChange};
 pub use self::raw_keys::{RawKey, RawStore};
+pub use self::secret::witness_password;
 pub(crate) use self::watch::RaftWatch;
 
 use self::client::RaftClient;

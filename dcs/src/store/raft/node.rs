@@ -223,6 +223,7 @@ impl RaftNode {
     fn handle_input(&mut self, input: RaftInput) -> Result<(), RaftNodeError> {
         match input {
             RaftInput::Message(message) => return self.handle_message(*message),
+            RaftInput::FromWitness(message) => return self.handle_message_of_witness(*message),
             RaftInput::Request { request, asker, end, reply } => self.request(request, asker, end, reply),
             RaftInput::Forwarded { from, command } => {
                 let id = command.id;

@@ -13,6 +13,7 @@ use tokio::task::{AbortHandle, JoinSet};
 use crate::store::raft::connection::{LinkError, RaftConnection};
 use crate::store::raft::frame::{ControlMessage, Frame, FrameError};
 use crate::store::raft::transport::{RaftInput, Transport};
+use crate::store::raft::witness;
 use crate::store::retry::RetryDelays;
 use crate::{LogLimit, Moment};
 
@@ -124,7 +125,9 @@ impl RaftPeer {
         link: RaftConnection,
         frames: &mut mpsc::Receiver<Frame>,
     ) -> Result<(), String> {
-        let RaftConnection { mut receiver, mut sender, .. } = link;
+        let RaftConnection { mut receiver, mut sender, proved, .. } = link;
+        let security = self.transport.security();
+        let is_to_witness = security.is_witness_key(&proved) && !security.only_votes();
         // On this connection, the other side only sends the reason why it closes it.
         let reading = async move {
             loop {
@@ -145,6 +148,10 @@ impl RaftPeer {
                     Ok(None) => return Ok(()),
                     Err(_) => Frame::Ping,
                 },
+            };
+            let frame = match is_to_witness {
+                true => witness::seal(frame, &self.transport.security()).ok_or("a value cannot be sealed")?,
+                false => frame,
             };
             let sent = sender.write(&frame).await;
             self.report(&frame, sent.is_ok());

@@ -133,7 +133,10 @@ impl RaftNode {
             let _ = self.transport.changes.try_send(change);
         }
         self.transport.event_log.push(self.machine.revision, applied.events);
-        if matches!(command.what, RaftAction::Admit { .. } | RaftAction::Move { .. }) {
+        if matches!(
+            command.what,
+            RaftAction::Admit { .. } | RaftAction::Move { .. } | RaftAction::Name { .. }
+        ) {
             // The connections use the new address. A removed address may join again, so its clients are
             // accepted at once.
             self.publish_members();

@@ -50,6 +50,13 @@ impl ClusterKey {
     }
 }
 
+/// Derives a password for the witnesses from that of the members. It does not reveal the latter.
+#[must_use]
+pub fn witness_password(of_members: &Secret) -> Secret {
+    let key = ClusterKey::of(of_members, "/witnesses");
+    Secret::new(key.0.iter().take(16).map(|byte| format!("{byte:02x}")).collect::<String>())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -17,6 +17,8 @@ use crate::store::raft::secret::ClusterKey;
 pub(crate) struct Security {
     /// The current password first, then the previous one.
     passwords: Vec<Secret>,
+    /// The password of the witnesses. A client does not use it, because it must not believe a witness.
+    witness_password: Option<Secret>,
     /// The cluster's name. If it is not configured, it is learned from another member.
     cluster: OnceLock<String>,
     pub tls: Option<(TlsConnector, TlsAcceptor)>,
@@ -26,19 +28,24 @@ impl Security {
     /// Reads the settings for a client.
     pub fn new(config: &RaftConfig) -> Result<Self, StoreError> {
         let own = config.password_file.as_deref().map(log_file::read_password).transpose();
-        Self::with(config, own.map_err(StoreError::Settings)?)
+        Self::with(config, own.map_err(StoreError::Settings)?, None)
     }
 
     /// Reads the settings for a member. Creates its password file if it is missing.
     pub fn of_member(config: &RaftConfig) -> Result<Self, StoreError> {
         let own = config.password_file.as_deref().map(log_file::make_password).transpose();
-        Self::with(config, own.map_err(StoreError::Settings)?)
+        Self::with(config, own.map_err(StoreError::Settings)?, config.witness_password.clone())
     }
 
-    fn with(config: &RaftConfig, own: Option<Secret>) -> Result<Self, StoreError> {
+    fn with(
+        config: &RaftConfig,
+        own: Option<Secret>,
+        witness_password: Option<Secret>,
+    ) -> Result<Self, StoreError> {
         let passwords = config.password.iter().chain(&config.old_password).cloned().chain(own).collect();
         let cluster = config.scope.clone().map_or_else(OnceLock::new, OnceLock::from);
-        let security = Self { passwords, cluster, tls: config.tls.as_ref().map(tls).transpose()? };
+        let security =
+            Self { passwords, witness_password, cluster, tls: config.tls.as_ref().map(tls).transpose()? };
         // Calculate the keys now, because this is slow and would delay connections.
         security.keys(&security.cluster());
         Ok(security)
@@ -46,17 +53,39 @@ impl Security {
 
     /// True if everyone who can reach the port has access.
     pub fn is_open(&self) -> bool {
-        self.passwords.is_empty() && self.tls.is_none()
+        !self.has_password() && self.tls.is_none()
     }
 
     /// True if connections need a password.
     pub fn has_password(&self) -> bool {
-        !self.passwords.is_empty()
+        self.password_count() > 0
+    }
+
+    /// True if this member has only the password of the witnesses.
+    pub fn only_votes(&self) -> bool {
+        self.passwords.is_empty() && self.witness_password.is_some()
+    }
+
+    /// True if this side can connect to a witness that only votes.
+    pub fn knows_witnesses(&self) -> bool {
+        self.witness_password.is_some()
+    }
+
+    /// True if this is the key of the witnesses.
+    pub fn is_witness_key(&self, key: &ClusterKey) -> bool {
+        self.witness_password
+            .as_ref()
+            .is_some_and(|password| ClusterKey::of(password, &self.cluster()) == *key)
+    }
+
+    /// Returns the keys that no witness has, the current one first.
+    pub fn keys_of_members(&self) -> Vec<ClusterKey> {
+        self.passwords.iter().map(|password| ClusterKey::of(password, &self.cluster())).collect()
     }
 
     /// The number of valid passwords.
     pub fn password_count(&self) -> usize {
-        self.passwords.len()
+        self.passwords.len() + usize::from(self.knows_witnesses())
     }
 
     /// The cluster's name; empty if it is not known.
@@ -71,13 +100,17 @@ impl Security {
         }
     }
 
-    /// Returns the keys of all valid passwords, the current one first. Without a password, the only
-    /// key is [`ClusterKey::OPEN`].
+    /// Returns the keys of all valid passwords, the current one first and that of the witnesses last. Without a
+    /// password, the only key is [`ClusterKey::OPEN`].
     pub fn keys(&self, cluster: &str) -> Vec<ClusterKey> {
         if !self.has_password() {
             return vec![ClusterKey::OPEN];
         }
-        self.passwords.iter().map(|password| ClusterKey::of(password, cluster)).collect()
+        self.passwords
+            .iter()
+            .chain(&self.witness_password)
+            .map(|password| ClusterKey::of(password, cluster))
+            .collect()
     }
 
     /// True if a connection that was opened with this key is still allowed.

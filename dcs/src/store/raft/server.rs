@@ -109,6 +109,7 @@ async fn admit(
         transport.set_name(link.them.member, &link.them.name);
         transport.set_site(link.them.member, link.them.site.as_deref());
         transport.set_renews_in_memory(link.them.member, link.them.renews_in_memory);
+        transport.set_only_votes(link.them.member, transport.security().is_witness_key(&link.proved));
         transport.note_caller(&link.them);
     }
     permit.map(|permit| (link, permit)).map_err(LinkError::Refused)
@@ -129,12 +130,13 @@ async fn serve_connection(
             }
         }
     });
+    let has_witness_key = transport.security().is_witness_key(&proved);
     let mut security = transport.watch_security();
     let key_revoked = async move {
         // The sender exists as long as the connections.
         let _ = security.wait_for(|now| !now.accepts_key(&proved)).await;
     };
-    let caller = IncomingConnection { transport, them, from, answers };
+    let caller = IncomingConnection { transport, them, has_witness_key, from, answers };
     let ended = tokio::select! {
         ended = caller.read_messages(&mut receiver, &mut tasks) => ended,
         // A client that knows the new password connects again at once.
@@ -183,6 +185,8 @@ fn refusal(transport: &Transport, them: &Hello) -> Option<String> {
 struct IncomingConnection<'a> {
     transport: &'a Arc<Transport>,
     them: Hello,
+    /// True if this side or the other one is a witness that only votes.
+    has_witness_key: bool,
     from: IpAddr,
     answers: mpsc::Sender<Frame>,
 }
@@ -202,6 +206,17 @@ impl IncomingConnection<'_> {
             if self.transport.is_cut(&self.them.address) {
                 continue;
             }
+            let is_from_witness = self.has_witness_key && !self.transport.security().only_votes();
+            // Each removed host knows that password too. A new witness may still ask who this member is.
+            if is_from_witness
+                && !self.transport.expects_witness(&self.them.address)
+                && !matches!(frame, Frame::Control(ControlMessage::Ask { .. }))
+            {
+                return Err(FrameError::Garbage(format!(
+                    "the store has no witness at {}",
+                    self.them.address
+                )));
+            }
             let input = match frame {
                 Frame::Ping => continue,
                 // The member gets the reason when it connects again.
@@ -220,7 +235,18 @@ impl IncomingConnection<'_> {
                         return Ok(());
                     }
                     self.transport.add_unknown_member(&self.them);
-                    RaftInput::Message(message)
+                    if is_from_witness {
+                        RaftInput::FromWitness(message)
+                    } else {
+                        RaftInput::Message(message)
+                    }
+                }
+                Frame::Control(ControlMessage::Ask { request, .. })
+                    if self.has_witness_key && request != RaftRequest::Introduce =>
+                {
+                    return Err(FrameError::Garbage(
+                        "the password of a witness allows no request".to_owned(),
+                    ));
                 }
                 Frame::Control(ControlMessage::Ask { number, request, time_limit }) => {
                     self.answer(
@@ -231,10 +257,18 @@ impl IncomingConnection<'_> {
                     );
                     continue;
                 }
+                // A new member asks the leader itself too.
+                Frame::Control(ControlMessage::Join { address, .. })
+                    if is_from_witness && address != self.them.address =>
+                {
+                    continue;
+                }
                 Frame::Control(ControlMessage::Join { member, address }) if self.them.member != 0 => {
                     RaftInput::Join { member, address }
                 }
-                Frame::Control(ControlMessage::Propose(command)) if self.them.member != 0 => {
+                Frame::Control(ControlMessage::Propose(command))
+                    if self.them.member != 0 && !is_from_witness =>
+                {
                     RaftInput::Forwarded { from: self.them.member, command }
                 }
                 Frame::Control(ControlMessage::Turned { id, refused }) if self.them.member != 0 => {

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Revision;
 use crate::store::raft::command::{CommandId, CommandOutcome, RaftAction, RaftCommand};
+use crate::store::raft::witness;
 use crate::store::{Committed, Condition, Record, StoreSnapshot, Txn, WatchEvent, Write};
 
 /// A command can be applied only within this number of entries after it was first proposed.
@@ -224,6 +225,21 @@ impl StateMachine {
         self.leases.get(&lease).map(|stored| (stored.ttl, stored.generation))
     }
 
+    /// Returns a record.
+    pub fn record(&self, key: &str) -> Option<&Record> {
+        self.records.get(key)
+    }
+
+    /// True if each record is filed under its own key.
+    pub fn is_consistent(&self) -> bool {
+        self.records.iter().all(|(key, record)| *key == record.key)
+    }
+
+    /// Returns all records, so that their values can be sealed or opened.
+    pub fn records_mut(&mut self) -> impl Iterator<Item = &mut Record> {
+        self.records.values_mut()
+    }
+
     /// Returns all records below a prefix.
     pub fn load(&self, prefix: &str) -> StoreSnapshot {
         let below = self.records.range(prefix.to_owned()..).map(|(_, record)| record);
@@ -330,16 +346,22 @@ impl StateMachine {
     }
 }
 
-/// The size of a record in a snapshot, including the characters that JSON must escape.
+/// The size of a record in a snapshot, which contains the key twice.
 fn record_size(key: &str, value: &str) -> u64 {
-    let escaped = |text: &str| {
-        let bytes = text.bytes().map(|byte| match byte {
-            b'"' | b'\\' => 2,
-            0..=31 => 6,
-            _ => 1,
-        });
-        bytes.sum::<u64>()
-    };
-    // A snapshot contains the key twice.
-    2 * escaped(key) + escaped(value) + OVERHEAD
+    2 * escaped_size(key) + value_size(value) + OVERHEAD
+}
+
+/// The size of a value. A sealed one counts like the original, so that a witness is full when the members are.
+pub(super) fn value_size(value: &str) -> u64 {
+    witness::original_size(value).map_or_else(|| escaped_size(value), |size| size.min(QUOTA + 1))
+}
+
+/// The size of a text, including the characters that JSON must escape.
+fn escaped_size(text: &str) -> u64 {
+    let bytes = text.bytes().map(|byte| match byte {
+        b'"' | b'\\' => 2,
+        0..=31 => 6,
+        _ => 1,
+    });
+    bytes.sum()
 }

@@ -84,6 +84,7 @@ impl RaftNode {
             },
             name: self.machine.names.get(id).cloned().unwrap_or_default(),
             site: self.transport.site(*id),
+            only_votes: self.transport.only_votes(*id),
         };
         self.machine.members.iter().map(row).collect()
     }

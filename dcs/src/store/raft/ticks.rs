@@ -198,6 +198,7 @@ impl RaftNode {
     fn maintain(&mut self, now: Moment) -> Result<(), RaftNodeError> {
         if self.is_ready_leader() {
             self.maintain_members(now)?;
+            self.hand_over_if_witness(now);
         } else {
             // Only the leader hears from all voters.
             self.transport.set_silent_voters(0);

@@ -25,6 +25,8 @@ const QUEUE: usize = 256;
 /// Inputs of the Raft node.
 pub(crate) enum RaftInput {
     Message(Box<Message>),
+    /// A message of a witness. Its values are sealed.
+    FromWitness(Box<Message>),
     /// A request of a client, with its deadline.
     Request {
         request: RaftRequest,
@@ -106,6 +108,10 @@ struct KnownMembers {
     silent_voters: AtomicUsize,
     /// Members that keep renewals in memory.
     renewing: Mutex<BTreeSet<u64>>,
+    /// Witnesses that have connected with their own password.
+    only_voting: Mutex<BTreeSet<u64>>,
+    /// The addresses at which a witness may be: those of members without a name, and those that may join.
+    witness_addresses: Mutex<BTreeSet<String>>,
     /// Addresses of removed members.
     removed_addresses: Mutex<BTreeSet<String>>,
     /// The names of the members' nodes.
@@ -144,6 +150,8 @@ impl Transport {
                 removed: Mutex::default(),
                 silent_voters: AtomicUsize::new(0),
                 renewing: Mutex::default(),
+                only_voting: Mutex::default(),
+                witness_addresses: Mutex::default(),
                 removed_addresses: Mutex::default(),
                 names: Mutex::new(names),
                 sites: Mutex::default(),
@@ -190,6 +198,9 @@ impl Transport {
         *lock(&self.members.removed) = machine.removed.clone();
         *lock(&self.members.removed_addresses) = machine.left.clone();
         let members = &machine.members;
+        let nameless =
+            members.iter().filter(|(id, _)| !machine.names.contains_key(id)).map(|(_, address)| address);
+        *lock(&self.members.witness_addresses) = nameless.chain(&machine.admitted).cloned().collect();
         let mut others = members.clone();
         others.remove(&self.member);
         self.introduction.send_modify(|us| us.known = members.values().cloned().collect());
@@ -261,6 +272,25 @@ impl Transport {
 
     pub fn renews_in_memory(&self, member: u64) -> bool {
         lock(&self.members.renewing).contains(&member)
+    }
+
+    /// Stores whether a member has connected with the password of the witnesses.
+    pub fn set_only_votes(&self, member: u64, only_votes: bool) {
+        let mut all = lock(&self.members.only_voting);
+        if only_votes {
+            all.insert(member);
+        } else {
+            all.remove(&member);
+        }
+    }
+
+    /// True if the store has or expects a witness at this address, or this member does not know the members yet.
+    pub fn expects_witness(&self, address: &str) -> bool {
+        self.introduction.borrow().known.is_empty() || lock(&self.members.witness_addresses).contains(address)
+    }
+
+    pub fn only_votes(&self, member: u64) -> bool {
+        lock(&self.members.only_voting).contains(&member)
     }
 
     /// The names of the members that have connected to this one.

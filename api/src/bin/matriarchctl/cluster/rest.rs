@@ -87,6 +87,7 @@ pub enum RestError {
 }
 
 /// A client for the members, with the login and certificates from the configuration.
+#[derive(Clone)]
 pub struct MemberClient(RestClient);
 
 impl MemberClient {

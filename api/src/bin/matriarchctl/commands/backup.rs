@@ -6,7 +6,7 @@ use anyhow::{Context, bail};
 use clap::Subcommand;
 use matriarch_api::backups::{
     AFTER_DAMAGE, AFTER_DAMAGED_PAGES, BackupCatalog, BackupEntry, BackupVerification, DrillResult,
-    DumpResult, RestoreRequest, RestoredCopy,
+    DumpResult, EarlierBackups, RestoreRequest, RestoredCopy,
 };
 use matriarch_api::call::NoBody;
 use matriarch_api::command::backups::{BEGIN_WORK, BackupBody};
@@ -454,6 +454,14 @@ fn list(access: &ClusterAccess, state: &BackupCatalog, format: OutputFormat) -> 
         (Some(_), None) => say("No WAL has been archived since the last start of the leader.")?,
         (None, _) if state.read_at.is_none() => say("The leader has not read this repository.")?,
         (None, _) => say("There is no backup yet. Run: matriarchctl backup run")?,
+    }
+    for EarlierBackups { version, backups } in &state.earlier {
+        let ends: Vec<String> =
+            backups.iter().map(|entry| format!("{} ({})", entry.label, at(entry.stop))).collect();
+        say(format!(
+            "Backups of PostgreSQL {version}, for times until the version was changed: {}.",
+            ends.join(", ")
+        ))?;
     }
     if let Some(source) = &state.source {
         say(format!("The last backup was {source}."))?;

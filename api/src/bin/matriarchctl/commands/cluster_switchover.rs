@@ -1,5 +1,5 @@
-//! `switchover --to-cluster`: a cluster and its standby cluster change places. Each step is a change of the settings of
-//! one of them, so a second run finishes an interrupted one (docs/src/decisions/0160-partner-cluster.md).
+//! `pair-cluster` makes a cluster and its standby cluster partners. With `switchover --to-cluster` they change places:
+//! this command begins that, and the two leaders finish it (docs/src/decisions/0160-partner-cluster.md).
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -11,7 +11,7 @@ use matriarch_config::{ClusterConfig, PermanentSlot};
 use matriarch_dcs::{Lsn, Moment, PeerAnswer, PostgresRole};
 use serde_json::{Value, json};
 
-use crate::cli::SwitchoverArgs;
+use crate::cli::{ClusterArg, SwitchoverArgs};
 use crate::cluster::ClusterAccess;
 use crate::cluster::members::{self, ListedMember, MemberList};
 use crate::cluster::rest::MemberClient;
@@ -22,18 +22,27 @@ use crate::output::time;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time limit for a demotion or a promotion. Each includes a checkpoint or the replay of WAL.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(600);
-/// Time limit for the last WAL, and for the first stream in the new direction.
+/// Time limit for the first stream in the new direction, and for the first login at a new partner.
 const STREAM_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The most WAL that the standby cluster may have to replay at the start, in bytes. Writes wait for it.
 const MAX_LAG: u64 = 256 << 20;
-const STILL_DEMOTED: &str = "neither cluster takes writes, because a promotion could lose commits; run this command \
-    again when all members of this cluster run";
-const AGAIN: &str = "run this command again, or matriarchctl promote-cluster to take writes here";
+const GOES_ON: &str = "the leaders go on without this command: run matriarchctl why in both clusters";
+
+/// `pair-cluster`.
+#[derive(Debug, clap::Args)]
+pub struct PairClusterArgs {
+    #[command(flatten)]
+    cluster: ClusterArg,
+    /// The other cluster: the URL of a member, a configuration file, or its name in the same etcd [default: the one
+    /// that streams from this cluster, or that this one streams from]
+    #[arg(long, value_name = "OTHER")]
+    with: Option<String>,
+}
 
 /// One of the two clusters. It is reached through its members, because it may have another store.
-struct ClusterSide<'a> {
-    rest: &'a MemberClient,
+struct ClusterSide {
+    rest: MemberClient,
     urls: Vec<String>,
 }
 
@@ -57,10 +66,6 @@ impl SideState {
 
     fn is_streaming(&self) -> bool {
         PeerAnswer::read(&self.leader).is_some_and(|leader| leader.streaming)
-    }
-
-    fn has_wal_up_to(&self, end: Lsn) -> bool {
-        PeerAnswer::read(&self.leader).is_some_and(|leader| leader.wal_at_least() >= end)
     }
 
     /// The members that could be promoted. A standby cluster has no sync record, so a failover may choose any of them.
@@ -91,7 +96,7 @@ impl SideState {
     }
 }
 
-impl ClusterSide<'_> {
+impl ClusterSide {
     async fn get(&self, url: &str, endpoint: &str) -> anyhow::Result<Value> {
         let answer = self.rest.ask(url, Method::GET, endpoint, None, REQUEST_TIMEOUT).await?;
         ensure!(answer.code == 200 || endpoint.starts_with("patroni"), "{url} answered {answer}");
@@ -145,56 +150,6 @@ impl ClusterSide<'_> {
         }
     }
 
-    /// Returns the end of a member's WAL, if it is a standby that can tell it.
-    async fn standby_wal_end(&self, url: &str) -> Option<Lsn> {
-        let answer = PeerAnswer::read(&self.get(url, "patroni?fresh").await.ok()?)?;
-        if answer.primary { None } else { answer.wal_end?.known() }
-    }
-
-    /// Returns a position after all confirmed commits of this demoted cluster. Its leader knows it, if that was the
-    /// primary `before`. Otherwise any standby may be the only one with a commit, so each must tell the end of its WAL.
-    async fn last_wal(&self, before: &SideState, now: &SideState) -> anyhow::Result<Lsn> {
-        let primary = if before.runs_as(PostgresRole::Primary) { before.text("/patroni/name") } else { "" };
-        let still_leads = now.text("/patroni/name") == primary;
-        let (mut last, deadline) = (None, Moment::now() + STREAM_TIMEOUT);
-        for member in before.list.members.iter().filter(|member| (member.name == primary) == still_leads) {
-            let end = loop {
-                if let Some(end) = self.standby_wal_end(member.api_url.as_deref().unwrap_or_default()).await {
-                    break end;
-                }
-                ensure!(Moment::now() < deadline, "{} does not tell where its WAL ends", member.name);
-                tokio::time::sleep(POLL_INTERVAL).await;
-            };
-            last = last.max(Some(end));
-        }
-        last.context("no member tells where its WAL ends")
-    }
-
-    /// Waits until each of these members has the WAL up to `end`.
-    async fn wait_for_wal(
-        &self,
-        members: impl Iterator<Item = &ListedMember>,
-        end: Lsn,
-    ) -> anyhow::Result<()> {
-        let deadline = Moment::now() + STREAM_TIMEOUT;
-        for member in members {
-            let has_wal = async || {
-                let answer = self.get(member.api_url.as_deref()?, "patroni?fresh").await.ok()?;
-                Some(PeerAnswer::read(&answer)?.wal_at_least() >= end)
-            };
-            while has_wal().await != Some(true) {
-                ensure!(
-                    Moment::now() < deadline,
-                    "{} lacks it after {} s",
-                    member.name,
-                    STREAM_TIMEOUT.as_secs()
-                );
-                tokio::time::sleep(POLL_INTERVAL).await;
-            }
-        }
-        Ok(())
-    }
-
     async fn patch(&self, change: &Value) -> anyhow::Result<()> {
         let url = self.urls.first().context("it has no members")?;
         let answer = self.rest.ask(url, Method::PATCH, "config", Some(change), REQUEST_TIMEOUT * 6).await?;
@@ -222,7 +177,7 @@ fn guessed_urls(own: &SideState, own_url: &str) -> anyhow::Result<Vec<String>> {
         hosts.extend(senders.filter(is_cluster).filter_map(|row| row.get("client_addr")?.as_str()));
         ensure!(
             hosts.len() == 1,
-            "which standby cluster? name a member, as in --to-cluster https://HOST:8008"
+            "which standby cluster? name a member by its URL, such as https://HOST:8008"
         );
     }
     let scheme = own_url.split(':').next().unwrap_or("http");
@@ -231,33 +186,68 @@ fn guessed_urls(own: &SideState, own_url: &str) -> anyhow::Result<Vec<String>> {
     Ok(hosts.into_iter().map(|host| format!("{scheme}://{}", url(host))).collect())
 }
 
+/// Reads this cluster and the other one, which is `named` by a URL, a file or its name, or else guessed.
+async fn open(
+    settings: &CtlSettings,
+    cluster: &ClusterArg,
+    named: &str,
+) -> anyhow::Result<[(ClusterSide, SideState); 2]> {
+    let access = ClusterAccess::open(settings, cluster.cluster.as_deref()).await?;
+    let mut own = ClusterSide { rest: access.rest().clone(), urls: urls_of(&access).await? };
+    let here = own.read().await?;
+    let mut other = if named.is_empty() || named.contains("://") {
+        let own_url = own.urls.first().map_or("", String::as_str);
+        let urls = if named.is_empty() { guessed_urls(&here, own_url)? } else { vec![named.to_owned()] };
+        // The secret of these members is not valid there.
+        ClusterSide { rest: MemberClient::new(&settings.client)?, urls }
+    } else {
+        let access = match Path::new(named).is_file() {
+            true => ClusterAccess::open(&settings.of_file(named.into())?, None).await?,
+            false => ClusterAccess::open(settings, Some(named)).await?,
+        };
+        ClusterSide { rest: access.rest().clone(), urls: urls_of(&access).await? }
+    };
+    let there = other.read().await.context(
+        "nothing was changed, because the other cluster cannot be read (if it has its own passwords or certificate \
+         authority, name a configuration file for it)",
+    )?;
+    check_pair(&here, &there).context("nothing was changed")?;
+    Ok([(own, here), (other, there)])
+}
+
+/// `pair-cluster`.
+///
+/// # Errors
+/// If the two are not a cluster and its standby cluster, or one cannot log in to the other.
+pub async fn pair(settings: &CtlSettings, args: &PairClusterArgs) -> anyhow::Result<()> {
+    let [(mut own, here), (mut other, there)] =
+        open(settings, &args.cluster, args.with.as_deref().unwrap_or_default()).await?;
+    make_partners((&own, &here), (&other, &there)).await?;
+    wait_for_logins([&mut own, &mut other]).await?;
+    say(format!(
+        "Success: {} and {} are partners, and each has logged in to the other",
+        here.name, there.name
+    ))
+}
+
+/// Waits until the leader of each cluster has verified its partner.
+async fn wait_for_logins(sides: [&mut ClusterSide; 2]) -> anyhow::Result<()> {
+    for side in sides {
+        side.wait(STREAM_TIMEOUT, |state| !state.text("/patroni/partner").is_empty()).await.context(
+            "partner_cluster is set, but one leader cannot log in to the other cluster: let its superuser and its rewind \
+             user in there, with scram-sha-256",
+        )?;
+    }
+    Ok(())
+}
+
 /// `switchover --to-cluster`.
 ///
 /// # Errors
 /// Why nothing was changed, or how far it has come and what to do.
 pub async fn run(settings: &CtlSettings, args: &SwitchoverArgs) -> anyhow::Result<()> {
-    let access = ClusterAccess::open(settings, args.cluster.cluster.as_deref()).await?;
-    let mut own = ClusterSide { rest: access.rest(), urls: urls_of(&access).await? };
-    let here = own.read().await?;
-    let named = args.to_cluster.as_deref().unwrap_or_default();
-    let (other_access, unsigned);
-    let mut other = if named.is_empty() || named.contains("://") {
-        // The secret of these members is not valid there.
-        unsigned = MemberClient::new(&settings.client)?;
-        let own_url = own.urls.first().map_or("", String::as_str);
-        let urls = if named.is_empty() { guessed_urls(&here, own_url)? } else { vec![named.to_owned()] };
-        ClusterSide { rest: &unsigned, urls }
-    } else {
-        other_access = match Path::new(named).is_file() {
-            true => ClusterAccess::open(&settings.of_file(named.into())?, None).await?,
-            false => ClusterAccess::open(settings, Some(named)).await?,
-        };
-        ClusterSide { rest: other_access.rest(), urls: urls_of(&other_access).await? }
-    };
-    let there = other.read().await.context(
-        "nothing was changed, because the other cluster cannot be read (if it has its own passwords or certificate \
-         authority, name a configuration file for it: --to-cluster FILE)",
-    )?;
+    let [(mut own, here), (mut other, there)] =
+        open(settings, &args.cluster, args.to_cluster.as_deref().unwrap_or_default()).await?;
     check(&here, &there).context("nothing was changed")?;
     for (name, _) in
         here.settings.slots.permanent.iter().filter(|(_, it)| matches!(it, PermanentSlot::Logical { .. }))
@@ -270,11 +260,12 @@ pub async fn run(settings: &CtlSettings, args: &SwitchoverArgs) -> anyhow::Resul
     ensure!(args.force.force || prompt::confirm(&question)?, "Aborting switchover: nothing was done");
     let source =
         make_partners((&own, &here), (&other, &there)).await.context("this cluster was not demoted")?;
-    change_places((&mut own, &here), (&mut other, &there), source).await
+    wait_for_logins([&mut own, &mut other]).await.context("this cluster was not demoted")?;
+    change_places(&mut own, &mut other, source).await
 }
 
-/// Refuses two clusters that cannot change places without a loss or a long outage.
-fn check(here: &SideState, there: &SideState) -> anyhow::Result<()> {
+/// Refuses two clusters that do not have the same data, or that both take writes.
+fn check_pair(here: &SideState, there: &SideState) -> anyhow::Result<()> {
     let [ours, theirs] = [here, there].map(|side| side.text("/database_system_identifier"));
     let url = |side: &SideState| side.list.leader().and_then(|leader| leader.api_url.clone());
     ensure!(url(here) != url(there), "that is this cluster: name its standby cluster");
@@ -284,6 +275,16 @@ fn check(here: &SideState, there: &SideState) -> anyhow::Result<()> {
         there.name,
         here.name
     );
+    ensure!(
+        here.settings.standby_cluster.is_some() || there.settings.standby_cluster.is_some(),
+        "{} is no standby cluster, so both take writes: demote one of them",
+        there.name
+    );
+    Ok(())
+}
+
+/// Refuses two clusters that cannot change places without a loss or a long outage.
+fn check(here: &SideState, there: &SideState) -> anyhow::Result<()> {
     for side in [here, there] {
         ensure!(!side.settings.pause, "{} is paused: run matriarchctl resume there", side.name);
     }
@@ -291,12 +292,9 @@ fn check(here: &SideState, there: &SideState) -> anyhow::Result<()> {
         (Some(_), None) => {
             bail!("this is the standby cluster: to change places, run this command on the other one")
         }
-        (None, None) => {
-            bail!("{} is no standby cluster, so both take writes: demote one of them", there.name)
-        }
         // An earlier run has demoted this one.
         (Some(_), Some(_)) => ensure!(here.settings.partner_cluster.is_some(), "both are standby clusters"),
-        (None, Some(_)) => {
+        (None, _) => {
             ensure!(
                 here.runs_as(PostgresRole::Primary),
                 "{} has no running primary: see matriarchctl why",
@@ -332,8 +330,8 @@ fn check(here: &SideState, there: &SideState) -> anyhow::Result<()> {
 /// Gives each cluster the other one as its partner, and a slot for it while it is the primary. Returns the section with
 /// which this cluster follows the other one.
 async fn make_partners(
-    (own, here): (&ClusterSide<'_>, &SideState),
-    (other, there): (&ClusterSide<'_>, &SideState),
+    (own, here): (&ClusterSide, &SideState),
+    (other, there): (&ClusterSide, &SideState),
 ) -> anyhow::Result<Value> {
     let slot_of = |side: &SideState| {
         let mut sections = side.settings.standby_cluster.iter().chain(&side.settings.partner_cluster);
@@ -349,43 +347,29 @@ async fn make_partners(
     Ok(source)
 }
 
-async fn change_places(
-    (own, before): (&mut ClusterSide<'_>, &SideState),
-    (other, other_before): (&mut ClusterSide<'_>, &SideState),
-    source: Value,
-) -> anyhow::Result<()> {
+async fn change_places(own: &mut ClusterSide, other: &mut ClusterSide, source: Value) -> anyhow::Result<()> {
     let step = |text: &str| note(format!("{} {text}", time::stamp(true)));
     step("demoting this cluster");
-    own.patch(&json!({"standby_cluster": source})).await.context(AGAIN)?;
-    let is_demoted = |state: &SideState| {
-        state.runs_as(PostgresRole::StandbyLeader) && state.position("replayed_location") > Lsn(0)
-    };
-    let here = own.wait(CHANGE_TIMEOUT, is_demoted).await.context(AGAIN)?;
-    let end = own.last_wal(before, &here).await.context(STILL_DEMOTED)?;
-    step(&format!("waiting until the other cluster has all WAL, up to {end}"));
-    if let Err(error) = other.wait_for_wal(other_before.possible_leaders(), end).await {
-        let is_complete = own.read().await.context(STILL_DEMOTED)?.has_wal_up_to(end);
-        ensure!(is_complete, "{STILL_DEMOTED}: neither leader has the WAL up to {end}");
-        own.patch(&json!({"standby_cluster": null})).await.context(AGAIN)?;
-        own.wait(CHANGE_TIMEOUT, |state| state.runs_as(PostgresRole::Primary))
-            .await
-            .context("see matriarchctl why")?;
-        bail!("the other cluster did not get the last WAL ({error:#}), so this one takes writes again");
+    let unknown =
+        "this cluster may be demoted: if matriarchctl show-config has cluster_switchover, the leaders go on";
+    own.patch(&json!({"standby_cluster": source, "cluster_switchover": {}})).await.context(unknown)?;
+    step("waiting until the other cluster has all WAL");
+    let is_decided = |state: &SideState| state.settings.switchover().is_none_or(|it| it.wal_end.is_some());
+    let here = own.wait(CHANGE_TIMEOUT, is_decided).await.context(GOES_ON)?;
+    if here.settings.standby_cluster.is_none() {
+        own.wait(CHANGE_TIMEOUT, |state| state.runs_as(PostgresRole::Primary)).await.context(GOES_ON)?;
+        bail!("the other cluster did not get the last WAL, so this one takes writes again");
     }
-    step("promoting the other cluster");
-    // Its leader may have changed, and the next request goes to the first member in the list.
-    other.read().await.context(AGAIN)?;
-    let unknown = "this cluster is demoted, and the other one may be promoted: run matriarchctl why there";
-    other.patch(&json!({"standby_cluster": null})).await.context(unknown)?;
+    step("waiting until the other cluster is promoted");
     let there =
-        other.wait(CHANGE_TIMEOUT, |state| state.runs_as(PostgresRole::Primary)).await.context(unknown)?;
+        other.wait(CHANGE_TIMEOUT, |state| state.runs_as(PostgresRole::Primary)).await.context(GOES_ON)?;
     let leader = there.text("/patroni/name");
     say(format!(
         "{} Successfully switched over to \"{leader}\" of the cluster {}",
         time::stamp(true),
         there.name
     ))?;
-    let follows = |state: &SideState| state.is_streaming();
+    let follows = |state: &SideState| state.is_streaming() && state.settings.switchover().is_none();
     own.wait(STREAM_TIMEOUT, follows)
         .await
         .context("this cluster does not stream from it yet: see matriarchctl why")?;

@@ -3,7 +3,7 @@
 use anyhow::bail;
 use clap::Subcommand;
 use matriarch_api::command::operation::{OperationRequest, OperationStatus};
-use matriarch_dcs::KeyringChange;
+use matriarch_dcs::{KeyringChange, StoreMember};
 use serde_json::json;
 
 use crate::cli::{ClusterArg, ForceArg};
@@ -52,14 +52,17 @@ pub async fn tls(settings: &CtlSettings, command: &TlsCommand) -> anyhow::Result
 pub async fn change(settings: &CtlSettings, change: KeyringChange, args: &ChangeArgs) -> anyhow::Result<()> {
     let access = ClusterAccess::open(settings, args.cluster.cluster.as_deref()).await?;
     let seen = access.read_state().await?;
-    list::warn_about_missing_members(&access, &seen.member_list).await;
+    for name in list::absent_members(&access, &seen.member_list, &["missing"]).await {
+        note(format!("{name} is down: it takes this change when it is back"));
+    }
     if change == KeyringChange::Passwords
-        && access.store_members().await.iter().any(|member| member.name.is_empty())
+        && access.store_members().await.iter().any(StoreMember::needs_store_password_by_hand)
     {
         note(
-            "raft.password stays, because a witness cannot receive the new one: see Choosing a store in the manual",
+            "raft.password stays, because a witness uses it or does not answer: see Choosing a store in the manual",
         );
     }
+    let has_partner = access.settings_document().await?.is_some_and(|it| it.get("partner_cluster").is_some());
     let (question, afterwards) = match change {
         KeyringChange::TlsOn => (
             "Use TLS? Other hosts must then send REST passwords over https",
@@ -74,10 +77,15 @@ pub async fn change(settings: &CtlSettings, change: KeyringChange, args: &Change
             "Copy the new <data_dir>.tls/root.crt to the clients that use it. Until then they trust the old authority, and \
              work if their file is at most five changes old",
         ),
+        KeyringChange::Passwords if seen.modes.standby_cluster => (
+            "Replace the passwords that this standby cluster does not share with its source?",
+            "The roles of Postgres keep their passwords, and with a partner so does REST: change those in the cluster that \
+             takes writes",
+        ),
         KeyringChange::Passwords => (
             "Replace the passwords of REST, of the embedded store, and of matriarch's roles in Postgres?",
-            "The new passwords are in the password files of each member. Copy them to hosts that were off, and to other \
-             programs that use them",
+            "The new passwords are in the password files of each member. A member that was off fetches them \
+             itself. Copy them to other programs that use them",
         ),
     };
     if !args.force.force && !prompt::confirm(question)? {
@@ -86,5 +94,11 @@ pub async fn change(settings: &CtlSettings, change: KeyringChange, args: &Change
     let begun = operation::begin(&access, &seen, &OperationRequest::Credentials { change }).await?;
     let ended = operation::watch(&access, begun.id).await?;
     report::note_result(|| json!(OperationStatus::from(&ended)));
-    say(format!("Success: {ended}. {afterwards}"))
+    say(format!("Success: {ended}. {afterwards}"))?;
+    if change == KeyringChange::Passwords && has_partner && !seen.modes.standby_cluster {
+        say(
+            "The partner cluster has them too, except for that of its store: run this command there as well",
+        )?;
+    }
+    Ok(())
 }

@@ -160,6 +160,8 @@ pub enum CtlCommand {
     DemoteCluster(DemoteClusterArgs),
     /// Promote a standby cluster, so that it accepts writes
     PromoteCluster(PromoteClusterArgs),
+    /// Make a cluster and its standby cluster partners, so that only one of them takes writes
+    PairCluster(cluster_switchover::PairClusterArgs),
     /// Cancel a scheduled restart or switchover
     Flush {
         /// CLUSTER [MEMBER]... restart|switchover
@@ -278,6 +280,7 @@ pub fn hash_password() -> anyhow::Result<()> {
 ///
 /// # Errors
 /// Those of the command.
+#[allow(clippy::too_many_lines, reason = "one table")]
 pub async fn run_command(settings: &CtlSettings, command: &CtlCommand) -> anyhow::Result<()> {
     let open = |cluster: &Option<String>| {
         let cluster = cluster.clone();
@@ -313,7 +316,7 @@ pub async fn run_command(settings: &CtlSettings, command: &CtlCommand) -> anyhow
             connection_string::connection_string(&open(&args.cluster.cluster).await?, settings, args).await
         }
         CtlCommand::Haproxy(args) => haproxy::haproxy(settings, args).await,
-        CtlCommand::Query(args) => query::query(&open(&args.cluster.cluster).await?, args).await,
+        CtlCommand::Query(args) => query::query(&open(&args.cluster.cluster).await?, settings, args).await,
         CtlCommand::ShowConfig { cluster } => edit_config::show(&open(&cluster.cluster).await?).await,
         CtlCommand::EditConfig(args) => edit_config::edit(&open(&args.cluster.cluster).await?, args).await,
         CtlCommand::Why(args) if args.last.is_some() || args.since.is_some() => {
@@ -355,6 +358,7 @@ pub async fn run_command(settings: &CtlSettings, command: &CtlCommand) -> anyhow
         CtlCommand::PromoteCluster(args) => {
             standby_cluster::promote(&open(&args.cluster.cluster).await?, args).await
         }
+        CtlCommand::PairCluster(args) => cluster_switchover::pair(settings, args).await,
         CtlCommand::Flush { words, role, force } => flush(settings, words, *role, force).await,
         CtlCommand::Handover { members, force } => {
             maintenance::handover(&open(&members.cluster).await?, members, force).await

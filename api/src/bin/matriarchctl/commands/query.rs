@@ -1,5 +1,6 @@
 //! `query`: runs SQL on a member and prints the rows.
 
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
@@ -13,6 +14,7 @@ use tokio_postgres_rustls::MakeRustlsConnect;
 use crate::cli::{QueryArgs, RoleArg};
 use crate::cluster::ClusterAccess;
 use crate::cluster::input_file;
+use crate::cluster::settings::CtlSettings;
 use crate::cluster::{pgpass, select};
 use crate::output::prompt::{self, note, say};
 use crate::output::time;
@@ -26,7 +28,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// # Errors
 /// If there is no such member, or PostgreSQL returns an error. With `--watch`, errors are printed
 /// and the query is repeated.
-pub async fn query(access: &ClusterAccess, args: &QueryArgs) -> anyhow::Result<()> {
+pub async fn query(access: &ClusterAccess, settings: &CtlSettings, args: &QueryArgs) -> anyhow::Result<()> {
     let sql = match (&args.command, &args.file) {
         (Some(sql), _) => sql.clone(),
         (None, Some(file)) => input_file::read(file)?,
@@ -42,7 +44,10 @@ pub async fn query(access: &ClusterAccess, args: &QueryArgs) -> anyhow::Result<(
         let round = async {
             let open = match session.take() {
                 Some(open) => open,
-                None => QuerySession::open(access, args, password.as_deref()).await?,
+                None => {
+                    let root = settings.client.tls.cacert.as_deref();
+                    QuerySession::open(access, args, password.as_deref(), root).await?
+                }
             };
             let output_table = open.run(&sql).await?;
             // After an error, select the member again, because the leader may have changed.
@@ -69,7 +74,13 @@ struct QuerySession {
 }
 
 impl QuerySession {
-    async fn open(access: &ClusterAccess, args: &QueryArgs, password: Option<&str>) -> anyhow::Result<Self> {
+    /// `root` is the file with the authority that `matriarchctl` trusts.
+    async fn open(
+        access: &ClusterAccess,
+        args: &QueryArgs,
+        password: Option<&str>,
+        root: Option<&Path>,
+    ) -> anyhow::Result<Self> {
         let seen = access.read_state().await?;
         let role = args.member_choice.role;
         let member =
@@ -89,7 +100,7 @@ impl QuerySession {
             .dbname(&dbname)
             .application_name("matriarchctl")
             .connect_timeout(CONNECT_TIMEOUT);
-        let (mode, files) = tls(variable("PGSSLMODE").as_deref())?;
+        let (mode, files) = tls(variable("PGSSLMODE").as_deref(), root.filter(|_| seen.has_tls()))?;
         settings.ssl_mode(mode);
         let tls = MakeRustlsConnect::new(matriarch_api::tls::client(&files)?);
         let from_pgpass = || pgpass::password([host, &port.to_string(), &dbname, &user]);
@@ -154,9 +165,11 @@ impl QuerySession {
     }
 }
 
-/// Reads the TLS mode like libpq. The default is to use TLS if the server supports it.
-fn tls(mode: Option<&str>) -> anyhow::Result<(SslMode, ClientFiles)> {
+/// Reads the TLS mode like libpq. The default is to require a certificate of `root`, the authority of the members.
+/// Without one, it is to use TLS if the server supports it.
+fn tls(mode: Option<&str>, root: Option<&Path>) -> anyhow::Result<(SslMode, ClientFiles)> {
     let (mode, verify) = match mode {
+        None if root.is_some() => (SslMode::Require, VerifyServer::Chain),
         Some("disable") => (SslMode::Disable, VerifyServer::Nothing),
         None | Some("allow" | "prefer") => (SslMode::Prefer, VerifyServer::Nothing),
         Some("require") => (SslMode::Require, VerifyServer::Nothing),
@@ -166,7 +179,7 @@ fn tls(mode: Option<&str>) -> anyhow::Result<(SslMode, ClientFiles)> {
             bail!("PGSSLMODE is {other:?}: write disable, prefer, require, verify-ca or verify-full")
         }
     };
-    let cacert = variable("PGSSLROOTCERT").map(Into::into);
+    let cacert = variable("PGSSLROOTCERT").map(Into::into).or(root.map(Path::to_owned));
     let certfile = variable("PGSSLCERT").map(|cert| (cert.into(), variable("PGSSLKEY").map(Into::into)));
     Ok((mode, ClientFiles { cacert, certfile, password: None, verify }))
 }

@@ -31,6 +31,9 @@ pub async fn restore(access: &ClusterAccess, args: &RestoreArgs) -> anyhow::Resu
     }
     let since = if args.accept {
         let copy = readable_copy(access, leader).await?;
+        if let Some(why) = copy.why_not_acceptable() {
+            anyhow::bail!(why);
+        }
         copy.goes_back.iter().try_for_each(say)?;
         say("Unlogged tables become empty, as in a failover. --undo does not bring their rows back.")?;
         copy.reached.unwrap_or(copy.target)
@@ -148,7 +151,8 @@ async fn make_copy(
         }
     };
     report::note_result(|| json!(copy));
-    let socket = copy.socket.unwrap_or_default();
+    let (refusal, socket) = (copy.why_not_acceptable(), copy.socket.unwrap_or_default());
+    say(format!("Restored the backup {} along timeline {}.", copy.backup, copy.timeline))?;
     say(format!("The copy can be read on {}, as the system user of Postgres:", leader.name))?;
     say(format!("  psql -h {socket} -p 5432 -U {}", copy.user))?;
     say("To fetch one table:")?;
@@ -159,7 +163,10 @@ async fn make_copy(
         ))?;
     }
     say("It is removed after 12 hours, or by: matriarchctl backup discard")?;
-    say("To replace the cluster's data with it: matriarchctl restore --accept")
+    match refusal {
+        Some(why) => say(format!("Note: {why}.")),
+        None => say("To replace the cluster's data with it: matriarchctl restore --accept"),
+    }
 }
 
 /// Prints the progress of a restore: every 10 % of the files, then the WAL every 10 s, and why it stands.

@@ -144,6 +144,11 @@ async fn change(
     if direction == ClusterRoleChange::Promote && seen.modes.pause {
         bail!("no member is promoted in a paused cluster: run matriarchctl resume first");
     }
+    let is_stopped = view.leader_member().is_some_and(|leader| !leader.is_running());
+    if direction == ClusterRoleChange::Promote && is_stopped && !is_set {
+        // It may be in the middle of a rewind, which only the other cluster can finish.
+        bail!("Postgres does not run on the leader {leader}, so nothing was changed: see matriarchctl why");
+    }
     if !force.force && !prompt::confirm(&format!("Are you sure you want to {stem}e {cluster} cluster?"))? {
         bail!("Aborted cluster {stem}ion: nothing was done");
     }

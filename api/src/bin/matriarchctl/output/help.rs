@@ -12,7 +12,7 @@ const GROUPS: [(&str, &str); 7] = [
         "switchover failover restart upgrade operation flush pause resume handover",
     ),
     ("Configuration", "show-config edit-config reload"),
-    ("Members and sites", "member reinit store demote-cluster promote-cluster remove"),
+    ("Members and sites", "member reinit store pair-cluster demote-cluster promote-cluster remove"),
     ("Backup and recovery", "backup restore quarantine"),
     ("Security", "tls new-passwords hash-password approvals audit"),
 ];

@@ -203,6 +203,7 @@ impl Node {
                 quorum_standby: sync_mode == SynchronousMode::Quorum,
                 copying: self.jobs.progress().to_string(),
                 has_copied: Some(self.jobs.has_copied),
+                partner: self.members.partner.role(),
                 copy_failed: self.jobs.copy_failed.clone().unwrap_or_default(),
                 logical_slots: server_status
                     .as_ref()
