@@ -271,7 +271,7 @@ async fn barman_works_through_commands() {
     done(&cluster, &["restore", "--to", &before]).await;
     done(&cluster, &["restore", "--accept", "--force"]).await;
     assert_eq!(leader.cell(ORDERS).await.unwrap(), "42");
-    // The drill passes its check, but its restore is too slow. The restore fails without its priority.
+    // The restore of the drill fails without its priority.
     let restore = settings["backup"]["commands"]["restore"].as_str().unwrap();
     let nice = (rustix::process::getpriority_process(None).unwrap() + 1).min(19);
     let slow = format!("test $(nice) = {nice} || exit 1; {restore}");

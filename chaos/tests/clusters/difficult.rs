@@ -162,6 +162,8 @@ impl DifficultCluster {
             for file in ["server.key", "server.crt", "pg_hba.conf"] {
                 RunAs::choose().unwrap().own(&node.data().join(file)).unwrap();
             }
+            // A standby may be restarting for the settings of the leader.
+            cluster.wait_answer(node, "select 1", "1", TIMEOUT).await.unwrap();
             node.sql("alter system set ssl = on").await.unwrap();
             node.sql("alter system set work_mem = '7MB'").await.unwrap();
         }
