@@ -4,6 +4,9 @@ on:
   push:
     branches: [main]
   pull_request:
+  # New advisories and new releases of Postgres come without a commit.
+  schedule:
+    - cron: "17 4 * * 1"
 
 permissions:
   contents: read

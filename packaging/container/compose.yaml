@@ -13,6 +13,8 @@ x-member: &member
   restart: unless-stopped
   stop_grace_period: 5m
   shm_size: 256m
+  security_opt: ["no-new-privileges:true"]
+  cap_drop: [ALL]
 
 services:
   n1:
