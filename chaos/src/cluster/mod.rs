@@ -56,7 +56,7 @@ use crate::cluster::user::RunAs;
 use crate::cluster::wait::until;
 
 /// Time limit of one `matriarchctl` or `patronictl`. A backup may take long on a busy machine.
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(180);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// A running cluster.
 #[derive(Debug)]

@@ -13,7 +13,7 @@ pub const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Runs `matriarchctl`. Waits while the leader does scheduled work on the backups.
 pub async fn ctl(cluster: &Cluster, args: &[&str]) -> (Option<i32>, String) {
-    let ended = until(TIMEOUT * 2, "the end of other work on the backups", async || {
+    let ended = until(TIMEOUT * 3, "the end of other work on the backups", async || {
         let ended = cluster.matriarchctl(args).await?;
         let text = ended.out + &ended.err;
         Ok((!text.contains("is already running")).then_some((ended.code, text)))
