@@ -435,7 +435,8 @@ fn hba_rules(saved: &SavedSettings, node: &NewNode) -> Vec<String> {
     }
     let admits_members = |rule: &&String| {
         let mut words = rule.split_whitespace();
-        words.next() == Some("local") || words.any(|word| ["scram-sha-256", "md5", "trust"].contains(&word))
+        matches!(words.next(), Some("local" | "hostnossl"))
+            || words.any(|word| ["scram-sha-256", "md5", "trust"].contains(&word))
     };
     let harmless = saved.hba.iter().take_while(admits_members).count();
     rules.extend(
