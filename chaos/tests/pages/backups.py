@@ -87,6 +87,15 @@ def run(machine):
     assert sql(n1, "show archive_mode") == "off"
     n1.run("systemctl stop matriarch")
 
+    # Its data directory is the snapshot for a cluster with other passwords.
+    n1.run(f"mv {DATA} {DATA}-snapshot; rm -rf {DATA}.* {FILE}; mv /etc/matriarch/passwords /etc/matriarch/former")
+    n1.run(f"sudo -u postgres matriarch --generate-config --members n1=10.0.0.1 --scope copy {FILE}")
+    n1.run(f"mv -T {DATA}-snapshot {DATA}")
+    play(n1, Page("operate/staging.md").block("--single"), user="postgres")
+    n1.run("systemctl start matriarch")
+    assert sql(healthy([n1])[0], "show cluster_name") == "copy"
+    n1.run("systemctl stop matriarch; cd /etc/matriarch; rm -r passwords; mv former passwords")
+
     for host in members:
         host.run(f"rm -rf {DATA} {DATA}.* {FILE}")
         play(host, restore.block("--restore-from"), "was written")
