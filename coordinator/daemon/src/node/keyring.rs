@@ -38,7 +38,7 @@ pub struct KeyringWorker {
     catch_up_at: Option<Moment>,
     /// What the keys of the members were last updated for.
     keys: Option<KeysState>,
-    /// The partner's revision and the own one that this leader has compared last, and when.
+    /// The two revisions that this leader compared last, the partner's and its own, and when.
     compared: Option<((u64, u64), Moment)>,
     /// The last state that was confirmed.
     confirmed: Option<KeyringState>,
@@ -67,11 +67,11 @@ struct KeysState {
 
 #[derive(Debug, Clone)]
 enum KeyringWork {
-    /// Save the keys of the members, and publish the own one.
+    /// Save the keys of the members, and publish that of this node.
     UpdateKeys(KeysState),
     /// Ask the known members for a newer keyring.
     CatchUp,
-    /// Follow the partner cluster. It has these revisions of its keyring and of the own one. True if they are new.
+    /// Follow the partner cluster. Holds the revisions of both keyrings, and true if they are new.
     FollowPartner((u64, u64), bool),
     /// Take the keyring of this member.
     Fetch(NodeName, Box<Member>),

@@ -271,13 +271,13 @@ fn check_pair(here: &SideState, there: &SideState) -> anyhow::Result<()> {
     ensure!(url(here) != url(there), "that is this cluster: name its standby cluster");
     ensure!(
         !ours.is_empty() && ours == theirs,
-        "{} is no copy of {}: their system identifiers differ",
+        "{} is not a copy of {}: their system identifiers differ",
         there.name,
         here.name
     );
     ensure!(
         here.settings.standby_cluster.is_some() || there.settings.standby_cluster.is_some(),
-        "{} is no standby cluster, so both take writes: demote one of them",
+        "{} is not a standby cluster, so both take writes: demote one of them",
         there.name
     );
     Ok(())
