@@ -19,14 +19,13 @@ use crate::quarantine::{BOB, reinitialize, users};
 use crate::requirements::require;
 
 /// The objects from before the backup. `VOLUMES` stands for the directory of the volumes.
-const OBJECTS: [&str; 7] = [
+const OBJECTS: [&str; 6] = [
     "create tablespace early location 'VOLUMES/early'",
     "create database latin encoding 'LATIN1' template template0 tablespace early",
     "create extension pg_stat_statements; create unlogged table cache (id int); create role app login password 'old'",
     "create table orders (id int primary key) tablespace early; create publication orders for table orders",
     "create table prices (id int primary key); select lo_from_bytea(4711, 'a large object')",
     "insert into orders values (1)",
-    "begin; create table undecided (); prepare transaction 'undecided'",
 ];
 
 /// What no operation may change, except the rows of `orders`.
@@ -121,11 +120,6 @@ impl DifficultCluster {
         let (cluster, other) = (&this.cluster, &this.outside.nodes[0]);
         let leader = cluster.leader().await.unwrap();
         for sql in OBJECTS {
-            if sql.starts_with("begin") {
-                // A logical slot cannot be created while a transaction is prepared.
-                cluster.patch_config(&json!({"slots": slots})).await.unwrap();
-                this.wait_for_slot(leader).await;
-            }
             leader.sql(&sql.replace("VOLUMES", this.volumes.to_str().unwrap())).await.unwrap();
         }
         other
@@ -140,6 +134,14 @@ impl DifficultCluster {
             .sql(&(from(&cluster.nodes, "orders") + " with (create_slot = false, copy_data = false)"))
             .await
             .unwrap();
+        // Before Postgres 17, each standby restarts to get its copy of the slot.
+        cluster.patch_config(&json!({"slots": slots})).await.unwrap();
+        for node in &cluster.nodes {
+            this.wait_for_slot(node).await;
+        }
+        cluster.wait_healthy(TIMEOUT).await.unwrap();
+        // A logical slot cannot be created while a transaction is prepared.
+        leader.sql("begin; create table undecided (); prepare transaction 'undecided'").await.unwrap();
         leader.sql(&from(&this.outside.nodes, "prices")).await.unwrap();
         cluster.wait_answer(leader, "select count(*) from prices", "1", TIMEOUT).await.unwrap();
         done(cluster, &["backup", "run"]).await;
@@ -162,8 +164,6 @@ impl DifficultCluster {
             for file in ["server.key", "server.crt", "pg_hba.conf"] {
                 RunAs::choose().unwrap().own(&node.data().join(file)).unwrap();
             }
-            // A standby may be restarting for the settings of the leader.
-            cluster.wait_answer(node, "select 1", "1", TIMEOUT).await.unwrap();
             node.sql("alter system set ssl = on").await.unwrap();
             node.sql("alter system set work_mem = '7MB'").await.unwrap();
         }
@@ -171,7 +171,6 @@ impl DifficultCluster {
         for node in cluster.others(leader).into_iter().chain([leader]) {
             let is_pending = "select pending_restart from pg_settings where name = 'max_connections'";
             cluster.wait_answer(node, is_pending, "t", TIMEOUT).await.unwrap();
-            self.wait_for_slot(node).await;
             cluster.wait_healthy(TIMEOUT).await.unwrap();
             until(TIMEOUT, "a restart", async || {
                 Ok((node.send("POST", "/restart", &json!({})).await?.status == 200).then_some(()))
