@@ -446,12 +446,14 @@ impl World {
         }
         // After a restore of the cluster, the leader's WAL may end long before that of this server.
         let limit = if self.checks.exchanged.is_some() { source.wal.end } else { u64::MAX };
+        let is_partner = self.nodes[from].outside;
         let Some(dir) = &mut self.node(name).server.dir else {
             return Err("there is nothing to rewind".into());
         };
         if dir.wal.timeline() != source.wal.timeline() {
-            dir.minimum_lsn = Some(Lsn(dir.wal.end.min(limit)));
             let fork = dir.wal.common(&source.wal);
+            // The daemon waits only for the fork. A partner may never get as far as this server did.
+            dir.minimum_lsn = Some(Lsn(if is_partner { fork } else { dir.wal.end.min(limit) }));
             dir.wal = source.wal;
             dir.wal.cut(fork);
         }

@@ -314,7 +314,7 @@ impl TwoClusters {
         primaries.all(|node| world.linked(&node.name, &self.far))
     }
 
-    /// Does what the members of a cluster ask for: `reinit`, or a start without the partner, which has no server left.
+    /// Does what the members of a cluster ask for: `reinit`, `demote-cluster`, or a start without the partner.
     fn follow_advice(&mut self, side: usize) {
         let reason = |node: &SimNode| Some((node.name.clone(), node.daemon.as_ref()?.cycle.reason.clone()?));
         for (name, reason) in self.sides[side].nodes.values().filter_map(reason).collect::<Vec<_>>() {
@@ -328,6 +328,11 @@ impl TwoClusters {
                     self.command(side, &["set", "partner="]);
                     self.run(Duration::from_secs(5));
                     self.command(side, &["set", "partner=far"]);
+                }
+                Reason::WaitForPartner(why)
+                    if why.contains("demote-cluster") && self.leading == Some(side) =>
+                {
+                    self.demote(1 - side);
                 }
                 _ => {}
             }
@@ -376,7 +381,8 @@ mod tests {
     #[test]
     fn the_promoted_cluster_keeps_its_commits_and_the_other_one_follows() {
         let mut returns = 0;
-        for seed in 0..100 {
+        // In the last two, a standby leader repeated a switchover, and a promoted one missed its own sync record.
+        for seed in (0..100).chain([9103, 20088]) {
             let pair = TwoClusters::play(seed, false);
             assert_eq!(pair.violations(), [""; 0], "cargo sim --two-clusters --seed {seed}");
             returns += pair.returns;

@@ -39,6 +39,7 @@ pub fn decide(observation: &Observation, memory: Memory) -> Decision {
     let mut decision = unblock::add_steps(observation, operation::decide(observation, decision));
     // A synchronous standby may become leader after this node, so remember its name.
     decision.memory.store.possible_leaders.include(observation, &decision.steps);
+    decision.memory.store.known.include(&decision.steps);
     match requests::next_due(observation) {
         Some(due) => decision.wake_by(due),
         None => decision,

@@ -127,5 +127,8 @@ fn switch_over(
     if !stops {
         return Some(decision);
     }
-    Some(step_down::release(seen, memory.clone(), decision.because, Some(position)))
+    // If the lease comes back, the request has failed.
+    let mut memory = memory.clone();
+    memory.leader.failed_switchover = Some(failover.revision);
+    Some(step_down::release(seen, memory, decision.because, Some(position)))
 }

@@ -280,12 +280,8 @@ fn slots_left_behind(seen: &Observation, request: &Failover) -> Option<String> {
     (!texts.is_empty()).then(|| texts.join("; "))
 }
 
-/// True if a candidate that can take over streams from this server. Always true in a standby
-/// cluster, which writes nothing here.
+/// True if a candidate that can take over streams from this server.
 fn candidate_streams(seen: &Observation, request: &Failover) -> bool {
-    if seen.settings.standby_cluster.is_some() {
-        return true;
-    }
     let view = seen.view();
     let streams = |name: &NodeName| {
         let answer = seen.peers.get(name).map(|peer| &peer.answer);

@@ -73,6 +73,14 @@ impl KnownStore {
         }
     }
 
+    /// Forgets a sync record that this node is about to delete. The mode may be on again before the view shows the
+    /// deletion, and the store would then seem to have lost the record.
+    pub fn include(&mut self, steps: &[Step]) {
+        if steps.iter().any(|step| matches!(step, Step::DeleteSync { .. })) {
+            self.sync = Revision::default();
+        }
+    }
+
     /// True if a store that had lost its records now shows an epoch that is known to be over.
     fn shows_ended_epoch(&self, old: OldRecords, epoch: Option<Epoch>) -> bool {
         old.epoch.is_none() && epoch.is_some() && epoch <= self.epoch
