@@ -4,6 +4,8 @@ on:
   push:
     branches: [main]
   pull_request:
+  # A release waits for all of it.
+  workflow_call:
   # New advisories and new releases of Postgres come without a commit.
   schedule:
     - cron: "17 4 * * 1"
@@ -111,7 +113,7 @@ jobs:
             ~/.cargo/registry
             target
           key: test-${{ runner.os }}-${{ hashFiles('Cargo.lock') }}
-      - run: cargo install --locked cargo-deb cargo-generate-rpm
+      - run: cargo install --locked cargo-deb@3.8.0 cargo-generate-rpm@0.21.1
       - name: The packages of the commit before
         run: |
           git fetch --deepen 1 origin "$GITHUB_SHA" && git checkout -q HEAD~1
