@@ -1,5 +1,5 @@
-//! Lets the kernel keep a program from the files and the servers of this host (`landlock(7)`), and shows it other
-//! directories in place of some (`mount_namespaces(7)`).
+//! Lets the kernel keep a program from the files and the servers of this host (`landlock(7)`, `seccomp(2)`), and shows
+//! it other directories in place of some (`mount_namespaces(7)`).
 
 use std::ffi::{CStr, CString};
 use std::io;
@@ -13,6 +13,8 @@ use landlock::{
     RulesetCreatedAttr as _, RulesetError, Scope, path_beneath_rules,
 };
 use rustix::fs::{Mode, OFlags};
+
+use crate::system_calls;
 
 /// Files that each program may write. A backend resets its `oom_score_adj` in `/proc`.
 const ALWAYS_WRITABLE: [&str; 3] = ["/dev/null", "/dev/zero", "/proc"];
@@ -34,9 +36,15 @@ pub enum Reach {
     /// It may read each file, and use the network. For a program that runs no function of a database user, such as
     /// one that fetches a backup or WAL.
     Everything,
-    /// It may read all files but these, and can neither connect to a server nor signal a process. For a server
-    /// that may call the functions of any database user.
-    AllFilesBut(Vec<PathBuf>),
+    /// It can neither signal a process nor change its limits, and changes the mode of no file. For a server that may
+    /// call the functions of any database user.
+    Scratch {
+        /// The files and directories that it cannot read.
+        hidden: Vec<PathBuf>,
+        /// True if it may connect to the sockets in its own directories, as `pg_upgrade` does. Before Linux 7.1, it
+        /// then reaches all other Unix sockets too.
+        has_clients: bool,
+    },
 }
 
 /// Returns true if the kernel can confine a program: Linux 5.13 or newer, with Landlock enabled.
@@ -51,19 +59,24 @@ pub fn allows_links() -> bool {
     !is_available() || required.handle_access(AccessFs::Refer).and_then(Ruleset::create).is_ok()
 }
 
-/// Puts the program into the sandbox. Without [Landlock](is_available), nothing is forbidden.
+/// Puts the program into the sandbox. Without [Landlock](is_available), only system calls are forbidden.
 ///
 /// # Errors
 /// If the kernel refuses the rules.
 #[allow(unsafe_code, reason = "std has no way to restrict only the child")]
 pub(crate) fn confine(command: &mut Command, sandbox: &Sandbox) -> io::Result<()> {
     let mut rules = Some(rules(sandbox).map_err(io::Error::other)?);
-    // SAFETY: the closure runs after fork, where only async-signal-safe calls are allowed. It makes
-    // three system calls, allocates nothing and takes no lock.
+    let filters = match sandbox.reach {
+        Reach::Everything => Vec::new(),
+        Reach::Scratch { has_clients, .. } => system_calls::filters(has_clients).map_err(io::Error::other)?,
+    };
+    // SAFETY: the closure runs after fork, where only async-signal-safe calls are allowed. It only makes
+    // system calls, allocates nothing and takes no lock.
     unsafe {
-        command.pre_exec(move || match rules.take().map(RulesetCreated::restrict_self) {
-            Some(Ok(_)) => Ok(()),
-            _ => Err(io::ErrorKind::PermissionDenied.into()),
+        command.pre_exec(move || {
+            let is_confined = matches!(rules.take().map(RulesetCreated::restrict_self), Some(Ok(_)))
+                && filters.iter().all(|filter| seccompiler::apply_filter(filter).is_ok());
+            if is_confined { Ok(()) } else { Err(io::ErrorKind::PermissionDenied.into()) }
         });
     }
     Ok(())
@@ -108,7 +121,7 @@ pub(crate) fn mount_over(command: &mut Command, mounts: &[(PathBuf, PathBuf)]) -
 fn rules(sandbox: &Sandbox) -> Result<RulesetCreated, RulesetError> {
     let mut guarded = AccessFs::from_write(ABI::V3);
     let (mut ruleset, mut readable) = (Ruleset::default(), Vec::new());
-    if let Reach::AllFilesBut(hidden) = &sandbox.reach {
+    if let Reach::Scratch { hidden, .. } = &sandbox.reach {
         guarded |= AccessFs::ReadFile | AccessFs::ResolveUnix;
         ruleset = ruleset
             .handle_access(AccessNet::ConnectTcp | AccessNet::BindTcp)?
@@ -177,13 +190,30 @@ mod tests {
             let program = Program::new("bash").args(["-c", script]).in_dir(dir.path());
             program.in_sandbox(sandbox).succeed(TIMEOUT).await.is_ok()
         };
-        let closed = Reach::AllFilesBut(vec![secrets.clone()]);
+        let closed = Reach::Scratch { hidden: vec![secrets.clone()], has_clients: true };
         assert!(succeeds("cat open secrets/copy/rows", &closed).await);
         let required = Ruleset::default().set_compatibility(CompatLevel::HardRequirement);
         let guards_tcp = required.handle_access(AccessNet::ConnectTcp).is_ok();
         for script in ["cat secrets/key", "cat link/key"].into_iter().chain(guards_tcp.then_some(&*connect)) {
             assert!(succeeds(script, &Reach::Everything).await, "{script}");
             assert!(!succeeds(script, &closed).await, "{script}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_scratch_server_changes_no_mode_and_no_limit_of_another_process() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let before = file.as_file().metadata().unwrap();
+        let run = async |script: &str| {
+            let reach = Reach::Scratch { hidden: Vec::new(), has_clients: false };
+            let program = Program::new("bash").args(["-c", script]).arg(file.path());
+            program.in_sandbox(Sandbox { own: Vec::new(), reach }).succeed(TIMEOUT).await
+        };
+        // Postgres does not start if it cannot set the mode of its socket.
+        run("chmod 644 \"$0\" && ulimit -n 100").await.unwrap();
+        assert_eq!(file.as_file().metadata().unwrap().permissions(), before.permissions());
+        for script in ["prlimit --core=0: --pid $PPID", "renice -n 0 -p $PPID", ": > /dev/udp/127.0.0.1/9"] {
+            assert!(run(script).await.is_err(), "{script}");
         }
     }
 }

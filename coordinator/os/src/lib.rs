@@ -9,4 +9,5 @@ pub mod operator_command;
 pub mod pidfd;
 pub mod program;
 pub mod sched_setattr;
+mod system_calls;
 pub mod systemd;

@@ -307,7 +307,7 @@ impl Program {
         if self
             .sandbox
             .as_ref()
-            .is_some_and(|sandbox| matches!(sandbox.reach, crate::confinement::Reach::AllFilesBut(_)))
+            .is_some_and(|sandbox| matches!(sandbox.reach, crate::confinement::Reach::Scratch { .. }))
         {
             // Any other variable may hold a secret, such as the keys of a repository.
             let is_needed =

@@ -90,7 +90,7 @@ pub(super) async fn recover(
     let ended = tokio::time::timeout(SILENCE_TIMEOUT, promoted).await.context("the copy did not stop")??;
     ensure!(ended.code == Some(0), "the copy did not stop cleanly: {}", ended.tail());
     let settings = settings.clone();
-    let reach = run_blocking(move || scratch_reach(&settings)).await?;
+    let reach = run_blocking(move || scratch_reach(&settings, false)).await?;
     let running = start(server, reach, |_, _| ()).await?;
     Ok((running, reached.into_iter().flatten().flatten().next()))
 }

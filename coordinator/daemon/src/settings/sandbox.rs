@@ -16,11 +16,11 @@ const IN_HOME: [&str; 4] = [".ssh", ".pgpass", ".postgresql", ".aws"];
 const OF_SYSTEM: [&str; 3] = ["/run/credentials", "/run/secrets", "/var/run/secrets"];
 
 /// Returns the reach of a scratch server: it has neither the files of the running server, nor those beside them, nor
-/// the secrets of this member. Blocking.
+/// the secrets of this member. `has_clients` is true if its clients run in the same sandbox. Blocking.
 ///
 /// # Errors
 /// If the data directory or its parent cannot be read.
-pub fn scratch_reach(settings: &Settings) -> io::Result<Reach> {
+pub fn scratch_reach(settings: &Settings, has_clients: bool) -> io::Result<Reach> {
     let (node, data_dir) = (&settings.node, &settings.paths.data_dir);
     let mut hidden =
         vec![data_dir.clone(), settings.paths.pgpass.clone(), node.matriarch.quarantine_dir.clone()];
@@ -56,5 +56,5 @@ pub fn scratch_reach(settings: &Settings) -> io::Result<Reach> {
     }
     hidden.extend(std::env::home_dir().into_iter().flat_map(|home| IN_HOME.map(|name| home.join(name))));
     hidden.extend(OF_SYSTEM.map(PathBuf::from));
-    Ok(Reach::AllFilesBut(hidden))
+    Ok(Reach::Scratch { hidden, has_clients })
 }

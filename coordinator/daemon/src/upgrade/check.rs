@@ -76,7 +76,7 @@ pub(super) async fn run(
     let template = ClusterTemplate::read(&session).await?;
     let own = workspace::SCRATCH.map(|part| workspace::path(&settings.paths, part)).to_vec();
     let (known, access) = (context.settings.clone(), PrivateAccess::new(&template.superuser)?);
-    let reach = run_blocking(move || scratch_reach(&known)).await?;
+    let reach = run_blocking(move || scratch_reach(&known, true)).await?;
     let access = access.in_sandbox(Sandbox { own: own.clone(), reach });
     let scratch = Scratch { settings, access, template, bin_dir: &bin_dir, from, to };
     scratch.check_settings(own, session.hba_file(), report).await?;

@@ -90,6 +90,8 @@ impl PrivateAccess {
             (15, "archive_library", ""),
             (17, "event_triggers", "off"),
             (17, "summarize_wal", "off"),
+            // The sandbox forbids `io_uring`.
+            (18, "io_method", "worker"),
         ];
         let known = fixed.into_iter().filter(|(since, ..)| *since <= major);
         let file = |name| self.directory.path().join(name).display().to_string();
