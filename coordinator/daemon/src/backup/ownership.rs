@@ -18,16 +18,19 @@ use super::pgbackrest::PgBackRest;
 use super::saved_settings::SavedSettings;
 
 /// The settings with which a cluster reaches beyond its own hosts, or is reached by others. A copy gets none of them.
-const OWNED: [&str; 15] = [
+const OWNED: [&str; 8] = [
     "backup",
     "drill",
     "dump",
     "pgbouncer",
     "partner_cluster",
     "cluster_switchover",
-    "slots",
     "matriarch.event_command",
     "matriarch.event_webhook",
+];
+/// More of them, which Patroni has too.
+const OWNED_IN_PATRONI: [&str; 7] = [
+    "slots",
     "postgresql.callbacks",
     "postgresql.pre_promote",
     "postgresql.before_stop",
@@ -51,16 +54,33 @@ pub(super) fn make_copy(dcs: &mut Value) -> Vec<String> {
             .map(|name| format!("postgresql.{section}.{name}"))
     });
     let mut removed = Vec::new();
-    for path in OWNED.map(str::to_owned).into_iter().chain(parameters) {
-        let pointer = format!("/{}", path.replace('.', "/"));
-        let Some((section, key)) = pointer.rsplit_once('/') else { continue };
-        if dcs.pointer_mut(section).and_then(Value::as_object_mut).and_then(|it| it.remove(key)).is_some() {
+    for path in OWNED.into_iter().chain(OWNED_IN_PATRONI).map(str::to_owned).chain(parameters) {
+        if take(dcs, &path).is_some() {
             removed.push(path);
         }
     }
     // The restored `postgresql.base.conf` may have an `archive_command` too.
     matriarch_config::patch::merge(dcs, &json!({"postgresql": {"parameters": {"archive_mode": "off"}}}));
     removed
+}
+
+/// Moves the settings that belong to this cluster into a document of their own, except those that Patroni needs.
+pub(crate) fn take_owned(dcs: &mut Value) -> Value {
+    let mut owned = json!({});
+    for path in OWNED {
+        if let Some(value) = take(dcs, path) {
+            let nested = path.rsplit('.').fold(value, |inner, key| json!({key: inner}));
+            matriarch_config::patch::merge(&mut owned, &nested);
+        }
+    }
+    owned
+}
+
+/// Removes the setting at a path such as `matriarch.event_command`, and returns it.
+fn take(dcs: &mut Value, path: &str) -> Option<Value> {
+    let pointer = format!("/{}", path.replace('.', "/"));
+    let (section, key) = pointer.rsplit_once('/')?;
+    dcs.pointer_mut(section)?.as_object_mut()?.remove(key)
 }
 
 /// Checks that the cluster which has saved these settings is gone.

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use matriarch_api::client::{ClientSettings, RestClient};
 use matriarch_api::server::{ServerError, ServerReload};
 use matriarch_config::{Invitation, LoadedConfig, LogConfig, NodeConfig, Problems, RaftConfig, StoreConfig};
+use matriarch_postgres::unfinished::UnfinishedWork;
 use matriarch_postgres::{Paths, files};
 use serde_json::Value;
 
@@ -109,23 +110,46 @@ impl ConfigSource {
 /// The last valid dynamic configuration, used if the key is lost (P124).
 const CACHE: &str = "patroni.dynamic.json";
 
-/// Reads the cached dynamic configuration.
+/// Suffix of the file beside the data directory that has the rest of it: the backups, pools and alerts of the cluster.
+/// So a snapshot or a backup of the directory does not take them over.
+const OWNED_CACHE: &str = ".settings";
+
+/// Reads the cached dynamic configuration. During a bootstrap there is none: the file is that of the cluster which has
+/// made the backup.
 pub fn cached_document(paths: &Paths) -> Option<Value> {
-    let text = std::fs::read_to_string(paths.data_dir.join(CACHE)).ok()?;
-    serde_json::from_str::<Value>(&text).ok().filter(Value::is_object)
+    if !matches!(UnfinishedWork::Bootstrap.read(paths), Ok(None)) {
+        return None;
+    }
+    let read =
+        |file| serde_json::from_slice::<Value>(&std::fs::read(file).ok()?).ok().filter(Value::is_object);
+    let mut document = read(paths.data_dir.join(CACHE))?;
+    if let Some(owned) = read(paths.beside(OWNED_CACHE)) {
+        matriarch_config::patch::merge(&mut document, &owned);
+    }
+    Some(document)
 }
 
-/// Caches the dynamic configuration in the data directory. Only settings in force are written, so
-/// that an invalid value is not used after a restart.
+/// Caches the dynamic configuration. Only settings in force are written, so that an invalid value is not used after a
+/// restart.
 pub fn cache_document(paths: &Paths, document: &Value) {
     if !paths.data_dir.join("PG_VERSION").exists() {
         return;
     }
-    let file = paths.data_dir.join(CACHE);
-    let text = document.to_string();
-    if let Err(error) = files::replace_if_changed(&file, text.as_bytes(), files::mode_for(&paths.data_dir)) {
-        tracing::warn!("{} was not written: {error}", file.display());
+    for (file, text, mode) in cache_files(paths, document) {
+        if let Err(error) = files::replace_if_changed(&file, text.as_bytes(), mode) {
+            tracing::warn!("{} was not written: {error}", file.display());
+        }
     }
+}
+
+/// Returns the path, content and mode of both files of the cache.
+fn cache_files(paths: &Paths, document: &Value) -> [(PathBuf, String, u32); 2] {
+    let mut rest = document.clone();
+    let owned = crate::backup::ownership::take_owned(&mut rest);
+    [
+        (paths.beside(OWNED_CACHE), owned.to_string(), 0o600),
+        (paths.data_dir.join(CACHE), rest.to_string(), files::mode_for(&paths.data_dir)),
+    ]
 }
 
 /// Returns true if Patroni or matriarch has managed this data directory. Both write this file.
@@ -135,8 +159,10 @@ pub fn is_managed(paths: &Paths) -> bool {
 
 /// Writes the dynamic configuration durably. From now on the directory counts as managed.
 pub fn mark_managed(paths: &Paths, document: &Value) -> std::io::Result<()> {
-    let (file, text) = (paths.data_dir.join(CACHE), document.to_string());
-    files::write_if_changed(&file, text.as_bytes(), files::mode_for(&paths.data_dir)).map(drop)
+    for (file, text, mode) in cache_files(paths, document) {
+        files::write_if_changed(&file, text.as_bytes(), mode)?;
+    }
+    Ok(())
 }
 
 /// Removes the file again, because another node became leader.
@@ -374,5 +400,29 @@ mod tests {
             Vec::<String>::new()
         );
         assert!(moved.store.unwrap().place().contains("127.0.0.9"), "etcd's settings count at once");
+    }
+
+    #[test]
+    fn a_copy_of_the_data_directory_takes_over_no_backups() {
+        let dir = tempfile::tempdir().unwrap();
+        let [own, copy] = ["own", "copy"].map(|name| Paths::new(dir.path().join(name)));
+        for paths in [&own, &copy] {
+            std::fs::create_dir(&paths.data_dir).unwrap();
+        }
+        let alerts = serde_json::json!({"event_webhook": "https://alerts", "min_copies": 2});
+        let document =
+            serde_json::json!({"ttl": 9, "backup": {"repository": "/backups"}, "matriarch": alerts});
+        mark_managed(&own, &document).unwrap();
+        assert_eq!(cached_document(&own), Some(document));
+        std::fs::copy(own.data_dir.join(CACHE), copy.data_dir.join(CACHE)).unwrap();
+        assert_eq!(
+            cached_document(&copy),
+            Some(serde_json::json!({"ttl": 9, "matriarch": {"min_copies": 2}}))
+        );
+        // A daemon that restarts during `--restore-from` must use the settings of its own file.
+        UnfinishedWork::Bootstrap
+            .mark(&copy, &matriarch_postgres::unfinished::UnfinishedMark::default())
+            .unwrap();
+        assert_eq!(cached_document(&copy), None);
     }
 }
