@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::process::Stdio;
 use std::time::Duration;
 
+use matriarch_chaos::cluster::process::run;
+use matriarch_chaos::cluster::sql::SqlSession;
 use matriarch_chaos::workload::clients::{self, RunningClients};
 use matriarch_chaos::workload::history::{AttemptOutcome, HistoryWriter};
 use matriarch_chaos::{Cluster, Spec, until};
@@ -11,7 +13,9 @@ use matriarch_dcs::Moment;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
+use tokio::net::{TcpListener, TcpSocket};
 use tokio::process::Command;
+use tokio::task::JoinSet;
 
 use crate::backups::{done, size_of_run};
 
@@ -202,6 +206,43 @@ async fn new_passwords_reach_the_partner() {
     east.explain(switches.await).unwrap();
     follows(&east, &west, "with new passwords").await;
     random_rounds([&west, &east], minutes.into()).await;
+}
+
+#[tokio::test]
+async fn a_removed_host_loses_its_sessions_in_both_clusters() {
+    let east = Cluster::healthy(Spec::generated(2)).await.unwrap();
+    let (primary, standbys) = east.roles().await.unwrap();
+    primary.sql("create table marks (mark text)").await.unwrap();
+    let hosts: Vec<String> = east.servers().iter().map(|server| server.ip().to_string()).collect();
+    let source = json!({"standby_cluster": {"host": hosts.join(","), "port": primary.postgres.port()}});
+    let west = Cluster::start(Spec::generated(1).dcs(&source)).await.unwrap();
+    settled([&east, &west], "created").await;
+    done(&east, &["pair-cluster", "--with", &file(&west)]).await;
+    let done_by_leader = async |command: &[&str]| {
+        let mut program = std::process::Command::new(east.binary("matriarchctl"));
+        program.arg("-c").arg(primary.file()).args(command);
+        east.explain(run(program, TIMEOUT).await).unwrap();
+    };
+    let (removed, mut relays, mut open) = (standbys[0], JoinSet::new(), Vec::new());
+    for server in [primary.postgres, west.nodes[0].postgres] {
+        // The relay gives the session the address of the removed host.
+        let (listener, socket) =
+            (TcpListener::bind((server.ip(), 0)).await.unwrap(), TcpSocket::new_v4().unwrap());
+        socket.bind((removed.postgres.ip(), 0).into()).unwrap();
+        let relay = listener.local_addr().unwrap();
+        relays.spawn(async move {
+            let (mut client, _) = listener.accept().await?;
+            tokio::io::copy_bidirectional(&mut client, &mut socket.connect(server).await?).await
+        });
+        open.push((server, SqlSession::open(relay, TIMEOUT).await.unwrap()));
+    }
+    done_by_leader(&["member", "remove", &removed.name, "--force"]).await;
+    done_by_leader(&["new-passwords", "--force"]).await;
+    for (server, session) in open {
+        let has_ended = async || Ok(session.client.is_closed().then_some(()));
+        west.explain(until(TIMEOUT, &format!("the end of the session on {server}"), has_ended).await)
+            .unwrap();
+    }
 }
 
 fn file(cluster: &Cluster) -> String {

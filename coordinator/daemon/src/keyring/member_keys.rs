@@ -97,12 +97,16 @@ pub async fn update(context: &JobContext) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Ends the sessions and WAL streams that the hosts of removed members have with the roles of matriarch.
+/// Ends the sessions and WAL streams that the hosts of removed members have with the roles of matriarch. Those of the
+/// partner cluster count too, because it has the same passwords.
 pub async fn end_sessions(context: &JobContext) -> anyhow::Result<()> {
     let (Some(session), node) = (&context.session, &context.settings.node) else { return Ok(()) };
     let roles: Vec<String> =
         node.postgresql.roles.by_section().map(|(_, role)| literal(&role.username)).collect();
-    for (name, host) in context.view.removed_hosts().into_iter().filter(|(name, _)| *name != node.name) {
+    let mut own = context.view.removed_hosts();
+    own.remove(&node.name);
+    let of_partner = crate::node::partner::removed_hosts(&context.settings, &context.view).await;
+    for host in own.into_values().chain(of_partner) {
         // The name of a host that is gone may be gone too.
         let Ok(Ok(found)) = tokio::time::timeout(TIMEOUT, tokio::net::lookup_host((host.as_str(), 0))).await
         else {
@@ -118,9 +122,7 @@ pub async fn end_sessions(context: &JobContext) -> anyhow::Result<()> {
             );
             let ended = session.simple(&sql).await?.len();
             if ended > 0 {
-                tracing::warn!(
-                    "ended {ended} sessions from {address}, the host of the removed member {name}"
-                );
+                tracing::warn!("ended {ended} sessions from {address}, the host of a removed member");
             }
         }
     }

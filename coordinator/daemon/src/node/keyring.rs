@@ -61,6 +61,8 @@ struct KeysState {
     valid: BTreeMap<NodeName, PublishedKey>,
     /// The revision with which the last change of the keyring began.
     change: u64,
+    /// A removed host can open new sessions until its passwords are retired.
+    passwords: PasswordStage,
     /// The `api_url` in the record of this member.
     listed_url: Option<String>,
 }
@@ -226,6 +228,7 @@ impl Node {
         let keys = KeysState {
             valid: view.member_keys(),
             change: saved.change,
+            passwords: saved.password_stage,
             listed_url: view.members.get(&settings.node.name).and_then(|own| own.api_url.clone()),
         };
         let is_reachable = self.store.watched.borrow().reachable;
