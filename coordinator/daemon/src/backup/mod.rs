@@ -10,7 +10,7 @@ mod drill;
 mod dump;
 mod from_replica;
 mod leader;
-pub(crate) mod ownership;
+mod ownership;
 mod pgbackrest;
 mod pgbackrest_conf;
 mod pgbackrest_info;

@@ -146,7 +146,7 @@ impl RestoreFromArgs {
             eprintln!(
                 "it is a copy, which only reads the repository, and lacks these settings: {}. If it must replace a \
                  lost cluster, add --replace",
-                ownership::make_copy(&mut dcs).join(", ")
+                crate::settings::owned::make_copy(&mut dcs).join(", ")
             );
         }
         describe_access(&dcs, &saved);

@@ -90,22 +90,17 @@ pub async fn update(context: &JobContext) -> anyhow::Result<()> {
     if is_listed && view.protection.keys.get(&node.name) != Some(&own) {
         context.dcs.write_member_key(&node.name, &own).await.context("its key cannot be published")?;
     }
-    // Not only those of the last removal, because this member may have been away.
-    if let Err(error) = end_sessions(context).await {
-        tracing::warn!("the sessions of a removed member were not ended: {error:#}");
-    }
     Ok(())
 }
 
-/// Ends the sessions and WAL streams that the hosts of removed members have with the roles of matriarch. Those of the
-/// partner cluster count too, because it has the same passwords.
-pub async fn end_sessions(context: &JobContext) -> anyhow::Result<()> {
+/// Ends the sessions and WAL streams that the hosts of removed members have with the roles of matriarch. `of_partner`
+/// are those of the partner cluster, which has the same passwords.
+pub async fn end_sessions(context: &JobContext, of_partner: Vec<String>) -> anyhow::Result<()> {
     let (Some(session), node) = (&context.session, &context.settings.node) else { return Ok(()) };
     let roles: Vec<String> =
         node.postgresql.roles.by_section().map(|(_, role)| literal(&role.username)).collect();
     let mut own = context.view.removed_hosts();
     own.remove(&node.name);
-    let of_partner = crate::node::partner::removed_hosts(&context.settings, &context.view).await;
     for host in own.into_values().chain(of_partner) {
         // The name of a host that is gone may be gone too.
         let Ok(Ok(found)) = tokio::time::timeout(TIMEOUT, tokio::net::lookup_host((host.as_str(), 0))).await

@@ -130,7 +130,7 @@ pub async fn confirm(
     }
     if step == Some(KeyringStep::NewSecret) {
         // From now on these hosts cannot log in again.
-        member_keys::end_sessions(context).await?;
+        member_keys::end_sessions(context, Vec::new()).await?;
         if leads {
             context.dcs.replace_secret(&Secret::new(random()? + &random()?)).await?;
         }

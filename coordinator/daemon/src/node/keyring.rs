@@ -90,7 +90,15 @@ impl KeyringWork {
     async fn run(&self, context: &JobContext) -> anyhow::Result<bool> {
         let node = context.settings.node.clone();
         let keyring = match self {
-            Self::UpdateKeys(_) => return member_keys::update(context).await.map(|()| false),
+            Self::UpdateKeys(_) => {
+                member_keys::update(context).await?;
+                // Not only those of the last removal, because this member may have been away.
+                let of_partner = super::partner::removed_hosts(&context.settings, &context.view).await;
+                if let Err(error) = member_keys::end_sessions(context, of_partner).await {
+                    tracing::warn!("the sessions of a removed member were not ended: {error:#}");
+                }
+                return Ok(false);
+            }
             Self::CatchUp => return exchange::catch_up(&node).await,
             Self::FollowPartner(_, has_news) => {
                 let Some(keyring) = partner::next_keyring(context, *has_news).await? else {

@@ -17,7 +17,7 @@ pub(crate) mod leader_silence;
 pub(crate) mod local_postgres;
 pub(crate) mod membership;
 pub(crate) mod observe;
-pub(crate) mod partner;
+mod partner;
 pub(crate) mod peers;
 pub(crate) mod publish;
 pub(crate) mod remote_fencing;

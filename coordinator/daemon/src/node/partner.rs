@@ -205,7 +205,7 @@ impl Node {
 
 /// Returns the hosts of the members that the partner has removed, except those that are members here. Empty if it does
 /// not answer.
-pub(crate) async fn removed_hosts(settings: &Settings, view: &ClusterView) -> Vec<String> {
+pub(super) async fn removed_hosts(settings: &Settings, view: &ClusterView) -> Vec<String> {
     let own: Vec<_> = view.members.values().filter_map(|member| member.postgres_address()).collect();
     let mut removed = question(settings, view).await.answer.removed;
     removed.retain(|host| own.iter().all(|(own, _)| own != host));

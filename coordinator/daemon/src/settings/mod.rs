@@ -1,6 +1,7 @@
 //! The settings in force: the node's file, the cluster settings, and the result for the local
 //! Postgres. A reload replaces all of them.
 
+pub(crate) mod owned;
 pub(crate) mod programs;
 pub(crate) mod sandbox;
 pub(crate) mod source;

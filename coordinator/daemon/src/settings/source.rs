@@ -145,7 +145,7 @@ pub fn cache_document(paths: &Paths, document: &Value) {
 /// Returns the path, content and mode of both files of the cache.
 fn cache_files(paths: &Paths, document: &Value) -> [(PathBuf, String, u32); 2] {
     let mut rest = document.clone();
-    let owned = crate::backup::ownership::take_owned(&mut rest);
+    let owned = super::owned::take_owned(&mut rest);
     [
         (paths.beside(OWNED_CACHE), owned.to_string(), 0o600),
         (paths.data_dir.join(CACHE), rest.to_string(), files::mode_for(&paths.data_dir)),
