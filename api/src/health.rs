@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use matriarch_config::quantity;
-use matriarch_dcs::{Lsn, Moment, PostgresRole, PostgresState, ReplicationState};
+use matriarch_dcs::{Fitness, Lsn, Moment, PostgresRole, PostgresState, ReplicationState};
 use serde_json::Value;
 
 use crate::status::{NodeStatus, WalPosition};
@@ -87,13 +87,14 @@ pub fn liveness(status: &NodeStatus, now: Moment) -> u16 {
     code(status.settings.pause || status.last_cycle + time_limit > now)
 }
 
-/// `/readiness`: succeeds for the leader, and for a replica that streams without too much lag.
+/// `/readiness`: succeeds for the leader, and for a fit replica that streams without too much lag.
 #[must_use]
 pub fn readiness(query: &str, status: &NodeStatus, now: Moment) -> u16 {
     if LeaseRole::read(status, now).leader {
         return OK;
     }
-    if !is_running(status, now) || !streams(status) {
+    let is_fit = !status.postgres.is_handicapped && status.postgres.fitness != Fitness::Measuring;
+    if !is_running(status, now) || !streams(status) || !is_fit {
         return UNAVAILABLE;
     }
     if !store_is_fresh(status, now) && upstream(status).is_none() {
@@ -171,6 +172,7 @@ fn is_running(status: &NodeStatus, now: Moment) -> bool {
 fn is_replica(query: &str, status: &NodeStatus, now: Moment) -> bool {
     status.postgres.role == PostgresRole::Replica
         && status.settings.tags.may_serve_reads()
+        && !status.postgres.is_handicapped
         && is_running(status, now)
         && !is_lagging(query, status)
         && first(query, "replication_state")

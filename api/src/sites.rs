@@ -77,7 +77,10 @@ impl SiteLayout {
             name: ToString::to_string(name),
             site: member.site.clone(),
             is_up: member.is_running(),
-            may_lead: member.tags.may_lead(),
+            may_lead: member.tags.may_lead()
+                && view
+                    .handicap(member.unfit.as_ref())
+                    .is_none_or(|it| it.defect != matriarch_dcs::Defect::Collation),
             may_confirm: member.tags.may_confirm(),
         };
         let voter = |voter: &StoreMember| SiteHost {

@@ -65,6 +65,10 @@ pub struct PostgresStatus {
     pub disk_full: bool,
     /// True if that disk did not answer during a failover, and still does not.
     pub disk_hangs: bool,
+    /// Whether the host can use the data.
+    pub fitness: matriarch_dcs::Fitness,
+    /// True if it is unfit and the leader is not, or not in the same way. As a standby, it then serves no reads.
+    pub is_handicapped: bool,
     /// Why clients must not use this primary yet. Empty if they may.
     pub untested: String,
     /// Unknown clients that used a member's name for replication.
@@ -183,6 +187,8 @@ pub struct FailoverStatus {
     pub restored_backup: bool,
     /// Why this node cannot become leader; empty if there is no reason on this node.
     pub withheld: String,
+    /// For how many seconds it gives no vote in failsafe mode.
+    pub abstains_for: Option<u64>,
 }
 
 /// An action that fails repeatedly. Shown as: "n1 has tried since 10:03 to `what`: `cause`;
@@ -217,6 +223,8 @@ impl NodeStatus {
                 system_id: None,
                 disk_full: false,
                 disk_hangs: false,
+                fitness: matriarch_dcs::Fitness::Fit,
+                is_handicapped: false,
                 untested: String::new(),
                 foreign_senders: ForeignWalSenders::default(),
                 statistics: Arc::default(),
@@ -268,6 +276,7 @@ impl NodeStatus {
                 low_settings: false,
                 restored_backup: false,
                 withheld: String::new(),
+                abstains_for: None,
             },
             last_cycle: Moment::default(),
             why: LastDecision::default(),

@@ -104,6 +104,8 @@ fn samples() -> Vec<Reason> {
         Reason::HandOverScheduled,
         Reason::HandOverCheckpoint,
         Reason::StaleFailover(why()),
+        Reason::UnfitHandOver(why()),
+        Reason::PassOnWal(n1()),
         Reason::DiskFullHandOver,
         Reason::DiskFull { obstacles: "n2: it does not answer".into() },
         Reason::DataDeletedHandOver("PG_VERSION".into()),

@@ -31,6 +31,7 @@ pub use lease_time::{ETCD_CLOCK, WriteAuthority, authority, grace};
 pub use log_limit::LogLimit;
 pub use lsn::{BadLsn, Lsn, SystemId, Timeline, WalEnd};
 pub use member::answer::{PeerAnswer, PeerEpochs, PeerLimits, PeerReplay};
+pub use member::fitness::{Defect, Fitness, Unfit};
 pub use member::reported::{Keyword, Reported};
 pub use member::state::{ListedState, MemberRole, PostgresRole, PostgresState, ReplicationState};
 pub use member::{Member, MemberDataDir, MemberRestart, MemberWal, url};

@@ -88,6 +88,9 @@ _matriarchctl() {
             matriarchctl,query)
                 cmd="matriarchctl__subcmd__query"
                 ;;
+            matriarchctl,reindex)
+                cmd="matriarchctl__subcmd__reindex"
+                ;;
             matriarchctl,reinit)
                 cmd="matriarchctl__subcmd__reinit"
                 ;;
@@ -288,6 +291,9 @@ _matriarchctl() {
                 ;;
             matriarchctl__subcmd__help,query)
                 cmd="matriarchctl__subcmd__help__subcmd__query"
+                ;;
+            matriarchctl__subcmd__help,reindex)
+                cmd="matriarchctl__subcmd__help__subcmd__reindex"
                 ;;
             matriarchctl__subcmd__help,reinit)
                 cmd="matriarchctl__subcmd__help__subcmd__reinit"
@@ -533,7 +539,7 @@ _matriarchctl() {
 
     case "${cmd}" in
         matriarchctl)
-            opts="-c -d -k -h -V --config-file --dcs --dcs-url --insecure --url --user --help --version list topology top activity history version dsn connection-string haproxy query show-config edit-config why switchover failover restart operation reload reinit pause resume demote-cluster promote-cluster pair-cluster flush handover member store backup restore quarantine audit approvals tls upgrade new-passwords hash-password remove help"
+            opts="-c -d -k -h -V --config-file --dcs --dcs-url --insecure --url --user --help --version list topology top activity history version dsn connection-string haproxy query show-config edit-config why switchover failover restart operation reload reinit pause resume demote-cluster promote-cluster pair-cluster flush handover member store backup restore quarantine audit approvals tls upgrade reindex new-passwords hash-password remove help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 1 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -1477,7 +1483,7 @@ _matriarchctl() {
             return 0
             ;;
         matriarchctl__subcmd__help)
-            opts="list topology top activity history version dsn connection-string haproxy query show-config edit-config why switchover failover restart operation reload reinit pause resume demote-cluster promote-cluster pair-cluster flush handover member store backup restore quarantine audit approvals tls upgrade new-passwords hash-password remove help"
+            opts="list topology top activity history version dsn connection-string haproxy query show-config edit-config why switchover failover restart operation reload reinit pause resume demote-cluster promote-cluster pair-cluster flush handover member store backup restore quarantine audit approvals tls upgrade reindex new-passwords hash-password remove help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -2051,6 +2057,20 @@ _matriarchctl() {
             return 0
             ;;
         matriarchctl__subcmd__help__subcmd__query)
+            opts=""
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarchctl__subcmd__help__subcmd__reindex)
             opts=""
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
@@ -2959,6 +2979,28 @@ _matriarchctl() {
                     ;;
                 -w)
                     COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarchctl__subcmd__reindex)
+            opts="-f -h --yes --force --format --help"
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                --format)
+                    COMPREPLY=($(compgen -W "text json" -- "${cur}"))
+                    return 0
+                    ;;
+                -f)
+                    COMPREPLY=($(compgen -W "text json" -- "${cur}"))
                     return 0
                     ;;
                 *)

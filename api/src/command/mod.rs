@@ -45,6 +45,7 @@ pub(crate) static CALLS: &[&dyn AnyCall] = &[
     &daemon::MPP,
     &daemon::HANDOVER,
     &members::INVITE,
+    &switchover::SHOW_LOSSES,
     &activity::SHOW_ACTIVITY,
     &activity::END_SESSION,
     &peers::DETACH,
@@ -86,6 +87,8 @@ pub enum RestCommand {
     },
     /// `POST /matriarch/members`.
     Invite(members::InviteCommand),
+    /// `GET /operation/losses`.
+    ShowLosses,
     /// `GET /activity`.
     ShowActivity {
         /// Leaves out what needs a connection to each database.
@@ -161,6 +164,7 @@ impl RestCommand {
             | Self::LastWal(_)
             | Self::Bundle(_)
             | Self::Invite(_)
+            | Self::ShowLosses
             | Self::ShowActivity { .. }
             | Self::EndSession { .. }
             | Self::Backup(_)

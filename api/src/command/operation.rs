@@ -104,7 +104,7 @@ impl OperationRequest {
 #[serde(default, deny_unknown_fields)]
 #[schemars(inline)]
 pub struct UpgradeRequest {
-    /// `check` (the default), `upgrade`, `check_undo`, `undo`, `finish` or `release_backup`.
+    /// `check` (the default), `upgrade`, `check_undo`, `undo`, `finish`, `release_backup` or `reindex`.
     #[schemars(with = "String")]
     pub action: UpgradeAction,
     /// The new major version, for `check` and `upgrade`.
@@ -231,7 +231,7 @@ mod tests {
             |request| serde_json::from_value::<OperationRequest>(request).unwrap().is_for_operate();
         assert!(is_allowed(json!({"kind": "rolling_restart"})));
         assert!(!is_allowed(json!({"kind": "restore", "source": "undo"})));
-        for action in ["check", "upgrade", "undo", "finish", "release_backup"] {
+        for action in ["check", "upgrade", "undo", "finish", "release_backup", "reindex"] {
             assert!(!is_allowed(json!({"kind": "major_upgrade", "action": action})), "{action}");
         }
     }

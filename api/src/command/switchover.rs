@@ -43,6 +43,22 @@ pub static FAILOVER: RestCall<FailoverBody, SentenceBody> = RestCall::command(
 )
 .hint(r#"send the new leader, {"candidate": "NAME"}"#);
 
+/// `GET /operation/losses`.
+pub static SHOW_LOSSES: RestCall<NoBody, Losses> = RestCall::command(
+    Method::GET,
+    "/operation/losses",
+    &[200, 503],
+    "What a switchover from this member would lose, such as the rows of unlogged tables.",
+    |_, _| Ok(RestCommand::ShowLosses),
+);
+
+/// What a switchover would lose.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Losses {
+    /// One sentence for each kind of loss.
+    pub losses: Vec<String>,
+}
+
 /// A request to hand over.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]

@@ -236,6 +236,16 @@ pub struct LeadershipLimitFields {
     /// Why this node may not lead.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub withheld: String,
+    /// Why it is unfit: `defect` is `collation`, `sessions`, `library` or `damaged_page`, and `cause` is a sentence.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<std::collections::BTreeMap<String, String>>")]
+    pub unfit: Option<matriarch_dcs::Unfit>,
+    /// Its server has just started, and its fitness is not known yet.
+    #[serde(skip_serializing_if = "is_false")]
+    pub is_measuring: bool,
+    /// For how many seconds it gives no vote in failsafe mode, because it may have forgotten a promise.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub abstains_for: Option<u64>,
 }
 
 /// How PostgreSQL was killed at the end of a lease.
@@ -324,6 +334,10 @@ fn daemon(status: &NodeStatus) -> DaemonDocument {
             low_settings: status.failover.low_settings,
             restored_backup: status.failover.restored_backup,
             withheld: status.failover.withheld.clone(),
+            unfit: status.postgres.fitness.unfit().cloned(),
+            is_measuring: status.postgres.server.is_some()
+                && status.postgres.fitness == matriarch_dcs::Fitness::Measuring,
+            abstains_for: status.failover.abstains_for,
         },
         replay: ReplayFields {
             delayed: status.replication.replay.delayed,

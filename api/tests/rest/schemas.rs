@@ -10,7 +10,7 @@ use matriarch_api::backups::{
 use matriarch_api::documents::to_text;
 use matriarch_api::status::{FencerKill, FencerStatus, NodeStatus, Retrying, WalPosition};
 use matriarch_api::{documents, overview, recording, routes};
-use matriarch_dcs::{Failover, Moment, PeerReplay, Revision, Versioned};
+use matriarch_dcs::{Defect, Failover, Fitness, Moment, PeerReplay, Revision, Unfit, Versioned};
 use serde_json::{Value, json};
 
 use crate::fixture::{changed, name, primary, replica, view};
@@ -130,6 +130,8 @@ fn full(mut status: NodeStatus) -> NodeStatus {
         s.failover.low_settings = true;
         s.failover.restored_backup = true;
         s.failover.withheld = text();
+        s.failover.abstains_for = Some(5);
+        s.postgres.fitness = Fitness::Unfit(Unfit { defect: Defect::Library, cause: text() });
         s.restart.pending = true;
         s.restart.parameters = [("max_connections".to_owned(), (text(), text()))].into();
         s.restart.scheduled = Some(json!({"postgres_version": "16.1", "schedule": "x", "role": "replica",
@@ -143,7 +145,8 @@ fn full(mut status: NodeStatus) -> NodeStatus {
 #[test]
 fn the_schemas_are_those_of_the_documents() {
     let mut judge = SchemaChecker::new();
-    for status in [full(primary(NOW)), full(replica(NOW))] {
+    let measuring = changed(full(replica(NOW)), |s| s.postgres.fitness = Fitness::Measuring);
+    for status in [full(primary(NOW)), measuring] {
         judge.accept("Node", &to_text(&documents::patroni(&status, NOW)));
         judge.accept("Role", &to_text(&documents::role_document(&status, "host", 1.5, NOW)));
         let entry = recording::DecisionSummary {

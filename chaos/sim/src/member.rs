@@ -53,6 +53,7 @@ impl SimNode {
             && record.keyring == self.saved.keyring
             && record.runs_patroni() == self.config.forgetful
             && record.site == self.config.site
+            && record.unfit == self.config.unfit
             && record.tags == self.published_tags()
     }
 
@@ -74,6 +75,7 @@ impl SimNode {
             version: Some(String::new()),
             matriarch: (!self.config.forgetful).then(String::new),
             site: self.config.site.clone(),
+            unfit: self.config.unfit.clone(),
             keyring: self.saved.keyring.clone(),
             tags: self.published_tags(),
             operations: Work::KINDS
@@ -115,6 +117,12 @@ impl SimNode {
                 low_settings: self.server.standby.insufficient,
                 restored_backup: self.server.dir.as_ref().is_some_and(|dir| dir.recovers && !dir.signal),
                 withheld: self.config.withheld.first().cloned(),
+                unfit: self.config.unfit.clone(),
+                is_measuring: false,
+                abstains_for: self
+                    .daemon
+                    .as_ref()
+                    .and_then(|daemon| daemon.failsafe.voter.as_ref()?.abstains_for(now)),
             },
             replay: PeerReplay {
                 delayed: self.config.delayed || self.server.standby.replay_paused,

@@ -83,6 +83,8 @@ pub struct SimNodeConfig {
     pub site: Option<String>,
     pub tags: Tags,
     pub withheld: Vec<String>,
+    /// The defect of its host.
+    pub unfit: Option<matriarch_dcs::Unfit>,
     pub bootstrap: BootstrapPermission,
     pub repair: AllowedRepairs,
     /// True if the node forgets its failsafe promises when its daemon restarts, as Patroni does.
@@ -289,6 +291,7 @@ impl SimNode {
                 site: None,
                 tags: Tags::default(),
                 withheld: Vec::new(),
+                unfit: None,
                 bootstrap: BootstrapPermission::Initdb,
                 repair: AllowedRepairs { rewind: true, after_failed_rewind: false, when_diverged: false },
                 forgetful: false,
@@ -389,6 +392,24 @@ impl SimNode {
         }
     }
 
+    fn myself(&self) -> ThisNode {
+        ThisNode {
+            name: self.name.clone(),
+            site: self.config.site.clone(),
+            tags: self.config.tags.clone(),
+            leader_obstacles: self.config.withheld.clone(),
+            fitness: self
+                .config
+                .unfit
+                .clone()
+                .map_or(matriarch_dcs::Fitness::Fit, matriarch_dcs::Fitness::Unfit),
+            bootstrap: self.config.bootstrap,
+            partners: 0,
+            repair: self.config.repair,
+            restores: self.config.backup.is_some(),
+        }
+    }
+
     pub fn observe(&self, now: Moment) -> Option<Observation> {
         let daemon = self.daemon.as_ref()?;
         let seconds_until = |at: &str| {
@@ -403,16 +424,7 @@ impl SimNode {
             |view: &Arc<ClusterView>| Arc::new(ClusterView { operation: None, ..ClusterView::clone(view) });
         Some(Observation {
             now,
-            me: ThisNode {
-                name: self.name.clone(),
-                site: self.config.site.clone(),
-                tags: self.config.tags.clone(),
-                leader_obstacles: self.config.withheld.clone(),
-                bootstrap: self.config.bootstrap,
-                partners: 0,
-                repair: self.config.repair,
-                restores: self.config.backup.is_some(),
-            },
+            me: self.myself(),
             settings: daemon.settings.clone(),
             store: matriarch_core::StoreState {
                 view: if self.config.knows_operations { view.cloned() } else { view.map(without_operation) },
@@ -429,6 +441,7 @@ impl SimNode {
                 unconfirmed: daemon.pending_record(),
                 answers: daemon.failsafe.promises.clone(),
                 votes: daemon.failsafe.votes.clone(),
+                abstains_for: daemon.failsafe.voter.as_ref().and_then(|voter| voter.abstains_for(now)),
                 promise: daemon.failsafe.voter.as_ref().and_then(|voter| voter.valid_promise(now)),
                 slots: BTreeMap::new(),
             },

@@ -8,7 +8,7 @@ use super::random::RandomSequence;
 use super::random_restores::with_restores;
 use super::random_sickness::with_sickness;
 use super::random_sites::with_sites;
-use super::random_tags::with_tags;
+use super::random_tags::{with_defects, with_tags};
 use super::upgrade::with_upgrades;
 use super::{World, script};
 
@@ -515,6 +515,7 @@ pub fn script(seed: u64, minutes: u64) -> String {
         with_upgrades,
         with_sites,
         with_tags,
+        with_defects,
         with_new_passwords,
         with_removals,
     ];

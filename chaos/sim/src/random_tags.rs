@@ -1,4 +1,4 @@
-//! Gives the nodes of random scripts tags.
+//! Gives the nodes of random scripts tags and defects.
 
 use super::operation::with_fault;
 use super::random::RandomSequence;
@@ -34,4 +34,21 @@ pub(super) fn with_tags(script: &str, seed: u64) -> String {
         return script.to_owned();
     }
     after_pauses(script, &mut sequence, 6, tag)
+}
+
+/// Makes a member unfit for a while, often with a fault.
+fn defect(sequence: &mut RandomSequence) -> String {
+    let (node, kind) =
+        (sequence.pick(&NODES), sequence.pick(&["collation", "collation", "library", "damaged_page"]));
+    let fault = with_fault(sequence, &format!("unfit {node} {kind}"), 8000);
+    format!("{fault}\nwait {}s\nfit {node}", sequence.roll(40))
+}
+
+/// Adds unfit members to one script in eight.
+pub(super) fn with_defects(script: &str, seed: u64) -> String {
+    let mut sequence = RandomSequence::new(seed, 76);
+    if is_calm(script) || sequence.roll(8) != 0 {
+        return script.to_owned();
+    }
+    after_pauses(script, &mut sequence, 4, defect)
 }

@@ -99,6 +99,16 @@ impl World {
             }
             ("write", [bytes]) => self.write(name, position(bytes)?)?,
             ("tag", [pair]) => self.tag(name, pair)?,
+            ("fit", []) => {
+                self.node(name).config.unfit = None;
+                self.wake(name);
+            }
+            ("unfit", [kind]) => {
+                let defect = serde_json::from_value((*kind).into()).map_err(|_| "no such defect")?;
+                self.node(name).config.unfit =
+                    Some(matriarch_dcs::Unfit { defect, cause: kind.replace('_', " ") });
+                self.wake(name);
+            }
             ("withhold", []) => {
                 self.node(name).config.withheld.clear();
                 self.wake(name);
@@ -417,6 +427,7 @@ impl World {
             node.faults.refused = false;
             (node.server.sickness, node.server.disk.full) = (Sickness::default(), false);
             node.config.withheld.clear();
+            node.config.unfit = None;
             node.server.standby.frozen = false;
             node.server.standby.flush_lag = 0;
             node.server.faults.hung = None;

@@ -55,6 +55,7 @@ mod fencer;
 mod fencer_firewall;
 mod fencing;
 mod first_process;
+mod fitness;
 mod generate_config;
 mod harness;
 mod hooks;

@@ -129,7 +129,9 @@ async fn a_difficult_cluster_is_upgraded_without_a_failed_statement() {
     cluster.patch_config(&json!({"postgresql": {"parameters": {"archive_timeout": null}}})).await.unwrap();
     leader.sql("rollback prepared 'undecided'").await.unwrap();
     let extra = "alter role all set lock_timeout = '77s'; create extension amcheck; create statistics both_ids on id, (-id) from late;
-        select pg_replication_origin_create('own'), pg_replication_origin_advance('own', '1/23')";
+        select pg_replication_origin_create('own'), pg_replication_origin_advance('own', '1/23');
+        create table people (name text) partition by list (name); create table others partition of people default;
+        insert into people values ('Frau Mueller'); create index words on others using gin (to_tsvector('german', name))";
     leader.sql(&format!("{COUNTED}; {extra}")).await.unwrap();
     let before_upgrade = moment(leader).await;
     let bouncer = PgBouncer::start(cluster, 0, None, "query_wait_timeout = 600").await.unwrap();
@@ -139,7 +141,8 @@ async fn a_difficult_cluster_is_upgraded_without_a_failed_statement() {
     let (before, writer) = (difficult.state(leader).await.unwrap(), Writer::start(bouncer.address).await);
 
     let extension = if from < 17 { "pg_stat_statements 1.10 to" } else { "pg_stat_statements 1.11 to" };
-    let words = ["commit timestamps", "Writes will wait", extension, "The full backup"];
+    let words =
+        ["commit timestamps", "Writes will wait", extension, "rebuilt (public.words", "The full backup"];
     succeeds(cluster, "--to 18", &words).await;
     let old: Vec<_> = cluster.nodes.iter().filter(|node| major(node) != "18").collect();
     assert!(
@@ -158,6 +161,7 @@ async fn a_difficult_cluster_is_upgraded_without_a_failed_statement() {
     let kept = "select current_setting('lock_timeout') || ' ' || (pg_replication_origin_progress('own', false) = '1/23')
         || ' ' || count(*) from pg_statistic_ext_data";
     assert_eq!(leader.cell(kept).await.unwrap(), "77s true 1");
+    assert_eq!(leader.cell("select count(*) from pg_stats where tablename = 'people'").await.unwrap(), "1");
     for node in &cluster.nodes {
         let after =
             until(TIMEOUT, "an answer", async || Ok(Some(difficult.state(node).await?))).await.unwrap();
@@ -488,10 +492,16 @@ async fn bad_input_is_refused_before_anything_stops() {
     ])
     .await;
     fails(cluster, "--to 18", &["old_snapshot_threshold"]).await;
-    run(&["alter system reset all", "create extension adminpack"]).await;
-    fails(cluster, "--to 18", &["lacks extensions", "adminpack"]).await;
+    let role = "create role shop; alter role shop set session_preload_libraries = old_snapshot";
+    run(&["alter system reset all", "create extension adminpack", role]).await;
+    fails(cluster, "--to 18", &["lacks extensions", "adminpack", "old_snapshot"]).await;
+    // A dump gives the child its constraint back, so only the real cluster shows this.
+    let child = "create table actions (name text not null); create table windows () inherits (actions);
+        alter table windows alter name drop not null";
+    run(&["drop extension adminpack; drop role shop", child]).await;
+    fails(cluster, "--to 18", &["NOT NULL", "windows"]).await;
     run(&[
-        "drop extension adminpack",
+        "drop table actions cascade",
         "create view monitoring as select checkpoints_timed from pg_stat_bgwriter",
     ])
     .await;

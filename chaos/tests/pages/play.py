@@ -21,7 +21,7 @@ PARTS = ["backups", "planned_work", "repairs", "stores", "running_server", "debi
 # The chaos harness checks times, so it runs alone. Tests beside this one hold the lock MATRIARCH_BUSY_LOCK.
 LAST_PART = "breaking"
 # clusters/symptoms.rs, clusters/upgrade.rs, chaos/kubernetes and the part automation play the commands of these pages.
-ELSEWHERE = [f"operate/{name}.md" for name in "symptoms major-upgrade containers kubernetes automation".split()]
+ELSEWHERE = [f"operate/{name}.md" for name in "symptoms major-upgrade os-upgrade containers kubernetes automation".split()]
 ELSEWHERE += [f"operate/{name}.md" for name in ["sites", "shards", "fleet"]]
 PLAYED = "played: "
 REASON = "reason: "

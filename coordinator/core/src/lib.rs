@@ -14,6 +14,7 @@ mod decision;
 mod election;
 mod failsafe;
 mod failure;
+mod fitness;
 mod hung_standby;
 mod leader;
 mod memory;
@@ -56,9 +57,10 @@ pub use failure::{Failure, is_rejoin};
 pub use leader::last_wal::LAST_WAL_TIMEOUT;
 pub use leader::stall::disk_timeout;
 pub use memory::{
-    ActiveNames, BootstrapMemory, ClosedServer, ElectionMemory, KnownStore, LeaderMemory, LeaseMemory,
-    LeavingStandby, Memory, OperationMemory, PartnerMemory, PhaseMemory, PossibleLeaders, ReplacedSyncRecord,
-    ReplicaMemory, SlotMemory, StopIntent, StoreMemory, SwitchoverCheckpoints, SyncMemory, TaskState,
+    ActiveNames, BootstrapMemory, ClosedServer, ElectionMemory, FitnessMemory, KnownStore, LeaderMemory,
+    LeaseMemory, LeavingStandby, Memory, OperationMemory, PartnerMemory, PhaseMemory, PossibleLeaders,
+    ReplacedSyncRecord, ReplicaMemory, SlotMemory, StopIntent, StoreMemory, SwitchoverCheckpoints,
+    SyncMemory, TaskState,
 };
 pub use observation::{
     AllowedRepairs, BootstrapPermission, DetachRequest, DiskState, FailsafeAnswer, FailsafeReply,

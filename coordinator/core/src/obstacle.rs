@@ -4,7 +4,7 @@ use alloc::string::String;
 use core::fmt;
 
 use matriarch_config::NodeName;
-use matriarch_dcs::{Lsn, PostgresState, Reported, Timeline};
+use matriarch_dcs::{Defect, Lsn, PostgresState, Reported, Timeline, Unfit};
 use serde::{Deserialize, Serialize};
 
 /// A reason why a member must not become leader.
@@ -123,6 +123,17 @@ pub enum Obstacle {
     Watchdog,
     /// Its last promotion failed lately.
     PromotionFailed(String),
+    /// It has a defect, so a fit member is preferred.
+    Unfit(Unfit),
+    /// It must replay WAL before it can take writes.
+    Replaying {
+        /// How many bytes.
+        bytes: u64,
+        /// How long that takes at its measured speed. `None` if that is not known.
+        seconds: Option<u64>,
+    },
+    /// Too few members would vote for it in failsafe mode, for this many seconds.
+    NoVotesYet(u64),
 }
 
 impl fmt::Display for Obstacle {
@@ -198,6 +209,20 @@ impl fmt::Display for Obstacle {
             Self::DiskHangs => f.write_str("its disk does not answer"),
             Self::Watchdog => f.write_str("its watchdog or lease firewall is required and does not work"),
             Self::PromotionFailed(why) => write!(f, "its last promotion failed: {why}"),
+            Self::Unfit(unfit) if unfit.defect == Defect::Collation => write!(
+                f,
+                "it is unfit: {unfit}; its writes could damage indexes, so it leads only if you name it (matriarchctl failover), and then run matriarchctl reindex"
+            ),
+            Self::Unfit(unfit) => write!(f, "it is unfit: {unfit}; it leads only if no fit member can"),
+            Self::Replaying { bytes, seconds } => {
+                write!(f, "it must replay {bytes} bytes of WAL before it can take writes")?;
+                seconds.map_or(Ok(()), |seconds| write!(f, ", which takes about {seconds} s"))?;
+                f.write_str("; wait for that, or use matriarchctl failover")
+            }
+            Self::NoVotesYet(seconds) => write!(
+                f,
+                "new daemons give no vote at first (failsafe_mode), so it could not lead for {seconds} s; try again then"
+            ),
         }
     }
 }

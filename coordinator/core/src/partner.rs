@@ -227,8 +227,9 @@ fn find_fork(
 ) -> Option<Lsn> {
     let is_gone = seen.postgres.process == ProcessState::Gone;
     let has_failed = memory.last_failure(|task| matches!(task, Task::StartStandby { .. })).is_some();
-    // Compare a former primary before its first start: its WAL receiver could overwrite its own last WAL.
-    let is_due = is_gone && (has_failed || control.state == ControlState::ShutDown) && !control.backup_label;
+    // Compare a stopped server before its start: the WAL receiver of a former primary could overwrite its last WAL.
+    let is_clean = matches!(control.state, ControlState::ShutDown | ControlState::ShutDownInRecovery);
+    let is_due = is_gone && (has_failed || is_clean) && !control.backup_label;
     let position = match seen.standby() {
         Some((_, standby)) if standby.streaming => None,
         Some((running, standby)) => {

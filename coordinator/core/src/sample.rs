@@ -72,6 +72,7 @@ pub fn standby(settings: ClusterConfig, view: ClusterView, slots: Vec<Replicatio
             site: None,
             tags: Tags::default(),
             leader_obstacles: Vec::new(),
+            fitness: matriarch_dcs::Fitness::Fit,
             bootstrap: BootstrapPermission::Never,
             partners: 0,
             repair: AllowedRepairs::default(),

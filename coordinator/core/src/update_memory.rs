@@ -52,6 +52,7 @@ pub fn update(mut memory: Memory, seen: &Observation) -> Memory {
     }
     update_sync(&mut memory.sync, seen);
     crate::partner::update(&mut memory.partner, seen);
+    crate::fitness::update(&mut memory.fitness, seen);
     if !seen.holds_lease() {
         memory.intent = forget_leader_state(memory.intent);
     }

@@ -407,6 +407,7 @@ mod tests {
                 name: matriarch_config::NodeName::new("n1").unwrap(),
                 tags: matriarch_config::Tags::default(),
                 leader_obstacles: Vec::new(),
+                fitness: matriarch_dcs::Fitness::Fit,
                 restores: false,
                 bootstrap: BootstrapPermission::Never,
                 partners: 0,

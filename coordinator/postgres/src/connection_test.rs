@@ -37,7 +37,7 @@ pub fn interval(ttl: Duration) -> Duration {
 pub async fn test(host: &str, port: u16, other_host: Option<&str>, timeout: Duration) -> ConnectionTest {
     let usual = async {
         match connect(host, port).await {
-            Ok(()) => ConnectionTest::Accepted,
+            Ok(_) => ConnectionTest::Accepted,
             // A Unix socket with a full queue returns this error, where TCP waits.
             Err(error) if error.kind() == ErrorKind::WouldBlock => std::future::pending().await,
             Err(_) => ConnectionTest::Failed,
@@ -69,7 +69,13 @@ pub fn other_host(host: &str, file: &PidFile, data_dir: &Path) -> Option<String>
     data_dir.join(directory).into_os_string().into_string().ok()
 }
 
-async fn connect(host: &str, port: u16) -> io::Result<()> {
+/// True if the postmaster cannot start a process. Only then does it answer a client that has sent nothing.
+pub async fn cannot_fork(host: &str, port: u16, timeout: Duration) -> bool {
+    matches!(tokio::time::timeout(timeout, connect(host, port)).await, Ok(Ok(1)))
+}
+
+/// Returns the number of bytes that were read: 0 or 1.
+async fn connect(host: &str, port: u16) -> io::Result<usize> {
     if host.starts_with('/') {
         wait_for_close(UnixStream::connect(format!("{host}/.s.PGSQL.{port}")).await?).await
     } else {
@@ -79,8 +85,8 @@ async fn connect(host: &str, port: u16) -> io::Result<()> {
 
 /// Sends nothing, and waits until a new process of the server has closed the connection. After any message, even a
 /// request for TLS, the server could log an error.
-async fn wait_for_close(mut socket: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<()> {
+async fn wait_for_close(mut socket: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<usize> {
     socket.shutdown().await?;
     // An error message is an answer too. A server that has not accepted the connection resets it.
-    socket.read(&mut [0]).await.map(drop)
+    socket.read(&mut [0]).await
 }

@@ -343,7 +343,14 @@ impl QueryError {
     pub(super) fn from(error: &tokio_postgres::Error) -> Self {
         match error.as_db_error() {
             Some(refusal) => {
-                Self::Refused { reason: refusal.message().to_owned(), code: refusal.code().code().to_owned() }
+                // The detail of a unique violation names the key.
+                let reason = match refusal.detail() {
+                    Some(key) if refusal.code().code() == "23505" => {
+                        format!("{}: {}", refusal.message(), matriarch_config::private_text::mark(key))
+                    }
+                    _ => refusal.message().to_owned(),
+                };
+                Self::Refused { reason, code: refusal.code().code().to_owned() }
             }
             None => Self::Broken(cause(error)),
         }

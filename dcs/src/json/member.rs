@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::json::{field, text, unwrapped, whole};
 use crate::member::{Member, MemberDataDir, MemberRestart, MemberWal};
-use crate::{Lsn, MemberKeyring, Reported, Timeline};
+use crate::{Lsn, MemberKeyring, Reported, Timeline, Unfit};
 
 /// Patroni's fields in Patroni's order. Empty fields are left out.
 #[derive(Serialize)]
@@ -34,6 +34,8 @@ struct MemberJson<'a> {
     matriarch_shutdown: Option<bool>,
     #[serde(skip_serializing_if = "MemberKeyring::is_absent")]
     matriarch_keyring: &'a MemberKeyring,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    matriarch_unfit: Option<&'a Unfit>,
     #[serde(skip_serializing_if = "Option::is_none")]
     proxy_url: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -103,6 +105,7 @@ pub(crate) fn member_text(member: &Member) -> String {
         matriarch_custom_bootstrap: member.custom_bootstrap.then_some(true),
         matriarch_shutdown: member.shutdown.then_some(true),
         matriarch_keyring: &member.keyring,
+        matriarch_unfit: member.unfit.as_ref(),
         proxy_url: member.proxy_url.as_deref(),
         checkpoint_after_promote: member.checkpoint_pending.then_some(false),
         tags: &member.tags.published,
@@ -162,6 +165,7 @@ pub(super) fn member(value: &str, lease: i64) -> Member {
         keyring: field(&record, "matriarch_keyring")
             .and_then(|value| MemberKeyring::deserialize(value).ok())
             .unwrap_or_default(),
+        unfit: field(&record, "matriarch_unfit").and_then(|value| Unfit::deserialize(value).ok()),
         checkpoint_pending: field(&record, "checkpoint_after_promote").is_some_and(|value| !is_true(value)),
         tags: Tags::of(&record),
         wal: MemberWal {

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::{
-    Epoch, Lsn, PostgresRole, PostgresState, ReplicationState, Reported, SystemId, Timeline, WalEnd,
+    Epoch, Lsn, PostgresRole, PostgresState, ReplicationState, Reported, SystemId, Timeline, Unfit, WalEnd,
 };
 
 /// The answer of a member to `GET <api_url>`.
@@ -88,6 +88,15 @@ pub struct PeerLimits {
     /// Why it cannot become leader, for example because its fencer is missing. Only with matriarch.
     #[serde(default)]
     pub withheld: Option<String>,
+    /// Its worst defect. Only with matriarch.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unfit: Option<Unfit>,
+    /// True if it does not know its fitness yet. Only with matriarch.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub is_measuring: bool,
+    /// For how many seconds it gives no vote in failsafe mode. Only with matriarch.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub abstains_for: Option<u64>,
 }
 
 /// The member's relation to leaders, by their epochs.
@@ -171,6 +180,9 @@ impl PeerAnswer {
                 disk_hangs: flag("disk_hangs"),
                 low_settings: flag("low_settings"),
                 restored_backup: flag("restored_backup"),
+                unfit: ours.and_then(|ours| Unfit::deserialize(ours.get("unfit")?).ok()),
+                is_measuring: flag("is_measuring"),
+                abstains_for: ours.and_then(|ours| ours.get("abstains_for")?.as_u64()),
                 withheld: ours
                     .and_then(|ours| ours.get("withheld"))
                     .and_then(Value::as_str)

@@ -1,6 +1,7 @@
 //! A member of the cluster: its record in the store, its answer to other members, and the questions about them.
 
 pub(crate) mod answer;
+pub(crate) mod fitness;
 pub(crate) mod reported;
 pub(crate) mod state;
 pub mod url;
@@ -13,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::{
-    Epoch, Lsn, MemberKeyring, PostgresRole, PostgresState, ReplicationState, Reported, Timeline, Work,
+    Epoch, Lsn, MemberKeyring, PostgresRole, PostgresState, ReplicationState, Reported, Timeline, Unfit, Work,
 };
 
 /// A `members/<name>` record (as in Patroni). If its value is invalid, all fields have their
@@ -64,6 +65,9 @@ pub struct Member {
     /// Which certificate authority and passwords it has.
     #[serde(default, skip_serializing_if = "MemberKeyring::is_absent")]
     pub keyring: MemberKeyring,
+    /// Its worst defect. Patroni does not write this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unfit: Option<Unfit>,
     /// The lease of the record.
     pub lease: i64,
 }
@@ -198,7 +202,7 @@ impl Member {
     pub fn equal_for_other_members(&self, other: &Self) -> bool {
         (&self.state, &self.role, self.wal.timeline, self.checkpoint_pending)
             == (&other.state, &other.role, other.wal.timeline, other.checkpoint_pending)
-            && (&self.keyring, &self.site) == (&other.keyring, &other.site)
+            && (&self.keyring, &self.site, &self.unfit) == (&other.keyring, &other.site, &other.unfit)
             && self.wal.leader_port_closed == other.wal.leader_port_closed
             && (&self.conn_url, &self.api_url, &self.tags) == (&other.conn_url, &other.api_url, &other.tags)
     }

@@ -25,6 +25,8 @@ pub enum UpgradeAction {
     Finish,
     /// Lets the last backup of the old version expire.
     ReleaseBackup,
+    /// Rebuilds the indexes whose collation has changed with an upgrade of the operating system.
+    Reindex,
 }
 
 impl UpgradeAction {
@@ -38,6 +40,7 @@ impl UpgradeAction {
             Self::Undo => "undo of the upgrade",
             Self::Finish => "upgrade of the last standby",
             Self::ReleaseBackup => "release of the old backup",
+            Self::Reindex => "reindex",
         }
     }
 }
@@ -78,6 +81,9 @@ pub struct Upgrade {
     pub all_standbys: bool,
     /// How long writes will wait, in milliseconds. `None` before the rehearsal.
     pub pause_millis: Option<u64>,
+    /// True if the new programs have another version of ICU.
+    #[serde(default)]
+    pub has_new_icu: bool,
     /// The members that have done their part of this phase.
     pub reports: BTreeMap<NodeName, UpgradeReport>,
     /// Sentences for the operator from the phases so far.
@@ -95,6 +101,9 @@ pub struct UpgradeReport {
     pub notes: Vec<String>,
     /// From the check of a standby: it will not reach the last checkpoint in time.
     pub needs_copy: bool,
+    /// From a check: the new programs have another version of ICU.
+    #[serde(default)]
+    pub has_new_icu: bool,
     /// From a rehearsal: how long writes will wait, in milliseconds.
     pub pause_millis: Option<u64>,
 }
@@ -192,6 +201,7 @@ impl Upgrade {
     #[must_use]
     pub fn outcome(&self) -> String {
         match self.phase {
+            _ if self.action == UpgradeAction::Reindex => "No row was changed".to_owned(),
             UpgradePhase::Check => "Nothing was changed".to_owned(),
             _ if self.is_undecided() => format!("The cluster stays on PostgreSQL {}", self.plan.from),
             _ => format!("The cluster is on PostgreSQL {}", self.plan.major()),
@@ -211,12 +221,13 @@ impl fmt::Display for Upgrade {
                 }
             },
             (UpgradePhase::Check, UpgradeAction::Undo) => f.write_str("starting the old standby"),
+            (_, UpgradeAction::Reindex) => f.write_str("the leader rebuilds indexes"),
             (UpgradePhase::Check, _) => f.write_str("waiting for the leader"),
             (UpgradePhase::Primary, _) => f.write_str("the leader stops Postgres and runs pg_upgrade"),
             (UpgradePhase::Link, _) => f.write_str("the standbys fetch the catalogs and link their files"),
             (UpgradePhase::Start, _) => write!(f, "starting the primary on PostgreSQL {major}"),
             (UpgradePhase::Analyze, _) => {
-                write!(f, "PostgreSQL {major} takes writes, and collects statistics")
+                write!(f, "PostgreSQL {major} takes writes, rebuilds indexes and collects statistics")
             }
             (UpgradePhase::Follow, _) => {
                 f.write_str("waiting for the standbys to stream: see matriarchctl list")

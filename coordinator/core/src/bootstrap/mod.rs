@@ -250,7 +250,9 @@ fn preferred_source(seen: &Observation, memory: &Memory, view: &ClusterView, lea
         let is_tagged = name != leader && member.tags.is_clone_source();
         let streams = member.is_streaming() && member.wal.timeline == timeline;
         let is_usable = is_tagged || name == leader || (is_near && streams);
-        (is_usable && *name != seen.me.name && can_be_cloned(view, name))
+        // A copy would get its damaged pages.
+        let is_fit = name == leader || member.unfit.is_none();
+        (is_usable && is_fit && *name != seen.me.name && can_be_cloned(view, name))
             .then(|| (!is_near, !is_tagged, name != leader, name.clone()))
     };
     view.members.iter().filter_map(rank).min().map_or_else(|| leader.clone(), |(.., name)| name)

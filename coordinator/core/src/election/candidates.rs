@@ -6,14 +6,14 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use matriarch_config::{NodeName, SynchronousMode};
-use matriarch_dcs::{ClusterView, Lsn, PeerAnswer, Timeline};
+use matriarch_dcs::{ClusterView, Defect, Lsn, PeerAnswer, Timeline};
 
 use crate::observation::{Observation, PeerReply};
 use crate::obstacle::Obstacle;
 use crate::peers::{MAX_SHOWN_ANSWER_AGE, answered_recently};
 use crate::postgres::DataDirState;
 use crate::sync::{candidate, primary};
-use crate::{failsafe, site, slots};
+use crate::{failsafe, fitness, site, slots};
 
 /// Returns an obstacle if the local standby lags too much to become leader.
 #[must_use]
@@ -142,6 +142,12 @@ fn obstacle_in_answer(
     if answer.limits.low_settings {
         return Some(Obstacle::LowSettings);
     }
+    if let Some(unfit) = view.handicap(answer.limits.unfit.as_ref())
+        && unfit.defect == Defect::Collation
+        && !candidate::loss_accepted(view, name.as_str())
+    {
+        return Some(Obstacle::Unfit(unfit.clone()));
+    }
     position_obstacle(seen, view, name, (Some(answer.wal_at_least()), answer.timeline), ignore_lag)
 }
 
@@ -171,20 +177,20 @@ pub fn replay_time(position: Lsn, replayed: Option<Lsn>) -> u64 {
     replayed.map_or(0, |replayed| position.ahead_of(replayed) / REPLAY_BYTES_PER_SECOND)
 }
 
-/// What keeps a standby from taking writes at once: a full disk, a delay, and the seconds of its replay. Less is
+/// What keeps a standby from serving at once: a full disk, a defect, a delay, and the seconds of its replay. Less is
 /// better.
-type Readiness = (bool, bool, u64);
+type Readiness = (bool, Option<Defect>, bool, u64);
 
 fn own_readiness(seen: &Observation) -> Readiness {
     let (is_delayed, time) = seen.standby().map_or((false, 0), |(running, standby)| {
         (standby.paused || standby.delayed, replay_time(running.wal_end.at_least(), Some(standby.replayed)))
     });
-    (seen.storage.disk.full, is_delayed, time)
+    (seen.storage.disk.full, seen.me.fitness.unfit().map(|unfit| unfit.defect), is_delayed, time)
 }
 
 fn readiness(answer: &PeerAnswer) -> Readiness {
     let time = replay_time(answer.wal_at_least(), answer.replayed);
-    (answer.limits.disk_full, answer.replay.delayed, time)
+    (answer.limits.disk_full, fitness::defect(answer), answer.replay.delayed, time)
 }
 
 /// Returns a member in the wanted site that can lead as well as this standby. The last primary does not count, because
@@ -249,9 +255,20 @@ pub fn better_candidate(seen: &Observation, view: &ClusterView) -> Option<Obstac
             return Some(Obstacle::Behind { member: name.clone(), bytes: theirs.ahead_of(own) });
         }
         let time = readiness(answer);
+        // Such a member waits for an operator, so nothing speaks for it but its WAL.
+        if fitness::defect(answer) == Some(Defect::Collation)
+            && answer.limits.unfit.as_ref() != seen.me.fitness.unfit()
+        {
+            continue;
+        }
         if theirs == own && time < own_time {
             if seen.storage.disk.full {
                 return Some(Obstacle::DiskFull);
+            }
+            if let Some(unfit) =
+                seen.me.fitness.unfit().filter(|own| fitness::defect(answer) < Some(own.defect))
+            {
+                return Some(Obstacle::Unfit(unfit.clone()));
             }
             let bytes = own.ahead_of(replayed.unwrap_or(own));
             return Some(Obstacle::SlowerReplay { member: name.clone(), bytes });
@@ -324,6 +341,7 @@ pub fn successors<'a>(
         let missing = end.ahead_of(answer.wal_at_least());
         (
             answer.limits.disk_full,
+            fitness::defect(answer),
             answer.replay.delayed,
             lacks_slots,
             replay_time(end, answer.replayed),
@@ -353,12 +371,17 @@ pub fn has_candidate(seen: &Observation) -> bool {
         .any(|name| obstacle_of_peer(seen, &view, name, false).is_none())
 }
 
-/// True if another member answered recently, can take over at once and has free disk space.
-pub fn candidate_has_space(seen: &Observation) -> bool {
+/// Returns the answers of the members that answered recently, can take over at once and have free disk space.
+pub fn ready_candidates(seen: &Observation) -> Vec<&PeerAnswer> {
     let view = seen.view();
-    view.members.keys().filter(|name| **name != seen.me.name && answered_recently(seen, name)).any(|name| {
-        obstacle_of_peer(seen, &view, name, false).or_else(|| switchover_obstacle(seen, name)).is_none()
-    })
+    let is_ready = |name: &&NodeName| {
+        **name != seen.me.name
+            && answered_recently(seen, name)
+            && obstacle_of_peer(seen, &view, name, false)
+                .or_else(|| switchover_obstacle(seen, name))
+                .is_none()
+    };
+    view.members.keys().filter(is_ready).filter_map(|name| candidate::answer(seen, name)).collect()
 }
 
 /// Lists why each other member cannot lead, for messages.

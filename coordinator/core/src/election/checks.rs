@@ -184,10 +184,18 @@ pub const LEASE_CHECKS: &[LeaseCheck] = &[
     },
     LeaseCheck {
         run: rules::no_member_is_ahead,
-        rule: "No member has better data. For a standby, that is more WAL, free disk space, a shorter replay or a higher priority. For a primary, a later timeline. For a backup, a running server or a later position in the store. For a new cluster, any data.",
+        rule: "No member has better data. For a standby, that is more WAL, free disk space, no defect, a shorter replay or a higher priority. For a primary, a later timeline. For a backup, a running server or a later position in the store. For a new cluster, any data.",
         skip: &[
             (&[NamedStandby, NamedPrimary, NamedBackup], "The operator accepts the loss."),
             (&[SwitchoverTarget], "The leader releases the lease only when a standby has all of its WAL."),
+        ],
+    },
+    LeaseCheck {
+        run: rules::sorts_like_the_indexes,
+        rule: "A standby has the collations that built the indexes, or those of the last primary. Otherwise it takes the lease only to give its WAL to a fit member.",
+        skip: &[
+            (&[NamedStandby], "The operator accepts the risk."),
+            (&[SwitchoverTarget], "The leader hands over only to a fit member."),
         ],
     },
     LeaseCheck {
@@ -343,6 +351,7 @@ fn acquire(candidate: &Candidate) -> Decision {
     let Candidate { seen, view, candidacy, .. } = *candidate;
     let mut memory = candidate.memory.clone();
     memory.election.why_not_taken = None;
+    memory.fitness.is_accepted |= matches!(candidacy, NamedStandby | NamedPrimary | NamedBackup);
     let mut steps = Vec::new();
     let because = match (candidacy, &view.leader) {
         (ReplacesSilentLeader, Some(leader)) => {

@@ -161,6 +161,10 @@ pub fn obstacles(seen: &Observation, memory: &Memory) -> BTreeMap<NodeName, Opti
     let mut all = candidates::obstacles_of_others(seen, &view);
     let own = if seen.holds_lease() { None } else { own_obstacle(seen, memory, &view) };
     all.insert(seen.me.name.clone(), own);
+    for (name, obstacle) in all.iter_mut().filter(|(_, obstacle)| obstacle.is_none()) {
+        let unfit = view.members.get(name).and_then(|member| view.handicap(member.unfit.as_ref()));
+        *obstacle = unfit.cloned().map(Obstacle::Unfit);
+    }
     if let Some(old) = view.upgrade.as_ref().and_then(|upgrade| all.get_mut(upgrade.old_standby()?)) {
         *old =
             Some(Obstacle::NotRunning("stopped on the old version, for matriarchctl upgrade --undo".into()));

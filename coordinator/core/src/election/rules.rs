@@ -7,7 +7,7 @@ use alloc::string::String;
 use core::time::Duration;
 
 use matriarch_config::NodeName;
-use matriarch_dcs::{ClusterView, Lsn, Member, Moment, Timeline};
+use matriarch_dcs::{ClusterView, Fitness, Lsn, Member, Moment, Timeline};
 
 use crate::decision::Decision;
 use crate::election::candidacy::Candidacy;
@@ -22,7 +22,7 @@ use crate::postgres::DataDirState;
 use crate::reason::Reason;
 use crate::sync::{candidate, leave};
 use crate::task::Task;
-use crate::{bootstrap, failsafe, peers, site, store_rollback, timeline};
+use crate::{bootstrap, failsafe, fitness, peers, site, store_rollback, timeline};
 
 /// How long a member that released the lease leaves it to the others, as in Patroni.
 const WAIT_AFTER_RELEASE: Duration = Duration::from_secs(2);
@@ -311,6 +311,22 @@ fn newer_data_than_backup(seen: &Observation, view: &ClusterView) -> Option<Stri
             "the store says that the cluster reached {recorded}, and this backup begins at {start}"
         )
     })
+}
+
+pub fn sorts_like_the_indexes(&Candidate { seen, memory, view, candidacy }: &Candidate) -> Verdict {
+    if !candidacy.is_standby() {
+        return Verdict::Pass;
+    }
+    if seen.me.fitness == Fitness::Measuring {
+        let because = Reason::Busy(String::from("checking that this member is fit"));
+        return Verdict::WaitUntil(seen.now + peers::MAX_ANSWER_AGE, because);
+    }
+    match fitness::needs_operator(seen, memory) {
+        Some(unfit) if fitness::member_to_catch_up(seen, view).is_none() => {
+            refuse(Some(Obstacle::Unfit(unfit.clone())))
+        }
+        _ => Verdict::Pass,
+    }
 }
 
 pub fn is_no_old_copy(candidate: &Candidate) -> Verdict {

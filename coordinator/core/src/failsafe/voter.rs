@@ -232,6 +232,13 @@ impl Voter {
         self
     }
 
+    /// Returns for how many seconds this member gives no promise and no vote, rounded up.
+    #[must_use]
+    pub fn abstains_for(&self, now: Moment) -> Option<u64> {
+        let silence = self.silence.filter(|silence| silence.includes(now))?;
+        Some(now.until(silence.until).as_secs() + 1)
+    }
+
     /// Marks a promise or a vote that has ended, so that it does not begin again after a reboot. Returns
     /// true if the caller must save `self`.
     pub fn mark_ended(&mut self, now: Moment) -> bool {

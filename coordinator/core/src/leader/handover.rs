@@ -38,9 +38,12 @@ fn reason_without_request(seen: &Observation) -> Reason {
         _ if seen.requests.shutdown.is_some() => Reason::Stopping,
         Some(why) => Reason::UnsafeToLead(why.clone()),
         None if seen.storage.disk.full => Reason::DiskFullHandOver,
-        None => {
-            Reason::UnsafeToLead(String::from("the reason no longer applies, but the handover had begun"))
-        }
+        None => match seen.me.fitness.unfit() {
+            Some(unfit) => Reason::UnfitHandOver(unfit.cause.clone()),
+            None => {
+                Reason::UnsafeToLead(String::from("the reason no longer applies, but the handover had begun"))
+            }
+        },
     }
 }
 

@@ -186,7 +186,7 @@ pub const fn is_failover(because: &Reason) -> bool {
 }
 
 /// Returns the member that is to lead with the WAL up to `end`, and its answer. One that has it already comes
-/// first, unless its disk is full or it is delayed.
+/// first, unless its disk is full, or it is unfit or delayed.
 pub fn successor(seen: &Observation, timeline: Timeline, end: Lsn) -> Option<(NodeName, &PeerAnswer)> {
     best_member(seen, timeline, end, |answer| !answer.limits.disk_full && !answer.replay.delayed)
 }
@@ -213,7 +213,12 @@ fn best_member(
     };
     let successors = candidates::successors(seen, &view, timeline, end).into_iter().filter(can_take_it);
     successors.min_by_key(|(_, answer)| {
-        (answer.limits.disk_full, answer.replay.delayed, answer.wal_at_least() < end)
+        (
+            answer.limits.disk_full,
+            crate::fitness::defect(answer),
+            answer.replay.delayed,
+            answer.wal_at_least() < end,
+        )
     })
 }
 

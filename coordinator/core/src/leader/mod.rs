@@ -4,11 +4,12 @@
 pub(crate) mod after_store_outage;
 pub(crate) mod crash;
 pub(crate) mod data_dir_missing;
-pub(crate) mod disk_full;
 pub(crate) mod handover;
+pub(crate) mod impaired;
 pub(crate) mod last_wal;
 pub(crate) mod maintenance;
 mod may_promote;
+mod planned;
 pub(crate) mod promote;
 pub(crate) mod stale_key;
 pub(crate) mod stall;
@@ -215,7 +216,7 @@ fn run_as_primary(
             return decision;
         }
     }
-    if let Some(decision) = disk_full::hand_over(seen, &memory) {
+    if let Some(decision) = impaired::hand_over(seen, &memory) {
         return decision;
     }
     let why_closed = match client_gate::check_opening(seen, &mut memory, &view, epoch, running) {
@@ -226,9 +227,9 @@ fn run_as_primary(
     let mut sync = primary::next_steps(seen, &mut memory, &view, epoch, running);
     let mut steps = core::mem::take(&mut sync.steps);
     steps.extend(maintenance::maintain(seen, &mut memory, epoch, &view, running));
-    steps.extend(disk_full::ask_for_space(seen));
+    steps.extend(impaired::ask_members(seen, &memory));
     let decision =
-        match (why_closed.or_else(|| disk_full::reason_without_candidate(seen)), seen.store.failover_due) {
+        match (why_closed.or_else(|| impaired::reason_without_candidate(seen)), seen.store.failover_due) {
             (Some(because), _) => Decision::act(seen, memory, because, steps),
             (None, _) if seen.postgres.locked_out.is_some() => {
                 let why = seen.postgres.locked_out.clone().unwrap_or_default();
@@ -242,7 +243,7 @@ fn run_as_primary(
                 Decision::act(seen, memory, because, steps)
             }
         };
-    let wakes = [sync.wake, disk_full::next_question_time(seen)];
+    let wakes = [sync.wake, impaired::next_question_time(seen)];
     wakes.into_iter().flatten().fold(decision, Decision::wake_by)
 }
 

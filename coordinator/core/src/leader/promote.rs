@@ -66,6 +66,9 @@ pub fn promote(seen: &Observation, mut memory: Memory, epoch: Epoch) -> Decision
         // Postgres must not take writes until the store has confirmed the lease.
         return Decision::wait(seen, memory, Reason::StoreAwayLeaseHolds);
     }
+    if let Some(decision) = crate::fitness::pass_on_wal(seen, &memory) {
+        return decision;
+    }
     match failsafe::is_in_record(seen) {
         Some(true) => {}
         Some(false) => {

@@ -10,6 +10,7 @@ use matriarch_dcs::{ClusterView, Failover, Moment, PostgresState, Revision, Vers
 
 use crate::decision::Decision;
 use crate::election::candidates::{obstacle_of_peer, switchover_obstacle, timeline_obstacle};
+use crate::leader::planned;
 use crate::memory::{Memory, StopIntent, SwitchoverCheckpoints};
 use crate::observation::{Observation, PeerReply};
 use crate::obstacle::Obstacle;
@@ -92,14 +93,18 @@ pub fn handle_request(
     let since = waiting.map_or(seen.now, |(_, since)| since);
     let mut memory = memory.clone();
     memory.leader.waiting_switchover = Some((failover.revision, since));
+    if waiting.is_none() {
+        memory.leader.first_replayed.clear();
+    }
     let to_ask = without_recent_answer(seen, &view, since);
     if !to_ask.is_empty() {
         return Some(Decision::act(seen, memory, Reason::AskCandidates, ask(seen, to_ask)));
     }
+    planned::note_answers(&mut memory.leader, seen);
     let waited = seen.now.since(checkpoints.map_or(since, |done| done.ended.max(since)));
-    let obstacles = why_impossible(seen, request);
+    let obstacles = why_impossible(seen, &memory, request);
     let ready_soon = match &obstacles {
-        Some(_) => waited < CANDIDATE_READY_TIMEOUT && candidate_is_ready_soon(seen, request),
+        Some(_) => waited < CANDIDATE_READY_TIMEOUT && candidate_is_ready_soon(seen, &memory, request),
         None => waited < STREAMING_TIMEOUT && !candidate_streams(seen, request),
     };
     let lacking = slots_left_behind(seen, request);
@@ -223,11 +228,14 @@ fn candidates<'a>(
 }
 
 /// Returns why no candidate can take over, or `None` if one can.
-fn why_impossible(seen: &Observation, request: &Failover) -> Option<String> {
+fn why_impossible(seen: &Observation, memory: &Memory, request: &Failover) -> Option<String> {
     let view = seen.view();
     let mut obstacles = Vec::new();
     for name in candidates(seen, &view, request) {
-        match obstacle_of_peer(seen, &view, name, false).or_else(|| switchover_obstacle(seen, name)) {
+        let obstacle = obstacle_of_peer(seen, &view, name, false).or_else(|| switchover_obstacle(seen, name));
+        match obstacle
+            .or_else(|| request.leader.as_ref().and_then(|_| planned::obstacle(seen, &memory.leader, name)))
+        {
             None => return None,
             Some(obstacle) => obstacles.push(alloc::format!("{name}: {obstacle}")),
         }
@@ -251,12 +259,15 @@ fn candidate_is_not_synchronous(seen: &Observation, request: &Failover) -> bool 
 }
 
 /// True if a candidate may be ready soon. It is not yet on the leader's timeline, as after a leader
-/// change, or it did not answer once. Or it lags, which may only mean that its answer is older than the position in the
-/// store.
-fn candidate_is_ready_soon(seen: &Observation, request: &Failover) -> bool {
+/// change, it replays, or it did not answer once. Or it lags, which may only mean that its answer is older than the
+/// position in the store.
+fn candidate_is_ready_soon(seen: &Observation, memory: &Memory, request: &Failover) -> bool {
     let view = seen.view();
     candidates(seen, &view, request).any(|name| match obstacle_of_peer(seen, &view, name, false) {
-        None => timeline_obstacle(seen, name).is_some(),
+        None => {
+            timeline_obstacle(seen, name).is_some()
+                || matches!(planned::obstacle(seen, &memory.leader, name), Some(Obstacle::Replaying { .. }))
+        }
         Some(Obstacle::NotRunning(state)) => state == PostgresState::Unknown,
         Some(obstacle) => matches!(obstacle, Obstacle::Unreachable | Obstacle::Lag { .. }),
     })

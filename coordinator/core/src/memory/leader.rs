@@ -1,9 +1,11 @@
 //! What a leader remembers.
 
+use alloc::collections::BTreeMap;
 use alloc::string::String;
 use core::time::Duration;
 
-use matriarch_dcs::{Epoch, Moment, Revision, Timeline};
+use matriarch_config::NodeName;
+use matriarch_dcs::{Epoch, Lsn, Moment, Revision, Timeline};
 use serde::{Deserialize, Serialize};
 
 /// What this node remembers as the leader.
@@ -16,6 +18,9 @@ pub struct LeaderMemory {
     pub history_written: Option<(Timeline, Moment)>,
     /// The switchover that waits until a candidate reaches the leader's timeline, and since when.
     pub waiting_switchover: Option<(Revision, Moment)>,
+    /// How far each member had replayed at its first answer for that switchover, and when.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub first_replayed: BTreeMap<NodeName, (Moment, Lsn)>,
     /// The checkpoints that this leader has written to prepare a switchover.
     pub switchover_checkpoints: Option<SwitchoverCheckpoints>,
     /// The switchover that failed. Kept until its key is cleared.

@@ -62,6 +62,34 @@ pub struct Memory {
     /// The partner cluster.
     #[serde(default)]
     pub partner: PartnerMemory,
+    /// The defect of this node.
+    #[serde(default, skip_serializing_if = "FitnessMemory::is_empty")]
+    pub fitness: FitnessMemory,
+}
+
+/// What an unfit node remembers.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct FitnessMemory {
+    /// Since when it has been unfit.
+    pub unfit_since: Option<Moment>,
+    /// The defect of the last known leader, this node or another one.
+    pub in_use: Option<matriarch_dcs::Unfit>,
+    /// True if it may stay the leader: a manual failover has named it, or the leader before it had its collation.
+    pub is_accepted: bool,
+}
+
+impl FitnessMemory {
+    /// True if there is nothing to remember.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Returns the part that survives a daemon restart.
+    #[must_use]
+    pub fn persistent(&self) -> Self {
+        Self { unfit_since: None, ..self.clone() }
+    }
 }
 
 /// Why Postgres is stopped on purpose.
@@ -121,6 +149,7 @@ impl Memory {
             store: StoreMemory { known: self.store.known, possible_leaders, ..StoreMemory::default() },
             election: ElectionMemory { former_members, ..ElectionMemory::default() },
             sync: SyncMemory { replaced_record: self.sync.replaced_record.clone(), ..SyncMemory::default() },
+            fitness: self.fitness.persistent(),
             operation: OperationMemory { ended: self.operation.ended, phase: None },
             ..Memory::default()
         }

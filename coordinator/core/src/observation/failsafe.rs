@@ -23,6 +23,9 @@ pub struct FailsafeState {
     pub votes: BTreeMap<NodeName, FailsafeAnswer>,
     /// The promise of this node.
     pub promise: Option<OwnPromise>,
+    /// For how many seconds this node gives no vote, because it may have forgotten a promise.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub abstains_for: Option<u64>,
     /// The positions of that leader's replication slots, as it last reported them.
     #[serde(default)]
     pub slots: BTreeMap<String, Lsn>,

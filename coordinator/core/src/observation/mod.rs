@@ -130,6 +130,9 @@ pub struct ThisNode {
     /// Safety settings that do not work on this node. While there are any, it must not become
     /// leader.
     pub leader_obstacles: Vec<String>,
+    /// Whether its host can use the data.
+    #[serde(default)]
+    pub fitness: matriarch_dcs::Fitness,
     /// Whether and how it may create a cluster.
     pub bootstrap: BootstrapPermission,
     /// How many other members the configuration of the embedded store names. 0 with etcd.

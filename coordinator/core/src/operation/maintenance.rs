@@ -22,8 +22,8 @@ pub struct OpenWindow {
     pub has_handed_over: bool,
     /// The members that are down and were not removed.
     pub missing: Vec<String>,
-    /// Why a proxy could not follow a switchover.
-    pub proxy_warning: Option<String>,
+    /// Why a switchover needs a person: a proxy could not follow it, or rows would be lost.
+    pub objection: Option<String>,
 }
 
 /// The work that is due, with the record to write, or with the reason why it cannot begin.
@@ -47,22 +47,22 @@ pub fn maintenance_duty(
     if view.leader.as_ref()?.name != *me || settings.pause || view.open_operation().is_some() {
         return None;
     }
-    // Both end with a switchover, perhaps to a new member that a proxy does not know yet.
-    let proxies = window.proxy_warning.clone().map_or(Ok(()), Err);
+    // Both end with a switchover.
+    let is_safe = window.objection.clone().map_or(Ok(()), Err);
     // An id is a time in milliseconds.
     let has_restarted = view
         .operation
         .as_ref()
         .is_some_and(|last| last.value.asked_by == REQUESTER && last.value.id >= window.start);
     if !has_restarted && view.members.values().any(|member| member.restart.pending) {
-        return Some(MaintenanceDuty::Restart(proxies.and_then(|()| restart(view, window))));
+        return Some(MaintenanceDuty::Restart(is_safe.and_then(|()| restart(view, window))));
     }
     let site = settings.failover.preferred_site.as_ref()?;
     if window.has_handed_over || view.failover.is_some() || view.leader_member()?.site.as_ref() == Some(site)
     {
         return None;
     }
-    Some(MaintenanceDuty::HandOver(proxies.and_then(|()| hand_over(view, me, site))))
+    Some(MaintenanceDuty::HandOver(is_safe.and_then(|()| hand_over(view, me, site))))
 }
 
 fn restart(view: &ClusterView, window: &OpenWindow) -> Result<Operation, String> {
@@ -76,7 +76,10 @@ fn restart(view: &ClusterView, window: &OpenWindow) -> Result<Operation, String>
 
 fn hand_over(view: &ClusterView, me: &NodeName, site: &str) -> Result<Failover, String> {
     let is_ready = |member: &Member| {
-        member.site.as_deref() == Some(site) && member.is_streaming() && member.tags.may_lead()
+        member.site.as_deref() == Some(site)
+            && member.is_streaming()
+            && member.tags.may_lead()
+            && view.handicap(member.unfit.as_ref()).is_none()
     };
     if !view.members.values().any(is_ready) {
         return Err(format!("no member in the site {site} streams and may lead"));
@@ -103,7 +106,7 @@ mod tests {
         }
         let duty = |view: &ClusterView, window| maintenance_duty(view, &settings, &name("n1"), &window);
         let open = || OpenWindow { start: 10, now: 20, ..OpenWindow::default() };
-        let warned = || OpenWindow { proxy_warning: Some("HAProxy".into()), ..open() };
+        let warned = || OpenWindow { objection: Some("HAProxy".into()), ..open() };
         assert_eq!(maintenance_duty(&view, &settings, &name("n2"), &open()), None);
         assert_eq!(duty(&view, warned()), Some(MaintenanceDuty::Restart(Err("HAProxy".into()))));
         let Some(MaintenanceDuty::Restart(Ok(mut value))) = duty(&view, open()) else { panic!("no restart") };

@@ -11,8 +11,8 @@ use core::time::Duration;
 
 use matriarch_config::NodeName;
 use matriarch_dcs::{
-    ClusterView, Member, MemberTurn, OperationResult, PostgresState, RestartFilter, RestartPhase,
-    RollingRestart, TurnResult, Work,
+    ClusterView, Defect, Fitness, Member, MemberTurn, OperationResult, PostgresState, RestartFilter,
+    RestartPhase, RollingRestart, TurnResult, Work,
 };
 
 use crate::memory::TaskState;
@@ -41,7 +41,13 @@ pub(super) fn next(seen: &Observation, turn: &Turn<'_>, restart: &RollingRestart
             Next::Phase(then(RestartPhase::CatchUp))
         }
         (RestartPhase::CatchUp(_), _) if is_back(seen, turn) => {
-            next_turn(&view, turn, finish(restart, me, TurnResult::Restarted))
+            match view.handicap(seen.me.fitness.unfit()) {
+                // The other hosts probably have the same packages.
+                Some(unfit) if matches!(unfit.defect, Defect::Collation | Defect::Library) => turn.fail(
+                    format!("{me} is unfit after its restart, because {unfit}: {}", unfit.defect.way_out()),
+                ),
+                _ => next_turn(&view, turn, finish(restart, me, TurnResult::Restarted)),
+            }
         }
         _ if turn.is_cancelled() => turn.end(OperationResult::Cancelled),
         _ if seen.settings.pause => {
@@ -231,6 +237,7 @@ fn is_back(seen: &Observation, turn: &Turn<'_>) -> bool {
     (streams || !seen.me.tags.may_stream() || seen.holds_lease())
         && view.leader.as_ref().is_some_and(|leader| leader_serves(&view, &leader.name))
         && turn.is_idle(seen)
+        && seen.me.fitness != Fitness::Measuring
         && own_record(seen, &view).is_some()
 }
 

@@ -55,9 +55,13 @@ pub fn first_upgrade_phase(view: &ClusterView, asked: Upgrade, now: u64) -> Resu
                 && (check.action, work.action) == (UpgradeAction::Check, UpgradeAction::Upgrade)
                 && (check.plan.to, &check.plan.bin_dir) == (work.plan.to, &work.plan.bin_dir)
             {
-                work.pause_millis = check.pause_millis;
+                (work.pause_millis, work.has_new_icu) = (check.pause_millis, check.has_new_icu);
             }
         }
+        UpgradeAction::Reindex if view.leader_member().is_some_and(|leader| !leader.takes_writes()) => {
+            return Err("the leader takes no writes: run this in the cluster that does".into());
+        }
+        UpgradeAction::Reindex => {}
         UpgradeAction::ReleaseBackup => {
             work.plan =
                 last.filter(|last| last.keeps_backup).ok_or("no backup is kept for an upgrade")?.clone();
@@ -79,8 +83,10 @@ pub enum UpgradeDuty {
     Checkpoint,
     /// Build the new data directory of this standby, and report.
     Link,
-    /// Collect statistics, and report.
+    /// Rebuild the indexes that the new version reads differently, collect statistics, and report.
     Analyze,
+    /// Rebuild the indexes whose collation has changed, and report.
+    Reindex,
     /// Report the writes since the upgrade.
     CountWrites,
     /// Remove the files that are no longer needed.
@@ -101,6 +107,9 @@ pub fn upgrade_duty(view: &ClusterView, me: &NodeName) -> Option<UpgradeDuty> {
             (!is_source || late_standby(view, work).is_none()).then_some(UpgradeDuty::Check)
         }
         (UpgradePhase::Check, UpgradeAction::CheckUndo) if leads => Some(UpgradeDuty::CountWrites),
+        (_, UpgradeAction::Reindex) if leads && view.leader_member()?.takes_writes() => {
+            Some(UpgradeDuty::Reindex)
+        }
         (UpgradePhase::Link, _) if !is_source => Some(UpgradeDuty::Link),
         (UpgradePhase::Analyze, _) if leads => Some(UpgradeDuty::Analyze),
         (UpgradePhase::Analyze | UpgradePhase::Follow, _) => Some(UpgradeDuty::CleanUp),
@@ -152,6 +161,9 @@ pub(super) fn next(seen: &Observation, turn: &Turn<'_>, work: &Upgrade) -> Next 
         }
         (UpgradePhase::Follow, _) => wait_for_standbys(seen, turn, work),
         _ if work.reports.is_empty() => wait(turn, UPGRADE_WORK_TIMEOUT, "the leader has not finished"),
+        (_, UpgradeAction::Reindex) if problems(work).next().is_some() => {
+            turn.fail(problems(work).collect::<Vec<_>>().join(";\n"))
+        }
         (UpgradePhase::Analyze, _) => Next::Phase(Work::Upgrade(in_phase(work, UpgradePhase::Follow))),
         (phase, _) => Next::End(Work::Upgrade(in_phase(work, phase)), OperationResult::Done),
     }
@@ -193,7 +205,8 @@ fn check(seen: &Observation, turn: &Turn<'_>, work: &Upgrade) -> Next {
         return turn.fail("this is a standby cluster: upgrade its source, and create it again".into());
     }
     let usable = standbys(&view, work).filter(|name| work.reports.get(*name).is_none_or(|it| !it.needs_copy));
-    let kept = match choose_kept(seen, work, &usable.cloned().collect()) {
+    let usable: BTreeSet<NodeName> = usable.cloned().collect();
+    let kept = match choose_kept(seen, work, &usable) {
         Ok(kept) => kept,
         Err(why) => return turn.fail(why),
     };
@@ -213,6 +226,13 @@ fn check(seen: &Observation, turn: &Turn<'_>, work: &Upgrade) -> Next {
     };
     let mut next = in_phase(work, UpgradePhase::Check);
     next.pause_millis = own.pause_millis.or(work.pause_millis);
+    next.has_new_icu |= own.has_new_icu;
+    if kept.is_some() && usable.len() == 1 && work.pause_millis.is_none() {
+        next.notes.push(
+            "Until --finish there is no failover, and commits are on one host only: use --all-standbys to avoid that"
+                .into(),
+        );
+    }
     (next.plan.id, next.plan.from) = (turn.operation.id, running.version / 10_000);
     (next.plan.timeline, next.plan.kept) = (unused_timeline(seen, turn), kept);
     next.plan.from_timeline = view.upgrade.as_ref().map(MajorUpgrade::first_timeline).unwrap_or_default();
@@ -234,7 +254,11 @@ fn choose_kept(
     usable: &BTreeSet<NodeName>,
 ) -> Result<Option<NodeName>, String> {
     let (view, wanted) = (seen.view(), work.keep.as_ref().or(work.plan.kept.as_ref()));
-    let may_lead = |name: &&NodeName| view.members.get(*name).is_some_and(|it| it.tags.may_lead());
+    let may_lead = |name: &&NodeName| {
+        view.members
+            .get(*name)
+            .is_some_and(|it| it.tags.may_lead() && view.handicap(it.unfit.as_ref()).is_none())
+    };
     let best =
         usable.iter().filter(may_lead).max_by_key(|name| (Some(*name) == wanted, !may_confirm(&view, name)));
     let kept = match (best, &work.keep) {

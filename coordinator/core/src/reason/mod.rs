@@ -259,6 +259,10 @@ pub enum Reason {
     HandOverCheckpoint,
     /// The failover request does not apply to this leader, so it is deleted.
     StaleFailover(String),
+    /// This leader is unfit, and a fit member can become leader.
+    UnfitHandOver(String),
+    /// This standby must not be promoted, and holds the lease until a fit member has its WAL.
+    PassOnWal(NodeName),
     /// The disk of this leader is full, and a member with free space can become leader.
     DiskFullHandOver,
     /// The disk of this leader is full, and no member with free space can become leader.

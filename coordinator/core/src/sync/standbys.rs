@@ -29,7 +29,7 @@ pub(super) struct EligibleStandby {
     pub flushed: Lsn,
     /// Position that commits wait for. It can stand still while WAL is still written to disk.
     awaited: Lsn,
-    rank: (bool, i64, bool),
+    rank: (bool, bool, i64, bool),
     /// 0 for the first choice of `synchronous_cross_site`, and higher for later ones.
     pub choice: usize,
 }
@@ -75,7 +75,9 @@ pub(super) fn usable(
         let (Some(sender), None) = (streaming.next(), streaming.next()) else { continue };
         let works = member.is_running() && !behind_another && !is_stalled(memory, running, sender);
         let Some(flushed) = sender.flushed.filter(|_| works) else { continue };
-        let rank = (!member.tags.may_lead(), -member.tags.sync_priority(), !present.contains(&name));
+        let is_unfit = seen.view().handicap(member.unfit.as_ref()).is_some();
+        let rank =
+            (!member.tags.may_lead(), is_unfit, -member.tags.sync_priority(), !present.contains(&name));
         let (awaited, choice) = (sender.awaited.unwrap_or(flushed), usize::from(!policy.prefers(is_remote)));
         able.push(EligibleStandby { name, flushed, awaited, rank, choice });
     }

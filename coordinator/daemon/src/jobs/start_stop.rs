@@ -278,7 +278,15 @@ async fn start_primary_from(
     // After a crash, recovery runs first. Meanwhile the main loop decides if that takes too long.
     let wait = settings.postgres.pg_ctl_timeout.max(settings.cluster.failover.primary_start_timeout);
     let wait = timeout.unwrap_or(wait);
-    start(context, stopped, (StartRole::Primary, None), &conf, Some(epoch), wait, closed).await
+    let started =
+        start(context, stopped, (StartRole::Primary, None), &conf, Some(epoch), wait, closed).await?;
+    // The checkpointer has gone to sleep during the start, and ignores `archive_timeout` until something wakes it
+    // (findings/archive-timeout-after-a-start.sh).
+    if let Ok(process::FoundProcesses::Running(postmaster)) = process::find(&settings.paths) {
+        // It fails only if the postmaster has ended, and the main loop notices that.
+        let _ = postmaster.signal(rustix::process::Signal::HUP);
+    }
+    Ok(started)
 }
 
 /// Proves that this node holds the leader lease, and arms the fencer with its deadline. A server

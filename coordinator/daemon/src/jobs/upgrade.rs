@@ -11,11 +11,11 @@ use matriarch_postgres::upgrade::bundle::{self, RelationFiles};
 use matriarch_postgres::upgrade::carried::{self, CarriedState};
 use matriarch_postgres::upgrade::private_server::{self, PrivateAccess, PrivateServer};
 use matriarch_postgres::upgrade::{self, ClusterTemplate, inspection};
-use matriarch_postgres::{Paths, controldata, run_blocking, slots};
+use matriarch_postgres::{Paths, PostgresSession, controldata, run_blocking, slots};
 
 use crate::data_dir::{approvals, reached, upgrade as workspace};
 use crate::jobs::{JobContext, JobEffect, archive, start_stop};
-use crate::settings::programs;
+use crate::settings::{Settings, programs};
 
 /// `pg_upgrade` may take this long, and five times as long as in the rehearsal.
 const MIN_TIMEOUT: Duration = Duration::from_secs(60);
@@ -65,6 +65,19 @@ pub async fn begin(paths: &Paths, plan: &MajorUpgrade) -> anyhow::Result<()> {
     Ok(run_blocking(move || workspace::begin(&paths, &plan)).await?)
 }
 
+/// Returns what a data directory of the major version `to` must have in common with this server.
+///
+/// # Errors
+/// If a query fails.
+pub async fn read_template(
+    settings: &Settings,
+    session: &PostgresSession,
+    to: u32,
+) -> anyhow::Result<ClusterTemplate> {
+    let configured = matriarch_config::MergedSettings::of(&settings.node, &settings.cluster, to).parameters;
+    Ok(ClusterTemplate::read(session).await?.with_new_settings(&configured))
+}
+
 /// Stops the primary, and builds the new data directory and the bundle. The old data can start afterwards.
 pub(super) async fn upgrade_primary(context: &JobContext) -> anyhow::Result<JobEffect> {
     let built = build(context, context.view.open_upgrade().context("the upgrade has ended")?).await;
@@ -84,7 +97,8 @@ async fn build(context: &JobContext, work: &Upgrade) -> anyhow::Result<()> {
         Some(&programs::find(settings, plan.to, plan.bin_dir.as_deref(), true).await?),
     );
     begin(old, plan).await?;
-    let template = ClusterTemplate::read(&upgrade::connect(&server, &server.database).await?).await?;
+    let template =
+        read_template(settings, &upgrade::connect(&server, &server.database).await?, plan.to).await?;
     template.initdb(&new, plan.to).await?;
     let access = PrivateAccess::new(&template.superuser)?;
     // Clients must not wait later for what is unwritten now.

@@ -1,4 +1,4 @@
-//! Gives `maintenance_duty` the wall clock and the warning about proxies, and writes the record that it returns.
+//! Gives `maintenance_duty` the wall clock and the objections to a switchover, and writes the record that it returns.
 
 use std::time::Duration;
 
@@ -7,6 +7,7 @@ use matriarch_api::wall_clock;
 use matriarch_core::operation::{MaintenanceDuty, OpenWindow, maintenance_duty};
 use matriarch_dcs::url::call_url;
 use matriarch_dcs::{ClusterView, Failover, Operation, Revision};
+use matriarch_postgres::fitness;
 
 use super::Monitor;
 
@@ -55,13 +56,17 @@ impl Monitor {
             now: now.as_millisecond().cast_unsigned(),
             has_handed_over: handed_over_in == Some(start),
             missing: status.why.missing.iter().chain(&status.why.former).map(ToString::to_string).collect(),
-            proxy_warning: None,
+            objection: None,
         };
         let duty =
             |window: &OpenWindow| maintenance_duty(view, &settings.cluster, &settings.node.name, window);
-        // The warning needs a call to each member, so get it only if something is due.
+        // The objections need a call to each member and a session in each database, so only if something is due.
         duty(&window)?;
-        window.proxy_warning = self.proxy_warning(view, &maintenance.proxies).await;
+        window.objection = self.proxy_warning(view, &maintenance.proxies).await;
+        if window.objection.is_none() && view.members.len() > 1 && status.postgres.writable {
+            let session = self.input().session.upgrade()?;
+            window.objection = fitness::switchover_losses(&session, &settings.local()).await.ok()?.pop();
+        }
         Some((start, duty(&window)?))
     }
 

@@ -8,8 +8,8 @@ use std::time::Duration;
 use matriarch_api::status::Retrying;
 use matriarch_config::NodeName;
 use matriarch_core::{
-    Decision, ElectionMemory, KnownStore, MemberProgress, Memory, OperationMemory, PossibleLeaders, Reason,
-    ReplacedSyncRecord, StoreMemory, SyncMemory, Task, is_rejoin,
+    Decision, ElectionMemory, FitnessMemory, KnownStore, MemberProgress, Memory, OperationMemory,
+    PossibleLeaders, Reason, ReplacedSyncRecord, StoreMemory, SyncMemory, Task, is_rejoin,
 };
 use matriarch_dcs::Moment;
 use matriarch_postgres::progress::ClonePhase;
@@ -75,6 +75,9 @@ pub(crate) struct MemoryFile {
     /// The `id` of the last operation that has ended.
     #[serde(default)]
     ended_operation: Option<u64>,
+    /// With which defect this node may lead.
+    #[serde(default, skip_serializing_if = "FitnessMemory::is_empty")]
+    fitness: FitnessMemory,
 }
 
 /// Pause between two tries to read the file.
@@ -141,6 +144,7 @@ impl SavedMemory {
                 memory.store.possible_leaders.names.extend(earlier.store.possible_leaders.names);
                 memory.election.former_members.extend(earlier.election.former_members);
                 memory.sync.replaced_record = earlier.sync.replaced_record;
+                memory.fitness = earlier.fitness;
                 memory.operation.ended = memory.operation.ended.max(earlier.operation.ended);
             }
             return true;
@@ -170,6 +174,7 @@ impl SavedMemory {
             election: ElectionMemory { former_members, ..ElectionMemory::default() },
             sync: SyncMemory { replaced_record, ..SyncMemory::default() },
             operation: OperationMemory { ended: stored.ended_operation, phase: None },
+            fitness: stored.fitness.clone(),
             ..Memory::default()
         }
     }
@@ -202,6 +207,7 @@ impl SavedMemory {
             stored.scope == self.scope
                 && stored.known == memory.store.known
                 && stored.ended_operation == memory.operation.ended
+                && stored.fitness == memory.fitness.persistent()
                 && stored.replaced_record == memory.sync.replaced_record
                 && stored.possible_leaders.names == memory.store.possible_leaders.names
                 && stored.members.iter().eq(members.clone())
@@ -217,6 +223,7 @@ impl SavedMemory {
             replaced_record: memory.sync.replaced_record.clone(),
             possible_leaders: memory.store.possible_leaders.persistent(),
             ended_operation: memory.operation.ended,
+            fitness: memory.fitness.persistent(),
         };
         let file = self.file.clone();
         self.writing.spawn_blocking(move || {

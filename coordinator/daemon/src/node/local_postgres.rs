@@ -15,6 +15,7 @@ use crate::instance::disk_probe::DiskProbe;
 use crate::jobs::last_wal::ReceivedWal;
 use crate::jobs::skip_restore_command::SkippedArchive;
 use crate::lease::error_chain;
+use crate::node::fitness::FitnessReader;
 use crate::node::replication_slots::{LogicalSlots, SlotSyncAttempts};
 use crate::node::statistics::StatisticsReader;
 use crate::node::takeover::Takeover;
@@ -66,6 +67,8 @@ pub struct LocalPostgres {
     pub is_standby_only: Option<bool>,
     /// Values for alerts.
     pub statistics: StatisticsReader,
+    /// Whether this host can use the data.
+    pub fitness: FitnessReader,
 }
 
 impl LocalPostgres {
@@ -96,6 +99,7 @@ impl LocalPostgres {
             takeover: Takeover::new(is_new),
             is_standby_only: None,
             statistics: StatisticsReader::default(),
+            fitness: FitnessReader::default(),
         }
     }
 

@@ -9,6 +9,7 @@ mod cut_off;
 pub(crate) mod decisions;
 pub(crate) mod execute;
 pub(crate) mod failsafe;
+mod fitness;
 pub(crate) mod foreign_start;
 mod host_contact;
 mod keyring;
@@ -366,6 +367,7 @@ impl Node {
                 let context = self.context();
                 self.backups.begin(context, &self.retries);
             },
+            () = self.postgres.fitness.changed() => {}
             () = self.postgres.takeover.next() => {}
             () = self.postgres.deletion_watch.deleted() => self.postgres.instance.invalidate(),
             quarantine_task = self.background.quarantine_worker.next() => {

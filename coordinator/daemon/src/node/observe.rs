@@ -38,9 +38,10 @@ impl Node {
         self.postgres.final_status.take_if(|_| !hangs);
         let data = self.observe_data_dir(lease.leading().is_some(), writes_ended);
         let mut postgres = self.observe_postgres(writes_ended);
-        self.watch_leader_port(seen.view.as_deref());
-        let no_client_since =
-            self.no_client_since(seen.view.as_deref(), lease.leading().map(|held| held.epoch)).await;
+        let view = seen.view.as_deref();
+        self.watch_leader_port(view);
+        self.continue_fitness(view);
+        let no_client_since = self.no_client_since(view, lease.leading().map(|held| held.epoch)).await;
         if let Some(running) = &mut postgres.running {
             let blocked = self.postgres.instance.blocked();
             if blocked.is_some_and(|blocked| blocked.needs_probe()) {
@@ -72,7 +73,6 @@ impl Node {
         if let Some(detach_request) = self.members.peers.detach_request.as_mut().filter(|_| !reachable) {
             detach_request.extend_during_outage(known, Moment::now(), self.config.settings.cluster.ttl);
         }
-        let view = seen.view.as_deref();
         let failover_due =
             view.and_then(|view| seconds_until(view.failover.as_ref()?.value.scheduled_at.as_deref()?));
         let operation_due = view.and_then(|view| seconds_until(view.open_operation()?.waits_until()?));
@@ -205,6 +205,7 @@ impl Node {
         myself.leader_obstacles.extend(self.lease.flags.fencer.without_watchdog());
         myself.leader_obstacles.extend(self.lease.flags.fencer.without_firewall());
         myself.leader_obstacles.extend(self.without_memory());
+        myself.fitness = self.postgres.fitness.fitness();
         myself
     }
 

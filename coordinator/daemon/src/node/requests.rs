@@ -79,6 +79,10 @@ impl Node {
                 let reply = activity::show(self.context(), only_sessions);
                 return self.requests.answer_later(answer, reply);
             }
+            RestCommand::ShowLosses => {
+                let reply = activity::show_losses(self.context());
+                return self.requests.answer_later(answer, reply);
+            }
             RestCommand::EndSession { by, request } => {
                 let reply = activity::end_session(self.context(), by, request);
                 return self.requests.answer_later(answer, reply);

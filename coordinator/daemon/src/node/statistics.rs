@@ -45,6 +45,11 @@ const SLOTS: &str = "SELECT slot_name, GREATEST(0, pg_catalog.pg_wal_lsn_diff( \
 /// The certificate of the server, if it uses TLS.
 const CERTIFICATE: &str =
     "SELECT pg_catalog.current_setting('ssl_cert_file') WHERE pg_catalog.current_setting('ssl')::bool";
+/// The parameters for which `ALTER SYSTEM` has another value than the settings. `archive_library` replaces the command.
+const OVERRIDDEN: &str = "SELECT DISTINCT own.name FROM pg_catalog.pg_file_settings AS own, pg_catalog.pg_file_settings AS wanted \
+     WHERE own.sourcefile LIKE '%/postgresql.auto.conf' AND wanted.sourcefile = pg_catalog.current_setting('config_file') \
+     AND (own.name = wanted.name AND own.setting <> wanted.setting \
+     OR own.name = 'archive_library' AND own.setting <> '' AND wanted.name = 'archive_command') ORDER BY 1";
 const NAMES: &str = "SELECT datname FROM pg_catalog.pg_database WHERE datallowconn AND NOT datistemplate \
      ORDER BY oid";
 const ROWS: &str = "SELECT pg_catalog.sum(n_live_tup)::int8, pg_catalog.sum(n_dead_tup)::int8 \
@@ -153,6 +158,7 @@ async fn read(context: &JobContext, last: &Statistics, counts_rows: bool) -> Sta
         tracing::debug!("statistics of Postgres were not read: {error}");
     }
     check_subscriptions(context, session).await;
+    check_overrides(context, session).await;
     if counts_rows {
         stats.rows = read_rows(session, &context.settings.local()).await.unwrap_or_default();
     }
@@ -187,6 +193,24 @@ async fn check_subscriptions(context: &JobContext, session: &PostgresSession) {
     let Ok(cause) = found else { return };
     if context.retries.alarm("protect the rows of subscriptions", cause.clone(), subscriptions::CURE) {
         tracing::warn!("{}: {}", cause.unwrap_or_default(), subscriptions::CURE);
+    }
+}
+
+/// Reports values of `ALTER SYSTEM` that override the settings. They are on this member only, so they surprise after a
+/// failover. One that keeps the WAL from the archive is an alarm.
+async fn check_overrides(context: &JobContext, session: &PostgresSession) {
+    let Ok(found) = session.simple(OVERRIDDEN).await else { return };
+    let is_archiving =
+        |name: &String| ["archive_command", "archive_library", "archive_mode"].contains(&name.as_str());
+    let (archiving, others): (Vec<_>, Vec<_>) = found.into_iter().flatten().flatten().partition(is_archiving);
+    let cause = |names: Vec<String>| {
+        (!names.is_empty()).then(|| format!("ALTER SYSTEM overrides {}", names.join(", ")))
+    };
+    let way_out = "run ALTER SYSTEM RESET for it on this member, and matriarchctl reload";
+    context.retries.state("use the settings of the cluster", cause(others), way_out);
+    let cause = cause(archiving);
+    if context.retries.alarm("archive WAL as the settings say", cause.clone(), way_out) {
+        tracing::error!("{}: {way_out}", cause.unwrap_or_default());
     }
 }
 

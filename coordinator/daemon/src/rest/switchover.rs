@@ -64,7 +64,7 @@ impl CommandRunner {
         }
         if request.scheduled_at.is_none() {
             let possible = match candidates(&view, &request, action) {
-                Ok(members) => self.check_candidates(members, action).await.map_err(|why| {
+                Ok(members) => self.check_candidates(&view, members, action).await.map_err(|why| {
                     format!("{} is not possible: no good candidates have been found{why}", action.noun)
                 }),
                 Err(refusal) => Err(refusal),
@@ -189,10 +189,11 @@ impl CommandRunner {
     /// reason, if one is known.
     async fn check_candidates(
         &self,
+        view: &ClusterView,
         members: Vec<Member>,
         action: HandoverWords,
-    ) -> Result<(), &'static str> {
-        let mut why = "";
+    ) -> Result<(), String> {
+        let mut why = String::new();
         let mut queries = JoinSet::new();
         for url in members.into_iter().filter_map(|member| member.api_url) {
             let client = self.client.clone();
@@ -204,7 +205,11 @@ impl CommandRunner {
         while let Some(answer) = queries.join_next().await {
             let Ok(Some(peer)) = answer else { continue };
             if peer.limits.low_settings && action == SWITCHOVER {
-                why = LOW_SETTINGS;
+                LOW_SETTINGS.clone_into(&mut why);
+            } else if let Some(unfit) =
+                view.handicap(peer.limits.unfit.as_ref()).filter(|_| action == SWITCHOVER)
+            {
+                why = format!(": {}", matriarch_core::Obstacle::Unfit(unfit.clone()));
             } else if can_run(&peer) && may_lead(&peer) {
                 return Ok(());
             }

@@ -174,6 +174,7 @@ impl Settings {
             site: self.node.site.clone(),
             tags: self.node.tags.clone(),
             leader_obstacles: matriarch_config::leader_obstacles(&self.cluster),
+            fitness: matriarch_dcs::Fitness::Measuring,
             bootstrap: match (&self.node.bootstrap.dcs, &self.node.bootstrap.method) {
                 (None, _) => BootstrapPermission::Never,
                 (_, BootstrapMethod::Initdb) => BootstrapPermission::Initdb,

@@ -6,13 +6,17 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, ensure};
 use matriarch_core::operation::UPGRADE_WORK_TIMEOUT;
-use matriarch_dcs::{Moment, Upgrade, UpgradeReport};
+use matriarch_dcs::{Defect, Moment, Upgrade, UpgradeReport};
 use matriarch_os::confinement::{Reach, Sandbox};
 use matriarch_os::program::Program;
+use matriarch_postgres::indexes::Staleness;
 use matriarch_postgres::parameters::{self, ParameterCatalog};
+use matriarch_postgres::process::PidFile;
 use matriarch_postgres::upgrade::private_server::{PrivateAccess, PrivateServer};
 use matriarch_postgres::upgrade::{self, ClusterTemplate, inspection};
-use matriarch_postgres::{Paths, PostgresSession, conf, controldata, operator_files, run_blocking};
+use matriarch_postgres::{
+    ConnectTarget, Paths, PostgresSession, conf, controldata, operator_files, run_blocking,
+};
 
 use super::client;
 use super::standby::is_delayed;
@@ -55,7 +59,13 @@ pub(super) async fn run(
         return Ok(());
     }
     match leads {
-        true => report.problems.extend(inspection::refusals(&server).await?),
+        true => {
+            report.problems.extend(inspection::refusals(&server).await?);
+            // `pg_upgrade` would forget the versions that built the indexes.
+            let unfit = context.view.leader_member().and_then(|leader| leader.unfit.as_ref());
+            let unfit = unfit.filter(|unfit| unfit.defect == Defect::Collation);
+            report.problems.extend(unfit.map(|unfit| format!("{unfit}: run matriarchctl reindex first")));
+        }
         false => check_standby(context, &session, report).await?,
     }
     let bin_dir = programs::find(settings, to, work.plan.bin_dir.as_deref(), true).await?;
@@ -73,13 +83,13 @@ pub(super) async fn run(
         report.notes.clear();
         return Ok(());
     }
-    let template = ClusterTemplate::read(&session).await?;
+    let template = jobs::upgrade::read_template(settings, &session, to).await?;
     let own = workspace::SCRATCH.map(|part| workspace::path(&settings.paths, part)).to_vec();
     let (known, access) = (context.settings.clone(), PrivateAccess::new(&template.superuser)?);
     let reach = run_blocking(move || scratch_reach(&known, true)).await?;
     let access = access.in_sandbox(Sandbox { own: own.clone(), reach });
     let scratch = Scratch { settings, access, template, bin_dir: &bin_dir, from, to };
-    scratch.check_settings(own, session.hba_file(), report).await?;
+    scratch.check_settings(own.clone(), session.hba_file(), report).await?;
     let data_dir = settings.paths.data_dir.clone();
     if run_blocking(move || Ok(belongs_to_package(&data_dir, from))).await? {
         report.notes.push(format!(
@@ -90,7 +100,8 @@ pub(super) async fn run(
     if leads && work.reports.values().chain([&*report]).all(|report| report.problems.is_empty()) {
         let members: Vec<&str> = context.view.members.keys().map(|name| name.as_str()).collect();
         report.notes.extend(inspection::losses(&server, &members).await?);
-        let pause = scratch.rehearse().await? + BUFFER_TIME * used_buffers(&session).await?;
+        note_stale_indexes(&server, (from, to), report).await?;
+        let pause = scratch.rehearse(own, report).await? + BUFFER_TIME * used_buffers(&session).await?;
         report.pause_millis = u64::try_from(pause.as_millis()).ok();
         match context.pgbouncers.longest_pause().await {
             Some((limit, setting)) => ensure!(
@@ -104,6 +115,22 @@ pub(super) async fn run(
         }
     }
     jobs::upgrade::discard(&settings.paths, None).await
+}
+
+/// Names the indexes that the new programs read differently.
+async fn note_stale_indexes(
+    server: &ConnectTarget,
+    upgrade: (u32, u32),
+    report: &mut UpgradeReport,
+) -> anyhow::Result<()> {
+    let stale = Staleness { upgrade, has_new_icu: report.has_new_icu }.list(server).await?;
+    let names = |wanted| stale.iter().filter(|(_, it)| *it == wanted).map(|(name, _)| name.clone()).collect();
+    let constraints = "The new version reads unique indexes differently ({}). They are rebuilt first, right after the \
+        start: stop the writes to their tables until then, or they can get duplicates";
+    let others = "The new version reads indexes differently ({}). They can miss rows until they are rebuilt after the start";
+    report.notes.extend(inspection::sentence(constraints, names(true)));
+    report.notes.extend(inspection::sentence(others, names(false)));
+    Ok(())
 }
 
 /// True if the purge of Debian's package for this version would delete the data directory. It drops each cluster that
@@ -129,7 +156,18 @@ async fn check_standby(
     session: &PostgresSession,
     report: &mut UpgradeReport,
 ) -> anyhow::Result<()> {
-    let (node, standby) = (&context.settings.node, session.status().await?.standby);
+    let (node, status) = (&context.settings.node, session.status().await?);
+    let (standby, known) = (status.standby, &context.view.status);
+    let is_copy = |name: &String| {
+        known.slots.contains_key(name)
+            || known.retain_slots.contains(name)
+            || context.settings.cluster.slots.permanent.contains_key(name)
+    };
+    let own =
+        status.slots.into_iter().filter(|slot| !slot.temporary && !slot.failover && !is_copy(&slot.name));
+    let lost =
+        format!("Replication slots that only {} has are lost, with their unread changes ({{}})", node.name);
+    report.notes.extend(inspection::sentence(&lost, own.map(|slot| slot.name).collect()));
     if is_delayed(context, session).await? {
         report.notes.push(format!("{} replays with a delay, so it will get a new copy", node.name));
         report.needs_copy = true;
@@ -226,9 +264,39 @@ impl Scratch<'_> {
         };
         let server = PrivateServer::start(&paths, &access, &overrides).await.map_err(refused)?;
         report.problems.extend(inspection::missing_extensions(&settings.local(), &access.server).await?);
+        report.has_new_icu = inspection::icu_version(&settings.local()).await?
+            != inspection::icu_version(&access.server).await?;
         server.stop().await?;
         overrides.extend(hba_file.map(|file| ("hba_file", file.to_owned())));
         PrivateServer::start(&paths, &access, &overrides).await.map_err(refused)?.stop().await
+    }
+
+    /// Runs `pg_upgrade --check` on the running server. A dump repairs some things that `pg_upgrade` refuses, so the
+    /// rehearsal does not see them.
+    async fn check_real_cluster(
+        &self,
+        new: &Paths,
+        own: Vec<PathBuf>,
+        report: &mut UpgradeReport,
+    ) -> anyhow::Result<()> {
+        let Self { settings, to, .. } = self;
+        // It connects to the first socket directory.
+        let socket = PidFile::read(&settings.paths.pid_file()).and_then(|file| file.socket_dir);
+        let live = socket.filter(|dir| dir.starts_with('/')).map(|dir| settings.local_at(&dir));
+        let is_superuser = settings.node.postgresql.roles.superuser.username == self.template.superuser;
+        let live = match live {
+            Some(live) if is_superuser && upgrade::connect(&live, "template1").await.is_ok() => live,
+            _ => {
+                report.notes.push(format!(
+                    "pg_upgrade --check has seen only a copy of the schema, because {} cannot log in at a Unix socket",
+                    self.template.superuser
+                ));
+                return Ok(());
+            }
+        };
+        let access = PrivateAccess::new(&self.template.superuser)?
+            .in_sandbox(Sandbox { own, reach: Reach::Everything });
+        upgrade::check_running((&settings.paths, &live), (new, *to), &access, UPGRADE_WORK_TIMEOUT).await
     }
 
     /// Lets pgBackRest create a stanza for the scratch server, if it archives the WAL.
@@ -247,7 +315,7 @@ impl Scratch<'_> {
     }
 
     /// Returns how long writes will wait.
-    async fn rehearse(&self) -> anyhow::Result<Duration> {
+    async fn rehearse(&self, own: Vec<PathBuf>, report: &mut UpgradeReport) -> anyhow::Result<Duration> {
         let (Self { settings, access, from, to, .. }, [_, old, new]) = (self, workspace::SCRATCH);
         let (real, server) = (&settings.paths, settings.local());
         let (old, new) =
@@ -265,19 +333,29 @@ impl Scratch<'_> {
             .args(["--lock-wait-timeout=60s", "--file"]);
         dump.arg(&schema).succeed(UPGRADE_WORK_TIMEOUT).await?;
         let scratch = PrivateServer::start(&old, access, &access.settings(*from)).await?;
-        // Errors are ignored, because the script also creates the superuser.
         let load = access
             .confine(client(real, "psql", "--dbname", (&access.server, settings.version)))
             .args(["--no-psqlrc", "--quiet", "--file"]);
-        load.arg(&schema).succeed(UPGRADE_WORK_TIMEOUT).await?;
+        let errors = load.arg(&schema).succeed(UPGRADE_WORK_TIMEOUT).await?.errors();
+        // The script also creates the superuser.
+        let mut errors = errors.lines().filter_map(|line| Some(line.split_once("ERROR:")?.1.trim()));
+        if let Some(first) = errors.find(|error| !error.ends_with("already exists")) {
+            let first = matriarch_config::private_text::mark(first);
+            report.notes.push(format!("The rehearsal lacks objects that could not be copied: {first}"));
+        }
         scratch.stop().await?;
         let before = Moment::now();
         self.template.initdb(&new, *to).await?;
+        let initdb = Moment::now().since(before);
+        let failed = |error| {
+            anyhow!(
+                "the rehearsal failed: change or drop the object, or install the newest minor release of PostgreSQL {to}. {error:#}"
+            )
+        };
+        self.check_real_cluster(&new, own, report).await.map_err(failed)?;
         let began = Moment::now();
-        upgrade::pg_upgrade((&old, *from), &new, access, UPGRADE_WORK_TIMEOUT).await.map_err(|error| {
-            anyhow!("the rehearsal failed: change or drop the object, or install the newest minor release of PostgreSQL {to}. {error:#}")
-        })?;
-        let took = Moment::now().since(began) + began.since(before) * OVERHEAD;
+        upgrade::pg_upgrade((&old, *from), &new, access, UPGRADE_WORK_TIMEOUT).await.map_err(failed)?;
+        let took = Moment::now().since(began) + initdb * OVERHEAD;
         let counts =
             upgrade::in_each_database(&server, "SELECT count(*) FROM pg_largeobject_metadata").await?;
         let large_objects =

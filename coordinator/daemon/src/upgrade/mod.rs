@@ -6,12 +6,13 @@ pub mod standby;
 
 use std::time::Duration;
 
-use anyhow::Context as _;
 use matriarch_api::wall_clock::unix_time;
 use matriarch_core::operation::{UPGRADE_WORK_TIMEOUT, UpgradeDuty};
 use matriarch_dcs::{Upgrade, UpgradeAction, UpgradeReport, Work};
 use matriarch_os::program::Program;
-use matriarch_postgres::upgrade::inspection;
+use matriarch_postgres::indexes::Staleness;
+use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
+use matriarch_postgres::upgrade::{self, inspection};
 use matriarch_postgres::{ConnectTarget, Conninfo, Paths, query};
 
 use crate::data_dir::reached;
@@ -19,6 +20,8 @@ use crate::jobs::{self, JobContext, start_stop};
 
 /// Pause before a report is written again. The end of the phase ends the tries.
 const REPORT_DELAY: Duration = Duration::from_millis(200);
+/// How many failed indexes a report names. It goes into the store.
+const MAX_PROBLEMS: usize = 12;
 
 /// Does the duty of this member, and reports its result.
 pub async fn run(duty: UpgradeDuty, context: JobContext) {
@@ -31,6 +34,7 @@ pub async fn run(duty: UpgradeDuty, context: JobContext) {
             standby::link(&context, work).await.map(|note| report.notes.push(note))
         }
         (UpgradeDuty::Analyze, Some(work)) => analyze(&context, work, &mut report).await,
+        (UpgradeDuty::Reindex, _) => reindex(&server, Staleness::default(), &mut report).await,
         (UpgradeDuty::CountWrites, _) => inspection::writes_since_upgrade(&server, &context.settings.paths)
             .await
             .map(|notes| report.notes = notes),
@@ -97,9 +101,24 @@ fn client(paths: &Paths, name: &str, option: &str, (server, version): (&ConnectT
     server.log_in(Program::new(paths.program(name))).args(["--no-password", option, &conninfo]).in_c_locale()
 }
 
-/// Collects the statistics that `pg_upgrade` has not kept, and names the extensions that can be updated.
+/// Rebuilds the stale indexes, and names them.
+async fn reindex(server: &ConnectTarget, stale: Staleness, report: &mut UpgradeReport) -> anyhow::Result<()> {
+    let rebuilt = stale.rebuild(server, UPGRADE_WORK_TIMEOUT).await?;
+    report.notes.extend(inspection::sentence("Indexes were rebuilt ({})", rebuilt.indexes));
+    report.problems.extend(rebuilt.problems.into_iter().take(MAX_PROBLEMS));
+    Ok(())
+}
+
+/// Rebuilds the indexes that the new version reads differently, collects the statistics that `pg_upgrade` has not kept,
+/// and names the extensions that can be updated.
 async fn analyze(context: &JobContext, work: &Upgrade, report: &mut UpgradeReport) -> anyhow::Result<()> {
     let (settings, server) = (&context.settings, context.settings.local());
+    let stale = Staleness { upgrade: (work.plan.from, work.plan.to), has_new_icu: work.has_new_icu };
+    if let Err(error) = reindex(&server, stale, report).await {
+        report.problems.push(format!(
+            "indexes were not rebuilt: run REINDEX for those that the check has named: {error:#}"
+        ));
+    }
     report.notes.extend(inspection::outdated_extensions(&server).await?);
     let vacuumdb = || {
         client(&settings.paths, "vacuumdb", "--maintenance-db", (&server, settings.version))
@@ -116,5 +135,25 @@ async fn analyze(context: &JobContext, work: &Upgrade, report: &mut UpgradeRepor
         // Autovacuum does not know the dead rows of before until a table is analyzed.
         vacuumdb().arg("--analyze-only").succeed(UPGRADE_WORK_TIMEOUT).await
     };
-    done.await.map(drop).context("the statistics are incomplete: run vacuumdb --all --analyze-only")
+    // `vacuumdb` leaves out partitioned tables, and stops at its first error.
+    let rest = if done.await.is_ok() { "'p'" } else { "'p', 'r', 'm'" };
+    let sql =
+        format!("SELECT oid::regclass FROM pg_class WHERE relkind IN ({rest}) AND relpersistence <> 't'");
+    let (tables, mut failed) = (upgrade::in_each_database(&server, &sql).await?, Vec::new());
+    for tables in tables.chunk_by(|(one, _), (other, _)| one == other) {
+        let Some((database, _)) = tables.first() else { continue };
+        let timeouts =
+            SessionTimeouts { deadline: UPGRADE_WORK_TIMEOUT, statement_timeout: UPGRADE_WORK_TIMEOUT };
+        let session = PostgresSession::open(&server.in_database(database), timeouts).await?;
+        for (_, [table]) in tables {
+            if session.simple(&format!("ANALYZE {table}")).await.is_err() {
+                failed.push(format!("{table} in {database}"));
+            }
+        }
+    }
+    report.problems.extend(inspection::sentence(
+        "the statistics are incomplete ({}): run ANALYZE for these tables",
+        failed,
+    ));
+    Ok(())
 }

@@ -11,7 +11,7 @@ use matriarch_config::MergedSettings;
 use matriarch_dcs::url::call_url;
 use matriarch_dcs::{Lsn, Moment, Upgrade, UpgradePhase, UpgradeReport};
 use matriarch_postgres::upgrade::bundle::{LastCheckpoint, OpenBundle};
-use matriarch_postgres::{PostgresSession, controldata, run_blocking, upgrade};
+use matriarch_postgres::{PostgresSession, controldata, promote, run_blocking, upgrade};
 use serde_json::json;
 
 use crate::data_dir::upgrade as workspace;
@@ -70,8 +70,13 @@ pub(super) async fn is_delayed(context: &JobContext, session: &PostgresSession) 
 async fn make_restart_point(context: &JobContext, session: &PostgresSession, at: Lsn) -> anyhow::Result<()> {
     let (is_delayed, mut advanced) = (is_delayed(context, session).await?, (Lsn(0), Moment::now()));
     while !is_delayed && advanced.0 < at && Moment::now().since(advanced.1) < REPLAY_TIMEOUT {
-        match session.status().await?.standby.replayed {
+        let status = session.status().await?;
+        match status.standby.replayed {
             replayed if replayed > advanced.0 => advanced = (replayed, Moment::now()),
+            // The server restarts soon anyway, and a query must not cost it a new copy.
+            _ if status.activity.has_conflict && promote::end_readers(session).await > 0 => {
+                advanced.1 = Moment::now();
+            }
             _ => tokio::time::sleep(Duration::from_millis(10)).await,
         }
     }

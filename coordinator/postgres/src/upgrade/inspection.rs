@@ -63,8 +63,9 @@ const WRITTEN_TABLES: NamesQuery = (
     "This leader has counted changes to {}",
 );
 
-/// Returns the sentence with the first names. `None` if there are none.
-fn sentence(text: &str, mut names: Vec<String>) -> Option<String> {
+/// Returns `text` with the first names in place of its `{}`. `None` if there are none.
+#[must_use]
+pub fn sentence(text: &str, mut names: Vec<String>) -> Option<String> {
     const SHOWN: usize = 12;
     let more = names.len().saturating_sub(SHOWN);
     names.truncate(SHOWN);
@@ -130,6 +131,15 @@ pub async fn outdated_extensions(server: &ConnectTarget) -> anyhow::Result<Optio
     ask_each_database(server, OUTDATED_EXTENSIONS).await
 }
 
+/// Returns the version of ICU's root collation. `None` if the server was built without ICU.
+///
+/// # Errors
+/// If the query fails.
+pub async fn icu_version(server: &ConnectTarget) -> anyhow::Result<Option<String>> {
+    let sql = "SELECT pg_collation_actual_version(oid) FROM pg_collation WHERE collname = 'und-x-icu'";
+    Ok(rows::<1>(&connect(server, &server.database).await?, sql).await?.into_flattened().pop())
+}
+
 /// Says what an undo of the upgrade would lose on this primary.
 ///
 /// # Errors
@@ -185,7 +195,12 @@ pub async fn missing_extensions(old: &ConnectTarget, new: &ConnectTarget) -> any
     let used = "SELECT extname::text, format('SELECT 1 / count(*) FROM pg_available_extensions WHERE name = %L', extname)
             FROM pg_extension
         UNION SELECT probin, format('LOAD %L', probin) FROM pg_proc WHERE oid >= 16384 AND probin <> ''
-        UNION SELECT plugin, format('LOAD %L', plugin) FROM pg_replication_slots WHERE plugin <> ''";
+        UNION SELECT plugin, format('LOAD %L', plugin) FROM pg_replication_slots WHERE plugin <> ''
+        UNION SELECT library, format('LOAD %L', library)
+            FROM pg_db_role_setting, unnest(setconfig) AS setting, regexp_split_to_table(split_part(setting, '=', 2), ',') AS word,
+                btrim(word, ' \"') AS name,
+                concat(CASE WHEN setting ^@ 'local' AND name !~ '/' THEN '$libdir/plugins/' END, name) AS library
+            WHERE setting ~ '^(session|local)_preload_libraries=' AND name <> ''";
     let used: BTreeMap<_, _> =
         in_each_database(old, used).await?.into_iter().map(|(_, [name, sql])| (sql, name)).collect();
     let (session, mut missing) = (connect(new, &new.database).await?, Vec::new());

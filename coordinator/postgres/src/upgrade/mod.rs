@@ -109,6 +109,17 @@ impl ClusterTemplate {
         Ok(Self { superuser, options, checksums: checksums == "on", parameters })
     }
 
+    /// Adds the needed settings that only the new version knows, from the `configured` ones.
+    #[must_use]
+    pub fn with_new_settings(mut self, configured: &BTreeMap<String, String>) -> Self {
+        for (name, value) in
+            configured.iter().filter(|(name, _)| NEEDED_SETTINGS.contains(&format!("'{name}'")))
+        {
+            self.parameters.entry(name.clone()).or_insert_with(|| value.clone());
+        }
+        self
+    }
+
     /// Creates an empty data directory with the programs of `paths`, whose major version is `major`. It is not synced.
     ///
     /// # Errors
@@ -154,6 +165,40 @@ pub async fn pg_upgrade(
     if !access.is_confined() || matriarch_os::confinement::allows_links() {
         program = program.arg("--link");
     }
+    let program = program
+        .args(["--old-options", &options(old, from), "--new-options", &options(new, from)])
+        .args(["--no-sync", &format!("--jobs={jobs}"), "--socketdir", &access.server.host]);
+    run_pg_upgrade(program, (old, new), access, timeout).await
+}
+
+/// Runs `pg_upgrade --check` against the running server `live`, which must be a Unix socket. `new` is an empty scratch
+/// server. The sandbox of `access` must keep `pg_upgrade` from starting the old server.
+///
+/// # Errors
+/// With the cause from the logs of `pg_upgrade`.
+pub async fn check_running(
+    (old, live): (&Paths, &ConnectTarget),
+    (new, to): (&Paths, u32),
+    access: &PrivateAccess,
+    timeout: Duration,
+) -> anyhow::Result<()> {
+    let options: String =
+        access.settings(to).iter().map(|(name, value)| format!("-c '{name}={value}' ")).collect();
+    let program = live
+        .log_in(access.confine(Program::new(new.program("pg_upgrade"))))
+        // The scratch server asks for no password.
+        .env("PGREQUIREAUTH", "")
+        .args(["--check", "--new-options", &options, "--socketdir", &access.server.host])
+        .args([format!("--old-port={}", live.port()), format!("--new-port={}", access.server.port)]);
+    run_pg_upgrade(program, (old, new), access, timeout).await
+}
+
+async fn run_pg_upgrade(
+    mut program: Program,
+    (old, new): (&Paths, &Paths),
+    access: &PrivateAccess,
+    timeout: Duration,
+) -> anyhow::Result<()> {
     for (side, paths) in [("old", old), ("new", new)] {
         let bin_dir = paths.program_dir().context("postgres is not in PATH: set postgresql.bin_dir")?;
         program = program
@@ -161,11 +206,9 @@ pub async fn pg_upgrade(
             .arg(bin_dir)
             .arg(format!("--{side}-datadir"))
             .arg(&paths.data_dir);
-        program = program.args([format!("--{side}-options"), options(paths, from)]);
     }
     let program = program
-        .args(["--no-sync", &format!("--jobs={jobs}"), &format!("--username={}", access.server.login.user)])
-        .args(["--socketdir", &access.server.host])
+        .arg(format!("--username={}", access.server.login.user))
         .env("PGOPTIONS", query::options(0, true))
         .in_dir(&access.server.host)
         .in_c_locale();

@@ -132,7 +132,9 @@ impl FleetRow {
             .filter(|slot| view.members.keys().all(|name| !is_slot_of(slot, name.as_str())))
             .cloned()
             .collect();
-        Self::new(name, &MemberList::from_view(view), view.modes().is_synchronous(), &missing, Vec::new())
+        let unfit = view.members.iter().filter(|(_, member)| member.unfit.is_some());
+        let unfit = unfit.map(|(name, _)| format!("{name} is unfit")).collect();
+        Self::new(name, &MemberList::from_view(view), view.modes().is_synchronous(), &missing, unfit)
     }
 
     /// Reads the answer to `GET /overview`, or that of Patroni to `GET /cluster`.

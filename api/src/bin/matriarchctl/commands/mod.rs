@@ -216,6 +216,8 @@ pub enum CtlCommand {
     },
     /// Upgrade Postgres to another major version, or go back
     Upgrade(upgrade::UpgradeArgs),
+    /// Rebuild the indexes whose collation has changed with the operating system
+    Reindex(upgrade::ReindexArgs),
     /// Replace the passwords that the members share, on all of them
     NewPasswords(ChangeArgs),
     /// Ask for a new password and print its hash, for matriarch.users.NAME.password
@@ -376,6 +378,7 @@ pub async fn run_command(settings: &CtlSettings, command: &CtlCommand) -> anyhow
         CtlCommand::Tls { verb } => credentials::tls(settings, verb).await,
         CtlCommand::NewPasswords(args) => credentials::change(settings, KeyringChange::Passwords, args).await,
         CtlCommand::Upgrade(args) => upgrade::upgrade(settings, args).await,
+        CtlCommand::Reindex(args) => upgrade::reindex(settings, args).await,
         CtlCommand::HashPassword => hash_password(),
         CtlCommand::Remove { cluster, format } => {
             remove::remove(&open(&Some(cluster.clone())).await?, *format).await

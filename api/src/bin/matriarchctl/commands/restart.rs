@@ -53,6 +53,9 @@ pub async fn restart(access: &ClusterAccess, args: &RestartArgs) -> anyhow::Resu
         members = members.into_iter().skip(chosen).take(1).collect();
     }
     members.sort_by_key(|member| member.is_leader());
+    if is_rolling(&seen, args) && args.role == RoleArg::Any {
+        super::switchover::warn_about_losses(access, &seen).await;
+    }
     confirm_restart(&members, args, at.as_deref())?;
     let version = match &args.pg_version {
         None if !force => {

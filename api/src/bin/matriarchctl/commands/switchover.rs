@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::bail;
 use http::Method;
-use matriarch_api::command::switchover::SwitchoverBody;
+use matriarch_api::command::switchover::{Losses, SwitchoverBody};
 use serde_json::{Value, json};
 
 use crate::cli::{ForceArg, SwitchoverArgs};
@@ -72,6 +72,7 @@ pub async fn switchover(access: &ClusterAccess, args: &SwitchoverArgs) -> anyhow
     let Some(leader) = seen.member_list.leader() else {
         bail!("This cluster has no leader: use matriarchctl failover --candidate MEMBER");
     };
+    warn_about_losses(access, &seen).await;
     let force = args.force.force;
     let given = match &args.leader {
         Some(given) => given.clone(),
@@ -106,6 +107,15 @@ pub async fn switchover(access: &ClusterAccess, args: &SwitchoverArgs) -> anyhow
     let handover_plan =
         HandoverPlan { kind: HandoverKind::Switchover, leader: Some(given), candidate, site, at };
     execute(access, &seen, &handover_plan, force).await
+}
+
+/// Prints what a switchover would lose. A leader that runs Patroni does not tell that.
+pub async fn warn_about_losses(access: &ClusterAccess, seen: &ClusterSnapshot) {
+    let Some(leader) = seen.member_list.leader() else { return };
+    let answer = super::list::ask(access, leader, "operation/losses").await.unwrap_or_default();
+    for loss in serde_json::from_value::<Losses>(answer).into_iter().flat_map(|found| found.losses) {
+        note(format!("Warning: {loss}"));
+    }
 }
 
 /// Makes `candidate` the leader now, without questions. Returns the answer of the leader.

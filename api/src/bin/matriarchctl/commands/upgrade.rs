@@ -1,4 +1,5 @@
-//! `upgrade`: changes the major version of Postgres, and takes that back. Each action is an operation.
+//! `upgrade` changes the major version of Postgres, and takes that back. `reindex` follows an upgrade of the
+//! operating system. Each action is an operation.
 
 use anyhow::{Context as _, bail};
 use matriarch_api::command::operation::{OperationRequest, OperationStatus, UpgradeRequest};
@@ -93,11 +94,38 @@ pub async fn upgrade(settings: &CtlSettings, args: &UpgradeArgs) -> anyhow::Resu
     Ok(())
 }
 
+/// The arguments of `reindex`.
+#[derive(Debug, clap::Args)]
+pub struct ReindexArgs {
+    #[command(flatten)]
+    cluster: ClusterArg,
+    #[command(flatten)]
+    force: ForceArg,
+}
+
+/// `reindex`.
+///
+/// # Errors
+/// If it is refused or cancelled, or an index cannot be rebuilt.
+pub async fn reindex(settings: &CtlSettings, args: &ReindexArgs) -> anyhow::Result<()> {
+    let access = ClusterAccess::open(settings, args.cluster.cluster.as_deref()).await?;
+    let question = "Rebuild the indexes whose collation has changed? A unique one locks its table meanwhile.";
+    if !args.force.force && !prompt::confirm(question)? {
+        bail!("nothing was changed");
+    }
+    watch(&access, UpgradeRequest { action: UpgradeAction::Reindex, ..UpgradeRequest::default() }).await?;
+    say("Success: the indexes match the collations of the leader")
+}
+
 /// Requests the action, prints its phases, and returns its last state.
 async fn run(access: &ClusterAccess, args: &UpgradeArgs, action: UpgradeAction) -> anyhow::Result<Upgrade> {
     let keep = args.keep.as_deref().map(NodeName::new).transpose()?;
     let (to, bin_dir, all_standbys) = (args.to.unwrap_or_default(), args.bin_dir.clone(), args.all_standbys);
-    let request = OperationRequest::MajorUpgrade(UpgradeRequest { action, to, bin_dir, keep, all_standbys });
+    watch(access, UpgradeRequest { action, to, bin_dir, keep, all_standbys }).await
+}
+
+async fn watch(access: &ClusterAccess, request: UpgradeRequest) -> anyhow::Result<Upgrade> {
+    let request = OperationRequest::MajorUpgrade(request);
     let begun = operation::begin(access, &access.read_state().await?, &request).await?;
     let ended = operation::watch(access, begun.id).await?;
     report::note_result(|| json!(OperationStatus::from(&ended)));

@@ -9,7 +9,7 @@ const GROUPS: [(&str, &str); 7] = [
     ("Applications", "connection-string haproxy dsn query"),
     (
         "Switchover and maintenance",
-        "switchover failover restart upgrade operation flush pause resume handover",
+        "switchover failover restart upgrade reindex operation flush pause resume handover",
     ),
     ("Configuration", "show-config edit-config reload"),
     ("Members and sites", "member reinit store pair-cluster demote-cluster promote-cluster remove"),

@@ -61,9 +61,15 @@ impl Failsafe {
             unconfirmed: self.record.unconfirmed.clone(),
             answers: self.answers_to_leader.known.clone(),
             votes: self.votes.known.clone(),
+            abstains_for: self.abstains_for(),
             promise: self.promises.valid_promise(),
             slots: self.promises.slots(),
         }
+    }
+
+    /// For how many seconds this node gives no vote.
+    pub fn abstains_for(&self) -> Option<u64> {
+        self.promises.abstains_for()
     }
 
     /// Saves that a promise or a vote of this node has ended. The main loop does not wait, because the disk may hang.

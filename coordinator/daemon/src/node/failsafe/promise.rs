@@ -165,6 +165,11 @@ impl Promises {
         self.voter().valid_promise(Moment::now())
     }
 
+    /// For how many seconds this node gives no promise and no vote.
+    pub fn abstains_for(&self) -> Option<u64> {
+        self.voter().abstains_for(Moment::now())
+    }
+
     /// Gives a promise or a vote, or says why not. `local` must read the lease when it is called.
     /// Returns the text of the promise if the leader runs matriarch.
     pub async fn give<'a>(

@@ -144,6 +144,7 @@ impl Node {
         let cluster = &self.config.settings.cluster;
         // Roles may be missing, and `post_bootstrap` has not finished.
         let is_new = matches!(state, PostgresState::Initializing | PostgresState::BootstrapStarting);
+        let fitness = self.postgres.fitness.fitness();
         let sync_mode = sync_state(&view, &self.config.settings.node.name);
         NodeStatus {
             scope: self.config.settings.node.scope.clone(),
@@ -174,6 +175,8 @@ impl Node {
                 },
                 disk_full: self.postgres.instance.disk().is_full(),
                 disk_hangs: self.postgres.disk_probe.hangs(&self.config.settings),
+                is_handicapped: view.handicap(fitness.unfit()).is_some(),
+                fitness,
                 untested: self.hooks.smoke_test.untested(),
                 foreign_senders: self.postgres.foreign_senders,
                 statistics: self.postgres.statistics.last(),
@@ -212,23 +215,35 @@ impl Node {
             },
             last_cycle: now,
             why: self.last_decision(obstacles, &view),
-            failover: FailoverStatus {
-                fencer: self.lease.flags.fencer.status(),
-                restored_backup: matches!(&data, DataDirState::Present(control) if control.recovery_signal),
-                low_settings: matches!(
-                    obstacles.get(&self.config.settings.node.name),
-                    Some(Some(Obstacle::LowSettings))
-                ),
-                withheld: leader_obstacles(obstacles, &self.config.settings.node.name),
-                failsafe_until: self.failsafe.until(lease.leading().map(|held| held.epoch)),
-                watchdog_failed: self.lease.flags.fencer.without_watchdog().is_some()
-                    || self.lease.flags.fencer.without_firewall().is_some(),
-                // `CutOffWatch` sets it.
-                cut_off: self.publisher.status.borrow().failover.cut_off,
-                silent_leader_epoch: self.silent_leader_epoch(&view),
-            },
+            failover: self.failover_status(lease, obstacles, &view, &data),
             retrying: self.retrying(now),
             backups: self.backups.state(),
+        }
+    }
+
+    /// Builds the part of the status that says if this node may lead.
+    fn failover_status(
+        &self,
+        lease: &LeaseState,
+        obstacles: &BTreeMap<NodeName, Option<Obstacle>>,
+        view: &ClusterView,
+        data: &DataDirState,
+    ) -> FailoverStatus {
+        FailoverStatus {
+            fencer: self.lease.flags.fencer.status(),
+            restored_backup: matches!(data, DataDirState::Present(control) if control.recovery_signal),
+            low_settings: matches!(
+                obstacles.get(&self.config.settings.node.name),
+                Some(Some(Obstacle::LowSettings))
+            ),
+            withheld: leader_obstacles(obstacles, &self.config.settings.node.name),
+            abstains_for: self.failsafe.abstains_for(),
+            failsafe_until: self.failsafe.until(lease.leading().map(|held| held.epoch)),
+            watchdog_failed: self.lease.flags.fencer.without_watchdog().is_some()
+                || self.lease.flags.fencer.without_firewall().is_some(),
+            // `CutOffWatch` sets it.
+            cut_off: self.publisher.status.borrow().failover.cut_off,
+            silent_leader_epoch: self.silent_leader_epoch(view),
         }
     }
 
@@ -412,6 +427,13 @@ impl Node {
             },
             pause: status.settings.pause,
             shutdown: self.requests.shutdown == Some(RequestedAction::Stop),
+            unfit: match &status.postgres.fitness {
+                // The standbys compare their defect with that of the leader, also while its new daemon measures.
+                matriarch_dcs::Fitness::Measuring if status.lease.is_some() => {
+                    self.decisions.memory.fitness.in_use.clone()
+                }
+                fitness => fitness.unfit().cloned(),
+            },
             keyring: self.keyring.published.clone(),
             data_dir: MemberDataDir {
                 old_data: self.background.quarantine_worker.old_data(),

@@ -1,0 +1,93 @@
+//! Unfit members make way, and `reindex` ends a change of a collation.
+
+use std::time::Duration;
+
+use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
+
+use crate::backups::{directory, done, refused};
+
+const PAGE: &str = include_str!("../../../docs/src/operate/os-upgrade.md");
+const TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Waits until the member reports this defect, or none.
+async fn wait_defect(cluster: &Cluster, node: &ClusterNode, defect: Option<&str>) {
+    let reports = until(TIMEOUT, defect.unwrap_or("no defect"), async || {
+        let status = node.get("/patroni").await?.json();
+        Ok((status["patroni"]["unfit"]["defect"].as_str() == defect).then_some(()))
+    });
+    cluster.explain(reports.await).unwrap();
+}
+
+async fn wait_status(cluster: &Cluster, node: &ClusterNode, path: &str, status: u16) {
+    let answers = until(TIMEOUT, path, async || Ok((node.get(path).await?.status == status).then_some(())));
+    cluster.explain(answers.await).unwrap();
+}
+
+#[tokio::test]
+async fn an_unfit_leader_hands_over_and_reindex_ends_a_change_of_the_collation() {
+    let cluster = Cluster::healthy(Spec::generated(2)).await.unwrap();
+    let (first, others) = cluster.roles().await.unwrap();
+    let second = others[0];
+    // Each member finds the library in a directory of its own.
+    let original =
+        first.cell("select setting || '/citext.so' from pg_config where name = 'PKGLIBDIR'").await.unwrap();
+    let mut copies = Vec::new();
+    for node in [first, second] {
+        let dir = directory(&cluster, &format!("{}/lib", node.name));
+        std::fs::copy(&original, dir.join("own.so")).unwrap();
+        node.sql(&format!("alter system set dynamic_library_path = '{}:$libdir'", dir.display()))
+            .await
+            .unwrap();
+        node.sql("select pg_reload_conf()").await.unwrap();
+        cluster
+            .wait_answer(node, "select current_setting('dynamic_library_path') ~ ':'", "t", TIMEOUT)
+            .await
+            .unwrap();
+        copies.push(dir.join("own.so"));
+    }
+    first.sql("create function own(text, text) returns bool language c as 'own', 'citext_eq'").await.unwrap();
+    std::fs::remove_file(&copies[0]).unwrap();
+    wait_status(&cluster, second, "/primary", 200).await;
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
+    wait_defect(&cluster, first, Some("library")).await;
+    for path in ["/replica", "/readiness"] {
+        assert_eq!(first.get(path).await.unwrap().status, 503, "{path}");
+    }
+    refused(&cluster, &["switchover", "--force"], "the library own").await;
+    std::fs::copy(&original, &copies[0]).unwrap();
+    wait_status(&cluster, first, "/replica", 200).await;
+
+    // The catalogs say that another ICU has built the indexes, and the unique one has taken a duplicate.
+    let damage = "create table people (name text collate \"en-x-icu\", town text collate \"en-x-icu\");
+        insert into people values ('Ada', 'Ely'), ('Ada', 'Rye');
+        create index names on people (name); create index towns on people (town);
+        update pg_index set indisunique = true where indexrelid = 'names'::regclass;
+        update pg_collation set collversion = '1.0' where collname = 'en-x-icu'";
+    second.sql(damage).await.unwrap();
+    for node in [first, second] {
+        wait_defect(&cluster, node, Some("collation")).await;
+    }
+    wait_status(&cluster, first, "/replica", 200).await;
+    assert!(
+        PAGE.contains("matriarchctl reindex\n") && PAGE.contains("matriarchctl failover --candidate n2\n")
+    );
+    done(&cluster, &["failover", "--candidate", &first.name, "--force"]).await;
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
+    let file = "select pg_relation_filenode('towns')";
+    let before = first.cell(file).await.unwrap();
+    refused(&cluster, &["reindex", "--force"], "Key (name)=(Ada) is duplicated").await;
+    assert_ne!(first.cell(file).await.unwrap(), before);
+    assert_eq!(
+        first.cell("select collversion from pg_collation where collname = 'en-x-icu'").await.unwrap(),
+        "1.0"
+    );
+    first.sql("delete from people where town = 'Rye'").await.unwrap();
+    done(&cluster, &["reindex", "--force"]).await;
+    for node in [first, second] {
+        wait_defect(&cluster, node, None).await;
+    }
+
+    first.sql("create unlogged table staged as select 1").await.unwrap();
+    let said = cluster.matriarchctl(&["switchover", "--force"]).await.unwrap();
+    assert!(said.err.contains("empties unlogged tables (public.staged in postgres)"), "{said:?}");
+}

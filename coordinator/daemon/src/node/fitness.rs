@@ -1,0 +1,144 @@
+//! Measures the fitness of this member beside the main loop (docs/src/decisions/0166-fitness.md).
+//!
+//! A new server has all its databases examined at once. After that it is one at a time, because each needs a session.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use matriarch_dcs::{ClusterView, Defect, Fitness, Moment, Unfit};
+use matriarch_postgres::{ConnectTarget, PostgresSession, fitness};
+use tokio::task::JoinSet;
+
+use crate::node::Node;
+
+/// Time between two readings.
+const INTERVAL: Duration = Duration::from_secs(10);
+/// How long an election waits for the first reading of a server. Unknown is not unfit.
+const FIRST_READING_TIMEOUT: Duration = Duration::from_secs(5);
+/// Pause before a failed session is tried again. A single failure does not count.
+const RETRY_DELAY: Duration = Duration::from_secs(2);
+/// Name in the list of retries.
+const BE_FIT: &str = "be fit to lead and to serve reads";
+
+/// What is known about one database.
+#[derive(Debug, Clone, Default)]
+struct Database {
+    /// Changes with its row in `pg_database`.
+    row: String,
+    examined_at: Moment,
+    unfit: Option<Unfit>,
+}
+
+/// The result of a reading.
+#[derive(Debug, Clone, Default)]
+struct Reading {
+    databases: BTreeMap<String, Database>,
+    damaged: Option<Unfit>,
+}
+
+impl Reading {
+    /// Returns the worst defect, and of equal ones that of the first database.
+    fn worst(&self) -> Option<&Unfit> {
+        let all = self.databases.values().rev().filter_map(|database| database.unfit.as_ref());
+        all.chain(&self.damaged).max_by_key(|unfit| unfit.defect)
+    }
+
+    /// Examines the databases that are new, changed or unfit, and the one whose turn it is.
+    async fn next(mut self, session: Arc<PostgresSession>, server: ConnectTarget, is_full: bool) -> Self {
+        self.damaged = fitness::damaged_pages(&session).await.unwrap_or(self.damaged);
+        let Ok(listed) = fitness::databases(&session).await else { return self };
+        // It would keep a smart shutdown waiting.
+        drop(session);
+        self.databases.retain(|name, _| listed.iter().any(|[listed, _]| listed == name));
+        let turn =
+            self.databases.iter().min_by_key(|(_, known)| known.examined_at).map(|(name, _)| name.clone());
+        let mut has_met_defect = false;
+        for [name, row] in listed {
+            let known = self.databases.entry(name.clone()).or_default();
+            let is_suspect = known.unfit.is_some() && !has_met_defect;
+            if !(is_full || is_suspect || known.row != row || turn.as_ref() == Some(&name)) {
+                continue;
+            }
+            let mut found = fitness::examine(&server, &name).await;
+            if !has_met_defect && matches!(&found, Ok(Some(unfit)) if unfit.defect == Defect::Sessions) {
+                tokio::time::sleep(RETRY_DELAY).await;
+                found = fitness::examine(&server, &name).await;
+            }
+            match found {
+                // Without a session, a changed collation cannot be seen to be gone.
+                Ok(Some(new))
+                    if new.defect == Defect::Sessions
+                        && known.unfit.as_ref().is_some_and(|old| old.defect > new.defect) => {}
+                Ok(unfit) => known.unfit = unfit,
+                Err(error) => tracing::debug!("the database {name} was not examined: {error}"),
+            }
+            (known.row, known.examined_at) = (row, Moment::now());
+            has_met_defect |= known.unfit.is_some();
+        }
+        self
+    }
+}
+
+/// The last reading, and the one in progress.
+#[derive(Debug, Default)]
+pub struct FitnessReader {
+    reading: JoinSet<Reading>,
+    last: Reading,
+    /// The postmaster that is read, and the defect of the leader at the last full reading.
+    subject: Option<(u32, Option<Unfit>)>,
+    /// Until when the first reading of this postmaster is awaited. `None` after it.
+    first_until: Option<Moment>,
+    due: Moment,
+}
+
+impl FitnessReader {
+    /// Waits until a reading has changed the result.
+    pub async fn changed(&mut self) {
+        while let Some(read) = self.reading.join_next().await {
+            let before = self.last.worst().cloned();
+            if let Ok(read) = read {
+                self.last = read;
+            }
+            if self.first_until.take().is_some() || before.as_ref() != self.last.worst() {
+                return;
+            }
+        }
+        std::future::pending::<()>().await;
+    }
+
+    /// Returns the last result. A defect stays until a reading shows that it is gone.
+    pub fn fitness(&self) -> Fitness {
+        match self.last.worst() {
+            Some(unfit) => Fitness::Unfit(unfit.clone()),
+            None if self.subject.is_none() || self.first_until.is_some_and(|until| Moment::now() < until) => {
+                Fitness::Measuring
+            }
+            None => Fitness::Fit,
+        }
+    }
+}
+
+impl Node {
+    /// Reports the last result, and begins a reading if one is due.
+    pub(super) fn continue_fitness(&mut self, view: Option<&ClusterView>) {
+        let (reader, instance, now) = (&mut self.postgres.fitness, &self.postgres.instance, Moment::now());
+        let unfit = reader.last.worst();
+        let way_out = unfit.map_or("", |unfit| unfit.defect.way_out());
+        if self.retries.alarm(BE_FIT, unfit.map(Unfit::to_string), way_out) {
+            tracing::error!("this member is unfit, because {}: {way_out}", unfit.map_or("", |it| &it.cause));
+        }
+        let (Some(postmaster), Some(session)) = (instance.postmaster(), instance.session()) else { return };
+        if reader.subject.as_ref().is_none_or(|(pid, _)| *pid != postmaster.pid()) {
+            (reader.reading, reader.subject) = (JoinSet::new(), None);
+            reader.first_until = Some(now + FIRST_READING_TIMEOUT);
+        }
+        // A new defect of the leader may be in the data, and then this member has it too.
+        let subject = Some((postmaster.pid(), view.and_then(|view| view.leader_member()?.unfit.clone())));
+        let is_full = reader.subject != subject;
+        if reader.reading.is_empty() && (is_full || now >= reader.due) {
+            (reader.subject, reader.due) = (subject, now + INTERVAL);
+            reader.reading.spawn(reader.last.clone().next(session, self.config.settings.local(), is_full));
+        }
+    }
+}

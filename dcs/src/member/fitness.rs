@@ -1,0 +1,84 @@
+//! Why a member is useless or harmful although it has all WAL (docs/src/decisions/0166-fitness.md).
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::ClusterView;
+
+/// What makes a member unfit, from the least to the most harmful.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Defect {
+    /// A query has met a page with a wrong checksum.
+    DamagedPage,
+    /// The library of an extension in use is missing.
+    Library,
+    /// New sessions fail for a cause in the host.
+    Sessions,
+    /// A collation has another version than the one that built the indexes. Writes would damage them.
+    Collation,
+}
+
+impl Defect {
+    /// What the operator can do.
+    #[must_use]
+    pub const fn way_out(self) -> &'static str {
+        match self {
+            Self::DamagedPage => "give this member a new copy with matriarchctl reinit, and check its disk",
+            Self::Library => "install the extension on this host",
+            Self::Sessions => "correct the cause on this host, and restart Postgres",
+            Self::Collation => {
+                "install the former library, or let a member with the new one lead and run matriarchctl reindex"
+            }
+        }
+    }
+}
+
+/// The worst defect of a member.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Unfit {
+    /// Its kind.
+    pub defect: Defect,
+    /// One sentence. Members with the same defect have the same one.
+    pub cause: String,
+}
+
+impl fmt::Display for Unfit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.cause)
+    }
+}
+
+/// What a member knows about itself.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub enum Fitness {
+    /// Its server has just started, and is being examined.
+    Measuring,
+    /// No defect is known.
+    #[default]
+    Fit,
+    /// It has a defect.
+    Unfit(Unfit),
+}
+
+impl Fitness {
+    /// Returns the defect, if one is known.
+    #[must_use]
+    pub const fn unfit(&self) -> Option<&Unfit> {
+        match self {
+            Self::Unfit(unfit) => Some(unfit),
+            Self::Measuring | Self::Fit => None,
+        }
+    }
+}
+
+impl ClusterView {
+    /// Judges the defect of a standby: returns it if the member must make way for others. One that the leader shares
+    /// does not count, because that would only leave the cluster without standbys.
+    #[must_use]
+    pub fn handicap<'a>(&self, unfit: Option<&'a Unfit>) -> Option<&'a Unfit> {
+        let of_leader = self.leader_member().and_then(|leader| leader.unfit.as_ref());
+        if unfit == of_leader { None } else { unfit }
+    }
+}
