@@ -397,9 +397,8 @@ async fn report(context: CallContext) -> TypedResponse<MemberReport> {
 async fn overview(CallContext { node, .. }: CallContext) -> TypedResponse<OverviewDocument> {
     let (view, others) = (node.view(), node.other_members().await);
     let status = node.status.borrow().clone();
-    let mut document = overview::document(&status, view.as_deref(), others, Moment::now());
-    document.reports.iter_mut().take(1).for_each(|own| own.proxies.extend(node.proxies.names(Moment::now())));
-    document.warnings = overview::proxy_warnings(&document.reports);
+    let (now, view) = (Moment::now(), view.as_deref());
+    let document = overview::document(&status, view, others, Vec::from_iter(node.proxies.names(now)), now);
     TypedResponse::json(200, &document)
 }
 

@@ -20,6 +20,7 @@ pub mod invitations;
 mod json_format;
 pub mod lenient;
 mod listen;
+pub mod member_list;
 pub mod metrics;
 mod openapi;
 pub mod overview;
@@ -40,6 +41,7 @@ pub mod statistics;
 pub mod status;
 mod status_page;
 pub mod tls;
+pub mod verdict;
 pub mod wall_clock;
 
 pub use deletion_protection::{keeps_protection, protects};

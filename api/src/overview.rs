@@ -18,9 +18,11 @@ use crate::backups::{AFTER_DAMAGE, BackupCatalog, NOT_SET_UP};
 use crate::client::RestClient;
 use crate::documents::ClusterDocument;
 use crate::lenient::NumberOrText;
+use crate::member_list::MemberList;
 use crate::sites::{SiteLayout, SiteReport};
 use crate::statistics::{self, Sample};
 use crate::status::{NodeStatus, Retrying, WalPosition};
+use crate::verdict::Verdict;
 use crate::{documents, health, metrics, wall_clock};
 
 /// The other members are asked at most once in this time, however many pages are open.
@@ -50,6 +52,10 @@ pub struct OverviewDocument {
     pub cluster: Option<ClusterDocument>,
     /// The phase of the open operation, as a sentence; null if none is open.
     pub operation: Option<String>,
+    /// How well the cluster is.
+    pub verdict: Verdict,
+    /// What keeps each member from leading; empty if there is nothing. A member is left out if that is not known.
+    pub obstacles: BTreeMap<String, String>,
     /// The last eight rows of /history.
     pub history: Vec<Vec<NumberOrText>>,
     /// Members that the store does not list any more, and whose slots are still kept.
@@ -95,6 +101,10 @@ pub struct MemberReport {
     pub failsafe: bool,
     /// What else a person should look at, and what to do.
     pub warnings: Vec<String>,
+    /// Earlier members that have no record now, and were not removed.
+    pub gone: Vec<String>,
+    /// True if it would make no backups and archive no WAL as a primary.
+    pub lacks_backups: bool,
     /// Client connections in use, and possible. Both are 0 if they are not known.
     #[schemars(with = "[u64; 2]")]
     pub connections: (u64, u64),
@@ -145,6 +155,10 @@ impl MemberReport {
             untested: status.postgres.untested.clone(),
             failsafe: health::failsafe_is_active(status, now),
             warnings: warnings(status),
+            gone: status.why.missing.iter().chain(&status.why.former).map(ToString::to_string).collect(),
+            lacks_backups: !(status.settings.has_archive
+                || stats.is_archiving
+                || status.settings.standby_cluster),
             connections: (stats.connections, stats.connections_max),
             disks: stats.disks.clone(),
             slots: stats.slots.clone(),
@@ -349,24 +363,40 @@ impl ReportCache {
     }
 }
 
-/// Returns the document of `GET /overview`.
+/// Returns the document of `GET /overview`. `proxies` are those that check this member.
 #[must_use]
 pub fn document(
     status: &NodeStatus,
     view: Option<&ClusterView>,
     others: OtherMembers,
+    proxies: Vec<String>,
     now: Moment,
 ) -> OverviewDocument {
-    let names = |names: &[NodeName]| names.iter().map(NodeName::to_string).collect();
+    let names = |names: &[NodeName]| -> Vec<String> { names.iter().map(NodeName::to_string).collect() };
     let mut history = view.map(documents::history).unwrap_or_default();
     history.drain(..history.len().saturating_sub(PROMOTIONS));
     let (mut own, mut trends) = (MemberReport::of(status, now), others.trends);
     trends.insert(own.name.clone(), std::mem::take(&mut own.trend));
+    own.proxies.extend(proxies);
+    let sites = view.map(|view| SiteLayout::of(view, &status.store.voters).report()).unwrap_or_default();
+    let mut list = view.map(MemberList::from_view).unwrap_or_default();
+    list.has_store = health::store_is_fresh(status, now);
+    list.add_answers([own].into_iter().chain(others.reports).collect(), names(&others.silent));
+    let mut cluster = view.map(|view| documents::cluster(view, &status.scope));
+    for member in cluster.iter_mut().flat_map(|cluster| &mut cluster.members) {
+        if let Some(listed) = list.member(&member.name) {
+            member.state = listed.state.to_string();
+        }
+    }
+    let obstacles =
+        list.members.iter().filter_map(|it| Some((it.name.clone(), list.obstacle(&it.name)?.to_owned())));
     OverviewDocument {
         name: status.name.to_string(),
         scope: status.scope.clone(),
-        store_answers: health::store_is_fresh(status, now),
-        cluster: view.map(|view| documents::cluster(view, &status.scope)),
+        store_answers: list.has_store,
+        cluster,
+        verdict: Verdict::of(&list),
+        obstacles: obstacles.collect(),
         operation: view.and_then(ClusterView::open_operation).map(ToString::to_string),
         history,
         missing: names(&status.why.missing),
@@ -374,9 +404,9 @@ pub fn document(
         silent: names(&others.silent),
         store: status.settings.store.to_owned(),
         synchronous_mode: format!("{:?}", status.settings.synchronous_mode).to_lowercase(),
-        sites: view.map(|view| SiteLayout::of(view, &status.store.voters).report()).unwrap_or_default(),
-        warnings: Vec::new(),
-        reports: [own].into_iter().chain(others.reports).collect(),
+        sites,
+        warnings: proxy_warnings(&list.reports),
+        reports: list.reports,
         trends,
     }
 }

@@ -25,6 +25,8 @@ pub struct Statistics {
     pub blocks_hit: u64,
     /// Blocks read from the operating system, since the last reset.
     pub blocks_read: u64,
+    /// True for a primary with `archive_mode`, wherever that is set.
+    pub is_archiving: bool,
     /// WAL segments that wait for `archive_command`.
     pub unarchived: u64,
     /// WAL of a primary that is not archived yet, in bytes.

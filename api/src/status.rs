@@ -102,6 +102,8 @@ pub struct PublishedSettings {
     pub store: &'static str,
     /// The consoles of PgBouncer that this node controls.
     pub pgbouncers: Vec<Address>,
+    /// True if the settings have backups, or `archive_mode`.
+    pub has_archive: bool,
 }
 
 /// Restarts that are needed or scheduled.
@@ -242,6 +244,7 @@ impl NodeStatus {
                 synchronous_mode: SynchronousMode::Off,
                 store: "",
                 pgbouncers: Vec::new(),
+                has_archive: false,
             },
             restart: RestartStatus { parameters: BTreeMap::new(), pending: false, scheduled: None },
             replication: ReplicationStatus {

@@ -40,6 +40,7 @@ pub use operation::{
     CredentialsChange, KeyringChange, KeyringStep, MajorUpgrade, MemberKeyring, MemberRemoval, MemberTurn,
     Operation, OperationResult, RemovalPhase, RestartFilter, RestartPhase, Restore, RestorePhase,
     RestoreSource, RollingRestart, TurnResult, Upgrade, UpgradeAction, UpgradePhase, UpgradeReport, Work,
+    Writers,
 };
 pub use records::{
     ClaimRecord, ClusterView, Epoch, Failover, FailsafeRecords, FlushedWal, HistoryRow, Initialize,

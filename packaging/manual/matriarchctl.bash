@@ -3085,7 +3085,7 @@ _matriarchctl() {
             return 0
             ;;
         matriarchctl__subcmd__restart)
-            opts="-r -f -h --role --any --scheduled --pg-version --pending --timeout --yes --force --format --help"
+            opts="-r -f -h --role --any --scheduled --pg-version --pending --check --timeout --yes --force --format --help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -3479,7 +3479,7 @@ _matriarchctl() {
             return 0
             ;;
         matriarchctl__subcmd__switchover)
-            opts="-f -h --primary --leader --candidate --site --to-cluster --scheduled --yes --force --format --help"
+            opts="-f -h --primary --leader --candidate --site --to-cluster --check --scheduled --yes --force --format --help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0

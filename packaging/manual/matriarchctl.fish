@@ -200,6 +200,7 @@ complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand switchover" -l
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand switchover" -l scheduled -d 'The time, in ISO 8601 with a time zone, or "now"' -r
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand switchover" -s f -l format -d 'Output format' -r -f -a "text\t''
 json\t''"
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand switchover" -l check -d 'Only print which members could take over at once, and what would be lost'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand switchover" -l force -l yes -d 'Do not ask'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand switchover" -s h -l help -d 'Print help'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand failover" -l candidate -d 'The new leader' -r
@@ -220,6 +221,7 @@ complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand restart" -s f 
 json\t''"
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand restart" -l any -d 'Only one of them, chosen at random'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand restart" -l pending -d 'Only where a restart is pending'
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand restart" -l check -d 'Only check the switchover that ends a rolling restart'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand restart" -l force -l yes -d 'Do not ask'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand restart" -s h -l help -d 'Print help (see more with \'--help\')'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand operation" -s f -l format -d 'Output format' -r -f -a "text\t''

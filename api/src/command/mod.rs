@@ -45,7 +45,7 @@ pub(crate) static CALLS: &[&dyn AnyCall] = &[
     &daemon::MPP,
     &daemon::HANDOVER,
     &members::INVITE,
-    &switchover::SHOW_LOSSES,
+    &switchover::CHECK_SWITCHOVER,
     &activity::SHOW_ACTIVITY,
     &activity::END_SESSION,
     &peers::DETACH,
@@ -87,8 +87,8 @@ pub enum RestCommand {
     },
     /// `POST /matriarch/members`.
     Invite(members::InviteCommand),
-    /// `GET /operation/losses`.
-    ShowLosses,
+    /// `GET /operation/check`.
+    CheckSwitchover,
     /// `GET /activity`.
     ShowActivity {
         /// Leaves out what needs a connection to each database.
@@ -164,7 +164,7 @@ impl RestCommand {
             | Self::LastWal(_)
             | Self::Bundle(_)
             | Self::Invite(_)
-            | Self::ShowLosses
+            | Self::CheckSwitchover
             | Self::ShowActivity { .. }
             | Self::EndSession { .. }
             | Self::Backup(_)

@@ -1,6 +1,8 @@
 //! `/switchover` and `/failover`. Does all of Patroni's checks, with the same error texts, that do not
 //! depend on the cluster's members.
 
+use std::collections::BTreeMap;
+
 use http::Method;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -43,20 +45,31 @@ pub static FAILOVER: RestCall<FailoverBody, SentenceBody> = RestCall::command(
 )
 .hint(r#"send the new leader, {"candidate": "NAME"}"#);
 
-/// `GET /operation/losses`.
-pub static SHOW_LOSSES: RestCall<NoBody, Losses> = RestCall::command(
+/// `GET /operation/check`.
+pub static CHECK_SWITCHOVER: RestCall<NoBody, SwitchoverCheck> = RestCall::command(
     Method::GET,
-    "/operation/losses",
+    "/operation/check",
     &[200, 503],
-    "What a switchover from this member would lose, such as the rows of unlogged tables.",
-    |_, _| Ok(RestCommand::ShowLosses),
+    "What a switchover from this member would lose, and which members could take writes at once.",
+    |_, _| Ok(RestCommand::CheckSwitchover),
 );
 
-/// What a switchover would lose.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Losses {
-    /// One sentence for each kind of loss.
+/// The answers to the questions before a planned switchover.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct SwitchoverCheck {
+    /// What would be lost, one sentence each.
     pub losses: Vec<String>,
+    /// What speaks against each other member; null if there is nothing.
+    pub candidates: BTreeMap<String, Option<Objection>>,
+}
+
+/// Why a member cannot take over now.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Objection {
+    /// The cause.
+    pub cause: String,
+    /// True if it ends by itself.
+    pub is_passing: bool,
 }
 
 /// A request to hand over.

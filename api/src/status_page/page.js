@@ -14,7 +14,7 @@ const HOUR = 3600;
 const GAP = 90;
 
 const ENDED = "Your login is no longer valid. Nothing was changed. Log in again.";
-const CANNOT_WRITE = "See Troubleshooting: The application cannot write.";
+const CLASSES = { ok: "good", warning: "warn" };
 // What each action does after its approval.
 const APPROVED = {
   unprotect: "For one hour, this data directory can be replaced, for example by reinit.",
@@ -92,11 +92,9 @@ const reportOf = name => overview.reports.find(report => report.name === name);
 const isSilent = member => overview.silent.includes(member.name);
 // A replica in the state running receives no WAL.
 const follows = member => ["streaming", "in archive recovery"].includes(member.state) && !isSilent(member);
-const secondPrimaries = () => overview.reports.filter(report =>
-  report.writable && overview.store_answers && members().some(member => leads(member) && member.name !== report.name));
 const isReadOnly = member => member.role === "leader" && reportOf(member.name)?.writable === false;
 
-const lostMembers = () => [...overview.missing, ...overview.former].map(name => ({ name, role: "unknown", state: "lost" }));
+const lostMembers = () => [...overview.missing, ...overview.former].map(name => ({ name, role: "unknown", state: "gone" }));
 const isDown = member => isSilent(member) || !isWell(member) || isReadOnly(member);
 
 // The role from the store, unless the member itself says something else.
@@ -117,19 +115,11 @@ function pageOf(member) {
   }
 }
 
-// What keeps a member from leading: null if there is nothing, undefined if it is not known. Problems of a host are
-// known only to its own member.
-function obstacleOf(member) {
-  const told = [reportOf(members().find(leads)?.name), reportOf(member.name), overview.reports[0]]
-    .map(report => report?.obstacles[member.name]);
-  return told.find(one => typeof one === "string") ?? told.find(one => one === null);
-}
-
 // The texts of a row of the members. A cell is its title, its text, and whether it shows trouble.
 function memberCells(member) {
   const report = reportOf(member.name);
-  const obstacle = isSilent(member) ? undefined : obstacleOf(member);
-  const canLead = leads(member) ? `It ${overview.store_answers ? "is" : "was"} the leader.` : obstacle === null ? "Yes" : obstacle ? `No: ${obstacle}` : "Unknown";
+  const obstacle = overview.obstacles[member.name];
+  const canLead = leads(member) ? `It ${overview.store_answers ? "is" : "was"} the leader.` : obstacle === "" ? "Yes" : obstacle ? `No: ${obstacle}` : "Unknown";
   const disk = Math.max(...Object.values(report?.disks ?? {}));
   const [used, possible] = report?.connections ?? [];
   const state = isSilent(member) ? "does not answer" : member.state + (member.pending_restart ? ", must be restarted" : "");
@@ -143,7 +133,7 @@ function memberCells(member) {
       ["Lag", leads(member) ? "none" : size(lag), !leads(member) && lag > 100e6],
       ["Disk", disk >= 0 ? `${Math.round(disk * 100)} % full` : "unknown", disk > 0.8],
       ["Connections", possible ? `${used} of ${possible}` : "unknown", used > possible * 0.8],
-      ["Can lead", canLead, typeof obstacle === "string" && !leads(member)],
+      ["Can lead", canLead, Boolean(obstacle) && !leads(member)],
     ],
   };
 }
@@ -164,49 +154,9 @@ function memberRow(member) {
   return row;
 }
 
-function summary(needsAttention) {
-  if (!overview.cluster) return ["bad", `This member has not read the store yet: ${overview.reports[0].because}.`];
-  const leader = members().find(leads);
-  const others = members().filter(member => !leads(member));
-  const [well, all] = [others.filter(follows).length, others.length + overview.missing.length];
-  const replicas = all ? ` ${well} of ${all} replicas follow it.` : " There are no replicas.";
-  if (!overview.store_answers) {
-    const writer = overview.reports.find(report => report.writable);
-    const writes = writer?.failsafe ? `${writer.name} keeps taking writes in failsafe mode.` :
-      `${writer ? `${writer.name} still` : "No member that answers"} takes writes. The roles below are old.`;
-    return ["bad", `This member cannot reach the store. ${writes} See Troubleshooting: The store is down.`];
-  }
-  if (!leader) return ["bad", `There is no leader: the cluster takes no writes. ${CANNOT_WRITE}`];
-  const [second] = secondPrimaries();
-  if (second) {
-    return ["bad", `${second.name} takes writes, but ${leader.name} is the leader. See Troubleshooting: Two primaries (split brain).`];
-  }
-  if (isSilent(leader)) return ["bad", `${leader.name} is the leader, but it does not answer. If its host is gone, a replica takes over. ${CANNOT_WRITE}`];
-  if (!isWell(leader)) return ["bad", `${leader.name} is the leader, but its PostgreSQL is ${leader.state}. ${CANNOT_WRITE}`];
-  if (isReadOnly(leader)) return ["bad", `${leader.name} is the leader, but it takes no writes. ${CANNOT_WRITE}`];
-  const untested = reportOf(leader.name)?.untested;
-  if (untested) return ["bad", `${leader.name} is the new primary, but clients must wait: ${untested}.`];
-  const stall = reportOf(leader.name)?.stall;
-  if (stall) return ["bad", `${leader.name} is the primary, but writes hang: ${stall}. See Troubleshooting: The application hangs.`];
-  const verb = leader.role === "leader" ? "is the primary and takes writes." : "leads this standby cluster. It takes no writes.";
-  return [well < all || needsAttention ? "warn" : "good", `${leader.name} ${verb}${replicas}`];
-}
-
+// The problems of the verdict, and what else waits for a person.
 function attention() {
-  const list = [...overview.warnings, ...overview.sites.warnings];
-  if (overview.cluster?.pause) list.push("The cluster is paused: there is no automatic failover.");
-  for (const name of overview.missing) list.push(`${name} is gone: start matriarch on its host. See Troubleshooting: A replica is lagging or down.`);
-  for (const name of overview.silent) list.push(`${name} does not answer: start matriarch on its host, or fix the network connection to its REST port.`);
-  for (const { name, retrying, warnings } of overview.reports) {
-    list.push(...retrying.map(one => `${name} has tried since ${minute(one.since)} to ${one.what}: ${one.cause}. ${one.way_out}`), ...warnings);
-  }
-  for (const member of members()) {
-    if (member.pending_restart) list.push(`${member.name} must be restarted to use new settings or a new version of PostgreSQL.`);
-  }
-  const replicas = members().filter(member => !leads(member));
-  if (replicas.length && overview.store_answers && replicas.every(member => typeof obstacleOf(member) === "string")) {
-    list.push("No replica can take over now. See Troubleshooting: It did not fail over. Why not?");
-  }
+  const list = [...overview.verdict.problems, ...overview.sites.warnings];
   if (overview.operation) list.push(`Operation: ${overview.operation}. To watch or cancel it, run matriarchctl operation.`);
   const planned = overview.cluster?.scheduled_switchover;
   if (planned) list.push(`A switchover from ${planned.from ?? "the leader"} to ${planned.to ?? "the best replica"} is planned for ${planned.at}.`);
@@ -239,7 +189,7 @@ function tree() {
       const [member] = left.splice(at, 1);
       const report = reportOf(member.name);
       found.push({
-        name: member.name, role: member.state === "lost" ? "lost" : roleOf(member),
+        name: member.name, role: member.state === "gone" ? "gone" : roleOf(member),
         kind: isDown(member) ? "down" : leads(member) ? "leader" : "",
         facts: [member.site && `site ${member.site}`, member.host && `${member.host}:${member.port}`, report?.versions].filter(Boolean).join(", "),
         below: take(other => report?.standbys.includes(other.name)),
@@ -365,9 +315,8 @@ function show() {
   fill("title", [overview.scope], texts => texts);
   fill("here", [`This page comes from ${overview.name}.`], texts => texts);
   const list = attention();
-  const [kind, text] = summary(list.length);
-  fill("summary", text, withLink);
-  byId("summary").className = kind;
+  fill("summary", overview.verdict.summary, withLink);
+  byId("summary").className = CLASSES[overview.verdict.health] ?? "bad";
   byId("details").hidden = false;
   byId("waiting").hidden = !list.length;
   fill("waiting-list", list, items);

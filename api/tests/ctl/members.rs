@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use matriarch_api::command::operation::{OperationRequest, RollingRestartRequest};
-use matriarch_api::command::switchover::{Losses, SHOW_LOSSES};
+use matriarch_api::command::switchover::{CHECK_SWITCHOVER, SwitchoverCheck};
 use matriarch_api::command::{CommandReply, PendingCommand, RestCommand};
 use matriarch_api::recording::DecisionSummary;
 use matriarch_api::server::ServerSettings;
@@ -79,8 +79,8 @@ fn answer(
     heard: &mut Vec<RestCommand>,
 ) {
     match asked.try_recv() {
-        Ok(request) if matches!(request.command, RestCommand::ShowLosses) => {
-            let _ = request.answer.send(SHOW_LOSSES.reply(200, &Losses { losses: Vec::new() }));
+        Ok(request) if matches!(request.command, RestCommand::CheckSwitchover) => {
+            let _ = request.answer.send(CHECK_SWITCHOVER.reply(200, &SwitchoverCheck::default()));
         }
         Ok(request) => {
             let _ = request.answer.send(reply(&request.command));

@@ -269,7 +269,7 @@ fn wrong_configuration_is_explained() {
 #[test]
 fn a_closed_pipe_is_no_error() {
     let stage = CtlFixture::new();
-    let mut command = stage.command(&["list", "-w", "0.05"]);
+    let mut command = stage.command(&["list", "-f", "tsv", "-w", "0.05"]);
     let mut child = command.spawn().unwrap();
     let mut line = [0; 16];
     std::io::Read::read_exact(child.stdout.as_mut().unwrap(), &mut line).unwrap();

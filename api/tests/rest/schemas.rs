@@ -194,8 +194,14 @@ fn the_schemas_are_those_of_the_documents() {
     judge.accept("Backups", &serde_json::to_string(&backups).unwrap());
     let leader =
         NodeStatus { backups: BackupCatalog { read_at: Some(1), ..backups }.into(), ..full(primary(NOW)) };
-    judge.accept("Overview", &to_text(&overview::document(&leader, Some(&cluster), Default::default(), NOW)));
-    judge.accept("Overview", &to_text(&overview::document(&replica(NOW), None, Default::default(), NOW)));
+    judge.accept(
+        "Overview",
+        &to_text(&overview::document(&leader, Some(&cluster), Default::default(), Vec::new(), NOW)),
+    );
+    judge.accept(
+        "Overview",
+        &to_text(&overview::document(&replica(NOW), None, Default::default(), Vec::new(), NOW)),
+    );
     let names = [
         "Overview",
         "Report",

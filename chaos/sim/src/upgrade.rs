@@ -36,6 +36,7 @@ impl World {
             ["--check"] => UpgradeAction::Check,
             ["--undo"] => UpgradeAction::Undo,
             ["--finish"] => UpgradeAction::Finish,
+            ["--reindex"] => UpgradeAction::Reindex,
             _ => return Err("unknown option".into()),
         };
         let plan = MajorUpgrade { to: 18, ..MajorUpgrade::default() };

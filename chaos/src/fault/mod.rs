@@ -86,6 +86,9 @@ pub enum Fault {
     Connections(u16),
     /// Limits the memory that the host's processes can still allocate, in MiB.
     Squeezed(u8),
+    /// Deletes the files of the server in `/dev/shm`, as `RemoveIPC` of systemd does. New sessions fail, so the member
+    /// is unfit. The server is restarted when the fault ends.
+    SharedMemoryLost,
     /// An action of an operator.
     Operator(OperatorAction),
     /// Changes the wall clock of the host by this many seconds.
@@ -176,6 +179,8 @@ pub enum FaultRepair {
     EndClients(tokio::task::JoinSet<()>),
     /// Remove the memory limit of this node, and start processes that were killed.
     Relax(u8, cgroup::LimitedCgroup),
+    /// End this postmaster, if it still runs on this node. The daemon starts a new one.
+    EndServer(u8, i32),
     /// Correct the wall clock of this node.
     Clock(u8),
     /// What the operator does afterwards.
@@ -233,6 +238,7 @@ pub async fn inject(faulted: &FaultedCluster, scheduled: &ScheduledFault) -> any
         Fault::BusyCpus => cpu::keep_busy(),
         Fault::Connections(count) => connections::open(faulted, node, count).await,
         Fault::Squeezed(mebibytes) => memory::limit(faulted, node, mebibytes).await,
+        Fault::SharedMemoryLost => processes::lose_shared_memory(faulted, node),
         Fault::Operator(act) => operator::act(faulted, node, act, scheduled.lasts()).await,
         Fault::ClockSteps(seconds) => clock::step(faulted, node, seconds).await,
     }
@@ -265,6 +271,7 @@ pub async fn undo(faulted: &FaultedCluster, undo: FaultRepair) -> anyhow::Result
             group.release()?;
             faulted.start(&[node])
         }
+        FaultRepair::EndServer(node, pid) => processes::end_server(faulted, node, pid),
         FaultRepair::Clock(node) => clock::reset(faulted, node).await,
         FaultRepair::Operator(after) => operator::clean_up(faulted, after).await,
     }

@@ -104,6 +104,36 @@ fn child(node: &ClusterNode, name: &str) -> Option<i32> {
     })
 }
 
+/// Deletes the segments of dynamic shared memory that the postmaster has mapped.
+///
+/// # Errors
+/// If there is no such node.
+pub fn lose_shared_memory(faulted: &FaultedCluster, index: u8) -> anyhow::Result<InjectedFault> {
+    let node = faulted.node(index)?;
+    let missed = InjectedFault::Missed(format!("{} has no shared memory", node.name));
+    let Some(pid) = node.postmaster() else { return Ok(missed) };
+    let maps = std::fs::read_to_string(format!("/proc/{pid}/maps")).unwrap_or_default();
+    let files = maps.split_whitespace().filter(|word| word.starts_with("/dev/shm/PostgreSQL."));
+    let deleted =
+        files.filter(|file| std::fs::remove_file(format!("/proc/{pid}/root{file}")).is_ok()).count();
+    if deleted == 0 {
+        return Ok(missed);
+    }
+    let words = format!("{deleted} segments of the shared memory of {} are deleted", node.name);
+    Ok(InjectedFault::hit(index, words, FaultRepair::EndServer(index, pid)))
+}
+
+/// Makes an immediate shutdown of this postmaster, unless it has ended.
+///
+/// # Errors
+/// If there is no such node.
+pub fn end_server(faulted: &FaultedCluster, index: u8, pid: i32) -> anyhow::Result<()> {
+    if faulted.node(index)?.postmaster() == Some(pid) {
+        process::signal(pid, Signal::QUIT);
+    }
+    Ok(())
+}
+
 /// Sends SIGKILL.
 ///
 /// # Errors

@@ -191,6 +191,7 @@ fn faults() -> Vec<(Fault, &'static [FaultTarget])> {
         (Store(StoreFault::LeaderLease), STORE),
         (Store(StoreFault::Space), STORE),
         (Starved(20), NODE),
+        (Fault::SharedMemoryLost, NODE),
         (Operator(OperatorAction::PromoteAndRemake), REPLICA),
         (Operator(OperatorAction::StopPostgres), NODE),
         (Operator(OperatorAction::RestartStorm), NODE),

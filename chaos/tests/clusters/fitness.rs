@@ -53,6 +53,13 @@ async fn an_unfit_leader_hands_over_and_reindex_ends_a_change_of_the_collation()
     for path in ["/replica", "/readiness"] {
         assert_eq!(first.get(path).await.unwrap().status, 503, "{path}");
     }
+    refused(&cluster, &["switchover", "--check"], "cannot take over now: it is unfit").await;
+    let overview = second.get("/overview").await.unwrap().json();
+    assert_eq!(overview["verdict"]["health"], "warning", "{overview}");
+    for command in ["list", "why"] {
+        let said = done(&cluster, &[command]).await;
+        assert!(said.contains("Health: warning") && said.contains("There are no backups"), "{said}");
+    }
     refused(&cluster, &["switchover", "--force"], "the library own").await;
     std::fs::copy(&original, &copies[0]).unwrap();
     wait_status(&cluster, first, "/replica", 200).await;
@@ -68,9 +75,7 @@ async fn an_unfit_leader_hands_over_and_reindex_ends_a_change_of_the_collation()
         wait_defect(&cluster, node, Some("collation")).await;
     }
     wait_status(&cluster, first, "/replica", 200).await;
-    assert!(
-        PAGE.contains("matriarchctl reindex\n") && PAGE.contains("matriarchctl failover --candidate n2\n")
-    );
+    assert!(PAGE.contains("matriarchctl reindex\n"));
     done(&cluster, &["failover", "--candidate", &first.name, "--force"]).await;
     cluster.wait_healthy(TIMEOUT).await.unwrap();
     let file = "select pg_relation_filenode('towns')";
@@ -79,7 +84,7 @@ async fn an_unfit_leader_hands_over_and_reindex_ends_a_change_of_the_collation()
     assert_ne!(first.cell(file).await.unwrap(), before);
     assert_eq!(
         first.cell("select collversion from pg_collation where collname = 'en-x-icu'").await.unwrap(),
-        "1.0"
+        "mixed"
     );
     first.sql("delete from people where town = 'Rye'").await.unwrap();
     done(&cluster, &["reindex", "--force"]).await;
@@ -88,6 +93,8 @@ async fn an_unfit_leader_hands_over_and_reindex_ends_a_change_of_the_collation()
     }
 
     first.sql("create unlogged table staged as select 1").await.unwrap();
+    let said = done(&cluster, &["switchover", "--check"]).await;
+    assert!(said.contains("can take writes at once") && said.contains("public.staged"), "{said}");
     let said = cluster.matriarchctl(&["switchover", "--force"]).await.unwrap();
     assert!(said.err.contains("empties unlogged tables (public.staged in postgres)"), "{said:?}");
 }

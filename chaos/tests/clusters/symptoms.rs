@@ -162,7 +162,7 @@ async fn two_primaries(person: &mut OnCall<'_>) {
     second.sql("select pg_promote()").await.unwrap();
     second.sql("insert into orders values (-2)").await.unwrap();
     person.sees(leader, &format!("{} takes writes, but {} is the leader", second.name, leader.name)).await;
-    let list = person.runs(leader, LIST, &format!("{} runs as a primary", second.name)).await;
+    let list = person.runs(leader, LIST, &format!("{} takes writes, but", second.name)).await;
     assert!(list.contains("Maintenance mode: on"), "{list}");
     person.runs(leader, RESUME, "").await;
     assert_eq!(person.cluster.wait_healthy(TIMEOUT).await.unwrap().name, leader.name);

@@ -113,7 +113,8 @@ async fn a_store_that_is_away_at_the_first_start_ends_no_writes() {
     for command in ["list", "why"] {
         let done = cluster.matriarchctl(&[command]).await.unwrap();
         assert_eq!(done.code, Some(0), "{command}: {done:?}");
-        assert!(done.out.contains("n1") && done.out.contains("to reach the store"), "{command}: {done:?}");
+        let told = done.err.split_whitespace().collect::<Vec<_>>().join(" ");
+        assert!(done.out.contains("n1") && told.contains("to reach the store"), "{command}: {done:?}");
     }
     node.sql("insert into kept values (1)").await.unwrap();
     cluster.store.thaw();

@@ -131,7 +131,8 @@ async fn a_difficult_cluster_is_upgraded_without_a_failed_statement() {
     let extra = "alter role all set lock_timeout = '77s'; create extension amcheck; create statistics both_ids on id, (-id) from late;
         select pg_replication_origin_create('own'), pg_replication_origin_advance('own', '1/23');
         create table people (name text) partition by list (name); create table others partition of people default;
-        insert into people values ('Frau Mueller'); create index words on others using gin (to_tsvector('german', name))";
+        insert into people values ('Frau Mueller'); create index words on others using gin (to_tsvector('german', name));
+        create unique index stems on others (to_tsvector('german', name))";
     leader.sql(&format!("{COUNTED}; {extra}")).await.unwrap();
     let before_upgrade = moment(leader).await;
     let bouncer = PgBouncer::start(cluster, 0, None, "query_wait_timeout = 600").await.unwrap();
@@ -141,8 +142,14 @@ async fn a_difficult_cluster_is_upgraded_without_a_failed_statement() {
     let (before, writer) = (difficult.state(leader).await.unwrap(), Writer::start(bouncer.address).await);
 
     let extension = if from < 17 { "pg_stat_statements 1.10 to" } else { "pg_stat_statements 1.11 to" };
-    let words =
-        ["commit timestamps", "Writes will wait", extension, "rebuilt (public.words", "The full backup"];
+    let words = [
+        "commit timestamps",
+        "Writes will wait",
+        extension,
+        "rebuilt (public.stems",
+        "Writes also wait",
+        "The full backup",
+    ];
     succeeds(cluster, "--to 18", &words).await;
     let old: Vec<_> = cluster.nodes.iter().filter(|node| major(node) != "18").collect();
     assert!(

@@ -32,6 +32,9 @@ pub fn update(memory: &mut FitnessMemory, seen: &Observation) {
     // The leader of a standby cluster writes nothing, and only an operator promotes it.
     let is_standby_cluster = seen.settings.standby_cluster.is_some();
     if seen.holds_lease() {
+        // It rebuilds the indexes. For a moment afterwards, a member with the former library still looks fit.
+        memory.is_accepted |= own.defect == Defect::Collation
+            && view.open_upgrade().is_some_and(|work| work.phase == UpgradePhase::Analyze);
         if seen.is_primary() || is_standby_cluster {
             memory.in_use = Some(own.clone());
         } else if own.defect == Defect::Collation && memory.in_use.as_ref() == Some(own) {
@@ -47,7 +50,7 @@ pub fn update(memory: &mut FitnessMemory, seen: &Observation) {
 }
 
 /// Returns the defect of this standby if only an operator may promote it. That is not needed if the last primary has
-/// written with the same collation, or if an operator has begun the upgrade or the restore that promotes it.
+/// written with the same collation, or if an operator has begun the upgrade, reindex or restore that promotes it.
 pub fn needs_operator<'a>(seen: &'a Observation, memory: &Memory) -> Option<&'a Unfit> {
     let (own, view) = (seen.me.fitness.unfit()?, seen.view());
     let is_accepted = memory.fitness.is_accepted
@@ -89,7 +92,7 @@ pub fn pass_on_wal(seen: &Observation, memory: &Memory) -> Option<Decision> {
 /// Returns the defect for which this leader looks for a fit successor. One that was accepted stays.
 pub fn must_hand_over<'a>(seen: &'a Observation, memory: &Memory) -> Option<&'a Unfit> {
     let is_due = seen.now.since(memory.fitness.unfit_since?) >= HANDOVER_DELAY;
-    // An operation relies on its leader, and `reindex` is the cure.
+    // An operation relies on its leader.
     let is_busy = seen.view().open_operation().is_some_and(|open| open.waits_until().is_none());
     if is_due && !is_busy && !memory.fitness.is_accepted { seen.me.fitness.unfit() } else { None }
 }

@@ -18,6 +18,8 @@ pub enum Obstacle {
     Unreachable,
     /// The record `failsafe` does not name it.
     OutsideFailsafe,
+    /// The store does not answer, so no member can take the lease.
+    NoStore,
     /// It was not asked yet.
     NotAsked,
     /// Its server does not run.
@@ -142,6 +144,7 @@ impl fmt::Display for Obstacle {
             Self::Nofailover => f.write_str("I am not allowed to promote (nofailover)"),
             Self::UnsafeToLead(why) => write!(f, "this node only follows: {why}"),
             Self::Unreachable => f.write_str("it does not answer"),
+            Self::NoStore => f.write_str("the store does not answer, so no member can take the leader lease"),
             Self::NotAsked => f.write_str("it was not asked yet"),
             Self::OutsideFailsafe => f.write_str(
                 "the key failsafe does not name it, so a leader without the store may continue without its promise (failsafe_mode); when that leader is certainly stopped, turn the mode off and name this member: matriarchctl failover",
@@ -211,7 +214,7 @@ impl fmt::Display for Obstacle {
             Self::PromotionFailed(why) => write!(f, "its last promotion failed: {why}"),
             Self::Unfit(unfit) if unfit.defect == Defect::Collation => write!(
                 f,
-                "it is unfit: {unfit}; its writes could damage indexes, so it leads only if you name it (matriarchctl failover), and then run matriarchctl reindex"
+                "it is unfit: {unfit}; its writes could damage indexes, so it leads only after matriarchctl reindex, or if you name it (matriarchctl failover)"
             ),
             Self::Unfit(unfit) => write!(f, "it is unfit: {unfit}; it leads only if no fit member can"),
             Self::Replaying { bytes, seconds } => {

@@ -10,6 +10,9 @@ use crate::upgrade::{connect, in_each_database, rows};
 
 /// The object ID of the collation `default`.
 const DEFAULT: u32 = 100;
+/// The recorded version of a collation while its indexes are rebuilt. No library has it, so a member with the former
+/// one is unfit too, and a later rebuild finds these indexes with either.
+const MIXED: &str = "mixed";
 
 /// What a major version reads differently, as a condition on an index's `definition`.
 const CHANGES: [(u32, &str); 3] = [
@@ -64,7 +67,8 @@ impl Staleness {
             false => String::new(),
         };
         let sql = format!(
-            "SELECT oid, format('the %s has version %s, and the indexes were built with %s', name, actual, recorded),
+            "SELECT oid, format('the %s has version %s, and the indexes were built with %s', name, actual,
+                    replace(recorded, '{MIXED}', 'several versions')),
                 'ALTER ' || target || ' VERSION'
             FROM (SELECT oid, 'collation ' || oid::regcollation, collprovider, collversion,
                     pg_collation_actual_version(oid), format('COLLATION %s REFRESH', oid::regcollation)
@@ -144,43 +148,101 @@ impl Staleness {
         }
         Ok(all)
     }
+}
 
-    /// Rebuilds the stale indexes, each within `timeout`. Then it records the new versions in each database whose
-    /// indexes were all rebuilt.
-    ///
-    /// The constraints of all databases come first, and lock their tables: a write beside them could add a duplicate.
-    /// The other indexes are rebuilt concurrently.
+impl ChangedCollation {
+    /// Records that the indexes have no single version.
+    async fn mark_as_mixed(&self, session: &PostgresSession) -> Result<(), QueryError> {
+        let sql = match self.oid == DEFAULT.to_string() {
+            true => format!(
+                "UPDATE pg_database SET datcollversion = '{MIXED}' WHERE datname = current_database()"
+            ),
+            false => format!("UPDATE pg_collation SET collversion = '{MIXED}' WHERE oid = {}", self.oid),
+        };
+        session.simple(&sql).await.map(drop)
+    }
+}
+
+/// A rebuild of the stale indexes of all databases: first [`Self::constraints`], then [`Self::others`].
+#[derive(Debug, Default)]
+pub struct Rebuild {
+    stale: Staleness,
+    /// Time limit for each index.
+    timeout: Duration,
+    /// The databases in which an index has failed.
+    failed: Vec<String>,
+    /// The rebuilt indexes, as "INDEX in DATABASE".
+    pub indexes: Vec<String>,
+    /// One sentence for each index that has failed.
+    pub problems: Vec<String>,
+}
+
+impl Rebuild {
+    /// Prepares it. Each index may take `timeout`.
+    #[must_use]
+    pub fn new(stale: Staleness, timeout: Duration) -> Self {
+        Self { stale, timeout, ..Self::default() }
+    }
+
+    /// Rebuilds the unique indexes and exclusion constraints. Each locks its table, because a write beside it could add
+    /// a duplicate.
     ///
     /// # Errors
     /// If a login or a query of the catalogs fails.
-    pub async fn rebuild(self, server: &ConnectTarget, timeout: Duration) -> anyhow::Result<Rebuilt> {
-        let (mut result, mut failed) = (Rebuilt::default(), Vec::new());
-        let databases = in_each_database::<0>(server, "SELECT 1").await?;
-        for is_constraint in [true, false] {
-            for (database, []) in &databases {
-                let timeouts = SessionTimeouts { deadline: timeout, statement_timeout: timeout };
-                let session = PostgresSession::open(&server.in_database(database), timeouts).await?;
-                session.simple("SET search_path = pg_catalog, pg_temp; SET lock_timeout = 0").await?;
-                let collations = self.collations(&session).await?;
-                let stale = self.indexes(&session, &collations).await?;
-                for index in stale.iter().filter(|index| index.is_constraint == is_constraint) {
-                    let name = format!("{} in {database}", index.name);
-                    match index.rebuild(&session).await {
-                        Ok(()) => result.indexes.push(name),
-                        Err(error) => {
-                            failed.push(database);
-                            result.problems.push(failure_text(&name, &error));
-                        }
-                    }
-                }
-                if !is_constraint && !failed.contains(&database) {
-                    for collation in collations {
-                        session.simple(&collation.refresh).await?;
-                    }
+    pub async fn constraints(&mut self, server: &ConnectTarget) -> anyhow::Result<()> {
+        for (database, []) in in_each_database(server, "SELECT 1").await? {
+            let session = self.connect(server, &database).await?;
+            let collations = self.stale.collations(&session).await?;
+            for collation in &collations {
+                collation.mark_as_mixed(&session).await?;
+            }
+            for index in self.stale.indexes(&session, &collations).await? {
+                if index.is_constraint {
+                    self.rebuild(&session, &database, &index).await;
                 }
             }
         }
-        Ok(result)
+        Ok(())
+    }
+
+    /// Rebuilds the other indexes concurrently. Records the new versions in each database without a failure.
+    ///
+    /// # Errors
+    /// If a login or a query of the catalogs fails.
+    pub async fn others(&mut self, server: &ConnectTarget) -> anyhow::Result<()> {
+        for (database, []) in in_each_database(server, "SELECT 1").await? {
+            let session = self.connect(server, &database).await?;
+            let collations = self.stale.collations(&session).await?;
+            for index in self.stale.indexes(&session, &collations).await? {
+                if !index.is_constraint {
+                    self.rebuild(&session, &database, &index).await;
+                }
+            }
+            if !self.failed.contains(&database) {
+                for collation in collations {
+                    session.simple(&collation.refresh).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn connect(&self, server: &ConnectTarget, database: &str) -> Result<PostgresSession, QueryError> {
+        let timeouts = SessionTimeouts { deadline: self.timeout, statement_timeout: self.timeout };
+        let session = PostgresSession::open(&server.in_database(database), timeouts).await?;
+        session.simple("SET search_path = pg_catalog, pg_temp; SET lock_timeout = 0").await?;
+        Ok(session)
+    }
+
+    async fn rebuild(&mut self, session: &PostgresSession, database: &str, index: &StaleIndex) {
+        let name = format!("{} in {database}", index.name);
+        match index.rebuild(session).await {
+            Ok(()) => self.indexes.push(name),
+            Err(error) => {
+                self.failed.push(database.to_owned());
+                self.problems.push(failure_text(&name, &error));
+            }
+        }
     }
 }
 
@@ -214,13 +276,4 @@ fn failure_text(index: &str, error: &QueryError) -> String {
         ),
         _ => format!("{index} was not rebuilt ({cause}): correct that, and run matriarchctl reindex"),
     }
-}
-
-/// The result of [`Staleness::rebuild`].
-#[derive(Debug, Default)]
-pub struct Rebuilt {
-    /// The rebuilt indexes, as "INDEX in DATABASE".
-    pub indexes: Vec<String>,
-    /// One sentence for each index that has failed.
-    pub problems: Vec<String>,
 }

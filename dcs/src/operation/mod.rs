@@ -17,7 +17,7 @@ pub use credentials::{CredentialsChange, KeyringChange, KeyringStep, MemberKeyri
 pub use member_removal::{MemberRemoval, RemovalPhase};
 pub use restore::{Restore, RestorePhase, RestoreSource};
 pub use rolling_restart::{MemberTurn, RestartFilter, RestartPhase, RollingRestart, TurnResult};
-pub use upgrade::{MajorUpgrade, Upgrade, UpgradeAction, UpgradePhase, UpgradeReport};
+pub use upgrade::{MajorUpgrade, Upgrade, UpgradeAction, UpgradePhase, UpgradeReport, Writers};
 
 /// An operation. The record stays with its result until the next operation replaces it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

@@ -56,12 +56,26 @@ pub enum UpgradePhase {
     Primary,
     /// Each standby builds such a directory from the leader's catalogs and its own files.
     Link,
-    /// The version of the cluster has changed, and no primary has started on it yet.
+    /// No primary has started on the new version, or with the new collation.
     Start,
-    /// The leader collects statistics.
+    /// The leader rebuilds indexes, and collects statistics.
     Analyze,
     /// Some standbys do not stream yet.
     Follow,
+}
+
+/// The members that may take writes as a primary. A unique index that is read differently than it was built takes
+/// duplicates, so a new primary rebuilds those first.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Writers {
+    /// Any member.
+    #[default]
+    Any,
+    /// The member whose programs have built the unique indexes.
+    Only(NodeName),
+    /// None yet.
+    Nobody,
 }
 
 /// The state of the operation.
@@ -84,6 +98,12 @@ pub struct Upgrade {
     /// True if the new programs have another version of ICU.
     #[serde(default)]
     pub has_new_icu: bool,
+    /// True if they read a unique index differently.
+    #[serde(default)]
+    pub has_stale_keys: bool,
+    /// The members that may take writes.
+    #[serde(default)]
+    pub writers: Writers,
     /// The members that have done their part of this phase.
     pub reports: BTreeMap<NodeName, UpgradeReport>,
     /// Sentences for the operator from the phases so far.
@@ -104,6 +124,9 @@ pub struct UpgradeReport {
     /// From a check: the new programs have another version of ICU.
     #[serde(default)]
     pub has_new_icu: bool,
+    /// From the check of the leader: they read a unique index differently.
+    #[serde(default)]
+    pub has_stale_keys: bool,
     /// From a rehearsal: how long writes will wait, in milliseconds.
     pub pause_millis: Option<u64>,
 }
@@ -197,6 +220,16 @@ impl Upgrade {
         matches!(self.phase, UpgradePhase::Primary | UpgradePhase::Link)
     }
 
+    /// True if this member must be read-only, even as the primary.
+    #[must_use]
+    pub fn holds_writes(&self, member: &NodeName) -> bool {
+        match &self.writers {
+            Writers::Any => false,
+            Writers::Only(writer) => writer != member,
+            Writers::Nobody => true,
+        }
+    }
+
     /// Says on which version the cluster is if the operation ends in this phase.
     #[must_use]
     pub fn outcome(&self) -> String {
@@ -221,7 +254,13 @@ impl fmt::Display for Upgrade {
                 }
             },
             (UpgradePhase::Check, UpgradeAction::Undo) => f.write_str("starting the old standby"),
-            (_, UpgradeAction::Reindex) => f.write_str("the leader rebuilds indexes"),
+            (UpgradePhase::Start, UpgradeAction::Reindex) => {
+                f.write_str("switching over to a member with the new collation")
+            }
+            (UpgradePhase::Analyze, _) if self.writers == Writers::Nobody => {
+                f.write_str("the leader rebuilds unique indexes, and writes wait for that")
+            }
+            (UpgradePhase::Analyze, UpgradeAction::Reindex) => f.write_str("the leader rebuilds indexes"),
             (UpgradePhase::Check, _) => f.write_str("waiting for the leader"),
             (UpgradePhase::Primary, _) => f.write_str("the leader stops Postgres and runs pg_upgrade"),
             (UpgradePhase::Link, _) => f.write_str("the standbys fetch the catalogs and link their files"),

@@ -335,6 +335,9 @@ pub struct SwitchoverArgs {
     #[arg(long, value_name = "CLUSTER", num_args = 0..=1, default_missing_value = "")]
     #[arg(conflicts_with_all = ["leader", "candidate", "site", "scheduled"])]
     pub to_cluster: Option<String>,
+    /// Only print which members could take over at once, and what would be lost
+    #[arg(long, conflicts_with_all = ["to_cluster", "scheduled"])]
+    pub check: bool,
     /// The time, in ISO 8601 with a time zone, or "now"
     #[arg(long, value_name = "TIME")]
     pub scheduled: Option<String>,
@@ -362,6 +365,9 @@ pub struct RestartArgs {
     /// Only where a restart is pending
     #[arg(long)]
     pub pending: bool,
+    /// Only check the switchover that ends a rolling restart
+    #[arg(long)]
+    pub check: bool,
     /// After this time, report that Postgres is still starting; primary_start_timeout decides if a
     /// leader is replaced
     #[arg(long, value_name = "SECONDS")]

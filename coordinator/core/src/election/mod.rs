@@ -163,7 +163,8 @@ pub fn obstacles(seen: &Observation, memory: &Memory) -> BTreeMap<NodeName, Opti
     all.insert(seen.me.name.clone(), own);
     for (name, obstacle) in all.iter_mut().filter(|(_, obstacle)| obstacle.is_none()) {
         let unfit = view.members.get(name).and_then(|member| view.handicap(member.unfit.as_ref()));
-        *obstacle = unfit.cloned().map(Obstacle::Unfit);
+        *obstacle =
+            if seen.store.reachable { unfit.cloned().map(Obstacle::Unfit) } else { Some(Obstacle::NoStore) };
     }
     if let Some(old) = view.upgrade.as_ref().and_then(|upgrade| all.get_mut(upgrade.old_standby()?)) {
         *old =

@@ -9,7 +9,7 @@ pub(crate) mod impaired;
 pub(crate) mod last_wal;
 pub(crate) mod maintenance;
 mod may_promote;
-mod planned;
+pub(crate) mod planned;
 pub(crate) mod promote;
 pub(crate) mod stale_key;
 pub(crate) mod stall;

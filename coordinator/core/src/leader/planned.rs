@@ -4,7 +4,7 @@
 use core::time::Duration;
 
 use matriarch_config::NodeName;
-use matriarch_dcs::{Lsn, Moment};
+use matriarch_dcs::{ClusterView, Lsn, Moment, PeerAnswer};
 
 use crate::election::candidates;
 use crate::memory::LeaderMemory;
@@ -17,7 +17,7 @@ const SMALL_BACKLOG: u64 = 128 << 10;
 /// How long the rest of the replay may take. A switchover without a backlog takes about as long.
 const MAX_REPLAY_TIME: Duration = Duration::from_millis(400);
 /// A replay that has not advanced for this time waits for something that a promotion ends, such as a query.
-const STANDSTILL: Duration = Duration::from_secs(1);
+pub const STANDSTILL: Duration = Duration::from_secs(1);
 
 /// Returns when a member has answered, and how far it had replayed.
 fn replayed(seen: &Observation, name: &NodeName) -> Option<(Moment, Lsn)> {
@@ -36,30 +36,46 @@ pub fn note_answers(memory: &mut LeaderMemory, seen: &Observation) {
 
 /// Returns why a switchover to this member would harm the clients.
 pub fn obstacle(seen: &Observation, memory: &LeaderMemory, name: &NodeName) -> Option<Obstacle> {
-    let unfit = seen.view().handicap(candidate::answer(seen, name)?.limits.unfit.as_ref()).cloned();
-    unfit.map(Obstacle::Unfit).or_else(|| missing_votes(seen)).or_else(|| long_replay(seen, memory, name))
-}
-
-/// Returns an obstacle while so many voters abstain that no candidate can win.
-fn missing_votes(seen: &Observation) -> Option<Obstacle> {
-    let voters = FailsafeVoters::of(&seen.view()).filter(|voters| voters.majority)?;
-    let wait = |name: &NodeName| match *name == seen.me.name {
+    let PeerReply::Answered(at, answer) = &seen.peers.get(name)?.answer else { return None };
+    let abstains_for = |name: &NodeName| match *name == seen.me.name {
         true => seen.failsafe.abstains_for,
         false => candidate::answer(seen, name)?.limits.abstains_for,
     };
-    let mut waits: alloc::vec::Vec<Option<u64>> = voters.names.iter().map(wait).collect();
+    planned_obstacle(&seen.view(), (*at, answer), memory.first_replayed.get(name).copied(), abstains_for)
+}
+
+/// Returns why a switchover to the member with this answer would harm the clients. `earlier` is how far it had replayed
+/// before, and `abstains_for` returns for how many seconds a member gives no vote.
+pub fn planned_obstacle(
+    view: &ClusterView,
+    (now, answer): (Moment, &PeerAnswer),
+    earlier: Option<(Moment, Lsn)>,
+    abstains_for: impl Fn(&NodeName) -> Option<u64>,
+) -> Option<Obstacle> {
+    let unfit = view.handicap(answer.limits.unfit.as_ref()).cloned().map(Obstacle::Unfit);
+    unfit.or_else(|| missing_votes(view, abstains_for)).or_else(|| long_replay(view, (now, answer), earlier))
+}
+
+/// Returns an obstacle while so many voters abstain that no candidate can win.
+fn missing_votes(view: &ClusterView, abstains_for: impl Fn(&NodeName) -> Option<u64>) -> Option<Obstacle> {
+    let voters = FailsafeVoters::of(view).filter(|voters| voters.majority)?;
+    let mut waits: alloc::vec::Vec<Option<u64>> = voters.names.iter().map(abstains_for).collect();
     waits.sort_unstable();
     waits.get(voters.votes_needed().saturating_sub(1))?.map(Obstacle::NoVotesYet)
 }
 
 /// Returns an obstacle if the promotion would wait for the replay. A standby cluster promotes nothing.
-fn long_replay(seen: &Observation, memory: &LeaderMemory, name: &NodeName) -> Option<Obstacle> {
-    let (answer, (now, at)) = (candidate::answer(seen, name)?, replayed(seen, name)?);
+fn long_replay(
+    view: &ClusterView,
+    (now, answer): (Moment, &PeerAnswer),
+    earlier: Option<(Moment, Lsn)>,
+) -> Option<Obstacle> {
+    let at = answer.replayed?;
     let bytes = answer.wal_at_least().ahead_of(at);
-    if bytes <= SMALL_BACKLOG || seen.settings.standby_cluster.is_some() {
+    if bytes <= SMALL_BACKLOG || view.modes().standby_cluster {
         return None;
     }
-    let (began, from) = memory.first_replayed.get(name).copied().unwrap_or((now, at));
+    let (began, from) = earlier.unwrap_or((now, at));
     let (span, done) = (now.since(began), at.ahead_of(from));
     if answer.replay.delayed || (done == 0 && span >= STANDSTILL) {
         let seconds = candidates::replay_time(answer.wal_at_least(), Some(at));

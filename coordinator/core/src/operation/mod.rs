@@ -60,8 +60,9 @@ enum Next {
     WaitFor(Option<NodeName>),
     /// Write the next phase.
     Phase(Work),
-    /// Write the next phase, and request a switchover from this node in the same transaction.
-    Switchover(Work),
+    /// Write the next phase, and request a switchover from this node in the same transaction. `None`: to the best
+    /// standby.
+    Switchover(Work, Option<NodeName>),
     /// Write the next phase or the result, and the record of the major upgrade in the same transaction.
     Upgrade(UpgradeChange, Work, Option<OperationResult>),
     /// Run this step, and stay in the phase.
@@ -224,9 +225,10 @@ fn carry_out(seen: &Observation, mut rules: Decision, record: &Versioned<Operati
         }
         Next::Phase(work) => (work, None, None),
         Next::End(work, result) => (work, Some(result), None),
-        Next::Switchover(work) => {
+        Next::Switchover(work, candidate) => {
             let (leader, reason) = (Some(seen.me.name.to_string()), Some(work.title()));
-            (work, None, Some(Failover { leader, reason, ..Failover::default() }))
+            let candidate = candidate.map(|name| name.to_string());
+            (work, None, Some(Failover { leader, candidate, reason, ..Failover::default() }))
         }
     };
     let operation = Box::new(Operation { work, result, ..record.value.clone() });

@@ -134,7 +134,7 @@ fn take_turn(seen: &Observation, turn: &Turn<'_>, restart: &RollingRestart) -> N
             "{me} was not restarted, because a switchover is scheduled: it restarts {me} too, or run matriarchctl flush CLUSTER switchover"
         )),
         None if is_ready && seen.is_primary() && turn.is_idle(seen) => {
-            Next::Switchover(in_phase(restart, RestartPhase::Switchover(me.clone())))
+            Next::Switchover(in_phase(restart, RestartPhase::Switchover(me.clone())), None)
         }
         _ if turn.waited < PHASE_TIMEOUT => Next::Wait,
         _ => in_place,

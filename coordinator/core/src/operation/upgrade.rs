@@ -13,7 +13,7 @@ use core::time::Duration;
 use matriarch_config::{NodeName, SynchronousMode};
 use matriarch_dcs::{
     ClusterView, Failover, MajorUpgrade, OperationResult, SyncState, Timeline, TimelineClaim, Upgrade,
-    UpgradeAction, UpgradeChange, UpgradePhase, Work,
+    UpgradeAction, UpgradeChange, UpgradePhase, Work, Writers,
 };
 
 use super::{Next, PHASE_TIMEOUT, Turn};
@@ -56,6 +56,7 @@ pub fn first_upgrade_phase(view: &ClusterView, asked: Upgrade, now: u64) -> Resu
                 && (check.plan.to, &check.plan.bin_dir) == (work.plan.to, &work.plan.bin_dir)
             {
                 (work.pause_millis, work.has_new_icu) = (check.pause_millis, check.has_new_icu);
+                work.has_stale_keys = check.has_stale_keys;
             }
         }
         UpgradeAction::Reindex if view.leader_member().is_some_and(|leader| !leader.takes_writes()) => {
@@ -107,10 +108,9 @@ pub fn upgrade_duty(view: &ClusterView, me: &NodeName) -> Option<UpgradeDuty> {
             (!is_source || late_standby(view, work).is_none()).then_some(UpgradeDuty::Check)
         }
         (UpgradePhase::Check, UpgradeAction::CheckUndo) if leads => Some(UpgradeDuty::CountWrites),
-        (_, UpgradeAction::Reindex) if leads && view.leader_member()?.takes_writes() => {
-            Some(UpgradeDuty::Reindex)
-        }
         (UpgradePhase::Link, _) if !is_source => Some(UpgradeDuty::Link),
+        (UpgradePhase::Analyze, _) if leads && !view.leader_member()?.takes_writes() => None,
+        (UpgradePhase::Analyze, UpgradeAction::Reindex) => leads.then_some(UpgradeDuty::Reindex),
         (UpgradePhase::Analyze, _) if leads => Some(UpgradeDuty::Analyze),
         (UpgradePhase::Analyze | UpgradePhase::Follow, _) => Some(UpgradeDuty::CleanUp),
         _ => None,
@@ -134,6 +134,10 @@ pub(super) fn next(seen: &Observation, turn: &Turn<'_>, work: &Upgrade) -> Next 
             supervise_undo(seen, turn, work)
         }
         _ if turn.is_cancelled() && work.plan.undone.is_none() => turn.end(OperationResult::Cancelled),
+        (UpgradePhase::Start, UpgradeAction::Reindex) if leader == work.leader => match view.failover {
+            Some(_) => wait(turn, PRIMARY_TIMEOUT, "the switchover has not begun"),
+            None => turn.fail("the switchover was refused: see matriarchctl why --last 20".into()),
+        },
         (UpgradePhase::Start, _) => wait_for_primary(seen, turn, work),
         (phase, _) if phase < UpgradePhase::Start && seen.settings.pause => turn.fail(PAUSED.into()),
         (phase, UpgradeAction::Check | UpgradeAction::Upgrade) if phase < UpgradePhase::Start => {
@@ -153,6 +157,7 @@ pub(super) fn next(seen: &Observation, turn: &Turn<'_>, work: &Upgrade) -> Next 
         }
         (UpgradePhase::Check, UpgradeAction::Undo) => undo(seen, turn, work),
         _ if !seen.holds_lease() => Next::WaitFor(leader),
+        (UpgradePhase::Check, UpgradeAction::Reindex) => begin_reindex(seen, turn, work),
         (UpgradePhase::Check, UpgradeAction::Finish) => {
             change_record(work, MajorUpgrade { kept: None, ..work.plan.clone() })
         }
@@ -164,7 +169,10 @@ pub(super) fn next(seen: &Observation, turn: &Turn<'_>, work: &Upgrade) -> Next 
         (_, UpgradeAction::Reindex) if problems(work).next().is_some() => {
             turn.fail(problems(work).collect::<Vec<_>>().join(";\n"))
         }
-        (UpgradePhase::Analyze, _) => Next::Phase(Work::Upgrade(in_phase(work, UpgradePhase::Follow))),
+        (UpgradePhase::Analyze, UpgradeAction::Upgrade) => Next::Phase(Work::Upgrade(Upgrade {
+            writers: Writers::Any,
+            ..in_phase(work, UpgradePhase::Follow)
+        })),
         (phase, _) => Next::End(Work::Upgrade(in_phase(work, phase)), OperationResult::Done),
     }
 }
@@ -198,6 +206,23 @@ fn unused_timeline(seen: &Observation, turn: &Turn<'_>) -> Timeline {
     Timeline(timeline::highest_before_claim(seen, &turn.rules.memory).0.saturating_add(1))
 }
 
+/// Begins the rebuild, after a switchover if only standbys have the new collation. From here on, another leader takes
+/// no writes until it has rebuilt the unique indexes itself.
+fn begin_reindex(seen: &Observation, turn: &Turn<'_>, work: &Upgrade) -> Next {
+    let (view, me) = (seen.view(), seen.me.name.clone());
+    let next = |phase| {
+        let (leader, writers) = (Some(me.clone()), Writers::Only(me.clone()));
+        Work::Upgrade(Upgrade { leader, writers, ..in_phase(work, phase) })
+    };
+    match view.member_with_new_collation() {
+        None => Next::Phase(next(UpgradePhase::Analyze)),
+        Some(_) if view.failover.is_some() => {
+            turn.fail("a switchover is already requested: run matriarchctl flush CLUSTER switchover".into())
+        }
+        Some(name) => Next::Switchover(next(UpgradePhase::Start), Some(name.clone())),
+    }
+}
+
 /// Waits for the reports of all members, and refuses the upgrade if one has a problem.
 fn check(seen: &Observation, turn: &Turn<'_>, work: &Upgrade) -> Next {
     let view = seen.view();
@@ -227,6 +252,7 @@ fn check(seen: &Observation, turn: &Turn<'_>, work: &Upgrade) -> Next {
     let mut next = in_phase(work, UpgradePhase::Check);
     next.pause_millis = own.pause_millis.or(work.pause_millis);
     next.has_new_icu |= own.has_new_icu;
+    next.has_stale_keys |= own.has_stale_keys;
     if kept.is_some() && usable.len() == 1 && work.pause_millis.is_none() {
         next.notes.push(
             "Until --finish there is no failover, and commits are on one host only: use --all-standbys to avoid that"
@@ -325,6 +351,9 @@ fn change_version(seen: &Observation, turn: &Turn<'_>, work: &Upgrade) -> Next {
         Err(why) => return turn.fail(problems(work).chain([why]).collect::<Vec<_>>().join(";\n")),
     };
     let mut next = in_phase(work, UpgradePhase::Start);
+    if work.has_stale_keys {
+        next.writers = Writers::Nobody;
+    }
     let copied = standbys(&view, work).filter(|name| !linked.contains(*name));
     next.notes.extend(copied.map(|name| format!("{name} has not linked its files, so it gets a new copy")));
     let substitute = kept.as_ref().filter(|_| kept != work.plan.kept);
@@ -420,9 +449,13 @@ fn wait_for_primary(seen: &Observation, turn: &Turn<'_>, work: &Upgrade) -> Next
     {
         return wait(turn, PRIMARY_TIMEOUT, "no primary has started");
     }
-    let phase =
-        if work.action == UpgradeAction::Upgrade { UpgradePhase::Analyze } else { UpgradePhase::Follow };
-    Next::Phase(Work::Upgrade(in_phase(work, phase)))
+    Next::Phase(Work::Upgrade(match work.action {
+        UpgradeAction::Upgrade => in_phase(work, UpgradePhase::Analyze),
+        UpgradeAction::Reindex => {
+            Upgrade { writers: Writers::Nobody, ..in_phase(work, UpgradePhase::Analyze) }
+        }
+        _ => in_phase(work, UpgradePhase::Follow),
+    }))
 }
 
 /// Waits until each member streams, except the old standby. A new copy may take hours, so the operation ends without

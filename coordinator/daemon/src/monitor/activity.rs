@@ -7,7 +7,6 @@ use matriarch_api::activity::{Activity, SYNC_REP};
 use matriarch_api::audit::AuditEvent;
 use matriarch_api::command::CommandReply;
 use matriarch_api::command::activity::{EndSession, SHOW_ACTIVITY};
-use matriarch_api::command::switchover::{Losses, SHOW_LOSSES};
 use matriarch_api::identity::CallerIdentity;
 use matriarch_postgres::query::{QueryError, SessionTimeouts};
 use matriarch_postgres::{ConnectTarget, PostgresSession, activity, run_blocking};
@@ -62,15 +61,6 @@ async fn add_databases(server: ConnectTarget, found: &mut Activity) -> Result<()
         }
     }
     Ok(())
-}
-
-/// `GET /operation/losses`.
-pub async fn show_losses(context: JobContext) -> CommandReply {
-    let Some(session) = &context.session else { return CommandReply::text(503, "Postgres does not answer") };
-    match matriarch_postgres::fitness::switchover_losses(session, &context.settings.local()).await {
-        Ok(losses) => SHOW_LOSSES.reply(200, &Losses { losses }),
-        Err(error) => CommandReply::text(503, error.to_string()),
-    }
 }
 
 /// `POST /activity`.

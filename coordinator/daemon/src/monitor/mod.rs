@@ -6,6 +6,7 @@ mod maintenance;
 mod outage;
 mod sessions;
 mod stray_primary;
+pub mod switchover_check;
 
 use std::sync::{Arc, Weak};
 

@@ -198,6 +198,7 @@ impl Node {
         // The next cycle checks if the operator has changed the list.
         settings.standby_slots.clone_from(&self.config.settings.standby_slots);
         settings.hosts.clone_from(&self.config.settings.hosts);
+        settings.holds_writes = self.config.settings.holds_writes;
         for warning in &settings.postgres.warnings {
             tracing::warn!("{warning:#}");
         }

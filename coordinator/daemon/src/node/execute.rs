@@ -300,7 +300,7 @@ impl Node {
                 .filter(|_| self.postgres.instance.crashed_at().is_some()),
             client: self.members.peers.client(),
             released_copy: None,
-            untested: self.hooks.smoke_test.holds_clients(),
+            untested: self.hooks.smoke_test.holds_clients() || self.config.settings.holds_writes,
             retries: self.retries.clone(),
             disk_probe: self.postgres.disk_probe.clone(),
             refresh: Arc::clone(&self.wakeup.refresh),

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use matriarch_dcs::{ClusterView, Defect, Fitness, Moment, Unfit};
+use matriarch_dcs::{ClusterView, Defect, Fitness, Moment, Unfit, Writers};
 use matriarch_postgres::{ConnectTarget, PostgresSession, fitness};
 use tokio::task::JoinSet;
 
@@ -80,13 +80,23 @@ impl Reading {
     }
 }
 
+/// If one of these changes, all databases are examined at once.
+#[derive(Debug, PartialEq)]
+struct Subject {
+    postmaster: u32,
+    /// A new defect of the leader may be in the data, and then this member has it too.
+    defect_of_leader: Option<Unfit>,
+    /// They change when `reindex` has recorded other versions.
+    writers: Writers,
+}
+
 /// The last reading, and the one in progress.
 #[derive(Debug, Default)]
 pub struct FitnessReader {
     reading: JoinSet<Reading>,
     last: Reading,
-    /// The postmaster that is read, and the defect of the leader at the last full reading.
-    subject: Option<(u32, Option<Unfit>)>,
+    /// What the last full reading has examined.
+    subject: Option<Subject>,
     /// Until when the first reading of this postmaster is awaited. `None` after it.
     first_until: Option<Moment>,
     due: Moment,
@@ -129,12 +139,18 @@ impl Node {
             tracing::error!("this member is unfit, because {}: {way_out}", unfit.map_or("", |it| &it.cause));
         }
         let (Some(postmaster), Some(session)) = (instance.postmaster(), instance.session()) else { return };
-        if reader.subject.as_ref().is_none_or(|(pid, _)| *pid != postmaster.pid()) {
+        if reader.subject.as_ref().is_none_or(|subject| subject.postmaster != postmaster.pid()) {
             (reader.reading, reader.subject) = (JoinSet::new(), None);
             reader.first_until = Some(now + FIRST_READING_TIMEOUT);
         }
-        // A new defect of the leader may be in the data, and then this member has it too.
-        let subject = Some((postmaster.pid(), view.and_then(|view| view.leader_member()?.unfit.clone())));
+        let subject = Some(Subject {
+            postmaster: postmaster.pid(),
+            defect_of_leader: view.and_then(|view| view.leader_member()?.unfit.clone()),
+            writers: view
+                .and_then(ClusterView::open_upgrade)
+                .map(|work| work.writers.clone())
+                .unwrap_or_default(),
+        });
         let is_full = reader.subject != subject;
         if reader.reading.is_empty() && (is_full || now >= reader.due) {
             (reader.subject, reader.due) = (subject, now + INTERVAL);

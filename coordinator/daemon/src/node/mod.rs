@@ -292,6 +292,7 @@ impl Node {
             Arc::make_mut(&mut self.config.settings).read_address();
         }
         self.forget_replayed_wal();
+        self.hold_writes();
         self.check_takeover();
         if self.config.unchecked && Moment::now() >= self.config.check_at {
             self.check_parameters().await;

@@ -79,8 +79,9 @@ impl Node {
                 let reply = activity::show(self.context(), only_sessions);
                 return self.requests.answer_later(answer, reply);
             }
-            RestCommand::ShowLosses => {
-                let reply = activity::show_losses(self.context());
+            RestCommand::CheckSwitchover => {
+                let obstacles = self.publisher.status.borrow().why.obstacles.clone();
+                let reply = crate::monitor::switchover_check::run(self.context(), obstacles);
                 return self.requests.answer_later(answer, reply);
             }
             RestCommand::EndSession { by, request } => {

@@ -225,6 +225,7 @@ async fn read_server(session: &PostgresSession, stats: &mut Statistics) -> Resul
         stats.blocks_hit = number(row.get(2));
         stats.blocks_read = number(row.get(3));
         stats.unarchived = number(row.get(4));
+        stats.is_archiving = number(row.get(6)) > 0;
         (stats.commits, stats.xid_age) = (number(row.get(7)), number(row.get(8)));
         let segment = number(row.get(5)).max(1);
         stats.unarchived_bytes = stats.unarchived.saturating_mul(segment) + number(row.get(6)) % segment;

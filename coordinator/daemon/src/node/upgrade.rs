@@ -34,6 +34,26 @@ impl Node {
         })
     }
 
+    /// Makes new transactions read-only while the operation says so. A standby gets the parameter too, so that it is in
+    /// force at a promotion.
+    pub(crate) fn hold_writes(&mut self) {
+        let Some(view) = self.store.watched.borrow().view.clone() else { return };
+        let holds =
+            view.open_upgrade().is_some_and(|work| work.holds_writes(&self.config.settings.node.name));
+        if holds != self.config.settings.holds_writes {
+            Arc::make_mut(&mut self.config.settings).holds_writes = holds;
+            self.config.must_apply = true;
+        }
+    }
+
+    /// Returns why clients must not use this new primary yet. Empty if they may.
+    pub(crate) fn why_clients_wait(&self) -> String {
+        if self.config.settings.holds_writes && self.lease.state.borrow().leading().is_some() {
+            return "it rebuilds unique indexes".to_owned();
+        }
+        self.hooks.smoke_test.untested()
+    }
+
     /// Ends the last duty and begins the next, if it has changed.
     pub(crate) fn continue_upgrade(&mut self) {
         let Some(view) = self.store.watched.borrow().view.clone() else { return };

@@ -66,6 +66,8 @@ pub struct Settings {
     /// The hosts of the members, this one first. Those of removed members begin with `-`. Empty without a partner
     /// cluster.
     pub hosts: Vec<String>,
+    /// True while an operation keeps this member read-only (`Upgrade::holds_writes`).
+    pub holds_writes: bool,
 }
 
 /// How to connect to the local server.
@@ -141,7 +143,17 @@ impl Settings {
         let postgres = MergedSettings::of(&node, &cluster, version / 10_000);
         let paths = paths(&node);
         let server = LocalConnection::of(&node, &postgres, &paths);
-        Self { node, cluster, postgres, paths, server, version, standby_slots: None, hosts: Vec::new() }
+        Self {
+            node,
+            cluster,
+            postgres,
+            paths,
+            server,
+            version,
+            standby_slots: None,
+            hosts: Vec::new(),
+            holds_writes: false,
+        }
     }
 
     /// Keeps the old address, because a running server changes it only when it is restarted.
@@ -312,6 +324,9 @@ impl Settings {
             let keyring = &self.node.keyring;
             parameters.insert(KEYRING_REVISION.to_owned(), keyring.saved.revision.to_string());
             parameters.insert(KEYRING_FILE.to_owned(), keyring.file.display().to_string());
+        }
+        if self.holds_writes {
+            parameters.insert("default_transaction_read_only".to_owned(), "on".to_owned());
         }
         if !self.hosts.is_empty() {
             parameters.insert(HOSTS.to_owned(), self.hosts.join(","));

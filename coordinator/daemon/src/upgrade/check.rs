@@ -125,8 +125,9 @@ async fn note_stale_indexes(
 ) -> anyhow::Result<()> {
     let stale = Staleness { upgrade, has_new_icu: report.has_new_icu }.list(server).await?;
     let names = |wanted| stale.iter().filter(|(_, it)| *it == wanted).map(|(name, _)| name.clone()).collect();
-    let constraints = "The new version reads unique indexes differently ({}). They are rebuilt first, right after the \
-        start: stop the writes to their tables until then, or they can get duplicates";
+    report.has_stale_keys = stale.iter().any(|(_, is_constraint)| *is_constraint);
+    let constraints =
+        "The new version reads unique indexes differently ({}). Writes also wait until they are rebuilt";
     let others = "The new version reads indexes differently ({}). They can miss rows until they are rebuilt after the start";
     report.notes.extend(inspection::sentence(constraints, names(true)));
     report.notes.extend(inspection::sentence(others, names(false)));

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use matriarch_api::wall_clock::unix_time;
 use matriarch_core::operation::{UPGRADE_WORK_TIMEOUT, UpgradeDuty};
-use matriarch_dcs::{Upgrade, UpgradeAction, UpgradeReport, Work};
+use matriarch_dcs::{Upgrade, UpgradeAction, UpgradeReport, Work, Writers};
 use matriarch_os::program::Program;
-use matriarch_postgres::indexes::Staleness;
+use matriarch_postgres::indexes::{Rebuild, Staleness};
 use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
 use matriarch_postgres::upgrade::{self, inspection};
 use matriarch_postgres::{ConnectTarget, Conninfo, Paths, query};
@@ -34,7 +34,7 @@ pub async fn run(duty: UpgradeDuty, context: JobContext) {
             standby::link(&context, work).await.map(|note| report.notes.push(note))
         }
         (UpgradeDuty::Analyze, Some(work)) => analyze(&context, work, &mut report).await,
-        (UpgradeDuty::Reindex, _) => reindex(&server, Staleness::default(), &mut report).await,
+        (UpgradeDuty::Reindex, _) => reindex(&context, Staleness::default(), &mut report).await,
         (UpgradeDuty::CountWrites, _) => inspection::writes_since_upgrade(&server, &context.settings.paths)
             .await
             .map(|notes| report.notes = notes),
@@ -56,8 +56,16 @@ async fn check(context: &JobContext, work: &Upgrade, report: &mut UpgradeReport)
 }
 
 async fn send_report(context: &JobContext, report: &UpgradeReport) {
+    change_record(context, |work| {
+        work.reports.insert(context.settings.node.name.clone(), report.clone());
+    })
+    .await;
+}
+
+/// Changes the record of the operation, unless its phase is over.
+async fn change_record(context: &JobContext, change: impl Fn(&mut Upgrade)) {
     loop {
-        match write_report(context, report).await {
+        match try_change(context, &change).await {
             Ok(true) => return,
             Ok(false) => {}
             Err(_) => tokio::time::sleep(REPORT_DELAY).await,
@@ -65,15 +73,15 @@ async fn send_report(context: &JobContext, report: &UpgradeReport) {
     }
 }
 
-/// Adds the report to the record, unless its phase is over. Returns false if another member wrote at the same time.
-async fn write_report(context: &JobContext, report: &UpgradeReport) -> anyhow::Result<bool> {
+/// Returns false if another member wrote at the same time.
+async fn try_change(context: &JobContext, change: &impl Fn(&mut Upgrade)) -> anyhow::Result<bool> {
     let view = context.dcs.load().await?;
     let phase =
         |view: &matriarch_dcs::ClusterView| Some((view.open_operation()?.id, view.open_upgrade()?.phase));
     let is_current = phase(&view) == phase(&context.view);
     let Some(mut record) = view.operation.filter(|_| is_current) else { return Ok(true) };
     if let Work::Upgrade(work) = &mut record.value.work {
-        work.reports.insert(context.settings.node.name.clone(), report.clone());
+        change(work);
     }
     Ok(context.dcs.write_operation(&record.value, record.revision, None).await?)
 }
@@ -101,9 +109,19 @@ fn client(paths: &Paths, name: &str, option: &str, (server, version): (&ConnectT
     server.log_in(Program::new(paths.program(name))).args(["--no-password", option, &conninfo]).in_c_locale()
 }
 
-/// Rebuilds the stale indexes, and names them.
-async fn reindex(server: &ConnectTarget, stale: Staleness, report: &mut UpgradeReport) -> anyhow::Result<()> {
-    let rebuilt = stale.rebuild(server, UPGRADE_WORK_TIMEOUT).await?;
+/// Rebuilds the stale indexes, and names them. Clients may write as soon as the unique ones are done.
+async fn reindex(context: &JobContext, stale: Staleness, report: &mut UpgradeReport) -> anyhow::Result<()> {
+    let (server, mut rebuilt) = (context.settings.local(), Rebuild::new(stale, UPGRADE_WORK_TIMEOUT));
+    let constraints = rebuilt.constraints(&server).await;
+    reached("upgrade-constraints");
+    change_record(context, |work| {
+        if work.writers != Writers::Any {
+            work.writers = Writers::Only(context.settings.node.name.clone());
+        }
+    })
+    .await;
+    constraints?;
+    rebuilt.others(&server).await?;
     report.notes.extend(inspection::sentence("Indexes were rebuilt ({})", rebuilt.indexes));
     report.problems.extend(rebuilt.problems.into_iter().take(MAX_PROBLEMS));
     Ok(())
@@ -114,7 +132,7 @@ async fn reindex(server: &ConnectTarget, stale: Staleness, report: &mut UpgradeR
 async fn analyze(context: &JobContext, work: &Upgrade, report: &mut UpgradeReport) -> anyhow::Result<()> {
     let (settings, server) = (&context.settings, context.settings.local());
     let stale = Staleness { upgrade: (work.plan.from, work.plan.to), has_new_icu: work.has_new_icu };
-    if let Err(error) = reindex(&server, stale, report).await {
+    if let Err(error) = reindex(context, stale, report).await {
         report.problems.push(format!(
             "indexes were not rebuilt: run REINDEX for those that the check has named: {error:#}"
         ));

@@ -5,13 +5,12 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use http::Method;
-use matriarch_api::overview::{self, MemberReport};
+use matriarch_api::overview::MemberReport;
 use matriarch_dcs::{Keyword, Lsn, MemberRole, PostgresRole, Reported};
 use serde_json::Value;
 
 use crate::cluster::members::{ListedMember, LsnAndLag, MemberList};
 use crate::cluster::rest::MemberClient;
-use crate::output::retrying;
 
 /// Timeout for the status of a member.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -66,32 +65,34 @@ pub async fn single_member(rest: &MemberClient, url: &str) -> Option<ListedMembe
     })
 }
 
-/// Adds data that is not in the store: the progress of a copy, actions that fail repeatedly, and the proxies.
+/// Adds what only the members know: their reports, and the progress of a copy.
 pub async fn complete(rest: &MemberClient, member_list: &mut MemberList) {
     let requests = member_list.members.iter_mut().map(|member| async {
-        let reported = reported_status(rest, member).await;
-        let patroni_field =
-            |key: &str| reported.as_ref().and_then(|reported| reported.get("patroni")?.get(key));
-        member.copying = patroni_field("copying").and_then(Value::as_str).map(str::to_owned);
+        let status = reported_status(rest, member).await.ok_or_else(|| member.name.clone())?;
+        member.copying = status.pointer("/patroni/copying").and_then(Value::as_str).map(str::to_owned);
         member.is_second_primary = !member.is_leader()
-            && reported
-                .as_ref()
-                .and_then(|reported| reported.get("role"))
-                .is_some_and(|role| role == PostgresRole::Primary.text());
-        member.retrying = retrying::read(patroni_field("retrying"));
-        patroni_field("matriarch")?;
-        let report =
-            rest.ask(member.api_url.as_deref()?, Method::GET, "report", None, MEMBER_TIMEOUT).await.ok()?;
-        MemberReport::read(&report.document().ok()?, &member.name)
+            && status.get("role").is_some_and(|role| role == PostgresRole::Primary.text());
+        let retrying = status.pointer("/patroni/retrying").cloned().unwrap_or_default();
+        member.retrying = serde_json::from_value(retrying).unwrap_or_default();
+        match status.pointer("/patroni/matriarch") {
+            Some(_) => Ok(report(rest, member).await),
+            None => Ok(None),
+        }
     });
-    let reports: Vec<_> = join_all(requests).await.into_iter().flatten().collect();
-    member_list.warnings.extend(overview::proxy_warnings(&reports));
-    // The table looks the same if its partner takes no writes either.
-    let leader = member_list.leader().filter(|leader| leader.role == MemberRole::StandbyLeader);
-    let report = leader.and_then(|leader| reports.iter().find(|report| report.name == leader.name));
-    if let Some(report) = report.filter(|report| report.waits && report.retrying.is_empty()) {
-        member_list.warnings.push(format!("{}: {}", report.name, report.because));
+    let (mut reports, mut silent) = (Vec::new(), Vec::new());
+    for answer in join_all(requests).await {
+        match answer {
+            Ok(report) => reports.extend(report),
+            Err(name) => silent.push(name),
+        }
     }
+    member_list.add_answers(reports, silent);
+}
+
+async fn report(rest: &MemberClient, member: &ListedMember) -> Option<MemberReport> {
+    let answer =
+        rest.ask(member.api_url.as_deref()?, Method::GET, "report", None, MEMBER_TIMEOUT).await.ok()?;
+    MemberReport::read(&answer.document().ok()?, &member.name)
 }
 
 /// Returns the status that a member reports.

@@ -89,12 +89,6 @@ impl ClusterSnapshot {
         Some(self.view.as_ref()?.history.as_deref().unwrap_or_default())
     }
 
-    /// The members that were removed on purpose. Empty if the store could not be read.
-    #[must_use]
-    pub fn removed(&self) -> Vec<String> {
-        self.view.iter().flat_map(|view| view.removed.keys()).map(ToString::to_string).collect()
-    }
-
     /// Returns the last restore, if this member still has the data that it has replaced.
     #[must_use]
     pub fn restore_lacking_on(&self, name: &str) -> Option<&matriarch_dcs::LastRestore> {

@@ -10,18 +10,19 @@ use futures::StreamExt as _;
 use http::Method;
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use matriarch_api::verdict::{Health, Verdict};
 use matriarch_config::StoreConfig;
-use matriarch_dcs::{ClusterKeys, ClusterView, Dcs, MemberRole};
+use matriarch_dcs::{ClusterKeys, ClusterView, Dcs};
 use serde_json::Value;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::cli::{CtlArgs, FleetArgs, ListArgs};
-use crate::cluster::STORE_TIMEOUT;
 use crate::cluster::members::{ListedMember, MemberList};
 use crate::cluster::rest::MemberClient;
 use crate::cluster::settings::{CtlSettings, client_without_store};
+use crate::cluster::{STORE_TIMEOUT, from_members};
 use crate::output::prompt::{note, say};
 use crate::output::{Cell, OutputTable, time};
 
@@ -31,141 +32,36 @@ pub const POLL_INTERVAL: Duration = Duration::from_secs(5);
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The number of members that are asked at the same time.
 const PARALLEL_REQUESTS: usize = 64;
-/// A replica lags if it lacks more bytes than this, as in the alerts.
-const MAX_LAG: u64 = 100_000_000;
 const STYLE: &str = include_str!("../../../status_page/page.css");
-
-/// How well a cluster is, the worst first.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum ClusterHealth {
-    /// It has no leader that runs.
-    Down,
-    /// Its member does not answer.
-    Unknown,
-    /// It has a problem.
-    Warning,
-    /// It has none.
-    Ok,
-}
 
 /// One cluster.
 #[derive(Debug, Clone, PartialEq)]
 pub struct FleetRow {
-    pub health: ClusterHealth,
+    pub verdict: Verdict,
     name: String,
     leader: Option<ListedMember>,
-    /// The replicas that get WAL, and all of them.
-    replicas: (usize, usize),
     /// The highest lag, in bytes.
     lag: u64,
-    problems: Vec<String>,
 }
 
 impl FleetRow {
-    /// `missing` are the members without a record, and `more` are problems that the members do not show.
-    fn new(
-        name: &str,
-        list: &MemberList,
-        is_synchronous: bool,
-        missing: &[String],
-        more: Vec<String>,
-    ) -> Self {
-        let leader = list.leader();
-        let replicas = || list.members.iter().filter(|member| !member.is_leader());
-        let lag_of = |member: &ListedMember| {
-            member.wal.replay.as_ref().and_then(|it| Some(it.0.as_ref()?.1)).unwrap_or(0)
-        };
-        let mut problems = Vec::from_iter(match leader {
-            None => Some("no leader".to_owned()),
-            Some(it) if !it.is_running() => Some(format!("the leader is {}", it.state)),
-            Some(_) => None,
-        });
-        let is_down = !problems.is_empty();
-        problems.extend(
-            leader
-                .filter(|it| it.role == MemberRole::StandbyLeader && it.is_running() && !it.gets_wal())
-                .map(|_| "no WAL arrives".to_owned()),
-        );
-        problems.extend(missing.iter().map(|name| format!("{name} is gone")));
-        for member in replicas() {
-            if !member.gets_wal() {
-                problems.push(format!("{} does not stream ({})", member.name, member.state));
-            } else if lag_of(member) > MAX_LAG {
-                problems.push(format!("{} lags", member.name));
-            }
-        }
-        let is_alone = is_synchronous
-            && replicas().count() > 0
-            && replicas().all(|member| member.role == MemberRole::Replica);
-        problems.extend((is_alone && !is_down).then(|| "no synchronous standby".to_owned()));
-        problems.extend(list.pause.then(|| "paused".to_owned()));
-        problems.extend(
-            list.members.iter().any(|member| member.restart.pending).then(|| "pending restart".to_owned()),
-        );
-        problems.extend(more);
+    fn new(name: &str, list: &MemberList, verdict: Verdict) -> Self {
+        let lags = list.members.iter().filter_map(|member| Some(member.wal.replay.as_ref()?.0.as_ref()?.1));
         Self {
-            health: match problems.is_empty() {
-                _ if is_down => ClusterHealth::Down,
-                true => ClusterHealth::Ok,
-                false => ClusterHealth::Warning,
-            },
+            verdict,
             name: name.to_owned(),
-            leader: leader.cloned(),
-            replicas: (
-                replicas().filter(|member| member.gets_wal()).count(),
-                replicas().count() + missing.len(),
-            ),
-            lag: replicas().map(lag_of).max().unwrap_or_default(),
-            problems,
+            leader: list.leader().cloned(),
+            lag: lags.max().unwrap_or_default(),
         }
-    }
-
-    fn of_view(name: &str, view: &ClusterView) -> Self {
-        // The leader keeps the slot of a member that is gone. Its name has only these characters.
-        let is_slot_of = |slot: &str, member: &str| member.to_lowercase().replace(['-', '.'], "_") == slot;
-        let has_plain_names = view
-            .members
-            .keys()
-            .all(|name| name.as_str().chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c)));
-        let kept = view.status.retain_slots.iter().filter(|_| has_plain_names);
-        let missing: Vec<String> = kept
-            .filter(|slot| view.members.keys().all(|name| !is_slot_of(slot, name.as_str())))
-            .cloned()
-            .collect();
-        let unfit = view.members.iter().filter(|(_, member)| member.unfit.is_some());
-        let unfit = unfit.map(|(name, _)| format!("{name} is unfit")).collect();
-        Self::new(name, &MemberList::from_view(view), view.modes().is_synchronous(), &missing, unfit)
     }
 
     /// Reads the answer to `GET /overview`, or that of Patroni to `GET /cluster`.
     fn of_answer(answer: &Value) -> Option<Self> {
         let cluster = answer.get("cluster").unwrap_or(answer);
         cluster.get("members")?;
-        let texts = |list: Option<&Value>| -> Vec<String> {
-            list.and_then(Value::as_array)
-                .into_iter()
-                .flatten()
-                .filter_map(Value::as_str)
-                .map(str::to_owned)
-                .collect()
-        };
-        let mut more = Vec::from_iter(
-            (answer.get("store_answers") == Some(&false.into())).then(|| "no store".to_owned()),
-        );
-        more.extend(texts(answer.get("silent")).iter().map(|name| format!("{name} does not answer")));
-        let reports = answer.get("reports").and_then(Value::as_array).into_iter().flatten();
-        let warnings = reports.flat_map(|report| texts(report.get("warnings")));
-        more.extend(warnings.filter_map(|text| Some(text.split(". ").next()?.to_owned())));
-        let list = MemberList::from_json(cluster);
-        let is_synchronous = answer.get("synchronous_mode").is_some_and(|mode| mode != "off")
-            && list.leader().is_none_or(|leader| leader.role == MemberRole::Leader);
-        Some(Self::new(
-            cluster.get("scope")?.as_str()?,
-            &list,
-            is_synchronous,
-            &texts(answer.get("missing")),
-            more,
-        ))
+        let list = MemberList { has_store: true, ..MemberList::from_json(cluster) };
+        let verdict = answer.get("verdict").and_then(|verdict| serde_json::from_value(verdict.clone()).ok());
+        Some(Self::new(cluster.get("scope")?.as_str()?, &list, verdict.unwrap_or_else(|| Verdict::of(&list))))
     }
 
     fn cells(&self) -> Vec<Cell> {
@@ -174,12 +70,12 @@ impl FleetRow {
         };
         vec![
             Cell::text(&self.name),
-            Cell::text(format!("{:?}", self.health).to_lowercase()),
+            Cell::text(self.verdict.health.to_string()),
             of_leader(|leader| Some(&leader.name)),
             of_leader(|leader| leader.site.as_ref()),
-            Cell::text(format!("{}/{}", self.replicas.0, self.replicas.1)),
+            Cell::text(format!("{}/{}", self.verdict.replicas.0, self.verdict.replicas.1)),
             Cell::Number(i64::try_from(self.lag >> 20).unwrap_or(i64::MAX)),
-            Cell::text(self.problems.join("; ")),
+            Cell::text(self.verdict.brief().join("; ")),
         ]
     }
 }
@@ -187,7 +83,7 @@ impl FleetRow {
 /// Where the clusters are found.
 pub enum Fleet {
     /// A namespace of a store.
-    Store(Dcs),
+    Store(MemberClient, Dcs),
     /// The REST URLs of members.
     Addresses(MemberClient, Vec<String>),
 }
@@ -198,13 +94,13 @@ impl Fleet {
     /// # Errors
     /// If the configuration cannot be used.
     pub async fn open(arguments: &CtlArgs, args: &FleetArgs) -> anyhow::Result<Self> {
+        let rest = MemberClient::new(&client_without_store(arguments))?;
         if !args.addresses.is_empty() {
             let url = |text: &String| match (text.contains("://"), text.contains(':')) {
                 (true, _) => text.clone(),
                 (false, true) => format!("http://{text}"),
                 (false, false) => format!("http://{text}:8008"),
             };
-            let rest = MemberClient::new(&client_without_store(arguments))?;
             return Ok(Self::Addresses(rest, args.addresses.iter().map(url).collect()));
         }
         let settings = CtlSettings::read(arguments)?;
@@ -212,6 +108,7 @@ impl Fleet {
             note("the embedded store has only one cluster: name a member of each with --addresses");
         }
         Ok(Self::Store(
+            rest,
             Dcs::connect(&settings.store, ClusterKeys::new(&settings.namespace, ""), STORE_TIMEOUT).await?,
         ))
     }
@@ -222,14 +119,18 @@ impl Fleet {
     /// If the store does not answer, or has no cluster.
     pub async fn read(&self) -> anyhow::Result<Vec<FleetRow>> {
         let mut rows: Vec<FleetRow> = match self {
-            Self::Store(dcs) => {
+            Self::Store(rest, dcs) => {
                 let views = dcs.load_namespace().await.context("the store cannot be read")?;
                 ensure!(
                     !views.is_empty(),
                     "there is no cluster below {}: check the namespace",
                     dcs.keys().base()
                 );
-                views.iter().map(|(name, view)| FleetRow::of_view(name, view)).collect()
+                futures::stream::iter(&views)
+                    .map(|(name, view)| of_view(rest, name, view))
+                    .buffer_unordered(PARALLEL_REQUESTS)
+                    .collect()
+                    .await
             }
             Self::Addresses(rest, urls) => {
                 futures::stream::iter(urls)
@@ -239,7 +140,9 @@ impl Fleet {
                     .await
             }
         };
-        rows.sort_by_cached_key(|row| (row.health, std::cmp::Reverse(row.problems.len()), row.name.clone()));
+        rows.sort_by_cached_key(|row| {
+            (row.verdict.health, std::cmp::Reverse(row.verdict.problems.len()), row.name.clone())
+        });
         // Several addresses may be of one cluster. Two clusters may have the same name, but not the same leader.
         let mut seen = std::collections::BTreeSet::new();
         rows.retain(|row| {
@@ -247,6 +150,20 @@ impl Fleet {
         });
         Ok(rows)
     }
+}
+
+/// Judges a cluster of the store. The answers of its members count as in `list`, unless none of them can be reached
+/// from here.
+async fn of_view(rest: &MemberClient, name: &str, view: &ClusterView) -> FleetRow {
+    let mut list = MemberList::from_view(view);
+    if view.members.values().any(|member| member.matriarch.is_some()) {
+        let mut asked = list.clone();
+        from_members::complete(rest, &mut asked).await;
+        if !asked.reports.is_empty() {
+            list = asked;
+        }
+    }
+    FleetRow::new(name, &list, Verdict::of(&list))
 }
 
 async fn ask(rest: &MemberClient, url: &str) -> FleetRow {
@@ -263,22 +180,15 @@ async fn ask(rest: &MemberClient, url: &str) -> FleetRow {
         }
         break;
     }
-    FleetRow {
-        health: ClusterHealth::Unknown,
-        name: url.to_owned(),
-        leader: None,
-        replicas: (0, 0),
-        lag: 0,
-        problems: vec![why],
-    }
+    FleetRow::new(url, &MemberList::default(), Verdict { summary: why, ..Verdict::default() })
 }
 
 /// Returns the table. Its title counts the clusters.
 #[must_use]
 pub fn table(rows: &[FleetRow]) -> OutputTable {
-    let count = |health| rows.iter().filter(|row| row.health == health).count();
+    let count = |health| rows.iter().filter(|row| row.verdict.health == health).count();
     let [down, unknown, warning, ok] =
-        [ClusterHealth::Down, ClusterHealth::Unknown, ClusterHealth::Warning, ClusterHealth::Ok].map(count);
+        [Health::Down, Health::Unknown, Health::Warning, Health::Ok].map(count);
     OutputTable {
         title: format!(" {down} down, {unknown} unknown, {warning} warning, {ok} ok "),
         columns: ["Cluster", "Health", "Leader", "Site", "Replicas", "Lag in MB", "Problems"]
@@ -324,10 +234,10 @@ fn escaped(text: &str) -> String {
 fn page(read: &anyhow::Result<Vec<FleetRow>>) -> String {
     let rows = read.as_deref().unwrap_or_default();
     let table = table(rows);
-    let (kind, summary) = match (read, rows.first().map(|row| row.health)) {
+    let (kind, summary) = match (read, rows.first().map(|row| row.verdict.health)) {
         (Err(error), _) => ("bad", format!("{error:#}")),
-        (_, Some(ClusterHealth::Ok)) => ("good", table.title),
-        (_, Some(ClusterHealth::Warning)) => ("warn", table.title),
+        (_, Some(Health::Ok)) => ("good", table.title),
+        (_, Some(Health::Warning)) => ("warn", table.title),
         _ => ("bad", table.title),
     };
     let mut html = format!(
@@ -398,10 +308,10 @@ mod tests {
         let leader =
             json!({"name": "n1", "role": "leader", "state": "running", "api_url": "javascript:patroni"});
         let replica = |state: &str, lag: u64| json!({"name": "n2", "role": "replica", "state": state, "replay_lsn": "0/1", "replay_lag": lag});
-        assert_eq!(row(&json!([leader, replica("streaming", 0)])).health, ClusterHealth::Ok);
-        assert_eq!(row(&json!([leader, replica("streaming", 1 << 30)])).problems, ["n2 lags"]);
-        assert_eq!(row(&json!([leader, replica("stopped", 0)])).health, ClusterHealth::Warning);
-        assert_eq!(row(&json!([replica("running", 0)])).health, ClusterHealth::Down);
+        assert_eq!(row(&json!([leader, replica("streaming", 0)])).verdict.health, Health::Ok);
+        assert_eq!(row(&json!([leader, replica("streaming", 1 << 30)])).verdict.brief(), ["n2 lags"]);
+        assert_eq!(row(&json!([leader, replica("stopped", 0)])).verdict.health, Health::Warning);
+        assert_eq!(row(&json!([replica("running", 0)])).verdict.health, Health::Down);
         let html = page(&Ok(vec![row(&json!([leader]))]));
         assert!(html.contains("<a>&lt;shop></a>"), "{html}");
     }

@@ -63,13 +63,14 @@ pub async fn list(settings: &CtlSettings, args: &ListArgs, tree: bool) -> anyhow
         for access in &connections {
             match access.read_state().await {
                 Ok(mut seen) => {
-                    if layout.is_table() {
+                    let mut verdict = None;
+                    if layout.is_table() && !seen.member_list.members.is_empty() {
                         from_members::complete(access.rest(), &mut seen.member_list).await;
+                        verdict = list_rows::verdict(&seen.member_list);
                     }
                     if let Some(site) = &args.site {
                         let list = &mut seen.member_list;
                         list.require_site(access.cluster(), site)?;
-                        list.is_partial = list.leader().is_some();
                         list.members.retain(|member| member.site == args.site);
                     }
                     let (member_list, cluster) = (&seen.member_list, access.cluster());
@@ -79,6 +80,7 @@ pub async fn list(settings: &CtlSettings, args: &ListArgs, tree: bool) -> anyhow
                     } else {
                         say(text)?;
                     }
+                    verdict.into_iter().for_each(note);
                     store::warn_about_silent_voters(&access.store_members().await);
                 }
                 // With `--watch`, continue after an error, because the store may come back.

@@ -2,13 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use matriarch_api::verdict::{Health, Verdict};
 use matriarch_dcs::{ListedState, ReplicationState};
 use serde_json::Value;
 
 use crate::cluster::ClusterAccess;
 use crate::cluster::members::{ListedMember, LsnAndLag, MemberList};
 use crate::output::{Cell, OutputFormat, OutputTable};
-use crate::output::{report, retrying, width};
+use crate::output::{report, width};
 
 /// Checks if a member has a value for a column.
 type HasColumnValue = fn(&ListedMember) -> bool;
@@ -279,23 +280,21 @@ fn tree(members: &[ListedMember]) -> Vec<(String, &ListedMember)> {
     rows
 }
 
+/// Returns what is wrong with the cluster. `None` if it is healthy. It goes to standard error, because scripts search
+/// the table of Patroni for words such as "leader".
+#[must_use]
+pub fn verdict(member_list: &MemberList) -> Option<String> {
+    let Verdict { health, summary, problems, .. } = Verdict::of(member_list);
+    if health == Health::Ok {
+        return None;
+    }
+    let mut lines = vec![format!("Health: {health}. {summary}")];
+    lines.extend(problems.iter().map(|problem| format!("- {problem}")));
+    Some(width::fit(&lines.join("\n")))
+}
+
 fn notes(member_list: &MemberList) -> String {
     let mut text = String::new();
-    if !member_list.members.is_empty()
-        && !member_list.is_partial
-        && member_list.members.iter().all(|member| !member.role.text().contains("leader"))
-    {
-        text.push_str("\n There is no leader: run matriarchctl why");
-    }
-    text.extend(member_list.warnings.iter().map(|warning| format!("\n {warning}")));
-    for member in &member_list.members {
-        if member.is_second_primary {
-            text.push_str(&format!("\n {} runs as a primary, but it is not the leader", member.name));
-        }
-        for retry in &member.retrying {
-            text.push_str(&format!("\n {} {}", member.name, retrying::line(retry)));
-        }
-    }
     if member_list.pause {
         text.push_str("\n Maintenance mode: on");
     }
@@ -337,12 +336,10 @@ mod tests {
         let member =
             ListedMember { name: "node2".to_owned(), retrying: vec![retrying], ..ListedMember::default() };
         let member_list = MemberList { members: vec![member], ..MemberList::default() };
-        let table = write(&member_list, "batman", false, ListLayout::Rows(OutputFormat::Pretty));
-        let table = table.replace("\n    ", " ");
-        let below = table.lines().last().unwrap();
-        assert!(below.starts_with(" node2 has tried since 2026-1"), "{below}");
+        let text = verdict(&member_list).unwrap().split_whitespace().collect::<Vec<_>>().join(" ");
+        assert!(text.contains("- node2 has tried since 2026-1"), "{text}");
         let rest = "(7 times) to reach the store, without success: connection refused. Solution: start etcd";
-        assert!(below.ends_with(rest), "{below}");
+        assert!(text.contains(rest), "{text}");
         assert!(
             !write(&member_list, "batman", false, ListLayout::Rows(OutputFormat::Tsv)).contains("success")
         );

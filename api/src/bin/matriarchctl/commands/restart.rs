@@ -32,6 +32,9 @@ const RESTART_TIMEOUT: Duration = Duration::from_secs(3600);
 pub async fn restart(access: &ClusterAccess, args: &RestartArgs) -> anyhow::Result<()> {
     let force = args.force.force;
     let seen = access.read_state().await?;
+    if args.check {
+        return super::switchover::print_check(access, &seen, None, None).await;
+    }
     let mut members = choose(access, &seen, &args.members.members, args.role)?;
     let scheduled = match &args.scheduled {
         None if !force => {

@@ -3,9 +3,11 @@
 
 use std::time::Duration;
 
-use anyhow::bail;
+use anyhow::{Context as _, bail};
 use http::Method;
-use matriarch_api::command::switchover::{Losses, SwitchoverBody};
+use matriarch_api::call::NoBody;
+use matriarch_api::command::switchover::{CHECK_SWITCHOVER, Objection, SwitchoverBody, SwitchoverCheck};
+use matriarch_dcs::Moment;
 use serde_json::{Value, json};
 
 use crate::cli::{ForceArg, SwitchoverArgs};
@@ -15,6 +17,13 @@ use crate::cluster::{ClusterAccess, ClusterSnapshot, from_members, progress, sel
 use crate::commands::list_rows;
 use crate::output::prompt::{note, say};
 use crate::output::{OutputFormat, prompt, report, time};
+
+/// How long a switchover waits for a candidate that replays WAL, or lacks votes. The leader serves meanwhile.
+const CANDIDATE_TIMEOUT: Duration = Duration::from_secs(300);
+/// Pause between two checks meanwhile.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// Timeout of a check. The leader reads each database.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum HandoverKind {
@@ -65,14 +74,16 @@ impl HandoverPlan {
 /// # Errors
 /// If it was refused or failed, or if the result is unknown.
 pub async fn switchover(access: &ClusterAccess, args: &SwitchoverArgs) -> anyhow::Result<()> {
-    let mut seen = show(access).await?;
-    // The clients of a proxy are cut off if a member leads that it does not know.
-    from_members::complete(access.rest(), &mut seen.member_list).await;
-    seen.member_list.warnings.iter().for_each(|warning| note(format!("Warning: {warning}")));
+    if args.check {
+        let seen = access.read_state().await?;
+        return print_check(access, &seen, args.candidate.as_deref(), args.site.as_deref()).await;
+    }
+    let seen = show(access).await?;
+    warn_about_proxies(access, &seen).await;
     let Some(leader) = seen.member_list.leader() else {
         bail!("This cluster has no leader: use matriarchctl failover --candidate MEMBER");
     };
-    warn_about_losses(access, &seen).await;
+    let checked = warn_about_losses(access, &seen).await;
     let force = args.force.force;
     let given = match &args.leader {
         Some(given) => given.clone(),
@@ -106,15 +117,99 @@ pub async fn switchover(access: &ClusterAccess, args: &SwitchoverArgs) -> anyhow
     }
     let handover_plan =
         HandoverPlan { kind: HandoverKind::Switchover, leader: Some(given), candidate, site, at };
-    execute(access, &seen, &handover_plan, force).await
+    confirm(access, &seen, &handover_plan, force)?;
+    if handover_plan.at.is_none() {
+        wait_for_candidate(access, &seen, &handover_plan, checked).await;
+    }
+    execute(access, &seen, &handover_plan).await
 }
 
-/// Prints what a switchover would lose. A leader that runs Patroni does not tell that.
-pub async fn warn_about_losses(access: &ClusterAccess, seen: &ClusterSnapshot) {
-    let Some(leader) = seen.member_list.leader() else { return };
-    let answer = super::list::ask(access, leader, "operation/losses").await.unwrap_or_default();
-    for loss in serde_json::from_value::<Losses>(answer).into_iter().flat_map(|found| found.losses) {
-        note(format!("Warning: {loss}"));
+/// Prints the proxies that know only some members. Their clients are cut off if another one leads.
+async fn warn_about_proxies(access: &ClusterAccess, seen: &ClusterSnapshot) {
+    let mut asked = seen.member_list.clone();
+    from_members::complete(access.rest(), &mut asked).await;
+    asked.warnings.iter().for_each(|warning| note(format!("Warning: {warning}")));
+}
+
+/// Asks the leader for the answers to its questions before a switchover.
+async fn read_check(access: &ClusterAccess, seen: &ClusterSnapshot) -> anyhow::Result<SwitchoverCheck> {
+    let leader = seen.member_list.leader().context("the cluster has no leader: see matriarchctl why")?;
+    let checked = access.call(leader, &CHECK_SWITCHOVER, &NoBody, CHECK_TIMEOUT).await;
+    checked.with_context(|| format!("{} cannot check a switchover", leader.name))
+}
+
+/// Prints what a switchover would lose, and returns the whole check. It is empty if the leader does not tell that.
+pub async fn warn_about_losses(access: &ClusterAccess, seen: &ClusterSnapshot) -> SwitchoverCheck {
+    let checked = read_check(access, seen).await.unwrap_or_default();
+    checked.losses.iter().for_each(|loss| note(format!("Warning: {loss}")));
+    checked
+}
+
+/// Returns the members that a request for this candidate or site allows, each with what speaks against it.
+fn objections<'a>(
+    seen: &ClusterSnapshot,
+    checked: &'a SwitchoverCheck,
+    candidate: Option<&str>,
+    site: Option<&str>,
+) -> Vec<(&'a String, Option<&'a Objection>)> {
+    let is_allowed = |name: &str| {
+        let own_site = seen.member_list.member(name).and_then(|member| member.site.as_deref());
+        candidate.is_none_or(|wanted| wanted == name) && (site.is_none() || site == own_site)
+    };
+    let all = checked.candidates.iter().filter(|(name, _)| is_allowed(name));
+    all.map(|(name, objection)| (name, objection.as_ref())).collect()
+}
+
+/// `switchover --check` and `restart --check`.
+///
+/// # Errors
+/// If the leader does not answer, or no candidate could take over at once.
+pub async fn print_check(
+    access: &ClusterAccess,
+    seen: &ClusterSnapshot,
+    candidate: Option<&str>,
+    site: Option<&str>,
+) -> anyhow::Result<()> {
+    warn_about_proxies(access, seen).await;
+    let checked = read_check(access, seen).await?;
+    report::note_result(|| json!(checked));
+    let candidates = objections(seen, &checked, candidate, site);
+    for (name, objection) in &candidates {
+        say(match objection {
+            Some(objection) => format!("{name} cannot take over now: {}", objection.cause),
+            None => format!("{name} can take writes at once"),
+        })?;
+    }
+    checked.losses.iter().try_for_each(|loss| say(format!("Warning: {loss}")))?;
+    if candidates.is_empty() {
+        bail!("there is no such standby: see matriarchctl list");
+    }
+    if candidates.iter().all(|(_, objection)| objection.is_some()) {
+        bail!("a switchover is not possible now. Nothing was changed");
+    }
+    say("Success: a switchover is possible. Nothing was changed")
+}
+
+/// Waits while no candidate can take writes at once, but one will. The leader decides afterwards.
+async fn wait_for_candidate(
+    access: &ClusterAccess,
+    seen: &ClusterSnapshot,
+    plan: &HandoverPlan,
+    mut checked: SwitchoverCheck,
+) {
+    let end = Moment::now() + CANDIDATE_TIMEOUT;
+    while Moment::now() < end {
+        let candidates = objections(seen, &checked, plan.candidate.as_deref(), plan.site.as_deref());
+        let passing = candidates.iter().find_map(|(name, it)| Some((name, it.filter(|it| it.is_passing)?)));
+        let Some((name, objection)) = passing else { return };
+        if candidates.iter().any(|(_, objection)| objection.is_none()) {
+            return;
+        }
+        // The text ends with advice for a refusal.
+        let cause = objection.cause.split("; ").next().unwrap_or_default();
+        note(format!("{} the leader goes on, and waits for {name}: {cause}", time::stamp(false)));
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        checked = read_check(access, seen).await.unwrap_or_default();
     }
 }
 
@@ -173,7 +268,8 @@ pub async fn failover(
         site: None,
         at: None,
     };
-    execute(access, &seen, &handover_plan, force).await
+    confirm(access, &seen, &handover_plan, force)?;
+    execute(access, &seen, &handover_plan).await
 }
 
 /// Describes how much data a failover to this member could lose, according to the published
@@ -263,7 +359,7 @@ fn candidate(
     }
 }
 
-async fn execute(
+fn confirm(
     access: &ClusterAccess,
     seen: &ClusterSnapshot,
     handover_plan: &HandoverPlan,
@@ -284,7 +380,16 @@ async fn execute(
             bail!("Aborting {kind}: nothing was done");
         }
     }
-    let target = leader.or_else(|| seen.member_list.member(handover_plan.candidate.as_deref()?));
+    Ok(())
+}
+
+async fn execute(
+    access: &ClusterAccess,
+    seen: &ClusterSnapshot,
+    handover_plan: &HandoverPlan,
+) -> anyhow::Result<()> {
+    let target =
+        seen.member_list.leader().or_else(|| seen.member_list.member(handover_plan.candidate.as_deref()?));
     let answered = match target.map(select::api_url) {
         Some(Ok(url)) => request(access, seen, handover_plan, url).await,
         Some(Err(error)) => Err(error),

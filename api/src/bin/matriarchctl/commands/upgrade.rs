@@ -109,7 +109,14 @@ pub struct ReindexArgs {
 /// If it is refused or cancelled, or an index cannot be rebuilt.
 pub async fn reindex(settings: &CtlSettings, args: &ReindexArgs) -> anyhow::Result<()> {
     let access = ClusterAccess::open(settings, args.cluster.cluster.as_deref()).await?;
-    let question = "Rebuild the indexes whose collation has changed? A unique one locks its table meanwhile.";
+    let question = match access.view().await?.member_with_new_collation() {
+        Some(name) => {
+            super::switchover::warn_about_losses(&access, &access.read_state().await?).await;
+            say(format!("{name} has a new collation, and will become the leader."))?;
+            "Switch over, and rebuild the indexes? Writes wait until the unique ones are done."
+        }
+        None => "Rebuild the indexes whose collation has changed? A unique one locks its table meanwhile.",
+    };
     if !args.force.force && !prompt::confirm(question)? {
         bail!("nothing was changed");
     }

@@ -10,11 +10,11 @@ use matriarch_api::recording::{self, DecisionSummary};
 use crate::cli::{RoleArg, WhyArgs};
 use crate::cluster::ClusterAccess;
 use crate::cluster::members::ListedMember;
-use crate::cluster::select;
-use crate::commands::{list, store};
+use crate::cluster::{from_members, select};
+use crate::commands::{list, list_rows, store};
 use crate::output::prompt::{note, say};
 use crate::output::{Cell, OutputFormat, OutputTable};
-use crate::output::{retrying, time, width};
+use crate::output::{time, width};
 
 /// Maximum number of decisions if only `--since` is given.
 const MAX_DECISIONS: usize = recording::REMEMBERED;
@@ -145,6 +145,11 @@ pub async fn why(access: &ClusterAccess, only: Option<&str>, format: OutputForma
     if let Some(operation) = seen.open_operation().filter(|_| format == OutputFormat::Pretty) {
         say(width::fit(&format!(" Operation: {operation}")))?;
     }
+    if format == OutputFormat::Pretty {
+        let mut asked = seen.member_list.clone();
+        from_members::complete(access.rest(), &mut asked).await;
+        list_rows::verdict(&asked).into_iter().for_each(note);
+    }
     store::warn_about_silent_voters(&access.store_members().await);
     if rows.iter().all(|row| row.document().is_none()) {
         bail!("no member could say why");
@@ -196,6 +201,6 @@ impl WhyRow<'_> {
 
     fn retries(&self) -> Cell {
         let list = self.document().into_iter().flat_map(|why| &why.retrying);
-        Cell::text(list.map(retrying::line).collect::<Vec<_>>().join("\n"))
+        Cell::text(list.map(ToString::to_string).collect::<Vec<_>>().join("\n"))
     }
 }

@@ -3,7 +3,6 @@
 pub(crate) mod help;
 pub(crate) mod prompt;
 pub(crate) mod report;
-pub(crate) mod retrying;
 pub(crate) mod table;
 pub(crate) mod time;
 pub(crate) mod width;

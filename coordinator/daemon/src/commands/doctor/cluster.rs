@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use matriarch_api::client::{ClientSettings, RestClient};
 use matriarch_api::sites::{SiteLayout, SiteReport};
+use matriarch_api::verdict::{Health, Verdict};
 use matriarch_config::{Address, NodeConfig, StoreConfig};
-use matriarch_dcs::url::rest_address;
+use matriarch_dcs::url::{call_url, rest_address};
 use matriarch_dcs::{ClusterKeys, ClusterView, Dcs, StoreError, StoreMember};
 use matriarch_postgres::process::{self, FoundProcesses};
 use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
@@ -74,6 +75,30 @@ pub(super) async fn check_store(
             problem(format!("{name}{place} has not answered for {:?}{}", TIMEOUT * 2, connection.advice())),
         ),
     }
+}
+
+/// Returns the verdict of the first member that has one, beginning with this one. Empty if none answers.
+pub(super) async fn check_health(node: &NodeConfig, view: Option<&ClusterView>) -> Vec<DoctorFinding> {
+    let Ok(client) = RestClient::new(&ClientSettings::for_peers(&node.ctl)) else { return Vec::new() };
+    let others =
+        view.iter().flat_map(|view| view.members.values()).filter_map(|member| member.api_url.clone());
+    for url in [node.restapi.api_url()].into_iter().chain(others) {
+        let answer = client.ask("GET", &call_url(&url, "overview"), None, TIMEOUT).await.ok();
+        let overview: Value = answer.and_then(|answer| answer.json()).unwrap_or_default();
+        let verdict =
+            overview.get("verdict").and_then(|verdict| serde_json::from_value(verdict.clone()).ok());
+        let is_ours = overview.get("scope").is_some_and(|scope| *scope == node.scope);
+        if let (Some(Verdict { health, summary, problems, .. }), true) = (verdict, is_ours) {
+            let text = format!("health of the cluster: {health}. {summary}");
+            let first = match health {
+                Health::Ok => fine(text),
+                Health::Warning | Health::Unknown => warning(text),
+                Health::Down => problem(text),
+            };
+            return [first].into_iter().chain(problems.into_iter().map(warning)).collect();
+        }
+    }
+    Vec::new()
 }
 
 /// Says what the loss of each site means. Empty for a cluster without sites.
@@ -251,7 +276,7 @@ pub(super) async fn check_archiving(settings: &Settings) -> Option<DoctorFinding
     let is = |value: &Option<String>, text: &str| value.as_deref() == Some(text);
     let text = |value: Option<String>| value.unwrap_or_default();
     Some(if is(&mode, "off") {
-        fine("WAL is not archived (archive_mode is off): backups cannot be restored to a point in time")
+        warning("WAL is not archived (archive_mode is off): backups cannot be restored to a point in time")
     } else if is(&recovery, "t") && !is(&mode, "always") {
         fine("the primary archives the WAL")
     } else if is(&fails, "t") {

@@ -123,6 +123,7 @@ async fn examine(path: Option<&Path>, loaded: LoadedConfig) -> Vec<DoctorFinding
     findings.extend(fencing);
     findings.extend(check_space(&settings).await);
     findings.push(store);
+    findings.extend(cluster::check_health(&settings.node, view.as_ref()).await);
     findings.extend(cluster::check_members(&settings.node, view.as_ref(), voters.as_deref()).await);
     findings.extend(cluster::check_sites(view.as_ref(), voters.as_deref()));
     findings.extend(view.as_ref().and_then(|view| cluster::check_earlier_members(&settings, view)));

@@ -110,6 +110,12 @@ impl Node {
             synchronous_mode: cluster.synchronous.mode,
             store: self.store.connection.names().0,
             pgbouncers: pgbouncer.flat_map(|section| section.consoles.clone()).collect(),
+            has_archive: settings.postgres.backup.is_some()
+                || settings
+                    .postgres
+                    .parameters
+                    .get("archive_mode")
+                    .is_some_and(|mode| mode == "on" || mode == "always"),
         }
     }
 
@@ -177,7 +183,7 @@ impl Node {
                 disk_hangs: self.postgres.disk_probe.hangs(&self.config.settings),
                 is_handicapped: view.handicap(fitness.unfit()).is_some(),
                 fitness,
-                untested: self.hooks.smoke_test.untested(),
+                untested: self.why_clients_wait(),
                 foreign_senders: self.postgres.foreign_senders,
                 statistics: self.postgres.statistics.last(),
                 sessions,

@@ -2,7 +2,8 @@
 
 use crossterm::style::{Color, ContentStyle, Stylize};
 use matriarch_api::overview::MemberReport;
-use matriarch_dcs::{MemberRole, Moment};
+use matriarch_api::verdict::{Health, Verdict};
+use matriarch_dcs::Moment;
 
 use crate::cluster::members::{ListedMember, LsnAndLag};
 use crate::commands::activity;
@@ -119,37 +120,13 @@ fn head(top: &TopState, now: Moment) -> Vec<ScreenLine> {
 }
 
 fn summary(top: &TopState) -> (TextStyle, String) {
-    let Some(leader) = top.leader() else {
-        return (TextStyle::Bad, "There is no leader: the cluster takes no writes.".to_owned());
+    let verdict = Verdict::of(&top.snapshot.member_list);
+    let text_style = match verdict.health {
+        Health::Ok => TextStyle::Good,
+        Health::Warning => TextStyle::Warning,
+        Health::Down | Health::Unknown => TextStyle::Bad,
     };
-    let name = &leader.name;
-    if top.silent_since(leader).is_some() {
-        return (TextStyle::Bad, format!("{name} is the leader, but it does not answer."));
-    }
-    if !top.is_healthy(leader) {
-        return (TextStyle::Bad, format!("{name} is the leader, but its PostgreSQL is {}.", leader.state));
-    }
-    if let Some(report) =
-        top.snapshot.reports.iter().find(|report| report.name == *name && !report.stall.is_empty())
-    {
-        return (TextStyle::Bad, format!("{name} is the primary, but writes hang: {}.", report.stall));
-    }
-    let others = top.members().len().saturating_sub(1);
-    let healthy = top.members().iter().filter(|member| !member.is_leader() && top.is_healthy(member)).count();
-    let mut text = match leader.role.known() {
-        Some(MemberRole::StandbyLeader) => format!("{name} leads this standby cluster. It takes no writes."),
-        _ => format!("{name} is the primary and takes writes."),
-    };
-    text += &match others {
-        0 => " There are no replicas.".to_owned(),
-        _ => format!(" {healthy} of {others} replicas follow it."),
-    };
-    if top.snapshot.member_list.pause {
-        text += " The cluster is paused: there is no automatic failover.";
-    }
-    let text_style =
-        if healthy < others || top.snapshot.member_list.pause { TextStyle::Warning } else { TextStyle::Good };
-    (text_style, text)
+    (text_style, verdict.summary)
 }
 
 fn members(top: &TopState, width: usize, now: Moment) -> Vec<ScreenLine> {
@@ -214,10 +191,7 @@ fn members(top: &TopState, width: usize, now: Moment) -> Vec<ScreenLine> {
             ))
         }));
     }
-    let reports = top.snapshot.reports.iter();
-    if let Some(report) =
-        top.leader().and_then(|leader| reports.into_iter().find(|one| one.name == leader.name))
-    {
+    if let Some(report) = top.leader().and_then(|leader| top.snapshot.member_list.report(&leader.name)) {
         lines.extend(slots_and_backups(report));
     }
     lines
@@ -250,9 +224,8 @@ fn row(top: &TopState, member: &ListedMember, width: usize, now: Moment) -> Vec<
         Some(since) => format!("silent {} s", now.since(since).as_secs()),
         None => member.state.to_string(),
     };
-    let can_lead = match top.obstacle(member) {
+    let can_lead = match top.snapshot.member_list.obstacle(&member.name) {
         _ if member.is_leader() => "is the leader".to_owned(),
-        _ if top.silent_since(member).is_some() => "unknown".to_owned(),
         None => "unknown".to_owned(),
         Some("") => "yes".to_owned(),
         Some(why) => format!("no: {why}"),
@@ -295,7 +268,7 @@ fn why(top: &TopState) -> Vec<ScreenLine> {
         }
     }
     lines.extend([ScreenLine::default(), title("WHAT KEEPS IT FROM LEADING")]);
-    lines.push(ScreenLine::plain(match top.obstacle(member) {
+    lines.push(ScreenLine::plain(match top.snapshot.member_list.obstacle(&member.name) {
         _ if member.is_leader() => "It is the leader.".to_owned(),
         None => "Not known.".to_owned(),
         Some("") => "Nothing. It can take over.".to_owned(),
@@ -341,7 +314,7 @@ fn confirm(top: &TopState, leader: &str, candidate: &str) -> Vec<ScreenLine> {
             "Clients cannot write for about a second, and their open transactions on {leader} end with an error."
         )),
     ];
-    let obstacle = top.snapshot.member_list.member(candidate).and_then(|member| top.obstacle(member));
+    let obstacle = top.snapshot.member_list.obstacle(candidate);
     if let Some(obstacle) = obstacle.filter(|text| !text.is_empty()) {
         lines.push(ScreenLine::plain(format!(
             "It will probably be refused, because of {candidate}: {obstacle}"

@@ -16,13 +16,14 @@ use crossterm::event::{self, Event, KeyCode, KeyEventKind, KeyModifiers};
 use crossterm::style::{ContentStyle, Stylize as _};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use matriarch_api::verdict::Health;
 use matriarch_dcs::Moment;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
 use crate::cli::{CtlArgs, FleetArgs};
 use crate::cluster::ClusterAccess;
-use crate::commands::fleet::{self, ClusterHealth, Fleet};
+use crate::commands::fleet::{self, Fleet};
 use crate::commands::switchover;
 use crate::commands::top::state::{KeyAction, TopState};
 use crate::commands::top::terminal::{FullScreen, ScreenLine};
@@ -145,10 +146,12 @@ pub async fn all(arguments: &CtlArgs, args: &FleetArgs, batch: bool) -> anyhow::
             Ok(rows) => {
                 let text = fleet::table(&rows).table(false);
                 // Three lines are above the first row.
-                let health =
-                    [None; 3].into_iter().chain(rows.iter().map(|row| Some(row.health))).chain([None]);
-                let line = |(text, health): (&str, Option<ClusterHealth>)| match health {
-                    None | Some(ClusterHealth::Ok) => ScreenLine::plain(text),
+                let health = [None; 3]
+                    .into_iter()
+                    .chain(rows.iter().map(|row| Some(row.verdict.health)))
+                    .chain([None]);
+                let line = |(text, health): (&str, Option<Health>)| match health {
+                    None | Some(Health::Ok) => ScreenLine::plain(text),
                     Some(_) => ScreenLine::styled(text, ContentStyle::new().bold()),
                 };
                 text.lines().zip(health).map(line).collect()

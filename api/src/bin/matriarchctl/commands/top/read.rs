@@ -8,12 +8,11 @@ use http::Method;
 use matriarch_api::activity::Activity;
 use matriarch_api::call::NoBody;
 use matriarch_api::command::approvals::{ApprovalListing, ApprovalRow, LIST_APPROVALS, WAITS};
-use matriarch_api::overview::MemberReport;
 use matriarch_dcs::HistoryRow;
 use serde_json::Value;
 
-use crate::cluster::ClusterAccess;
 use crate::cluster::members::{ListedMember, MemberList};
+use crate::cluster::{ClusterAccess, from_members};
 use crate::commands::activity;
 use crate::output::prompt;
 
@@ -27,16 +26,12 @@ const DECISIONS: usize = 50;
 /// The state of the cluster at one time.
 #[derive(Debug, Clone, Default)]
 pub struct TopSnapshot {
-    /// The members.
+    /// The members, with their reports.
     pub member_list: MemberList,
     /// The answer of each member to `GET /why`. Members that did not answer are missing.
     pub answers: BTreeMap<String, Value>,
-    /// The answers to `GET /report`.
-    pub reports: Vec<MemberReport>,
     /// The sessions of the leader. `None` without a login.
     pub activity: Option<Activity>,
-    /// Members that were removed on purpose.
-    pub removed: Vec<String>,
     /// The past promotions, oldest first. `None` if the store could not be read.
     pub history: Option<Vec<HistoryRow>>,
     /// Requests that wait for an approval, one sentence each.
@@ -75,15 +70,13 @@ impl<'a> TopReader<'a> {
         let members = &seen.member_list.members;
         let endpoint = format!("why?last={DECISIONS}");
         let replies = join_all(members.iter().map(|member| self.ask(member, &endpoint)));
-        let reports =
-            join_all(members.iter().map(|member| async {
-                MemberReport::read(&self.ask(member, "report").await?, &member.name)
-            }));
+        let mut member_list = seen.member_list.clone();
+        let reports = from_members::complete(self.access.rest(), &mut member_list);
         let is_slow_round = self.round.is_multiple_of(APPROVALS_EVERY);
         // A refused login is not tried each second: the member would block this address.
         let leader = seen.member_list.leader().filter(|_| self.has_activity || is_slow_round);
         let activity = async { activity::read(self.access, leader?, true, MEMBER_TIMEOUT).await.ok() };
-        let (replies, reports, activity) = futures::join!(replies, reports, activity);
+        let (replies, (), activity) = futures::join!(replies, reports, activity);
         self.has_activity |= activity.is_some();
         let answers =
             members.iter().zip(replies).filter_map(|(member, reply)| Some((member.name.clone(), reply?)));
@@ -103,12 +96,10 @@ impl<'a> TopReader<'a> {
         Ok(TopSnapshot {
             answers,
             activity,
-            removed: seen.removed(),
-            reports: reports.into_iter().flatten().collect(),
             history: seen.history().map(<[_]>::to_vec),
             approvals: self.approvals.clone(),
             notes: self.notes.clone(),
-            member_list: seen.member_list,
+            member_list,
         })
     }
 

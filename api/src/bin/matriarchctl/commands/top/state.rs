@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 use matriarch_api::recording::DecisionSummary;
+use matriarch_api::verdict::Verdict;
 use matriarch_dcs::{HistoryRow, Moment};
 use serde_json::Value;
 
 use crate::cluster::members::ListedMember;
 use crate::commands::top::read::{TopSnapshot, text};
-use crate::output::retrying;
 
 /// The text that is shown below the summary.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -103,17 +103,11 @@ impl TopState {
             }
         };
         (self.failed, self.read) = (None, Some(now));
-        // The store forgets a dead member after the ttl. A person must still see that it is missing.
-        let gone = self.members().iter().filter(|member| snapshot.member_list.member(&member.name).is_none());
-        let gone = gone.filter(|member| !snapshot.removed.contains(&member.name)).map(|member| {
-            ListedMember { name: member.name.clone(), role: "unknown".into(), ..ListedMember::default() }
-        });
-        let gone: Vec<ListedMember> = gone.collect();
-        snapshot.member_list.members.extend(gone);
-        snapshot.member_list.members.sort_by(|a, b| a.name.cmp(&b.name));
         for member in &snapshot.member_list.members {
             // A member that is seen for the first time has been silent since now.
-            if snapshot.answers.contains_key(&member.name) || !self.last_answer.contains_key(&member.name) {
+            if !snapshot.member_list.silent.contains(&member.name)
+                || !self.last_answer.contains_key(&member.name)
+            {
                 self.last_answer.insert(member.name.clone(), now);
             }
         }
@@ -228,8 +222,8 @@ impl TopState {
     /// Since when a member has not answered. `None` if it answers.
     #[must_use]
     pub fn silent_since(&self, member: &ListedMember) -> Option<Moment> {
-        let has_answered = self.snapshot.answers.contains_key(&member.name);
-        (!has_answered).then(|| self.last_answer.get(&member.name).copied()).flatten()
+        let is_silent = self.snapshot.member_list.silent.contains(&member.name);
+        is_silent.then(|| self.last_answer.get(&member.name).copied()).flatten()
     }
 
     /// True if the member answers, and its Postgres works.
@@ -239,43 +233,10 @@ impl TopState {
         works && self.silent_since(member).is_none()
     }
 
-    /// What keeps a member from leading: `Some("")` if there is nothing, `None` if it is not known.
-    #[must_use]
-    pub fn obstacle(&self, member: &ListedMember) -> Option<&str> {
-        let obstacle_by = |by: &str| self.snapshot.answers.get(by)?.get("obstacles")?.get(&member.name);
-        // The member's own answer comes first, because only it knows the problems of its host.
-        let entries = [obstacle_by(&member.name), self.leader().and_then(|leader| obstacle_by(&leader.name))];
-        let text = entries.into_iter().flatten().find_map(Value::as_str);
-        text.or(entries.iter().any(Option::is_some).then_some(""))
-    }
-
-    /// What a person should look at, one sentence each.
+    /// Returns the problems of the verdict, and what else waits for a person, one sentence each.
     #[must_use]
     pub fn attention(&self) -> Vec<String> {
-        let mut list = matriarch_api::overview::proxy_warnings(&self.snapshot.reports);
-        for member in self.members() {
-            let name = &member.name;
-            if self.silent_since(member).is_some() {
-                list.push(format!(
-                    "{name} does not answer: start matriarch on its host, or fix the network connection to its \
-                     REST port"
-                ));
-            }
-            let retrying = self.snapshot.answers.get(name).and_then(|document| document.get("retrying"));
-            list.extend(retrying::read(retrying).iter().map(|one| format!("{name} {}", retrying::line(one))));
-            if member.restart.pending {
-                list.push(format!("{name} must be restarted to use its new settings"));
-            }
-        }
-        for report in &self.snapshot.reports {
-            if report.writable && self.leader().is_some_and(|leader| leader.name != report.name) {
-                list.push(format!(
-                    "{} takes writes, but it is not the leader. See Troubleshooting: Two primaries (split brain).",
-                    report.name
-                ));
-            }
-            list.extend(report.warnings.iter().cloned());
-        }
+        let mut list = Verdict::of(&self.snapshot.member_list).problems;
         if let Some(planned) = &self.snapshot.member_list.switchover {
             let from = planned.from.as_deref().unwrap_or("the leader");
             let to = planned.to.as_deref().unwrap_or("the best replica");

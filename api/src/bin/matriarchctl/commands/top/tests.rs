@@ -18,9 +18,15 @@ fn picture() -> TopSnapshot {
     let members = json!({"members": [leader, replica("n2", 0), replica("n3", 5 << 20)]});
     let why = |name: &str| {
         let decision = json!({"at": "2026-12-24T20:00:00+00:00", "quiet": 0, "lost": 0, "because": format!("{name} has a reason"), "steps": ["publish"]});
-        json!({"because": format!("{name} has a reason"), "steps": [], "retrying": [], "history": [decision],
-               "obstacles": {"n1": null, "n2": null, "n3": "it is 5 MB behind"}})
+        json!({"because": format!("{name} has a reason"), "steps": [], "history": [decision]})
     };
+    let report = |name: &str| MemberReport {
+        name: name.to_owned(),
+        writable: name == "n1",
+        obstacles: [("n2".to_owned(), None), ("n3".to_owned(), Some("it is 5 MB behind".to_owned()))].into(),
+        ..MemberReport::default()
+    };
+    let reports = ["n1", "n2", "n3"].map(report).into();
     let row = HistoryRow {
         timeline: Timeline(1),
         lsn: Lsn(5),
@@ -29,7 +35,7 @@ fn picture() -> TopSnapshot {
         leader: Some("n1".to_owned()),
     };
     TopSnapshot {
-        member_list: MemberList::from_json(&members),
+        member_list: MemberList { has_store: true, reports, ..MemberList::from_json(&members) },
         answers: ["n1", "n2", "n3"].map(|name| (name.to_owned(), why(name))).into(),
         history: Some(vec![row]),
         ..TopSnapshot::default()
@@ -78,10 +84,11 @@ fn reasons_slots_and_a_second_primary_are_shown() {
     let writes =
         |name: &str| MemberReport { name: name.to_owned(), writable: true, ..MemberReport::default() };
     let leader = MemberReport { slots: [("shop".to_owned(), 3 << 20)].into(), ..writes("n1") };
-    read.reports = vec![leader, MemberReport { warnings: vec!["A warning.".to_owned()], ..writes("n3") }];
+    let second = MemberReport { warnings: vec!["A warning.".to_owned()], ..writes("n3") };
+    read.member_list.add_answers(vec![leader, second], Vec::new());
     let shown = screen(&mut view(read), (120, 30), 0);
     for part in
-        ["timeline 2  failover from n2: it crashed\n", "shop 3 MB", "- n3 takes writes, but", "- A warning."]
+        ["timeline 2  failover from n2: it crashed\n", "shop 3 MB", "\nn3 takes writes, but", "- A warning."]
     {
         assert!(shown.contains(part), "{part}:\n{shown}");
     }
@@ -105,7 +112,7 @@ fn each_size_shows_members_and_their_state() {
 fn a_silent_member_and_the_age_of_the_state_are_told() {
     let mut top = view(picture());
     let mut silent = picture();
-    silent.answers.remove("n2");
+    silent.member_list.silent.push("n2".to_owned());
     top.update(Ok(silent), Moment::default() + Duration::from_secs(7));
     let shown = screen(&mut top, (80, 24), 8);
     assert!(shown.contains("1 of 2 replicas follow it."), "{shown}");
@@ -114,10 +121,12 @@ fn a_silent_member_and_the_age_of_the_state_are_told() {
 
     let mut forgotten = picture();
     forgotten.member_list.members.remove(1);
-    forgotten.answers.remove("n2");
+    let gone = vec!["n2".to_owned()];
+    let report = MemberReport { gone, ..forgotten.member_list.reports.remove(0) };
+    forgotten.member_list.add_answers(vec![report], Vec::new());
     top.update(Ok(forgotten), Moment::default() + Duration::from_secs(7));
     let shown = screen(&mut top, (80, 24), 8);
-    assert!(shown.contains("n2      unknown  silent 8 s"), "the store has forgotten it: {shown}");
+    assert!(shown.contains("n2      unknown  gone"), "the store has forgotten it: {shown}");
 
     top.update(Err(anyhow::anyhow!("the store does not answer")), Moment::default());
     let shown = screen(&mut top, (80, 24), 30);
@@ -128,7 +137,7 @@ fn a_silent_member_and_the_age_of_the_state_are_told() {
 #[test]
 fn a_leader_that_is_gone_is_told_first() {
     let mut silent = picture();
-    silent.answers.remove("n1");
+    silent.member_list.silent.push("n1".to_owned());
     assert!(screen(&mut view(silent), (80, 24), 0).contains("n1 is the leader, but it does not answer."));
     let mut none = picture();
     none.member_list.members.remove(0);

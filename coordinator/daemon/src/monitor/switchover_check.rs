@@ -1,0 +1,73 @@
+//! Answers `GET /operation/check`: asks the questions that the leader asks before a switchover, and changes nothing.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use matriarch_api::command::CommandReply;
+use matriarch_api::command::switchover::{CHECK_SWITCHOVER, Objection, SwitchoverCheck};
+use matriarch_config::NodeName;
+use matriarch_core::{Obstacle, STANDSTILL, planned_obstacle};
+use matriarch_dcs::{Moment, PeerAnswer};
+use matriarch_postgres::fitness;
+use tokio::task::JoinSet;
+
+use crate::jobs::JobContext;
+
+/// Timeout for the status of a member.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The members that have answered, each with the time of its answer.
+type Answers = BTreeMap<NodeName, (Moment, PeerAnswer)>;
+
+/// `obstacles` is what keeps each member from leading, as in `why`.
+pub async fn run(context: JobContext, obstacles: BTreeMap<NodeName, Option<String>>) -> CommandReply {
+    let Some(session) = &context.session else { return CommandReply::text(503, "Postgres does not answer") };
+    let losses = match fitness::switchover_losses(session, &context.settings.local()).await {
+        Ok(losses) => losses,
+        Err(error) => return CommandReply::text(503, error.to_string()),
+    };
+    let first = ask(&context).await;
+    let mut last = first.clone();
+    let is_replaying =
+        |name| matches!(obstacle(&context, name, &first, &first), Some(Obstacle::Replaying { .. }));
+    // A second answer shows the speed of the replay.
+    if first.keys().any(is_replaying) {
+        tokio::time::sleep(STANDSTILL).await;
+        last = ask(&context).await;
+    }
+    let mut candidates = BTreeMap::new();
+    for (name, known) in obstacles.into_iter().filter(|(name, _)| *name != context.settings.node.name) {
+        let replayed = |answers: &Answers| answers.get(&name).and_then(|(_, answer)| answer.replayed);
+        let objection = match (known, obstacle(&context, &name, &first, &last)) {
+            (Some(cause), _) => Some(Objection { cause, is_passing: false }),
+            (None, Some(obstacle)) => {
+                let is_passing = match obstacle {
+                    Obstacle::Replaying { .. } => replayed(&last) > replayed(&first),
+                    _ => matches!(obstacle, Obstacle::NoVotesYet(_)),
+                };
+                Some(Objection { cause: obstacle.to_string(), is_passing })
+            }
+            (None, None) => None,
+        };
+        candidates.insert(name.to_string(), objection);
+    }
+    CHECK_SWITCHOVER.reply(200, &SwitchoverCheck { losses, candidates })
+}
+
+async fn ask(context: &JobContext) -> Answers {
+    let mut requests = JoinSet::new();
+    for (name, member) in &context.view.members {
+        let (name, url, client) = (name.clone(), member.api_url.clone(), context.client.clone());
+        requests.spawn(async move {
+            let answer = client.ask("GET", &format!("{}?fresh", url?), None, TIMEOUT).await.ok()?;
+            Some((name, (Moment::now(), PeerAnswer::read(&answer.json()?)?)))
+        });
+    }
+    requests.join_all().await.into_iter().flatten().collect()
+}
+
+fn obstacle(context: &JobContext, name: &NodeName, first: &Answers, last: &Answers) -> Option<Obstacle> {
+    let Some((now, answer)) = last.get(name) else { return Some(Obstacle::Unreachable) };
+    let earlier = first.get(name).and_then(|(at, answer)| Some((*at, answer.replayed?)));
+    planned_obstacle(&context.view, (*now, answer), earlier, |name| last.get(name)?.1.limits.abstains_for)
+}
