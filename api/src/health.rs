@@ -41,7 +41,8 @@ pub fn check(path: &str, query: &str, status: &NodeStatus, now: Moment) -> u16 {
         return code(held.primary && !status.postgres.disk_full && status.postgres.untested.is_empty());
     }
     let replica = || !held.hides_replica && is_replica(query, status, now);
-    let leader_serves = held.primary || held.standby_leader && is_running(status, now);
+    let leader_serves =
+        held.primary || held.standby_leader && is_running(status, now) && !status.postgres.is_handicapped;
     let leader_or = |standby: bool| leader_serves || standby && replica();
     let is_ok = if has("replica") {
         replica()

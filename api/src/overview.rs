@@ -46,7 +46,7 @@ pub struct OverviewDocument {
     pub name: String,
     /// The name of the cluster.
     pub scope: String,
-    /// The store has answered this member within the ttl.
+    /// The store answers this member.
     pub store_answers: bool,
     /// The last known records; null if the store has never answered.
     pub cluster: Option<ClusterDocument>,
@@ -380,7 +380,7 @@ pub fn document(
     own.proxies.extend(proxies);
     let sites = view.map(|view| SiteLayout::of(view, &status.store.voters).report()).unwrap_or_default();
     let mut list = view.map(MemberList::from_view).unwrap_or_default();
-    list.has_store = health::store_is_fresh(status, now);
+    list.has_store = health::store_is_fresh(status, now) && !status.store.is_unreachable;
     list.add_answers([own].into_iter().chain(others.reports).collect(), names(&others.silent));
     let mut cluster = view.map(|view| documents::cluster(view, &status.scope));
     for member in cluster.iter_mut().flat_map(|cluster| &mut cluster.members) {

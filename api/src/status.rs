@@ -151,6 +151,8 @@ pub struct ReplicationStatus {
 pub struct StoreStatus {
     /// When the store last answered, also as Unix time in seconds.
     pub last_answer: Option<(Moment, u64)>,
+    /// True if its last request to the store has failed.
+    pub is_unreachable: bool,
     /// True if the cluster has a leader according to the store.
     pub leader_known: bool,
     /// The leader's last published WAL position.
@@ -269,6 +271,7 @@ impl NodeStatus {
                 silent_voters: 0,
                 voters: Vec::new(),
                 never_answered: false,
+                is_unreachable: false,
             },
             failover: FailoverStatus {
                 failsafe_until: None,

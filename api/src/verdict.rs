@@ -145,7 +145,9 @@ fn writer(list: &MemberList) -> Result<String, String> {
             "{name} is the primary, but writes hang: {}. See Troubleshooting: The application hangs.",
             report.stall
         )),
-        Some(report) if report.failsafe => Ok(format!("{name} keeps taking writes in failsafe mode.")),
+        Some(report) if report.failsafe => {
+            Ok(format!("The store does not answer. {name} keeps taking writes in failsafe mode."))
+        }
         _ if leader.role == MemberRole::StandbyLeader => {
             Ok(format!("{name} leads this standby cluster. It takes no writes."))
         }

@@ -114,14 +114,17 @@ pub struct UpgradeRequest {
     /// The standby that stays on the old version.
     #[schemars(with = "Option<String>")]
     pub keep: Option<NodeName>,
+    /// The standby with the new collation, to which `reindex` switches over first.
+    #[schemars(with = "Option<String>")]
+    pub candidate: Option<NodeName>,
     /// No standby stays on the old version.
     pub all_standbys: bool,
 }
 
 impl From<UpgradeRequest> for Upgrade {
-    fn from(UpgradeRequest { action, to, bin_dir, keep, all_standbys }: UpgradeRequest) -> Self {
+    fn from(UpgradeRequest { action, to, bin_dir, keep, candidate, all_standbys }: UpgradeRequest) -> Self {
         let plan = MajorUpgrade { to, bin_dir, ..MajorUpgrade::default() };
-        Self { action, plan, keep, all_standbys, ..Self::default() }
+        Self { action, plan, keep, candidate, all_standbys, ..Self::default() }
     }
 }
 

@@ -34,7 +34,7 @@ impl World {
         Some(match words {
             ["rolling-restart", options @ ..] => self.rolling_restart(options),
             ["upgrade", options @ ..] => self.request_upgrade(options),
-            ["reindex"] => self.request_upgrade(&["--reindex"]),
+            ["reindex", candidate] => self.request_reindex(candidate),
             ["new-passwords"] => {
                 let work = operation::first_step(&self.store.view(), KeyringChange::Passwords);
                 self.begin_operation(work, None);

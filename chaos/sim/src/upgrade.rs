@@ -36,17 +36,27 @@ impl World {
             ["--check"] => UpgradeAction::Check,
             ["--undo"] => UpgradeAction::Undo,
             ["--finish"] => UpgradeAction::Finish,
-            ["--reindex"] => UpgradeAction::Reindex,
             _ => return Err("unknown option".into()),
         };
         let plan = MajorUpgrade { to: 18, ..MajorUpgrade::default() };
         let asked =
             Upgrade { action, plan, all_standbys: options == ["--all-standbys"], ..Upgrade::default() };
+        self.begin_upgrade(asked);
+        Ok(())
+    }
+
+    /// Handles `reindex CANDIDATE`.
+    pub(super) fn request_reindex(&mut self, candidate: &str) -> CommandResult {
+        let candidate = Some(NodeName::new(candidate).map_err(|error| error.to_string())?);
+        self.begin_upgrade(Upgrade { action: UpgradeAction::Reindex, candidate, ..Upgrade::default() });
+        Ok(())
+    }
+
+    fn begin_upgrade(&mut self, asked: Upgrade) {
         match operation::first_upgrade_phase(&self.store.view(), asked, self.now.0 / 1_000_000) {
             Ok(work) => self.begin_operation(work, None),
             Err(why) => self.say("store", &format!("refused: {why}")),
         }
-        Ok(())
     }
 
     /// Does the duty of a member in the open upgrade, and writes its report.
@@ -68,6 +78,10 @@ impl World {
                 Err("Postgres does not stream")
             }
             Some(UpgradeDuty::Link) => self.link_files(name, work),
+            Some(UpgradeDuty::Reindex) => {
+                work.writers = matriarch_dcs::Writers::Only(name.clone());
+                Ok(())
+            }
             Some(_) => Ok(()),
         };
         let problems = done.err().map(str::to_owned).into_iter().collect();

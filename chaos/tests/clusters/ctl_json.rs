@@ -45,6 +45,7 @@ const COMMANDS: &[(&str, &str, i32)] = &[
     ("switchover", "--candidate n9 --force", 1),
     ("failover", "--candidate REPLICA --force", 0),
     ("restart", "CLUSTER REPLICA --force", 0),
+    ("reindex", "--force", 0),
     ("operation", "", 0),
     ("operation", "--cancel", 1),
     ("reload", "--force", 0),

@@ -40,6 +40,17 @@ pub fn backup_of(cluster: &Cluster, leader: &ClusterNode, into: &Path) -> String
     )
 }
 
+/// Starts the server of a node with `pg_ctl`. Postgres refuses that while a killed postmaster is still a zombie.
+pub async fn start_by_hand(cluster: &Cluster, node: &ClusterNode) {
+    let (bin, data) = (cluster.tools.postgres.display(), node.data());
+    let lock = std::fs::read_to_string(data.join("postmaster.pid")).unwrap_or_default();
+    if let Some(pid) = lock.lines().next() {
+        let is_reaped = async || Ok((!Path::new("/proc").join(pid).exists()).then_some(()));
+        until(TIMEOUT, "the end of the old postmaster", is_reaped).await.unwrap();
+    }
+    as_operator(&format!("{bin}/pg_ctl -D {0} -l {0}.log -w start", data.display())).await;
+}
+
 /// Runs a shell command as the user that runs Postgres.
 pub async fn as_operator(line: &str) {
     let mut shell = std::process::Command::new("sh");

@@ -68,6 +68,7 @@ async fn an_unfit_leader_hands_over_and_reindex_ends_a_change_of_the_collation()
     let damage = "create table people (name text collate \"en-x-icu\", town text collate \"en-x-icu\");
         insert into people values ('Ada', 'Ely'), ('Ada', 'Rye');
         create index names on people (name); create index towns on people (town);
+        create type pair as (one text collate \"en-x-icu\"); create table pairs (both_ones pair[] primary key);
         update pg_index set indisunique = true where indexrelid = 'names'::regclass;
         update pg_collation set collversion = '1.0' where collname = 'en-x-icu'";
     second.sql(damage).await.unwrap();
@@ -75,12 +76,17 @@ async fn an_unfit_leader_hands_over_and_reindex_ends_a_change_of_the_collation()
         wait_defect(&cluster, node, Some("collation")).await;
     }
     wait_status(&cluster, first, "/replica", 200).await;
-    assert!(PAGE.contains("matriarchctl reindex\n"));
+    assert!(PAGE.contains("matriarchctl reindex --candidate n2\n"));
     done(&cluster, &["failover", "--candidate", &first.name, "--force"]).await;
     cluster.wait_healthy(TIMEOUT).await.unwrap();
     let file = "select pg_relation_filenode('towns')";
     let before = first.cell(file).await.unwrap();
-    refused(&cluster, &["reindex", "--force"], "Key (name)=(Ada) is duplicated").await;
+    let nested = first.cell("select pg_relation_filenode('pairs_pkey')").await.unwrap();
+    first.sql("create database closed allow_connections false").await.unwrap();
+    let said = refused(&cluster, &["reindex", "--force"], "Key (name)=(Ada) is duplicated").await;
+    assert!(said.contains("closed allows no connections"), "{said}");
+    assert_ne!(first.cell("select pg_relation_filenode('pairs_pkey')").await.unwrap(), nested);
+    first.sql("drop database closed").await.unwrap();
     assert_ne!(first.cell(file).await.unwrap(), before);
     assert_eq!(
         first.cell("select collversion from pg_collation where collname = 'en-x-icu'").await.unwrap(),

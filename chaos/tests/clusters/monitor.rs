@@ -6,7 +6,7 @@ use matriarch_chaos::cluster::sql::SqlSession;
 use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
 
 use crate::backups::{done, refused};
-use crate::custom_methods::as_operator;
+use crate::custom_methods::start_by_hand;
 use crate::events::{event, listen};
 
 const TIMEOUT: Duration = Duration::from_secs(90);
@@ -70,8 +70,7 @@ async fn a_stopped_leader_starts_as_a_standby_and_its_promotion_is_reported() {
     let old = cluster.wait_healthy(TIMEOUT).await.unwrap();
     old.stop(TIMEOUT).await.unwrap();
     cluster.wait_leader(&[&old.name], TIMEOUT).await.unwrap();
-    let (bin, data) = (cluster.tools.postgres.display(), old.data());
-    as_operator(&format!("{bin}/pg_ctl -D {0} -l {0}.log -w start", data.display())).await;
+    start_by_hand(&cluster, old).await;
     assert_eq!(old.cell("select pg_is_in_recovery()").await.unwrap(), "t");
     old.sql("select pg_promote()").await.unwrap();
     prints(&cluster, "list", &format!("Postgres on {} takes writes without a daemon", old.name)).await;
@@ -87,8 +86,7 @@ async fn after_a_power_loss_and_a_pause_the_former_leader_starts_as_a_standby() 
     cluster.patch_config(&serde_json::json!({"pause": true})).await.unwrap();
     old.start().unwrap();
     cluster.wait_log(old, "PAUSE", TIMEOUT).await.unwrap();
-    let (bin, data) = (cluster.tools.postgres.display(), old.data());
-    as_operator(&format!("{bin}/pg_ctl -D {0} -l {0}.log -w start", data.display())).await;
+    start_by_hand(&cluster, old).await;
     assert_eq!(old.cell("select pg_is_in_recovery()").await.unwrap(), "t");
     cluster.patch_config(&serde_json::json!({"pause": null})).await.unwrap();
     cluster.wait_healthy(TIMEOUT).await.unwrap();

@@ -136,7 +136,7 @@ async fn no_writes_then_why(person: &mut OnCall<'_>) {
 
     person.part = "A replica is lagging or down";
     person.sees(replica, &format!("{} is gone", old.name)).await;
-    assert!(!person.runs(replica, LIST, "Leader").await.contains(&format!("| {} ", old.name)));
+    person.runs(replica, LIST, "| gone ").await;
     person.plays("systemctl start matriarch");
     old.start().unwrap();
     person.cluster.wait_healthy(TIMEOUT).await.unwrap();
@@ -221,7 +221,7 @@ async fn store_gone(person: &mut OnCall<'_>) {
     let (leader, replica, _) = person.reads("The store is down").await;
     let ClusterStore::Etcd(etcd) = &person.cluster.store else { panic!("this cluster has etcd") };
     etcd.signal(Signal::KILL);
-    person.sees(replica, &format!("cannot reach the store. {} keeps taking writes", leader.name)).await;
+    person.sees(replica, &format!("store does not answer. {} keeps taking writes", leader.name)).await;
     person.runs(replica, LIST, "Leader").await;
     leader.sql("insert into orders values (0)").await.unwrap();
     person.plays("systemctl start etcd");

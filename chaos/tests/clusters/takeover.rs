@@ -8,7 +8,7 @@ use matriarch_chaos::cluster::spec::{REPLICATION_PASSWORD, SUPERUSER_PASSWORD};
 use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
 use serde_json::json;
 
-use crate::custom_methods::{as_operator, shared};
+use crate::custom_methods::{as_operator, shared, start_by_hand};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// Failing work is shown after a minute.
@@ -173,8 +173,7 @@ async fn wal_without_hint_bits_is_not_rewound() {
     cluster.wait_healthy(TIMEOUT).await.unwrap();
     old.kill();
     leads(&cluster, new).await;
-    let (bin, data) = (cluster.tools.postgres.display(), old.data());
-    as_operator(&format!("{bin}/pg_ctl -D {0} -l {0}.log -w start", data.display())).await;
+    start_by_hand(&cluster, old).await;
     old.start().unwrap();
     // They are the default since Postgres 18, and make the rewind safe.
     if has_checksums {

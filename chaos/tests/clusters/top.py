@@ -98,7 +98,7 @@ view.wait("LAST DECISIONS", second)
 view.press("e")
 
 tell(f"kill {second}")
-view.wait("is the primary and takes writes. 1 of 2 replicas", f"{second} does not answer", "silent")
+view.wait("is the primary and takes writes. 1 of 2 replicas", f"{second} is gone")
 tell("stop the store")
 view.wait("cannot be read")
 tell("start the store")

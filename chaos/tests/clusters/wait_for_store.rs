@@ -9,7 +9,7 @@ use matriarch_dcs::Moment;
 use rustix::process::Signal;
 use serde_json::json;
 
-use crate::custom_methods::as_operator;
+use crate::custom_methods::{as_operator, start_by_hand};
 use crate::events::{event, listen};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -33,8 +33,7 @@ async fn after_a_power_loss_pg_ctl_starts_the_former_leader_as_a_standby() {
     node.kill();
     listen(node);
     start_without_store(&cluster, node).await;
-    let (bin, data) = (cluster.tools.postgres.display(), node.data());
-    as_operator(&format!("{bin}/pg_ctl -D {0} -l {0}.log -w start", data.display())).await;
+    start_by_hand(&cluster, node).await;
     assert_eq!(node.cell("select pg_is_in_recovery()").await.unwrap(), "t");
     let told = event(&cluster, node, "no_writes").await;
     assert!(told["reason"].as_str().unwrap().contains("has not reached the store"), "{told}");

@@ -214,7 +214,7 @@ impl fmt::Display for Obstacle {
             Self::PromotionFailed(why) => write!(f, "its last promotion failed: {why}"),
             Self::Unfit(unfit) if unfit.defect == Defect::Collation => write!(
                 f,
-                "it is unfit: {unfit}; its writes could damage indexes, so it leads only after matriarchctl reindex, or if you name it (matriarchctl failover)"
+                "it is unfit: {unfit}; its writes could damage indexes, so it leads only if you name it (matriarchctl reindex --candidate, or matriarchctl failover)"
             ),
             Self::Unfit(unfit) => write!(f, "it is unfit: {unfit}; it leads only if no fit member can"),
             Self::Replaying { bytes, seconds } => {

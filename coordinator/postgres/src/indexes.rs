@@ -14,6 +14,22 @@ const DEFAULT: u32 = 100;
 /// one is unfit too, and a later rebuild finds these indexes with either.
 const MIXED: &str = "mixed";
 
+/// The collations inside the keys of an index that are rows or ranges, or arrays and domains of them. `indcollation` is
+/// 0 for those.
+const NESTED_COLLATIONS: &str = "WITH RECURSIVE parts (type, collation_id) AS (
+        SELECT atttypid, 0::oid FROM pg_attribute WHERE atttypid >= 16384
+            AND (attrelid = indexrelid OR attrelid = indrelid AND attnum = ANY (indkey::int2[]))
+        UNION SELECT part.* FROM parts JOIN pg_type AS t ON t.oid = parts.type, LATERAL (
+            VALUES (t.typelem, 0::oid), (t.typbasetype, 0::oid)
+            UNION ALL SELECT atttypid, attcollation FROM pg_attribute WHERE attrelid = t.typrelid
+            UNION ALL SELECT rngsubtype, rngcollation FROM pg_range AS r
+                WHERE t.oid::text IN (rngtypid::text, to_jsonb(r) ->> 'rngmultitypid')) AS part)
+    SELECT collation_id FROM parts";
+/// The databases that may have indexes of users, and if they allow connections.
+const DATABASES: &str = "SELECT datname, datallowconn FROM pg_database WHERE datname <> 'template0' AND datconnlimit <> -2 ORDER BY 1";
+/// How long a reader may keep a unique index from being rebuilt while all writes wait.
+const READER_TIMEOUT: &str = "3s";
+
 /// What a major version reads differently, as a condition on an index's `definition`.
 const CHANGES: [(u32, &str); 3] = [
     // Snowball's German stemmer now reads "ue" as an umlaut. Seen from 17.12 to 18.6.
@@ -99,6 +115,7 @@ impl Staleness {
         conditions.extend(collations.iter().map(|ChangedCollation { oid, .. }| {
             format!("{oid} = ANY (indcollation::oid[]) OR concat(indexprs, indpred) ~ ':inputcollids? \\(?[o0-9 ]*\\m{oid}\\M'")
         }));
+        conditions.extend(collations.iter().map(|it| format!("{} IN ({NESTED_COLLATIONS})", it.oid)));
         // `jsonb` compares its strings with the default collation, and no catalog says so.
         if collations.iter().any(|collation| collation.oid == DEFAULT.to_string()) {
             let is_btree = "opcname = 'jsonb_ops' AND opcmethod = 403";
@@ -169,7 +186,9 @@ pub struct Rebuild {
     stale: Staleness,
     /// Time limit for each index.
     timeout: Duration,
-    /// The databases in which an index has failed.
+    /// True if all writes wait for the unique indexes.
+    holds_writes: bool,
+    /// The databases in which something has failed.
     failed: Vec<String>,
     /// The rebuilt indexes, as "INDEX in DATABASE".
     pub indexes: Vec<String>,
@@ -178,75 +197,153 @@ pub struct Rebuild {
 }
 
 impl Rebuild {
-    /// Prepares it. Each index may take `timeout`.
+    /// Prepares it. Each index may take `timeout`. With `holds_writes`, sessions that are in the way of a unique index
+    /// are ended.
     #[must_use]
-    pub fn new(stale: Staleness, timeout: Duration) -> Self {
-        Self { stale, timeout, ..Self::default() }
+    pub fn new(stale: Staleness, timeout: Duration, holds_writes: bool) -> Self {
+        Self { stale, timeout, holds_writes, ..Self::default() }
     }
 
-    /// Rebuilds the unique indexes and exclusion constraints. Each locks its table, because a write beside it could add
-    /// a duplicate.
+    /// Marks the changed collations in all databases. Then it rebuilds the unique indexes and exclusion constraints.
+    /// Each locks its table, because a write beside it could add a duplicate.
     ///
     /// # Errors
-    /// If a login or a query of the catalogs fails.
-    pub async fn constraints(&mut self, server: &ConnectTarget) -> anyhow::Result<()> {
-        for (database, []) in in_each_database(server, "SELECT 1").await? {
-            let session = self.connect(server, &database).await?;
-            let collations = self.stale.collations(&session).await?;
-            for collation in &collations {
-                collation.mark_as_mixed(&session).await?;
-            }
-            for index in self.stale.indexes(&session, &collations).await? {
-                if index.is_constraint {
-                    self.rebuild(&session, &database, &index).await;
-                }
-            }
-        }
-        Ok(())
+    /// For a cause that may pass, such as a crash or a full disk. Another call goes on from there.
+    pub async fn constraints(&mut self, server: &ConnectTarget) -> Result<(), QueryError> {
+        self.in_each_database(server, Pass::Mark).await?;
+        self.in_each_database(server, Pass::Constraints).await
     }
 
     /// Rebuilds the other indexes concurrently. Records the new versions in each database without a failure.
     ///
     /// # Errors
-    /// If a login or a query of the catalogs fails.
-    pub async fn others(&mut self, server: &ConnectTarget) -> anyhow::Result<()> {
-        for (database, []) in in_each_database(server, "SELECT 1").await? {
-            let session = self.connect(server, &database).await?;
-            let collations = self.stale.collations(&session).await?;
-            for index in self.stale.indexes(&session, &collations).await? {
-                if !index.is_constraint {
-                    self.rebuild(&session, &database, &index).await;
+    /// For a cause that may pass.
+    pub async fn others(&mut self, server: &ConnectTarget) -> Result<(), QueryError> {
+        self.in_each_database(server, Pass::Others).await
+    }
+
+    async fn in_each_database(&mut self, server: &ConnectTarget, pass: Pass) -> Result<(), QueryError> {
+        let listed = rows(&connect(server, &server.database).await?, DATABASES).await?;
+        for [database, allows_connections] in listed {
+            if allows_connections == "t" {
+                if let Err(error) = self.in_database(server, &database, pass).await {
+                    self.note_failure(&database, &format!("the database {database}"), error)?;
                 }
-            }
-            if !self.failed.contains(&database) {
-                for collation in collations {
-                    session.simple(&collation.refresh).await?;
-                }
+            } else if pass == Pass::Others && !self.indexes.is_empty() {
+                self.problems.push(format!(
+                    "the database {database} allows no connections, so it was left out: run matriarchctl reindex before \
+                     clients use it again"
+                ));
             }
         }
         Ok(())
     }
 
-    async fn connect(&self, server: &ConnectTarget, database: &str) -> Result<PostgresSession, QueryError> {
+    async fn in_database(
+        &mut self,
+        server: &ConnectTarget,
+        database: &str,
+        pass: Pass,
+    ) -> Result<(), QueryError> {
         let timeouts = SessionTimeouts { deadline: self.timeout, statement_timeout: self.timeout };
         let session = PostgresSession::open(&server.in_database(database), timeouts).await?;
-        session.simple("SET search_path = pg_catalog, pg_temp; SET lock_timeout = 0").await?;
-        Ok(session)
-    }
-
-    async fn rebuild(&mut self, session: &PostgresSession, database: &str, index: &StaleIndex) {
-        let name = format!("{} in {database}", index.name);
-        match index.rebuild(session).await {
-            Ok(()) => self.indexes.push(name),
-            Err(error) => {
-                self.failed.push(database.to_owned());
-                self.problems.push(failure_text(&name, &error));
+        session
+            .simple("SET search_path = pg_catalog, pg_temp; SET lock_timeout = 0; SET temp_file_limit = -1")
+            .await?;
+        if session.version() >= 140_000 {
+            // The statement must end with a cancel of the operation.
+            session.simple("SET client_connection_check_interval = '1s'").await?;
+        }
+        let collations = self.stale.collations(&session).await?;
+        if pass == Pass::Mark {
+            for collation in &collations {
+                collation.mark_as_mixed(&session).await?;
+            }
+            return Ok(());
+        }
+        for index in self.stale.indexes(&session, &collations).await? {
+            let name = format!("{} in {database}", index.name);
+            if index.is_constraint != (pass == Pass::Constraints) || self.indexes.contains(&name) {
+                continue;
+            }
+            let rebuilt = match self.holds_writes && index.is_constraint {
+                true => index.rebuild_despite_readers(&session).await,
+                false => index.rebuild(&session).await,
+            };
+            match rebuilt {
+                Ok(()) => self.indexes.push(name),
+                Err(error) => self.note_failure(database, &name, error)?,
             }
         }
+        if pass == Pass::Others && !self.failed.iter().any(|failed| failed == database) {
+            for collation in collations {
+                session.simple(&collation.refresh).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Notes an error that would come again, and returns any other.
+    fn note_failure(&mut self, database: &str, what: &str, error: QueryError) -> Result<(), QueryError> {
+        // The classes of a lost connection, a deadlock, a lack of resources, an intervention and an error of the
+        // system.
+        if error
+            .code()
+            .is_none_or(|code| ["08", "40", "53", "57", "58"].iter().any(|class| code.starts_with(class)))
+        {
+            return Err(error);
+        }
+        let problem = failure_text(what, &error);
+        if !self.problems.contains(&problem) {
+            self.problems.push(problem);
+        }
+        self.failed.push(database.to_owned());
+        Ok(())
     }
 }
 
+/// The passes of a rebuild. Each visits all databases.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Pass {
+    Mark,
+    Constraints,
+    Others,
+}
+
+/// Returns why `default_transaction_read_only` in the configuration file would not keep clients from writing.
+///
+/// # Errors
+/// If the query fails.
+pub async fn why_writes_go_on(server: &ConnectTarget) -> anyhow::Result<Option<String>> {
+    let sql = "SELECT concat_ws(' in ', 'role ' || nullif(setrole, 0)::regrole, 'database ' || datname)
+        FROM pg_db_role_setting LEFT JOIN pg_database ON pg_database.oid = setdatabase, unnest(setconfig) AS setting
+        WHERE setting ~* '^default_transaction_read_only=(of|f|n|0)'
+        UNION ALL SELECT 'ALTER SYSTEM' FROM pg_file_settings
+        WHERE name = 'default_transaction_read_only' AND sourcefile LIKE '%/postgresql.auto.conf' AND setting ~* '^(of|f|n|0)'";
+    let found = rows(&connect(server, &server.database).await?, sql).await?;
+    let names = found.into_iter().map(|[name]| if name.is_empty() { "all roles".to_owned() } else { name });
+    let text = "default_transaction_read_only is set to off ({}), so writes would not wait for the unique indexes: reset it";
+    Ok(crate::upgrade::inspection::sentence(text, names.collect()))
+}
+
 impl StaleIndex {
+    /// Rebuilds a constraint. If other sessions have its table open for too long, they are ended.
+    async fn rebuild_despite_readers(&self, session: &PostgresSession) -> Result<(), QueryError> {
+        session.simple(&format!("SET lock_timeout = '{READER_TIMEOUT}'")).await?;
+        let rebuilt = self.rebuild(session).await;
+        // `lock_not_available`
+        if !rebuilt.as_ref().is_err_and(|error| error.code() == Some("55P03")) {
+            return rebuilt;
+        }
+        let end_readers = format!(
+            "SET lock_timeout = 0; SELECT pg_terminate_backend(pid) FROM pg_locks JOIN pg_database AS d ON d.oid = database
+            WHERE datname = current_database() AND relation = {} AND pid <> pg_backend_pid()",
+            self.table
+        );
+        session.simple(&end_readers).await?;
+        self.rebuild(session).await
+    }
+
     async fn rebuild(&self, session: &PostgresSession) -> Result<(), QueryError> {
         // An interrupted attempt leaves an invalid index, which slows down writes.
         let leftovers = format!(
@@ -274,6 +371,9 @@ fn failure_text(index: &str, error: &QueryError) -> String {
             "{index} has duplicates ({cause}): delete them with enable_indexscan and enable_bitmapscan off, and run \
              matriarchctl reindex"
         ),
-        _ => format!("{index} was not rebuilt ({cause}): correct that, and run matriarchctl reindex"),
+        _ => format!(
+            "{index} was not rebuilt ({cause}), and can miss rows or take duplicates: correct that, and run REINDEX for it \
+             and matriarchctl reindex"
+        ),
     }
 }

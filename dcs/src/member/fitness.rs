@@ -2,10 +2,9 @@
 
 use std::fmt;
 
-use matriarch_config::NodeName;
 use serde::{Deserialize, Serialize};
 
-use crate::{ClusterView, Member, UpgradeAction, UpgradePhase};
+use crate::{ClusterView, UpgradeAction, UpgradePhase, Writers};
 
 /// What makes a member unfit, from the least to the most harmful.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -30,7 +29,7 @@ impl Defect {
             Self::Library => "install the extension on this host",
             Self::Sessions => "correct the cause on this host, and restart Postgres",
             Self::Collation => {
-                "install the same library on all hosts, and run matriarchctl reindex if that is a new one"
+                "install the same library on all hosts, and see the page \"Upgrade the operating system\""
             }
         }
     }
@@ -75,6 +74,15 @@ impl Fitness {
 }
 
 impl ClusterView {
+    /// True while the leader may take no writes, because it must rebuild unique indexes first.
+    #[must_use]
+    pub fn holds_writes(&self) -> bool {
+        self.open_upgrade().is_some_and(|work| match &self.leader {
+            Some(leader) => work.holds_writes(&leader.name),
+            None => work.writers != Writers::Any,
+        })
+    }
+
     /// Judges the defect of a standby: returns it if the member must make way for others. One that the leader shares
     /// does not count, because that would only leave the cluster without standbys. Nor does a collation while `reindex`
     /// switches over to it.
@@ -86,23 +94,5 @@ impl ClusterView {
             .is_some_and(|work| (work.action, work.phase) == (UpgradeAction::Reindex, UpgradePhase::Start));
         let is_wanted = changes_collation && unfit?.defect == Defect::Collation;
         if unfit == of_leader || is_wanted { None } else { unfit }
-    }
-
-    /// Returns the standby to which `reindex` switches over: it has another collation than the indexes, and the leader
-    /// has not. A synchronous standby comes first, and then one in the site of the leader.
-    #[must_use]
-    pub fn member_with_new_collation(&self) -> Option<&NodeName> {
-        let differs =
-            |member: &Member| member.unfit.as_ref().is_some_and(|it| it.defect == Defect::Collation);
-        let leader = self.leader_member().filter(|leader| !differs(leader))?;
-        let is_synchronous = |name: &NodeName| {
-            self.sync.as_ref().is_some_and(|sync| sync.value.standbys.contains(name.as_str()))
-        };
-        let ready =
-            self.members.iter().filter(|(_, it)| differs(it) && it.is_streaming() && it.tags.may_lead());
-        let rank = |(name, it): &(&NodeName, &Member)| {
-            (is_synchronous(name), it.site == leader.site, it.tags.failover_priority())
-        };
-        ready.rev().max_by_key(rank).map(|(name, _)| name)
     }
 }

@@ -178,6 +178,15 @@ impl fmt::Display for Operation {
             (None, None) => write!(f, "{title} in progress: {phase}"),
         }?;
         match &self.work {
+            Work::Upgrade(work)
+                if work.writers == Writers::Nobody
+                    && self.cancelled_by.is_some()
+                    && self.result.is_none() =>
+            {
+                f.write_str(
+                    ". A second cancel lets clients write at once, and the indexes can then take duplicates",
+                )
+            }
             Work::Upgrade(work) if self.result.is_some() => write!(f, ". {}", work.outcome()),
             _ => Ok(()),
         }

@@ -91,6 +91,9 @@ pub struct Upgrade {
     pub plan: MajorUpgrade,
     /// The standby that must stay on the old version, if the operator has named one.
     pub keep: Option<NodeName>,
+    /// The standby with the new collation, to which `reindex` switches over.
+    #[serde(default)]
+    pub candidate: Option<NodeName>,
     /// True if no standby stays on the old version.
     pub all_standbys: bool,
     /// How long writes will wait, in milliseconds. `None` before the rehearsal.
@@ -233,12 +236,22 @@ impl Upgrade {
     /// Says on which version the cluster is if the operation ends in this phase.
     #[must_use]
     pub fn outcome(&self) -> String {
-        match self.phase {
+        let outcome = match self.phase {
             _ if self.action == UpgradeAction::Reindex => "No row was changed".to_owned(),
             UpgradePhase::Check => "Nothing was changed".to_owned(),
             _ if self.is_undecided() => format!("The cluster stays on PostgreSQL {}", self.plan.from),
             _ => format!("The cluster is on PostgreSQL {}", self.plan.major()),
-        }
+        };
+        let rest = match (self.action, self.phase, &self.writers) {
+            (UpgradeAction::Reindex, _, Writers::Nobody) => {
+                ". Unique indexes can take duplicates until matriarchctl reindex has succeeded"
+            }
+            (UpgradeAction::Upgrade, UpgradePhase::Start | UpgradePhase::Analyze, _) => {
+                ". If its check has named indexes, run REINDEX for them: they can miss rows, and take duplicates"
+            }
+            _ => "",
+        };
+        outcome + rest
     }
 }
 

@@ -291,6 +291,10 @@ pub fn obstacles_of_others(seen: &Observation, view: &ClusterView) -> BTreeMap<N
         let asked =
             seen.peers.get(name).is_some_and(|peer| seen.now.since(peer.asked) < MAX_SHOWN_ANSWER_AGE);
         match obstacle_of_peer(seen, view, name, false) {
+            // A member publishes each change of its state at once, so its record is newer than that answer.
+            Some(Obstacle::NotRunning(_)) if view.members.get(name).is_some_and(|it| it.is_running()) => {
+                obstacle_in_record(seen, view, name)
+            }
             obstacle if asked && obstacle != Some(Obstacle::NotAsked) => obstacle,
             _ => obstacle_in_record(seen, view, name),
         }

@@ -58,13 +58,14 @@ pub fn begin(
 }
 
 /// Returns the record of the open operation after a cancel. It ends at once if it has not begun, or
-/// if no member knows its kind, and one that this version does not know ends at the second cancel.
-/// Otherwise the member whose turn it is ends it. `None` if none is open.
+/// if no member knows its kind, and one that this version does not know, or that holds writes, ends at the second
+/// cancel. Otherwise the member whose turn it is ends it. `None` if none is open.
 #[must_use]
 pub fn cancel(view: &ClusterView, by: String) -> Option<Operation> {
     let open = view.open_operation()?;
     // A newer version may have written a phase that no member knows any more.
-    let is_ignored = matches!(open.work, Work::Unknown(_)) && open.cancelled_by.is_some();
+    let is_ignored =
+        (matches!(open.work, Work::Unknown(_)) || view.holds_writes()) && open.cancelled_by.is_some();
     // Only the leader knows if it has exchanged its data: the store may have gone back to the request.
     let may_have_begun = open.work.has_begun() || matches!(open.work, Work::Restore(_));
     let runs = !is_ignored && may_have_begun && view.members.values().any(|member| member.knows(&open.work));

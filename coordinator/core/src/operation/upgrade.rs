@@ -12,8 +12,8 @@ use core::time::Duration;
 
 use matriarch_config::{NodeName, SynchronousMode};
 use matriarch_dcs::{
-    ClusterView, Failover, MajorUpgrade, OperationResult, SyncState, Timeline, TimelineClaim, Upgrade,
-    UpgradeAction, UpgradeChange, UpgradePhase, Work, Writers,
+    ClusterView, Defect, Failover, MajorUpgrade, OperationResult, SyncState, Timeline, TimelineClaim,
+    Upgrade, UpgradeAction, UpgradeChange, UpgradePhase, Work, Writers,
 };
 
 use super::{Next, PHASE_TIMEOUT, Turn};
@@ -62,7 +62,16 @@ pub fn first_upgrade_phase(view: &ClusterView, asked: Upgrade, now: u64) -> Resu
         UpgradeAction::Reindex if view.leader_member().is_some_and(|leader| !leader.takes_writes()) => {
             return Err("the leader takes no writes: run this in the cluster that does".into());
         }
-        UpgradeAction::Reindex => {}
+        UpgradeAction::Reindex => {
+            if let Some(name) = &work.candidate {
+                let unfit = view.members.get(name).and_then(|member| view.handicap(member.unfit.as_ref()));
+                if unfit.is_none_or(|unfit| unfit.defect != Defect::Collation) {
+                    return Err(format!(
+                        "{name} is not a standby with another collation: see matriarchctl list"
+                    ));
+                }
+            }
+        }
         UpgradeAction::ReleaseBackup => {
             work.plan =
                 last.filter(|last| last.keeps_backup).ok_or("no backup is kept for an upgrade")?.clone();
@@ -86,6 +95,8 @@ pub enum UpgradeDuty {
     Link,
     /// Rebuild the indexes that the new version reads differently, collect statistics, and report.
     Analyze,
+    /// Report what would keep a new leader from holding writes.
+    CheckHold,
     /// Rebuild the indexes whose collation has changed, and report.
     Reindex,
     /// Report the writes since the upgrade.
@@ -108,6 +119,9 @@ pub fn upgrade_duty(view: &ClusterView, me: &NodeName) -> Option<UpgradeDuty> {
             (!is_source || late_standby(view, work).is_none()).then_some(UpgradeDuty::Check)
         }
         (UpgradePhase::Check, UpgradeAction::CheckUndo) if leads => Some(UpgradeDuty::CountWrites),
+        (UpgradePhase::Check, UpgradeAction::Reindex) if leads && work.candidate.is_some() => {
+            Some(UpgradeDuty::CheckHold)
+        }
         (UpgradePhase::Link, _) if !is_source => Some(UpgradeDuty::Link),
         (UpgradePhase::Analyze, _) if leads && !view.leader_member()?.takes_writes() => None,
         (UpgradePhase::Analyze, UpgradeAction::Reindex) => leads.then_some(UpgradeDuty::Reindex),
@@ -133,7 +147,9 @@ pub(super) fn next(seen: &Observation, turn: &Turn<'_>, work: &Upgrade) -> Next 
         (UpgradePhase::Start, UpgradeAction::Undo) if view.is_undo_pending() => {
             supervise_undo(seen, turn, work)
         }
-        _ if turn.is_cancelled() && work.plan.undone.is_none() => turn.end(OperationResult::Cancelled),
+        _ if turn.is_cancelled() && work.plan.undone.is_none() && !view.holds_writes() => {
+            turn.end(OperationResult::Cancelled)
+        }
         (UpgradePhase::Start, UpgradeAction::Reindex) if leader == work.leader => match view.failover {
             Some(_) => wait(turn, PRIMARY_TIMEOUT, "the switchover has not begun"),
             None => turn.fail("the switchover was refused: see matriarchctl why --last 20".into()),
@@ -206,16 +222,22 @@ fn unused_timeline(seen: &Observation, turn: &Turn<'_>) -> Timeline {
     Timeline(timeline::highest_before_claim(seen, &turn.rules.memory).0.saturating_add(1))
 }
 
-/// Begins the rebuild, after a switchover if only standbys have the new collation. From here on, another leader takes
-/// no writes until it has rebuilt the unique indexes itself.
+/// Begins the rebuild, or the switchover before it. From here on, another leader takes no writes until it has rebuilt
+/// the unique indexes itself.
 fn begin_reindex(seen: &Observation, turn: &Turn<'_>, work: &Upgrade) -> Next {
     let (view, me) = (seen.view(), seen.me.name.clone());
     let next = |phase| {
         let (leader, writers) = (Some(me.clone()), Writers::Only(me.clone()));
         Work::Upgrade(Upgrade { leader, writers, ..in_phase(work, phase) })
     };
-    match view.member_with_new_collation() {
+    match &work.candidate {
         None => Next::Phase(next(UpgradePhase::Analyze)),
+        Some(_) if work.reports.is_empty() => {
+            wait(turn, PRIMARY_TIMEOUT, "the leader has not finished its check")
+        }
+        Some(_) if problems(work).next().is_some() => {
+            turn.fail(problems(work).collect::<Vec<_>>().join(";\n"))
+        }
         Some(_) if view.failover.is_some() => {
             turn.fail("a switchover is already requested: run matriarchctl flush CLUSTER switchover".into())
         }

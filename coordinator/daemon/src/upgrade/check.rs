@@ -126,6 +126,9 @@ async fn note_stale_indexes(
     let stale = Staleness { upgrade, has_new_icu: report.has_new_icu }.list(server).await?;
     let names = |wanted| stale.iter().filter(|(_, it)| *it == wanted).map(|(name, _)| name.clone()).collect();
     report.has_stale_keys = stale.iter().any(|(_, is_constraint)| *is_constraint);
+    if report.has_stale_keys {
+        report.problems.extend(matriarch_postgres::indexes::why_writes_go_on(server).await?);
+    }
     let constraints =
         "The new version reads unique indexes differently ({}). Writes also wait until they are rebuilt";
     let others = "The new version reads indexes differently ({}). They can miss rows until they are rebuilt after the start";

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use matriarch_api::wall_clock::unix_time;
 use matriarch_core::operation::{UPGRADE_WORK_TIMEOUT, UpgradeDuty};
-use matriarch_dcs::{Upgrade, UpgradeAction, UpgradeReport, Work, Writers};
+use matriarch_dcs::{Moment, Upgrade, UpgradeAction, UpgradeReport, Work, Writers};
 use matriarch_os::program::Program;
-use matriarch_postgres::indexes::{Rebuild, Staleness};
+use matriarch_postgres::indexes::{self, Rebuild, Staleness};
 use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
 use matriarch_postgres::upgrade::{self, inspection};
 use matriarch_postgres::{ConnectTarget, Conninfo, Paths, query};
@@ -22,6 +22,10 @@ use crate::jobs::{self, JobContext, start_stop};
 const REPORT_DELAY: Duration = Duration::from_millis(200);
 /// How many failed indexes a report names. It goes into the store.
 const MAX_PROBLEMS: usize = 12;
+/// Pause before the unique indexes are tried again while writes wait.
+const REBUILD_DELAY: Duration = Duration::from_secs(2);
+/// How the note about that begins.
+const TRIED_AGAIN: &str = "Warning: the unique indexes are tried again after an error: ";
 
 /// Does the duty of this member, and reports its result.
 pub async fn run(duty: UpgradeDuty, context: JobContext) {
@@ -34,6 +38,9 @@ pub async fn run(duty: UpgradeDuty, context: JobContext) {
             standby::link(&context, work).await.map(|note| report.notes.push(note))
         }
         (UpgradeDuty::Analyze, Some(work)) => analyze(&context, work, &mut report).await,
+        (UpgradeDuty::CheckHold, _) => {
+            indexes::why_writes_go_on(&server).await.map(|why| report.problems.extend(why))
+        }
         (UpgradeDuty::Reindex, _) => reindex(&context, Staleness::default(), &mut report).await,
         (UpgradeDuty::CountWrites, _) => inspection::writes_since_upgrade(&server, &context.settings.paths)
             .await
@@ -111,16 +118,29 @@ fn client(paths: &Paths, name: &str, option: &str, (server, version): (&ConnectT
 
 /// Rebuilds the stale indexes, and names them. Clients may write as soon as the unique ones are done.
 async fn reindex(context: &JobContext, stale: Staleness, report: &mut UpgradeReport) -> anyhow::Result<()> {
-    let (server, mut rebuilt) = (context.settings.local(), Rebuild::new(stale, UPGRADE_WORK_TIMEOUT));
-    let constraints = rebuilt.constraints(&server).await;
-    reached("upgrade-constraints");
-    change_record(context, |work| {
-        if work.writers != Writers::Any {
-            work.writers = Writers::Only(context.settings.node.name.clone());
+    let (server, me) = (context.settings.local(), &context.settings.node.name);
+    let is_holding = context.view.open_upgrade().is_some_and(|work| work.holds_writes(me));
+    let mut rebuilt = Rebuild::new(stale, UPGRADE_WORK_TIMEOUT, is_holding);
+    if is_holding {
+        // What an earlier leader has rebuilt is about to change.
+        change_record(context, |work| work.writers = Writers::Nobody).await;
+        let end = Moment::now() + UPGRADE_WORK_TIMEOUT;
+        while let Err(error) = rebuilt.constraints(&server).await {
+            anyhow::ensure!(Moment::now() < end, error);
+            let text = format!("{TRIED_AGAIN}{error:#}");
+            tracing::warn!("{text}");
+            change_record(context, |work| {
+                work.notes.retain(|note| !note.starts_with(TRIED_AGAIN));
+                work.notes.push(text.clone());
+            })
+            .await;
+            tokio::time::sleep(REBUILD_DELAY).await;
         }
-    })
-    .await;
-    constraints?;
+        reached("upgrade-constraints");
+        change_record(context, |work| work.writers = Writers::Only(me.clone())).await;
+    } else {
+        rebuilt.constraints(&server).await?;
+    }
     rebuilt.others(&server).await?;
     report.notes.extend(inspection::sentence("Indexes were rebuilt ({})", rebuilt.indexes));
     report.problems.extend(rebuilt.problems.into_iter().take(MAX_PROBLEMS));

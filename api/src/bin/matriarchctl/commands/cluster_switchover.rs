@@ -288,6 +288,8 @@ fn check(here: &SideState, there: &SideState) -> anyhow::Result<()> {
     for side in [here, there] {
         ensure!(!side.settings.pause, "{} is paused: run matriarchctl resume there", side.name);
     }
+    let [ours, theirs] = [here, there].map(|side| side.text("/patroni/unfit/cause"));
+    ensure!(theirs.is_empty() || theirs == ours, "the leader of {} is unfit: {theirs}", there.name);
     match (&here.settings.standby_cluster, &there.settings.standby_cluster) {
         (Some(_), None) => {
             bail!("this is the standby cluster: to change places, run this command on the other one")

@@ -149,6 +149,16 @@ async fn change(
         // It may be in the middle of a rewind, which only the other cluster can finish.
         bail!("Postgres does not run on the leader {leader}, so nothing was changed: see matriarchctl why");
     }
+    let unfit = view.leader_member().and_then(|leader| leader.unfit.as_ref());
+    let unfit = unfit.filter(|it| {
+        direction == ClusterRoleChange::Promote && it.defect == matriarch_dcs::Defect::Collation
+    });
+    if let Some(unfit) = unfit {
+        prompt::note(format!(
+            "Warning: {leader} is unfit: {unfit}. Its unique indexes take duplicates: run matriarchctl reindex before \
+             clients write here"
+        ));
+    }
     if !force.force && !prompt::confirm(&format!("Are you sure you want to {stem}e {cluster} cluster?"))? {
         bail!("Aborted cluster {stem}ion: nothing was done");
     }

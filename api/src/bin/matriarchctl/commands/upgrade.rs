@@ -4,7 +4,7 @@
 use anyhow::{Context as _, bail};
 use matriarch_api::command::operation::{OperationRequest, OperationStatus, UpgradeRequest};
 use matriarch_config::NodeName;
-use matriarch_dcs::{MajorUpgrade, Upgrade, UpgradeAction, Work};
+use matriarch_dcs::{Defect, MajorUpgrade, Member, Upgrade, UpgradeAction, Work, Writers};
 use serde_json::json;
 
 use crate::cli::{ClusterArg, ForceArg};
@@ -99,6 +99,9 @@ pub async fn upgrade(settings: &CtlSettings, args: &UpgradeArgs) -> anyhow::Resu
 pub struct ReindexArgs {
     #[command(flatten)]
     cluster: ClusterArg,
+    /// First switch over to this standby, which has the new collation
+    #[arg(long, value_name = "MEMBER")]
+    candidate: Option<String>,
     #[command(flatten)]
     force: ForceArg,
 }
@@ -109,26 +112,43 @@ pub struct ReindexArgs {
 /// If it is refused or cancelled, or an index cannot be rebuilt.
 pub async fn reindex(settings: &CtlSettings, args: &ReindexArgs) -> anyhow::Result<()> {
     let access = ClusterAccess::open(settings, args.cluster.cluster.as_deref()).await?;
-    let question = match access.view().await?.member_with_new_collation() {
-        Some(name) => {
+    let (view, candidate) = (access.view().await?, args.candidate.as_deref().map(NodeName::new).transpose()?);
+    let differs = |member: &Member| member.unfit.as_ref().is_some_and(|it| it.defect == Defect::Collation);
+    let question = match (&candidate, view.members.iter().find(|(_, member)| differs(member))) {
+        (Some(name), _) => {
             super::switchover::warn_about_losses(&access, &access.read_state().await?).await;
-            say(format!("{name} has a new collation, and will become the leader."))?;
-            "Switch over, and rebuild the indexes? Writes wait until the unique ones are done."
+            format!(
+                "Switch over to {name}, and rebuild the indexes? Writes wait until the unique ones are done."
+            )
         }
-        None => "Rebuild the indexes whose collation has changed? A unique one locks its table meanwhile.",
+        (None, Some((name, _))) if view.leader_member().is_some_and(|leader| !differs(leader)) => bail!(
+            "the indexes match the leader, but {name} has another collation: upgrade that host, or if it has the new \
+             collation, run matriarchctl reindex --candidate {name}"
+        ),
+        (None, _) => {
+            "Rebuild the indexes whose collation has changed? A unique one locks its table meanwhile."
+                .to_owned()
+        }
     };
-    if !args.force.force && !prompt::confirm(question)? {
+    if !args.force.force && !prompt::confirm(&question)? {
         bail!("nothing was changed");
     }
-    watch(&access, UpgradeRequest { action: UpgradeAction::Reindex, ..UpgradeRequest::default() }).await?;
-    say("Success: the indexes match the collations of the leader")
+    let request = UpgradeRequest { action: UpgradeAction::Reindex, candidate, ..UpgradeRequest::default() };
+    let done = watch(&access, request).await?;
+    let Writers::Only(leader) = &done.writers else { bail!("{}", done.outcome()) };
+    if let Some(wanted) = done.candidate.as_ref().filter(|wanted| *wanted != leader) {
+        note(format!(
+            "Warning: {leader} has taken over from {wanted}: matriarchctl list says which members are unfit"
+        ));
+    }
+    say(format!("Success: the indexes match the collations of {leader}"))
 }
 
 /// Requests the action, prints its phases, and returns its last state.
 async fn run(access: &ClusterAccess, args: &UpgradeArgs, action: UpgradeAction) -> anyhow::Result<Upgrade> {
     let keep = args.keep.as_deref().map(NodeName::new).transpose()?;
     let (to, bin_dir, all_standbys) = (args.to.unwrap_or_default(), args.bin_dir.clone(), args.all_standbys);
-    watch(access, UpgradeRequest { action, to, bin_dir, keep, all_standbys }).await
+    watch(access, UpgradeRequest { action, to, bin_dir, keep, candidate: None, all_standbys }).await
 }
 
 async fn watch(access: &ClusterAccess, request: UpgradeRequest) -> anyhow::Result<Upgrade> {

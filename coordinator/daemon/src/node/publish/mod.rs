@@ -18,8 +18,8 @@ use matriarch_core::{
     DataDirState, MemberProgress, Obstacle, ProcessState, RequestedAction, StopIntent, Task, slot_name,
 };
 use matriarch_dcs::{
-    ClusterView, Member, MemberDataDir, MemberRestart, Moment, PeerReplay, PostgresRole, PostgresState,
-    StoreSession,
+    ClusterView, Defect, Member, MemberDataDir, MemberRestart, Moment, PeerReplay, PostgresRole,
+    PostgresState, StoreSession,
 };
 use tokio::sync::watch;
 
@@ -181,7 +181,10 @@ impl Node {
                 },
                 disk_full: self.postgres.instance.disk().is_full(),
                 disk_hangs: self.postgres.disk_probe.hangs(&self.config.settings),
-                is_handicapped: view.handicap(fitness.unfit()).is_some(),
+                // In a standby cluster, the leader that has built the indexes is elsewhere.
+                is_handicapped: view.handicap(fitness.unfit()).is_some()
+                    || (settings.standby_cluster
+                        && fitness.unfit().is_some_and(|it| it.defect == Defect::Collation)),
                 fitness,
                 untested: self.why_clients_wait(),
                 foreign_senders: self.postgres.foreign_senders,
@@ -259,7 +262,7 @@ impl Node {
         // An idle store sends no changes, but it renews the lease.
         let renewed = lease.session.as_ref().filter(|_| watched.reachable).map(StoreSession::renewed);
         let reached = watched.reached.max(renewed.unwrap_or_default());
-        let known = watched.view.is_some();
+        let (known, is_unreachable) = (watched.view.is_some(), !watched.reachable);
         drop(watched);
         StoreStatus {
             last_answer: known.then(|| (reached, epoch_of(reached, now))),
@@ -273,6 +276,7 @@ impl Node {
             },
             known_timeline: self.decisions.memory.store.known.timeline,
             never_answered: false,
+            is_unreachable,
         }
     }
 

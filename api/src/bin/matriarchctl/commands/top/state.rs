@@ -236,6 +236,9 @@ impl TopState {
     /// Returns the problems of the verdict, and what else waits for a person, one sentence each.
     #[must_use]
     pub fn attention(&self) -> Vec<String> {
+        if self.read.is_none() {
+            return Vec::new();
+        }
         let mut list = Verdict::of(&self.snapshot.member_list).problems;
         if let Some(planned) = &self.snapshot.member_list.switchover {
             let from = planned.from.as_deref().unwrap_or("the leader");
