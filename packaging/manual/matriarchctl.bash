@@ -2989,12 +2989,16 @@ _matriarchctl() {
             return 0
             ;;
         matriarchctl__subcmd__reindex)
-            opts="-f -h --yes --force --format --help"
+            opts="-f -h --candidate --yes --force --format --help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
             fi
             case "${prev}" in
+                --candidate)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
                 --format)
                     COMPREPLY=($(compgen -W "text json" -- "${cur}"))
                     return 0

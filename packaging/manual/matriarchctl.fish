@@ -484,6 +484,7 @@ complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand upgrade" -l fi
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand upgrade" -l release-backup -d 'Let the last backup of the old version expire'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand upgrade" -l force -l yes -d 'Do not ask'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand upgrade" -s h -l help -d 'Print help'
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand reindex" -l candidate -d 'First switch over to this standby, which has the new collation' -r
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand reindex" -s f -l format -d 'Output format' -r -f -a "text\t''
 json\t''"
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand reindex" -l force -l yes -d 'Do not ask'

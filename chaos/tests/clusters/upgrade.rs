@@ -502,7 +502,6 @@ async fn bad_input_is_refused_before_anything_stops() {
     let role = "create role shop; alter role shop set session_preload_libraries = old_snapshot";
     run(&["alter system reset all", "create extension adminpack", role]).await;
     fails(cluster, "--to 18", &["lacks extensions", "adminpack", "old_snapshot"]).await;
-    // A dump gives the child its constraint back, so only the real cluster shows this.
     let child = "create table actions (name text not null); create table windows () inherits (actions);
         alter table windows alter name drop not null";
     run(&["drop extension adminpack; drop role shop", child]).await;
@@ -514,6 +513,12 @@ async fn bad_input_is_refused_before_anything_stops() {
     .await;
     fails(cluster, "--to 18", &["the rehearsal failed", "VIEW monitoring"]).await;
     run(&["drop view monitoring", COUNTED]).await;
+    // No version can restore this, and `pg_upgrade --check` does not notice it.
+    let session = SqlSession::open(node.postgres, TIMEOUT).await.unwrap();
+    let function = "create temp table draft (); create function public.of(draft) returns int return 1";
+    session.rows(function, TIMEOUT).await.unwrap();
+    fails(cluster, "--to 18", &["the schema cannot be restored", "pg_temp"]).await;
+    session.rows("drop table draft cascade", TIMEOUT).await.unwrap();
     succeeds(cluster, "--to 18 --check", &["only a backup leads back"]).await;
     assert_eq!(all_have(cluster, 16, 0).await.postmaster(), pid);
 }

@@ -4,7 +4,8 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context as _, anyhow, ensure};
+use anyhow::{Context as _, anyhow, bail, ensure};
+use matriarch_config::private_text;
 use matriarch_core::operation::UPGRADE_WORK_TIMEOUT;
 use matriarch_dcs::{Defect, Moment, Upgrade, UpgradeReport};
 use matriarch_os::confinement::{Reach, Sandbox};
@@ -33,8 +34,6 @@ const PROGRAMS: &str = "initdb pg_upgrade pg_ctl pg_controldata pg_resetwal pg_d
 /// What clients wait besides `pg_upgrade`, in multiples of the time of `initdb`: the stop, the standbys and the start.
 /// Like `initdb`, these steps start servers and write catalogs, so they are slower by the same factor on a busy host.
 const OVERHEAD: u32 = 2;
-/// What `pg_upgrade` needs for each large object. The rehearsal has none.
-const LARGE_OBJECT_TIME: Duration = Duration::from_micros(140);
 /// What the kernel needs to release one MB of shared buffers, first on the primary and then on a standby.
 const BUFFER_TIME: Duration = Duration::from_micros(600);
 
@@ -275,8 +274,7 @@ impl Scratch<'_> {
         PrivateServer::start(&paths, &access, &overrides).await.map_err(refused)?.stop().await
     }
 
-    /// Runs `pg_upgrade --check` on the running server. A dump repairs some things that `pg_upgrade` refuses, so the
-    /// rehearsal does not see them.
+    /// Runs `pg_upgrade --check` on the running server, because the copy has no tablespaces, slots or subscriptions.
     async fn check_real_cluster(
         &self,
         new: &Paths,
@@ -318,36 +316,37 @@ impl Scratch<'_> {
             .with_context(|| format!("pgBackRest does not know PostgreSQL {}: upgrade it first", self.to))
     }
 
+    /// Makes a scratch cluster of the old version with the real schema. The dump is the kind that `pg_upgrade` uses. A
+    /// plain one would change columns that are inherited, and leave out what was changed in an extension.
+    async fn copy_schema(&self, copy: &Paths) -> anyhow::Result<()> {
+        let Self { settings, access, from, .. } = self;
+        self.template.initdb(copy, *from).await?;
+        let schema = copy.data_dir.join("schema.sql");
+        let dump = client(&settings.paths, "pg_dumpall", "--dbname", (&settings.local(), settings.version))
+            .args(["--schema-only", "--binary-upgrade", "--no-sync", "--lock-wait-timeout=60s"])
+            .args(["--no-tablespaces", "--no-subscriptions", "--no-role-passwords", "--file"]);
+        dump.arg(&schema).succeed(UPGRADE_WORK_TIMEOUT).await?;
+        let scratch = PrivateServer::start_for_binary_upgrade(copy, access, &access.settings(*from)).await?;
+        let load = access
+            .confine(client(&settings.paths, "psql", "--dbname", (&access.server, settings.version)))
+            .args(["--no-psqlrc", "--quiet", "--output=/dev/null", "--file"]);
+        let errors = load.arg(&schema).succeed(UPGRADE_WORK_TIMEOUT).await?.errors();
+        scratch.stop().await?;
+        // The script creates the initial superuser too, unless that one has run the dump.
+        let expected = format!("role \"{}\" already exists", self.template.superuser);
+        let mut errors = errors.lines().filter_map(|line| Some(line.split_once("ERROR:")?.1.trim()));
+        match errors.find(|error| *error != expected) {
+            Some(error) => bail!("the schema cannot be restored: {}", private_text::mark(error)),
+            None => Ok(()),
+        }
+    }
+
     /// Returns how long writes will wait.
     async fn rehearse(&self, own: Vec<PathBuf>, report: &mut UpgradeReport) -> anyhow::Result<Duration> {
         let (Self { settings, access, from, to, .. }, [_, old, new]) = (self, workspace::SCRATCH);
-        let (real, server) = (&settings.paths, settings.local());
+        let real = &settings.paths;
         let (old, new) =
             (paths_of(real, old, real.bin_dir.as_deref()), paths_of(real, new, Some(self.bin_dir)));
-        self.template.initdb(&old, *from).await?;
-        let schema = old.data_dir.join("schema.sql");
-        let dump = client(real, "pg_dumpall", "--dbname", (&server, settings.version))
-            .args([
-                "--schema-only",
-                "--no-tablespaces",
-                "--no-subscriptions",
-                "--no-role-passwords",
-                "--no-sync",
-            ])
-            .args(["--lock-wait-timeout=60s", "--file"]);
-        dump.arg(&schema).succeed(UPGRADE_WORK_TIMEOUT).await?;
-        let scratch = PrivateServer::start(&old, access, &access.settings(*from)).await?;
-        let load = access
-            .confine(client(real, "psql", "--dbname", (&access.server, settings.version)))
-            .args(["--no-psqlrc", "--quiet", "--file"]);
-        let errors = load.arg(&schema).succeed(UPGRADE_WORK_TIMEOUT).await?.errors();
-        // The script also creates the superuser.
-        let mut errors = errors.lines().filter_map(|line| Some(line.split_once("ERROR:")?.1.trim()));
-        if let Some(first) = errors.find(|error| !error.ends_with("already exists")) {
-            let first = matriarch_config::private_text::mark(first);
-            report.notes.push(format!("The rehearsal lacks objects that could not be copied: {first}"));
-        }
-        scratch.stop().await?;
         let before = Moment::now();
         self.template.initdb(&new, *to).await?;
         let initdb = Moment::now().since(before);
@@ -357,14 +356,9 @@ impl Scratch<'_> {
             )
         };
         self.check_real_cluster(&new, own, report).await.map_err(failed)?;
+        self.copy_schema(&old).await.map_err(failed)?;
         let began = Moment::now();
         upgrade::pg_upgrade((&old, *from), &new, access, UPGRADE_WORK_TIMEOUT).await.map_err(failed)?;
-        let took = Moment::now().since(began) + initdb * OVERHEAD;
-        let counts =
-            upgrade::in_each_database(&server, "SELECT count(*) FROM pg_largeobject_metadata").await?;
-        let large_objects =
-            counts.iter().filter_map(|(_, [count])| count.parse().ok()).fold(0, u32::saturating_add);
-        // Postgres 19 no longer restores them one by one.
-        Ok(took + LARGE_OBJECT_TIME * if *to < 19 { large_objects } else { 0 })
+        Ok(Moment::now().since(began) + initdb * OVERHEAD)
     }
 }

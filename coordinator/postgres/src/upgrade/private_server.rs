@@ -118,10 +118,29 @@ impl PrivateServer {
         access: &PrivateAccess,
         settings: &BTreeMap<&str, String>,
     ) -> anyhow::Result<Self> {
-        let program = access
-            .confine(Program::new(paths.program("postgres")))
-            .args(paths.server_arguments(&paths.conf()))
-            .in_dir(&paths.data_dir);
+        Self::run(Program::new(paths.program("postgres")), paths, access, settings).await
+    }
+
+    /// Starts it in binary upgrade mode, in which it can load the output of `pg_dumpall --binary-upgrade`.
+    ///
+    /// # Errors
+    /// With the end of its log.
+    pub async fn start_for_binary_upgrade(
+        paths: &Paths,
+        access: &PrivateAccess,
+        settings: &BTreeMap<&str, String>,
+    ) -> anyhow::Result<Self> {
+        Self::run(Program::new(paths.program("postgres")).arg("-b"), paths, access, settings).await
+    }
+
+    async fn run(
+        postgres: Program,
+        paths: &Paths,
+        access: &PrivateAccess,
+        settings: &BTreeMap<&str, String>,
+    ) -> anyhow::Result<Self> {
+        let program =
+            access.confine(postgres).args(paths.server_arguments(&paths.conf())).in_dir(&paths.data_dir);
         let mut running = JoinSet::new();
         running.spawn(
             program.args(settings.iter().map(|(name, value)| format!("--{name}={value}"))).run(LIFETIME),
