@@ -211,6 +211,11 @@ pub struct Retrying {
     pub way_out: String,
 }
 
+impl Retrying {
+    /// The action of a member that is unfit. That is shown as a state.
+    pub const BE_FIT: &str = "be fit to lead and to serve reads";
+}
+
 impl NodeStatus {
     /// The status of a node before its first check.
     #[must_use]

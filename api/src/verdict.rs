@@ -233,6 +233,9 @@ impl fmt::Display for Retrying {
             since.unwrap_or_default().to_zoned_datetime(TimeZone::system()).strftime("%Y-%m-%d %H:%M:%S");
         let times = if self.tries > 0 { format!(" ({} times)", self.tries) } else { String::new() };
         let cause = self.cause.trim_end_matches('.');
+        if self.what == Self::BE_FIT {
+            return write!(f, "is unfit: {cause}. Solution: {}", self.way_out);
+        }
         write!(
             f,
             "has tried since {since}{times} to {}, without success: {cause}. Solution: {}",

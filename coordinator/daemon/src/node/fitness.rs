@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use matriarch_api::status::Retrying;
 use matriarch_dcs::{ClusterView, Defect, Fitness, Moment, Unfit, Writers};
 use matriarch_postgres::{ConnectTarget, PostgresSession, fitness};
 use tokio::task::JoinSet;
@@ -18,8 +19,6 @@ const INTERVAL: Duration = Duration::from_secs(10);
 const FIRST_READING_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause before a failed session is tried again. A single failure does not count.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
-/// Name in the list of retries.
-const BE_FIT: &str = "be fit to lead and to serve reads";
 
 /// What is known about one database.
 #[derive(Debug, Clone, Default)]
@@ -135,7 +134,7 @@ impl Node {
         let (reader, instance, now) = (&mut self.postgres.fitness, &self.postgres.instance, Moment::now());
         let unfit = reader.last.worst();
         let way_out = unfit.map_or("", |unfit| unfit.defect.way_out());
-        if self.retries.alarm(BE_FIT, unfit.map(Unfit::to_string), way_out) {
+        if self.retries.alarm(Retrying::BE_FIT, unfit.map(Unfit::to_string), way_out) {
             tracing::error!("this member is unfit, because {}: {way_out}", unfit.map_or("", |it| &it.cause));
         }
         let (Some(postmaster), Some(session)) = (instance.postmaster(), instance.session()) else { return };

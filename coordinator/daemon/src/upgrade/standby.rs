@@ -23,8 +23,9 @@ const PIECE_SIZE: u64 = 2 << 20;
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// Time limit for a restart point. The leader does not wait longer.
 const RESTART_POINT_TIMEOUT: Duration = Duration::from_secs(300);
-/// How long clients wait for a replay that does not advance.
-const REPLAY_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long clients wait for a replay that does not advance. After a conflict, Postgres sleeps for up to 1 s before it
+/// notices that the query has ended (`WaitExceedsMaxStandbyDelay`).
+const REPLAY_TIMEOUT: Duration = Duration::from_secs(3);
 
 fn binding(piece: &BundleBody) -> String {
     format!("upgrade {} {}", piece.id, piece.offset)
