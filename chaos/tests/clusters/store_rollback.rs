@@ -50,11 +50,14 @@ async fn an_old_backup_of_the_store_does_not_choose_the_leader() {
     etcd.put_back().await.unwrap();
     etcd.start_member(0).unwrap();
     etcd.wait_ready(LONG).await.unwrap();
-    for node in cluster.nodes.iter().filter(|node| node.name != first.name) {
+    for node in cluster.others(first) {
         let refused = until(LONG, "a word about the backup", async || {
             Ok(node.log().contains("the store went back from revision").then_some(()))
         });
         cluster.explain(refused.await).unwrap();
+    }
+    // Only now, because a new daemon writes to the store, whose revision then catches up.
+    for node in cluster.others(first) {
         node.kill_coordinator();
         node.start().unwrap();
     }

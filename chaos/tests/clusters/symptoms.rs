@@ -232,7 +232,7 @@ async fn store_gone(person: &mut OnCall<'_>) {
     etcd.signal(Signal::KILL);
     let others = person.cluster.others(leader);
     others.iter().for_each(|node| node.kill());
-    person.sees(leader, "No member that answers takes writes").await;
+    person.sees(leader, "no member that answers takes writes").await;
     person.sees(leader, "former leader, takes no writes").await;
     etcd.start_member(0).unwrap();
     others.iter().for_each(|node| node.start().unwrap());

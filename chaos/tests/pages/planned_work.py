@@ -84,7 +84,7 @@ def run(machine):
     failsafe = Page("concepts/failsafe.md")
     play(n1, [failsafe.command("failsafe_mode=false"), failsafe.command("failsafe_mode=true")])
     play(n1, Page("concepts/synchronous.md").block("strict=false"))
-    top = Page("operate/status-page.md").command("top")
+    top = Page("operate/status-page.md").command("matriarchctl top")
     in_terminal = f"TERM=xterm script -qfec 'stty rows 40 cols 150; {top}' top.log"
     play(n1, top, fill={top: f"(until grep -qs n3 top.log; do sleep 0.1; done; echo q) | {in_terminal}"})
     editor = {"matriarchctl": "EDITOR='sed -i s/2097152/1048576/' matriarchctl"}
