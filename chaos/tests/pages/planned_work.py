@@ -98,6 +98,7 @@ def run(machine):
     play(n1, shell, "cannot remove", typed=f"/bin/rm {DATA}/PG_VERSION; exit 0\n", user="postgres")
 
     healthy(members)
+    play(n1, Page("concepts/fitness.md").command("matriarchctl reindex"), "Success")
     play(n1, [runbook.command("check_timeline=false"), runbook.command("audit verify")])
     play(n1, runbook.command("doctor FILE"), "other members that answer", user="postgres", fill={"FILE": FILE})
     assert "requires TLS" in n1.run("! matriarchctl tls off --force 2>&1")
