@@ -479,6 +479,7 @@ impl SimNode {
                     deleted: self.server.disk.vanished.then(|| "the data directory".to_owned()),
                     full: self.server.disk.full,
                     hangs: self.knows_hung_disk(now),
+                    wal: None,
                 },
                 timelines: Timelines {
                     leader: daemon.members.history.clone(),

@@ -6,6 +6,7 @@ use matriarch_chaos::cluster::{disk, process};
 use matriarch_chaos::{Cluster, Spec, Workload, until};
 use matriarch_dcs::Moment;
 use rustix::process::Signal;
+use serde_json::json;
 
 use crate::quarantine;
 use crate::requirements::require;
@@ -57,6 +58,46 @@ async fn a_standby_with_a_full_disk_votes() {
     leader.kill();
     let next = cluster.explain(cluster.wait_leader(&[&leader.name], LONG).await).unwrap();
     assert_eq!(next.name, replicas[1].name);
+}
+
+/// The leader and the other standby both have a slot for a dead member. It must not fill their disks.
+#[tokio::test]
+#[cfg_attr(skip = "volumes", ignore = "MATRIARCH_SKIP")]
+async fn a_dead_standby_does_not_fill_the_other_disks() {
+    require("volumes", disk::works());
+    let small = json!({"postgresql": {"parameters": {"min_wal_size": "32MB", "wal_keep_size": "16MB"}}});
+    let spec = Spec { volumes: Some(disk::FileSystem::Ext4), ..Spec::generated(3) }.dcs(&small);
+    let cluster = Cluster::healthy(spec).await.unwrap();
+    let (leader, replicas) = cluster.roles().await.unwrap();
+    let slot =
+        format!("select restart_lsn from pg_replication_slots where slot_name = '{}'", replicas[0].name);
+    replicas[0].kill();
+    let survivors = [leader, replicas[1]];
+    for node in survivors {
+        let volume = rustix::fs::statvfs(node.dir.join("disk")).unwrap();
+        let size = (volume.f_bavail * volume.f_frsize).checked_sub(240 << 20).unwrap().to_string();
+        let filler = node.dir.join("disk/filler");
+        disk::tool("fallocate", &["--length", &size, &filler.to_string_lossy()]).await.unwrap();
+    }
+    let before = leader.cell(&slot).await.unwrap();
+    // The budget is used up after about ten segments. The pace is that of the daemons, so that a slow one has time.
+    for _ in 0..18 {
+        leader.sql("select pg_logical_emit_message(true, '', ''), pg_switch_wal()").await.unwrap();
+        for node in survivors {
+            let within_budget = until(LONG, "free space", async || {
+                // A restart point needs a new checkpoint of the primary.
+                leader.checkpoint().await?;
+                node.checkpoint().await?;
+                let volume = rustix::fs::statvfs(node.dir.join("disk"))?;
+                Ok((volume.f_bavail * volume.f_frsize > 40 << 20).then_some(()))
+            });
+            cluster.explain(within_budget.await).unwrap();
+        }
+    }
+    assert_ne!(leader.cell(&slot).await.unwrap(), before);
+    for node in survivors {
+        assert!(node.log().contains("this absent member is filling the disk"), "{}", node.log());
+    }
 }
 
 /// An old data directory is the first thing to delete from a full disk. The request, its approval and the audit log

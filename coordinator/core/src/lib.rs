@@ -69,6 +69,7 @@ pub use observation::{
     LeaderHost, LeaderKeyState, LeaderSilence, MemberPromise, Observation, OldRecords, OpenRequests,
     OperatorRequest, OwnPromise, PartnerAnswer, PartnerPrimary, PartnerState, Peer, PeerReply, ReinitCheck,
     RequestedAction, RestoredStore, Storage, StoreState, SyncWrites, TakeoverState, ThisNode, Timelines,
+    WalSpace,
 };
 pub use obstacle::Obstacle;
 pub use partner::{CHOOSE_CLUSTER, PARTNER};

@@ -270,6 +270,8 @@ pub enum SlotDropReason {
     Empty,
     /// Postgres cannot synchronize the leader's slot of the same name while this one exists.
     Blocks,
+    /// Its member is absent, and the disk has no room for more of its WAL.
+    OverBudget,
 }
 
 impl fmt::Display for SlotDropReason {
@@ -280,6 +282,9 @@ impl fmt::Display for SlotDropReason {
             Self::Different => "it is not of the type, database or plugin that the cluster's settings say",
             Self::Stale => "it is not used here, and it holds back vacuum",
             Self::Empty => "it keeps no WAL",
+            Self::OverBudget => {
+                "the WAL for this absent member is filling the disk, so it will need the archive or a new copy"
+            }
             Self::Blocks => {
                 "it conflicts with the leader's slot of that name, which Postgres synchronizes itself"
             }

@@ -82,6 +82,18 @@ pub struct DiskState {
     /// A step or a promotion waited, and the disk has not answered since for [`crate::disk_timeout`].
     #[serde(default)]
     pub hangs: bool,
+    /// The volume of `pg_wal`. `None` if it is not known.
+    #[serde(default)]
+    pub wal: Option<WalSpace>,
+}
+
+/// The volume of `pg_wal`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WalSpace {
+    /// Its free space, in bytes.
+    pub free: u64,
+    /// The REDO location of the last checkpoint or restart point. The server itself needs no WAL before it.
+    pub redo: Lsn,
 }
 
 /// Timeline histories of the leader's server and of the local one.

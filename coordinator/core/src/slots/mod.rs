@@ -290,6 +290,8 @@ fn drop_if_unusable(
         SlotDropReason::Stale
     } else if slot.physical && wanted.user != SlotConsumer::Here && slot.restart.is_none() {
         SlotDropReason::Empty
+    } else if is_over_budget(seen, slot) {
+        SlotDropReason::OverBudget
     } else {
         return None;
     };
@@ -297,6 +299,18 @@ fn drop_if_unusable(
         && matches!(why, SlotDropReason::Different | SlotDropReason::Lost)
         && (has_slot_consumers(seen, running) || !view.status.slots.contains_key(&slot.name));
     (!slot.active && !must_keep).then(|| SlotChange::Drop(slot.name.clone(), why))
+}
+
+/// A slot may always retain this much WAL, in bytes. It is the default of `wal_keep_size`, so less would free nothing.
+const MIN_BUDGET: u64 = 128 << 20;
+
+/// True if the slot of a member retains more than two thirds of the space that is left for WAL. The last third lets the
+/// server reach the checkpoint that frees it. A slot that the settings name has no budget, because only its consumer
+/// knows what a gap would cost (docs/src/decisions/0167-wal-budget.md).
+fn is_over_budget(seen: &Observation, slot: &ReplicationSlot) -> bool {
+    let (Some(wal), Some(restart)) = (seen.storage.disk.wal, slot.restart) else { return false };
+    let budget = wal.free.saturating_mul(2).max(MIN_BUDGET);
+    wal.redo.ahead_of(restart) > budget && !seen.settings.slots.permanent.contains_key(&slot.name)
 }
 
 /// Advances an unused slot to the position of its consumer elsewhere, but not past the local WAL.

@@ -140,3 +140,31 @@ fn two_members_whose_names_give_one_slot_name_are_reported() {
         assert_eq!(told.iter().any(names_both), is_shared, "{told:?}");
     }
 }
+
+#[test]
+fn only_the_slot_of_an_absent_member_is_given_up_for_disk_space() {
+    const MB: u64 = 1 << 20;
+    let physical = |name, active| ReplicationSlot {
+        physical: true,
+        active,
+        restart: Some(Lsn(0)),
+        database: None,
+        plugin: None,
+        failover: false,
+        ..slot(name)
+    };
+    let dropped = |retained: u64, free: u64| {
+        let retain_slots = ["away", "reading", "named"].map(String::from).into();
+        let logical_slot = ReplicationSlot { failover: false, restart: Some(Lsn(0)), ..slot("app") };
+        let slots =
+            vec![physical("away", false), physical("reading", true), physical("named", false), logical_slot];
+        let mut seen = standby(StatusRecord { retain_slots, ..StatusRecord::default() }, slots);
+        let permanent = &mut Arc::make_mut(&mut seen.settings).slots.permanent;
+        permanent.insert("named".to_string(), PermanentSlot::Physical { only: None });
+        seen.storage.disk.wal = Some(crate::WalSpace { free: free * MB, redo: Lsn(retained * MB) });
+        logical(&seen)
+    };
+    assert_eq!(dropped(1001, 500), [SlotChange::Drop("away".to_string(), SlotDropReason::OverBudget)]);
+    assert_eq!(dropped(1000, 500), []);
+    assert_eq!(dropped(100, 0), [], "something else has filled the disk");
+}

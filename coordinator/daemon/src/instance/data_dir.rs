@@ -5,7 +5,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use matriarch_core::{ControlData, ControlState, DataDirState, ProcessState, Unfinished};
+use matriarch_core::{ControlData, ControlState, DataDirState, ProcessState, Unfinished, WalSpace};
 use matriarch_dcs::{Moment, Timeline};
 use matriarch_postgres::controldata::{ControlFile, ControlFileHead, DbState};
 use matriarch_postgres::process::PidFile;
@@ -61,6 +61,8 @@ pub struct DataDirReading {
     pub special_file: Option<String>,
     /// Free space for Postgres.
     free_space: FreeSpace,
+    /// Free bytes on the volume of `pg_wal`.
+    free_for_wal: Option<u64>,
 }
 
 /// Whether the data directory has files.
@@ -130,6 +132,12 @@ impl DataDirReader {
         self.free_space.is_exhausted()
     }
 
+    /// Describes the volume of `pg_wal`.
+    pub fn wal_space(&self) -> Option<WalSpace> {
+        let found = self.last_result()?;
+        Some(WalSpace { free: found.free_for_wal?, redo: found.head?.redo })
+    }
+
     /// The last result.
     pub fn last_result(&self) -> Option<&DataDirReading> {
         self.found.as_ref().map(|(_, found)| found)
@@ -179,6 +187,7 @@ fn read(paths: &Paths, before: FreeSpace) -> DataDirReading {
         version: matriarch_postgres::parameters::major_of_data(&paths.data_dir),
         special_file: paths::special_file(&paths.data_dir),
         free_space: FreeSpace::refresh(paths, before),
+        free_for_wal: free_bytes(&paths.wal()),
     }
 }
 

@@ -102,6 +102,7 @@ impl Node {
                     deleted: self.deleted_files(),
                     full: self.postgres.instance.disk().is_full(),
                     hangs,
+                    wal: self.postgres.instance.disk().wal_space(),
                 },
                 timelines: Timelines {
                     leader: self.postgres.leader_history.clone(),
