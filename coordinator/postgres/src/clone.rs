@@ -61,7 +61,7 @@ pub struct CloneOptions {
 }
 
 /// Copies the source into `directory`, which must be missing or empty, and verifies the copy. Tries
-/// twice (P196): after a failure `pg_basebackup` empties the directory itself.
+/// twice (P196) if `pg_basebackup` has emptied the directory, which it does not after a checksum error.
 pub async fn clone(
     paths: &Paths,
     directory: &Path,
@@ -87,7 +87,11 @@ pub async fn clone(
         program = program.arg("--checkpoint=fast");
     }
     program = program.args(options.options.as_slice());
-    if copy_once(program.clone(), progress).await.is_err() {
+    if let Err(error) = copy_once(program.clone(), progress).await {
+        let target = directory.to_owned();
+        if run_blocking(move || Ok(std::fs::read_dir(target)?.next().is_some())).await.unwrap_or_default() {
+            return Err(error.into());
+        }
         tokio::time::sleep(RETRY_DELAY).await;
         copy_once(program, progress).await?;
     }

@@ -240,20 +240,26 @@ fn can_be_cloned(view: &ClusterView, name: &NodeName) -> bool {
 }
 
 /// Returns a running member with the tag `clonefrom`, or the leader. A member in the site of this node comes first,
-/// even without the tag if it streams. After a failed copy, the site no longer counts.
+/// even without the tag if it streams. After a failed copy, the site no longer counts. If that was a copy of the
+/// leader, a standby is tried next, because the leader may have a damaged page.
 fn preferred_source(seen: &Observation, memory: &Memory, view: &ClusterView, leader: &NodeName) -> NodeName {
-    let has_failed =
-        memory.last_failure(|task| matches!(task, Task::Clone { .. } | Task::Reclone { .. })).is_some();
+    let failure = memory.last_failure(|task| matches!(task, Task::Clone { .. } | Task::Reclone { .. }));
+    // The pause after a failure applies to its source, so that stays the same until then.
+    let avoids_leader = failure.is_some_and(|failure| {
+        let (Task::Clone { from, .. } | Task::Reclone { from, .. }) = &failure.task else { return false };
+        from == leader && seen.now >= failure.again
+    });
     let timeline = view.members.get(leader).and_then(|member| member.wal.timeline);
     let rank = |(name, member): (&NodeName, &Member)| {
-        let is_near = !has_failed && seen.me.site.is_some() && member.site == seen.me.site;
+        let is_near = failure.is_none() && seen.me.site.is_some() && member.site == seen.me.site;
         let is_tagged = name != leader && member.tags.is_clone_source();
         let streams = member.is_streaming() && member.wal.timeline == timeline;
-        let is_usable = is_tagged || name == leader || (is_near && streams);
+        let is_substitute = avoids_leader && member.tags.may_lead();
+        let is_usable = is_tagged || name == leader || (streams && (is_near || is_substitute));
         // A copy would get its damaged pages.
         let is_fit = name == leader || member.unfit.is_none();
         (is_usable && is_fit && *name != seen.me.name && can_be_cloned(view, name))
-            .then(|| (!is_near, !is_tagged, name != leader, name.clone()))
+            .then(|| (!is_near, !is_tagged, (name == leader) == avoids_leader, name.clone()))
     };
     view.members.iter().filter_map(rank).min().map_or_else(|| leader.clone(), |(.., name)| name)
 }
