@@ -104,7 +104,8 @@ fn child(node: &ClusterNode, name: &str) -> Option<i32> {
     })
 }
 
-/// Deletes the segments of dynamic shared memory that the postmaster has mapped.
+/// Deletes the segments of dynamic shared memory that the server has mapped. From Postgres 15 on, new sessions then
+/// fail, because they need the segment of the statistics. The postmaster itself has not mapped that one.
 ///
 /// # Errors
 /// If there is no such node.
@@ -112,7 +113,8 @@ pub fn lose_shared_memory(faulted: &FaultedCluster, index: u8) -> anyhow::Result
     let node = faulted.node(index)?;
     let missed = InjectedFault::Missed(format!("{} has no shared memory", node.name));
     let Some(pid) = node.postmaster() else { return Ok(missed) };
-    let maps = std::fs::read_to_string(format!("/proc/{pid}/maps")).unwrap_or_default();
+    let maps_of = |pid| std::fs::read_to_string(format!("/proc/{pid}/maps")).unwrap_or_default();
+    let maps: String = process::working_within(&node.data()).into_iter().map(maps_of).collect();
     let files = maps.split_whitespace().filter(|word| word.starts_with("/dev/shm/PostgreSQL."));
     let deleted =
         files.filter(|file| std::fs::remove_file(format!("/proc/{pid}/root{file}")).is_ok()).count();
