@@ -98,12 +98,7 @@ impl Node {
             postgres,
             storage: Storage {
                 data,
-                disk: DiskState {
-                    deleted: self.deleted_files(),
-                    full: self.postgres.instance.disk().is_full(),
-                    hangs,
-                    wal: self.postgres.instance.disk().wal_space(),
-                },
+                disk: self.disk_state(hangs),
                 timelines: Timelines {
                     leader: self.postgres.leader_history.clone(),
                     own: own_history,
@@ -244,6 +239,11 @@ impl Node {
         }
         (begun && !self.decisions.memory.is_bootstrapping(self.jobs.outcome.as_ref()))
             .then_some(Unfinished::Bootstrap)
+    }
+
+    fn disk_state(&self, hangs: bool) -> DiskState {
+        let disk = self.postgres.instance.disk();
+        DiskState { deleted: self.deleted_files(), full: disk.is_full(), hangs, wal: disk.wal_space() }
     }
 
     /// The files that were deleted under a running primary. `None` if the operator has restored
