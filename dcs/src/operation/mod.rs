@@ -179,7 +179,7 @@ impl fmt::Display for Operation {
         }?;
         match &self.work {
             Work::Upgrade(work)
-                if work.writers == Writers::Nobody
+                if work.writers == Writers::NoMember
                     && self.cancelled_by.is_some()
                     && self.result.is_none() =>
             {

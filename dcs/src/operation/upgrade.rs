@@ -74,8 +74,8 @@ pub enum Writers {
     Any,
     /// The member whose programs have built the unique indexes.
     Only(NodeName),
-    /// None yet.
-    Nobody,
+    /// No member, until the leader has rebuilt the unique indexes.
+    NoMember,
 }
 
 /// The state of the operation.
@@ -229,7 +229,7 @@ impl Upgrade {
         match &self.writers {
             Writers::Any => false,
             Writers::Only(writer) => writer != member,
-            Writers::Nobody => true,
+            Writers::NoMember => true,
         }
     }
 
@@ -243,7 +243,7 @@ impl Upgrade {
             _ => format!("The cluster is on PostgreSQL {}", self.plan.major()),
         };
         let rest = match (self.action, self.phase, &self.writers) {
-            (UpgradeAction::Reindex, _, Writers::Nobody) => {
+            (UpgradeAction::Reindex, _, Writers::NoMember) => {
                 ". Unique indexes can take duplicates until matriarchctl reindex has succeeded"
             }
             (UpgradeAction::Upgrade, UpgradePhase::Start | UpgradePhase::Analyze, _) => {
@@ -270,7 +270,7 @@ impl fmt::Display for Upgrade {
             (UpgradePhase::Start, UpgradeAction::Reindex) => {
                 f.write_str("switching over to a member with the new collation")
             }
-            (UpgradePhase::Analyze, _) if self.writers == Writers::Nobody => {
+            (UpgradePhase::Analyze, _) if self.writers == Writers::NoMember => {
                 f.write_str("the leader rebuilds unique indexes, and writes wait for that")
             }
             (UpgradePhase::Analyze, UpgradeAction::Reindex) => f.write_str("the leader rebuilds indexes"),

@@ -374,7 +374,7 @@ fn change_version(seen: &Observation, turn: &Turn<'_>, work: &Upgrade) -> Next {
     };
     let mut next = in_phase(work, UpgradePhase::Start);
     if work.has_stale_keys {
-        next.writers = Writers::Nobody;
+        next.writers = Writers::NoMember;
     }
     let copied = standbys(&view, work).filter(|name| !linked.contains(*name));
     next.notes.extend(copied.map(|name| format!("{name} has not linked its files, so it gets a new copy")));
@@ -474,7 +474,7 @@ fn wait_for_primary(seen: &Observation, turn: &Turn<'_>, work: &Upgrade) -> Next
     Next::Phase(Work::Upgrade(match work.action {
         UpgradeAction::Upgrade => in_phase(work, UpgradePhase::Analyze),
         UpgradeAction::Reindex => {
-            Upgrade { writers: Writers::Nobody, ..in_phase(work, UpgradePhase::Analyze) }
+            Upgrade { writers: Writers::NoMember, ..in_phase(work, UpgradePhase::Analyze) }
         }
         _ => in_phase(work, UpgradePhase::Follow),
     }))

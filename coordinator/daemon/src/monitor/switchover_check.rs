@@ -19,7 +19,8 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 /// The members that have answered, each with the time of its answer.
 type Answers = BTreeMap<NodeName, (Moment, PeerAnswer)>;
 
-/// `obstacles` is what keeps each member from leading, as in `why`.
+/// Returns what a switchover would lose, and what speaks against each standby. `obstacles` is what keeps each member
+/// from leading, as in `why`.
 pub async fn run(context: JobContext, obstacles: BTreeMap<NodeName, Option<String>>) -> CommandReply {
     let Some(session) = &context.session else { return CommandReply::text(503, "Postgres does not answer") };
     let losses = match fitness::switchover_losses(session, &context.settings.local()).await {

@@ -123,7 +123,7 @@ async fn reindex(context: &JobContext, stale: Staleness, report: &mut UpgradeRep
     let mut rebuilt = Rebuild::new(stale, UPGRADE_WORK_TIMEOUT, is_holding);
     if is_holding {
         // What an earlier leader has rebuilt is about to change.
-        change_record(context, |work| work.writers = Writers::Nobody).await;
+        change_record(context, |work| work.writers = Writers::NoMember).await;
         let end = Moment::now() + UPGRADE_WORK_TIMEOUT;
         while let Err(error) = rebuilt.constraints(&server).await {
             anyhow::ensure!(Moment::now() < end, error);
