@@ -211,35 +211,32 @@ pub async fn diverge<'a>(cluster: &'a Cluster, kind: &str) -> anyhow::Result<(&'
     Ok((leader, entry))
 }
 
-/// Plays the commands of the book that start a read-only copy of the entry, and reads the rows that
-/// would be lost.
+/// Runs statements in a copy of the entry, with `matriarch inspect`.
+pub async fn inspect(
+    cluster: &Cluster,
+    node: &ClusterNode,
+    entry: &str,
+    statements: &[&str],
+) -> anyhow::Result<ProgramOutput> {
+    let mut command = Command::new(cluster.tools.built.join("matriarch"));
+    command.args(["inspect", entry, "--config"]).arg(node.file()).current_dir(&node.dir);
+    command.arg("--").arg(cluster.tools.postgres.join("psql")).arg("-AtX");
+    command.args(statements.iter().map(|sql| format!("--command={sql}")));
+    RunAs::choose()?.apply(&mut command);
+    matriarch_chaos::cluster::process::end_of(command, TIMEOUT).await
+}
+
+/// Reads the rows that would be lost. The copy takes no writes, cannot read the node's file, and is removed.
 pub async fn look_into(cluster: &Cluster, node: &ClusterNode, entry: &str) -> anyhow::Result<()> {
-    let page = include_str!("../../../docs/src/concepts/data-directory.md");
-    let section = page.split("## Inspect an entry").nth(1).unwrap_or_default();
-    let commands = section.split("```").nth(1).and_then(|block| block.strip_prefix("sh\n"));
-    let (copy, programs) = (node.dir.join("old"), cluster.tools.postgres.display().to_string());
-    let there = |text: &str| {
-        text.replace("/data/pg.quarantine/ENTRY", &quarantine(node).join(entry).display().to_string())
-            .replace("/var/tmp/old", &copy.display().to_string())
-            .replace("/usr/lib/postgresql/15/bin", &programs)
-    };
-    let run = async |script: &str| {
-        let mut shell = Command::new("sh");
-        shell.args(["-ec", script]).current_dir(&node.dir);
-        RunAs::choose()?.apply(&mut shell);
-        matriarch_chaos::cluster::process::end_of(shell, TIMEOUT).await
-    };
-    let started = run(&there(commands.unwrap_or_default())).await?;
-    anyhow::ensure!(started.code == Some(0), "{started:?}");
-    let ask = async |sql: &str| {
-        run(&format!("{programs}/psql -h {} -U postgres -Atc \"{sql}\" postgres", copy.display())).await
-    };
-    let rows = ask("select string_agg(id::text, ' ' order by id) from diverged").await?;
-    anyhow::ensure!(rows.out.trim() == "1 2 3", "{rows:?}");
-    let write = ask("insert into diverged values (4)").await?;
-    anyhow::ensure!(write.err.contains("read-only"), "{write:?}");
-    let ended = run(&format!("{programs}/pg_ctl stop -D {0} && rm -r {0}", copy.display())).await?;
-    anyhow::ensure!(ended.code == Some(0), "{ended:?}");
+    let statements = [
+        "select string_agg(id::text, ' ' order by id) from diverged",
+        "insert into diverged values (4)",
+        &format!("select pg_read_file('{}')", node.file().display()),
+    ];
+    let seen = inspect(cluster, node, entry, &statements).await?;
+    anyhow::ensure!(seen.out.trim() == "1 2 3", "{seen:?}");
+    anyhow::ensure!(seen.err.contains("read-only") && seen.err.contains("Permission denied"), "{seen:?}");
+    anyhow::ensure!(!matriarch_config::backup_folder(&node.data()).join("inspect").exists());
     Ok(())
 }
 

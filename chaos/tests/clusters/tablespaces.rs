@@ -11,7 +11,7 @@ use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
 use serde_json::json;
 
 use crate::backups::shell;
-use crate::quarantine::{free, last, put_back, reinitialize, users};
+use crate::quarantine::{free, inspect, last, put_back, reinitialize, users};
 use crate::requirements::require;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -67,6 +67,8 @@ async fn tablespaces_and_wal_elsewhere_go_where_the_data_directory_goes() {
         anyhow::ensure!(alike(&own).len() == 2, "the old tablespace beside the new one: {:?}", alike(&own));
         n1.sql("insert into apart values (2)").await?;
         has_rows(n2, "1 2").await?;
+        let old = inspect(&cluster, n2, &entry, &["table apart"]).await?;
+        anyhow::ensure!(old.out.trim() == "1", "{old:?}");
         put_back(&cluster, n2, &entry).await?;
         has_rows(n2, "1 2").await?;
         let freed = free(&cluster, n2, &last(n2).await?).await?;

@@ -519,6 +519,26 @@ async fn bad_input_is_refused_before_anything_stops() {
     session.rows(function, TIMEOUT).await.unwrap();
     fails(cluster, "--to 18", &["the schema cannot be restored", "pg_temp"]).await;
     session.rows("drop table draft cascade", TIMEOUT).await.unwrap();
+    // Each server that loads the schema runs this function. None may reach the live server.
+    let socket = node.cell("show unix_socket_directories").await.unwrap();
+    let (psql, port) = (cluster.tools.postgres.join("psql"), node.postgres.port());
+    let visit =
+        format!("{} -h {socket} -p {port} -c ''insert into visits default values'' postgres", psql.display());
+    run(&[
+        "create table visits (id int)",
+        &format!(
+            "create function visit() returns int language plpgsql as $$ begin copy (select) to program '{visit}; true'; \
+             return 1; end $$"
+        ),
+        "create function constant() returns int immutable language plpgsql as 'begin return public.visit(); end'",
+        "create table indexed (id int); create index on indexed ((id + constant()))",
+    ])
+    .await;
+    assert_ne!(
+        node.cell("with gone as (delete from visits returning 1) select count(*) from gone").await.unwrap(),
+        "0"
+    );
     succeeds(cluster, "--to 18 --check", &["only a backup leads back"]).await;
+    assert_eq!(node.cell("select count(*) from visits").await.unwrap(), "0");
     assert_eq!(all_have(cluster, 16, 0).await.postmaster(), pid);
 }

@@ -57,12 +57,9 @@ def run(machine):
     names = {**old, EXAMPLE_ENTRY: old["ENTRY"], "orders": "main", "/data/pg": DATA, "MEMBER": "n2"}
     until("the space of the old data", lambda: "Old data on disk" in play(n1, page.command("matriarchctl list")))
     play(n2, page.block("quarantine show"), "retired", fill=names)
-    play(n2, page.block("/var/tmp/old"), "server started", user="postgres", fill=names)
-    play(n2, page.command("psql -h /var/tmp/old"), "orders", typed="\\d\n", user="postgres")
-    play(n2, page.command("pg_ctl stop -D"), user="postgres")
-    # The same commands must not start the first copy in place of a second one.
-    play(n2, page.block("/var/tmp/old"), "File exists", user="postgres", fill=names)
-    n2.run("test ! -e /var/tmp/old/postmaster.pid")
+    play(n2, page.block("matriarch inspect"), "orders", typed="\\d\n", fill=names)
+    play(n2, page.block("pg_dump"), fill={EXAMPLE_ENTRY: old["ENTRY"]})
+    n2.run("grep -q 'CREATE TABLE' orders.sql")
     play(n2, page.block("quarantine restore"), fill=names)
     healthy(members)
     names[EXAMPLE_ENTRY] = entry(n2, "retired")["ENTRY"]

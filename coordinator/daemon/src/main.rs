@@ -105,6 +105,8 @@ enum DaemonCommand {
         /// /etc/matriarch/matriarch.yml]
         configfile: Option<PathBuf>,
     },
+    /// Read an entry of the quarantine with psql or another client, from a temporary copy
+    Inspect(backup::inspect::InspectArgs),
     /// Protect the shells of this host: the prompt shows the role, and rm and mv refuse data
     /// directories
     #[command(disable_help_flag = true)]
@@ -123,6 +125,10 @@ enum DaemonCommand {
 }
 
 fn main() -> ExitCode {
+    if let Some(error) = matriarch_postgres::upgrade::private_server::run_as_pg_ctl() {
+        eprintln!("matriarch: pg_ctl cannot be started: {error}");
+        return ExitCode::FAILURE;
+    }
     let cli = DaemonCli::parse();
     if cli.version {
         println!("{}", startup::version_text());
@@ -147,6 +153,14 @@ fn main() -> ExitCode {
             let file = config_file(configfile);
             run(async {
                 commands::as_owner_of(file.as_deref(), async || commands::doctor::run(file.as_deref()).await)
+            })
+        }
+        Some(DaemonCommand::Inspect(args)) => {
+            let file = config_file(args.config.clone());
+            run(async {
+                commands::as_owner_of(file.as_deref(), async || {
+                    backup::inspect::run(file.as_deref(), &args).await
+                })
             })
         }
         Some(DaemonCommand::HealthChecks { lease_end, configfile }) => {

@@ -42,7 +42,7 @@ pub enum Reach {
         /// The files and directories that it cannot read.
         hidden: Vec<PathBuf>,
         /// True if it may connect to the sockets in its own directories, as `pg_upgrade` does. Before Linux 7.1, it
-        /// then reaches all other Unix sockets too.
+        /// then reaches all other Unix sockets too, so a server must never have this.
         has_clients: bool,
     },
 }
@@ -57,6 +57,15 @@ pub fn is_available() -> bool {
 pub fn allows_links() -> bool {
     let required = Ruleset::default().set_compatibility(CompatLevel::HardRequirement);
     !is_available() || required.handle_access(AccessFs::Refer).and_then(Ruleset::create).is_ok()
+}
+
+/// Keeps this thread, and each program that it starts, from connecting to any socket.
+///
+/// # Errors
+/// If the kernel refuses the filter.
+pub fn forbid_connections() -> io::Result<()> {
+    let filters = system_calls::filters(false).map_err(io::Error::other)?;
+    filters.iter().try_for_each(|filter| seccompiler::apply_filter(filter)).map_err(io::Error::other)
 }
 
 /// Puts the program into the sandbox. Without [Landlock](is_available), only system calls are forbidden.

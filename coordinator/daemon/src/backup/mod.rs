@@ -9,6 +9,7 @@ mod damaged_pages;
 mod drill;
 mod dump;
 mod from_replica;
+pub(crate) mod inspect;
 mod leader;
 mod ownership;
 mod pgbackrest;

@@ -96,7 +96,7 @@ pub(super) async fn recover(
 }
 
 /// Starts the server, and waits until it takes connections.
-async fn start(
+pub(super) async fn start(
     server: &ScratchServer,
     reach: Reach,
     mut progress: impl FnMut(Option<Lsn>, Option<String>),

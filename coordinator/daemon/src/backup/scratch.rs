@@ -204,21 +204,35 @@ impl ScratchServer {
         parameters.push(("restore_command", tool.restore_command(settings, backup)));
         parameters
             .extend(live.iter().filter_map(|row| Some((row.first()?.as_deref()?, row.get(1)?.clone()?))));
-        let (conf, paths, timeline) = (self.conf(&parameters), self.paths.clone(), Timeline(plan.timeline));
+        let parameters: Vec<_> =
+            parameters.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
+        let (server, timeline) = (self.clone(), Timeline(plan.timeline));
         run_blocking(move || {
-            files::write(&paths.data_dir.join(CONF), conf.as_bytes(), 0o600)?;
-            // The server reads this file last, so its settings would win.
-            files::write(&paths.data_dir.join("postgresql.auto.conf"), b"", 0o600)?;
-            files::write(&paths.data_dir.join(HBA), b"local all all trust\n", 0o600)?;
-            files::remove(&paths.standby_signal())?;
-            files::remove(&paths.pid_file())?;
-            files::write(&paths.recovery_signal(), b"", 0o600)?;
-            private_directory(&paths.wal())?;
+            server.write_settings(&parameters)?;
+            files::write(&server.paths.recovery_signal(), b"", 0o600)?;
+            private_directory(&server.paths.wal())?;
             // The copy is promoted at its target, to a timeline that no member has used.
-            promote::reserve_timelines(&paths, timeline, source.used)
+            promote::reserve_timelines(&server.paths, timeline, source.used)
         })
         .await
         .context("writing the settings of the copy")
+    }
+
+    /// Replaces the settings and the signal files that came with the data. Blocking.
+    pub(super) fn write_settings(&self, parameters: &[(impl AsRef<str>, String)]) -> io::Result<()> {
+        let paths = &self.paths;
+        // The server reads `postgresql.auto.conf` last, so its settings would win.
+        let contents = [
+            (CONF, self.conf(parameters)),
+            ("postgresql.auto.conf", String::new()),
+            (HBA, "local all all trust\n".to_owned()),
+        ];
+        for (name, text) in contents {
+            files::write(&paths.data_dir.join(name), text.as_bytes(), 0o600)?;
+        }
+        [paths.standby_signal(), paths.recovery_signal(), paths.pid_file()]
+            .iter()
+            .try_for_each(|file| files::remove(file).map(drop))
     }
 
     /// Checks that the restored files do not lead into those of the running server. Gives each tablespace that the
@@ -257,7 +271,8 @@ impl ScratchServer {
         }
     }
 
-    fn write_list(&self, list: &[CopyTablespace]) -> io::Result<()> {
+    /// Saves the tablespaces of the copy. Blocking.
+    pub(super) fn write_list(&self, list: &[CopyTablespace]) -> io::Result<()> {
         files::write(&self.tablespaces().join(PLACES), &serde_json::to_vec(list)?, 0o600)
     }
 
@@ -309,7 +324,7 @@ impl ScratchServer {
     }
 
     /// Returns the settings of the copy.
-    fn conf(&self, recovery: &[(&str, String)]) -> String {
+    fn conf(&self, parameters: &[(impl AsRef<str>, String)]) -> String {
         let texts = [
             ("listen_addresses", String::new()),
             ("port", self.address.port().to_string()),
@@ -336,8 +351,8 @@ impl ScratchServer {
             "dynamic_shared_memory_type = mmap",
             "shared_buffers = 128MB",
         ];
-        let lines: String =
-            texts.iter().chain(recovery).map(|(name, value)| conf::line(name, value)).collect();
+        let mut lines: String = texts.iter().map(|(name, value)| conf::line(name, value)).collect();
+        lines.extend(parameters.iter().map(|(name, value)| conf::line(name.as_ref(), value)));
         lines + &fixed.join("\n") + "\n"
     }
 

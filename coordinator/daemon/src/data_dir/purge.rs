@@ -90,6 +90,11 @@ pub fn content(entry: &Path) -> PathBuf {
 pub fn wal_directory(entry: &Path) -> Option<PathBuf> {
     let wal = content(entry).join("pg_wal");
     let Ok(place) = fs::read_link(&wal) else { return Some(wal) };
+    outside_part(entry, &place)
+}
+
+/// Returns where an entry keeps the tablespace or the WAL that was at `place`.
+pub fn outside_part(entry: &Path, place: &Path) -> Option<PathBuf> {
     read(entry)?.moves.into_iter().find(|step| step.from == place).map(|step| step.to)
 }
 

@@ -199,8 +199,14 @@ async fn run_pg_upgrade(
     access: &PrivateAccess,
     timeout: Duration,
 ) -> anyhow::Result<()> {
+    let mut linked = Vec::new();
     for (side, paths) in [("old", old), ("new", new)] {
-        let bin_dir = paths.program_dir().context("postgres is not in PATH: set postgresql.bin_dir")?;
+        let mut bin_dir = paths.program_dir().context("postgres is not in PATH: set postgresql.bin_dir")?;
+        if access.is_confined() {
+            let links = run_blocking(move || private_server::programs_for_scratch_servers(&bin_dir)).await?;
+            bin_dir = links.path().to_owned();
+            linked.push(links);
+        }
         program = program
             .arg(format!("--{side}-bindir"))
             .arg(bin_dir)

@@ -1,12 +1,15 @@
 //! Servers that only this daemon and `pg_upgrade` can reach, and in which nothing writes by itself.
 
 use std::collections::BTreeMap;
-use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
+use std::ffi::OsStr;
+use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
+use std::{fs, io};
 
 use anyhow::{Context as _, bail, ensure};
-use matriarch_os::confinement::Sandbox;
+use matriarch_os::confinement::{self, Reach, Sandbox};
 use matriarch_os::program::{CommandError, Output, Program};
 use tempfile::TempDir;
 use tokio::task::JoinSet;
@@ -18,6 +21,8 @@ use crate::{ConnectTarget, FoundProcesses, Paths, PostgresLogin, ServerProof};
 
 /// The port that `pg_upgrade` uses. It is only part of the name of a socket.
 const PORT: u16 = 50432;
+const PG_CTL: &str = "pg_ctl";
+const REAL_PG_CTL: &str = "pg_ctl.real";
 /// How long a private server may run.
 const LIFETIME: Duration = Duration::from_secs(24 * 3600);
 
@@ -62,12 +67,22 @@ impl PrivateAccess {
         self.sandbox.is_some()
     }
 
-    /// Confines a server, or a program that starts one, if it is a scratch server.
+    /// Confines a client of its servers, if they are scratch servers.
     pub fn confine(&self, program: Program) -> Program {
         match &self.sandbox {
             Some(sandbox) => program.env("TMPDIR", self.directory.path()).in_sandbox(sandbox.clone()),
             None => program,
         }
+    }
+
+    /// Confines a scratch server. It may run the functions of any user, so it connects to nothing.
+    fn confine_server(&self, program: Program, data_dir: &Path) -> Program {
+        let Some(mut sandbox) = self.sandbox.clone() else { return program };
+        if let Reach::Scratch { has_clients, .. } = &mut sandbox.reach {
+            *has_clients = false;
+        }
+        sandbox.own = vec![data_dir.to_owned(), self.directory.path().to_owned()];
+        self.confine(program).in_sandbox(sandbox)
     }
 
     /// The settings that override those of a server with at least this major version. Without workers, no subscription
@@ -99,6 +114,37 @@ impl PrivateAccess {
         let socket = ("unix_socket_directories", self.server.host.clone());
         known.map(|(_, name, value)| (name, value.to_owned())).chain(own).chain([socket]).collect()
     }
+}
+
+/// Makes a directory of programs with which `pg_upgrade` starts scratch servers. They would inherit its right to
+/// connect. So the directory has links to the programs in `bin_dir`, but `pg_ctl` leads to [`run_as_pg_ctl`]. Links
+/// work on a file system that is mounted with `noexec`. Blocking.
+pub(super) fn programs_for_scratch_servers(bin_dir: &Path) -> io::Result<TempDir> {
+    let links = tempfile::Builder::new().prefix("matriarch-programs-").tempdir()?;
+    for entry in fs::read_dir(bin_dir)? {
+        let name = entry?.file_name();
+        let link = if name == PG_CTL { OsStr::new(REAL_PG_CTL) } else { &name };
+        symlink(bin_dir.join(&name), links.path().join(link))?;
+    }
+    // After an upgrade of the package, the name of this program ends with " (deleted)".
+    symlink(std::env::current_exe()?.with_file_name("matriarch"), links.path().join(PG_CTL))?;
+    Ok(links)
+}
+
+/// If this program was started under the name `pg_ctl`, replaces it with the real one, whose server then connects to
+/// nothing. Returns `None` under any other name, and otherwise only with an error.
+pub fn run_as_pg_ctl() -> Option<io::Error> {
+    let mut arguments = std::env::args_os();
+    let link = PathBuf::from(arguments.next()?);
+    if link.file_name()? != PG_CTL {
+        return None;
+    }
+    let real =
+        confinement::forbid_connections().and_then(|()| fs::read_link(link.with_file_name(REAL_PG_CTL)));
+    Some(match real {
+        Ok(real) => std::process::Command::new(real).args(arguments).exec(),
+        Err(error) => error,
+    })
 }
 
 /// A running private server. It is killed when this is dropped.
@@ -139,8 +185,10 @@ impl PrivateServer {
         access: &PrivateAccess,
         settings: &BTreeMap<&str, String>,
     ) -> anyhow::Result<Self> {
-        let program =
-            access.confine(postgres).args(paths.server_arguments(&paths.conf())).in_dir(&paths.data_dir);
+        let program = access
+            .confine_server(postgres, &paths.data_dir)
+            .args(paths.server_arguments(&paths.conf()))
+            .in_dir(&paths.data_dir);
         let mut running = JoinSet::new();
         running.spawn(
             program.args(settings.iter().map(|(name, value)| format!("--{name}={value}"))).run(LIFETIME),
