@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
+use rustix::process::Signal;
 
 use crate::backups::{directory, done, refused};
 
@@ -103,4 +104,34 @@ async fn an_unfit_leader_hands_over_and_reindex_ends_a_change_of_the_collation()
     assert!(said.contains("can take writes at once") && said.contains("public.staged"), "{said}");
     let said = cluster.matriarchctl(&["switchover", "--force"]).await.unwrap();
     assert!(said.err.contains("empties unlogged tables (public.staged in postgres)"), "{said:?}");
+}
+
+#[tokio::test]
+async fn a_leader_with_new_libraries_takes_no_write_before_its_indexes_are_checked() {
+    let cluster = Cluster::healthy(Spec::generated(1)).await.unwrap();
+    let node = &cluster.nodes[0];
+    let pretend_upgrade = || {
+        let file = node.data().with_extension("collations");
+        let text = std::fs::read_to_string(&file).unwrap();
+        std::fs::write(file, text.replace("glibc 2.", "glibc 1.")).unwrap();
+    };
+    node.sql("create table people (name text collate \"en-x-icu\" primary key)").await.unwrap();
+    pretend_upgrade();
+    refused(&cluster, &["restart", "demo", &node.name, "--force"], "may sort text differently").await;
+    node.kill_postmaster();
+    cluster.wait_log(node, "so it starts as a standby", TIMEOUT).await.unwrap();
+    cluster.wait_answer(node, "select pg_is_in_recovery()", "f", TIMEOUT).await.unwrap();
+
+    // The daemon must not see this version while its server is the primary, because it would count as being in use.
+    node.signal(Signal::STOP);
+    node.sql("update pg_collation set collversion = '1.0' where collname = 'en-x-icu'").await.unwrap();
+    pretend_upgrade();
+    node.kill_postmaster();
+    node.signal(Signal::CONT);
+    wait_defect(&cluster, node, Some("collation")).await;
+    cluster.wait_log(node, "the indexes were built with 1.0", TIMEOUT).await.unwrap();
+    assert_eq!(node.cell("select pg_is_in_recovery()").await.unwrap(), "t");
+    done(&cluster, &["failover", "--candidate", &node.name, "--force"]).await;
+    done(&cluster, &["reindex", "--force"]).await;
+    wait_defect(&cluster, node, None).await;
 }

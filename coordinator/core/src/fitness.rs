@@ -73,8 +73,16 @@ pub fn member_to_catch_up(seen: &Observation, view: &ClusterView) -> Option<Node
     successors.into_iter().next().map(|(name, _)| name)
 }
 
+/// Returns the reason to wait if the server has just started, and may turn out to need an operator.
+pub fn first_reading(seen: &Observation) -> Option<Reason> {
+    (seen.me.fitness == Fitness::Measuring).then(|| Reason::Busy("checking that this member is fit".into()))
+}
+
 /// Decides for a standby that holds the lease and must not be promoted. The others stream from it for at most `ttl`.
 pub fn pass_on_wal(seen: &Observation, memory: &Memory) -> Option<Decision> {
+    if let Some(because) = first_reading(seen) {
+        return Some(Decision::wait(seen, memory.clone(), because).wake_by(seen.now + peers::MAX_ANSWER_AGE));
+    }
     let own = needs_operator(seen, memory)?.clone();
     let is_early = memory.lease.held_since.is_none_or(|since| seen.now.since(since) < seen.settings.ttl);
     Some(match member_to_catch_up(seen, &seen.view()) {

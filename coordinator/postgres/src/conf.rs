@@ -210,6 +210,20 @@ pub fn check_unused(paths: &Paths) -> Result<(), ConfError> {
     Err(ConfError { file: paths.conf(), why: io::Error::other(why) })
 }
 
+/// Writes only `pg_hba.conf`. Returns true if it has changed. Blocking.
+///
+/// # Errors
+/// If the file cannot be written.
+pub fn write_hba(paths: &Paths, conf: &Conf) -> io::Result<bool> {
+    if conf.parameters.contains_key("hba_file") {
+        Ok(false)
+    } else if conf.hba.is_empty() {
+        repair_hba(paths, &paths.hba())
+    } else {
+        write_lines(paths, &paths.hba(), &conf.hba)
+    }
+}
+
 /// Writes the files whose content changes. The first time, `postgresql.conf` is renamed to
 /// `postgresql.base.conf` (P144).
 pub fn write(paths: &Paths, conf: &Conf) -> Result<ChangedFiles, ConfError> {
@@ -237,13 +251,8 @@ pub fn write(paths: &Paths, conf: &Conf) -> Result<ChangedFiles, ConfError> {
         }
     }
     original_conf::disable_foreign_paths(paths).map_err(at(&base))?;
-    let mut written = ChangedFiles::default();
-    let hba = paths.hba();
-    if !conf.hba.is_empty() && !conf.parameters.contains_key("hba_file") {
-        written.hba = write_lines(paths, &hba, &conf.hba).map_err(at(&hba))?;
-    } else if !conf.parameters.contains_key("hba_file") {
-        written.hba = repair_hba(paths, &hba).map_err(at(&hba))?;
-    }
+    let hba = write_hba(paths, conf).map_err(at(&paths.hba()))?;
+    let mut written = ChangedFiles { hba, ..ChangedFiles::default() };
     let ident = paths.ident();
     if !conf.ident.is_empty() && !conf.parameters.contains_key("ident_file") {
         written.ident = write_lines(paths, &ident, &conf.ident).map_err(at(&ident))?;

@@ -64,6 +64,14 @@ pub async fn write(paths: &Paths, conf: &Conf, roles: &AllowedRoles) -> Result<P
     Ok(closed)
 }
 
+/// Returns these rules without the clients. Returns them as they are if that would lock out the daemon or the standbys.
+pub fn without_clients(lines: Vec<String>, roles: &AllowedRoles) -> Vec<String> {
+    match restrict(&lines.join("\n"), roles) {
+        Ok(text) => text.trim_start_matches(HEADER).lines().map(str::to_owned).collect(),
+        Err(_) => lines,
+    }
+}
+
 /// Returns true if this is the path of a restricted file.
 pub fn is_lockout_file(hba_file: &str) -> bool {
     hba_file.ends_with(CLOSED_HBA)

@@ -6,6 +6,7 @@ use matriarch_config::private_text;
 
 use crate::ConnectTarget;
 use crate::query::{PostgresSession, QueryError, SessionTimeouts};
+use crate::upgrade::inspection::sentence;
 use crate::upgrade::{connect, in_each_database, rows};
 
 /// The object ID of the collation `default`.
@@ -310,20 +311,23 @@ enum Pass {
     Others,
 }
 
-/// Returns why `default_transaction_read_only` in the configuration file would not keep clients from writing.
+/// Returns why `default_transaction_read_only` in the configuration file would not stop all writes, one sentence each.
 ///
 /// # Errors
 /// If the query fails.
-pub async fn why_writes_go_on(server: &ConnectTarget) -> anyhow::Result<Option<String>> {
+pub async fn why_writes_go_on(server: &ConnectTarget) -> anyhow::Result<Vec<String>> {
     let sql = "SELECT concat_ws(' in ', 'role ' || nullif(setrole, 0)::regrole, 'database ' || datname)
         FROM pg_db_role_setting LEFT JOIN pg_database ON pg_database.oid = setdatabase, unnest(setconfig) AS setting
         WHERE setting ~* '^default_transaction_read_only=(of|f|n|0)'
         UNION ALL SELECT 'ALTER SYSTEM' FROM pg_file_settings
         WHERE name = 'default_transaction_read_only' AND sourcefile LIKE '%/postgresql.auto.conf' AND setting ~* '^(of|f|n|0)'";
-    let found = rows(&connect(server, &server.database).await?, sql).await?;
+    let session = connect(server, &server.database).await?;
+    let found = rows(&session, sql).await?;
     let names = found.into_iter().map(|[name]| if name.is_empty() { "all roles".to_owned() } else { name });
     let text = "default_transaction_read_only is set to off ({}), so writes would not wait for the unique indexes: reset it";
-    Ok(crate::upgrade::inspection::sentence(text, names.collect()))
+    let subscribed = "subscriptions ({}) would not wait for the unique indexes: disable them, and enable them again afterwards";
+    let subscriptions = sentence(subscribed, crate::subscriptions::enabled(&session).await?);
+    Ok(sentence(text, names.collect()).into_iter().chain(subscriptions).collect())
 }
 
 impl StaleIndex {

@@ -3,6 +3,7 @@
 
 pub mod activity;
 pub mod clone;
+pub mod collation_libraries;
 pub mod conf;
 mod connect;
 pub mod connection_test;

@@ -317,8 +317,7 @@ pub fn sorts_like_the_indexes(&Candidate { seen, memory, view, candidacy }: &Can
     if !candidacy.is_standby() {
         return Verdict::Pass;
     }
-    if seen.me.fitness == Fitness::Measuring {
-        let because = Reason::Busy(String::from("checking that this member is fit"));
+    if let Some(because) = fitness::first_reading(seen) {
         return Verdict::WaitUntil(seen.now + peers::MAX_ANSWER_AGE, because);
     }
     match fitness::needs_operator(seen, memory) {

@@ -8,6 +8,7 @@ use anyhow::{Context as _, bail, ensure};
 use matriarch_core::{StopMode, Upstream};
 use matriarch_dcs::{Epoch, Lsn, Timeline};
 use matriarch_os::operator_command;
+use matriarch_postgres::collation_libraries::CollationLibraries;
 use matriarch_postgres::progress::{RecoveryProgress, ShutdownTimeout};
 use matriarch_postgres::promote::Promotion;
 use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
@@ -235,7 +236,14 @@ async fn start_with(
         process::kill_all(&settings.paths, KILL_TIMEOUT).await?;
         return Err(RunError::TooLate.into());
     }
-    match start_stop::wait_ready(&settings.paths, &postmaster, wait).await {
+    let note_libraries = async {
+        if let Some(libraries) = CollationLibraries::installed(&settings.paths).await
+            && let Err(error) = libraries.save(&settings.paths).await
+        {
+            tracing::warn!("the versions of glibc and ICU were not saved: {error}");
+        }
+    };
+    match tokio::join!(start_stop::wait_ready(&settings.paths, &postmaster, wait), note_libraries).0 {
         Ok(()) => {
             if role == StartRole::Primary && !closed && !context.untested {
                 context.pgbouncers.note_writable(&postmaster);
@@ -270,6 +278,10 @@ async fn start_primary_from(
     closed: bool,
 ) -> anyhow::Result<JobEffect> {
     let settings = &context.settings;
+    if let Some(change) = changed_collation_libraries(&settings.paths).await {
+        tracing::warn!("{change}, so it starts as a standby, and takes writes only if its indexes fit");
+        return start_standby_from(context, stopped, None, timeout, false).await;
+    }
     prove_lease_and_arm_fencer(context, epoch).await?;
     let mut conf = settings.primary_conf();
     // Not the last list of standbys: the sync record may have changed since.
@@ -287,6 +299,10 @@ async fn start_primary_from(
         let _ = postmaster.signal(rustix::process::Signal::HUP);
     }
     Ok(started)
+}
+
+async fn changed_collation_libraries(paths: &Paths) -> Option<String> {
+    CollationLibraries::installed(paths).await?.change(paths).await
 }
 
 /// Proves that this node holds the leader lease, and arms the fencer with its deadline. A server
@@ -350,6 +366,9 @@ pub async fn promote(context: &JobContext, epoch: Epoch, above: Timeline) -> any
     if context.has_promotion_failed {
         archive::reject_damaged_wal(context, postmaster).await?;
     }
+    if settings.holds_writes {
+        keep_clients_out(context, postmaster, session).await.context("keeping clients out")?;
+    }
     let skipped = skip_restore_command::skip_if_unneeded(context, above).await;
     prove_lease_and_arm_fencer(context, epoch).await?;
     let status = match session.status().await {
@@ -406,6 +425,22 @@ pub async fn promote(context: &JobContext, epoch: Epoch, above: Timeline) -> any
             .unwrap_or_else(|error| tracing::error!("{error:#}"));
     }
     Ok(JobEffect::Promoted)
+}
+
+/// Gives a standby the access rules of a primary that holds writes, and ends the sessions of its clients. They could
+/// ask for `READ WRITE` after the promotion.
+async fn keep_clients_out(
+    context: &JobContext,
+    postmaster: &Postmaster,
+    session: &PostgresSession,
+) -> anyhow::Result<()> {
+    let (paths, conf) = (context.settings.paths.clone(), context.settings.primary_conf());
+    run_blocking(move || conf::write_hba(&paths, &conf)).await?;
+    start_stop::reload(postmaster)?;
+    let end_clients = "SELECT pg_catalog.pg_terminate_backend(pid) FROM pg_catalog.pg_stat_activity \
+        WHERE backend_type = 'client backend' AND usename <> session_user";
+    session.simple(end_clients).await?;
+    Ok(())
 }
 
 /// Stops the server. At the deadline, kills all processes of the instance.
@@ -544,6 +579,13 @@ pub async fn obstacle_to_restart(
     };
     if mismatch.is_some() {
         return Ok(mismatch);
+    }
+    if standby.is_none()
+        && let Some(change) = changed_collation_libraries(&settings.paths).await
+    {
+        return Ok(Some(format!(
+            "{change}, which may sort text differently: switch over first, or reboot this host"
+        )));
     }
     let conf = match standby {
         Some(upstream) => {

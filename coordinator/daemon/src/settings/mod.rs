@@ -22,7 +22,7 @@ use matriarch_core::slots::STANDBY_SLOTS;
 use matriarch_core::{AllowedRepairs, BootstrapPermission, ThisNode, Upstream};
 use matriarch_dcs::ClusterView;
 use matriarch_postgres::conf::{self, Conf, STANDBY_NAMES};
-use matriarch_postgres::hba_lockout::AllowedRoles;
+use matriarch_postgres::hba_lockout::{self, AllowedRoles};
 use matriarch_postgres::process::PidFile;
 use matriarch_postgres::{ConnectTarget, Conninfo, Paths, PostgresLogin, ServerProof};
 use rustix::process::geteuid;
@@ -347,6 +347,10 @@ impl Settings {
             let named = self.postgres.parameters.contains_key(file);
             own.clone().filter(|_| !named).or_else(|| all.clone()).unwrap_or_default()
         };
+        let mut hba = lines(&overlay.pg_hba, &self.postgres.pg_hba, "hba_file");
+        if self.holds_writes && role == SettingsRole::Primary {
+            hba = hba_lockout::without_clients(hba, &self.always_allowed_roles());
+        }
         Conf {
             parameters: self.parameters(role),
             kept: self.standby_names().map(|names| (STANDBY_NAMES.to_owned(), names)).into_iter().collect(),
@@ -357,7 +361,7 @@ impl Settings {
                 .custom_conf
                 .as_ref()
                 .map(|path| path.display().to_string()),
-            hba: lines(&overlay.pg_hba, &self.postgres.pg_hba, "hba_file"),
+            hba,
             ident: lines(&overlay.pg_ident, &self.postgres.pg_ident, "ident_file"),
             recovery: None,
             keeps_recovery: false,

@@ -59,7 +59,7 @@ impl Node {
     pub(crate) async fn publish(&mut self, obstacles: &BTreeMap<NodeName, Option<Obstacle>>) {
         let lease = self.lease.state.borrow().clone();
         let status = self.build_status(&lease, obstacles);
-        self.continue_smoke_test(status.postgres.writable);
+        self.continue_smoke_test(status.postgres.writable && !self.config.settings.holds_writes);
         self.continue_keyring(status.postgres.writable);
         let paused = self.config.settings.cluster.pause && self.pause_is_published();
         self.lease.flags.pause(paused);
