@@ -34,6 +34,8 @@ fn samples() -> Vec<Reason> {
         Reason::RecordsLost,
         Reason::OldKey(n1()),
         Reason::UnfinishedDataDir(Unfinished::Rewind),
+        Reason::CatchUp,
+        Reason::RepairPages,
         Reason::CreateCluster,
         Reason::CreatedCluster,
         Reason::CreateStandby,

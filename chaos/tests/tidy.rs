@@ -9,13 +9,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 /// The packages in the order of their dependencies, with the folder of each manifest.
-const PACKAGES: [(&str, &str); 9] = [
+const PACKAGES: [(&str, &str); 10] = [
     ("matriarch-config", "config"),
     ("matriarch-dcs", "dcs"),
     ("matriarch-api", "api"),
     ("matriarch-core", "coordinator/core"),
     ("matriarch-fencing", "coordinator/fencing"),
     ("matriarch-os", "coordinator/os"),
+    ("matriarch-page", "coordinator/page"),
     ("matriarch-postgres", "coordinator/postgres"),
     ("matriarch", "coordinator/daemon"),
     ("matriarch-chaos", "chaos"),

@@ -43,6 +43,8 @@ pub const OPERATE_SETTINGS: &[&str] = &[
     "postgresql.pg_ctl_timeout",
     "postgresql.remove_data_directory_on_*",
     "matriarch.rewind",
+    "matriarch.catch_up",
+    "matriarch.verify_interval",
     "matriarch.single",
     "matriarch.min_free_space",
     "matriarch.deletion_protection",

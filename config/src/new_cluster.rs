@@ -15,6 +15,7 @@ const COMMON: &str = "
 bootstrap:
   dcs:
     synchronous_mode: quorum
+    matriarch: {catch_up: true}
     postgresql: {use_pg_rewind: true, parameters: {password_encryption: scram-sha-256}}
   initdb: [data-checksums, {encoding: UTF8}, {auth: scram-sha-256}]
 ";

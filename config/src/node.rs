@@ -91,6 +91,8 @@ const MIN_COPIES: u32 = 2;
 const MAX_BACKUP_AGE: Duration = Duration::from_secs(7 * 24 * 3600);
 /// The default of `matriarch.quarantine_retention`.
 const QUARANTINE_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
+/// The default of `matriarch.verify_interval`.
+const VERIFY_INTERVAL: Duration = Duration::from_secs(7 * 24 * 3600);
 /// The default of `matriarch.min_free_space`.
 const MIN_FREE_SPACE: u64 = 256 << 20;
 
@@ -133,6 +135,10 @@ pub struct RecorderConfig {
 pub struct MatriarchConfig {
     /// If a former leader may be rewound.
     pub rewind: RewindPolicy,
+    /// A member may catch up by pages, get a new copy if that fails, and have its damaged pages replaced.
+    pub catch_up: bool,
+    /// Time between two verifications of all pages. Zero: none.
+    pub verify_interval: Duration,
     /// The cluster intentionally has only one member.
     pub single: bool,
     /// How many verified copies, including the leader, must remain when a quarantine entry is
@@ -166,7 +172,9 @@ pub struct MatriarchConfig {
 }
 
 /// Keys that are also allowed in the cluster settings. The node's file takes precedence.
-const SHARED: [&str; 7] = [
+const SHARED: [&str; 9] = [
+    "catch_up",
+    "verify_interval",
     "rewind",
     "single",
     "min_copies",
@@ -304,6 +312,8 @@ impl MatriarchConfig {
         let local = SHARED.map(|key| tree.at(&format!("matriarch.{key}")).is_some());
         let unset = Self {
             rewind: RewindPolicy::WalBackup,
+            catch_up: false,
+            verify_interval: VERIFY_INTERVAL,
             single: false,
             min_copies: MIN_COPIES,
             max_backup_age: MAX_BACKUP_AGE,
@@ -330,8 +340,24 @@ impl MatriarchConfig {
     }
 
     fn with(mut self, tree: &YamlNode, keeps: [bool; SHARED.len()]) -> Self {
-        let [keep_rewind, keep_single, keep_copies, keep_age, keep_space, keep_protection, keep_retention] =
-            keeps;
+        let [
+            keep_catch_up,
+            keep_interval,
+            keep_rewind,
+            keep_single,
+            keep_copies,
+            keep_age,
+            keep_space,
+            keep_protection,
+            keep_retention,
+        ] = keeps;
+        if !keep_catch_up {
+            self.catch_up = read::boolean(tree, "matriarch.catch_up", false);
+        }
+        if !keep_interval {
+            self.verify_interval =
+                read::seconds(tree, "matriarch.verify_interval").unwrap_or(VERIFY_INTERVAL);
+        }
         match read::text(tree, "matriarch.rewind").as_deref() {
             _ if keep_rewind => {}
             Some("never") => self.rewind = RewindPolicy::Never,

@@ -31,6 +31,9 @@ _matriarch() {
             matriarch,help)
                 cmd="matriarch__subcmd__help"
                 ;;
+            matriarch,inspect)
+                cmd="matriarch__subcmd__inspect"
+                ;;
             matriarch,join)
                 cmd="matriarch__subcmd__join"
                 ;;
@@ -61,6 +64,9 @@ _matriarch() {
             matriarch__subcmd__help,help)
                 cmd="matriarch__subcmd__help__subcmd__help"
                 ;;
+            matriarch__subcmd__help,inspect)
+                cmd="matriarch__subcmd__help__subcmd__inspect"
+                ;;
             matriarch__subcmd__help,join)
                 cmd="matriarch__subcmd__help__subcmd__join"
                 ;;
@@ -83,7 +89,7 @@ _matriarch() {
 
     case "${cmd}" in
         matriarch)
-            opts="-i -p -h --version --validate-config --ignore-listen-port --print --generate-sample-config --generate-config --dsn --members --name --scope --replace --to --backup --stop-at-gap --credentials-file --stanza --repository-time --restore-from --help run container witness join check schema doctor guard shell help"
+            opts="-i -p -h --version --validate-config --ignore-listen-port --print --generate-sample-config --generate-config --dsn --members --name --scope --replace --to --backup --stop-at-gap --credentials-file --stanza --repository-time --restore-from --help run container witness join check schema doctor inspect guard shell help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 1 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -225,7 +231,7 @@ _matriarch() {
             return 0
             ;;
         matriarch__subcmd__help)
-            opts="run container witness join check schema doctor guard shell help"
+            opts="run container witness join check schema doctor inspect guard shell help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -308,6 +314,20 @@ _matriarch() {
             COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
             return 0
             ;;
+        matriarch__subcmd__help__subcmd__inspect)
+            opts=""
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
         matriarch__subcmd__help__subcmd__join)
             opts=""
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
@@ -371,6 +391,32 @@ _matriarch() {
                 return 0
             fi
             case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarch__subcmd__inspect)
+            opts="-c -h --config --directory --help"
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                --config)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                -c)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --directory)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
                 *)
                     COMPREPLY=()
                     ;;

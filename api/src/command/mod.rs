@@ -13,6 +13,7 @@ pub mod quarantine;
 pub mod reinitialize;
 pub mod restart;
 pub mod switchover;
+pub mod verify;
 
 use matriarch_config::NodeName;
 use matriarch_dcs::{Epoch, Lsn};
@@ -48,6 +49,8 @@ pub(crate) static CALLS: &[&dyn AnyCall] = &[
     &switchover::CHECK_SWITCHOVER,
     &activity::SHOW_ACTIVITY,
     &activity::END_SESSION,
+    &verify::BEGIN_VERIFICATION,
+    &verify::SHOW_VERIFICATION,
     &peers::DETACH,
     &peers::LAST_WAL,
     &peers::BUNDLE,
@@ -100,6 +103,11 @@ pub enum RestCommand {
         by: CallerIdentity,
         /// The session, and how it is ended.
         request: activity::EndSession,
+    },
+    /// `GET /verify` and `POST /verify`.
+    Verify {
+        /// Begins a new verification first.
+        begins: bool,
     },
     /// `POST /reload`.
     Reload,
@@ -167,6 +175,7 @@ impl RestCommand {
             | Self::CheckSwitchover
             | Self::ShowActivity { .. }
             | Self::EndSession { .. }
+            | Self::Verify { .. }
             | Self::Backup(_)
             | Self::LeaveRunning => true,
             Self::Switchover(_)

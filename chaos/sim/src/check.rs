@@ -52,13 +52,17 @@ impl World {
     }
 
     fn no_toxic_directory_runs(&mut self) {
-        let toxic: Vec<NodeName> = self
-            .nodes
-            .values()
-            .filter(|node| node.server.process == ProcessState::Postmaster)
-            .filter(|node| node.server.dir.as_ref().is_some_and(|dir| dir.marker == Some(Unfinished::Rewind)))
-            .map(|node| node.name.clone())
-            .collect();
+        let toxic: Vec<NodeName> =
+            self.nodes
+                .values()
+                .filter(|node| node.server.process == ProcessState::Postmaster)
+                .filter(|node| {
+                    node.server.dir.as_ref().is_some_and(|dir| {
+                        matches!(dir.marker, Some(Unfinished::Rewind | Unfinished::CatchUp))
+                    })
+                })
+                .map(|node| node.name.clone())
+                .collect();
         for name in toxic {
             self.broken(format!("{name} runs on a directory that an interrupted rewind left unusable"));
         }
@@ -149,7 +153,11 @@ impl World {
         let offline = fresh
             || matches!(
                 task,
-                Task::Rewind { .. } | Task::RecoverCrash | Task::Retire { .. } | Task::Reclone { .. }
+                Task::Rewind { .. }
+                    | Task::CatchUp { .. }
+                    | Task::RecoverCrash
+                    | Task::Retire { .. }
+                    | Task::Reclone { .. }
             );
         let starts =
             matches!(task, Task::StartStandby { .. } | Task::RestartInPlace { .. } | Task::FirstStart { .. });
@@ -157,7 +165,7 @@ impl World {
             self.broken(format!("{name} begins {task} under a running server"));
         }
         let is_restored = self.nodes[name].server.dir.as_ref().is_some_and(|dir| dir.replaces.is_some());
-        if is_restored && matches!(task, Task::Rewind { .. }) {
+        if is_restored && matches!(task, Task::Rewind { .. } | Task::CatchUp { .. }) {
             self.broken(format!("{name} rewinds restored data that were never promoted"));
         }
         if matches!(task, Task::Initdb) && matches!(self.store.records.initialize, Initialize::Done(_)) {

@@ -12,7 +12,8 @@ pub(super) const AT_RISK: &str =
 impl World {
     /// True if this job must fail at once without a change, because the local copy must be kept.
     pub(super) fn refuses(&self, name: &NodeName, task: &Task) -> bool {
-        self.nodes[name].faults.refused && matches!(task, Task::Rewind { .. } | Task::Reclone { .. })
+        self.nodes[name].faults.refused
+            && matches!(task, Task::Rewind { .. } | Task::CatchUp { .. } | Task::Reclone { .. })
     }
 
     /// Returns the result of the check before the server is stopped.

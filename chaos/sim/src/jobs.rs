@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use matriarch_config::NodeName;
 use matriarch_core::{ControlState, ProcessState, RemovalReason, StopMode, Task, Unfinished};
-use matriarch_dcs::{Epoch, Lsn, SystemId};
+use matriarch_dcs::{Defect, Epoch, Lsn, SystemId};
 
 use super::World;
 use super::data_dir_checks::AT_RISK;
@@ -38,6 +38,8 @@ pub fn script_name(task: &Task) -> &'static str {
         Task::CopySlots { .. } => "copy-slots",
         Task::RecoverCrash => "recover",
         Task::Rewind { .. } => "rewind",
+        Task::CatchUp { .. } => "catch-up",
+        Task::RepairPages { .. } => "repair-pages",
         Task::Reclone { .. } => "reclone",
         Task::Retire { .. } => "retire",
         Task::Restart { .. } => "restart",
@@ -79,9 +81,9 @@ impl World {
             // A checkpoint must write what a recovery would replay.
             Task::Checkpoint => 200 + recover,
             Task::CloneRemote | Task::CloneFromBackup | Task::Clone { .. } | Task::Reclone { .. } => 2000,
-            Task::CopySlots { .. } => 300,
+            Task::CopySlots { .. } | Task::RepairPages { .. } => 300,
             Task::RecoverCrash => 300,
-            Task::Rewind { .. } => 1000,
+            Task::Rewind { .. } | Task::CatchUp { .. } => 1000,
             Task::Retire { .. }
             | Task::RemoveMember(_)
             | Task::RecordRestore
@@ -112,6 +114,11 @@ impl World {
                     dir.marker = Some(Unfinished::Rewind);
                 }
             }
+            Task::CatchUp { .. } if !node.faults.refused => {
+                if let Some(dir) = &mut node.server.dir {
+                    dir.marker = Some(Unfinished::CatchUp);
+                }
+            }
             Task::Clone { .. } => node.server.disk.vanished = false,
             Task::Stop(StopMode::Immediate) | Task::KillRemnants
                 if node.server.sickness.disk_hangs.is_some()
@@ -132,7 +139,10 @@ impl World {
             }
             Task::ReplaceData { source } => self.begin_restore(name, *source),
             // The server stops first; this is short.
-            Task::Restart { .. } | Task::CopySlots { .. } | Task::UpgradePrimary => {
+            Task::Restart { .. }
+            | Task::CopySlots { .. }
+            | Task::RepairPages { .. }
+            | Task::UpgradePrimary => {
                 self.note_unread_wal(name);
                 self.stop_cleanly(name);
                 self.node(name).server.down = Some(self.clock(name));
@@ -204,6 +214,14 @@ impl World {
                 }
             }
             Task::Rewind { from } => return self.rewind_from(name, &self.partner_or(from)),
+            // The result is that of a new copy.
+            Task::CatchUp { leader, from } => {
+                return self.reclone(name, RemovalReason::FailedCatchUp, leader, (from, true));
+            }
+            Task::RepairPages { upstream, .. } => {
+                self.node(name).config.unfit.take_if(|unfit| unfit.defect == Defect::DamagedPage);
+                self.start_standby(name, upstream.clone())?;
+            }
             Task::Reclone { removal_reason, leader, from, plain, .. } => {
                 return self.reclone(
                     name,

@@ -426,8 +426,10 @@ impl World {
                 .passes(Traffic::Wal, name, &who)
                 .then(|| self.nodes[&who].leader_history(epoch))
                 .flatten();
-            if read.is_some() {
-                self.daemon(name).members.history = read;
+            if let Some(read) = read {
+                let removed_wal = self.removed_wal(name, &who);
+                self.daemon(name).members.history =
+                    Some(matriarch_core::LeaderHistory { removed_wal, ..read });
             }
             woken = true;
         }

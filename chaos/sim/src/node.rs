@@ -73,6 +73,8 @@ pub struct HostFaults {
     pub failing_jobs: Vec<String>,
     /// True if the local copy must not be changed, because only it may have some WAL.
     pub refused: bool,
+    /// The server has removed its WAL before this position.
+    pub oldest_wal: u64,
     /// Jobs that take longer, with their duration.
     pub slow_jobs: BTreeMap<String, Duration>,
 }
@@ -273,6 +275,7 @@ impl SimNode {
             up: true,
             clock: SimClock::default(),
             faults: HostFaults {
+                oldest_wal: 0,
                 wall_ahead: 0,
                 unfenceable: false,
                 lost_percent: 0,
@@ -293,7 +296,12 @@ impl SimNode {
                 withheld: Vec::new(),
                 unfit: None,
                 bootstrap: BootstrapPermission::Initdb,
-                repair: AllowedRepairs { rewind: true, after_failed_rewind: false, when_diverged: false },
+                repair: AllowedRepairs {
+                    rewind: true,
+                    after_failed_rewind: false,
+                    when_diverged: false,
+                    by_pages: false,
+                },
                 forgetful: false,
                 knows_operations: true,
                 delayed: false,
@@ -480,6 +488,11 @@ impl SimNode {
                     full: self.server.disk.full,
                     hangs: self.knows_hung_disk(now),
                     wal: None,
+                    has_repairable_pages: self
+                        .config
+                        .unfit
+                        .as_ref()
+                        .is_some_and(|it| it.defect == matriarch_dcs::Defect::DamagedPage),
                 },
                 timelines: Timelines {
                     leader: daemon.members.history.clone(),
@@ -507,7 +520,11 @@ impl SimNode {
 
     pub(super) fn state(&self) -> PostgresState {
         match self.daemon.as_ref().and_then(|daemon| daemon.job.as_ref()).map(|(job, _)| &job.task) {
-            Some(matriarch_core::Task::Clone { .. } | matriarch_core::Task::Reclone { .. }) => {
+            Some(
+                matriarch_core::Task::Clone { .. }
+                | matriarch_core::Task::Reclone { .. }
+                | matriarch_core::Task::CatchUp { .. },
+            ) => {
                 return PostgresState::CreatingReplica;
             }
             Some(matriarch_core::Task::StartStandby { .. }) => return PostgresState::Starting,
@@ -530,6 +547,7 @@ impl SimNode {
             timeline: dir.wal.timeline(),
             switches: dir.wal.switches(),
             settled: self.server.primary && dir.settled,
+            removed_wal: None,
         })
     }
 

@@ -125,7 +125,8 @@ impl World {
         }
         // Postgres compares only timeline numbers.
         let (own, leads) = (mine.timeline(), theirs.timeline());
-        let possible = if self.version_of(mine) != self.version_of(theirs) {
+        let is_removed = mine.end < self.nodes[from].faults.oldest_wal;
+        let possible = if is_removed || self.version_of(mine) != self.version_of(theirs) {
             false
         } else if own == leads {
             mine.end <= theirs.end
@@ -171,6 +172,20 @@ impl World {
             let server = &mut self.node(name).server;
             (server.standby.streaming, server.standby.arrives) = (streaming, None);
         }
+    }
+
+    /// Returns the WAL that this node needs, if the leader has removed it.
+    pub(super) fn removed_wal(
+        &self,
+        name: &NodeName,
+        leader: &NodeName,
+    ) -> Option<matriarch_core::RemovedWal> {
+        let (end, until) =
+            (self.nodes[name].server.dir.as_ref()?.wal.end, self.nodes[leader].faults.oldest_wal);
+        let mut standbys =
+            self.nodes.values().filter(|node| node.name != *name && node.server.standby.streaming);
+        let kept_by = standbys.find(|node| node.faults.oldest_wal <= end).map(|node| node.name.clone());
+        (end < until).then_some(matriarch_core::RemovedWal { until: Lsn(until), kept_by })
     }
 
     /// Handles the arrival of WAL on a standby.

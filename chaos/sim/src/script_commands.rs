@@ -99,6 +99,7 @@ impl World {
             }
             ("write", [bytes]) => self.write(name, position(bytes)?)?,
             ("tag", [pair]) => self.tag(name, pair)?,
+            ("remove-wal", []) => self.node(name).faults.oldest_wal = self.dir(name)?.wal.end,
             ("fit", []) => {
                 self.node(name).config.unfit = None;
                 self.wake(name);
@@ -214,6 +215,7 @@ impl World {
                 repair.rewind = allowed.contains(&"rewind");
                 repair.after_failed_rewind = allowed.contains(&"after-failed-rewind");
                 repair.when_diverged = allowed.contains(&"when-diverged");
+                repair.by_pages = allowed.contains(&"by-pages");
             }
             ("back-up", ["of", source]) => {
                 let copied = known(self, source).and_then(|source| self.dir(&source).cloned());

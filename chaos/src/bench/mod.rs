@@ -11,6 +11,7 @@ use crate::run::environment::MachineFeatures;
 use crate::scenarios::schedule::CommitMode;
 
 mod busy;
+mod catch_up;
 mod fleet;
 pub mod load;
 mod round;
@@ -63,6 +64,9 @@ pub struct BenchArgs {
     /// Measure a major upgrade to this version, in place of the faults.
     #[arg(long, value_name = "VERSION", requires = "busy")]
     upgrade: Option<u32>,
+    /// Measure the return of a standby whose WAL is gone, with a table of this size, in place of the faults.
+    #[arg(long, value_name = "MB", num_args = 0..=1, default_missing_value = "5000")]
+    catch_up: Option<u64>,
     /// Measure the loss of each site, --times times, in place of the faults.
     #[arg(long)]
     sites: bool,
@@ -194,6 +198,9 @@ pub async fn run(args: &BenchArgs) -> anyhow::Result<()> {
     if let Some(clusters) = args.fleet {
         return fleet::play(clusters, std::time::Duration::from_secs(args.minutes * 60), args.sizes.busy)
             .await;
+    }
+    if let Some(megabytes) = args.catch_up {
+        return catch_up::play(args, megabytes).await;
     }
     if args.sites {
         return sites::play(args.times).await;

@@ -91,9 +91,9 @@ fn missing() -> Vec<RequiredProgram> {
 async fn find_patroni() -> anyhow::Result<PathBuf> {
     let user = RunAs::choose()?;
     if let Some(file) = std::env::var_os("MATRIARCH_PATRONI").map(PathBuf::from) {
-        return match is_right_patroni(&file, &user).await {
+        return match says(&file, &user).await.is_some_and(|text| text.starts_with("patroni 4.1.")) {
             true => Ok(file),
-            false => bail!("{} is not Patroni {PATRONI}, or the nodes' user may not run it", file.display()),
+            false => bail!("{} is not Patroni 4.1, or the nodes' user may not run it", file.display()),
         };
     }
     if let Some(file) = packages::find("patroni")

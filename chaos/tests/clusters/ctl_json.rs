@@ -46,6 +46,7 @@ const COMMANDS: &[(&str, &str, i32)] = &[
     ("failover", "--candidate REPLICA --force", 0),
     ("restart", "CLUSTER REPLICA --force", 0),
     ("reindex", "--force", 0),
+    ("verify", "", 0),
     ("operation", "", 0),
     ("operation", "--cancel", 1),
     ("reload", "--force", 0),

@@ -320,6 +320,17 @@ async fn a_difficult_cluster_changes_its_leader_and_is_repaired() {
     reinitialize(cluster, second, first).await;
     difficult.write(5, "1 2 3 4 5").await;
     has_backup(cluster, first).await;
+
+    // The archive would deliver any WAL, so the standby finds the mark of a catch-up that has just begun.
+    second.stop(TIMEOUT).await.unwrap();
+    first.sql("insert into orders values (6)").await.unwrap();
+    shell(
+        &second.dir,
+        &format!(r#"echo '{{"what": "", "trusted_before": 0}}' > {}.rewind"#, second.data().display()),
+    );
+    second.start().unwrap();
+    cluster.wait_log(second, "MB were fetched", TIMEOUT).await.unwrap();
+    difficult.write(7, "1 2 3 4 5 6 7").await;
     cluster.switch_over(first, &json!({"leader": first.name})).await.unwrap();
-    difficult.check("a reinit and a switchover", "1 2 3 4 5").await;
+    difficult.check("a reinit, a catch-up and a switchover", "1 2 3 4 5 6 7").await;
 }

@@ -120,7 +120,10 @@ async fn a_leader_with_new_libraries_takes_no_write_before_its_indexes_are_check
     refused(&cluster, &["restart", "demo", &node.name, "--force"], "may sort text differently").await;
     node.kill_postmaster();
     cluster.wait_log(node, "so it starts as a standby", TIMEOUT).await.unwrap();
-    cluster.wait_answer(node, "select pg_is_in_recovery()", "f", TIMEOUT).await.unwrap();
+    cluster
+        .wait_answer(node, "insert into people values ('Ada') on conflict do nothing; select 1", "1", TIMEOUT)
+        .await
+        .unwrap();
 
     // The daemon must not see this version while its server is the primary, because it would count as being in use.
     node.signal(Signal::STOP);
@@ -132,6 +135,8 @@ async fn a_leader_with_new_libraries_takes_no_write_before_its_indexes_are_check
     cluster.wait_log(node, "the indexes were built with 1.0", TIMEOUT).await.unwrap();
     assert_eq!(node.cell("select pg_is_in_recovery()").await.unwrap(), "t");
     done(&cluster, &["failover", "--candidate", &node.name, "--force"]).await;
+    wait_status(&cluster, node, "/primary", 200).await;
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
     done(&cluster, &["reindex", "--force"]).await;
     wait_defect(&cluster, node, None).await;
 }

@@ -29,6 +29,7 @@ mod backup_s3;
 mod backup_settings;
 mod blocked_replay;
 mod bootstrap;
+mod catch_up;
 mod cgroup;
 #[path = "../common/mod.rs"]
 mod common;

@@ -60,6 +60,8 @@ def run(machine):
     play(n2, page.block("matriarch inspect"), "orders", typed="\\d\n", fill=names)
     play(n2, page.block("pg_dump"), fill={EXAMPLE_ENTRY: old["ENTRY"]})
     n2.run("grep -q 'CREATE TABLE' orders.sql")
+    play(n1, Page("concepts/catch-up.md").block("matriarch.catch_up"))
+    play(n1, Page("concepts/damaged-pages.md").block("verify"), "no damage")
     play(n2, page.block("quarantine restore"), fill=names)
     healthy(members)
     names[EXAMPLE_ENTRY] = entry(n2, "retired")["ENTRY"]

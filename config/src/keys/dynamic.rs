@@ -399,6 +399,19 @@ pub(super) const KEYS: &[ConfigKey] = &[
         "Whether pg_rewind may run; before it does, the WAL it would lose is copied aside, and a snapshot is taken where one can be. With snapshot it runs only after one was taken.",
     ),
     both(
+        "matriarch.catch_up",
+        ValueType::Bool,
+        "off",
+        "A member that can neither get its WAL nor be rewound fetches the pages that differ, and gets a new copy if \
+         that fails. Damaged pages are replaced by those of other members. It is on in generated clusters.",
+    ),
+    both(
+        "matriarch.verify_interval",
+        ValueType::Seconds(0),
+        "7d",
+        "How often each member slowly verifies all its data pages; 0 is never.",
+    ),
+    both(
         "matriarch.single",
         ValueType::Bool,
         "off",
@@ -420,8 +433,8 @@ pub(super) const KEYS: &[ConfigKey] = &[
         "matriarch.quarantine_retention",
         ValueType::Seconds(0),
         "7d",
-        "How long the quarantine keeps an old data directory whose data other members also have; one with unique \
-         data is kept until two people delete it.",
+        "How long the quarantine keeps an entry whose confirmed commits other members also have; any other entry is \
+         kept until two people delete it.",
     ),
     both(
         "matriarch.min_free_space",

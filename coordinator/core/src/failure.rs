@@ -46,6 +46,8 @@ impl Failure {
             // Retry rarely: each try may restart the standby, and only a later failover needs these
             // slots.
             Task::CopySlots { .. } => LONGEST_PAUSE * times.min(6),
+            // The first tries may only have met the repair of another member. Later ones restart the standby.
+            Task::RepairPages { .. } => Duration::from_secs(1 << times.min(9)),
             _ => Duration::from_secs(1u64 << times.min(4)).min(LONGEST_PAUSE),
         };
         Self { task: ended.task.clone(), what: what.into(), times, rewinds, again: ended.at + pause }
@@ -62,7 +64,7 @@ impl Failure {
     pub fn is_of_joining(&self, leader: &NodeName) -> bool {
         match &self.task {
             Task::Rewind { from } | Task::Clone { from, .. } => from == leader,
-            Task::Reclone { leader: source, .. } => source == leader,
+            Task::Reclone { leader: source, .. } | Task::CatchUp { leader: source, .. } => source == leader,
             _ => false,
         }
     }
@@ -86,11 +88,11 @@ fn is_start(task: &Task) -> bool {
     )
 }
 
-/// Returns true for a rewind or a clone: they make the data directory match the leader. They share
+/// Returns true for a rewind, a catch-up or a clone: they make the data directory match the leader. They share
 /// one failure count, because the same problem usually stops all of them.
 #[must_use]
 pub fn is_rejoin(task: &Task) -> bool {
-    matches!(task, Task::Rewind { .. } | Task::Clone { .. } | Task::Reclone { .. })
+    matches!(task, Task::Rewind { .. } | Task::CatchUp { .. } | Task::Clone { .. } | Task::Reclone { .. })
 }
 
 fn is_same_kind(one: &Task, other: &Task) -> bool {

@@ -68,8 +68,8 @@ pub use observation::{
     FailsafeState, FailsafeVoters, FencerAnswer, HeldLease, Job, JobOutcome, JobsState, LeaderHistory,
     LeaderHost, LeaderKeyState, LeaderSilence, MemberPromise, Observation, OldRecords, OpenRequests,
     OperatorRequest, OwnPromise, PartnerAnswer, PartnerPrimary, PartnerState, Peer, PeerReply, ReinitCheck,
-    RequestedAction, RestoredStore, Storage, StoreState, SyncWrites, TakeoverState, ThisNode, Timelines,
-    WalSpace,
+    RemovedWal, RequestedAction, RestoredStore, Storage, StoreState, SyncWrites, TakeoverState, ThisNode,
+    Timelines, WalSpace,
 };
 pub use obstacle::Obstacle;
 pub use partner::{CHOOSE_CLUSTER, PARTNER};

@@ -26,7 +26,9 @@ pub fn is_obsolete(seen: &Observation) -> bool {
     let upgrade = seen.store.view.as_ref().and_then(|view| view.upgrade.as_ref());
     let timeline = match &seen.storage.data {
         DataDirState::Present(control) => Some(control.wal_end_timeline()),
-        DataDirState::Unfinished(Unfinished::Rewind) => seen.storage.timelines.in_control_file,
+        DataDirState::Unfinished(Unfinished::Rewind | Unfinished::CatchUp) => {
+            seen.storage.timelines.in_control_file
+        }
         _ => None,
     };
     upgrade.zip(timeline).is_some_and(|(upgrade, timeline)| upgrade.is_obsolete(timeline))

@@ -244,6 +244,7 @@ fn find_fork(
         timeline: primary.timeline,
         switches: primary.switches.clone(),
         settled: primary.settled,
+        removed_wal: None,
     };
     match position.map(|(own, end)| compare_histories(own, end, false, &seen.storage.timelines.own, &history))
     {

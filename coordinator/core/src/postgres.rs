@@ -60,6 +60,9 @@ pub struct Blockers {
     pub may_read_archive: bool,
     /// Replay waits for sessions, in a recovery conflict.
     pub has_blocking_readers: bool,
+    /// Logins fail at a damaged page of the catalogs.
+    #[serde(default)]
+    pub has_damaged_catalog: bool,
     /// Since when the WAL receiver has stayed with a former upstream.
     pub former_receiver_since: Option<Moment>,
 }
@@ -262,6 +265,8 @@ pub enum Unfinished {
     Bootstrap,
     /// A rewind.
     Rewind,
+    /// A catch-up by pages.
+    CatchUp,
 }
 
 /// The content of `pg_control`. The field `end` comes from `pg_waldump`.

@@ -85,6 +85,20 @@ pub enum Task {
         /// The source.
         from: NodeName,
     },
+    /// Fetch the pages that differ from this member's server, in place.
+    CatchUp {
+        /// The leader that proves another copy.
+        leader: NodeName,
+        /// The source.
+        from: NodeName,
+    },
+    /// Stop this standby, replace its damaged pages with those of other members, and start it again.
+    RepairPages {
+        /// The leader that proves another copy.
+        leader: NodeName,
+        /// The server to stream from afterwards.
+        upstream: Option<Upstream>,
+    },
     /// Clone a member beside the old data directory, verify the copy, then exchange the two. With
     /// `entry`, restore a directory from the quarantine instead. Runs only if the old one may be
     /// removed.
@@ -172,6 +186,8 @@ pub enum RemovalReason {
     UnfinishedBootstrap,
     /// A rewind failed, and the configuration allows a new clone.
     FailedRewind,
+    /// A catch-up by pages has failed several times.
+    FailedCatchUp,
     /// The history diverged, and the configuration allows a new clone.
     Diverged,
     /// An operator asked to reinitialize this node.
@@ -211,6 +227,8 @@ impl fmt::Display for Task {
             }
             Self::RecoverCrash => f.write_str("crash recovery"),
             Self::Rewind { from } => write!(f, "running pg_rewind from {from}"),
+            Self::CatchUp { from, .. } => write!(f, "catching up by pages from {from}"),
+            Self::RepairPages { .. } => f.write_str("repairing damaged pages"),
             Self::Reclone { entry: Some(entry), .. } => write!(f, "putting {entry} back from the quarantine"),
             Self::Reclone { removal_reason: RemovalReason::FailedRestore, .. } => {
                 f.write_str("putting the data from before the restore back")

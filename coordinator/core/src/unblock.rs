@@ -87,6 +87,7 @@ mod tests {
             let settings = ClusterConfig { pause, ..ClusterConfig::default() };
             let mut seen = sample::standby(settings, sample::view(StatusRecord::default()), Vec::new());
             seen.postgres.blockers = Blockers {
+                has_damaged_catalog: false,
                 is_stopping: true,
                 is_starting: true,
                 may_read_archive: true,

@@ -209,6 +209,7 @@ fn update_sync(sync: &mut SyncMemory, seen: &Observation) {
             ended.task,
             Task::Restart { .. }
                 | Task::CopySlots { .. }
+                | Task::RepairPages { .. }
                 | Task::StartStandby { .. }
                 | Task::ReplaceData { .. }
         )
@@ -286,7 +287,11 @@ fn job_ended(memory: &mut Memory, ended: &JobOutcome, seen: &Observation) {
             memory.bootstrap.running = false;
             memory.leader.checkpoint_epoch = epoch;
         }
-        Task::Rewind { .. } | Task::CloneFromBackup | Task::Clone { .. } | Task::Reclone { .. } => {
+        Task::Rewind { .. }
+        | Task::CatchUp { .. }
+        | Task::CloneFromBackup
+        | Task::Clone { .. }
+        | Task::Reclone { .. } => {
             if matches!(
                 (&ended.task, &memory.intent),
                 (Task::Reclone { .. }, Some(StopIntent::Reinitialize { .. }))
@@ -295,7 +300,8 @@ fn job_ended(memory: &mut Memory, ended: &JobOutcome, seen: &Observation) {
                 memory.intent = Some(StopIntent::Demote);
             }
             memory.failure = None;
-            (memory.replica.diverged, memory.replica.same_history) = (None, None);
+            (memory.replica.diverged, memory.replica.same_history, memory.replica.must_catch_up) =
+                (None, None, None);
             // The new data belong to the history in the current store. Forget what the old data knew.
             // But a backup may have brought back the key of this node during the job. That key stays old.
             let known = KnownStore { led: None, ..memory.store.known };

@@ -87,12 +87,16 @@ pub async fn clone(
         program = program.arg("--checkpoint=fast");
     }
     program = program.args(options.options.as_slice());
-    if let Err(error) = copy_once(program.clone(), progress).await {
+    // The second try is without compression, which one of the two builds may lack.
+    let compression = can_compress(options).then_some("--compress=server-lz4");
+    if let Err(error) = copy_once(program.clone().args(compression), progress).await {
         let target = directory.to_owned();
         if run_blocking(move || Ok(std::fs::read_dir(target)?.next().is_some())).await.unwrap_or_default() {
             return Err(error.into());
         }
-        tokio::time::sleep(RETRY_DELAY).await;
+        if !error.to_string().contains("compress") {
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
         copy_once(program, progress).await?;
     }
     progress.send_modify(|progress| progress.doing = ClonePhase::Verifying);
@@ -109,6 +113,13 @@ pub async fn clone(
     .await
     .map_err(CloneError::Sync)?;
     Ok(CompleteDataDir { directory: directory.to_owned() })
+}
+
+/// True if the source can compress the copy for the transfer, and the operator has not chosen a format. `max-rate`
+/// would count the compressed bytes, and no longer protect the disk of the source.
+fn can_compress(options: &CloneOptions) -> bool {
+    options.version >= 150_000
+        && !["compress", "gzip", "format", "max-rate"].iter().any(|name| options.options.contains(name))
 }
 
 async fn copy_once(program: Program, progress: &watch::Sender<CloneProgress>) -> Result<(), CommandError> {

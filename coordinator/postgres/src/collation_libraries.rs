@@ -18,8 +18,10 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 pub struct CollationLibraries {
     /// The major version of the data. A major upgrade rebuilds its indexes itself.
     major: Option<u32>,
-    /// Such as "glibc 2.36, ICU 72".
-    versions: String,
+    /// Such as "glibc 2.36".
+    glibc: String,
+    /// Such as "ICU 72". `None` if it is not used, or `postgres` is a script.
+    icu: Option<String>,
 }
 
 impl CollationLibraries {
@@ -30,15 +32,12 @@ impl CollationLibraries {
         let postgres = Program::new(paths.program("postgres")).arg("--version");
         let linked = postgres.env("LD_TRACE_LOADED_OBJECTS", "1").succeed(TIMEOUT);
         let (glibc, linked) = tokio::try_join!(glibc, linked).ok()?;
-        let mut versions = glibc.text().trim().to_owned();
-        if let Some(icu) =
-            linked.text().split_whitespace().find_map(|word| word.strip_prefix("libicui18n.so."))
-        {
-            versions = format!("{versions}, ICU {icu}");
-        }
+        let linked = linked.text();
+        let icu = linked.split_whitespace().find_map(|word| word.strip_prefix("libicui18n.so."));
+        let (glibc, icu) = (glibc.text().trim().to_owned(), icu.map(|major| format!("ICU {major}")));
         let data_dir = paths.data_dir.clone();
         let major = run_blocking(move || io::Result::Ok(parameters::major_of_data(&data_dir))).await.ok()?;
-        Some(Self { major, versions })
+        Some(Self { major, glibc, icu })
     }
 
     /// Describes how they differ from those of the last start. `None` if they do not, or if that is unknown.
@@ -46,10 +45,13 @@ impl CollationLibraries {
         let file = paths.beside(FILE);
         let last: Self =
             serde_json::from_slice(&run_blocking(move || std::fs::read(file)).await.ok()?).ok()?;
-        if last.major != self.major || last.versions == self.versions {
+        if last.major != self.major {
             return None;
         }
-        Some(format!("Postgres last started with {}, and now has {}", last.versions, self.versions))
+        let mut pairs =
+            [(&last.glibc, &self.glibc)].into_iter().chain(last.icu.as_ref().zip(self.icu.as_ref()));
+        let (before, now) = pairs.find(|(before, now)| before != now)?;
+        Some(format!("Postgres last started with {before}, and now has {now}"))
     }
 
     /// Records them as those of the last start.

@@ -10,8 +10,6 @@ use crate::{ConnectTarget, connection_test};
 /// The databases that clients use. `xmin` changes with `REFRESH COLLATION VERSION`.
 const DATABASES: &str = "SELECT datname, xmin FROM pg_catalog.pg_database \
     WHERE datallowconn AND NOT datistemplate AND datconnlimit <> -2";
-const DAMAGED: &str = "SELECT coalesce(datname, 'the shared catalogs') FROM pg_catalog.pg_stat_database \
-    WHERE checksum_failures > 0 ORDER BY 1";
 /// Looks for files as `expand_dynamic_library_name` does. `LOAD` would run their code in the live server.
 const MISSING_LIBRARIES: &str = "SELECT probin FROM (SELECT DISTINCT probin FROM pg_proc WHERE oid >= 16384 AND probin <> '') AS used
     WHERE NOT EXISTS (SELECT FROM unnest(string_to_array(current_setting('dynamic_library_path') || ':$libdir', ':')) AS dir,
@@ -34,15 +32,17 @@ pub async fn databases(session: &PostgresSession) -> Result<Vec<[String; 2]>, Qu
     rows(session, DATABASES).await
 }
 
-/// Returns the defect if a query has met a damaged page since the statistics were reset.
+/// Names the database in which a page has failed its checksum after `since`, in seconds since 1970.
 ///
 /// # Errors
 /// If the query fails.
-pub async fn damaged_pages(session: &PostgresSession) -> Result<Option<Unfit>, QueryError> {
-    Ok(rows(session, DAMAGED).await?.first().map(|[database]| Unfit {
-        defect: Defect::DamagedPage,
-        cause: format!("a damaged page in {database} has failed its checksum"),
-    }))
+pub async fn checksum_failure(session: &PostgresSession, since: u64) -> Result<Option<String>, QueryError> {
+    let sql = format!(
+        "SELECT coalesce(datname, 'the shared catalogs') FROM pg_catalog.pg_stat_database \
+         WHERE checksum_last_failure > pg_catalog.to_timestamp({since}) ORDER BY 1"
+    );
+    let databases = rows(session, &sql).await?;
+    Ok(databases.first().map(|[database]| format!("a damaged page in {database} has failed its checksum")))
 }
 
 async fn open(server: &ConnectTarget, database: &str) -> Result<PostgresSession, QueryError> {

@@ -28,6 +28,13 @@ const NESTED_COLLATIONS: &str = "WITH RECURSIVE parts (type, collation_id) AS (
     SELECT collation_id FROM parts";
 /// The databases that may have indexes of users, and if they allow connections.
 const DATABASES: &str = "SELECT datname, datallowconn FROM pg_database WHERE datname <> 'template0' AND datconnlimit <> -2 ORDER BY 1";
+/// The enabled subscriptions of this database that write to a unique index which may depend on a collation.
+const SUBSCRIPTIONS: &str = "SELECT DISTINCT subname FROM pg_subscription AS s
+    JOIN pg_subscription_rel ON srsubid = s.oid
+    JOIN pg_index ON indrelid = srrelid OR indrelid IN (SELECT relid FROM pg_partition_tree(srrelid))
+    JOIN pg_attribute ON attrelid = indexrelid JOIN pg_type AS t ON t.oid = atttypid
+    WHERE subenabled AND (indisunique OR indisexclusion)
+        AND (indexprs IS NOT NULL OR indpred IS NOT NULL OR typcategory NOT IN ('B', 'D', 'E', 'N', 'T') AND typname <> 'uuid')";
 /// How long a reader may keep a unique index from being rebuilt while all writes wait.
 const READER_TIMEOUT: &str = "3s";
 
@@ -326,7 +333,8 @@ pub async fn why_writes_go_on(server: &ConnectTarget) -> anyhow::Result<Vec<Stri
     let names = found.into_iter().map(|[name]| if name.is_empty() { "all roles".to_owned() } else { name });
     let text = "default_transaction_read_only is set to off ({}), so writes would not wait for the unique indexes: reset it";
     let subscribed = "subscriptions ({}) would not wait for the unique indexes: disable them, and enable them again afterwards";
-    let subscriptions = sentence(subscribed, crate::subscriptions::enabled(&session).await?);
+    let writers = in_each_database(server, SUBSCRIPTIONS).await?.into_iter().map(|(_, [name])| name);
+    let subscriptions = sentence(subscribed, writers.collect());
     Ok(sentence(text, names.collect()).into_iter().chain(subscriptions).collect())
 }
 

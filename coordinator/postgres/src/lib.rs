@@ -2,6 +2,7 @@
 //! Data directories are moved and deleted only in `data_dir`.
 
 pub mod activity;
+pub mod base_backup;
 pub mod clone;
 pub mod collation_libraries;
 pub mod conf;
@@ -9,6 +10,7 @@ mod connect;
 pub mod connection_test;
 pub mod conninfo;
 pub mod controldata;
+pub mod data_files;
 pub mod files;
 pub mod fitness;
 pub mod foreign_start;
@@ -19,6 +21,7 @@ pub mod initdb;
 pub mod last_wal;
 pub mod operator_files;
 mod original_conf;
+pub mod page_scan;
 pub mod parameters;
 mod password_guard;
 pub mod paths;

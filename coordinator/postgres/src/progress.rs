@@ -45,6 +45,8 @@ pub enum ClonePhase {
     Checkpoint,
     /// It receives data.
     Copying,
+    /// It compares its pages with those of the source, and fetches those that differ.
+    CatchingUp,
     /// It compares the data with the backup manifest.
     Verifying,
     /// It syncs the data to disk.
@@ -110,7 +112,10 @@ impl fmt::Display for CloneProgress {
                 f.write_str("paused at its recovery target, continue with pg_wal_replay_resume()")
             }
             ClonePhase::Syncing => write!(f, "writing {} MB to disk", megabytes(self.done)),
-            ClonePhase::Copying => {
+            ClonePhase::Copying | ClonePhase::CatchingUp => {
+                if self.doing == ClonePhase::CatchingUp {
+                    f.write_str("compared ")?;
+                }
                 write!(f, "{} of {} MB", megabytes(self.done), megabytes(self.total))?;
                 let Some(rate) = self.rate().filter(|rate| *rate > 0) else { return Ok(()) };
                 let left = self.total.saturating_sub(self.done) / rate;
@@ -316,6 +321,15 @@ fn children(paths: &Paths) -> io::Result<Vec<u32>> {
     let pid = PidFile::read(&paths.pid_file()).ok_or(io::ErrorKind::NotFound)?.pid;
     let children = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"))?;
     Ok(children.split_ascii_whitespace().filter_map(|child| child.parse().ok()).collect())
+}
+
+/// Returns the children of the postmaster that may serve a client, or are about to. One that is logging in is not in
+/// `pg_stat_activity` yet. Blocking.
+///
+/// # Errors
+/// If the server does not run.
+pub fn possible_clients(paths: &Paths) -> io::Result<Vec<u32>> {
+    Ok(children(paths)?.into_iter().filter(|pid| !is_last(*pid)).collect())
 }
 
 fn is_last(pid: u32) -> bool {

@@ -319,6 +319,11 @@ impl QueryError {
         }
     }
 
+    /// Returns true if the server has met a damaged page (`data_corrupted` or `index_corrupted`).
+    pub fn is_damage(&self) -> bool {
+        matches!(self.code(), Some("XX001" | "XX002"))
+    }
+
     /// Returns true if the session or the server was ended during the query (SQLSTATE 57P…).
     pub fn is_end(&self) -> bool {
         match self {

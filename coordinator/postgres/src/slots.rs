@@ -286,6 +286,20 @@ const FAILOVER: usize = 194;
 /// # Errors
 /// If `pg_replslot` cannot be read or written.
 pub fn drop_logical(paths: &Paths) -> io::Result<Vec<String>> {
+    let names = logical_on_disk(paths)?;
+    for name in &names {
+        let slot = paths.data_dir.join("pg_replslot").join(name);
+        rustix::fs::rename(&slot, slot.with_extension("tmp"))?;
+        files::sync_parent(&slot)?;
+    }
+    Ok(names)
+}
+
+/// Returns the names of the logical slots in `pg_replslot`. Blocking.
+///
+/// # Errors
+/// If it cannot be read.
+pub fn logical_on_disk(paths: &Paths) -> io::Result<Vec<String>> {
     let mut names = Vec::new();
     for entry in fs::read_dir(paths.data_dir.join("pg_replslot"))? {
         let slot = entry?.path();
@@ -293,8 +307,6 @@ pub fn drop_logical(paths: &Paths) -> io::Result<Vec<String>> {
             continue;
         }
         if fs::read(slot.join("state"))?.get(DATABASE..DATABASE + 4).is_some_and(|oid| oid != [0; 4]) {
-            rustix::fs::rename(&slot, slot.with_extension("tmp"))?;
-            files::sync_parent(&slot)?;
             names.push(slot.file_name().unwrap_or_default().to_string_lossy().into_owned());
         }
     }

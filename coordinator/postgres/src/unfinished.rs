@@ -41,6 +41,10 @@ pub struct UnfinishedMark {
     /// For a rewind: the backup of the WAL. An interrupted `pg_rewind` leaves damaged WAL files.
     #[serde(default)]
     pub log: Option<PathBuf>,
+    /// Set for a catch-up by pages, which otherwise counts as a rewind: an equal LSN before this one proves an equal
+    /// page.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub trusted_before: Option<u64>,
     /// For a rewind: the WAL files of this server that were not archived before it, with their sizes in bytes.
     #[serde(default)]
     pub unarchived: std::collections::BTreeMap<String, u64>,

@@ -10,7 +10,7 @@ use crate::{ClusterView, UpgradeAction, UpgradePhase, Writers};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Defect {
-    /// A query has met a page with a wrong checksum.
+    /// A page is damaged, or a query has met one with a wrong checksum.
     DamagedPage,
     /// The library of an extension in use is missing.
     Library,
@@ -25,7 +25,9 @@ impl Defect {
     #[must_use]
     pub const fn way_out(self) -> &'static str {
         match self {
-            Self::DamagedPage => "give this member a new copy with matriarchctl reinit, and check its disk",
+            Self::DamagedPage => {
+                "check its disk; with matriarch.catch_up, the pages are replaced automatically"
+            }
             Self::Library => "install the extension on this host",
             Self::Sessions => "correct the cause on this host, and restart Postgres",
             Self::Collation => {

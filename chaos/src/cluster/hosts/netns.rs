@@ -114,6 +114,30 @@ impl Namespaces {
         PacketDelay::start(&self.name(from), *own, &peers, delay).await
     }
 
+    /// Limits what each host sends. `rate` is one of `tc(8)`, such as `1gbit`.
+    ///
+    /// # Errors
+    /// If the kernel has no token bucket filter.
+    pub async fn limit_rate(&self, rate: &str) -> anyhow::Result<()> {
+        let tc = packages::find("tc").context("tc is missing: install iproute2")?.display().to_string();
+        let filter = [
+            "qdisc", "replace", "dev", "eth0", "root", "tbf", "rate", rate, "burst", "1mb", "latency", "50ms",
+        ];
+        for host in &self.hosts {
+            ip(&[&["netns", "exec", &self.name(*host), &tc][..], &filter].concat()).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the bytes that a host has received.
+    ///
+    /// # Errors
+    /// If its link is gone.
+    pub fn received(&self, host: Host) -> anyhow::Result<u64> {
+        let counter = format!("/sys/class/net/{}v{}/statistics/tx_bytes", bridge(self.third), host.number());
+        Ok(std::fs::read_to_string(counter)?.trim().parse()?)
+    }
+
     /// Replaces the filters of every host.
     ///
     /// # Errors

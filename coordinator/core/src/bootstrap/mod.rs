@@ -7,7 +7,7 @@ pub(crate) mod takeover;
 use core::time::Duration;
 
 use matriarch_config::NodeName;
-use matriarch_dcs::{ClusterView, Initialize, Member};
+use matriarch_dcs::{ClusterView, Defect, Initialize, Member};
 
 use crate::decision::Decision;
 use crate::memory::{Memory, StopIntent};
@@ -210,7 +210,7 @@ pub fn reclone(
 
 /// Returns the member to clone. The flag is true if only `pg_basebackup` may be used, not the
 /// operator's methods.
-fn clone_source(
+pub(crate) fn clone_source(
     seen: &Observation,
     memory: &Memory,
     view: &ClusterView,
@@ -243,12 +243,19 @@ fn can_be_cloned(view: &ClusterView, name: &NodeName) -> bool {
 /// even without the tag if it streams. After a failed copy, the site no longer counts. If that was a copy of the
 /// leader, a standby is tried next, because the leader may have a damaged page.
 fn preferred_source(seen: &Observation, memory: &Memory, view: &ClusterView, leader: &NodeName) -> NodeName {
-    let failure = memory.last_failure(|task| matches!(task, Task::Clone { .. } | Task::Reclone { .. }));
-    // The pause after a failure applies to its source, so that stays the same until then.
-    let avoids_leader = failure.is_some_and(|failure| {
-        let (Task::Clone { from, .. } | Task::Reclone { from, .. }) = &failure.task else { return false };
-        from == leader && seen.now >= failure.again
+    let failure = memory.last_failure(|task| {
+        matches!(task, Task::Clone { .. } | Task::Reclone { .. } | Task::CatchUp { .. })
     });
+    // The pause after a failure applies to its source, so that stays the same until then.
+    let avoids_leader = match failure.map(|failure| (&failure.task, failure.again)) {
+        Some((Task::Clone { from, .. } | Task::Reclone { from, .. } | Task::CatchUp { from, .. }, again)) => {
+            from == leader && seen.now >= again
+        }
+        _ => view
+            .leader_member()
+            .and_then(|it| it.unfit.as_ref())
+            .is_some_and(|it| it.defect == Defect::DamagedPage),
+    };
     let timeline = view.members.get(leader).and_then(|member| member.wal.timeline);
     let rank = |(name, member): (&NodeName, &Member)| {
         let is_near = failure.is_none() && seen.me.site.is_some() && member.site == seen.me.site;

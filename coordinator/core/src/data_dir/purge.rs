@@ -1,6 +1,6 @@
 //! Checks if an entry of the quarantine may be deleted. An entry is *covered* if the leader's
-//! history contains all its WAL: then one person or its age is enough. Otherwise two people must
-//! agree to lose the rest. In both cases, enough other copies must remain.
+//! history contains all its WAL, or all its confirmed commits: then one person or its age is enough. Otherwise two
+//! people must agree to lose the rest. In both cases, enough other copies must remain.
 
 use alloc::vec::Vec;
 use core::fmt;
@@ -220,7 +220,8 @@ fn compare(purge: &PurgeEvidence) -> Result<PurgeComparison, RemovalRefusal> {
     // The common part must remain in other copies, even if the rest is lost.
     let at = fork.unwrap_or_default();
     let shared = leaders.iter().find(|(_, left)| at <= *left).map_or(found.timeline, |(on, _)| *on);
-    Ok(((shared, at), leaders, Some(Fork { at: fork })))
+    let is_unique = !content.has_only_unconfirmed_wal();
+    Ok(((shared, at), leaders, is_unique.then_some(Fork { at: fork })))
 }
 
 impl PurgeObstacle {

@@ -37,6 +37,7 @@ impl WalEvidence {
             timeline: leaders.timeline,
             switches: leaders.switches.clone(),
             settled: true,
+            removed_wal: None,
         };
         // If the end is unknown, assume the worst.
         let end = self.end.unwrap_or(Lsn(u64::MAX));
@@ -62,6 +63,18 @@ impl WalEvidence {
             HistoryComparison::Agrees => UnreplicatedWal::Nothing,
         })
     }
+
+    /// True if it has WAL of its own, and the synchronous mode proves that none of those commits was confirmed.
+    #[must_use]
+    pub fn has_only_unconfirmed_wal(&self) -> bool {
+        match (self.unreplicated_wal(), self.promise) {
+            (
+                Some(UnreplicatedWal::Beyond { on: Some(on), .. }),
+                CommitGuarantee::Synchronous { whole: Some(whole) },
+            ) => on >= whole,
+            _ => false,
+        }
+    }
 }
 
 /// True if two people agreed to lose the WAL. This counts only for the reinitialization that they
@@ -83,11 +96,14 @@ pub(super) fn check_no_commit_lost(evidence: &Evidence) -> Result<(), RemovalRef
     };
     check_age(evidence, leaders.at, "the leader's history")?;
     let Some(unique) = content.unreplicated_wal() else { return Err(RemovalRefusal::HistoryUnknown) };
-    let UnreplicatedWal::Beyond { fork, on } = unique else { return Ok(()) };
+    let UnreplicatedWal::Beyond { fork, .. } = unique else { return Ok(()) };
     match content.promise {
         CommitGuarantee::Asynchronous | CommitGuarantee::LeftByRestore => Ok(()),
-        CommitGuarantee::Synchronous { whole: Some(whole) } if on.is_some_and(|on| on >= whole) => Ok(()),
-        CommitGuarantee::Synchronous { .. } if loss_is_agreed(evidence) => Ok(()),
+        CommitGuarantee::Synchronous { .. }
+            if content.has_only_unconfirmed_wal() || loss_is_agreed(evidence) =>
+        {
+            Ok(())
+        }
         CommitGuarantee::Synchronous { .. } => Err(RemovalRefusal::AtRisk { fork, end: content.end }),
     }
 }

@@ -36,8 +36,8 @@ pub fn decide(seen: &Observation, memory: Memory) -> Decision {
     let control = match &seen.storage.data {
         DataDirState::Empty => return bootstrap::without_leader(seen, memory, &view),
         DataDirState::Unfinished(Unfinished::Bootstrap) => return bootstrap::clean_up(seen, memory),
-        DataDirState::Unfinished(Unfinished::Rewind) => {
-            return Decision::wait(seen, memory, Reason::UnfinishedDataDir(Unfinished::Rewind));
+        DataDirState::Unfinished(work @ (Unfinished::Rewind | Unfinished::CatchUp)) => {
+            return Decision::wait(seen, memory, Reason::UnfinishedDataDir(*work));
         }
         DataDirState::NotRead => return Decision::wait(seen, memory, Reason::DataDirNotRead),
         DataDirState::Unreadable(why) | DataDirState::Damaged(why) => {

@@ -7,7 +7,7 @@ use alloc::string::String;
 use core::time::Duration;
 
 use matriarch_config::NodeName;
-use matriarch_dcs::{ClusterView, Fitness, Lsn, Member, Moment, Timeline};
+use matriarch_dcs::{ClusterView, Lsn, Member, Moment, Timeline};
 
 use crate::decision::Decision;
 use crate::election::candidacy::Candidacy;

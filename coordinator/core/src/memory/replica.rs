@@ -15,6 +15,12 @@ pub struct ReplicaMemory {
     /// consistent. The histories are compared once before the next start. After that it may replay
     /// as long as it needs.
     pub inconsistent: Option<(NodeName, Epoch)>,
+    /// Since when this standby has stood at this position, before the WAL that the leader has.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub waits_for_wal: Option<(Moment, Lsn)>,
+    /// The leader and epoch under which this standby was stopped to catch up by pages.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub must_catch_up: Option<(NodeName, Epoch)>,
     /// Since when this standby has not streamed although it should.
     pub not_streaming_since: Option<Moment>,
     /// Since when this standby has not streamed while the server of the leader runs.

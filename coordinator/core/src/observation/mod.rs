@@ -85,6 +85,9 @@ pub struct DiskState {
     /// The volume of `pg_wal`. `None` if it is not known.
     #[serde(default)]
     pub wal: Option<WalSpace>,
+    /// It has damaged pages, and another member has a good copy.
+    #[serde(default)]
+    pub has_repairable_pages: bool,
 }
 
 /// The volume of `pg_wal`.
@@ -166,6 +169,9 @@ pub struct AllowedRepairs {
     pub after_failed_rewind: bool,
     /// `remove_data_directory_on_diverged_timelines`: the same for a diverged history.
     pub when_diverged: bool,
+    /// `matriarch.catch_up`: pages may be replaced in place, and the directory if that fails.
+    #[serde(default)]
+    pub by_pages: bool,
 }
 
 impl ThisNode {
@@ -301,6 +307,18 @@ pub struct LeaderHistory {
     pub switches: Vec<(Timeline, Lsn)>,
     /// True if it takes writes and has finished a checkpoint on its current timeline.
     pub settled: bool,
+    /// Set if it has removed WAL that this server needed when the history was read.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub removed_wal: Option<RemovedWal>,
+}
+
+/// WAL that this server needs, and the leader no longer has.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RemovedWal {
+    /// The leader has the WAL from here on.
+    pub until: Lsn,
+    /// A standby that still has it.
+    pub kept_by: Option<NodeName>,
 }
 
 /// What is known of another member.

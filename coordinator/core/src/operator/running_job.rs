@@ -90,7 +90,7 @@ pub fn decide(seen: &Observation, memory: &Memory) -> Option<Decision> {
             RequestedAction::Stop | RequestedAction::LeaveRunning => {}
         }
     }
-    if is_cancelled_by_shutdown(seen, job) || keeps_back_a_vote(seen, job) {
+    if is_cancelled_by_shutdown(seen, job) || keeps_back_a_vote(seen, job) || has_lost_source(seen, job) {
         steps.push(Step::Cancel);
     }
     let because = match job.task {
@@ -112,6 +112,13 @@ fn keeps_back_a_vote(seen: &Observation, job: &Job) -> bool {
         && seen.leader_key_state() == LeaderKeyState::Free
         && candidate::sync_record(seen, &seen.view())
             .is_some_and(|sync| candidate::is_in_record(sync, seen.me.name.as_str()))
+}
+
+/// True if the source of a catch-up has left the cluster. Another one can go on at once.
+fn has_lost_source(seen: &Observation, job: &Job) -> bool {
+    let view = seen.view();
+    let is_gone = |name| seen.store.reachable && !view.members.contains_key(name);
+    matches!(&job.task, Task::CatchUp { from, .. } if is_gone(from))
 }
 
 /// True if another member has the leader key. A primary must then stop at once, so it cannot wait for a slow stop.
@@ -176,6 +183,7 @@ fn is_cancelled_by_shutdown(seen: &Observation, job: &Job) -> bool {
         | Task::CloneFromBackup
         | Task::Clone { .. }
         | Task::Reclone { .. }
+        | Task::CatchUp { .. }
         | Task::StartStandby { .. } => seen.requests.shutdown.is_some(),
         _ => false,
     }

@@ -305,6 +305,10 @@ pub enum Reason {
     StuckBeforeTimeline(Timeline),
     /// Logical replication slots of the leader are missing on this standby.
     CopySlots(NodeName),
+    /// This standby catches up by pages, because its WAL is gone or its catalogs are damaged.
+    CatchUp,
+    /// This standby replaces its damaged pages.
+    RepairPages,
     /// Another node is the leader, and this node starts to replicate from it.
     Follow(NodeName),
     /// The leader does not accept connections yet.

@@ -119,6 +119,7 @@ mod tests {
             timeline: Timeline(timeline),
             switches: switches.iter().map(|(t, at)| (Timeline(*t), Lsn(*at))).collect(),
             settled: true,
+            removed_wal: None,
         }
     }
 

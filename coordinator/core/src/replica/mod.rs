@@ -1,5 +1,6 @@
 //! Decisions while another member is the leader: replicate from it, or repair the local data first.
 
+pub(crate) mod catch_up;
 pub(crate) mod history;
 pub(crate) mod rejoin;
 pub(crate) mod upstream;
@@ -49,6 +50,9 @@ pub fn decide(seen: &Observation, memory: Memory, name: &NodeName) -> Decision {
         }
         DataDirState::Unfinished(Unfinished::Bootstrap) => return bootstrap::clean_up(seen, memory),
         DataDirState::Unfinished(Unfinished::Rewind) => return rejoin::resume_rewind(seen, memory, name),
+        DataDirState::Unfinished(Unfinished::CatchUp) => {
+            return catch_up::next_step(seen, memory, name, Reason::UnfinishedDataDir(Unfinished::CatchUp));
+        }
         DataDirState::NotRead | DataDirState::Present(_) => {}
     }
     if seen.postgres.process == ProcessState::Gone {
@@ -106,6 +110,15 @@ fn wait_for_server(seen: &Observation, mut memory: Memory, name: &NodeName) -> D
     if standby && wanted.is_some() && seen.postgres.upstream != wanted {
         return Decision::act(seen, memory, Reason::Follow(name.clone()), [Step::Follow(wanted)]);
     }
+    // Without a session, its pages can be neither verified nor repaired one by one.
+    if standby
+        && seen.me.repair.by_pages
+        && seen.postgres.blockers.has_damaged_catalog
+        && history::leader_serves(&view, name)
+    {
+        memory.replica.must_catch_up = view.leader.as_ref().map(|key| (name.clone(), key.epoch));
+        return stop(seen, memory, Reason::CatchUp, StopMode::Fast);
+    }
     if let Some(why) = seen.postgres.locked_out.clone() {
         // Postgres runs and may accept other clients; only this daemon cannot log in.
         return Decision::wait(seen, memory, Reason::LoginRefusedOnStandby(why));
@@ -149,13 +162,20 @@ fn follow(
         return decision;
     }
     let restart = restart_if_stuck(seen, &memory, name, &view, running);
-    if let Some(decision) = restart.or_else(|| copy_slots(seen, &memory, name, &view)) {
+    let restart = restart.or_else(|| copy_slots(seen, &memory, name, &view));
+    if let Some(decision) = restart.or_else(|| catch_up::repair_pages(seen, &memory, name)) {
         return decision;
+    }
+    let gives_up_at = catch_up::wait_for_wal(seen, &mut memory, name);
+    if gives_up_at.is_some_and(|at| seen.now >= at) {
+        memory.replica.must_catch_up = view.leader.as_ref().map(|key| (name.clone(), key.epoch));
+        return stop(seen, memory, Reason::CatchUp, StopMode::Fast);
     }
     let mut steps: Vec<Step> =
         reread_leader_history(seen, &mut memory, name, &view, standby).into_iter().collect();
     steps.extend(slots::due_changes(seen, &mut memory));
-    Decision::act(seen, memory, Reason::Following(name.clone()), steps)
+    let decision = Decision::act(seen, memory, Reason::Following(name.clone()), steps);
+    gives_up_at.into_iter().fold(decision, Decision::wake_by)
 }
 
 /// Restarts a standby whose replay cannot go on otherwise. Either the primary has larger settings, and the
@@ -247,10 +267,10 @@ fn reread_leader_history(
     // A standby with WAL beyond the fork streams the end of its old timeline again and again.
     let leads_on = view.members.get(name).and_then(|leader| leader.wal.timeline);
     let is_current = seen.postgres.running.as_ref().map(|running| running.timeline) >= leads_on;
-    if (standby.streaming && is_current)
-        || !seen.me.tags.may_stream()
-        || !history::leader_takes_writes(view, name)
-    {
+    // The answer of a standby leader only shows if it has removed WAL.
+    let can_tell = history::leader_takes_writes(view, name)
+        || (seen.me.repair.by_pages && history::leader_serves(view, name));
+    if (standby.streaming && is_current) || !seen.me.tags.may_stream() || !can_tell {
         memory.replica.not_streaming_since = None;
         return None;
     }
@@ -378,6 +398,7 @@ mod tests {
             timeline: Timeline(2),
             switches: alloc::vec![(Timeline(1), Lsn(90))],
             settled: true,
+            removed_wal: None,
         });
         let mut memory = Memory::default();
         // It has had no stream since the old leader was lost.

@@ -16,7 +16,7 @@ use crate::reason::Reason;
 use crate::replica::history::{
     HistoryComparison, compare_histories, leader_history, leader_serves, leader_takes_writes,
 };
-use crate::replica::upstream;
+use crate::replica::{catch_up, upstream};
 use crate::step::Step;
 use crate::sync::candidate;
 use crate::task::{RemovalReason, Task};
@@ -55,7 +55,10 @@ pub fn start(seen: &Observation, mut memory: Memory, leader: &NodeName) -> Decis
         return Decision::wait(seen, memory, Reason::LeaderNotReady(leader.clone()));
     };
     let backoff = memory.failure_in_backoff(seen.now, |task| {
-        matches!(task, Task::StartStandby { .. } | Task::RecoverCrash | Task::Reclone { .. })
+        matches!(
+            task,
+            Task::StartStandby { .. } | Task::RecoverCrash | Task::Reclone { .. } | Task::CatchUp { .. }
+        )
     });
     if let Some(failure) = backoff {
         let (again, because) = (failure.again, Reason::RejoinFailed(failure.what.clone()));
@@ -65,6 +68,9 @@ pub fn start(seen: &Observation, mut memory: Memory, leader: &NodeName) -> Decis
     let epoch = view.leader.as_ref().map(|leader| leader.epoch);
     let diverged =
         memory.replica.diverged.clone().filter(|(of, when, _)| of == leader && Some(*when) == epoch);
+    if let Some(decision) = catch_up::after_lost_wal(seen, &memory, leader) {
+        return decision;
+    }
     if control.backup_label && diverged.is_none() {
         // Crash recovery would start at the wrong position (P231). As a standby it recovers from
         // the start of the backup.
@@ -256,8 +262,8 @@ pub fn resume_rewind(seen: &Observation, memory: Memory, leader: &NodeName) -> D
     rewind(seen, memory, leader, Reason::UnfinishedDataDir(Unfinished::Rewind), 2)
 }
 
-/// Runs `pg_rewind`. After `max_failures` failed rewinds it clones, if that is allowed. The first clone
-/// does not wait. If a rewind or clone from this leader failed recently, it waits first.
+/// Runs `pg_rewind`. After two failed rewinds it catches up by pages, or after `max_failures` it clones, if that is
+/// allowed. The first clone does not wait. If a rewind or clone from this leader failed recently, it waits first.
 fn rewind(
     seen: &Observation,
     memory: Memory,
@@ -266,10 +272,13 @@ fn rewind(
     max_failures: u32,
 ) -> Decision {
     let failed = memory.last_failure(is_rejoin).cloned();
+    if seen.me.repair.by_pages && failed.as_ref().is_some_and(catch_up::follows) {
+        return catch_up::next_step(seen, memory, leader, because);
+    }
     let clones = |failed: &&Failure| {
         let last = matches!(failed.task, Task::Rewind { .. });
         let allowed = seen.me.repair.after_failed_rewind || seen.me.repair.when_diverged;
-        last && failed.rewinds >= max_failures && allowed
+        last && failed.rewinds >= max_failures && allowed && !seen.me.repair.by_pages
     };
     let clone = failed.as_ref().filter(clones);
     let at_once = clone.is_some_and(Failure::is_of_rewinds_only);

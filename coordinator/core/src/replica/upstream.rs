@@ -6,7 +6,7 @@ use matriarch_dcs::{ClusterView, Member, Timeline};
 use crate::memory::Memory;
 use crate::observation::Observation;
 use crate::postgres::Upstream;
-use crate::replica::history;
+use crate::replica::{catch_up, history};
 use crate::slot_name;
 use crate::sync::{candidate, primary};
 
@@ -41,10 +41,10 @@ pub fn upstream(seen: &Observation, view: &ClusterView, leader: &NodeName) -> Op
             && candidate::is_in_record(record, seen.me.name.as_str())
             && !candidate::is_leader_in_record(record, leader.as_str())
     });
-    let chosen = seen
-        .me
-        .tags
-        .replicates_from()
+    let keeper = catch_up::removed_wal(seen, leader).and_then(|removed| removed.kept_by.as_ref());
+    let chosen = keeper
+        .map(NodeName::as_str)
+        .or(seen.me.tags.replicates_from())
         .and_then(|from| view.members.get_key_value(from))
         .map(|(from, _)| from)
         .filter(|from| **from != seen.me.name && !is_voter)
@@ -57,7 +57,9 @@ pub fn upstream(seen: &Observation, view: &ClusterView, leader: &NodeName) -> Op
         .filter(|from| address_of(view, from).is_some())
         .unwrap_or(leader);
     let (host, port) = address_of(view, chosen)?;
-    let slot = seen.settings.slots.enabled.then(|| slot_name(seen.me.name.as_str()).into_owned());
+    // A member that only happens to have the WAL may have no slot for this one.
+    let has_slot = seen.settings.slots.enabled && Some(chosen) != keeper;
+    let slot = has_slot.then(|| slot_name(seen.me.name.as_str()).into_owned());
     Some(Upstream { member: Some(chosen.clone()), host, port, slot })
 }
 

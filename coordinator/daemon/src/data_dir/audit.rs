@@ -25,6 +25,10 @@ pub const EXCHANGE: &str = "exchange";
 pub const RESTORE: &str = "restore";
 /// Name of the action that deletes an entry of the quarantine.
 pub const PURGE: &str = "purge";
+/// Name of the action that replaces the pages that differ from another member's.
+pub const CATCH_UP: &str = "catch-up";
+/// Name of the action that replaces damaged pages.
+pub const REPAIR: &str = "repair";
 /// Outcome of an action that succeeded.
 pub const DONE: &str = "done";
 
@@ -150,6 +154,16 @@ pub fn purge(paths: &Paths, request: purge::PurgeRequest, event: &AuditEvent) ->
     let removal_permit =
         purge::removal_permit(paths, request).inspect(|_| reserved_space::release_if_full(paths));
     with_audit_lines(paths, event, removal_permit, freed, purge::delete)
+}
+
+/// Replaces damaged pages, and writes the same audit lines. `replace` returns the entry that has the old ones.
+pub fn repair(
+    paths: &Paths,
+    event: &AuditEvent,
+    replace: impl FnOnce() -> Result<PathBuf, DataDirError>,
+) -> Result<PathBuf, DataDirError> {
+    let describe = |entry: &PathBuf| format!("the old pages are in {}", entry.display());
+    with_audit_lines(paths, event, Ok(()), describe, |()| replace())
 }
 
 fn location_text(entry: &Path) -> String {

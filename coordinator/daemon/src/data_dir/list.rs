@@ -11,14 +11,14 @@ use std::path::Path;
 use matriarch_api::command::quarantine::{QuarantineDetails, QuarantineRow};
 use serde_json::{Map, Value};
 
-use crate::data_dir::{DataDirError, files, wal_backup};
+use crate::data_dir::{DataDirError, files, kept_pages, wal_backup};
 
 /// One entry of the quarantine.
 #[derive(Debug, Clone, PartialEq)]
 pub struct QuarantineEntry {
     /// Name of its folder.
     pub name: String,
-    /// `retired`, `snapshot`, `fork`, `outside`, `copying`, `incoming`, `unfinished`, `purging`, `damaged`
+    /// `retired`, `snapshot`, `fork`, `pages`, `outside`, `copying`, `incoming`, `unfinished`, `purging`, `damaged`
     /// or `unknown`.
     pub kind: &'static str,
     /// What is wrong with it, and what the operator can do.
@@ -137,6 +137,7 @@ fn read_entry(path: &Path, name: &str) -> QuarantineEntry {
             found("unfinished", Some(problem), ticket)
         }
         Ok(ticket) if is_folder(&path.join(wal_backup::PART)) => found("fork", None, ticket),
+        Ok(ticket) if is_folder(&path.join(kept_pages::PART)) => found("pages", None, ticket),
         Ok(ticket)
             if outside_directories(&ticket, path).next().is_some()
                 && !has_data

@@ -5,9 +5,11 @@
 
 pub mod approvals;
 pub mod audit;
+pub mod catch_up;
 mod cluster_lock;
 pub mod deletion_watch;
 mod exchange;
+pub mod kept_pages;
 pub mod list;
 mod new_copy;
 mod outside_parts;
@@ -23,6 +25,7 @@ pub mod snapshot;
 mod test_hooks;
 pub mod upgrade;
 mod wal_backup;
+pub mod wal_space;
 
 pub use cluster_lock::LockAttempt;
 pub use exchange::{

@@ -2,6 +2,7 @@
 //! is deleted. It needs a permit made from fresh evidence. First the ticket marks the entry as
 //! incomplete, so that after a crash the deletion goes on.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -22,6 +23,9 @@ use crate::data_dir::quarantine::{Ticket, remove_empty_entry, write_ticket};
 use crate::data_dir::rename::{identity, persistent_identity, rename};
 use crate::data_dir::test_hooks::reached;
 use crate::data_dir::{DataDirError, LockAttempt, files, list, permit, rename, wal_backup};
+
+/// The budget of the quarantine is this part of the space that the database does not use.
+const BUDGET_SHARE: u64 = 4;
 
 /// Time after which a permit expires.
 const LIFETIME: Duration = Duration::from_secs(30);
@@ -79,10 +83,15 @@ pub fn data_directory(entry: &Path) -> PathBuf {
     entry.join("data")
 }
 
-/// Returns the content of an entry: a data directory or saved WAL.
+/// Returns the content of an entry: a data directory, saved WAL or single pages.
 pub fn content(entry: &Path) -> PathBuf {
-    let wal = entry.join(wal_backup::PART);
-    if wal.is_dir() { wal } else { data_directory(entry) }
+    let mut parts = [wal_backup::PART, super::kept_pages::PART].into_iter().map(|part| entry.join(part));
+    parts.find(|part| part.is_dir()).unwrap_or_else(|| data_directory(entry))
+}
+
+/// Returns true if an entry is no database, and has no WAL of its own: single pages, or an unfinished catch-up.
+pub fn has_no_commits(entry: &Path) -> bool {
+    super::kept_pages::may_expire(entry) || super::catch_up::is_half_done(&data_directory(entry))
 }
 
 /// Returns the WAL directory of an entry. If `pg_wal` is a link, the ticket has its new path.
@@ -105,7 +114,7 @@ fn deleting_name(entry: &Path) -> PathBuf {
 
 /// Returns the complete entries that are at least this old, oldest first.
 pub fn older_than(quarantine: &Path, retention: Duration) -> Result<Vec<String>, DataDirError> {
-    let kinds = ["retired", "snapshot", "fork"];
+    let kinds = ["retired", "snapshot", "fork", "pages"];
     let found = list::list(quarantine)?.into_iter().filter(|found| kinds.contains(&found.kind));
     let is_old = |name: &String| {
         let age = read(&quarantine.join(name)).and_then(|ticket| age(&ticket));
@@ -114,11 +123,25 @@ pub fn older_than(quarantine: &Path, retention: Duration) -> Result<Vec<String>,
     Ok(found.map(|found| found.name).filter(is_old).collect())
 }
 
-/// Returns the complete old data directories that a newer one has replaced, oldest first.
-pub fn replaced(quarantine: &Path) -> Result<Vec<String>, DataDirError> {
+/// Returns the entries that may go before their time, oldest first: data directories that a newer one has replaced, and
+/// the oldest entries while the quarantine is over its budget. The newest entry stays. `sizes` is in bytes.
+pub fn surplus(quarantine: &Path, sizes: &BTreeMap<String, u64>) -> Result<Vec<String>, DataDirError> {
     let found = list::list(quarantine)?.into_iter().filter(|found| found.kind == "retired");
     let mut names: Vec<String> = found.map(|found| found.name).collect();
     names.pop();
+    let mut used: u64 = sizes.values().sum();
+    let free = rename::free_space(quarantine).map_err(files("examining", quarantine))?;
+    let budget = (used + free) / BUDGET_SHARE;
+    let mut older = older_than(quarantine, Duration::ZERO)?;
+    older.pop();
+    for name in older {
+        if used > budget {
+            used -= sizes.get(&name).copied().unwrap_or_default();
+            names.push(name);
+        }
+    }
+    names.sort();
+    names.dedup();
     Ok(names)
 }
 

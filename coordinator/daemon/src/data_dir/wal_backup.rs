@@ -18,7 +18,7 @@ use crate::data_dir::{DataDirError, files, purge};
 
 /// Proof that the WAL from a position on, the control file and the history files were copied
 /// without a gap.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct WalBackup {
     directory: PathBuf,
 }
@@ -26,6 +26,27 @@ pub struct WalBackup {
 impl WalBackup {
     fn wal_directory(&self) -> PathBuf {
         self.directory.join(PART).join("pg_wal")
+    }
+
+    /// Adds these files of `pg_wal`. If they do not all fit, it adds none. Blocking.
+    ///
+    /// # Errors
+    /// If there is no room, or a file cannot be copied.
+    pub fn add(&self, paths: &Paths, names: &[String]) -> io::Result<()> {
+        let target = self.wal_directory();
+        let mut needed = 0;
+        let missing: Vec<&String> = names.iter().filter(|name| !target.join(name).exists()).collect();
+        for name in &missing {
+            needed += fs::metadata(paths.wal().join(name))?.len();
+        }
+        if needed > super::free_space(&target)? {
+            return Err(io::Error::other(format!(
+                "the quarantine has no room for their {} MB",
+                needed >> 20
+            )));
+        }
+        missing.iter().try_for_each(|name| copy(&paths.wal().join(name), &target.join(name)))?;
+        sync_file_systems(&[target])
     }
 
     /// The entry in the quarantine.

@@ -10,7 +10,7 @@ use matriarch_postgres::status_query::ServerStatus;
 use matriarch_postgres::timeline_switch::{self, MissingSegment};
 use tokio::task::JoinSet;
 
-use crate::instance::QUERY_TIMEOUT;
+use crate::instance::monitoring::QUERY_TIMEOUT;
 
 /// What the WAL files of the running server have shown.
 #[derive(Debug, Default)]

@@ -20,6 +20,7 @@ use matriarch_postgres::{
     Paths, Postmaster, conf, controldata, files, replication, run_blocking, start_stop, waldump,
 };
 
+use crate::data_dir::wal_space;
 use crate::data_dir::{free_space, list};
 use crate::jobs::JobContext;
 use crate::jobs::dropped_wal::DroppedWal;
@@ -159,6 +160,7 @@ pub async fn archive_backlog(context: &JobContext, mut before: ArchiveBacklog) -
             if !waiting.is_empty() {
                 tracing::info!("archived what this server wrote as the leader: {}", waiting.join(", "));
             }
+            wal_space::remove_archived(&paths, Lsn(u64::MAX)).await;
             retries.succeeded(CATCH_UP);
             (left, true)
         }
@@ -194,11 +196,11 @@ async fn removed_unarchived(paths: &Paths, names: &[String]) -> Vec<String> {
 }
 
 /// Archives the remaining WAL of a stopped server before its data directory is repaired or replaced. Stops
-/// if the archive does not answer.
+/// if the archive does not answer. Returns the files that are left.
 ///
 /// # Errors
 /// If `pg_wal` cannot be read or written.
-pub async fn archive_before_repair(context: &JobContext) -> Result<(), RewindError> {
+pub async fn archive_before_repair(context: &JobContext) -> Result<Vec<String>, RewindError> {
     let paths = context.settings.paths.clone();
     let mut names =
         run_blocking(move || unarchived(&paths)).await.map_err(failed("listing the segments to archive"))?;
@@ -212,9 +214,9 @@ pub async fn archive_before_repair(context: &JobContext) -> Result<(), RewindErr
         names.retain(|name| !dropped.contains(name));
     }
     if names.is_empty() {
-        return Ok(());
+        return Ok(names);
     }
-    let Some(command) = command(context).await else { return Ok(()) };
+    let Some(command) = command(context).await else { return Ok(Vec::new()) };
     let restore = setting(context, RESTORE).await;
     let left = archive_files(&context.settings.paths, names, &command, restore.as_deref(), || true).await?;
     if let Some(first) = left.first() {
@@ -224,7 +226,7 @@ pub async fn archive_before_repair(context: &JobContext) -> Result<(), RewindErr
             left.len()
         );
     }
-    Ok(())
+    Ok(left)
 }
 
 /// Like [`archive_before_repair`], but only logs an error. A damaged data directory must be replaceable.

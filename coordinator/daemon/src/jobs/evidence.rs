@@ -204,6 +204,7 @@ pub fn audit_event(context: &JobContext, what: &str, removal_reason: RemovalReas
         }
         RemovalReason::UnfinishedBootstrap
         | RemovalReason::FailedRewind
+        | RemovalReason::FailedCatchUp
         | RemovalReason::Diverged
         | RemovalReason::FailedRestore
         | RemovalReason::OtherVersion

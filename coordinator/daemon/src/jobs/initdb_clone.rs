@@ -266,14 +266,19 @@ async fn free_places(
 /// Returns where `pg_basebackup` or `initdb` will put WAL and tablespaces outside of the data
 /// directory.
 fn places_outside(options: &matriarch_config::ToolArguments, tablespaces: Vec<PathBuf>) -> Vec<PathBuf> {
-    let values_of =
-        |name: &'static str| options.as_slice().iter().filter_map(move |one| one.strip_prefix(name));
-    let mapped: BTreeMap<PathBuf, PathBuf> = values_of("--tablespace-mapping=")
-        .filter_map(|mapping| mapping.split_once('='))
-        .map(|(old, new)| (old.into(), new.into()))
-        .collect();
+    let mapped: BTreeMap<PathBuf, PathBuf> = tablespace_mapping(options).collect();
     let tablespaces = tablespaces.into_iter().map(|old| mapped.get(&old).cloned().unwrap_or(old));
-    values_of("--waldir=").map(PathBuf::from).chain(tablespaces).collect()
+    let wal = options.as_slice().iter().filter_map(|option| option.strip_prefix("--waldir="));
+    wal.map(PathBuf::from).chain(tablespaces).collect()
+}
+
+/// Returns the option `tablespace-mapping`: locations on the source, each with the one to use here.
+pub(super) fn tablespace_mapping(
+    options: &matriarch_config::ToolArguments,
+) -> impl Iterator<Item = (PathBuf, PathBuf)> {
+    let mappings =
+        options.as_slice().iter().filter_map(|option| option.strip_prefix("--tablespace-mapping="));
+    mappings.filter_map(|mapping| mapping.split_once('=')).map(|(old, new)| (old.into(), new.into()))
 }
 
 /// Returns the tablespaces of a server. If it does not answer, returns none, because the clone then

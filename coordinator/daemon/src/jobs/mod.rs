@@ -4,11 +4,14 @@
 pub mod archive;
 mod before_handover;
 mod bootstrap;
+pub(crate) mod catch_up;
 mod dropped_wal;
 mod evidence;
 mod initdb_clone;
 pub(crate) mod last_wal;
+pub mod pages;
 pub mod point_in_time;
+mod promotion;
 pub mod purge;
 pub(crate) mod quarantine_worker;
 mod reclone;
@@ -85,6 +88,8 @@ pub struct JobContext {
     pub retries: Retries,
     /// Notices a disk that hangs.
     pub disk_probe: DiskProbe,
+    /// What is known about the data pages.
+    pub pages: pages::SharedPages,
     /// Starts a cycle of the main loop, before the job has ended.
     pub refresh: Arc<Notify>,
 }
@@ -167,7 +172,7 @@ async fn perform(task: &Task, context: &JobContext) -> anyhow::Result<JobEffect>
                 }
             };
             tokio::select! {
-                promoted = start_stop::promote(context, *epoch, *above) => promoted,
+                promoted = promotion::promote(context, *epoch, *above) => promoted,
                 never = probe => never,
             }
         }
@@ -183,6 +188,10 @@ async fn perform(task: &Task, context: &JobContext) -> anyhow::Result<JobEffect>
         }
         Task::RecoverCrash => rewind::recover_crash(context).await,
         Task::Rewind { from } => rewind::rewind(context, from).await,
+        Task::CatchUp { leader, from } => catch_up::run(context, leader, from).await,
+        Task::RepairPages { leader, upstream } => {
+            pages::repair::run(context, leader, upstream.as_ref()).await
+        }
         Task::Reclone { removal_reason, leader, from, plain, entry } => {
             let entry = match removal_reason {
                 RemovalReason::FailedRestore => point_in_time::entry_before_restore(context).await?,
@@ -306,6 +315,7 @@ impl JobRunner {
                     | Task::ReplaceData { .. }
                     | Task::UpgradePrimary
                     | Task::CopySlots { .. }
+                    | Task::RepairPages { .. }
                     | Task::KillRemnants
                     | Task::FirstStart { .. }
                     | Task::RestartInPlace { .. }

@@ -9,7 +9,7 @@ use matriarch_api::audit::AuditEvent;
 use matriarch_config::NodeName;
 use matriarch_core::data_dir::approval::ApprovalLevel;
 use matriarch_core::data_dir::{MemberCopy, PurgeAuthorization};
-use matriarch_dcs::Moment;
+use matriarch_dcs::{Lsn, Moment};
 use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
 use matriarch_postgres::{ConnectTarget, Paths, replication, run_blocking};
 use tokio::task::JoinSet;
@@ -120,6 +120,10 @@ async fn permit_request(
             // If the WAL of the entry was not found, the link may lead to the WAL of another
             // server.
             content.end = content.end.filter(|_| is_known);
+            if let Some(leaders) = content.leaders.clone().filter(|_| purge::has_no_commits(&entry)) {
+                (content.timeline, content.switches) = (leaders.timeline, leaders.switches);
+                (content.end, content.was_primary) = (Some(Lsn(0)), false);
+            }
             Some(content)
         }
         Err(error) => {

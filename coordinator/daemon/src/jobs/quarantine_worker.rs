@@ -228,13 +228,17 @@ async fn run_round(context: &JobContext, mut memory: WorkerMemory, retries: &Ret
             tracing::debug!("no space is reserved for a purge from a full disk: {error}");
         }
         let old = purge::older_than(&quarantine, retention).map_err(std::io::Error::other)?;
-        Ok((sizes, old, purge::replaced(&quarantine).map_err(std::io::Error::other)?))
+        if let Err(error) = data_dir::wal_space::fill_reserve(&paths) {
+            tracing::debug!("no space is reserved for a promotion: {error}");
+        }
+        let surplus = purge::surplus(&quarantine, &sizes).map_err(std::io::Error::other)?;
+        Ok((sizes, old, surplus))
     });
-    let (old, replaced) = match read.await {
-        Ok((sizes, old, replaced)) => {
+    let (old, surplus) = match read.await {
+        Ok((sizes, old, surplus)) => {
             memory.sizes = sizes;
             note(retries, READ, None);
-            (old, replaced)
+            (old, surplus)
         }
         Err(error) => {
             note(retries, READ, Some(error.to_string()));
@@ -242,7 +246,7 @@ async fn run_round(context: &JobContext, mut memory: WorkerMemory, retries: &Ret
         }
     };
     memory.failed_purges.retain(|entry, _| {
-        let stays = old.contains(entry) || replaced.contains(entry);
+        let stays = old.contains(entry) || surplus.contains(entry);
         if !stays {
             retries.succeeded(&retry_name(entry));
         }
@@ -251,8 +255,7 @@ async fn run_round(context: &JobContext, mut memory: WorkerMemory, retries: &Ret
     if context.settings.cluster.pause {
         return memory;
     }
-    let early =
-        replaced.into_iter().filter(|entry| !old.contains(entry)).map(|entry| (entry, Duration::ZERO));
+    let early = surplus.into_iter().filter(|entry| !old.contains(entry)).map(|entry| (entry, Duration::ZERO));
     let early: Vec<_> = early.collect();
     for (entry, retention) in old.into_iter().map(|entry| (entry, retention)).chain(early) {
         if memory.failed_purges.get(&entry).is_some_and(|(_, next_attempt)| Moment::now() < *next_attempt) {
@@ -295,8 +298,10 @@ async fn purge_expired(context: &JobContext, entry: &str, retention: Duration) -
     }
     let data = purge::content(&context.settings.node.matriarch.quarantine_dir.join(entry));
     let why = match retention {
-        Duration::ZERO => "a newer old data directory is kept, and other members have all of this one",
-        _ => "it was kept for matriarch.quarantine_retention, and other members have all of it",
+        Duration::ZERO => "a newer entry is kept, and other members have all confirmed commits of this one",
+        _ => {
+            "it was kept for matriarch.quarantine_retention, and other members have all its confirmed commits"
+        }
     };
     let order = PurgeOrder {
         entry: entry.to_owned(),
@@ -310,8 +315,8 @@ async fn purge_expired(context: &JobContext, entry: &str, retention: Duration) -
     Ok(())
 }
 
-/// Logs once when disk space is short, and once when it is sufficient again. Entries are not
-/// deleted earlier because of it.
+/// Logs once when disk space is short, and once when it is sufficient again. Entries with
+/// unique data are not deleted because of it.
 async fn watch_space(context: &JobContext, space_warned: bool, retries: &Retries) -> bool {
     let quarantine = context.settings.node.matriarch.quarantine_dir.clone();
     let wanted = context.settings.postgres.matriarch.min_free_space;

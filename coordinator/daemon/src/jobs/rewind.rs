@@ -25,16 +25,16 @@ use tokio::sync::watch;
 
 use crate::data_dir;
 use crate::data_dir::snapshot::{SnapshotError, SnapshotSource};
-use crate::data_dir::{LockAttempt, WalBackup, snapshot};
+use crate::data_dir::{LockAttempt, WalBackup, snapshot, wal_space};
 use crate::jobs::archive::{COMMAND_TIMEOUT, command_for_wal_file};
 use crate::jobs::initdb_clone::{
     RECOVERY_TIMEOUT, address, permit_request, verify_leader, wait_for_cluster_lock, with_cluster_lock,
 };
-use crate::jobs::start_stop::kill;
+use crate::jobs::start_stop::{kill, release_reserve};
 use crate::jobs::{JobContext, JobEffect, archive, evidence};
 
 /// Time to wait while other members do the same repair.
-const LOCK_WAIT: Duration = Duration::from_secs(300);
+pub(super) const LOCK_WAIT: Duration = Duration::from_secs(300);
 
 /// Runs crash recovery on a stopped primary, after copying the WAL that the leader does not have.
 pub async fn recover_crash(context: &JobContext) -> anyhow::Result<JobEffect> {
@@ -49,6 +49,7 @@ pub async fn recover_crash(context: &JobContext) -> anyhow::Result<JobEffect> {
         None => context.view.leader.as_ref().context("there is no leader")?.name.clone(),
     };
     let fork = divergence_point(context, &source, timeline).await?;
+    make_room(context, fork).await?;
     let (stopped, saved_wal) = save_wal(context, stopped, fork).await?;
     context.progress.send_replace(CloneProgress::begin(ClonePhase::Recovering));
     let snapshot = snapshot(context, &stopped, &saved_wal).await?;
@@ -88,13 +89,10 @@ async fn rewind_with_lock(
     start_stop::prepare_directories(&settings.paths).await?;
     let (host, port) = address(context, from)?;
     let stopped = kill(context).await?;
-    let mut request =
-        permit_request(context, RemovalReason::Diverged, Some(verify_leader(context, from).await?))?;
-    request.cluster_lock = Some(cluster_lock.clone());
-    evidence::complete(context, &mut request, from, Some(evidence::space_without_copy(context))).await;
+    check_permit(context, from, cluster_lock).await?;
+    release_reserve(&settings.paths, wal_space::RESERVE).await?;
     let paths = settings.paths.clone();
     let (stopped, earlier_backup) = run_blocking(move || {
-        data_dir::may_repair(&paths, &request).map_err(std::io::Error::other)?;
         data_dir::resume(&paths, &stopped)
             .map(|earlier_backup| (stopped, earlier_backup))
             .map_err(std::io::Error::other)
@@ -109,6 +107,7 @@ async fn rewind_with_lock(
         "wal_log_hints was off when the histories diverged, so pg_rewind could leave wrong rows: reinitialize this node by name \
          (matriarchctl reinit)"
     );
+    make_room(context, fork).await?;
     let (stopped, saved_wal) = match earlier_backup {
         Some(earlier_backup) => {
             fetch_truncated_segments(context, &settings.remote(&host, port), &control).await?;
@@ -130,7 +129,7 @@ async fn rewind_with_lock(
         minimum_lsn: fork,
         progress: context.progress.clone(),
     };
-    archive::archive_before_repair(context).await?;
+    keep_unarchived(context, &saved_wal, archive::archive_before_repair(context).await?).await?;
     run_pg_rewind(&settings.paths, &stopped, &saved_wal, &options).await?;
     write_wal_record(&options.source).await;
     // The last server here was a primary. The next start must be a standby, even without matriarch.
@@ -141,6 +140,55 @@ async fn rewind_with_lock(
     })
     .await?;
     Ok(JobEffect::DataReplaced)
+}
+
+/// Checks the proofs without which no data are overwritten in place.
+pub(super) async fn check_permit(
+    context: &JobContext,
+    leader: &NodeName,
+    cluster_lock: &LockAttempt,
+) -> anyhow::Result<()> {
+    let mut request =
+        permit_request(context, RemovalReason::Diverged, Some(verify_leader(context, leader).await?))?;
+    request.cluster_lock = Some(cluster_lock.clone());
+    evidence::complete(context, &mut request, leader, Some(evidence::space_without_copy(context))).await;
+    let paths = context.settings.paths.clone();
+    Ok(run_blocking(move || data_dir::may_repair(&paths, &request).map_err(std::io::Error::other)).await?)
+}
+
+/// Frees space for a repair, if WAL has filled the disk: archives it, removes what is archived, and uses the reserve.
+/// The WAL from `fork` on stays.
+pub(super) async fn make_room(context: &JobContext, fork: Lsn) -> anyhow::Result<()> {
+    let paths = context.settings.paths.clone();
+    let own = paths.clone();
+    if run_blocking(move || Ok(wal_space::is_short(&own))).await? {
+        archive::archive_before_repair(context).await?;
+        // `pg_rewind` reads from the last checkpoint before the fork. After a later one, it is not known where that is.
+        if context.settings.postgres.matriarch.catch_up || controldata::read(&paths).await?.checkpoint < fork
+        {
+            wal_space::remove_archived(&paths, fork).await;
+        }
+        release_reserve(&paths, wal_space::RESERVE).await?;
+    }
+    Ok(())
+}
+
+/// Adds the WAL that the archive has refused to the copy, because the repair removes it. If it does not fit, the repair
+/// waits: the backups need it.
+pub(super) async fn keep_unarchived(
+    context: &JobContext,
+    saved_wal: &WalBackup,
+    names: Vec<String>,
+) -> anyhow::Result<()> {
+    if names.is_empty() {
+        return Ok(());
+    }
+    let (paths, saved_wal, count) = (context.settings.paths.clone(), saved_wal.clone(), names.len());
+    run_blocking(move || saved_wal.add(&paths, &names)).await.with_context(|| {
+        format!(
+            "the repair would remove {count} WAL files that the archive lacks, so correct archive_command"
+        )
+    })
 }
 
 /// Gets the segments before the fork that an interrupted `pg_rewind` has emptied, because the next one reads
@@ -246,7 +294,7 @@ pub(super) async fn save_wal(
 /// # Errors
 /// Fails if there is no snapshot but `matriarch.rewind` requires one. Then the directory must not
 /// be changed.
-async fn snapshot(
+pub(super) async fn snapshot(
     context: &JobContext,
     stopped: &Stopped,
     saved_wal: &WalBackup,

@@ -1,29 +1,24 @@
-//! Starts, stops, restarts and promotes the local server.
+//! Starts, stops and restarts the local server.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, ensure};
 use matriarch_core::{StopMode, Upstream};
 use matriarch_dcs::{Epoch, Lsn, Timeline};
 use matriarch_os::operator_command;
 use matriarch_postgres::collation_libraries::CollationLibraries;
 use matriarch_postgres::progress::{RecoveryProgress, ShutdownTimeout};
-use matriarch_postgres::promote::Promotion;
 use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
-use matriarch_postgres::recycled_wal::RecycledWal;
 use matriarch_postgres::start_stop::{RunError, ShutdownMode, StartRole};
 use matriarch_postgres::{
     Paths, Postmaster, Stopped, conf, conninfo, controldata, files, hba_lockout, parameters, process,
     progress, promote, run_blocking, start_check, start_stop, timeline_switch, waldump,
 };
 
-use crate::instance::damaged_wal;
-use crate::jobs::{
-    JobContext, JobEffect, archive, before_handover, last_wal, point_in_time, skip_restore_command,
-    wal_senders,
-};
+use crate::data_dir::wal_space;
+use crate::jobs::{JobContext, JobEffect, archive, before_handover, last_wal, point_in_time, wal_senders};
 
 /// Time limit for killing all processes of the instance.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -35,8 +30,6 @@ const IMMEDIATE_STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time to wait for a standby to become consistent. It may need to stream WAL for that, and its
 /// upstream can only be changed after this job has ended.
 const CONSISTENCY_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time limit for a promotion. All received WAL must be replayed first.
-const PROMOTION_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Starts a standby that follows `upstream`, or one without an upstream.
 pub async fn start_standby(context: &JobContext, upstream: Option<&Upstream>) -> anyhow::Result<JobEffect> {
@@ -65,6 +58,7 @@ pub(super) async fn start_standby_from(
     let settings = &context.settings;
     // A standby accepts no writes, so no deadline is needed until the promotion.
     context.lease.flags.disarm();
+    release_reserve(&settings.paths, wal_space::FOR_STANDBY).await?;
     start_stop::prepare_directories(&settings.paths).await?;
     let control = controldata::read(&settings.paths).await?;
     last_wal::erase_received(context, &control).await?;
@@ -109,7 +103,7 @@ async fn save_own_wal(
 
 /// Lets Postgres find all WAL that this standby has confirmed, also after it has learned of a later timeline.
 /// `replayed` is the timeline in the control file.
-fn complete_first_segments(paths: &Paths, replayed: Timeline) -> std::io::Result<()> {
+pub(super) fn complete_first_segments(paths: &Paths, replayed: Timeline) -> std::io::Result<()> {
     for name in timeline_switch::complete_first_segments(&paths.wal(), replayed)? {
         tracing::info!(
             "completed the WAL segment {name} up to the timeline switch, from the timeline before it"
@@ -301,13 +295,23 @@ async fn start_primary_from(
     Ok(started)
 }
 
+/// Frees up to `wanted` bytes of the reserve, if the volume of `pg_wal` is full.
+pub(super) async fn release_reserve(paths: &Paths, wanted: u64) -> std::io::Result<()> {
+    let paths = paths.clone();
+    run_blocking(move || {
+        wal_space::release_reserve(&paths, wanted);
+        Ok(())
+    })
+    .await
+}
+
 async fn changed_collation_libraries(paths: &Paths) -> Option<String> {
     CollationLibraries::installed(paths).await?.change(paths).await
 }
 
 /// Proves that this node holds the leader lease, and arms the fencer with its deadline. A server
 /// may accept writes only after both.
-async fn prove_lease_and_arm_fencer(context: &JobContext, epoch: Epoch) -> anyhow::Result<()> {
+pub(super) async fn prove_lease_and_arm_fencer(context: &JobContext, epoch: Epoch) -> anyhow::Result<()> {
     let proven = context.lease.prove().await?;
     ensure!(proven == epoch, "the lease is from a different epoch than the one this was decided in");
     if let Some(postmaster) = &context.postmaster {
@@ -348,98 +352,6 @@ pub(super) async fn stop_restored(context: &JobContext, postmaster: &Postmaster)
         start_stop::stop(&context.settings.paths, postmaster, ShutdownMode::Fast, stop_timeout(context))
             .await?;
     anyhow::ensure!(shutdown.killed.is_none(), "the restored server had to be killed: {:?}", shutdown.killed);
-    Ok(())
-}
-
-/// Promotes the standby while this node holds the leader lease, and writes the configuration of a
-/// primary.
-pub async fn promote(context: &JobContext, epoch: Epoch, above: Timeline) -> anyhow::Result<JobEffect> {
-    let settings = &context.settings;
-    let (Some(postmaster), Some(session)) = (&context.postmaster, &context.session) else {
-        bail!("Postgres does not answer");
-    };
-    operator_command::pre_promote(
-        settings.postgres.commands.pre_promote.as_deref(),
-        settings.postgres.pg_ctl_timeout,
-    )
-    .await?;
-    if context.has_promotion_failed {
-        archive::reject_damaged_wal(context, postmaster).await?;
-    }
-    if settings.holds_writes {
-        keep_clients_out(context, postmaster, session).await.context("keeping clients out")?;
-    }
-    let skipped = skip_restore_command::skip_if_unneeded(context, above).await;
-    prove_lease_and_arm_fencer(context, epoch).await?;
-    let status = match session.status().await {
-        Ok(status) => status,
-        // The monitoring session has a short timeout. Ask again, so that one late answer does not
-        // cancel the promotion.
-        Err(_) => {
-            PostgresSession::open(&settings.local(), SessionTimeouts::default()).await?.status().await?
-        }
-    };
-    let _recycled = RecycledWal::keep_open(settings.paths.wal(), status.position());
-    if let Some(timeline) = context.unchecked_timeline.map(|known| known.max(status.timeline))
-        && let Some(damage) = damaged_wal::find(&settings.paths, session, &status, timeline).await
-    {
-        return Err(damage.into());
-    }
-    let begun = Promotion { from: status.timeline, at: status.standby.replayed..=status.position() };
-    let paths = settings.paths.clone();
-    run_blocking(move || {
-        complete_first_segments(&paths, status.standby.control_timeline)?;
-        promote::reserve_timelines(&paths, status.timeline, above)
-    })
-    .await
-    .context("preparing pg_wal for the promotion")?;
-    // The promotion does not wait for this file. Without it, a rewind may need an operator.
-    let paths = settings.paths.clone();
-    drop(tokio::task::spawn_blocking(move || {
-        begun.save(&paths).inspect_err(|error| tracing::warn!("the promotion could not be noted: {error}"))
-    }));
-    let still_leader = || context.lease.leads_in(epoch);
-    let promotion = promote::promote(&settings.paths, postmaster, session, PROMOTION_TIMEOUT, still_leader);
-    let promoted = skip_restore_command::run_promotion(skipped, context, promotion).await;
-    // Clients and health checks must not wait for the disk.
-    if promoted.is_ok() && !context.untested {
-        context.pgbouncers.note_writable(postmaster);
-    }
-    context.refresh.notify_one();
-    let paths = settings.paths.clone();
-    run_blocking(move || promote::release_timelines(&paths))
-        .await
-        .context("removing the marks of used timelines")?;
-    promoted?;
-    if conf::write_async(&settings.paths, &settings.primary_conf()).await?.needs_reload() {
-        start_stop::reload(postmaster)?;
-    }
-    if context
-        .view
-        .upgrade
-        .as_ref()
-        .is_some_and(|upgrade| upgrade.undone.is_some() && status.timeline < upgrade.timeline)
-    {
-        point_in_time::disable_subscriptions(session)
-            .await
-            .unwrap_or_else(|error| tracing::error!("{error:#}"));
-    }
-    Ok(JobEffect::Promoted)
-}
-
-/// Gives a standby the access rules of a primary that holds writes, and ends the sessions of its clients. They could
-/// ask for `READ WRITE` after the promotion.
-async fn keep_clients_out(
-    context: &JobContext,
-    postmaster: &Postmaster,
-    session: &PostgresSession,
-) -> anyhow::Result<()> {
-    let (paths, conf) = (context.settings.paths.clone(), context.settings.primary_conf());
-    run_blocking(move || conf::write_hba(&paths, &conf)).await?;
-    start_stop::reload(postmaster)?;
-    let end_clients = "SELECT pg_catalog.pg_terminate_backend(pid) FROM pg_catalog.pg_stat_activity \
-        WHERE backend_type = 'client backend' AND usename <> session_user";
-    session.simple(end_clients).await?;
     Ok(())
 }
 

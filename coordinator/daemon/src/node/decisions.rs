@@ -400,6 +400,7 @@ impl Node {
         let what = match task {
             Task::Checkpoint => "write a checkpoint",
             Task::CopySlots { .. } => "copy logical slots from the leader",
+            Task::RepairPages { .. } => "repair its damaged pages",
             Task::Restart { .. } => "restart Postgres",
             Task::Retire { .. } => "move the old data directory aside",
             _ => return,
@@ -485,7 +486,12 @@ fn advice_for_wait(reason: &Reason) -> &'static str {
 /// What the operator can do about a failing job.
 fn advice(task: &Task) -> &'static str {
     match task {
-        Task::Rewind { .. } | Task::Clone { .. } | Task::Reclone { .. } | Task::CloneFromBackup => {
+        Task::Rewind { .. }
+        | Task::CatchUp { .. }
+        | Task::RepairPages { .. }
+        | Task::Clone { .. }
+        | Task::Reclone { .. }
+        | Task::CloneFromBackup => {
             "correct the cause; it is tried again automatically; matriarchctl reinit makes a new copy"
         }
         Task::Initdb | Task::FirstStart { .. } | Task::CloneRemote => {

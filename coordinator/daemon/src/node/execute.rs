@@ -9,11 +9,11 @@ use matriarch_api::command::CommandReply;
 use matriarch_api::command::peers::DetachBody;
 use matriarch_config::NodeName;
 use matriarch_core::{
-    ReinitCheck, RequestReply, RequestedAction, SlotChange, Step, StopIntent, StopMode, Task, Upstream,
+    ReinitCheck, RequestReply, RequestedAction, Step, StopIntent, StopMode, Task, Upstream,
 };
 use matriarch_dcs::{Lsn, Moment, RestoreSource, StatusRecord, StoreError};
 use matriarch_postgres::replication::UpstreamChange;
-use matriarch_postgres::{conninfo, replication, run_blocking, slots};
+use matriarch_postgres::{conninfo, replication, run_blocking};
 use serde_json::json;
 
 use crate::instance::damaged_wal::DamagedWal;
@@ -303,6 +303,7 @@ impl Node {
             untested: self.hooks.smoke_test.holds_clients() || self.config.settings.holds_writes,
             retries: self.retries.clone(),
             disk_probe: self.postgres.disk_probe.clone(),
+            pages: self.postgres.pages.record(),
             refresh: Arc::clone(&self.wakeup.refresh),
         }
     }
@@ -399,9 +400,29 @@ impl Node {
             .context("the leader's conn_url cannot be read")?;
         let (target, recorded) =
             (self.config.settings.remote(&host, port), timeline_history::recorded(&view, member));
-        let request = timeline_history::HistoryRequest { member: member.clone(), epoch, target, recorded };
+        let wal = self.config.settings.postgres.matriarch.catch_up.then(|| self.needed_wal(&view, member));
+        let request =
+            timeline_history::HistoryRequest { member: member.clone(), epoch, target, recorded, wal };
         self.postgres.history_reader.begin(request);
         Ok(())
+    }
+
+    fn needed_wal(
+        &self,
+        view: &matriarch_dcs::ClusterView,
+        leader: &NodeName,
+    ) -> timeline_history::NeededWal {
+        let (instance, settings) = (&self.postgres.instance, &self.config.settings);
+        let checkpoint = || Some(instance.disk().last_result()?.head?.checkpoint);
+        let from = instance.last_status().map(|(_, status)| status.position()).or_else(checkpoint);
+        let standbys = view.members.iter().filter(|(name, member)| {
+            *name != leader && **name != settings.node.name && member.is_streaming()
+        });
+        let standbys = standbys.filter_map(|(name, member)| {
+            let (host, port) = member.postgres_address()?;
+            Some((name.clone(), settings.remote(&host, port)))
+        });
+        timeline_history::NeededWal { from: from.unwrap_or(Lsn(u64::MAX)), standbys: standbys.collect() }
     }
 
     /// Changes the upstream server, without a restart if possible.
@@ -431,34 +452,6 @@ impl Node {
                 closed: false,
             });
         }
-        Ok(())
-    }
-
-    async fn change_slots(&mut self, changes: &[SlotChange]) -> anyhow::Result<()> {
-        let session = self.postgres.instance.session().context("Postgres does not answer")?;
-        let mut logical_changes = Vec::new();
-        let (tries, now) = (self.postgres.logical_slots.tries.clone(), Moment::now());
-        for change in changes.iter().filter(|change| tries.may_try(change, now)) {
-            let done = match change {
-                SlotChange::Create(name) => slots::create(&session, name).await,
-                SlotChange::Advance(name, to) => slots::advance(&session, name, *to).await.map(|()| false),
-                SlotChange::Drop(name, why) => {
-                    tracing::info!("dropping the slot {name}: {why}");
-                    slots::drop_slot(&session, name).await
-                }
-                SlotChange::CreateLogical { .. } | SlotChange::AdvanceLogical { .. } => {
-                    logical_changes.push(change.clone());
-                    continue;
-                }
-            };
-            // If one slot cannot be changed, continue with the others.
-            tries.note(change, &done, &self.retries, now);
-            if matches!(done, Ok(true)) {
-                // Publish the new slot at once, because other members wait for it.
-                self.wakeup.at = Moment::now();
-            }
-        }
-        self.postgres.logical_slots.begin(&self.config.settings, &self.retries, logical_changes);
         Ok(())
     }
 

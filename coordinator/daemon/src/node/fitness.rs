@@ -6,11 +6,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use matriarch_api::command::CommandReply;
+use matriarch_api::command::verify::SHOW_VERIFICATION;
 use matriarch_api::status::Retrying;
+use matriarch_core::Task;
 use matriarch_dcs::{ClusterView, Defect, Fitness, Moment, Unfit, Writers};
 use matriarch_postgres::{ConnectTarget, PostgresSession, fitness};
 use tokio::task::JoinSet;
 
+use crate::jobs::pages::ScanReason;
 use crate::node::Node;
 
 /// Time between two readings.
@@ -33,19 +37,20 @@ struct Database {
 #[derive(Debug, Clone, Default)]
 struct Reading {
     databases: BTreeMap<String, Database>,
-    damaged: Option<Unfit>,
 }
 
 impl Reading {
     /// Returns the worst defect, and of equal ones that of the first database.
     fn worst(&self) -> Option<&Unfit> {
-        let all = self.databases.values().rev().filter_map(|database| database.unfit.as_ref());
-        all.chain(&self.damaged).max_by_key(|unfit| unfit.defect)
+        self.databases
+            .values()
+            .rev()
+            .filter_map(|database| database.unfit.as_ref())
+            .max_by_key(|unfit| unfit.defect)
     }
 
     /// Examines the databases that are new, changed or unfit, and the one whose turn it is.
     async fn next(mut self, session: Arc<PostgresSession>, server: ConnectTarget, is_full: bool) -> Self {
-        self.damaged = fitness::damaged_pages(&session).await.unwrap_or(self.damaged);
         let Ok(listed) = fitness::databases(&session).await else { return self };
         // It would keep a smart shutdown waiting.
         drop(session);
@@ -94,6 +99,8 @@ struct Subject {
 pub struct FitnessReader {
     reading: JoinSet<Reading>,
     last: Reading,
+    /// The result of the verification of the pages. Any other defect is worse.
+    damaged: Option<Unfit>,
     /// What the last full reading has examined.
     subject: Option<Subject>,
     /// Until when the first reading of this postmaster is awaited. `None` after it.
@@ -123,16 +130,40 @@ impl FitnessReader {
             None if self.subject.is_none() || self.first_until.is_some_and(|until| Moment::now() < until) => {
                 Fitness::Measuring
             }
-            None => Fitness::Fit,
+            None => self.damaged.clone().map_or(Fitness::Fit, Fitness::Unfit),
         }
     }
 }
 
 impl Node {
+    /// Begins the next round of the verification. None runs beside a job that may change the files.
+    fn continue_verification(&mut self) {
+        let has_job = self.jobs.running().is_some_and(|job| job.task != Task::Checkpoint);
+        if has_job || self.postgres.instance.postmaster().is_none() {
+            self.postgres.pages.interrupt();
+        } else if self.postgres.instance.session().is_some() && self.postgres.pages.is_due() {
+            let context = self.context();
+            self.postgres.pages.begin(context, self.backups.state());
+        }
+    }
+
+    /// Answers `/verify`.
+    pub(super) fn verify_pages(&mut self, begins: bool) -> CommandReply {
+        if begins {
+            if self.postgres.instance.session().is_none() {
+                return CommandReply::text(409, "its Postgres does not run");
+            }
+            self.postgres.pages.request(ScanReason::Operator);
+        }
+        SHOW_VERIFICATION.reply(200, &self.postgres.pages.report())
+    }
+
     /// Reports the last result, and begins a reading if one is due.
     pub(super) fn continue_fitness(&mut self, view: Option<&ClusterView>) {
+        self.continue_verification();
         let (reader, instance, now) = (&mut self.postgres.fitness, &self.postgres.instance, Moment::now());
-        let unfit = reader.last.worst();
+        reader.damaged = self.postgres.pages.unfit();
+        let unfit = reader.last.worst().or(reader.damaged.as_ref());
         let way_out = unfit.map_or("", |unfit| unfit.defect.way_out());
         if self.retries.alarm(Retrying::BE_FIT, unfit.map(Unfit::to_string), way_out) {
             tracing::error!("this member is unfit, because {}: {way_out}", unfit.map_or("", |it| &it.cause));

@@ -13,6 +13,7 @@ use crate::data_dir::deletion_watch::DeletionWatch;
 use crate::instance::Instance;
 use crate::instance::disk_probe::DiskProbe;
 use crate::jobs::last_wal::ReceivedWal;
+use crate::jobs::pages::PageVerifier;
 use crate::jobs::skip_restore_command::SkippedArchive;
 use crate::lease::error_chain;
 use crate::node::fitness::FitnessReader;
@@ -69,6 +70,8 @@ pub struct LocalPostgres {
     pub statistics: StatisticsReader,
     /// Whether this host can use the data.
     pub fitness: FitnessReader,
+    /// Verifies the data pages.
+    pub pages: PageVerifier,
 }
 
 impl LocalPostgres {
@@ -100,6 +103,7 @@ impl LocalPostgres {
             is_standby_only: None,
             statistics: StatisticsReader::default(),
             fitness: FitnessReader::default(),
+            pages: PageVerifier::new(paths),
         }
     }
 

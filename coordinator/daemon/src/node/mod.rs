@@ -369,6 +369,7 @@ impl Node {
                 self.backups.begin(context, &self.retries);
             },
             () = self.postgres.fitness.changed() => {}
+            () = self.postgres.pages.changed() => {}
             () = self.postgres.takeover.next() => {}
             () = self.postgres.deletion_watch.deleted() => self.postgres.instance.invalidate(),
             quarantine_task = self.background.quarantine_worker.next() => {
@@ -445,6 +446,15 @@ impl Node {
             done.task,
             Task::Initdb | Task::CloneFromBackup | Task::Clone { .. } | Task::Reclone { .. }
         );
+        if matches!(done.result, Ok(JobEffect::DataReplaced)) {
+            match done.task {
+                Task::Clone { .. } | Task::Reclone { .. } | Task::CloneFromBackup | Task::CloneRemote => {
+                    self.postgres.pages.note_new_copy(true);
+                }
+                Task::CatchUp { .. } => self.postgres.pages.note_new_copy(false),
+                _ => {}
+            }
+        }
         let failure =
             done.result.as_ref().err().map(|error| self.log_failure(&done.task, &format!("{error:#}")));
         let stop_refused = match &done.result {

@@ -233,7 +233,11 @@ impl Node {
         let begun = found.bootstrap.as_ref().is_some_and(|mark| !mark.done);
         if let Some(mark) = &found.rewind {
             if !mark.done {
-                return Some(Unfinished::Rewind);
+                return Some(if mark.trusted_before.is_some() {
+                    Unfinished::CatchUp
+                } else {
+                    Unfinished::Rewind
+                });
             }
             self.postgres.minimum_position = mark.minimum_lsn.map(Lsn);
         }
@@ -243,7 +247,13 @@ impl Node {
 
     fn disk_state(&self, hangs: bool) -> DiskState {
         let disk = self.postgres.instance.disk();
-        DiskState { deleted: self.deleted_files(), full: disk.is_full(), hangs, wal: disk.wal_space() }
+        DiskState {
+            deleted: self.deleted_files(),
+            full: disk.is_full(),
+            hangs,
+            wal: disk.wal_space(),
+            has_repairable_pages: self.postgres.pages.can_repair(),
+        }
     }
 
     /// The files that were deleted under a running primary. `None` if the operator has restored

@@ -8,7 +8,7 @@ use matriarch_config::{ClusterConfig, ClusterSwitchover, Generations, StandbyClu
 use matriarch_core::{CHOOSE_CLUSTER, PartnerAnswer, PartnerPrimary, PartnerState};
 use matriarch_dcs::{ClusterView, Lsn, Moment, SystemId};
 use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
-use matriarch_postgres::{ConnectTarget, replication, waldump};
+use matriarch_postgres::{ConnectTarget, replication};
 use serde_json::Value;
 use tokio::task::JoinSet;
 
@@ -18,9 +18,6 @@ use crate::settings::{GENERATIONS, HOSTS, KEYRING_REVISION, SWITCHOVER, Settings
 
 /// Time limit for all queries to one server.
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// The name of the oldest WAL segment, and the size of a segment. The rewind role may run this form of `pg_ls_dir`.
-const OLDEST_SEGMENT: &str = "SELECT name, pg_size_bytes(current_setting('wal_segment_size')) \
-    FROM pg_ls_dir('pg_wal', true, false) AS name WHERE name ~ '^[0-9A-F]{24}$' ORDER BY substr(name, 9) LIMIT 1";
 /// Names in the list of retries.
 const REACH: &str = "reach the partner cluster";
 const AGREE: &str = "agree with the partner cluster on which one leads";
@@ -361,7 +358,7 @@ async fn ask_server(server: &ConnectTarget, own: &OwnCluster) -> anyhow::Result<
             settled: history.settled,
             other_version,
             oldest_wal: if own.only_streams {
-                oldest_wal(&session).await.unwrap_or_default()
+                matriarch_postgres::data_files::oldest_wal(&session).await.unwrap_or_default()
             } else {
                 Lsn(0)
             },
@@ -393,14 +390,6 @@ async fn ask_server(server: &ConnectTarget, own: &OwnCluster) -> anyhow::Result<
         offer: serde_json::from_str(&offer).ok(),
         keyring_revision: keyring_revision.parse().unwrap_or_default(),
     })
-}
-
-/// Returns the first position in `pg_wal` of this server. `None` if it does not tell it.
-async fn oldest_wal(session: &PostgresSession) -> Option<Lsn> {
-    let rows = session.simple(OLDEST_SEGMENT).await.ok()?;
-    let [Some(name), Some(size)] = rows.first()?.as_slice() else { return None };
-    let size = size.parse().ok()?;
-    Some(Lsn(waldump::segment_number(name, size)? * size))
 }
 
 #[cfg(test)]

@@ -6,11 +6,12 @@ use std::fmt::Display;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use anyhow::Context as _;
 use matriarch_core::slots::{STANDBY_SLOTS, SlotProblem};
 use matriarch_core::{Observation, SlotChange, slots};
 use matriarch_dcs::Moment;
 use matriarch_postgres::query::{PostgresSession, QueryError, SessionTimeouts};
-use matriarch_postgres::slots::{advance, create_logical};
+use matriarch_postgres::slots::{advance, create, create_logical, drop_slot};
 use tokio::task::JoinSet;
 
 use crate::log::retries::Retries;
@@ -31,6 +32,35 @@ pub struct SlotSyncAttempts {
 }
 
 impl Node {
+    /// Applies the changes of physical slots, and starts those of logical ones.
+    pub(super) async fn change_slots(&mut self, changes: &[SlotChange]) -> anyhow::Result<()> {
+        let session = self.postgres.instance.session().context("Postgres does not answer")?;
+        let mut logical_changes = Vec::new();
+        let (tries, now) = (self.postgres.logical_slots.tries.clone(), Moment::now());
+        for change in changes.iter().filter(|change| tries.may_try(change, now)) {
+            let done = match change {
+                SlotChange::Create(name) => create(&session, name).await,
+                SlotChange::Advance(name, to) => advance(&session, name, *to).await.map(|()| false),
+                SlotChange::Drop(name, why) => {
+                    tracing::info!("dropping the slot {name}: {why}");
+                    drop_slot(&session, name).await
+                }
+                SlotChange::CreateLogical { .. } | SlotChange::AdvanceLogical { .. } => {
+                    logical_changes.push(change.clone());
+                    continue;
+                }
+            };
+            // If one slot cannot be changed, continue with the others.
+            tries.note(change, &done, &self.retries, now);
+            if matches!(done, Ok(true)) {
+                // Publish the new slot at once, because other members wait for it.
+                self.wakeup.at = Moment::now();
+            }
+        }
+        self.postgres.logical_slots.begin(&self.config.settings, &self.retries, logical_changes);
+        Ok(())
+    }
+
     /// Checks the slots of the running server after each decision.
     pub(crate) async fn check_slots(&mut self, seen: &Observation) {
         self.report_slot_problems(slots::problems(seen, &self.decisions.memory));

@@ -95,6 +95,7 @@ impl Node {
                 self.publisher.status.send_modify(|status| Arc::make_mut(status).backups = backups);
                 reply
             }
+            RestCommand::Verify { begins } => self.verify_pages(begins),
             RestCommand::LeaveRunning => self.leave_running().await,
             other => CommandReply::text(501, format!("{other:?} is not for the node's loop")),
         };

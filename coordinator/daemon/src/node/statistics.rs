@@ -22,6 +22,8 @@ use crate::jobs::JobContext;
 
 /// Dead rows are read in each database, which needs a connection to each. So read them less often.
 const ROWS_INTERVAL: Duration = Duration::from_secs(600);
+/// Less kept WAL than this is no cause for an alarm, in bytes.
+const MIN_KEPT_WAL: u64 = 128 << 20;
 /// Maximum number of databases in which rows are counted.
 const MAX_DATABASES: usize = 50;
 
@@ -157,6 +159,7 @@ async fn read(context: &JobContext, last: &Statistics, counts_rows: bool) -> Sta
     if let Err(error) = read_server(session, &mut stats).await {
         tracing::debug!("statistics of Postgres were not read: {error}");
     }
+    check_kept_wal(context, &stats, last).await;
     check_subscriptions(context, session).await;
     check_overrides(context, session).await;
     if counts_rows {
@@ -182,6 +185,44 @@ fn with_trend(stats: Statistics, last: &Statistics, context: &JobContext) -> Sta
     };
     let earlier = last.trend.iter().copied().filter(|one| (at.saturating_sub(TREND)..at).contains(&one.at));
     Statistics { trend: earlier.chain([sample]).collect(), ..stats }
+}
+
+/// Raises an alarm if WAL that is never given up will fill the disk: that of the archive, or of a slot that is not a
+/// member's.
+async fn check_kept_wal(context: &JobContext, stats: &Statistics, last: &Statistics) {
+    let wal = context.settings.paths.wal();
+    let Ok(free) = run_blocking(move || crate::data_dir::free_space(&wal)).await else { return };
+    let known = &context.view.status.retain_slots;
+    let is_of_member = |slot: &String| {
+        known.contains(slot)
+            || context.view.members.keys().any(|name| matriarch_core::slot_name(name.as_str()) == *slot)
+    };
+    let slots = stats.slots.iter().filter(|(slot, _)| !is_of_member(slot));
+    let slots = slots.map(|(slot, kept)| (*kept, last.slots.get(slot).copied(), format!("the slot {slot}")));
+    let archive = (stats.unarchived_bytes, Some(last.unarchived_bytes), "the archive".to_owned());
+    let cause = slots.chain([archive]).max().and_then(|(kept, before, holder)| {
+        let left = time_left(kept, before.filter(|_| !last.trend.is_empty()), free)?;
+        Some(format!("{} MB of WAL are kept for {holder}, and {left}", kept >> 20))
+    });
+    let way_out = "correct the archive, or let the reader of the slot go on; see Troubleshooting: The disk is filling up";
+    if context.retries.alarm("keep WAL from filling the disk", cause.clone(), way_out) {
+        tracing::error!("{}: {way_out}", cause.unwrap_or_default());
+    }
+}
+
+/// Says how long the free space lasts, if the kept WAL has taken a tenth of it. `before` is from the last reading. All
+/// are in bytes.
+fn time_left(kept: u64, before: Option<u64>, free: u64) -> Option<String> {
+    if kept < MIN_KEPT_WAL || kept < free / 10 {
+        return None;
+    }
+    Some(match before.filter(|before| *before < kept) {
+        Some(before) => {
+            let hours = free as f64 / (kept - before) as f64 * INTERVAL.as_secs_f64() / 3600.0;
+            format!("the disk will be full in {hours:.1} hours")
+        }
+        None => format!("{} MB are free", free >> 20),
+    })
 }
 
 /// On the leader, reports the subscriptions that the synchronous mode does not cover.

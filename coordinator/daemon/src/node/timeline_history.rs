@@ -8,7 +8,9 @@ use anyhow::Context as _;
 use matriarch_api::wall_clock;
 use matriarch_config::NodeName;
 use matriarch_core::LeaderHistory;
+use matriarch_core::RemovedWal;
 use matriarch_dcs::{ClusterView, Epoch, HistoryRow, Lsn, Moment, Timeline};
+use matriarch_postgres::data_files;
 use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
 use matriarch_postgres::{ConnectTarget, Paths, replication};
 use tokio::task::JoinSet;
@@ -31,6 +33,33 @@ pub struct HistoryRequest {
     pub target: ConnectTarget,
     /// History from the store, used if the server allows only replication connections.
     pub recorded: Option<LeaderHistory>,
+    /// The WAL to look for, with `matriarch.catch_up`.
+    pub wal: Option<NeededWal>,
+}
+
+/// The WAL that this server needs next.
+#[derive(Debug, Clone)]
+pub struct NeededWal {
+    /// Its start.
+    pub from: Lsn,
+    /// The other standbys that stream.
+    pub standbys: Vec<(NodeName, ConnectTarget)>,
+}
+
+impl NeededWal {
+    /// Returns `None` if the leader has it, or does not tell.
+    async fn find(&self, leader: &PostgresSession) -> Option<RemovedWal> {
+        let until = data_files::oldest_wal(leader).await.ok().filter(|oldest| self.from < *oldest)?;
+        for (name, server) in &self.standbys {
+            let Ok(session) = PostgresSession::open(server, SessionTimeouts::default()).await else {
+                continue;
+            };
+            if data_files::oldest_wal(&session).await.is_ok_and(|oldest| oldest <= self.from) {
+                return Some(RemovedWal { until, kept_by: Some(name.clone()) });
+            }
+        }
+        Some(RemovedWal { until, kept_by: None })
+    }
 }
 
 /// The current read of a history.
@@ -90,6 +119,7 @@ pub fn recorded(view: &ClusterView, member: &NodeName) -> Option<LeaderHistory> 
         timeline,
         switches: passed.map(|row| (row.timeline, row.lsn)).collect(),
         settled: record.takes_writes() && !record.checkpoint_pending,
+        removed_wal: None,
     })
 }
 
@@ -115,6 +145,10 @@ async fn read(request: &HistoryRequest) -> anyhow::Result<LeaderHistory> {
         timeline: leader_history.timeline,
         switches: leader_history.switches.iter().map(|switch| (switch.timeline, switch.at)).collect(),
         settled: leader_history.settled,
+        removed_wal: match &request.wal {
+            Some(wal) => wal.find(&session).await,
+            None => None,
+        },
     })
 }
 

@@ -45,6 +45,7 @@ impl Node {
             is_starting: runs && !instance.has_answered(),
             may_read_archive: status.is_none_or(|status| status.standby.restores),
             has_blocking_readers: status.is_some_and(|status| status.activity.has_conflict),
+            has_damaged_catalog: runs && instance.has_damaged_catalog(),
             former_receiver_since: former.map(|(_, since)| since),
         }
     }

@@ -203,6 +203,7 @@ impl Settings {
                 rewind: self.postgres.repair.use_pg_rewind
                     && self.postgres.matriarch.rewind != matriarch_config::RewindPolicy::Never,
                 after_failed_rewind: self.postgres.repair.remove_data_directory_on_rewind_failure,
+                by_pages: self.postgres.matriarch.catch_up,
                 when_diverged: self.postgres.repair.remove_data_directory_on_diverged_timelines,
             },
         }

@@ -40,6 +40,7 @@ fn verdict(
         timeline: leader.timeline,
         switches: leader.switches.iter().map(|switch| (switch.timeline, switch.at)).collect(),
         settled: leader.settled,
+        removed_wal: None,
     };
     matriarch_core::compare_histories(control.timeline, end, was_primary, &[], &history)
 }

@@ -27,6 +27,7 @@ pub(crate) mod store_backup;
 pub(crate) mod switchover;
 pub(crate) mod top;
 mod upgrade;
+mod verify;
 pub(crate) mod why;
 
 use anyhow::{Context, bail};
@@ -173,6 +174,8 @@ pub enum CtlCommand {
         #[command(flatten)]
         force: ForceArg,
     },
+    /// Check all data pages of the members now
+    Verify(MembersArgs),
     /// Stop a member's daemon for an upgrade and leave its Postgres running
     Handover {
         #[command(flatten)]
@@ -365,6 +368,7 @@ pub async fn run_command(settings: &CtlSettings, command: &CtlCommand) -> anyhow
         CtlCommand::Handover { members, force } => {
             maintenance::handover(&open(&members.cluster).await?, members, force).await
         }
+        CtlCommand::Verify(members) => verify::verify(&open(&members.cluster).await?, members).await,
         CtlCommand::Activity(args) => activity::activity(&open(&args.cluster.cluster).await?, args).await,
         CtlCommand::Member { verb } => member::member(settings, verb).await,
         CtlCommand::Store { verb } => store::store(settings, verb).await,

@@ -13,7 +13,7 @@ const GROUPS: [(&str, &str); 7] = [
     ),
     ("Configuration", "show-config edit-config reload"),
     ("Members and sites", "member reinit store pair-cluster demote-cluster promote-cluster remove"),
-    ("Backup and recovery", "backup restore quarantine"),
+    ("Backup and recovery", "backup restore verify quarantine"),
     ("Security", "tls new-passwords hash-password approvals audit"),
 ];
 

@@ -323,10 +323,17 @@ impl Node {
                 Task::Initdb if custom => return PostgresState::CustomBootstrap,
                 Task::FirstStart { .. } if custom => return PostgresState::BootstrapStarting,
                 Task::Initdb | Task::FirstStart { .. } => return PostgresState::Initializing,
-                Task::CloneFromBackup | Task::Clone { .. } | Task::Reclone { .. } | Task::CloneRemote => {
+                Task::CloneFromBackup
+                | Task::Clone { .. }
+                | Task::Reclone { .. }
+                | Task::CloneRemote
+                | Task::CatchUp { .. } => {
                     return PostgresState::CreatingReplica;
                 }
-                Task::Restart { .. } | Task::CopySlots { .. } | Task::ReplaceData { .. } => {
+                Task::Restart { .. }
+                | Task::CopySlots { .. }
+                | Task::RepairPages { .. }
+                | Task::ReplaceData { .. } => {
                     return PostgresState::Restarting;
                 }
                 Task::UpgradePrimary if !answers || self.pgbouncers.is_paused_for_stop() => {

@@ -1,0 +1,171 @@
+//! A standby whose WAL is gone catches up by itself, and damaged pages are found and replaced. The tests of the daemon
+//! compare the rows after random histories.
+
+use std::fs::OpenOptions;
+use std::os::unix::fs::FileExt as _;
+use std::time::Duration;
+
+use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
+use serde_json::json;
+
+use crate::backups::{done, refused};
+use crate::quarantine::entries;
+
+const TIMEOUT: Duration = Duration::from_secs(120);
+const ROWS: &str = "select count(*) || ' ' || sum(hashtext(t::text)) from t";
+const TABLE: &str = "create table t as select id, md5(id::text) as pad from generate_series(1, 200000) as id";
+
+async fn all_have_the_rows_of_the_leader(cluster: &Cluster) {
+    let leader = cluster.explain(cluster.wait_healthy(TIMEOUT).await).unwrap();
+    let expected = leader.cell(ROWS).await.unwrap();
+    for node in &cluster.nodes {
+        cluster.explain(cluster.wait_answer(node, ROWS, &expected, TIMEOUT).await).unwrap();
+    }
+}
+
+/// Writes all buffers to the files.
+async fn flush(cluster: &Cluster, nodes: &[&ClusterNode]) {
+    let leader = cluster.leader().await.unwrap();
+    leader.checkpoint().await.unwrap();
+    let end = leader.cell("select pg_current_wal_flush_lsn()").await.unwrap();
+    for node in nodes.iter().filter(|node| node.name != leader.name) {
+        let has_replayed = format!("select pg_last_wal_replay_lsn() >= '{end}'");
+        cluster.wait_answer(node, &has_replayed, "t", TIMEOUT).await.unwrap();
+        node.checkpoint().await.unwrap();
+    }
+}
+
+/// Stops the standby, and changes some rows until the leader has removed the WAL that it needs.
+async fn lose_wal(cluster: &Cluster, absent: &ClusterNode, other: &ClusterNode) {
+    let leader = cluster.leader().await.unwrap();
+    flush(cluster, &[absent]).await;
+    absent.stop(TIMEOUT).await.unwrap();
+    let needed = leader.cell("select pg_walfile_name(pg_current_wal_lsn())").await.unwrap();
+    let removed = until(TIMEOUT, "the removal of the WAL", async || {
+        leader
+            .sql("update t set pad = md5(random()::text) where id % 20000 = 0; select pg_switch_wal()")
+            .await?;
+        flush(cluster, &[other]).await;
+        Ok((!leader.data().join("pg_wal").join(&needed).exists()).then_some(()))
+    });
+    cluster.explain(removed.await).unwrap();
+}
+
+#[tokio::test]
+async fn a_standby_gets_lost_wal_from_another_member_or_catches_up_by_pages() {
+    let settings = json!({"member_slots_ttl": 0, "postgresql": {"parameters": {"wal_keep_size": "16MB"}}});
+    let cluster = &Cluster::healthy(Spec::generated(3).dcs(&settings)).await.unwrap();
+    let (leader, standbys) = cluster.roles().await.unwrap();
+    let (absent, other) = (standbys[0], standbys[1]);
+    leader.sql(TABLE).await.unwrap();
+    leader.sql("vacuum freeze t").await.unwrap();
+
+    other.sql("alter system set wal_keep_size = '10GB'").await.unwrap();
+    other.sql("select pg_reload_conf()").await.unwrap();
+    lose_wal(cluster, absent, other).await;
+    absent.start().unwrap();
+    all_have_the_rows_of_the_leader(cluster).await;
+    cluster.wait_streaming(absent, leader, TIMEOUT).await.unwrap();
+    assert!(!absent.whole_log().contains("catching up by pages"), "{}", absent.log());
+
+    other.sql("alter system reset wal_keep_size").await.unwrap();
+    other.sql("select pg_reload_conf()").await.unwrap();
+    lose_wal(cluster, absent, other).await;
+    leader.sql("create database later").await.unwrap();
+    // The source has lost two pages, which its buffers hide.
+    let expected = leader.cell(ROWS).await.unwrap();
+    damage(leader, 3, 0, &[b'x'; 8192]).await;
+    damage(leader, 4, 0, &[0; 8192]).await;
+    absent.start().unwrap();
+    cluster.wait_log(leader, "of 2 damaged pages were replaced", TIMEOUT).await.unwrap();
+    all_have_the_rows_of_the_leader(cluster).await;
+    assert_eq!(absent.cell(ROWS).await.unwrap(), expected);
+    assert!(!absent.whole_log().contains("damaged pages were replaced"), "{}", absent.log());
+    let audit = done(cluster, &["audit", "-f", "json"]).await;
+    let fetched = audit.split("done: ").find_map(|rest| rest.split_once(" of ")?.0.parse::<u32>().ok());
+    // The new database has 7 MB, and the table 13 MB.
+    assert!(audit.contains("catch-up") && fetched.is_some_and(|fetched| fetched < 12), "{audit}");
+    assert_eq!(entries(absent, "retired").await.unwrap(), Vec::<String>::new());
+
+    // A damaged pg_authid lets nobody in.
+    let standby = cluster.roles().await.unwrap().1[0];
+    standby.stop(TIMEOUT).await.unwrap();
+    let roles = OpenOptions::new().write(true).open(standby.data().join("global/1260")).unwrap();
+    roles.write_all_at(b"spoiled", 4000).unwrap();
+    standby.start().unwrap();
+    all_have_the_rows_of_the_leader(cluster).await;
+}
+
+/// Writes over a part of one page of the table.
+async fn damage(node: &ClusterNode, block: u64, offset: u64, bytes: &[u8]) {
+    let file = node.data().join(node.cell("select pg_relation_filepath('t')").await.unwrap());
+    OpenOptions::new().write(true).open(file).unwrap().write_all_at(bytes, block * 8192 + offset).unwrap();
+}
+
+async fn wait_until_repaired(cluster: &Cluster) {
+    for node in &cluster.nodes {
+        let repaired = until(TIMEOUT, "the repair", async || {
+            let (state, status) = (node.get("/verify").await?.json(), node.get("/patroni").await?.json());
+            Ok((state["damaged"] == json!([]) && status["patroni"]["unfit"].is_null()).then_some(()))
+        });
+        cluster.explain(repaired.await).unwrap();
+    }
+    all_have_the_rows_of_the_leader(cluster).await;
+}
+
+#[tokio::test]
+async fn a_damaged_page_on_each_member_is_repaired_under_writes() {
+    let cluster = &Cluster::healthy(Spec::generated(3)).await.unwrap();
+    let (first, standbys) = cluster.roles().await.unwrap();
+    first.sql(&format!("{TABLE}; create table written (id int)")).await.unwrap();
+    first.sql("vacuum freeze t").await.unwrap();
+    let expected = first.cell(ROWS).await.unwrap();
+    assert_eq!(done(cluster, &["verify"]).await.matches("no damage in").count(), 3);
+
+    damage(first, 3, 0, &[b'x'; 8192]).await;
+    damage(standbys[0], 5, 4000, b"spoiled").await;
+    damage(standbys[1], 7, 0, &[0; 8192]).await;
+    let mut confirmed = Vec::new();
+    let writes = async {
+        for id in 0.. {
+            if let Some(leader) = cluster.leader().await
+                && leader.sql(&format!("insert into written values ({id})")).await.is_ok()
+            {
+                confirmed.push(id.to_string());
+            }
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
+    let repairs = async {
+        let said = refused(cluster, &["verify"], "the table public.t of the database postgres").await;
+        assert!(["block 3 of", "block 5 of", "block 7 of"].iter().all(|page| said.contains(page)), "{said}");
+        wait_until_repaired(cluster).await;
+    };
+    tokio::select! {
+        () = writes => {}
+        () = repairs => {}
+    }
+    let (leader, standbys) = cluster.roles().await.unwrap();
+    assert_eq!(leader.cell(ROWS).await.unwrap(), expected);
+    let written = leader.sql("select id from written").await.unwrap().concat();
+    assert!(!confirmed.is_empty() && confirmed.iter().all(|id| written.contains(id)));
+    for node in &cluster.nodes {
+        assert_eq!(entries(node, "pages").await.unwrap().len(), 1, "{}", node.name);
+    }
+    done(cluster, &["verify"]).await;
+
+    let failing = standbys[0];
+    for block in [10, 11] {
+        damage(failing, block, 4000, b"spoiled").await;
+        refused(cluster, &["verify", "demo", &failing.name], "a damaged page").await;
+        wait_until_repaired(cluster).await;
+    }
+    for node in &cluster.nodes {
+        damage(node, 12, 4000, b"spoiled").await;
+    }
+    refused(cluster, &["verify"], "block 12 of").await;
+    cluster.wait_log(failing, "were repaired 3 times within 30 days", TIMEOUT).await.unwrap();
+    cluster.wait_log(leader, "no running member has a good copy", TIMEOUT).await.unwrap();
+    assert_eq!(standbys[1].code("/replica").await, 200);
+    leader.sql("drop table t").await.unwrap();
+}

@@ -1,0 +1,131 @@
+//! The steps after streaming and `pg_rewind`, with `matriarch.catch_up`: the WAL of another member, a catch-up by
+//! pages, and a full copy (docs/src/decisions/0168-catch-up-by-pages.md). Also the repair of damaged pages.
+
+use core::time::Duration;
+
+use matriarch_config::NodeName;
+use matriarch_dcs::Moment;
+
+use crate::decision::Decision;
+use crate::failure::{Failure, is_rejoin};
+use crate::memory::Memory;
+use crate::observation::{Observation, RemovedWal};
+use crate::postgres::{DataDirState, ProcessState};
+use crate::reason::Reason;
+use crate::replica::history::{leader_history, leader_serves};
+use crate::replica::rejoin::read_leader_history;
+use crate::step::Step;
+use crate::task::{RemovalReason, Task};
+use crate::{bootstrap, step_down};
+
+/// How long replay may stand still before the WAL counts as lost.
+const REPLAY_TIMEOUT: Duration = Duration::from_secs(1);
+/// The same if the archive or another member may deliver it.
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(15);
+/// A rewind is cheaper, so it is tried this often first.
+const REWINDS: u32 = 2;
+/// A full copy follows after this many failed catch-ups. They take turns among the sources.
+const CATCH_UPS: u32 = 3;
+
+/// Returns the WAL that this running standby needs, if the leader has removed it.
+pub fn removed_wal<'a>(seen: &'a Observation, leader: &NodeName) -> Option<&'a RemovedWal> {
+    let (running, _) = seen.standby()?;
+    let removed = leader_history(seen, &seen.view(), leader)?.removed_wal.as_ref()?;
+    (seen.me.repair.by_pages && running.wal_end.at_least() < removed.until).then_some(removed)
+}
+
+/// Returns when this standby stops waiting for WAL that the leader has removed. One whose replay is paused or delayed
+/// keeps its old data on purpose, and waits for ever.
+pub fn wait_for_wal(seen: &Observation, memory: &mut Memory, leader: &NodeName) -> Option<Moment> {
+    let before = memory.replica.waits_for_wal.take();
+    let ((running, standby), view) = (seen.standby()?, seen.view());
+    removed_wal(seen, leader)?;
+    // The history of a standby leader is never compared.
+    let key = view.leader.as_ref().map(|key| (leader.clone(), key.epoch));
+    let agrees = memory.replica.same_history == key || seen.settings.standby_cluster.is_some();
+    let stays = standby.paused || standby.delayed || !seen.me.tags.may_stream();
+    if stays || !agrees || !leader_serves(&view, leader) {
+        return None;
+    }
+    let position = running.wal_end.at_least();
+    let since = before.filter(|(_, at)| *at == position).map_or(seen.now, |(since, _)| since);
+    memory.replica.waits_for_wal = Some((since, position));
+    let follows_leader = seen.postgres.upstream.as_ref().is_some_and(|it| it.member.as_ref() == Some(leader));
+    let blockers = seen.postgres.blockers;
+    let has_other_way = blockers.may_read_archive || blockers.has_blocking_readers || !follows_leader;
+    Some(since + if has_other_way { DELIVERY_TIMEOUT } else { REPLAY_TIMEOUT })
+}
+
+/// Decides for a stopped standby whose WAL is gone. That is known if it has run, and is checked if it has not become
+/// consistent.
+pub fn after_lost_wal(seen: &Observation, memory: &Memory, leader: &NodeName) -> Option<Decision> {
+    let view = seen.view();
+    let key = Some((leader.clone(), view.leader.as_ref()?.epoch));
+    let DataDirState::Present(control) = &seen.storage.data else { return None };
+    if !seen.me.repair.by_pages {
+        return None;
+    }
+    if memory.replica.must_catch_up != key {
+        if memory.replica.inconsistent != key || !leader_serves(&view, leader) {
+            return None;
+        }
+        let Some(history) = leader_history(seen, &view, leader) else {
+            return Some(read_leader_history(
+                seen,
+                memory.clone(),
+                leader,
+                Reason::ReadLeaderHistory(leader.clone()),
+            ));
+        };
+        history.removed_wal.as_ref().filter(|removed| control.checkpoint < removed.until)?;
+    }
+    Some(next_step(seen, memory.clone(), leader, Reason::CatchUp))
+}
+
+/// True if a catch-up or a full copy follows this failure of a diverged server. After a failed copy, it all begins
+/// again.
+pub fn follows(failure: &Failure) -> bool {
+    match failure.task {
+        Task::Rewind { .. } => failure.rewinds >= REWINDS,
+        Task::CatchUp { .. } => true,
+        _ => false,
+    }
+}
+
+/// Catches up by pages, or makes a full copy if that keeps failing.
+pub fn next_step(seen: &Observation, memory: Memory, leader: &NodeName, because: Reason) -> Decision {
+    let view = seen.view();
+    if seen.postgres.process != ProcessState::Gone {
+        return step_down::step_down(seen, memory, because);
+    }
+    if !leader_serves(&view, leader) {
+        return Decision::wait(seen, memory, Reason::LeaderNotReady(leader.clone()));
+    }
+    if let Some(failure) = memory.failure_in_backoff(seen.now, is_rejoin) {
+        let (again, because) = (failure.again, Reason::RejoinFailed(failure.what.clone()));
+        return Decision::wait(seen, memory, because).wake_by(again);
+    }
+    let failure = memory.last_failure(|task| matches!(task, Task::CatchUp { .. }));
+    if failure.is_some_and(|failure| (failure.times - failure.rewinds) % (CATCH_UPS + 1) == CATCH_UPS) {
+        return bootstrap::reclone(seen, memory, leader, RemovalReason::FailedCatchUp, because);
+    }
+    let (from, _) = bootstrap::clone_source(seen, &memory, &view, leader);
+    Decision::act(seen, memory, because, [Step::Begin(Task::CatchUp { leader: leader.clone(), from })])
+}
+
+/// Replaces the damaged pages of a standby that streams. It stays in the sync record, so commits wait for its restart
+/// rather than go on without a standby. An operation may rely on it, so the repair waits for that.
+pub fn repair_pages(seen: &Observation, memory: &Memory, leader: &NodeName) -> Option<Decision> {
+    let ((_, standby), view) = (seen.standby()?, seen.view());
+    let is_wanted = seen.me.repair.by_pages && seen.storage.disk.has_repairable_pages;
+    let is_busy =
+        view.open_operation().is_some_and(|open| open.waits_until().is_none()) || view.failover.is_some();
+    let in_backoff =
+        memory.failure_in_backoff(seen.now, |task| matches!(task, Task::RepairPages { .. })).is_some();
+    let is_possible = standby.streaming && !standby.paused && seen.store.reachable;
+    if !is_wanted || !is_possible || is_busy || in_backoff {
+        return None;
+    }
+    let task = Task::RepairPages { leader: leader.clone(), upstream: seen.postgres.upstream.clone() };
+    Some(Decision::act(seen, memory.clone(), Reason::RepairPages, [Step::Begin(task)]))
+}

@@ -1,0 +1,249 @@
+//! Verifies all pages of this member beside the main loop, and keeps the list of the damaged ones
+//! (docs/src/decisions/0169-damaged-pages.md). `repair.rs` replaces them.
+//!
+//! The work is done in rounds of a few seconds, so that each has the present view of the cluster.
+
+pub(super) mod copies;
+pub mod relation;
+pub(super) mod repair;
+mod round;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use matriarch_api::command::verify::PageVerification;
+use matriarch_api::wall_clock::unix_time;
+use matriarch_dcs::{Defect, Moment, Unfit};
+use matriarch_postgres::page_scan::PageId;
+use matriarch_postgres::{Paths, files, run_blocking};
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+use crate::jobs::JobContext;
+
+/// The file beside the data directory that has the [`PageRecord`].
+const FILE: &str = ".pages";
+/// Time between two rounds while no scan runs.
+const INTERVAL: Duration = Duration::from_secs(10);
+/// With more damaged pages than this, a member needs a new disk.
+const MAX_DAMAGED: usize = 1000;
+/// So does a member that was repaired this often within [`REPAIR_MEMORY`].
+const MAX_REPAIRS: usize = 3;
+/// How long a repair counts, in seconds.
+const REPAIR_MEMORY: u64 = 30 * 24 * 3600;
+
+/// Why a scan runs, from the least to the most urgent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum ScanReason {
+    /// `matriarch.verify_interval` has passed. It reads slowly.
+    Schedule,
+    /// The data directory is a new copy.
+    NewCopy,
+    /// Postgres has counted a checksum failure, or the scan has found damage.
+    ChecksumFailure,
+    /// `matriarchctl verify`.
+    Operator,
+}
+
+/// A scan in progress. It goes on after a restart.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Scan {
+    reason: ScanReason,
+    /// When it began, in seconds since 1970.
+    began: u64,
+    next: PageId,
+    /// The bytes that it has read.
+    done: u64,
+    /// The bytes to read. `None` before its first round.
+    total: Option<u64>,
+}
+
+/// What is known about the pages of this member. Times are in seconds since 1970.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PageRecord {
+    scan: Option<Scan>,
+    /// When the last scan ended, and the bytes that it has read.
+    verified: Option<(u64, u64)>,
+    /// The checksum failures before this time have been looked for, or were repaired.
+    explained_until: u64,
+    /// The damaged pages, sorted.
+    pub damaged: Vec<PageId>,
+    /// Names the tables of the pages that the last scan has found. It stays after their repair.
+    found: Option<String>,
+    /// When pages were replaced.
+    repairs: Vec<u64>,
+    /// Names the database of a checksum failure that no scan has explained yet.
+    #[serde(skip)]
+    suspicion: Option<String>,
+    /// True if another member has a good copy of a damaged page.
+    #[serde(skip)]
+    has_copy: bool,
+    /// When the other members are asked for copies again.
+    #[serde(skip)]
+    search_at: Moment,
+    /// The earliest time at which a checksum failure begins another scan.
+    #[serde(skip)]
+    rescan_at: Moment,
+    /// Why the damaged pages stay.
+    #[serde(skip)]
+    obstacle: Option<String>,
+    /// What a scan cannot find here.
+    #[serde(skip)]
+    limit: Option<&'static str>,
+    /// Why the last round has failed.
+    #[serde(skip)]
+    error: Option<String>,
+}
+
+impl PageRecord {
+    /// Begins a scan from the start, at least as urgent as the running one.
+    fn begin_scan(&mut self, reason: ScanReason) {
+        let reason = self.scan.as_ref().map_or(reason, |scan| scan.reason.max(reason));
+        self.scan = Some(Scan { reason, began: unix_time(), next: PageId::default(), done: 0, total: None });
+        if self.damaged.is_empty() {
+            self.found = None;
+        }
+    }
+
+    /// Says why this member is left to a person.
+    fn failing_disk(&self) -> Option<String> {
+        let recent = self.repairs.iter().filter(|at| **at + REPAIR_MEMORY > unix_time()).count();
+        if self.damaged.len() >= MAX_DAMAGED {
+            Some(format!("it has {MAX_DAMAGED} damaged pages or more"))
+        } else if recent >= MAX_REPAIRS {
+            Some(format!("its pages were repaired {recent} times within 30 days"))
+        } else {
+            None
+        }
+    }
+
+    /// Names the damage that the last scan has found.
+    pub fn found(&self) -> &str {
+        self.found.as_deref().unwrap_or_default()
+    }
+
+    /// Notes that these pages were replaced.
+    pub fn note_repair(&mut self, pages: &[PageId]) {
+        self.damaged.retain(|page| !pages.contains(page));
+        self.repairs.retain(|at| *at + REPAIR_MEMORY > unix_time());
+        self.repairs.push(unix_time());
+        (self.explained_until, self.suspicion) = (unix_time() + 1, None);
+    }
+
+    /// Makes the next round look for copies again.
+    pub fn forget_copies(&mut self) {
+        (self.has_copy, self.search_at) = (false, Moment::default());
+    }
+}
+
+/// The record, shared by the main loop, the rounds and the repair.
+pub type SharedPages = watch::Sender<PageRecord>;
+
+/// Saves the record. Without the file, the next daemon begins a scan.
+pub async fn save(paths: &Paths, record: &SharedPages) {
+    let (file, text) = (paths.beside(FILE), serde_json::to_vec(&*record.borrow()).unwrap_or_default());
+    if let Err(error) = run_blocking(move || files::replace_if_changed(&file, &text, 0o600)).await {
+        tracing::debug!("the result of the verification was not saved: {error}");
+    }
+}
+
+/// Runs the rounds.
+#[derive(Debug)]
+pub struct PageVerifier {
+    record: SharedPages,
+    changes: watch::Receiver<PageRecord>,
+    round: JoinSet<()>,
+    due: Moment,
+}
+
+impl PageVerifier {
+    /// Reads the record of the last daemon.
+    pub fn new(paths: &Paths) -> Self {
+        let saved =
+            std::fs::read(paths.beside(FILE)).ok().and_then(|text| serde_json::from_slice(&text).ok());
+        let (record, changes) = watch::channel(saved.unwrap_or_default());
+        Self { record, changes, round: JoinSet::new(), due: Moment::default() }
+    }
+
+    /// Returns the shared record.
+    pub fn record(&self) -> SharedPages {
+        self.record.clone()
+    }
+
+    /// Returns when a round has ended, or has found damage.
+    pub async fn changed(&mut self) {
+        tokio::select! {
+            Some(_) = self.round.join_next() => {}
+            Ok(()) = self.changes.changed() => {}
+            else => std::future::pending().await,
+        }
+    }
+
+    /// Returns true if the next round should begin.
+    pub fn is_due(&self) -> bool {
+        let record = self.record.borrow();
+        self.round.is_empty()
+            && (Moment::now() >= self.due || (record.scan.is_some() && record.error.is_none()))
+    }
+
+    /// Begins a round. `backups` has the backups, if this member knows them.
+    pub fn begin(&mut self, context: JobContext, backups: Arc<matriarch_api::backups::BackupCatalog>) {
+        self.due = Moment::now() + INTERVAL;
+        self.round.spawn(async move { round::run(context, &backups).await });
+    }
+
+    /// Ends the round, because the server stops or its files change. The next one begins with the next server.
+    pub fn interrupt(&mut self) {
+        (self.round, self.due) = (JoinSet::new(), Moment::default());
+    }
+
+    /// Begins a scan from the start.
+    pub fn request(&mut self, reason: ScanReason) {
+        self.interrupt();
+        self.record.send_modify(|record| {
+            record.begin_scan(reason);
+            record.error = None;
+        });
+    }
+
+    /// Forgets the damage of the old data, and verifies the new ones. After a full copy, earlier repairs no longer
+    /// count: a person may have replaced the disk.
+    pub fn note_new_copy(&mut self, is_full: bool) {
+        self.record.send_modify(|record| {
+            let repairs = if is_full { Vec::new() } else { std::mem::take(&mut record.repairs) };
+            *record = PageRecord { repairs, explained_until: unix_time(), ..PageRecord::default() };
+        });
+        self.request(ScanReason::NewCopy);
+    }
+
+    /// Returns the defect, if a page is damaged or a query has met one.
+    pub fn unfit(&self) -> Option<Unfit> {
+        let record = self.record.borrow();
+        let cause = if record.damaged.is_empty() { &record.suspicion } else { &record.found };
+        Some(Unfit { defect: Defect::DamagedPage, cause: cause.clone()? })
+    }
+
+    /// Returns true if a repair would replace a page.
+    pub fn can_repair(&self) -> bool {
+        let record = self.record.borrow();
+        record.has_copy && !record.damaged.is_empty() && record.failing_disk().is_none()
+    }
+
+    /// Returns the answer to `GET /verify`.
+    pub fn report(&self) -> PageVerification {
+        let record = self.record.borrow();
+        PageVerification {
+            is_running: record.scan.is_some(),
+            bytes: record.scan.as_ref().map_or(record.verified.unwrap_or_default().1, |scan| scan.done),
+            total: record.scan.as_ref().and_then(|scan| scan.total),
+            verified_at: record.verified.map(|(at, _)| at),
+            found: record.found.clone(),
+            damaged: record.damaged.iter().map(ToString::to_string).collect(),
+            obstacle: record.obstacle.clone(),
+            limit: record.limit.map(str::to_owned),
+            error: record.error.clone(),
+        }
+    }
+}

@@ -1,0 +1,345 @@
+//! One round of the verification: looks for checksum failures, continues the scan, and judges what it has found.
+
+use std::time::Duration;
+
+use anyhow::Context as _;
+use matriarch_api::backups::BackupCatalog;
+use matriarch_api::wall_clock::unix_time;
+use matriarch_dcs::Moment;
+use matriarch_page::PageState;
+use matriarch_postgres::data_files::FileFormat;
+use matriarch_postgres::page_scan::{self, Findings, Scanner};
+use matriarch_postgres::{Paths, PostgresSession, controldata, fitness, run_blocking};
+
+use super::copies::{self, OwnFiles, PageCopy};
+use super::relation::relation_of;
+use super::{MAX_DAMAGED, PageId, Scan, ScanReason};
+use crate::jobs::JobContext;
+
+/// How long a round scans.
+const ROUND_TIME: Duration = Duration::from_secs(10);
+/// The lowest speed of a scheduled scan, in bytes per second.
+const SLOW_RATE: u64 = 8 << 20;
+/// Pause before an invalid page is read again. A read can meet a write.
+const REREAD_DELAY: Duration = Duration::from_millis(50);
+/// Pause between two searches for copies. Each can cost a checkpoint.
+const SEARCH_INTERVAL: Duration = Duration::from_secs(60);
+/// After a scan that has not found the cause of a checksum failure, the next one waits this many times as long as it
+/// took.
+const RESCAN_FACTOR: u64 = 4;
+/// How many empty pages are compared at once.
+const PAGES_PER_QUERY: usize = 256;
+/// How many files the sentence about the damage names.
+const NAMED_FILES: usize = 3;
+/// Names in the list of retries.
+const VERIFY: &str = "verify its pages";
+const REPAIR: &str = "find a way to repair its damaged pages";
+
+pub(super) async fn run(mut context: JobContext, backups: &BackupCatalog) {
+    let done = async {
+        // The session of the main loop would keep a smart shutdown waiting.
+        let session = context.session.take().context("Postgres does not answer")?;
+        if !begin_scan_if_due(&context, &session).await? {
+            update(&context, |record| (record.obstacle, record.has_copy) = (None, false));
+            return Ok(());
+        }
+        let FileFormat { has_checksums, is_known, .. } = FileFormat::read(&session).await?;
+        drop(session);
+        let limit = match (is_known, has_checksums) {
+            (false, _) => Some("its pages are encrypted or have an unusual size, so they are not verified"),
+            (true, false) => {
+                Some("it has no data checksums, so only broken headers and empty pages are found")
+            }
+            (true, true) => None,
+        };
+        update(&context, |record| record.limit = limit);
+        if is_known {
+            forget_healed(&context, has_checksums).await?;
+            continue_scan(&context, has_checksums).await?;
+            look_for_copies(&context, has_checksums, backups).await?;
+        } else {
+            finish_scan(&context);
+        }
+        anyhow::Ok(())
+    };
+    let error = done.await.err().map(|error| format!("{error:#}"));
+    match &error {
+        Some(error) => {
+            context.retries.failed(VERIFY, error, "fix this error; it is tried again automatically");
+        }
+        None => context.retries.succeeded(VERIFY),
+    }
+    update(&context, |record| record.error = error);
+    let obstacle = context.pages.borrow().obstacle.clone();
+    if context.retries.alarm(REPAIR, obstacle.clone(), "see the page \"Damaged pages\"") {
+        tracing::error!("{}", obstacle.unwrap_or_default());
+    }
+    super::save(&context.settings.paths, &context.pages).await;
+}
+
+/// Changes the record without waking the main loop.
+fn update(context: &JobContext, change: impl FnOnce(&mut super::PageRecord)) {
+    context.pages.send_if_modified(|record| {
+        change(record);
+        false
+    });
+}
+
+/// Returns true if there is work: a scan, or damaged pages.
+async fn begin_scan_if_due(context: &JobContext, session: &PostgresSession) -> anyhow::Result<bool> {
+    let since = context.pages.borrow().explained_until;
+    let failure = fitness::checksum_failure(session, since).await?;
+    let interval = context.settings.postgres.matriarch.verify_interval.as_secs();
+    context.pages.send_if_modified(|record| {
+        let is_new = failure != record.suspicion;
+        let is_urgent = record.scan.as_ref().is_some_and(|scan| scan.reason >= ScanReason::ChecksumFailure);
+        let is_due =
+            interval > 0 && record.verified.is_none_or(|(at, _)| at.abs_diff(unix_time()) >= interval);
+        if failure.is_some() && record.damaged.is_empty() && !is_urgent && Moment::now() >= record.rescan_at {
+            record.begin_scan(ScanReason::ChecksumFailure);
+        } else if is_due && record.scan.is_none() {
+            record.begin_scan(ScanReason::Schedule);
+        }
+        record.suspicion = failure;
+        is_new
+    });
+    let record = context.pages.borrow();
+    Ok(record.scan.is_some() || !record.damaged.is_empty())
+}
+
+/// Returns those of these pages that are invalid or empty on the disk now, each with its state.
+///
+/// # Errors
+/// If a file cannot be read.
+pub(super) async fn damaged_now(
+    paths: &Paths,
+    pages: Vec<PageId>,
+    has_checksums: bool,
+) -> std::io::Result<Vec<(PageId, PageState)>> {
+    let data_dir = paths.data_dir.clone();
+    run_blocking(move || {
+        let mut damaged = Vec::new();
+        for page in pages {
+            match page.state(&data_dir, has_checksums)? {
+                Some(PageState::Invalid) => damaged.push((page, PageState::Invalid)),
+                Some(PageState::Empty) if !page.is_of_map() => damaged.push((page, PageState::Empty)),
+                _ => {}
+            }
+        }
+        Ok(damaged)
+    })
+    .await
+}
+
+/// Takes pages off the list that Postgres has written again, or whose table is gone.
+async fn forget_healed(context: &JobContext, has_checksums: bool) -> anyhow::Result<()> {
+    let known = context.pages.borrow().damaged.clone();
+    if known.is_empty() {
+        return Ok(());
+    }
+    let left = damaged_now(&context.settings.paths, known.clone(), has_checksums).await?;
+    if left.len() < known.len() {
+        tracing::info!("{} damaged pages are gone, or were written again", known.len() - left.len());
+        context.pages.send_modify(|record| record.damaged = left.into_iter().map(|(page, _)| page).collect());
+    }
+    Ok(())
+}
+
+async fn continue_scan(context: &JobContext, has_checksums: bool) -> anyhow::Result<()> {
+    let Some(mut scan) = context.pages.borrow().scan.clone() else { return Ok(()) };
+    let data_dir = &context.settings.paths.data_dir;
+    if scan.total.is_none() {
+        if scan.reason == ScanReason::Operator {
+            settle(context).await;
+        }
+        let data_dir = data_dir.clone();
+        scan.total = Some(run_blocking(move || page_scan::total_size(&data_dir)).await?);
+    }
+    let (began, mut scanner, mut all) = (Moment::now(), Scanner::new(scan.next.clone()), Findings::default());
+    while scanner.next.is_some()
+        && Moment::now().since(began) < ROUND_TIME
+        && all.invalid.is_empty()
+        && all.empty.len() < MAX_DAMAGED
+    {
+        let data_dir = data_dir.clone();
+        let found;
+        (found, scanner) =
+            run_blocking(move || Ok((scanner.advance(&data_dir, has_checksums)?, scanner))).await?;
+        all.size += found.size;
+        all.invalid.extend(found.invalid);
+        all.empty.extend(found.empty);
+        if let Some(rate) = rate(context, &scan) {
+            tokio::time::sleep(Moment::now().until(began + Duration::from_millis(all.size * 1000 / rate)))
+                .await;
+        }
+    }
+    scan.done += all.size;
+    let damaged = confirm(context, all, has_checksums).await?;
+    if !damaged.is_empty() {
+        // One fault often hits several pages, and one restart should repair all of them.
+        scan.reason = scan.reason.max(ScanReason::ChecksumFailure);
+    }
+    add_damaged(context, damaged).await;
+    let is_hopeless = context.pages.borrow().damaged.len() >= MAX_DAMAGED;
+    update(context, |record| {
+        record.scan = Some(Scan { next: scanner.next.clone().unwrap_or_default(), ..scan });
+    });
+    if scanner.next.is_none() || is_hopeless {
+        finish_scan(context);
+    }
+    Ok(())
+}
+
+/// Returns the speed of a scheduled scan, in bytes per second. It ends within half of its interval.
+fn rate(context: &JobContext, scan: &Scan) -> Option<u64> {
+    let seconds = context.settings.postgres.matriarch.verify_interval.as_secs().max(2) / 2;
+    (scan.reason == ScanReason::Schedule).then(|| SLOW_RATE.max(scan.total.unwrap_or_default() / seconds))
+}
+
+fn finish_scan(context: &JobContext) {
+    context.pages.send_if_modified(|record| {
+        let Some(scan) = record.scan.take() else { return false };
+        record.verified = Some((unix_time(), scan.done));
+        if scan.reason == ScanReason::ChecksumFailure && record.found.is_none() {
+            let took = unix_time().saturating_sub(scan.began) + 1;
+            record.rescan_at = Moment::now() + Duration::from_secs(took * RESCAN_FACTOR);
+        }
+        // A failure during the scan may be of a page that it had passed. Then the next round begins another one.
+        record.explained_until = record.explained_until.max(scan.began);
+        record.suspicion.take().is_some()
+    });
+}
+
+async fn settle(context: &JobContext) {
+    if let Err(error) = copies::settle(context).await {
+        tracing::info!("the pages are verified without a new checkpoint: {error:#}");
+    }
+}
+
+async fn own_files(context: &JobContext, has_checksums: bool) -> anyhow::Result<OwnFiles> {
+    let data_dir = context.settings.paths.data_dir.clone();
+    let head = run_blocking(move || Ok(controldata::head(&data_dir))).await?;
+    let head = head.context("the control file cannot be read")?;
+    Ok(OwnFiles { system_id: head.system_id, has_checksums, redo: head.redo, timeline: head.timeline })
+}
+
+/// Returns the pages that are really damaged. An empty one is if another member has rows there that should be in the
+/// local file.
+async fn confirm(context: &JobContext, found: Findings, has_checksums: bool) -> anyhow::Result<Vec<PageId>> {
+    let (paths, known) = (&context.settings.paths, context.pages.borrow().damaged.clone());
+    let mut suspects = Vec::new();
+    if !found.invalid.is_empty() {
+        tokio::time::sleep(REREAD_DELAY).await;
+        suspects.extend(
+            damaged_now(paths, found.invalid, has_checksums).await?.into_iter().map(|(page, _)| page),
+        );
+    }
+    for pages in found.empty.chunks(PAGES_PER_QUERY) {
+        let copies = copies::find(context, own_files(context, has_checksums).await?, pages, false).await;
+        let compared = pages.iter().zip(copies);
+        suspects.extend(compared.filter(|(_, copy)| has_old_rows(copy)).map(|(page, _)| page.clone()));
+    }
+    suspects.retain(|page| !known.contains(page));
+    if suspects.is_empty() {
+        return Ok(suspects);
+    }
+    settle(context).await;
+    // The REDO location is read first, so the pages are at least that new.
+    let own = own_files(context, has_checksums).await?;
+    let left = damaged_now(paths, suspects, has_checksums).await?;
+    let (invalid, empty): (Vec<_>, Vec<_>) =
+        left.into_iter().partition(|(_, state)| *state == PageState::Invalid);
+    let mut damaged: Vec<PageId> = invalid.into_iter().map(|(page, _)| page).collect();
+    let empty: Vec<PageId> = empty.into_iter().map(|(page, _)| page).collect();
+    for pages in empty.chunks(PAGES_PER_QUERY) {
+        let compared = pages.iter().zip(copies::find(context, own, pages, true).await);
+        let lost = compared.filter(|(_, copy)| matches!(copy, PageCopy::Good(_)) && has_old_rows(copy));
+        damaged.extend(lost.map(|(page, _)| page.clone()));
+    }
+    Ok(damaged)
+}
+
+fn has_old_rows(copy: &PageCopy) -> bool {
+    match copy {
+        PageCopy::Good(content) => content.iter().any(|byte| *byte != 0),
+        PageCopy::Unsettled => true,
+        PageCopy::Missing | PageCopy::TooNew => false,
+    }
+}
+
+async fn add_damaged(context: &JobContext, mut pages: Vec<PageId>) {
+    if pages.is_empty() {
+        return;
+    }
+    pages.extend(context.pages.borrow().damaged.iter().cloned());
+    pages.sort();
+    pages.truncate(MAX_DAMAGED);
+    let mut places = Vec::new();
+    let files: Vec<&[PageId]> = pages.chunk_by(|one, next| one.file == next.file).collect();
+    for first in files.iter().take(NAMED_FILES).filter_map(|pages| pages.first()) {
+        let relation = relation_of(&context.settings.local(), &first.file).await;
+        places.push(relation.map_or_else(|_| first.to_string(), |relation| format!("{relation} ({first})")));
+    }
+    places.extend((files.len() > NAMED_FILES).then(|| format!("{} more files", files.len() - NAMED_FILES)));
+    let count =
+        if pages.len() == 1 { "a damaged page".to_owned() } else { format!("{} damaged pages", pages.len()) };
+    let found = format!("it has {count} in {}", places.join(", "));
+    context.pages.send_modify(|record| {
+        (record.damaged, record.found) = (pages, Some(found));
+        record.forget_copies();
+    });
+}
+
+/// Finds out if the damaged pages can be repaired, or says why not. That waits for the end of an urgent scan, so that
+/// one restart repairs all of them.
+async fn look_for_copies(
+    context: &JobContext,
+    has_checksums: bool,
+    backups: &BackupCatalog,
+) -> anyhow::Result<()> {
+    let record = context.pages.borrow().clone();
+    if record.damaged.is_empty() {
+        update(context, |record| (record.obstacle, record.has_copy) = (None, false));
+        return Ok(());
+    }
+    let is_scanning = record.scan.as_ref().is_some_and(|scan| scan.reason > ScanReason::Schedule);
+    if is_scanning || Moment::now() < record.search_at {
+        return Ok(());
+    }
+    let best = async || {
+        let own = own_files(context, has_checksums).await?;
+        anyhow::Ok(copies::find(context, own, &record.damaged, true).await.into_iter().max())
+    };
+    let mut found = best().await?;
+    if matches!(found, Some(PageCopy::TooNew | PageCopy::Unsettled)) {
+        settle(context).await;
+        found = best().await?;
+    }
+    let obstacle = match record.failing_disk() {
+        Some(why) => {
+            Some(format!("{why}, so it is not repaired: replace its disk, and run matriarchctl reinit"))
+        }
+        None if found == Some(PageCopy::Missing) => Some(without_copy(backups)),
+        None if !context.settings.postgres.matriarch.catch_up => {
+            Some("matriarch.catch_up is off: switch it on, or run matriarchctl reinit".to_owned())
+        }
+        None => None,
+    };
+    context.pages.send_modify(|record| {
+        record.has_copy = matches!(found, Some(PageCopy::Good(_)));
+        (record.obstacle, record.search_at) = (obstacle, Moment::now() + SEARCH_INTERVAL);
+    });
+    Ok(())
+}
+
+fn without_copy(backups: &BackupCatalog) -> String {
+    let way_out = match backups.backups.iter().rfind(|backup| !backup.has_errors) {
+        Some(good) => {
+            format!("restore the table from {}, the newest backup without damaged pages", good.label)
+        }
+        None => "restore the table from a backup".to_owned(),
+    };
+    format!(
+        "no running member has a good copy of its damaged pages: rebuild an index with REINDEX, or {way_out}"
+    )
+}

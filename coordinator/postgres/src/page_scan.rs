@@ -1,0 +1,214 @@
+//! Reads the pages of the tables and indexes from the disk, past the kernel's cache. So it finds what the disk has, and
+//! displaces nothing.
+
+use std::fs::{File, OpenOptions};
+use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
+use std::path::Path;
+use std::{fmt, io};
+
+use matriarch_page::{Fork, PAGE_SIZE, PageState, RelationFile, check};
+use rustix::fs::OFlags;
+use serde::{Deserialize, Serialize};
+
+use crate::data_files::{DataFile, Piece, list_local, without_temporary};
+use crate::tablespaces;
+
+/// How many pages one read has.
+const PAGES_PER_READ: usize = 128;
+/// The alignment that `O_DIRECT` needs, in bytes.
+const ALIGNMENT: usize = 4096;
+
+/// A page of a table or an index.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct PageId {
+    /// The path of its file, relative to the data directory.
+    pub file: String,
+    /// Its number in that file.
+    pub block: u32,
+}
+
+impl fmt::Display for PageId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "block {} of {}", self.block, self.file)
+    }
+}
+
+impl PageId {
+    /// Its start in the file, in bytes.
+    pub fn offset(&self) -> u64 {
+        u64::from(self.block) * PAGE_SIZE as u64
+    }
+
+    /// Its place, for reading it from another server.
+    pub fn piece(&self) -> Piece {
+        Piece { path: self.file.clone(), offset: self.offset(), length: PAGE_SIZE as u64 }
+    }
+
+    /// Returns true for a page of the free space map or of the visibility map. An empty one is always right.
+    pub fn is_of_map(&self) -> bool {
+        RelationFile::parse(&self.file).is_some_and(|file| file.fork == Fork::Map)
+    }
+
+    /// Checks this content for it.
+    pub fn check(&self, content: &[u8], has_checksums: bool) -> PageState {
+        let first = RelationFile::parse(&self.file).map_or(0, |file| file.first_page);
+        check(content, first + self.block, has_checksums)
+    }
+
+    /// Reads it. `None` if its file is gone, or ends before. Blocking.
+    ///
+    /// # Errors
+    /// If the file cannot be read.
+    pub fn read(&self, data_dir: &Path) -> io::Result<Option<Vec<u8>>> {
+        let mut buffer = Vec::new();
+        let page = self.read_from(data_dir, 1, &mut buffer)?;
+        Ok((!page.is_empty()).then(|| page.to_vec()))
+    }
+
+    /// Reads and checks it. A page that the disk cannot read is invalid. Blocking.
+    ///
+    /// # Errors
+    /// If the file cannot be read for another reason.
+    pub fn state(&self, data_dir: &Path, has_checksums: bool) -> io::Result<Option<PageState>> {
+        match self.read(data_dir) {
+            Err(error) if is_bad_sector(&error) => Ok(Some(PageState::Invalid)),
+            read => Ok(read?.map(|content| self.check(&content, has_checksums))),
+        }
+    }
+
+    /// Reads up to `count` whole pages from this one on.
+    fn read_from<'a>(&self, data_dir: &Path, count: usize, buffer: &'a mut Vec<u8>) -> io::Result<&'a [u8]> {
+        let path = data_dir.join(&self.file);
+        let direct =
+            OpenOptions::new().read(true).custom_flags(OFlags::DIRECT.bits().cast_signed()).open(&path);
+        let file = match direct {
+            // Some file systems have no direct I/O.
+            Err(error) if error.kind() == io::ErrorKind::InvalidInput => File::open(&path),
+            opened => opened,
+        };
+        let file = match file {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(&[]),
+            file => file?,
+        };
+        buffer.resize(count * PAGE_SIZE + ALIGNMENT, 0);
+        let start = buffer.as_ptr().align_offset(ALIGNMENT);
+        let aligned = buffer.get_mut(start..start + count * PAGE_SIZE).unwrap_or_default();
+        let length = file.read_at(aligned, self.offset())?;
+        Ok(aligned.get(..length - length % PAGE_SIZE).unwrap_or_default())
+    }
+}
+
+fn is_bad_sector(error: &io::Error) -> bool {
+    error.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error())
+}
+
+/// What one read has found.
+#[derive(Debug, Default)]
+pub struct Findings {
+    /// The bytes that it has read.
+    pub size: u64,
+    /// The pages that Postgres would refuse.
+    pub invalid: Vec<PageId>,
+    /// The pages whose bytes are all zero.
+    pub empty: Vec<PageId>,
+}
+
+/// Goes through the files of all logged relations, in the order of their paths. No other member has an unlogged one.
+#[derive(Debug)]
+pub struct Scanner {
+    /// The next page. `None` at the end.
+    pub next: Option<PageId>,
+    /// The rest of the directory of that page, last file first.
+    files: Vec<DataFile>,
+    buffer: Vec<u8>,
+}
+
+impl Scanner {
+    /// Begins at this page. The default one is before the first.
+    pub fn new(next: PageId) -> Self {
+        Self { next: Some(next), files: Vec::new(), buffer: Vec::new() }
+    }
+
+    /// Reads about a megabyte. Blocking.
+    pub fn advance(&mut self, data_dir: &Path, has_checksums: bool) -> io::Result<Findings> {
+        let mut found = Findings::default();
+        while let Some(first) = self.next.clone().filter(|_| found.size < (PAGES_PER_READ * PAGE_SIZE) as u64)
+        {
+            let page = |index: usize| PageId { file: first.file.clone(), block: first.block + index as u32 };
+            let read = match first.file.is_empty() {
+                true => Ok(&[][..]),
+                false => first.read_from(data_dir, PAGES_PER_READ, &mut self.buffer),
+            };
+            let states: Vec<PageState> = match read {
+                Err(error) if is_bad_sector(&error) => (0..PAGES_PER_READ)
+                    .map_while(|index| page(index).state(data_dir, has_checksums).transpose())
+                    .collect::<io::Result<_>>()?,
+                read => {
+                    let number =
+                        RelationFile::parse(&first.file).map_or(0, |file| file.first_page) + first.block;
+                    (number..)
+                        .zip(read?.chunks(PAGE_SIZE))
+                        .map(|(at, it)| check(it, at, has_checksums))
+                        .collect()
+                }
+            };
+            for (index, state) in states.iter().enumerate() {
+                match state {
+                    PageState::Invalid => found.invalid.push(page(index)),
+                    PageState::Empty if !first.is_of_map() => found.empty.push(page(index)),
+                    PageState::Empty | PageState::Valid(_) => {}
+                }
+            }
+            found.size += (states.len() * PAGE_SIZE) as u64;
+            self.next = match states.len() {
+                PAGES_PER_READ => Some(page(PAGES_PER_READ)),
+                _ => self.file_after(data_dir, &first.file)?.map(|file| PageId { file, block: 0 }),
+            };
+        }
+        Ok(found)
+    }
+
+    fn file_after(&mut self, data_dir: &Path, last: &str) -> io::Result<Option<String>> {
+        if self.files.is_empty() {
+            let own = last.rsplit_once('/').map_or("", |(directory, _)| directory);
+            for directory in directories(data_dir)?.iter().filter(|directory| directory.as_str() >= own) {
+                self.files = relation_files(data_dir, directory)?;
+                self.files.retain(|file| directory != own || file.path.as_str() > last);
+                self.files.reverse();
+                if !self.files.is_empty() {
+                    break;
+                }
+            }
+        }
+        Ok(self.files.pop().map(|file| file.path))
+    }
+}
+
+/// Returns the directories that have relations, sorted.
+fn directories(data_dir: &Path) -> io::Result<Vec<String>> {
+    let version = tablespaces::version_directory(data_dir)?;
+    let tablespaces = list_local(data_dir, "pg_tblspc")?.into_iter().filter(|link| link.size.is_none());
+    let mut all = vec!["global".to_owned()];
+    for root in tablespaces.map(|link| format!("{}/{version}", link.path)).chain(["base".to_owned()]) {
+        all.extend(list_local(data_dir, &root)?.into_iter().filter(|it| it.size.is_none()).map(|it| it.path));
+    }
+    all.sort();
+    Ok(all)
+}
+
+fn relation_files(data_dir: &Path, directory: &str) -> io::Result<Vec<DataFile>> {
+    let mut files = without_temporary(list_local(data_dir, directory)?);
+    files.retain(|file| {
+        file.size > Some(0) && RelationFile::parse(&file.path).is_some_and(|it| it.fork != Fork::Init)
+    });
+    Ok(files)
+}
+
+/// Returns the bytes that a scan reads. Blocking.
+pub fn total_size(data_dir: &Path) -> io::Result<u64> {
+    let mut total = 0;
+    for directory in directories(data_dir)? {
+        total += relation_files(data_dir, &directory)?.iter().filter_map(|file| file.size).sum::<u64>();
+    }
+    Ok(total)
+}
