@@ -87,7 +87,7 @@ async fn a_standby_gets_lost_wal_from_another_member_or_catches_up_by_pages() {
     assert!(audit.contains("catch-up") && fetched.is_some_and(|fetched| fetched < 12), "{audit}");
     assert_eq!(entries(absent, "retired").await.unwrap(), Vec::<String>::new());
 
-    // A damaged pg_authid lets nobody in.
+    // With a damaged page in pg_authid, all logins to the standby fail.
     let standby = cluster.roles().await.unwrap().1[0];
     standby.stop(TIMEOUT).await.unwrap();
     let roles = OpenOptions::new().write(true).open(standby.data().join("global/1260")).unwrap();

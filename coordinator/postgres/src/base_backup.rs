@@ -105,7 +105,9 @@ impl<'a> BaseBackup<'a> {
         let end = if is_standby == "t" { applied_position(self.source).await? } else { stop.parse()? };
         self.fetch_until(paths, end).await?;
         for file in data_files::list(self.source, "pg_wal").await? {
-            if let Some(size) = file.size.filter(|_| file.path.ends_with(".history")) {
+            if let Some(size) = file.size
+                && file.path.ends_with(".history")
+            {
                 self.fetch_file(paths, file.name(), size, size).await?;
             }
         }

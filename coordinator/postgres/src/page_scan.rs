@@ -132,7 +132,8 @@ impl Scanner {
     /// Reads about a megabyte. Blocking.
     pub fn advance(&mut self, data_dir: &Path, has_checksums: bool) -> io::Result<Findings> {
         let mut found = Findings::default();
-        while let Some(first) = self.next.clone().filter(|_| found.size < (PAGES_PER_READ * PAGE_SIZE) as u64)
+        while let Some(first) = self.next.clone()
+            && found.size < (PAGES_PER_READ * PAGE_SIZE) as u64
         {
             let page = |index: usize| PageId { file: first.file.clone(), block: first.block + index as u32 };
             let read = match first.file.is_empty() {

@@ -120,7 +120,9 @@ async fn permit_request(
             // If the WAL of the entry was not found, the link may lead to the WAL of another
             // server.
             content.end = content.end.filter(|_| is_known);
-            if let Some(leaders) = content.leaders.clone().filter(|_| purge::has_no_commits(&entry)) {
+            if let Some(leaders) = content.leaders.clone()
+                && purge::has_no_commits(&entry)
+            {
                 (content.timeline, content.switches) = (leaders.timeline, leaders.switches);
                 (content.end, content.was_primary) = (Some(Lsn(0)), false);
             }

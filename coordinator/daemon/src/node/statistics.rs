@@ -22,7 +22,7 @@ use crate::jobs::JobContext;
 
 /// Dead rows are read in each database, which needs a connection to each. So read them less often.
 const ROWS_INTERVAL: Duration = Duration::from_secs(600);
-/// Less kept WAL than this is no cause for an alarm, in bytes.
+/// The amount of retained WAL below which no alarm is raised, in bytes.
 const MIN_KEPT_WAL: u64 = 128 << 20;
 /// Maximum number of databases in which rows are counted.
 const MAX_DATABASES: usize = 50;
@@ -201,7 +201,8 @@ async fn check_kept_wal(context: &JobContext, stats: &Statistics, last: &Statist
     let slots = slots.map(|(slot, kept)| (*kept, last.slots.get(slot).copied(), format!("the slot {slot}")));
     let archive = (stats.unarchived_bytes, Some(last.unarchived_bytes), "the archive".to_owned());
     let cause = slots.chain([archive]).max().and_then(|(kept, before, holder)| {
-        let left = time_left(kept, before.filter(|_| !last.trend.is_empty()), free)?;
+        let before = if last.trend.is_empty() { None } else { before };
+        let left = time_left(kept, before, free)?;
         Some(format!("{} MB of WAL are kept for {holder}, and {left}", kept >> 20))
     });
     let way_out = "correct the archive, or let the reader of the slot go on; see Troubleshooting: The disk is filling up";

@@ -60,7 +60,9 @@ async fn wait(access: &ClusterAccess, member: &ListedMember) -> anyhow::Result<P
                 if state.bytes != bytes {
                     (bytes, moved_at) = (state.bytes, now);
                 }
-                if let Some(total) = state.total.filter(|_| now.since(said_at) >= PROGRESS_INTERVAL) {
+                if let Some(total) = state.total
+                    && now.since(said_at) >= PROGRESS_INTERVAL
+                {
                     note(format!("{}: {} of {} MB", member.name, bytes >> 20, total >> 20));
                     said_at = now;
                 }

@@ -34,7 +34,7 @@ const EMPTIED: [&str; 10] = [
 ];
 /// The files that would change the next recovery.
 const REMOVED: [&str; 4] = ["backup_manifest", "postmaster.pid", "recovery.signal", "tablespace_map"];
-/// It is written last.
+/// The control file, which a catch-up replaces only after all data files.
 const CONTROL: &str = "global/pg_control";
 /// The room for WAL that must be left, in bytes.
 const WAL_ROOM: u64 = 64 << 20;

@@ -27,7 +27,7 @@ use self::layout::Layout;
 use self::second_source::{SecondOpinion, SecondSource};
 use crate::data_dir::permit::{DirectoryLock, lock};
 
-/// The content of `backup_label` until the end. Postgres refuses to start with it, whoever starts it.
+/// The content of `backup_label` during a catch-up. It is not a valid label, so even `pg_ctl` cannot start the server.
 const UNFINISHED_LABEL: &str = "matriarch has not finished its catch-up: these files are no database\n";
 /// How many pages one question to the second member has.
 const PAGES_PER_QUESTION: usize = 512;

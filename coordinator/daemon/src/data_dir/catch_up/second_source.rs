@@ -39,7 +39,9 @@ pub(super) struct SecondSource<'a> {
 impl SecondSource<'_> {
     /// Returns one opinion for each of these pages, which were just read from the source.
     pub(super) async fn ask(&mut self, pages: &[PageId]) -> Vec<SecondOpinion> {
-        if let Some(session) = self.session.filter(|_| !pages.is_empty()) {
+        if let Some(session) = self.session
+            && !pages.is_empty()
+        {
             match self.read(session, pages).await {
                 Ok(opinions) => return opinions,
                 Err(error) => {
