@@ -6,6 +6,8 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use matriarch_config::SynchronousMode;
+
 use crate::decision::Decision;
 use crate::election::candidates;
 use crate::memory::{Memory, StopIntent};
@@ -26,8 +28,7 @@ pub fn waits_for_operator<'a>(seen: &'a Observation, memory: &Memory) -> Option<
     seen.storage.disk.deleted.as_ref().filter(|_| idle && !asked_for)
 }
 
-/// Decides while this node holds the lease and Postgres still runs. A fast shutdown sends the
-/// remaining WAL to the standbys.
+/// Decides while this node holds the lease and Postgres still runs.
 pub fn decide_as_leader(seen: &Observation, mut memory: Memory, what: &str) -> Decision {
     let because = Reason::DataDeletedHandOver(what.into());
     if !candidates::has_candidate(seen) {
@@ -35,7 +36,13 @@ pub fn decide_as_leader(seen: &Observation, mut memory: Memory, what: &str) -> D
         return wait_for_candidate(seen, memory, because, without_candidate);
     }
     memory.intent = Some(StopIntent::GiveUp(because.clone()));
-    step_down::stop(seen, memory, because, StopMode::Fast)
+    // A fast shutdown sends the remaining WAL to the standbys, which only asynchronous ones need. It also writes WAL,
+    // and if it creates a deleted segment again, the standbys receive zeros from the old file.
+    let mode = match primary::mode(seen) {
+        SynchronousMode::Off => StopMode::Fast,
+        SynchronousMode::On | SynchronousMode::Quorum => StopMode::Immediate,
+    };
+    step_down::stop(seen, memory, because, mode)
 }
 
 /// Keeps a primary running although its data directory has a problem, because no other member can
