@@ -21,6 +21,7 @@ mod json_format;
 pub mod lenient;
 mod listen;
 pub mod member_list;
+mod member_memory;
 pub mod metrics;
 mod openapi;
 pub mod overview;
@@ -45,6 +46,7 @@ pub mod verdict;
 pub mod wall_clock;
 
 pub use deletion_protection::{keeps_protection, protects};
+pub use member_memory::exceeds_memory;
 pub use promotion::record_promotion;
 
 /// The Patroni version that this node reports. Patroni members use it to choose their behaviour.

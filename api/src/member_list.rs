@@ -75,6 +75,10 @@ pub struct ListedMember {
     pub wal: ListedWal,
     /// The progress while it copies another member. Only the member itself knows this.
     pub copying: Option<String>,
+    /// How warm its cache is. Only the member itself knows this.
+    pub warmth: Option<crate::status::Warmth>,
+    /// The address of the PgBouncer that its daemon runs, according to its record.
+    pub pool: Option<matriarch_config::Address>,
     /// Actions that fail repeatedly. Only the member itself knows this.
     pub retrying: Vec<Retrying>,
     /// True if it says itself that it is a primary, although it is not the leader.
@@ -151,6 +155,7 @@ impl MemberList {
         let documents = crate::documents::members(view).members;
         let members = documents.iter().zip(view.members.values()).map(|(document, record)| {
             let mut member = entry_from_json(&serde_json::to_value(document).unwrap_or_default());
+            member.pool.clone_from(&record.pool);
             member.old_data = record.data_dir.old_data;
             member.unfit = record.unfit.as_ref().map(ToString::to_string);
             // `/cluster` calls a member with an unknown role a replica, as Patroni does.
@@ -350,6 +355,8 @@ fn entry_from_json(member: &Value) -> ListedMember {
             position: lsn_and_lag(""),
         },
         copying: None,
+        warmth: None,
+        pool: None,
         is_second_primary: false,
         old_data: 0,
         unfit: None,

@@ -33,6 +33,7 @@ pub fn page(status: &NodeStatus, view: Option<&ClusterView>, requests: u64, now:
     cluster(&mut page, status, view, now);
     own(&mut page, status, requests, now);
     lag(&mut page, status);
+    warmth(&mut page, status);
     statistics(&mut page, &status.postgres.statistics);
     sessions(&mut page, &status.postgres.sessions);
     backups(&mut page, &status.backups);
@@ -296,6 +297,16 @@ fn sessions(page: &mut MetricsPage, sessions: &SessionSummary) {
         "The longest time that a session has been idle in a transaction.",
         sessions.longest_idle,
     );
+}
+
+fn warmth(page: &mut MetricsPage, status: &NodeStatus) {
+    let Some(warmth) = status.postgres.warmth else { return };
+    page.gauge(
+        "matriarch_cache_warm_ratio",
+        "The part of the leader's working set that this standby has in its cache, from 0 to 1.",
+        format!("{:.3}", warmth.ratio()),
+    );
+    page.gauge("matriarch_working_set_bytes", "The data that the leader has in memory.", warmth.working_set);
 }
 
 fn statistics(page: &mut MetricsPage, stats: &Statistics) {

@@ -25,7 +25,7 @@ pub struct Statistics {
     pub blocks_hit: u64,
     /// Blocks read from the operating system, since the last reset.
     pub blocks_read: u64,
-    /// True for a primary with `archive_mode`, wherever that is set.
+    /// True for a primary that archives its WAL, wherever that is set.
     pub is_archiving: bool,
     /// WAL segments that wait for `archive_command`.
     pub unarchived: u64,

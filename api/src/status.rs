@@ -77,6 +77,33 @@ pub struct PostgresStatus {
     pub statistics: Arc<Statistics>,
     /// What its clients wait for, a few seconds old.
     pub sessions: SessionSummary,
+    /// How much of the leader's working set is in the cache. `None` unless it is a standby that keeps it.
+    pub warmth: Option<Warmth>,
+}
+
+/// How much of the leader's working set a standby has in its cache.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+pub struct Warmth {
+    /// The data that the leader has in memory, in bytes.
+    pub working_set: u64,
+    /// The part of it for which this standby has room.
+    pub fitting: u64,
+    /// The part of it that this standby has in memory.
+    pub cached: u64,
+}
+
+impl Warmth {
+    /// Returns the cached part, from 0 to 1.
+    #[must_use]
+    pub fn ratio(&self) -> f64 {
+        if self.working_set == 0 { 1.0 } else { (self.cached as f64 / self.working_set as f64).min(1.0) }
+    }
+
+    /// Returns the cached part for people, such as "97%".
+    #[must_use]
+    pub fn percent(&self) -> String {
+        format!("{:.0}%", self.ratio() * 100.0)
+    }
 }
 
 /// The settings in force that answers need.
@@ -100,9 +127,9 @@ pub struct PublishedSettings {
     pub synchronous_mode: SynchronousMode,
     /// The kind of the store, for people.
     pub store: &'static str,
-    /// The consoles of PgBouncer that this node controls.
+    /// The consoles of the outside PgBouncers that this node controls.
     pub pgbouncers: Vec<Address>,
-    /// True if the settings have backups, or `archive_mode`.
+    /// True if the settings have backups, or an archive of the operator.
     pub has_archive: bool,
 }
 
@@ -238,6 +265,7 @@ impl NodeStatus {
                 foreign_senders: ForeignWalSenders::default(),
                 statistics: Arc::default(),
                 sessions: SessionSummary::default(),
+                warmth: None,
             },
             lease: None,
             settings: PublishedSettings {

@@ -13,7 +13,7 @@ use crate::tree::YamlNode;
 use crate::{
     ClusterSwitchover, CrossSite, Generations, PermanentSlot, SlotMatcher, StandbyCluster, StoreConfig,
 };
-use crate::{backup, check_postgresql, load, quantity, read, slots, standby, timing};
+use crate::{backup, check_postgresql, declarations, load, quantity, read, slots, standby, timing};
 
 /// The settings in force for the whole cluster.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -250,6 +250,7 @@ impl ClusterConfig {
         timing::adjust(&mut config, &tree, "", &mut problems);
         problems.extend(slots::problems(&tree).into_iter().map(Problem::as_warning));
         problems.extend(backup::problems(&tree).into_iter().map(Problem::as_warning));
+        problems.extend(declarations::problems(&tree).into_iter().map(Problem::as_warning));
         (config, problems)
     }
 
@@ -275,6 +276,7 @@ impl ClusterConfig {
             check::check(&tree, DocumentKind::Bootstrap, &load::methods(&tree));
         problems.extend(slots::problems(&tree));
         problems.extend(backup::problems(&tree));
+        problems.extend(declarations::problems(&tree));
         crate::pgbouncer::check(&tree, &mut problems);
         problems.extend(check_postgresql::problems(&tree, "postgresql"));
         problems.retain(|problem| problem.severity == Severity::Error);

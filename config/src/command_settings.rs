@@ -45,6 +45,7 @@ pub const OPERATE_SETTINGS: &[&str] = &[
     "matriarch.rewind",
     "matriarch.catch_up",
     "matriarch.verify_interval",
+    "matriarch.warm_rate",
     "matriarch.single",
     "matriarch.min_free_space",
     "matriarch.deletion_protection",
@@ -161,10 +162,12 @@ pub fn privileged_change(before: &Value, after: &Value) -> Option<String> {
     // Without a source, the cluster follows no other server and runs no command for it.
     let is_promoted = after.get("standby_cluster").is_none_or(Value::is_null);
     let is_empty = |value: &Value| value.is_null() || value.as_object().is_some_and(Map::is_empty);
+    // An empty section below these declares a role or a database.
+    let declares = |path: &str| matches_any(&["roles.*", "databases.*"], path);
     let is_harmless = |change: &ChangedSetting<'_>| {
         may_operate(change)
             || (is_promoted && change.path.starts_with("standby_cluster."))
-            || (is_empty(change.before) && is_empty(change.after))
+            || (is_empty(change.before) && is_empty(change.after) && !declares(&change.path))
     };
     changes(before, after).into_iter().find(|change| !is_harmless(change)).map(|change| change.path)
 }
@@ -329,6 +332,14 @@ mod tests {
         let page = include_str!("../../docs/src/operate/security.md");
         for name in OPERATE_SETTINGS.iter().chain(OPERATE_PARAMETERS) {
             assert!(page.contains(&format!("`{name}`")), "{name}");
+        }
+    }
+
+    #[test]
+    fn a_declaration_needs_the_role_approve() {
+        for section in ["roles", "databases"] {
+            let found = privileged_change(&json!({}), &json!({section: {"shop": {}}}));
+            assert_eq!(found, Some(format!("{section}.shop")));
         }
     }
 

@@ -10,6 +10,7 @@ use crate::new_cluster::COMMENTS;
 use crate::problem::{Problem, ValueOrigin};
 use crate::sample_config::{list, put, with_comments};
 use crate::tree::YamlNode;
+use crate::tuning::{self, HostSize};
 use crate::{
     AUTHORITY_FILE, Address, NodeConfig, Secret, StoreConfig, TlsMode, environment, load, password_file, read,
 };
@@ -109,16 +110,24 @@ impl Invitation {
         })
     }
 
+    /// Returns the directory of the leader's Postgres programs, if its file names one.
+    #[must_use]
+    pub fn bin_dir(&self) -> Option<PathBuf> {
+        Some(self.settings.pointer("/postgresql/bin_dir")?.as_str()?.into())
+    }
+
     /// Returns the configuration as YAML, and the password files that it names in the folder `passwords`.
     ///
     /// The member has the paths of the leader. It has `data_dir` instead if the leader's server was one of Debian's
-    /// clusters, or with an `own_dir` for a host that the members share.
+    /// clusters, or with an `own_dir` for a host that the members share. Its default parameters are for a host of this
+    /// `size`, if the leader has any.
     #[must_use]
     pub fn files(
         &self,
         passwords: &Path,
         data_dir: &Path,
         own_dir: Option<&Path>,
+        size: &HostSize,
     ) -> (String, BTreeMap<PathBuf, Secret>) {
         let mut tree = YamlNode::from_json(&self.settings, &ValueOrigin::Document);
         let text = |path: &Path| path.display().to_string();
@@ -133,6 +142,9 @@ impl Invitation {
         }
         if let Some(dir) = own_dir {
             put(&mut tree, "postgresql.parameters.unix_socket_directories", &text(dir));
+        }
+        if tree.at(tuning::DEFAULTS).is_some() {
+            tree.put(tuning::DEFAULTS, size.parameters());
         }
         let mut files = BTreeMap::new();
         for section in password_file::SECTIONS {

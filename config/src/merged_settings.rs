@@ -9,7 +9,7 @@ use crate::custom_methods::ReplicaMethod;
 use crate::hooks::Hooks;
 use crate::maintenance::MaintenanceWindow;
 use crate::managed_parameters;
-use crate::pgbouncer::PgBouncerConfig;
+use crate::pgbouncer::{PgBouncerConfig, PoolConfig};
 use crate::problem::{Problem, Severity, ValueOrigin};
 use crate::program_arguments::{PostgresTool, ToolArguments};
 use crate::quantity;
@@ -19,7 +19,8 @@ use crate::standby;
 use crate::tree::{YamlNode, YamlValue};
 use crate::version_features::VersionFeature;
 use crate::{
-    BackupConfig, ClusterConfig, MatriarchConfig, NodeConfig, PermanentSlot, TlsMode, hba, unsafe_parameters,
+    BackupConfig, ClusterConfig, Declarations, MatriarchConfig, NodeConfig, PermanentSlot, TlsMode, hba,
+    unsafe_parameters,
 };
 
 /// The merged settings of a node's Postgres.
@@ -53,6 +54,10 @@ pub struct MergedSettings {
     pub hooks: Hooks,
     /// The section `pgbouncer` of the node's file, or else that of the cluster.
     pub pgbouncer: Option<PgBouncerConfig>,
+    /// The PgBouncer that this daemon runs.
+    pub pool: Option<PoolConfig>,
+    /// The roles and databases that the leader creates.
+    pub declared: Declarations,
     /// When pending restarts are done.
     pub maintenance: Option<MaintenanceWindow>,
     /// The backups, if they are configured.
@@ -132,6 +137,7 @@ impl MergedSettings {
         if let Some(backup) = &backup {
             backup.add_parameters(&node.postgresql.data_dir, &mut parameters, &mut recovery_conf);
         }
+        add_defaults(&mut parameters, node);
         let (create_replica_methods, first_standby_methods) = replica_methods(&merged, &document);
         let mut arguments = |key: &str, tool: PostgresTool| {
             let path = format!("postgresql.{key}");
@@ -190,10 +196,21 @@ impl MergedSettings {
             matriarch: node.matriarch.over(&document),
             hooks: node.hooks.merged_with(&document),
             pgbouncer: node.pgbouncer.clone().or_else(|| PgBouncerConfig::from_tree(&document)),
+            pool: PoolConfig::read(&document, &node.pool_section),
+            declared: Declarations::read(&document),
             maintenance: MaintenanceWindow::read(&document),
             backup,
             warnings,
         }
+    }
+
+    /// True if the settings have backups, or an archive of the operator.
+    #[must_use]
+    pub fn has_archive(&self) -> bool {
+        let value = |name: &str| self.parameters.get(name).map(String::as_str);
+        self.backup.is_some()
+            || (matches!(value("archive_mode"), Some("on" | "always"))
+                && value("archive_command") != Some(crate::NO_ARCHIVE))
     }
 
     /// The first absolute path of `unix_socket_directories`, for local connections.
@@ -201,6 +218,19 @@ impl MergedSettings {
     pub fn socket_dir(&self) -> Option<PathBuf> {
         let list = self.parameters.get("unix_socket_directories")?;
         list.split(',').map(str::trim).find(|dir| dir.starts_with('/')).map(PathBuf::from)
+    }
+}
+
+/// Adds the node's default parameters where no other setting has a value.
+fn add_defaults(parameters: &mut BTreeMap<String, String>, node: &NodeConfig) {
+    // Postgres 16 and later archive nothing if both a library and a command are set.
+    let has_library = parameters.get("archive_library").is_some_and(|library| !library.is_empty());
+    for (name, value) in &node.default_parameters {
+        let is_reserved =
+            managed_parameters::UPSTREAM.contains(&name.as_str()) || managed_parameters::is_managed(name);
+        if !(is_reserved || has_library && name == "archive_command") {
+            parameters.entry(name.clone()).or_insert_with(|| value.clone());
+        }
     }
 }
 

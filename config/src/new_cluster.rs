@@ -8,6 +8,7 @@ use crate::environment::{self, Environment};
 use crate::problem::{Problem, ValueOrigin};
 use crate::sample_config::{PLACEHOLDER, RunningServer, list, put, with_comments};
 use crate::tree::YamlNode;
+use crate::tuning::{self, HostSize};
 use crate::yaml::{self, YamlSource};
 
 /// The settings that are the same for every new cluster.
@@ -20,16 +21,29 @@ bootstrap:
   initdb: [data-checksums, {encoding: UTF8}, {auth: scram-sha-256}]
 ";
 
-pub(crate) const COMMENTS: [(&str, &str); 5] = [
+pub(crate) const COMMENTS: [(&str, &str); 9] = [
     ("scope", "The name of the cluster, and of this node in it."),
     ("restapi", "The other members and HAProxy connect to this address."),
     ("raft", "The members keep the records of the cluster themselves, in this store."),
     ("bootstrap", "Read only when the cluster is created. Afterwards, use matriarchctl edit-config."),
+    ("bootstrap.dcs.pgbouncer", "Each member runs a PgBouncer on this port, which leads to the primary."),
+    ("bootstrap.dcs.databases", "The leader creates these, and their extensions."),
+    (
+        "bootstrap.dcs.postgresql.parameters.max_worker_processes",
+        "One for each core, and some for replication. It must be the same on all members.",
+    ),
     ("postgresql", "The Postgres server of this node."),
+    (
+        tuning::DEFAULTS,
+        "These fit this host. The settings of the cluster (matriarchctl edit-config) override them.",
+    ),
 ];
 
 /// The ports that a new node uses.
 pub const PORTS: [(&str, u16); 3] = [("restapi", 8008), ("postgresql", 5432), ("raft", 2222)];
+
+/// The port of the PgBouncer of a new node.
+const POOL_PORT: u16 = 6432;
 
 /// The name of a witness begins like this.
 pub const WITNESS: &str = "witness";
@@ -65,6 +79,10 @@ pub struct NewNode {
     pub changes: Option<serde_json::Value>,
     /// The node is only a voter of the embedded store.
     pub is_witness: bool,
+    /// The size of its host. `None` for a cluster that begins with a running server, which keeps its settings.
+    pub size: Option<HostSize>,
+    /// True if the members run PgBouncer, unless the restored settings say something else.
+    pub has_pool: bool,
 }
 
 /// The password files of a new cluster: the section that each one is for, and its name.
@@ -283,6 +301,7 @@ impl NewNode {
             tree.take("bootstrap");
             tree.merge(YamlNode::from_json(restored, &ValueOrigin::Document));
         }
+        self.prepare_for_applications(&mut tree);
         if let Some(changes) = &self.changes {
             tree.merge(YamlNode::from_json(changes, &ValueOrigin::Document));
         }
@@ -297,6 +316,30 @@ impl NewNode {
         }
         tree.merge(given);
         Ok(tree)
+    }
+
+    /// Adds the parameters that fit the host, and the pool. The settings of a restored cluster stay.
+    fn prepare_for_applications(&self, tree: &mut YamlNode) {
+        let Some(size) = &self.size else { return };
+        tree.put(tuning::DEFAULTS, size.parameters());
+        if tree.at("bootstrap.dcs").is_none() {
+            return;
+        }
+        let mut add = |path: &str, value: serde_json::Value| {
+            let path = format!("bootstrap.dcs.{path}");
+            if tree.at(&path).is_none() {
+                tree.put(&path, YamlNode::from_json(&value, &ValueOrigin::Document));
+            }
+        };
+        if self.has_pool {
+            add("pgbouncer", serde_json::json!({"port": POOL_PORT}));
+        }
+        if self.restored.is_none() {
+            add("postgresql.parameters.max_worker_processes", (size.cores + 4).max(8).into());
+            if size.has_statement_statistics {
+                add("databases.postgres.extensions", serde_json::json!(["pg_stat_statements"]));
+            }
+        }
     }
 }
 
@@ -331,6 +374,13 @@ mod tests {
             restored: None,
             changes: None,
             is_witness: false,
+            size: Some(HostSize {
+                memory: 16 << 30,
+                cores: 8,
+                disk: 200 << 30,
+                has_statement_statistics: true,
+            }),
+            has_pool: true,
         }
     }
 
@@ -356,6 +406,24 @@ mod tests {
         let loaded = loaded(node());
         assert_eq!(loaded.warnings, Vec::new());
         assert_eq!(loaded.node.postgresql.roles.superuser.password.unwrap().reveal(), "0123456789abcdef");
+    }
+
+    #[test]
+    fn the_settings_of_the_cluster_override_those_for_the_host() {
+        let node = loaded(node()).node;
+        let merged = |document: serde_json::Value| {
+            crate::MergedSettings::of(&node, &crate::ClusterConfig::from_document(&document).0, 17)
+        };
+        let with = |parameters: serde_json::Value| {
+            merged(serde_json::json!({"postgresql": {"parameters": parameters}}))
+        };
+        let plain = with(serde_json::json!({"work_mem": "7MB"}));
+        assert_eq!([&plain.parameters["shared_buffers"], &plain.parameters["work_mem"]], ["4GB", "7MB"]);
+        assert!(plain.parameters["archive_mode"] == "on" && !plain.has_archive());
+        let backups = merged(serde_json::json!({"backup": {"repository": "/srv/backups"}}));
+        assert!(backups.parameters["archive_command"].contains("archive-push"));
+        let library = with(serde_json::json!({"archive_library": "basic_archive"}));
+        assert!(library.has_archive() && !library.parameters.contains_key("archive_command"));
     }
 
     #[test]

@@ -9,7 +9,7 @@ use crate::bootstrap::BootstrapConfig;
 use crate::hooks::Hooks;
 use crate::keyring::{self, KeyringConfig, PasswordStage, TlsMode};
 use crate::log::LogConfig;
-use crate::pgbouncer::PgBouncerConfig;
+use crate::pgbouncer::{PgBouncerConfig, PoolConfig};
 use crate::postgres::{PostgresConfig, PostgresLocations};
 use crate::problem::{Problem, ValueOrigin};
 use crate::quantity;
@@ -42,6 +42,10 @@ pub struct NodeConfig {
     pub postgresql: PostgresConfig,
     /// PgBouncer in front of the cluster, if there is one.
     pub pgbouncer: Option<PgBouncerConfig>,
+    /// The keys of the section `pgbouncer` that are about the pool of this member.
+    pub(crate) pool_section: YamlNode,
+    /// The parameters of Postgres that apply if no other setting has them. Names are in lower case.
+    pub default_parameters: std::collections::BTreeMap<String, String>,
     /// The watchdog.
     pub watchdog: WatchdogConfig,
     /// Tags.
@@ -139,6 +143,8 @@ pub struct MatriarchConfig {
     pub catch_up: bool,
     /// Time between two verifications of all pages. Zero: none.
     pub verify_interval: Duration,
+    /// How fast a standby reads the leader's working set, in bytes per second. Zero: not at all.
+    pub warm_rate: u64,
     /// The cluster intentionally has only one member.
     pub single: bool,
     /// How many verified copies, including the leader, must remain when a quarantine entry is
@@ -171,8 +177,12 @@ pub struct MatriarchConfig {
     local: [bool; SHARED.len()],
 }
 
+/// The default of `warm_rate`, in bytes per second. A basic cloud volume reads 125 MB a second.
+const WARM_RATE: u64 = 50 << 20;
+
 /// Keys that are also allowed in the cluster settings. The node's file takes precedence.
-const SHARED: [&str; 9] = [
+const SHARED: [&str; 10] = [
+    "warm_rate",
     "catch_up",
     "verify_interval",
     "rewind",
@@ -246,6 +256,11 @@ impl NodeConfig {
             bootstrap,
             postgresql: PostgresConfig::from_tree(tree, places),
             pgbouncer: PgBouncerConfig::from_tree(tree),
+            pool_section: PoolConfig::own_section(tree),
+            default_parameters: read::texts(tree, crate::tuning::DEFAULTS)
+                .into_iter()
+                .map(|(name, value)| (name.to_ascii_lowercase(), value))
+                .collect(),
             watchdog: WatchdogConfig::from_tree(tree),
             tags: Tags::from_tree(tree),
             log: LogConfig::from_tree(tree),
@@ -314,6 +329,7 @@ impl MatriarchConfig {
             rewind: RewindPolicy::WalBackup,
             catch_up: false,
             verify_interval: VERIFY_INTERVAL,
+            warm_rate: WARM_RATE,
             single: false,
             min_copies: MIN_COPIES,
             max_backup_age: MAX_BACKUP_AGE,
@@ -341,6 +357,7 @@ impl MatriarchConfig {
 
     fn with(mut self, tree: &YamlNode, keeps: [bool; SHARED.len()]) -> Self {
         let [
+            keep_rate,
             keep_catch_up,
             keep_interval,
             keep_rewind,
@@ -351,6 +368,9 @@ impl MatriarchConfig {
             keep_protection,
             keep_retention,
         ] = keeps;
+        if !keep_rate {
+            self.warm_rate = read::bytes(tree, "matriarch.warm_rate").unwrap_or(WARM_RATE);
+        }
         if !keep_catch_up {
             self.catch_up = read::boolean(tree, "matriarch.catch_up", false);
         }

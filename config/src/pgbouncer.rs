@@ -1,4 +1,5 @@
-//! The section `pgbouncer`: the admin consoles, and how PgBouncer learns the address of the primary.
+//! The section `pgbouncer`: the pool that each daemon runs, the admin consoles of outside ones, and how these learn
+//! the address of the primary.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -7,7 +8,7 @@ use std::time::Duration;
 use crate::address::Address;
 use crate::problem::Problem;
 use crate::tree::{YamlNode, YamlValue};
-use crate::{Secret, read};
+use crate::{Secret, quantity, read};
 
 /// The default of `transaction_timeout`.
 const DEFAULT_TRANSACTION_TIMEOUT: Duration = Duration::from_secs(5);
@@ -15,6 +16,81 @@ const DEFAULT_TRANSACTION_TIMEOUT: Duration = Duration::from_secs(5);
 const DEFAULT_PAUSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The member's name in `config_file`.
 const NAME: &str = "{name}";
+/// The lag above which a replica gets no reads: the default of `max_lag`, and of the file for HAProxy.
+pub const MAX_READ_LAG: &str = "16MB";
+/// In the pool of a member, a database with this at the end of its name leads to the replicas.
+pub const REPLICA_SUFFIX: &str = "-replica";
+/// The keys that are only about an outside PgBouncer.
+const OUTSIDE_KEYS: [&str; 9] = [
+    "username",
+    "password",
+    "databases",
+    "sslmode",
+    "sslrootcert",
+    "require_auth",
+    "address_file",
+    "config_file",
+    "command",
+];
+
+/// The PgBouncer that each daemon runs.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PoolConfig {
+    /// Its port.
+    pub port: u16,
+    /// The most server connections for one role and database. `None`: this member's share of a third of
+    /// `max_connections`.
+    pub default_pool_size: Option<i64>,
+    /// The most clients.
+    pub max_client_conn: i64,
+    /// The lag above which a replica gets no reads, in bytes.
+    pub max_lag: u64,
+    /// Its times. The daemon adds the consoles and their login.
+    pub control: PgBouncerConfig,
+}
+
+impl PoolConfig {
+    /// Reads the section of the cluster's settings, with the keys of the node's section in `own` over it. `None`
+    /// without a port.
+    pub(crate) fn read(document: &YamlNode, own: &YamlNode) -> Option<Self> {
+        let mut section = document.get("pgbouncer").cloned().unwrap_or_else(YamlNode::empty);
+        section.merge(own.clone());
+        let port = u16::try_from(read::integer(&section, "port")?).ok()?;
+        let section = without_outside_keys(section);
+        (port > 0).then(|| Self {
+            port,
+            default_pool_size: read::integer(&section, "default_pool_size"),
+            max_client_conn: read::integer(&section, "max_client_conn").unwrap_or(1000),
+            max_lag: read::bytes(&section, "max_lag").or(quantity::bytes(MAX_READ_LAG)).unwrap_or_default(),
+            control: Self::control(&section),
+        })
+    }
+
+    /// Returns [`Self::control`] for a member that runs no pool itself.
+    #[must_use]
+    pub fn default_control() -> PgBouncerConfig {
+        Self::control(&YamlNode::empty())
+    }
+
+    fn control(section: &YamlNode) -> PgBouncerConfig {
+        PgBouncerConfig {
+            consoles: Vec::new(),
+            address: NewAddress::Managed,
+            ..PgBouncerConfig::from_section(section)
+        }
+    }
+
+    /// Returns the part of a node's file that [`Self::read`] needs.
+    pub(crate) fn own_section(tree: &YamlNode) -> YamlNode {
+        let section = tree.get("pgbouncer").filter(|section| section.is_section());
+        without_outside_keys(section.cloned().unwrap_or_else(YamlNode::empty))
+    }
+}
+
+fn without_outside_keys(mut section: YamlNode) -> YamlNode {
+    OUTSIDE_KEYS.iter().for_each(|key| drop(section.take(key)));
+    section
+}
 
 /// How to reach PgBouncer, and what to do with it when the primary changes.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,6 +101,8 @@ pub struct PgBouncerConfig {
     pub username: String,
     /// The password of this user.
     pub password: Option<Secret>,
+    /// The password that is tried next, during a change of the passwords.
+    pub other_password: Option<Secret>,
     /// `sslmode`, `sslrootcert` and `require_auth` for the consoles, as in libpq.
     pub tls: BTreeMap<String, String>,
     /// The databases that lead to this cluster, with their other settings. Empty: all.
@@ -50,20 +128,26 @@ pub enum NewAddress {
     ConfigFile(String),
     /// This command is run with the console, the host and the port.
     Command(String),
+    /// It is the pool of a member, whose daemon writes one configuration file for each member.
+    Managed,
 }
 
 impl PgBouncerConfig {
     /// Reads the section of a checked tree. `None` if there are no consoles.
     pub(crate) fn from_tree(tree: &YamlNode) -> Option<Self> {
-        let tree = tree.get("pgbouncer")?;
+        Some(Self::from_section(tree.get("pgbouncer")?)).filter(|section| !section.consoles.is_empty())
+    }
+
+    fn from_section(tree: &YamlNode) -> Self {
         let consoles: Vec<Address> =
             read::names(tree, "consoles").iter().filter_map(|text| Address::parse(text)).collect();
         let text = |key| read::text(tree, key);
         let tls = ["sslmode", "sslrootcert", "require_auth"].into_iter();
-        Some(Self {
+        Self {
             consoles,
             username: text("username").unwrap_or_else(|| "pgbouncer".to_owned()),
             password: read::secret(tree, "password"),
+            other_password: None,
             tls: tls.filter_map(|key| Some((key.to_owned(), text(key)?))).collect(),
             databases: tree.get("databases").map(databases).unwrap_or_default(),
             address: match (read::path(tree, "address_file"), text("config_file"), text("command")) {
@@ -76,8 +160,7 @@ impl PgBouncerConfig {
                 .unwrap_or(DEFAULT_TRANSACTION_TIMEOUT),
             gives_up: text("on_transaction_timeout").as_deref() == Some("give_up"),
             pause_timeout: read::seconds(tree, "pause_timeout").unwrap_or(DEFAULT_PAUSE_TIMEOUT),
-        })
-        .filter(|section| !section.consoles.is_empty())
+        }
     }
 }
 
@@ -110,7 +193,7 @@ pub(crate) fn check(tree: &YamlNode, problems: &mut Vec<Problem>) {
         problems.push(Problem::error(&tree.place_of(&path), &path, found, advice));
     };
     let consoles = read::names(section, "consoles");
-    if consoles.is_empty() {
+    if consoles.is_empty() && OUTSIDE_KEYS.iter().any(|key| section.get(key).is_some()) {
         wrong("", "names no consoles".to_owned(), "write consoles: [HOST:6432], or remove the section");
     }
     for console in consoles.iter().filter(|text| Address::parse(text).is_none()) {
@@ -168,6 +251,20 @@ mod tests {
             );
             assert_eq!(section.address, NewAddress::File("/x".into()));
         }
+    }
+
+    #[test]
+    fn the_file_of_a_node_changes_single_keys_of_the_pool() {
+        let tree =
+            |section: Value| YamlNode::from_json(&json!({"pgbouncer": section}), &ValueOrigin::Document);
+        let shared =
+            tree(json!({"port": 6432, "pause_timeout": 9, "consoles": ["a:1"], "databases": ["shop"]}));
+        let pool = |own: Value| PoolConfig::read(&shared, &PoolConfig::own_section(&tree(own)));
+        let moved = pool(json!({"port": 7000})).unwrap();
+        assert_eq!((moved.port, moved.control.pause_timeout.as_secs()), (7000, 9));
+        assert!(moved.control.consoles.is_empty() && moved.control.databases.is_empty());
+        assert_eq!(pool(json!({"port": 0})), None);
+        assert_eq!(read(&json!({"port": 6432})), (None, Vec::new()));
     }
 
     #[test]

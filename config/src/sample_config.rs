@@ -270,14 +270,32 @@ pub(crate) fn with_comments(tree: &YamlNode, comments: &[(&str, &str)]) -> Strin
     let mut out = String::new();
     for key in order.into_iter().chain(rest) {
         let Some(node) = tree.get(key) else { continue };
-        let comment = comments.iter().find(|(section, _)| *section == key);
-        if !out.is_empty() && (comment.is_some() || node.is_section()) {
+        if !out.is_empty() && (comment(comments, key).is_some() || node.is_section()) {
             out.push('\n');
         }
-        if let Some((_, comment)) = comment {
-            out.push_str(&format!("# {comment}\n"));
+        // The keys above the line, with their indentation.
+        let mut above: Vec<(usize, String)> = Vec::new();
+        for line in write::emit(&BTreeMap::from([(key, node)])).lines() {
+            let indent = line.len() - line.trim_start().len();
+            above.retain(|(outer, _)| *outer < indent);
+            above.push((indent, line.split(':').next().unwrap_or_default().trim().to_owned()));
+            let path = above.iter().map(|(_, key)| key.as_str()).collect::<Vec<_>>().join(".");
+            if let Some(comment) = comment(comments, &path) {
+                out.push_str(&format!("{:indent$}# {comment}\n", ""));
+            }
+            out.push_str(&format!("{line}\n"));
         }
-        out.push_str(&write::emit(&BTreeMap::from([(key, node)])));
     }
     out
+}
+
+/// Returns the comment above the setting with this path.
+fn comment<'a>(comments: &[(&str, &'a str)], path: &str) -> Option<&'a str> {
+    let find = |all: &[(&str, &'a str)], wanted: &str| {
+        all.iter().find(|(key, _)| *key == wanted).map(|(_, text)| *text)
+    };
+    match path.strip_prefix(crate::tuning::DEFAULTS).and_then(|rest| rest.strip_prefix('.')) {
+        Some(parameter) => find(&crate::tuning::COMMENTS, parameter),
+        None => find(comments, path),
+    }
 }

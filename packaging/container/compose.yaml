@@ -8,6 +8,8 @@ x-member: &member
   image: &image ${MATRIARCH_IMAGE:-localhost/matriarch:0.1.0}
   environment:
     MATRIARCH_MEMBERS: n1=n1,n2=n2,n3=n3
+    # The three members share this machine. Without it, the settings fit the limit of the container, or the whole host.
+    MATRIARCH_MEMORY: 512MB
   depends_on:
     passwords: {condition: service_completed_successfully}
   restart: unless-stopped
@@ -72,7 +74,7 @@ services:
         listen read
             bind :5001
             balance roundrobin
-            option httpchk GET /replica
+            option httpchk GET /replica?lag=16MB
             server n1 n1:5432
             server n2 n2:5432
             server n3 n3:5432

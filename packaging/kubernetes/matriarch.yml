@@ -4,7 +4,7 @@ bootstrap:
   dcs:
     postgresql:
       parameters:
-        shared_buffers: 256MB
+        max_connections: 100
 log:
   deduplicate_heartbeat_logs: true
 # With peer authentication, a changed password does not lock the daemon out. Keep "local all postgres peer" in pg_hba.

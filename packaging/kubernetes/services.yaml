@@ -18,6 +18,7 @@ spec:
   publishNotReadyAddresses: true
   ports:
     - {name: postgres, port: 5432}
+    - {name: pool, port: 6432}
 ---
 apiVersion: v1
 kind: Service

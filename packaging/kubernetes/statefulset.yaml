@@ -46,11 +46,13 @@ spec:
             - configMapRef: {name: db-config}
           ports:
             - {name: postgres, containerPort: 5432}
+            - {name: pool, containerPort: 6432}
             - {name: rest, containerPort: 8008}
             - {name: raft, containerPort: 2222}
-          # A CPU limit would throttle the thread that renews the lease.
+          # A CPU limit would throttle the thread that renews the lease. The settings of Postgres fit the memory limit.
           resources:
             requests: {cpu: 100m, memory: 1Gi}
+            limits: {memory: 1Gi}
           readinessProbe:
             httpGet: {path: "/readiness?lag=256MB", port: rest}
             periodSeconds: 2

@@ -1,6 +1,6 @@
 # Print an optspec for argparse to handle cmd's options that are independent of any subcommand.
 function __fish_matriarch_global_optspecs
-    string join \n version validate-config i/ignore-listen-port p/print generate-sample-config generate-config dsn= members= name= scope= replace to= backup= stop-at-gap credentials-file= stanza= repository-time= restore-from= h/help
+    string join \n version validate-config i/ignore-listen-port p/print generate-sample-config generate-config dsn= members= name= scope= memory= replace to= backup= stop-at-gap credentials-file= stanza= repository-time= restore-from= h/help
 end
 
 function __fish_matriarch_needs_command
@@ -28,6 +28,7 @@ complete -c matriarch -n "__fish_matriarch_needs_command" -l dsn -d 'With --gene
 complete -c matriarch -n "__fish_matriarch_needs_command" -l members -d 'With --generate-config: all members of a new cluster, also this one, such as n1=10.0.0.1,n2=10.0.0.2,n3=10.0.0.3. A name that begins with witness is a host without Postgres. With sites, write n1=10.0.0.1@east. A server that runs on this host is taken over' -r
 complete -c matriarch -n "__fish_matriarch_needs_command" -l name -d 'With --members: the name of this node [default: the member that has an address of this host]' -r
 complete -c matriarch -n "__fish_matriarch_needs_command" -l scope -d 'With --members: the name of the cluster [default: main]' -r
+complete -c matriarch -n "__fish_matriarch_needs_command" -l memory -d 'With --members: the memory that this node may use, such as 4GB [default: MATRIARCH_MEMORY, or all of the host]' -r
 complete -c matriarch -n "__fish_matriarch_needs_command" -l to -d 'With --restore-from: a time with its zone, an LSN or point:NAME [default: the end of the archive]' -r
 complete -c matriarch -n "__fish_matriarch_needs_command" -l backup -d 'With --restore-from: begin with this backup [default: the newest one before the target]' -r
 complete -c matriarch -n "__fish_matriarch_needs_command" -l credentials-file -d 'With --restore-from: a file with options of pgBackRest, such as the keys, the endpoint and the pass phrase' -r -F

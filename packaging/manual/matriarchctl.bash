@@ -31,6 +31,9 @@ _matriarchctl() {
             matriarchctl,connection-string)
                 cmd="matriarchctl__subcmd__connection__subcmd__string"
                 ;;
+            matriarchctl,database)
+                cmd="matriarchctl__subcmd__database"
+                ;;
             matriarchctl,demote-cluster)
                 cmd="matriarchctl__subcmd__demote__subcmd__cluster"
                 ;;
@@ -223,6 +226,18 @@ _matriarchctl() {
             matriarchctl__subcmd__backup__subcmd__help,verify)
                 cmd="matriarchctl__subcmd__backup__subcmd__help__subcmd__verify"
                 ;;
+            matriarchctl__subcmd__database,add)
+                cmd="matriarchctl__subcmd__database__subcmd__add"
+                ;;
+            matriarchctl__subcmd__database,help)
+                cmd="matriarchctl__subcmd__database__subcmd__help"
+                ;;
+            matriarchctl__subcmd__database__subcmd__help,add)
+                cmd="matriarchctl__subcmd__database__subcmd__help__subcmd__add"
+                ;;
+            matriarchctl__subcmd__database__subcmd__help,help)
+                cmd="matriarchctl__subcmd__database__subcmd__help__subcmd__help"
+                ;;
             matriarchctl__subcmd__help,activity)
                 cmd="matriarchctl__subcmd__help__subcmd__activity"
                 ;;
@@ -237,6 +252,9 @@ _matriarchctl() {
                 ;;
             matriarchctl__subcmd__help,connection-string)
                 cmd="matriarchctl__subcmd__help__subcmd__connection__subcmd__string"
+                ;;
+            matriarchctl__subcmd__help,database)
+                cmd="matriarchctl__subcmd__help__subcmd__database"
                 ;;
             matriarchctl__subcmd__help,demote-cluster)
                 cmd="matriarchctl__subcmd__help__subcmd__demote__subcmd__cluster"
@@ -378,6 +396,9 @@ _matriarchctl() {
                 ;;
             matriarchctl__subcmd__help__subcmd__backup,verify)
                 cmd="matriarchctl__subcmd__help__subcmd__backup__subcmd__verify"
+                ;;
+            matriarchctl__subcmd__help__subcmd__database,add)
+                cmd="matriarchctl__subcmd__help__subcmd__database__subcmd__add"
                 ;;
             matriarchctl__subcmd__help__subcmd__member,add)
                 cmd="matriarchctl__subcmd__help__subcmd__member__subcmd__add"
@@ -545,7 +566,7 @@ _matriarchctl() {
 
     case "${cmd}" in
         matriarchctl)
-            opts="-c -d -k -h -V --config-file --dcs --dcs-url --insecure --url --user --help --version list topology top activity history version dsn connection-string haproxy query show-config edit-config why switchover failover restart operation reload reinit pause resume demote-cluster promote-cluster pair-cluster flush verify handover member store backup restore quarantine audit approvals tls upgrade reindex new-passwords hash-password remove help"
+            opts="-c -d -k -h -V --config-file --dcs --dcs-url --insecure --url --user --help --version list topology top activity history version dsn database connection-string haproxy query show-config edit-config why switchover failover restart operation reload reinit pause resume demote-cluster promote-cluster pair-cluster flush verify handover member store backup restore quarantine audit approvals tls upgrade reindex new-passwords hash-password remove help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 1 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -1171,14 +1192,14 @@ _matriarchctl() {
             return 0
             ;;
         matriarchctl__subcmd__connection__subcmd__string)
-            opts="-d -U -f -h --driver --dbname --username --ca-file --format --help"
+            opts="-d -U -f -h --pool --driver --dbname --username --ca-file --format --help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
             fi
             case "${prev}" in
                 --driver)
-                    COMPREPLY=($(compgen -W "libpq psycopg sqlalchemy asyncpg pgjdbc pgx tokio-postgres sqlx node-postgres postgres.js" -- "${cur}"))
+                    COMPREPLY=($(compgen -W "libpq psycopg sqlalchemy django asyncpg pgjdbc pgx tokio-postgres sqlx node-postgres postgres.js" -- "${cur}"))
                     return 0
                     ;;
                 --dbname)
@@ -1209,6 +1230,100 @@ _matriarchctl() {
                     COMPREPLY=($(compgen -W "text json" -- "${cur}"))
                     return 0
                     ;;
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarchctl__subcmd__database)
+            opts="-h --help add help"
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarchctl__subcmd__database__subcmd__add)
+            opts="-f -h --owner --extension --new-password --driver --ca-file --format --help"
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                --owner)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --extension)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --driver)
+                    COMPREPLY=($(compgen -W "libpq psycopg sqlalchemy django asyncpg pgjdbc pgx tokio-postgres sqlx node-postgres postgres.js" -- "${cur}"))
+                    return 0
+                    ;;
+                --ca-file)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --format)
+                    COMPREPLY=($(compgen -W "text json" -- "${cur}"))
+                    return 0
+                    ;;
+                -f)
+                    COMPREPLY=($(compgen -W "text json" -- "${cur}"))
+                    return 0
+                    ;;
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarchctl__subcmd__database__subcmd__help)
+            opts="add help"
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarchctl__subcmd__database__subcmd__help__subcmd__add)
+            opts=""
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 4 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarchctl__subcmd__database__subcmd__help__subcmd__help)
+            opts=""
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 4 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
                 *)
                     COMPREPLY=()
                     ;;
@@ -1489,7 +1604,7 @@ _matriarchctl() {
             return 0
             ;;
         matriarchctl__subcmd__help)
-            opts="list topology top activity history version dsn connection-string haproxy query show-config edit-config why switchover failover restart operation reload reinit pause resume demote-cluster promote-cluster pair-cluster flush verify handover member store backup restore quarantine audit approvals tls upgrade reindex new-passwords hash-password remove help"
+            opts="list topology top activity history version dsn database connection-string haproxy query show-config edit-config why switchover failover restart operation reload reinit pause resume demote-cluster promote-cluster pair-cluster flush verify handover member store backup restore quarantine audit approvals tls upgrade reindex new-passwords hash-password remove help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -1715,6 +1830,34 @@ _matriarchctl() {
         matriarchctl__subcmd__help__subcmd__connection__subcmd__string)
             opts=""
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarchctl__subcmd__help__subcmd__database)
+            opts="add"
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarchctl__subcmd__help__subcmd__database__subcmd__add)
+            opts=""
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 4 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
             fi

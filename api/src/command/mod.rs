@@ -6,6 +6,7 @@ pub mod approvals;
 pub mod backups;
 pub mod config;
 pub mod daemon;
+pub mod databases;
 pub mod members;
 pub mod operation;
 pub mod peers;
@@ -14,6 +15,7 @@ pub mod reinitialize;
 pub mod restart;
 pub mod switchover;
 pub mod verify;
+pub mod warm;
 
 use matriarch_config::NodeName;
 use matriarch_dcs::{Epoch, Lsn};
@@ -51,6 +53,9 @@ pub(crate) static CALLS: &[&dyn AnyCall] = &[
     &activity::END_SESSION,
     &verify::BEGIN_VERIFICATION,
     &verify::SHOW_VERIFICATION,
+    &databases::ADD_DATABASE,
+    &warm::WARM_UP,
+    &warm::WORKING_SET,
     &peers::DETACH,
     &peers::LAST_WAL,
     &peers::BUNDLE,
@@ -109,6 +114,12 @@ pub enum RestCommand {
         /// Begins a new verification first.
         begins: bool,
     },
+    /// `POST /databases`.
+    AddDatabase(databases::NewDatabase),
+    /// `POST /warm`.
+    WarmUp,
+    /// `POST /matriarch/working-set`.
+    WorkingSet(warm::WorkingSetRequest),
     /// `POST /reload`.
     Reload,
     /// `POST /reinitialize`.
@@ -176,6 +187,9 @@ impl RestCommand {
             | Self::ShowActivity { .. }
             | Self::EndSession { .. }
             | Self::Verify { .. }
+            | Self::AddDatabase(_)
+            | Self::WarmUp
+            | Self::WorkingSet(_)
             | Self::Backup(_)
             | Self::LeaveRunning => true,
             Self::Switchover(_)

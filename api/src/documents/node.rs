@@ -187,6 +187,9 @@ pub struct DaemonDocument {
     /// The progress while it copies or rewinds its data from another server.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub copying: String,
+    /// How much of the leader's working set this standby has in its cache.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub warmth: Option<crate::status::Warmth>,
     /// Why the last copy failed.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub copy_failed: String,
@@ -346,6 +349,7 @@ fn daemon(status: &NodeStatus) -> DaemonDocument {
         },
         untested: status.postgres.untested.clone(),
         copying: status.replication.copying.clone(),
+        warmth: status.postgres.warmth,
         copy_failed: status.replication.copy_failed.clone(),
         has_copied: status.replication.has_copied,
         partner: status.replication.partner,

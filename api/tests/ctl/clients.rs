@@ -20,7 +20,7 @@ fn haproxy_accepts_what_is_printed() {
     let plain = stage.shown(&["haproxy"]);
     for line in [
         "listen write\n    bind *:5000\n    option httpchk GET /primary\n    server node1 127.0.0.1:30541 port 9\n",
-        "listen read\n    bind *:5001\n    balance roundrobin\n    option httpchk GET /replica\n    server node1 ",
+        "listen read\n    bind *:5001\n    balance roundrobin\n    option httpchk GET /replica?lag=16MB\n    server node1 ",
     ] {
         assert!(plain.contains(line), "{plain}");
     }

@@ -101,7 +101,9 @@ fn switchover_goes_to_the_leader() {
     assert_eq!(done.code, 0, "{done:?}");
     assert!(done.out.starts_with("Current cluster topology\n+ Cluster: batman"), "{done:?}");
     assert!(done.out.contains(" Successfully switched over to \"node2\"\n+ Cluster: batman"), "{done:?}");
-    let [RestCommand::Switchover(wanted)] = heard.as_slice() else { panic!("{heard:?}") };
+    let [RestCommand::WarmUp, RestCommand::Switchover(wanted)] = heard.as_slice() else {
+        panic!("{heard:?}")
+    };
     assert_eq!((wanted.leader.as_deref(), wanted.candidate.as_deref()), (Some("node1"), Some("node2")));
     assert_eq!(cluster.stage.get("failover"), None);
 }
@@ -593,7 +595,10 @@ fn the_login_is_sent() {
         let login = "authentication: {username: adm, password: 'se cret'}";
         cluster.stage.write("ctl.yml", &format!("{base}{section}: {{{login}}}\n"));
         let (done, heard) = cluster.run(&["switchover", "--force"], ok);
-        assert_eq!((done.code, heard.len()), (0, 1), "{section}: {done:?}");
+        assert!(
+            done.code == 0 && matches!(heard.last(), Some(RestCommand::Switchover(_))),
+            "{section}: {done:?}"
+        );
     }
 }
 

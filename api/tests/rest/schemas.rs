@@ -138,6 +138,7 @@ fn full(mut status: NodeStatus) -> NodeStatus {
             "restart_pending": true, "timeout": 5, "postmaster_start_time": "x"}));
         (s.postgres.disk_full, s.postgres.disk_hangs) = (true, true);
         s.postgres.untested = text();
+        s.postgres.warmth = Some(matriarch_api::status::Warmth { working_set: 2, fitting: 2, cached: 1 });
         s.retrying = vec![retrying];
     })
 }

@@ -12,6 +12,7 @@ use crate::scenarios::schedule::CommitMode;
 
 mod busy;
 mod catch_up;
+mod cold;
 mod fleet;
 pub mod load;
 mod round;
@@ -67,6 +68,9 @@ pub struct BenchArgs {
     /// Measure the return of a standby whose WAL is gone, with a table of this size, in place of the faults.
     #[arg(long, value_name = "MB", num_args = 0..=1, default_missing_value = "5000")]
     catch_up: Option<u64>,
+    /// Measure a new leader on a slow volume, whose cache was emptied two minutes before, in place of the faults.
+    #[arg(long)]
+    cold: bool,
     /// Measure the loss of each site, --times times, in place of the faults.
     #[arg(long)]
     sites: bool,
@@ -201,6 +205,9 @@ pub async fn run(args: &BenchArgs) -> anyhow::Result<()> {
     }
     if let Some(megabytes) = args.catch_up {
         return catch_up::play(args, megabytes).await;
+    }
+    if args.cold {
+        return cold::play(args).await;
     }
     if args.sites {
         return sites::play(args.times).await;

@@ -7,12 +7,12 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::Context;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::cluster::hosts::Host;
 use crate::cluster::net::Subnet;
 use crate::cluster::spec::{
-    REPLICATION_PASSWORD, REST_LOGIN, STORE_PASSWORD, SUPERUSER_PASSWORD, Spec, WITNESS,
+    REPLICATION_PASSWORD, REST_LOGIN, STORE_PASSWORD, SUPERUSER_PASSWORD, Spec, WITNESS, merge,
 };
 use crate::cluster::user::RunAs;
 use crate::cluster::{COMMAND_TIMEOUT, process};
@@ -41,7 +41,7 @@ pub(super) async fn file(spec: &Spec, name: &str, net: &Subnet, own: &Path) -> a
     }
     let mut generate = Command::new(own.with_file_name("bin").join("matriarch"));
     generate.args(["--generate-config", "--scope", &spec.scope, "--name", name]);
-    generate.args(["--members", &members(spec, net)]).arg(&file);
+    generate.args(["--memory", "1GB", "--members", &members(spec, net)]).arg(&file);
     // Nothing listens on this port. A server of this machine would be taken over.
     generate.env("PGPORT", "1");
     if spec.etcd > 0 {
@@ -54,7 +54,11 @@ pub(super) async fn file(spec: &Spec, name: &str, net: &Subnet, own: &Path) -> a
         process::run(command, COMMAND_TIMEOUT).await?;
     }
     let text = fs::read_to_string(&file)?.replace(&*dir.to_string_lossy(), &own.to_string_lossy());
-    serde_saphyr::from_str(&text).with_context(|| format!("read {}", file.display()))
+    let mut tree = serde_saphyr::from_str(&text).with_context(|| format!("read {}", file.display()))?;
+    if name != WITNESS && !spec.pool {
+        merge(&mut tree, &json!({"bootstrap": {"dcs": {"pgbouncer": null}}}));
+    }
+    Ok(tree)
 }
 
 /// The argument of `--members`.

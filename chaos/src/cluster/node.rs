@@ -294,6 +294,22 @@ impl ClusterNode {
         }
     }
 
+    /// Drops the files of its databases from the kernel's cache. That has no effect on a file system in memory.
+    ///
+    /// # Errors
+    /// If they cannot be listed.
+    pub fn empty_cache(&self) -> anyhow::Result<()> {
+        for database in std::fs::read_dir(self.data().join("base"))? {
+            for file in
+                std::fs::read_dir(database?.path())?.flatten().flat_map(|it| std::fs::File::open(it.path()))
+            {
+                file.sync_data()?;
+                rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed)?;
+            }
+        }
+        Ok(())
+    }
+
     /// The certificate of the authority. The file exists while the node has TLS.
     #[must_use]
     pub fn root_certificate(&self) -> PathBuf {

@@ -112,6 +112,8 @@ pub struct Spec {
     pub witness: bool,
     /// True if the last node of a generated cluster is only a host, which can join later.
     pub vacant_host: bool,
+    /// True if the members of a generated cluster keep their PgBouncers. `MATRIARCH_TEST_POOL` sets it for all tests.
+    pub pool: bool,
     /// True if a relay stands between the members of an embedded store, to freeze their network.
     pub relay: bool,
     /// The kind of hosts.
@@ -144,7 +146,8 @@ pub struct Spec {
 
 impl Spec {
     /// `count` nodes as a new user gets them: the embedded store, quorum commits, TLS, failsafe mode and remote
-    /// fencing. Only addresses, paths, passwords and memory differ. Two nodes get a witness, as the generator advises.
+    /// fencing. Only addresses, paths, passwords, memory and [`Spec::pool`] differ. Two nodes get a witness, as the
+    /// generator advises.
     #[must_use]
     pub fn generated(count: usize) -> Self {
         Self {
@@ -154,6 +157,7 @@ impl Spec {
             sites: &[],
             witness: count == 2,
             vacant_host: false,
+            pool: std::env::var_os("MATRIARCH_TEST_POOL").is_some(),
             relay: false,
             hosts: HostKind::Plain,
             volumes: None,
@@ -241,6 +245,12 @@ impl Spec {
     #[must_use]
     pub fn with_remote_fencing(self) -> Self {
         self.local(&json!({"matriarch": {"remote_fencing": null}}))
+    }
+
+    /// Lets each member run its PgBouncer.
+    #[must_use]
+    pub fn with_pool(self) -> Self {
+        Self { pool: true, ..self }
     }
 
     /// Adds HAProxy.

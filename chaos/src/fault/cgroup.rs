@@ -1,4 +1,4 @@
-//! Puts the processes of a node into a control group (cgroup) that limits their CPU or memory.
+//! Puts the processes of a node into a control group (cgroup) that limits their CPU, memory or disk.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -7,7 +7,7 @@ use anyhow::Context;
 use matriarch_dcs::Moment;
 
 use crate::cluster::process;
-use crate::fault::FaultedCluster;
+use crate::{Cluster, ClusterNode};
 
 /// Where cgroups are mounted. Version 2 has all controllers in one tree, version 1 a directory for
 /// each.
@@ -32,30 +32,24 @@ impl LimitedCgroup {
     /// Creates a group with every process of a node. `None` without root or without such a
     /// controller. Sets only those limits that exist here, because cgroup versions 1 and 2 use
     /// different names.
-    ///
-    /// # Errors
-    /// If there is no such node.
+    #[must_use]
     pub fn of(
-        faulted: &FaultedCluster,
-        index: u8,
+        cluster: &Cluster,
+        node: &ClusterNode,
         controllers: &[&str],
         limits: &[(&str, String)],
-    ) -> anyhow::Result<Option<Self>> {
-        let node = faulted.node(index)?;
+    ) -> Option<Self> {
         if !rustix::process::geteuid().is_root() {
-            return Ok(None);
+            return None;
         }
-        let name = format!("matriarch-chaos-{}-{}", faulted.cluster.net().third(), node.name);
+        let name = format!("matriarch-chaos-{}-{}", cluster.net().third(), node.name);
         let places = controllers.iter().chain(&[""]).map(|controller| Path::new(ROOT).join(controller));
-        let Some(group) = places.map(|place| place.join(&name)).find_map(|path| Self::make(path, limits))
-        else {
-            return Ok(None);
-        };
+        let group = places.map(|place| place.join(&name)).find_map(|path| Self::make(path, limits))?;
         for pid in process::within(&node.dir) {
             // The process may have ended meanwhile.
             let _maybe_over = std::fs::write(group.0.join("cgroup.procs"), pid.to_string());
         }
-        Ok(Some(group))
+        Some(group)
     }
 
     fn make(path: PathBuf, limits: &[(&str, String)]) -> Option<Self> {
@@ -75,6 +69,17 @@ impl LimitedCgroup {
         let text = std::fs::read_to_string(self.0.join(file)).unwrap_or_default();
         let line = text.lines().find_map(|line| line.strip_prefix(name));
         line.and_then(|count| count.trim().parse().ok()).unwrap_or_default()
+    }
+
+    /// Returns the bytes that its processes have read from a device, such as `254:0`.
+    #[must_use]
+    pub fn read_bytes(&self, device: &str) -> u64 {
+        let stat = std::fs::read_to_string(self.0.join("io.stat")).unwrap_or_default();
+        let of_version_2 = stat.lines().find_map(|line| {
+            line.strip_prefix(&format!("{device} rbytes="))?.split(' ').next()?.parse().ok()
+        });
+        of_version_2
+            .unwrap_or_else(|| self.count("blkio.throttle.io_service_bytes", &format!("{device} Read")))
     }
 
     /// Moves the processes out of the group and deletes it.

@@ -62,7 +62,7 @@ pub async fn limit(faulted: &FaultedCluster, index: u8, percent: u8) -> anyhow::
         ("cpu.cfs_quota_us", quota.to_string()),
         ("cpu.max", format!("{quota} {period}")),
     ];
-    let limit = match LimitedCgroup::of(faulted, index, &["cpu", "cpu,cpuacct"], &limits)? {
+    let limit = match LimitedCgroup::of(&faulted.cluster, node, &["cpu", "cpu,cpuacct"], &limits) {
         Some(group) => CpuLimit::Group(group),
         None => {
             let runs = PERIOD * u32::from(percent) / 100;

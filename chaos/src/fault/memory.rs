@@ -19,7 +19,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub async fn limit(faulted: &FaultedCluster, index: u8, mebibytes: u8) -> anyhow::Result<InjectedFault> {
     let bytes = (u64::from(mebibytes) << 20).to_string();
     let limits = [("memory.limit_in_bytes", bytes.clone()), ("memory.max", bytes)];
-    let group = LimitedCgroup::of(faulted, index, &["memory"], &limits)?;
+    let group = LimitedCgroup::of(&faulted.cluster, faulted.node(index)?, &["memory"], &limits);
     let group = group.context("no control group can limit the memory here")?;
     let refused = || group.count("memory.failcnt", "") + group.count("memory.events", "max ");
     let noticed = async {

@@ -32,6 +32,7 @@ const COMMANDS: &[(&str, &str, i32)] = &[
     ("history", "", 0),
     ("version", "CLUSTER", 0),
     ("dsn", "--role replica", 0),
+    ("database add", "json_shop", 0),
     ("connection-string", "", 0),
     ("haproxy", "", 0),
     ("query", "--command values(1) --username postgres --dbname postgres", 0),

@@ -19,10 +19,11 @@ use crate::quarantine::{BOB, reinitialize, users};
 use crate::requirements::require;
 
 /// The objects from before the backup. `VOLUMES` stands for the directory of the volumes.
-const OBJECTS: [&str; 6] = [
+const OBJECTS: [&str; 7] = [
     "create tablespace early location 'VOLUMES/early'",
     "create database latin encoding 'LATIN1' template template0 tablespace early",
-    "create extension pg_stat_statements; create unlogged table cache (id int); create role app login password 'old'",
+    "create extension if not exists pg_stat_statements",
+    "create unlogged table cache (id int); create role app login password 'old'",
     "create table orders (id int primary key) tablespace early; create publication orders for table orders",
     "create table prices (id int primary key); select lo_from_bytea(4711, 'a large object')",
     "insert into orders values (1)",

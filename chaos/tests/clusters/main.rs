@@ -17,6 +17,7 @@ use crate::common::{backups, divergence, requirements, succession};
 // Tests start in the order of their names, and the longest must not start last.
 #[path = "symptoms.rs"]
 mod all_symptoms;
+mod applications;
 mod approvals;
 mod archive;
 mod backup_drills;

@@ -11,6 +11,9 @@ use matriarch_chaos::{Cluster, ClusterNode, SharedCluster, Spec, until};
 use matriarch_dcs::Moment;
 use rustix::process::Signal;
 use serde_json::{Value, json};
+use tokio::io::copy_bidirectional;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 pub const TIMEOUT: Duration = Duration::from_secs(60);
@@ -288,6 +291,47 @@ async fn pgbouncer_keeps_its_connections_while_the_primary_stays() {
     leader.start().unwrap();
     wait_until_told(3).await;
     assert_eq!(backend().await, first, "after a restart of the daemon");
+}
+
+/// PgBouncer's address for the primary is a relay, which follows it late, as a Service does.
+#[tokio::test]
+async fn the_leader_checks_where_a_constant_address_leads() {
+    let cluster = CLUSTER.lend().await.unwrap();
+    let (old, standbys) = cluster.roles().await.unwrap();
+    let service = TcpListener::bind((cluster.net().address(28), 5432)).await.unwrap();
+    let file = cluster.dir().join("service.ini");
+    std::fs::write(&file, format!("[databases]\npostgres = host={} port=5432\n", cluster.net().address(28)))
+        .unwrap();
+    let (route, mut relay) = (watch::Sender::new(old.postgres), JoinSet::new());
+    let target = route.subscribe();
+    relay.spawn(async move {
+        let mut connections = JoinSet::new();
+        while let Ok((mut client, _)) = service.accept().await {
+            let target = *target.borrow();
+            connections.spawn(async move {
+                copy_bidirectional(&mut client, &mut TcpStream::connect(target).await?).await
+            });
+        }
+    });
+    let bouncer = PgBouncer::start(&cluster, 0, Some(&file), "").await.unwrap();
+    let mut section = section(&cluster, &[bouncer.address]);
+    section.as_object_mut().unwrap().remove("config_file");
+    configure(&cluster, &[section], &[&bouncer]).await;
+
+    let (clients, new) = (PooledClients::start(old, &[bouncer.address]).await, standbys[0]);
+    cluster.wait_log(new, "this member can check the address", TIMEOUT).await.unwrap();
+    cluster.switch_over(old, &json!({"leader": old.name, "candidate": new.name})).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
+    route.send_replace(new.postgres);
+    clients.work().await;
+    assert_eq!(clients.end(&cluster).await, Vec::<String>::new(), "they wait until the address has moved");
+
+    // Only PgBouncer arrives at a standby.
+    route.send_replace(old.postgres);
+    bouncer.console().await.unwrap().run("RECONNECT").await.unwrap();
+    wait_for_server(&cluster, &bouncer, old).await;
+    route.send_replace(new.postgres);
+    wait_for_server(&cluster, &bouncer, new).await;
 }
 
 /// Waits until a new client of PgBouncer reaches the server of this node.

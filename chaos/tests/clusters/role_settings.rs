@@ -49,6 +49,6 @@ async fn role_settings_change_with_the_role() {
     cluster.patch_config(&json!({"postgresql": gone})).await.unwrap();
     cluster.wait_healthy(TIMEOUT).await.unwrap();
     for node in &cluster.nodes {
-        in_role(node, "-1", "0").await;
+        in_role(node, "1s", "0").await;
     }
 }

@@ -77,7 +77,11 @@ async fn member_records_have_exactly_the_fields_of_patroni() {
         ("timeline", "int"),
     ]);
     if leader.program == HaProgram::Matriarch {
-        common.extend([("matriarch", "string"), ("matriarch_operations", "array")]);
+        common.extend([
+            ("matriarch", "string"),
+            ("matriarch_memory", "object"),
+            ("matriarch_operations", "array"),
+        ]);
     }
     for node in &cluster.nodes {
         let is_leader = node.name == leader.name;

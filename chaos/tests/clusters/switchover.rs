@@ -8,15 +8,16 @@ use matriarch_dcs::Moment;
 use rustix::process::Signal;
 use serde_json::json;
 
-use crate::THREE;
+use crate::{LIKE_PATRONI, THREE};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// After a change of the timeline, each standby receives the current WAL segment again from its beginning. A switch to
-/// the next segment sends the standbys the unused rest instead, so it only helps if that is less.
+/// the next segment sends the standbys the unused rest instead, so it only helps if that is less. With
+/// `archive_mode`, which a generated cluster has, PostgreSQL switches at each shutdown.
 #[tokio::test]
 async fn a_switchover_takes_place_early_in_a_wal_segment() {
-    let cluster = THREE.lend().await.unwrap();
+    let cluster = LIKE_PATRONI.lend().await.unwrap();
     for (written, expected) in [(10_000_000, 0..2_000_000), (3_000_000, 3_000_000..5_000_000)] {
         let (leader, replicas) = cluster.roles().await.unwrap();
         leader.sql("select pg_switch_wal()").await.unwrap();

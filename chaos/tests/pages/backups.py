@@ -14,10 +14,9 @@ def run(machine):
     play(n1, backups.block("backup.repository"))
     # Not on the page: the test does not want to wait 50 s for each segment.
     n1.run("matriarchctl edit-config --pg archive_timeout=2s --force")
-    until("a pending restart", lambda: n1.run("matriarchctl list").count("archive_mode") == 3)
-    play(n1, backups.block("--role replica"), "Success")
     until("the first backup", lambda: json.loads(n1.run("matriarchctl backup list -f json 2>/dev/null")))
     play(n1, backups.block("backup check"), "full")
+    assert "archive_mode" not in n1.run("matriarchctl list"), "no restart is needed"
 
     def moment():
         return sql(healthy(members)[0], "select date_trunc('second', clock_timestamp())::timestamp from pg_sleep(4)")

@@ -39,7 +39,8 @@ def run(machine):
     settings = n1.run("matriarchctl show-config")
     assert "synchronous_mode: quorum" in settings and "name: barman" in settings, settings
     assert sql(n2, "show work_mem") == "7MB"
-    play(n1, install.block("createuser"), typed="secret1\nsecret1\n")
+    assert sql(n2, "show shared_buffers") == "128MB", "a server that is taken over keeps its settings"
+    play(n1, install.block("database add"), "postgresql://shop:")
     assert "was not read" not in n1.run("matriarchctl activity")
 
     n1.run("systemctl stop matriarch")

@@ -77,6 +77,7 @@ class Host:
             (self.root / path).unlink(missing_ok=True)
         (self.root / "etc/machine-id").write_text(os.urandom(16).hex() + "\n")
         (self.root / "etc/hosts").write_text(f"127.0.0.1 localhost\n{address} {name}\n")
+        (self.root / "etc/sudoers.d/memory").write_text("Defaults env_keep += MATRIARCH_MEMORY\n")
         (self.root / "var/lib/matriarch").rmdir()
         (self.root / "etc/matriarch").rmdir()
 
@@ -138,7 +139,7 @@ class Host:
         keep = f"{{ declare -px; printf 'cd %q\\n' \"$PWD\"; }} > {state}.$$; mv -f {state}.$$ {state}"
         script = f"set -eo pipefail; cd /tmp; [ ! -e {state} ] || . {state}\n{command}\n{keep}"
         enter = ["nsenter", "--all", "--target", self.init, "runuser", "-u", user, "--", "bash", "-c", script]
-        environment = {"PATH": PATH, "LANG": "C.UTF-8", "COLUMNS": "10000"}
+        environment = {"PATH": PATH, "LANG": "C.UTF-8", "COLUMNS": "10000", "MATRIARCH_MEMORY": "512MB"}
         # A program that stays in the background would keep a pipe open.
         with tempfile.NamedTemporaryFile() as out:
             streams = {"stdin": subprocess.PIPE, "stdout": out, "stderr": out}

@@ -16,20 +16,22 @@ mod requirements;
 
 /// Programs that the tests do not install by themselves, because they change how a machine is used.
 const NEEDED: [&str; 6] = ["systemd-nspawn", "sudo", "sshd", "socat", "etcdctl", "pg_createcluster"];
-/// The Python of the distribution, which has the module `yaml`.
+/// The Python of the distribution, which has the modules.
 const PYTHON: &str = "/usr/bin/python3";
 
 #[tokio::test]
 #[cfg_attr(skip = "systemd", ignore = "MATRIARCH_SKIP")]
 async fn the_commands_of_the_pages_work_on_hosts_with_systemd() {
-    let has_yaml =
-        Command::new(PYTHON).args(["-c", "import yaml"]).output().is_ok_and(|ran| ran.status.success());
+    let has_modules = Command::new(PYTHON)
+        .args(["-c", "import yaml, django, dj_database_url, psycopg2"])
+        .output()
+        .is_ok_and(|ran| ran.status.success());
     let has_programs = NEEDED.iter().all(|program| packages::find(program).is_some());
     let advice = "this test needs root, and Debian's systemd-container, dbus, sudo, openssh-server, socat, etcd-client, \
-                  postgresql and python3-yaml";
+                  postgresql, python3-yaml, python3-psycopg2, python3-django and python3-dj-database-url";
     require(
         "systemd",
-        (rustix::process::geteuid().is_root() && has_yaml && has_programs).then_some(()).ok_or(advice),
+        (rustix::process::geteuid().is_root() && has_modules && has_programs).then_some(()).ok_or(advice),
     );
     let tools = setup::tools().await.unwrap();
     setup::etcd().unwrap();

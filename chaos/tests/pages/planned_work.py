@@ -7,7 +7,7 @@ from steps import DATA, FILE, MAJOR, healthy, make_leader, new_cluster, runbook,
 
 def run(machine):
     members = n1, n2, n3 = new_cluster(machine)
-    upgrades, haproxy, pgbouncer = (Page(f"operate/{name}.md") for name in ["upgrades", "haproxy", "pgbouncer"])
+    upgrades, haproxy, pgbouncer = (Page(f"operate/{name}.md") for name in ["upgrades", "haproxy", "own-pgbouncer"])
     play(n1, runbook.block("journalctl"), "for n1 of cluster main")
 
     for host in reversed(healthy(members)):

@@ -17,7 +17,7 @@ import book
 import hosts
 
 # Each has its own hosts. Three run at a time.
-PARTS = ["backups", "planned_work", "repairs", "stores", "running_server", "debian_server", "tutorial"]
+PARTS = ["backups", "planned_work", "application", "repairs", "stores", "running_server", "debian_server", "tutorial"]
 # The chaos harness checks times, so it runs alone. Tests beside this one hold the lock MATRIARCH_BUSY_LOCK.
 LAST_PART = "breaking"
 # clusters/symptoms.rs, clusters/upgrade.rs, chaos/kubernetes and the part automation play the commands of these pages.

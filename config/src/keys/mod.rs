@@ -1,6 +1,7 @@
 //! The table of all keys with type, default, description and effect. The check for unknown keys and
 //! the reference page both use it.
 
+mod applications;
 mod dynamic;
 mod node_file;
 mod sites;
@@ -75,7 +76,7 @@ impl ConfigKey {
 
 /// All keys, in the order of the reference page.
 pub(crate) fn all() -> impl Iterator<Item = &'static ConfigKey> {
-    node_file::KEYS.iter().chain(dynamic::KEYS).chain(sites::KEYS)
+    node_file::KEYS.iter().chain(dynamic::KEYS).chain(applications::KEYS).chain(sites::KEYS)
 }
 
 /// Finds the key at a path. Exact names take precedence over `*`.

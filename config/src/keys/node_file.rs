@@ -400,10 +400,35 @@ pub(super) const KEYS: &[ConfigKey] = &[
     .never("matriarch opens no replication connection to its own Postgres"),
     // PgBouncer in front of the cluster.
     both(
+        "pgbouncer.port",
+        ValueType::Integer(0, 65_535),
+        "0",
+        "Each daemon runs a PgBouncer on this port, which leads to the primary; 0 runs none. It is 6432 in generated \
+         clusters.",
+    ),
+    both(
+        "pgbouncer.default_pool_size",
+        ValueType::Integer(1, 100_000),
+        "max_connections / 3 / members",
+        "How many connections that PgBouncer opens to Postgres for one role and database.",
+    ),
+    both(
+        "pgbouncer.max_client_conn",
+        ValueType::Integer(1, 1_000_000),
+        "1000",
+        "How many clients that PgBouncer accepts.",
+    ),
+    both(
+        "pgbouncer.max_lag",
+        ValueType::Bytes(0),
+        crate::MAX_READ_LAG,
+        "How far a replica may lag behind and still get the clients of the database NAME-replica.",
+    ),
+    both(
         "pgbouncer.consoles",
         ValueType::Names,
         "",
-        "The admin consoles of PgBouncer, each host:port. With them, no statement fails during a planned \
+        "The admin consoles of your own PgBouncers, each host:port. With them, no statement fails during a planned \
          switchover or restart.",
     ),
     both("pgbouncer.username", ValueType::Text, "pgbouncer", "One of PgBouncer's admin_users."),

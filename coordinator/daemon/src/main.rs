@@ -1,9 +1,11 @@
 //! The daemon. It runs next to one Postgres server, observes it and executes decisions. The
 //! decisions are made in `matriarch_core`.
 
+mod background;
 mod backup;
 mod commands;
 mod data_dir;
+mod declared;
 mod events;
 mod instance;
 mod jobs;
@@ -25,6 +27,7 @@ mod store;
 #[cfg(test)]
 mod tests;
 mod upgrade;
+mod warm;
 
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt as _;

@@ -11,6 +11,7 @@ pub mod connection_test;
 pub mod conninfo;
 pub mod controldata;
 pub mod data_files;
+pub mod declared;
 pub mod files;
 pub mod fitness;
 pub mod foreign_start;
@@ -42,8 +43,10 @@ pub mod tablespaces;
 pub mod timeline_switch;
 pub mod unfinished;
 pub mod upgrade;
+pub mod vacuum;
 pub mod waiting_commits;
 pub mod waldump;
+pub mod working_set;
 
 pub use conninfo::{ConnectTarget, Conninfo, PostgresLogin, ServerProof};
 pub use paths::Paths;

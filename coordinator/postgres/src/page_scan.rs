@@ -186,7 +186,7 @@ impl Scanner {
 }
 
 /// Returns the directories that have relations, sorted.
-fn directories(data_dir: &Path) -> io::Result<Vec<String>> {
+pub(crate) fn directories(data_dir: &Path) -> io::Result<Vec<String>> {
     let version = tablespaces::version_directory(data_dir)?;
     let tablespaces = list_local(data_dir, "pg_tblspc")?.into_iter().filter(|link| link.size.is_none());
     let mut all = vec!["global".to_owned()];
@@ -197,7 +197,7 @@ fn directories(data_dir: &Path) -> io::Result<Vec<String>> {
     Ok(all)
 }
 
-fn relation_files(data_dir: &Path, directory: &str) -> io::Result<Vec<DataFile>> {
+pub(crate) fn relation_files(data_dir: &Path, directory: &str) -> io::Result<Vec<DataFile>> {
     let mut files = without_temporary(list_local(data_dir, directory)?);
     files.retain(|file| {
         file.size > Some(0) && RelationFile::parse(&file.path).is_some_and(|it| it.fork != Fork::Init)

@@ -42,6 +42,8 @@ impl StoredPassword {
             let (rounds, salt): (NonZeroU32, _) =
                 (parts.next()?.parse().ok()?, STANDARD.decode(parts.next()?).ok()?);
             let mut salted = [0; 32];
+            // Postgres uses a password as it is if SASLprep refuses it.
+            let password = stringprep::saslprep(password).unwrap_or(password.into());
             pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, rounds, &salt, password.as_bytes(), &mut salted);
             let client_key = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &salted), b"Client Key");
             Some(parts.next()? == STANDARD.encode(digest::digest(&digest::SHA256, client_key.as_ref())))
@@ -61,6 +63,11 @@ impl StoredPassword {
     }
 }
 
+/// Returns a new SCRAM secret for a password, as `pg_authid` has it.
+pub fn scram_secret(password: &Secret) -> Secret {
+    Secret::new(postgres_protocol::password::scram_sha_256(password.reveal().as_bytes()))
+}
+
 /// Gives a password to a role that may log in and has none. Returns false for any other role. Only the hash is sent.
 pub async fn set_first_password(
     session: &PostgresSession,
@@ -74,7 +81,7 @@ pub async fn set_first_password(
     if session.simple(&sql).await?.is_empty() {
         return Ok(false);
     }
-    let verifier = Secret::new(postgres_protocol::password::scram_sha_256(password.reveal().as_bytes()));
+    let verifier = scram_secret(password);
     create_or_alter_role(session, role, Some(&verifier), &[]).await.map(|()| true)
 }
 
@@ -86,7 +93,7 @@ pub async fn open_check_session(
     timeouts: SessionTimeouts,
 ) -> anyhow::Result<PostgresSession> {
     let password = matriarch_api::identity::new_secret().context("the system provides no random numbers")?;
-    let verifier = Secret::new(postgres_protocol::password::scram_sha_256(password.reveal().as_bytes()));
+    let verifier = scram_secret(&password);
     let attributes = ["NOSUPERUSER NOCREATEROLE NOCREATEDB NOREPLICATION"];
     create_or_alter_role(admin, CHECK_ROLE, Some(&verifier), &attributes).await?;
     let mut opened = Err(QueryError::Answer("address"));

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use matriarch_config::Tags;
+use matriarch_config::{Address, MemberMemory, Tags};
 use serde::{Deserialize as _, Serialize};
 use serde_json::Value;
 
@@ -36,6 +36,10 @@ struct MemberJson<'a> {
     matriarch_keyring: &'a MemberKeyring,
     #[serde(skip_serializing_if = "Option::is_none")]
     matriarch_unfit: Option<&'a Unfit>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    matriarch_pool: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    matriarch_memory: Option<&'a MemberMemory>,
     #[serde(skip_serializing_if = "Option::is_none")]
     proxy_url: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -106,6 +110,8 @@ pub(crate) fn member_text(member: &Member) -> String {
         matriarch_shutdown: member.shutdown.then_some(true),
         matriarch_keyring: &member.keyring,
         matriarch_unfit: member.unfit.as_ref(),
+        matriarch_pool: member.pool.as_ref().map(ToString::to_string),
+        matriarch_memory: member.memory.as_ref(),
         proxy_url: member.proxy_url.as_deref(),
         checkpoint_after_promote: member.checkpoint_pending.then_some(false),
         tags: &member.tags.published,
@@ -166,6 +172,8 @@ pub(super) fn member(value: &str, lease: i64) -> Member {
             .and_then(|value| MemberKeyring::deserialize(value).ok())
             .unwrap_or_default(),
         unfit: field(&record, "matriarch_unfit").and_then(|value| Unfit::deserialize(value).ok()),
+        pool: word("matriarch_pool").and_then(Address::parse),
+        memory: field(&record, "matriarch_memory").and_then(|value| MemberMemory::deserialize(value).ok()),
         checkpoint_pending: field(&record, "checkpoint_after_promote").is_some_and(|value| !is_true(value)),
         tags: Tags::of(&record),
         wal: MemberWal {

@@ -9,7 +9,7 @@ pub mod url;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use matriarch_config::Tags;
+use matriarch_config::{Address, MemberMemory, Tags};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -68,6 +68,12 @@ pub struct Member {
     /// Its worst defect. Patroni does not write this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unfit: Option<Unfit>,
+    /// The address of the PgBouncer that its daemon runs. Patroni does not write this.
+    #[serde(skip)]
+    pub pool: Option<Address>,
+    /// Its memory. Patroni does not write this.
+    #[serde(skip)]
+    pub memory: Option<MemberMemory>,
     /// The lease of the record.
     pub lease: i64,
 }

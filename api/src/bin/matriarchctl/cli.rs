@@ -215,6 +215,9 @@ pub struct WhyArgs {
 pub struct ConnectionStringArgs {
     #[command(flatten)]
     pub cluster: ClusterArg,
+    /// Connect through the members' PgBouncers
+    #[arg(long)]
+    pub pool: bool,
     /// The driver of the application
     #[arg(long, value_enum, default_value = "libpq")]
     pub driver: ClientDriver,
@@ -248,7 +251,7 @@ pub struct HaproxyArgs {
     pub write: u16,
     /// Port for reads, and the health check that selects its servers, such as
     /// '5002=/replica?lag=10MB&tag_site=east'; can be given several times
-    #[arg(long, default_value = "5001=/replica", value_name = "PORT=CHECK")]
+    #[arg(long, default_values_t = [HaproxyListener::for_reads()], value_name = "PORT=CHECK")]
     pub read: Vec<HaproxyListener>,
     /// Run the checks over TLS, with this certificate authority on HAProxy's host [default: ctl.cacert, if a
     /// member requires TLS]

@@ -58,6 +58,7 @@ pub async fn run(args: &ContainerArgs) -> anyhow::Result<i32> {
     if version.is_none() {
         prepare_restore(file, &owner, &args.restore, &mut node).await?;
     }
+    node.size = Some(super::host_size::measure(&node.data_dir, node.bin_dir.clone(), None, 1)?);
     // The first leader's authority becomes that of the cluster.
     owner.replace_authority(&file.with_file_name(AUTHORITY_FILE), &Authority::new(None)?)?;
     let text = node.write_for_container(matriarch_config::process_environment());
@@ -139,6 +140,8 @@ fn new_node(args: &ContainerArgs) -> anyhow::Result<NewNode> {
         restored: None,
         changes: Some(changes.into()),
         is_witness: false,
+        size: None,
+        has_pool: crate::pgbouncer::program().is_some(),
     })
 }
 

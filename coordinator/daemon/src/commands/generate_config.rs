@@ -22,6 +22,7 @@ use matriarch_postgres::paths::DEFAULT_SOCKET_DIRS;
 use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
 use matriarch_postgres::{ConnectTarget, Conninfo, PostgresLogin, ServerProof, files};
 
+use super::host_size;
 use super::new_files::{FileOwner, PASSWORDS, directories, is_local, new_password};
 use super::running_server::{self, FoundServer};
 use crate::backup::RestoreFromArgs;
@@ -303,6 +304,9 @@ pub struct NewClusterArgs {
     /// With --members: the name of the cluster [default: main]
     #[arg(long, requires = "members")]
     scope: Option<String>,
+    /// With --members: the memory that this node may use, such as 4GB [default: MATRIARCH_MEMORY, or all of the host]
+    #[arg(long, requires = "members", value_name = "SIZE", value_parser = host_size::memory)]
+    memory: Option<u64>,
     #[command(flatten)]
     restore: RestoreFromArgs,
 }
@@ -393,6 +397,8 @@ pub async fn of_new_cluster(
         restored: None,
         changes: None,
         is_witness: own.name.starts_with(WITNESS),
+        size: None,
+        has_pool: crate::pgbouncer::program().is_some(),
     };
     if let (Some(file), Some(dir)) = (&file, dir) {
         ensure!(!file.try_exists()?, "{} was not written: specify a new file", file.display());
@@ -406,6 +412,12 @@ pub async fn of_new_cluster(
         }
     } else {
         ensure!(dsn.is_none(), "a takeover writes password files too: name the configuration file");
+    }
+    // A server that is taken over keeps its settings, also on the other members.
+    if node.changes.is_none() && !node.is_witness {
+        let is_here = |member: &&&NewMember| !member.name.starts_with(WITNESS) && is_local(&member.host);
+        let sharing = others.iter().filter(is_here).count() as u64 + 1;
+        node.size = Some(host_size::measure(&node.data_dir, node.bin_dir.clone(), options.memory, sharing)?);
     }
     let text = node
         .write(matriarch_config::process_environment())

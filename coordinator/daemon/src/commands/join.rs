@@ -58,7 +58,8 @@ pub async fn run(args: &JoinArgs) -> anyhow::Result<i32> {
         .filter(|dir| !dir.exists())
         .unwrap_or_else(|| file.with_extension(PASSWORDS));
     let (data_dir, own_dir) = directories(Some(&file), name);
-    let (text, secrets) = invitation.files(&passwords, &data_dir, own_dir.as_deref());
+    let size = super::host_size::measure(&data_dir, invitation.bin_dir(), None, 1)?;
+    let (text, secrets) = invitation.files(&passwords, &data_dir, own_dir.as_deref(), &size);
     own_dir.iter().chain([&passwords]).try_for_each(|dir| owner.make_dir(dir))?;
     secrets.iter().try_for_each(|(file, password)| owner.replace(file, password.reveal()))?;
     if let Some(authority) = &invitation.authority {

@@ -4,6 +4,7 @@ pub(crate) mod check;
 pub(crate) mod container;
 pub(crate) mod doctor;
 pub(crate) mod generate_config;
+mod host_size;
 pub(crate) mod join;
 mod new_files;
 mod running_server;

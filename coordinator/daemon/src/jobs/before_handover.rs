@@ -3,9 +3,12 @@
 use std::time::Duration;
 
 use anyhow::ensure;
+use matriarch_api::command::warm::{WARM_UP, WarmUp};
 use matriarch_dcs::PostgresState;
+use matriarch_dcs::url::call_url;
 use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
 use matriarch_postgres::run_blocking;
+use tokio::task::JoinSet;
 
 use crate::jobs::JobContext;
 
@@ -15,6 +18,10 @@ const WAL_SWITCH_TIMEOUT: Duration = Duration::from_secs(2);
 const WAL_SWITCH_SPACE: u64 = 1 << 30;
 /// Time to wait for a standby that can lead. It connects again within 5 s (`wal_retrieve_retry_interval`).
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(6);
+/// How long a switchover waits for the candidates' caches. Its caller waits 20 s for the result.
+const WARM_UP_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time limit for one call about that, which is answered within 2 s.
+const WARM_UP_CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// Pause between two looks at the standbys.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -22,6 +29,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// if this fails.
 pub(super) async fn prepare(context: &JobContext) {
     if context.refusable {
+        if tokio::time::timeout(WARM_UP_TIMEOUT, warm_up_candidates(context)).await.is_err() {
+            tracing::info!("the switchover does not wait any longer for the cache of the next leader");
+        }
         // This only makes the switchover shorter. It has waited for its candidate already.
         let _ = tokio::time::timeout(WAL_SWITCH_TIMEOUT, begin_wal_segment(context)).await;
     } else if tokio::time::timeout(CONNECTION_TIMEOUT, wait_for_successor(context)).await.is_err() {
@@ -29,6 +39,27 @@ pub(super) async fn prepare(context: &JobContext) {
             "no member that can lead streams from here, so the next leader may lack the last commits"
         );
     }
+}
+
+/// Lets the members that the request allows read the rest of this server's working set. Returns when they are done, or
+/// do not answer.
+async fn warm_up_candidates(context: &JobContext) {
+    let Some(request) = &context.view.failover else { return };
+    let mut calls = JoinSet::new();
+    for (name, member) in &context.view.members {
+        let is_candidate =
+            request.value.allows(name, member) && member.is_streaming() && member.tags.may_lead();
+        let (Some(url), true) = (&member.api_url, is_candidate && !member.runs_patroni()) else { continue };
+        let (client, url) =
+            (context.client.clone(), call_url(url, WARM_UP.route.path.trim_start_matches('/')));
+        calls.spawn(async move {
+            while let Ok(answer) = client.ask("POST", &url, None, WARM_UP_CALL_TIMEOUT).await
+                && serde_json::from_slice(&answer.body).is_ok_and(|progress: WarmUp| !progress.is_done)
+            {
+            }
+        });
+    }
+    calls.join_all().await;
 }
 
 /// Returns when a member that can lead streams from this server, or when no such member runs. A shutdown sends the

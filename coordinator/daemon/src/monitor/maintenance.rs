@@ -9,12 +9,12 @@ use matriarch_dcs::url::call_url;
 use matriarch_dcs::{ClusterView, Failover, Operation, Revision};
 use matriarch_postgres::fitness;
 
-use super::Monitor;
+use crate::background::Background;
 
 const INTERVAL: Duration = Duration::from_secs(10);
 const WAY_OUT: &str = "correct this, or wait for the next window";
 
-impl Monitor {
+impl Background {
     pub(super) async fn watch_maintenance_window(&self) {
         let mut handed_over_in = None;
         loop {

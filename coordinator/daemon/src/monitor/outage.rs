@@ -10,7 +10,7 @@ use matriarch_dcs::url::call_url;
 use matriarch_dcs::{ClusterView, Moment};
 use tokio::task::JoinSet;
 
-use super::Monitor;
+use crate::background::Background;
 use crate::events::WriteState;
 
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -22,7 +22,7 @@ const MIN_OUTAGE: Duration = Duration::from_secs(3);
 /// The status code of `/primary` on each member that answers.
 type Answers = Vec<(NodeName, u16)>;
 
-impl Monitor {
+impl Background {
     pub(super) async fn watch_writes(&self) {
         let (mut since, mut input) = (None, self.input.clone());
         loop {

@@ -7,13 +7,13 @@ use matriarch_api::activity::{NOTABLE, SessionSummary};
 use matriarch_dcs::Moment;
 use matriarch_postgres::activity;
 
-use super::Monitor;
+use crate::background::Background;
 
 /// Time between two readings of a primary, and half of it while a session waits.
 const INTERVAL: Duration = Duration::from_secs(2);
 const STANDBY_INTERVAL: Duration = Duration::from_secs(10);
 
-impl Monitor {
+impl Background {
     pub(super) async fn watch_sessions(&self) {
         let (mut last_progress, mut read_at) = (None, Moment::now());
         loop {

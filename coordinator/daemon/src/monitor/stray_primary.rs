@@ -6,13 +6,13 @@ use std::time::Duration;
 use matriarch_dcs::url::rest_address;
 use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
 
-use super::Monitor;
+use crate::background::Background;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 const WORK: &str = "be the only primary";
 const WAY_OUT: &str = "stop that Postgres, or start matriarch on its host";
 
-impl Monitor {
+impl Background {
     pub(super) async fn watch_missing_members(&self) {
         let mut addresses = BTreeMap::new();
         loop {

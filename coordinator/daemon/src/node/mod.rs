@@ -47,6 +47,7 @@ use matriarch_os::systemd::Signal;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 
+use crate::background::{Background, BackgroundInput};
 use crate::backup::BackupWorker;
 use crate::jobs::quarantine_worker::QuarantineWorker;
 use crate::jobs::{JobEffect, JobRunner};
@@ -54,7 +55,6 @@ use crate::kubernetes::Router;
 use crate::lease::LeaseHandle;
 use crate::log;
 use crate::log::retries::Retries;
-use crate::monitor::{Monitor, MonitorInput};
 use crate::node::callbacks::Callbacks;
 use crate::node::closed_port::LeaderPort;
 use crate::node::configuration::Configuration;
@@ -72,6 +72,7 @@ use crate::node::wakeup::Wakeup;
 use crate::pgbouncer::PgBouncers;
 use crate::settings::{Settings, source};
 use crate::store::StoreAccess;
+use crate::warm::Warmer;
 
 /// How long the first cycle waits for the first view of the store.
 const FIRST_VIEW: Duration = Duration::from_secs(1);
@@ -107,7 +108,9 @@ pub struct Node {
 /// Work that runs beside the main loop as long as the daemon.
 pub struct BackgroundWork {
     pub(crate) quarantine_worker: QuarantineWorker,
-    pub(crate) monitor: watch::Sender<MonitorInput>,
+    pub(crate) input: watch::Sender<BackgroundInput>,
+    pub(crate) shared: Background,
+    pub(crate) warmer: Warmer,
     upgrade: upgrade::UpgradeWorker,
     /// Tasks that must run as long as the daemon.
     tasks: JoinSet<()>,
@@ -178,7 +181,6 @@ impl Node {
         );
         background.spawn(checks);
         background.spawn(matriarch_postgres::tablespaces::keep_marking(settings.paths.clone()));
-        background.spawn(pgbouncers.clone().run(parts.store.watched.clone(), retries.clone()));
         let events = publisher.events.clone();
         background.spawn(events.run(parts.store.watched.clone(), settings.paths.clone(), retries.clone()));
         let hint_bits = matriarch_postgres::hint_bits::watch(settings.paths.clone());
@@ -187,26 +189,31 @@ impl Node {
             // The end of a background task would end the daemon.
             std::future::pending::<()>().await;
         });
-        let (monitor, input) = watch::channel(MonitorInput {
+        let (input, last_input) = watch::channel(BackgroundInput {
             settings: settings.clone(),
             session: Weak::new(),
             missing: Vec::new(),
         });
-        let checks = Monitor {
-            input,
+        let shared = Background {
+            input: last_input,
             status: publisher.status.clone(),
             watched: parts.store.watched.clone(),
             dcs: parts.store.dcs.clone(),
             client: client.clone(),
             events: publisher.events.clone(),
             retries: retries.clone(),
+            refresh: Arc::clone(&parts.refresh),
         };
         if let Some(set) = settings.node.matriarch.statefulset.clone() {
             let (me, status) = (settings.node.name.clone(), publisher.status.subscribe());
-            let (watched, dcs) = (checks.watched.clone(), checks.dcs.clone());
+            let (watched, dcs) = (shared.watched.clone(), shared.dcs.clone());
             background.spawn(Router { set, me, status, watched, dcs, retries: retries.clone() }.run());
         }
-        background.spawn(checks.run());
+        let warmer = Warmer::new(shared.clone());
+        background.spawn(shared.clone().monitor());
+        background.spawn(pgbouncers.clone().run(shared.clone()));
+        background.spawn(warmer.clone().run());
+        background.spawn(crate::declared::keep_applying(shared.clone()));
         Self {
             postgres: LocalPostgres::new(&settings.paths, parts.is_new),
             members: MemberConnections {
@@ -225,7 +232,9 @@ impl Node {
             jobs: JobRunner::default(),
             background: BackgroundWork {
                 quarantine_worker: parts.quarantine_worker,
-                monitor,
+                input,
+                shared,
+                warmer,
                 upgrade: upgrade::UpgradeWorker::default(),
                 tasks: background,
             },
@@ -256,7 +265,12 @@ impl Node {
                 self.wait().await;
             }
             if let Some(code) = self.requests.exit_code {
-                return if self.is_removed() { membership::REMOVED } else { code };
+                if !self.is_removed() {
+                    return code;
+                }
+                // No leader would give the pool its address any more.
+                self.pgbouncers.stop_own_pool(&self.config.settings).await;
+                return membership::REMOVED;
             }
         }
     }

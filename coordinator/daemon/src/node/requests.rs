@@ -95,6 +95,19 @@ impl Node {
                 self.publisher.status.send_modify(|status| Arc::make_mut(status).backups = backups);
                 reply
             }
+            RestCommand::AddDatabase(request) => {
+                return self
+                    .requests
+                    .answer_later(answer, crate::declared::add(self.background.shared.clone(), request));
+            }
+            RestCommand::WarmUp => {
+                return self.requests.answer_later(answer, self.background.warmer.clone().warm_up());
+            }
+            RestCommand::WorkingSet(request) => {
+                return self
+                    .requests
+                    .answer_later(answer, self.background.warmer.clone().working_set(request));
+            }
             RestCommand::Verify { begins } => self.verify_pages(begins),
             RestCommand::LeaveRunning => self.leave_running().await,
             other => CommandReply::text(501, format!("{other:?} is not for the node's loop")),

@@ -37,7 +37,8 @@ const SERVER: &str = "SELECT (SELECT pg_catalog.count(*) FROM pg_catalog.pg_stat
      pg_catalog.pg_size_bytes(pg_catalog.current_setting('wal_segment_size')), \
      CASE WHEN NOT pg_catalog.pg_is_in_recovery() AND pg_catalog.current_setting('archive_mode') <> 'off' \
      THEN pg_catalog.pg_wal_lsn_diff(pg_catalog.pg_current_wal_lsn(), '0/0') END, \
-     pg_catalog.sum(xact_commit)::int8, (SELECT pg_catalog.max(pg_catalog.age(datfrozenxid)) FROM pg_catalog.pg_database) \
+     pg_catalog.sum(xact_commit)::int8, (SELECT pg_catalog.max(pg_catalog.age(datfrozenxid)) FROM pg_catalog.pg_database), \
+     pg_catalog.current_setting('archive_command') \
      FROM pg_catalog.pg_stat_database";
 /// The WAL that each slot keeps, and if it has a reader.
 const SLOTS: &str = "SELECT slot_name, GREATEST(0, pg_catalog.pg_wal_lsn_diff( \
@@ -267,10 +268,12 @@ async fn read_server(session: &PostgresSession, stats: &mut Statistics) -> Resul
         stats.blocks_hit = number(row.get(2));
         stats.blocks_read = number(row.get(3));
         stats.unarchived = number(row.get(4));
-        stats.is_archiving = number(row.get(6)) > 0;
+        let keeps_nothing = row.get(9).and_then(Option::as_deref) == Some(matriarch_config::NO_ARCHIVE);
+        stats.is_archiving = number(row.get(6)) > 0 && !keeps_nothing;
         (stats.commits, stats.xid_age) = (number(row.get(7)), number(row.get(8)));
         let segment = number(row.get(5)).max(1);
-        stats.unarchived_bytes = stats.unarchived.saturating_mul(segment) + number(row.get(6)) % segment;
+        let in_open_segment = if stats.is_archiving { number(row.get(6)) % segment } else { 0 };
+        stats.unarchived_bytes = stats.unarchived.saturating_mul(segment) + in_open_segment;
     }
     for row in session.simple(SLOTS).await? {
         let [Some(name), retained, active] = row.as_slice() else { continue };

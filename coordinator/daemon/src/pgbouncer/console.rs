@@ -1,9 +1,10 @@
 //! A connection to the admin console of a PgBouncer.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use matriarch_config::{Address, PgBouncerConfig};
+use matriarch_config::{Address, NewAddress, PgBouncerConfig, Secret};
 use matriarch_postgres::query::{QueryError, open_console};
 use matriarch_postgres::{ConnectTarget, PostgresLogin, ServerProof};
 use tokio::task::JoinSet;
@@ -11,6 +12,10 @@ use tokio_postgres::{Client, SimpleQueryMessage, SimpleQueryRow};
 
 /// Time limit for a connection, and for each command that does not wait for clients.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long [`Console::pause_the_rest`] waits for its answer.
+const REST_TIMEOUT: Duration = Duration::from_millis(20);
+/// How many databases of a member's pool are paused by name although they have no connection to a server yet.
+const MAX_UNUSED: usize = 8;
 /// The kernel chooses the process for each connection. With this many, a second process is missed once in 4,096 times.
 const SHARED_PORT_TRIES: usize = 12;
 
@@ -36,10 +41,23 @@ pub enum ConsoleError {
     TimedOut(String),
 }
 
+/// A row of an answer.
+pub struct ConsoleRow(SimpleQueryRow);
+
+impl ConsoleRow {
+    /// Returns a value. `None` also if this version lacks the column, or the value is not UTF-8: clients choose the
+    /// names of databases and users.
+    pub fn get(&self, column: &str) -> Option<&str> {
+        self.0.try_get(column).ok()?
+    }
+}
+
 /// An open connection.
 pub struct Console {
     client: Client,
     connection: JoinSet<()>,
+    /// PgBouncer has refused `SHOW STATE`. It logs each refusal.
+    lacks_state: AtomicBool,
 }
 
 impl Console {
@@ -61,23 +79,35 @@ impl Console {
     /// Returns address and port of each connection to the console of this process.
     async fn console_clients(&self) -> Result<BTreeSet<String>, ConsoleError> {
         let rows = self.run("SHOW CLIENTS").await?;
-        let consoles = rows.iter().filter(|row| matches!(row.try_get("database"), Ok(Some("pgbouncer"))));
+        let consoles = rows.iter().filter(|row| row.get("database") == Some("pgbouncer"));
         Ok(consoles.filter_map(|row| Some(format!("{} {}", row.get("addr")?, row.get("port")?))).collect())
     }
 
     async fn connect(config: &PgBouncerConfig, address: &Address) -> Result<Self, ConsoleError> {
-        let login = PostgresLogin {
+        let login = |password: &Option<Secret>| PostgresLogin {
             user: config.username.clone(),
-            password: config.password.clone(),
+            password: password.clone(),
             options: config.tls.clone(),
             is_ordinary: true,
             ..PostgresLogin::default()
         };
+        match Self::log_in(address, login(&config.password)).await {
+            Err(ConsoleError::Connect(why))
+                if config.other_password.is_some() && why.contains("authentication") =>
+            {
+                Self::log_in(address, login(&config.other_password)).await
+            }
+            first => first,
+        }
+    }
+
+    /// Connects with this login. The host of `address` may be the directory of a Unix socket.
+    pub async fn log_in(address: &Address, login: PostgresLogin) -> Result<Self, ConsoleError> {
         let target =
             ConnectTarget::new((&address.host, address.port), "pgbouncer", login, ServerProof::AsConfigured);
         let mut connection = JoinSet::new();
         match open_console(&target, ANSWER_TIMEOUT, &mut connection).await {
-            Ok(client) => Ok(Self { client, connection }),
+            Ok(client) => Ok(Self { client, connection, lacks_state: AtomicBool::new(false) }),
             Err(QueryError::Connect { reason, .. }) => Err(ConsoleError::Connect(reason)),
             Err(error) => Err(ConsoleError::Connect(error.to_string())),
         }
@@ -85,11 +115,7 @@ impl Console {
 
     /// Runs a command and returns its rows. After `limit` it goes on in PgBouncer, and this
     /// connection cannot be used any more.
-    pub async fn run_within(
-        &self,
-        command: &str,
-        limit: Duration,
-    ) -> Result<Vec<SimpleQueryRow>, ConsoleError> {
+    pub async fn run_within(&self, command: &str, limit: Duration) -> Result<Vec<ConsoleRow>, ConsoleError> {
         let Ok(answered) = tokio::time::timeout(limit, self.client.simple_query(command)).await else {
             return Err(ConsoleError::TimedOut(command.to_owned()));
         };
@@ -98,14 +124,14 @@ impl Console {
             None => ConsoleError::Broken(command.to_owned(), error),
         })?;
         let rows = messages.into_iter().filter_map(|message| match message {
-            SimpleQueryMessage::Row(row) => Some(row),
+            SimpleQueryMessage::Row(row) => Some(ConsoleRow(row)),
             _ => None,
         });
         Ok(rows.collect())
     }
 
     /// Runs a command that does not wait for clients, and returns its rows.
-    pub async fn run(&self, command: &str) -> Result<Vec<SimpleQueryRow>, ConsoleError> {
+    pub async fn run(&self, command: &str) -> Result<Vec<ConsoleRow>, ConsoleError> {
         self.run_within(command, ANSWER_TIMEOUT).await
     }
 
@@ -144,7 +170,7 @@ impl Console {
     ) -> Result<u64, ConsoleError> {
         let rows = self.run(command).await?;
         let ours = rows.iter().filter(|row| row.get("database").is_some_and(|name| is_ours(name, config)));
-        let value = |row: &SimpleQueryRow, column: &str| row.try_get(column).ok()??.parse::<u64>().ok();
+        let value = |row: &ConsoleRow, column: &str| row.get(column)?.parse::<u64>().ok();
         Ok(ours.flat_map(|row| columns.iter().filter_map(move |column| value(row, column))).sum())
     }
 
@@ -157,7 +183,14 @@ impl Console {
         except: &[String],
     ) -> Result<Vec<String>, ConsoleError> {
         let mut names: Vec<String> = config.databases.keys().cloned().collect();
-        if names.is_empty() {
+        if config.address == NewAddress::Managed {
+            // The pool has a database for each name that any client has tried, and `pause_the_rest` follows.
+            let is_used = |row: &ConsoleRow| row.get("current_connections") != Some("0");
+            names = self.databases(config, is_used).await?;
+            let unused =
+                self.databases(config, |_| true).await?.into_iter().filter(|name| !names.contains(name));
+            names.extend(unused.take(MAX_UNUSED).collect::<Vec<_>>());
+        } else if names.is_empty() {
             if except.is_empty() && self.is_all_paused().await?.is_some() {
                 return Ok(vec!["PAUSE".to_owned()]);
             }
@@ -166,14 +199,24 @@ impl Console {
         Ok(names.iter().filter(|name| !except.contains(name)).map(|name| with_name("PAUSE", name)).collect())
     }
 
-    /// Ends each pause of this cluster's databases. Returns what PgBouncer refused.
+    /// Pauses all of a member's pool, after its databases were paused by name. A new client would otherwise make
+    /// PgBouncer log in during the pause, and other clients would fail after it
+    /// (findings/pgbouncer-login-in-a-pause.sh). It does not wait for the transactions on replicas, so the connection
+    /// is closed.
+    pub async fn pause_the_rest(self) {
+        // The pause by name has reported a PgBouncer that fails.
+        let _ = self.run_within("PAUSE", REST_TIMEOUT).await;
+    }
+
+    /// Ends each pause of this cluster's databases, that of all databases last. Returns what PgBouncer refused.
     pub async fn resume(&self, config: &PgBouncerConfig) -> Result<Vec<String>, ConsoleError> {
-        let mut commands = for_each_database("RESUME", config);
+        let mut commands = Vec::new();
         if config.databases.is_empty() {
             commands.extend(
                 self.databases(config, is_paused).await?.iter().map(|name| with_name("RESUME", name)),
             );
         }
+        commands.extend(for_each_database("RESUME", config));
         self.run_each(commands).await
     }
 
@@ -187,20 +230,38 @@ impl Console {
     async fn databases(
         &self,
         config: &PgBouncerConfig,
-        test: fn(&SimpleQueryRow) -> bool,
+        test: fn(&ConsoleRow) -> bool,
     ) -> Result<Vec<String>, ConsoleError> {
         let rows = self.run("SHOW DATABASES").await?;
         let names = rows.iter().filter(|row| test(row)).filter_map(|row| row.get("name"));
         Ok(names.filter(|name| is_ours(name, config)).map(str::to_owned).collect())
     }
 
+    /// Returns name, host and port of this cluster's databases.
+    pub async fn targets(
+        &self,
+        config: &PgBouncerConfig,
+    ) -> Result<Vec<(String, (String, u16))>, ConsoleError> {
+        let target = |row: &ConsoleRow| {
+            Some((row.get("name")?.to_owned(), (row.get("host")?.to_owned(), row.get("port")?.parse().ok()?)))
+        };
+        let rows = self.run("SHOW DATABASES").await?;
+        Ok(rows.iter().filter_map(target).filter(|(name, _)| is_ours(name, config)).collect())
+    }
+
     /// True if all databases were paused together. `None` if this version does not tell that.
     async fn is_all_paused(&self) -> Result<Option<bool>, ConsoleError> {
         let is_paused_row =
-            |row: &SimpleQueryRow| row.get("key") == Some("paused") && row.get("value") == Some("yes");
+            |row: &ConsoleRow| row.get("key") == Some("paused") && row.get("value") == Some("yes");
+        if self.lacks_state.load(Ordering::Relaxed) {
+            return Ok(None);
+        }
         match self.run("SHOW STATE").await {
             Ok(rows) => Ok(Some(rows.iter().any(is_paused_row))),
-            Err(ConsoleError::Refused(..)) => Ok(None),
+            Err(ConsoleError::Refused(..)) => {
+                self.lacks_state.store(true, Ordering::Relaxed);
+                Ok(None)
+            }
             Err(error) => Err(error),
         }
     }
@@ -224,8 +285,7 @@ impl Console {
         if config.databases.is_empty() && self.is_all_paused().await?.is_some() {
             return Ok(Vec::new());
         }
-        self.databases(config, |row| matches!(row.try_get("min_pool_size"), Ok(Some(size)) if size != "0"))
-            .await
+        self.databases(config, |row| row.get("min_pool_size").is_some_and(|size| size != "0")).await
     }
 
     /// Returns when PgBouncer has closed the connection, for example because it ended.
@@ -235,13 +295,18 @@ impl Console {
 }
 
 /// True if this row of `SHOW DATABASES` is paused by its name.
-fn is_paused(row: &SimpleQueryRow) -> bool {
+fn is_paused(row: &ConsoleRow) -> bool {
     row.get("paused") == Some("1")
 }
 
-/// True if this database belongs to this cluster. The database `pgbouncer` is the console itself.
-fn is_ours(database: &str, config: &PgBouncerConfig) -> bool {
+/// True if this database leads to the primary of this cluster. The database `pgbouncer` is the console itself.
+pub fn is_ours(database: &str, config: &PgBouncerConfig) -> bool {
     match config.databases.is_empty() {
+        true if config.address == NewAddress::Managed
+            && database.ends_with(matriarch_config::REPLICA_SUFFIX) =>
+        {
+            false
+        }
         true => database != "pgbouncer",
         false => config.databases.contains_key(database),
     }

@@ -10,13 +10,14 @@ use matriarch_os::operator_command;
 use tokio::sync::watch;
 
 use super::address_file::MemberFiles;
+use super::arrival::Arrival;
 use super::console::{Console, ConsoleError, for_each_database};
 use super::leader_watch::LeaderLoss;
 use super::member_addresses::MemberAddresses;
 use super::pause::session_pooling_warning;
-use super::{ConsoleStates, LocalServerRole, PgBouncerState};
+use super::{ConsoleStates, LocalServerRole, PAUSE, PgBouncerState, SET_ADDRESS, pool};
+use crate::background::Background;
 use crate::log::RateLimit;
-use crate::log::retries::Retries;
 
 /// Pause after a failure while clients may wait.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -46,28 +47,16 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// (findings/pgbouncer-short-login-retry.sh).
 const LOGIN_RETRY_SECONDS: &str = "0.01";
 
-/// The start of the names of this work in the list of [`Retries`].
-const SET_ADDRESS: &str = "route the clients of PgBouncer";
-const PAUSE: &str = "pause each database of PgBouncer";
-
-/// Returns one line for each PgBouncer that this node cannot control now.
-pub fn warnings(retries: &Retries) -> Vec<String> {
-    let failing = [SET_ADDRESS, PAUSE].into_iter().flat_map(|prefix| retries.failing(prefix));
-    failing
-        .map(|(what, cause)| format!("Warning: clients may get errors. This node cannot {what}: {cause}"))
-        .collect()
-}
-
 /// One PgBouncer, and the commands that it has received.
 pub struct PgBouncerLink {
     config: PgBouncerConfig,
     address: Address,
-    /// The addresses of the other members are in the store.
-    seen: watch::Receiver<WatchedView>,
+    background: Background,
     members: MemberAddresses,
     /// Only with `address_file`.
     member_files: Option<MemberFiles>,
-    retries: Retries,
+    /// Only if PgBouncer's address for the primary never changes.
+    arrival: Option<Arrival>,
     console: Option<Console>,
     pause: KnownPause,
     /// The value of `PgBouncerState::primary_starts` when PgBouncer was last pointed to the local primary.
@@ -101,29 +90,25 @@ struct KnownPause {
 impl Drop for PgBouncerLink {
     /// The settings have changed, so the problems with the old ones are over.
     fn drop(&mut self) {
-        self.retries.succeeded(&self.address_name());
-        self.retries.succeeded(&self.pause_name());
+        self.background.retries.succeeded(&self.address_name());
+        self.background.retries.succeeded(&self.pause_name());
     }
 }
 
 impl PgBouncerLink {
-    pub fn new(
-        config: PgBouncerConfig,
-        address: Address,
-        seen: watch::Receiver<WatchedView>,
-        retries: Retries,
-    ) -> Self {
+    pub fn new(config: PgBouncerConfig, address: Address, background: Background) -> Self {
         let member_files = match &config.address {
             NewAddress::File(file) => Some(MemberFiles::new(file, address.clone())),
             _ => None,
         };
         Self {
             member_files,
+            arrival: (config.address == NewAddress::Same)
+                .then(|| Arrival::new(background.clone(), config.clone())),
             config,
             address,
-            seen,
+            background,
             members: MemberAddresses::default(),
-            retries,
             console: None,
             pause: KnownPause::default(),
             known_starts: 0,
@@ -152,10 +137,10 @@ impl PgBouncerLink {
         mut state: watch::Receiver<PgBouncerState>,
         consoles: watch::Sender<ConsoleStates>,
     ) {
-        let (what, mut restart_ends) = (self.address_name(), Moment::default());
+        let mut restart_ends = Moment::default();
         loop {
             let current = state.borrow_and_update().clone();
-            if let Some(view) = &self.seen.borrow().view {
+            if let Some(view) = &self.background.watched.borrow().view {
                 self.members.update(view, Moment::now());
             }
             let done = self.step(&current, &state).await;
@@ -170,14 +155,7 @@ impl PgBouncerLink {
                     consoles.working.remove(&name)
                 };
             });
-            match &done {
-                Ok(()) => self.retries.succeeded(&what),
-                Err(error) => {
-                    self.warn(&format!("PgBouncer at {} cannot be used: {error:#}", self.address));
-                    let way_out = "correct pgbouncer in the node's file, or start that PgBouncer";
-                    self.retries.failed(&what, &format!("{error:#}"), way_out);
-                }
-            }
+            self.report(&done);
             let delay = match done {
                 Err(_) if current.server == LocalServerRole::Other && current.loss.is_none() => {
                     REPLICA_RETRY_DELAY
@@ -202,6 +180,24 @@ impl PgBouncerLink {
                 () = closed => (self.console, restart_ends) = (None, Moment::now() + RESTART_TIME),
                 () = tokio::time::sleep(delay) => {}
             }
+        }
+    }
+
+    /// Reports the result of a step. The pool of a member that has no record may be gone with its host.
+    fn report(&mut self, done: &anyhow::Result<()>) {
+        let is_managed = self.config.address == NewAddress::Managed;
+        let is_published =
+            || self.background.view().members.values().any(|it| it.pool.as_ref() == Some(&self.address));
+        match done {
+            Err(error) if !is_managed || is_published() => {
+                self.warn(&format!("PgBouncer at {} cannot be used: {error:#}", self.address));
+                let way_out = match is_managed {
+                    true => "let all members reach that port",
+                    false => "correct pgbouncer in the node's file, or start that PgBouncer",
+                };
+                self.background.retries.failed(self.address_name(), &format!("{error:#}"), way_out);
+            }
+            _ => self.background.retries.succeeded(&self.address_name()),
         }
     }
 
@@ -236,6 +232,16 @@ impl PgBouncerLink {
             self.pause.was_requested = false;
         }
         self.write_member_files(&console, is_new).await?;
+        if let Some(arrival) = &mut self.arrival
+            && current.server == LocalServerRole::Other
+            && current.loss.is_none()
+        {
+            let mut state = state.clone();
+            tokio::select! {
+                tested = arrival.test_address(&console, &self.address) => tested?,
+                _ = state.changed() => {}
+            }
+        }
         if current.server == LocalServerRole::Primary
             && (self.known_starts != current.primary_starts || self.may_be_restarted)
         {
@@ -244,7 +250,7 @@ impl PgBouncerLink {
             let is_served = self.points_here && !console.is_paused(&self.config).await?;
             let may_point_elsewhere = self.may_be_restarted && self.config.address != NewAddress::Same;
             if (!self.points_here || may_point_elsewhere)
-                && let Err(error) = self.set_address(&console, name, own).await
+                && let Err(error) = self.lead_here(&console, name, own).await
             {
                 // The pause must end after `pause_timeout`, also if no other member is there.
                 self.points_here = false;
@@ -266,6 +272,14 @@ impl PgBouncerLink {
                     (current.primary_starts, false, Moment::now());
                 tracing::info!("PgBouncer at {} routes its clients to {own}", self.address);
             }
+        } else if let Some(arrival) = &mut self.arrival
+            && current.server == LocalServerRole::Primary
+            && let Some(stray) = arrival.stray_connection(&console).await?
+        {
+            // The pause closes that connection, and the next step ends it.
+            (self.points_here, self.known_starts) = (false, 0);
+            self.pause_clients(console).await?;
+            anyhow::bail!("{stray}");
         } else {
             self.check_pause(&console, state).await?;
         }
@@ -277,7 +291,7 @@ impl PgBouncerLink {
     async fn write_member_files(&mut self, console: &Console, is_new: bool) -> Result<(), ConsoleError> {
         let Some(files) = &mut self.member_files else { return Ok(()) };
         files.read_conffile(console, is_new).await?;
-        let view = self.seen.borrow().view.clone().unwrap_or_default();
+        let view = self.background.watched.borrow().view.clone().unwrap_or_default();
         if let Err(error) = files.write(&view, &self.config.databases).await {
             self.warn(&format!("the files beside pgbouncer.address_file cannot be written ({error}): let the daemon's user write there"));
         }
@@ -290,10 +304,7 @@ impl PgBouncerLink {
         let commands = console.pause_commands(&self.config, &[]).await?;
         let mut usable = Some(console);
         for command in commands {
-            let console = match usable.take() {
-                Some(console) => console,
-                None => Console::open(&self.config, &self.address).await?,
-            };
+            let console = self.console_or_new(usable.take()).await?;
             match console.run_within(&command, PAUSE_ANSWER_TIMEOUT).await {
                 Ok(_) | Err(ConsoleError::Refused(..)) => usable = Some(console),
                 // PgBouncer goes on with the pause, but this connection cannot be used again.
@@ -301,9 +312,16 @@ impl PgBouncerLink {
                 Err(error) => return Err(error),
             }
         }
+        if self.config.address == NewAddress::Managed {
+            self.console_or_new(usable.take()).await?.pause_the_rest().await;
+        }
         (self.pause.was_requested, self.pause.since) = (true, self.pause.since.or(Some(Moment::now())));
         tracing::info!("clients of PgBouncer at {} wait, because there is no primary", self.address);
-        match usable {
+        self.console_or_new(usable).await
+    }
+
+    async fn console_or_new(&self, open: Option<Console>) -> Result<Console, ConsoleError> {
+        match open {
             Some(console) => Ok(console),
             None => Console::open(&self.config, &self.address).await,
         }
@@ -326,6 +344,14 @@ impl PgBouncerLink {
         Ok(waiting == 0 || after != before)
     }
 
+    /// Makes PgBouncer's next connections arrive at the local server.
+    async fn lead_here(&self, console: &Console, me: &NodeName, own: &Address) -> anyhow::Result<()> {
+        if let Some(arrival) = &self.arrival {
+            arrival.wait_for_address(console).await?;
+        }
+        self.set_address(console, me, own).await
+    }
+
     /// Gives PgBouncer the address of the server of the member `name`.
     async fn set_address(&self, console: &Console, name: &NodeName, server: &Address) -> anyhow::Result<()> {
         let mut files = "its files".to_owned();
@@ -335,6 +361,13 @@ impl PgBouncerLink {
             NewAddress::ConfigFile(file) => {
                 files = file.replace("{name}", name.as_str());
                 console.set_conffile(&files).await?;
+            }
+            NewAddress::Managed => {
+                if !pool::choose_primary(console, name).await?
+                    && self.database_with_other_address(console, name, server).await?.is_none()
+                {
+                    return Ok(());
+                }
             }
             NewAddress::Command(line) => {
                 let program = operator_command::program("pgbouncer.command", line)?;
@@ -373,22 +406,17 @@ impl PgBouncerLink {
         if self.config.address == NewAddress::Same {
             return Ok(None);
         }
-        let rows = console.run("SHOW DATABASES").await?;
-        let others = self.members.others(me);
-        let databases = &self.config.databases;
-        let targets = rows.iter().filter_map(|row| {
-            Some((row.get("name")?, (row.get("host")?.to_owned(), row.get("port")?.parse().ok()?)))
-        });
-        let mut ours = targets.filter(|(name, _)| databases.is_empty() || databases.contains_key(*name));
+        let (ours, others) = (console.targets(&self.config).await?, self.members.others(me));
+        let (own, is_managed) = ((own.host.clone(), own.port), self.config.address == NewAddress::Managed);
         // Without a list, the other databases may lead to replicas on purpose.
-        if databases.is_empty() && ours.clone().any(|(_, place)| place == (own.host.clone(), own.port)) {
+        if self.config.databases.is_empty() && !is_managed && ours.iter().any(|(_, place)| *place == own) {
             return Ok(None);
         }
-        // The daemons write each line of `address_file`. So any other address is old, also that of a member
-        // that has left.
-        let written = self.member_files.as_ref().and_then(|_| self.members.get(me));
+        // The daemons write each line of `address_file` and of their pools. So any other address is old, also that of a
+        // member that has left.
+        let written = if is_managed || self.member_files.is_some() { self.members.get(me) } else { None };
         let wrong =
-            ours.find(|(_, place)| written.map_or_else(|| others.contains(place), |own| own != place));
+            ours.iter().find(|(_, place)| written.map_or_else(|| others.contains(place), |own| own != place));
         Ok(wrong.map(|(name, (host, _))| format!("its database {name} points to {host}")))
     }
 
@@ -451,7 +479,7 @@ impl PgBouncerLink {
             self.warn(&session_pooling_warning(&self.address, &sessions));
         }
         let (cause, advice) = problem.unzip();
-        self.retries.state(&self.pause_name(), cause, advice.unwrap_or_default());
+        self.background.retries.state(&self.pause_name(), cause, advice.unwrap_or_default());
         if console.setting("tcp_user_timeout").await? == "0" {
             self.warn(&format!(
                 "PgBouncer at {} has tcp_user_timeout = 0: if the host of the primary loses its power, statements that \
@@ -472,7 +500,7 @@ impl PgBouncerLink {
     /// True if this member has paused the clients for its own primary, and another member takes writes.
     /// A daemon that was frozen sees the end of its server first, and only then the new leader.
     fn has_paused_too_late(&self, current: &PgBouncerState) -> bool {
-        let seen = self.seen.borrow();
+        let seen = self.background.watched.borrow();
         let leader =
             seen.view.as_ref().and_then(|view| view.members.get_key_value(&view.leader.as_ref()?.name));
         let is_other = |name: &NodeName| current.me.as_ref().is_some_and(|(me, _)| me != name);
@@ -497,6 +525,10 @@ impl PgBouncerLink {
 
     /// Returns the time until the next check of PgBouncer.
     fn next_check(&self, current: &PgBouncerState) -> Duration {
+        // The first connections after a pause show where PgBouncer arrives.
+        if self.arrival.is_some() && Moment::now().since(self.address_set_at) < CHECK_INTERVAL {
+            return POLL_INTERVAL;
+        }
         let left = self.pause_deadline(current).map(|at| Moment::now().until(at));
         left.filter(|left| !left.is_zero()).map_or(CHECK_INTERVAL, |left| left.min(CHECK_INTERVAL))
     }
@@ -538,7 +570,7 @@ impl PgBouncerLink {
                     self.address
                 );
             }
-            let leader = leader(&self.seen.borrow());
+            let leader = leader(&self.background.watched.borrow());
             if let Some((name, address)) = leader
                 && let Err(error) = self.set_address(console, &name, &address).await
             {

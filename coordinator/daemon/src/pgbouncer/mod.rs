@@ -4,13 +4,17 @@
 //! After a failure, any member does that (`leader_watch`). When a server takes writes, its daemon gives
 //! PgBouncer its address and ends the pause (`link`). If that fails, any member ends it after
 //! `pause_timeout`.
+//!
+//! The pool that each daemon runs (`pool`) is controlled in the same way as an outside PgBouncer.
 
 mod address_file;
+mod arrival;
 mod console;
 mod leader_watch;
 mod link;
 mod member_addresses;
 mod pause;
+mod pool;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,16 +24,29 @@ use leader_watch::LeaderLoss;
 use link::PgBouncerLink;
 use matriarch_api::status::NodeStatus;
 use matriarch_config::{Address, NewAddress, NodeName, PgBouncerConfig};
-use matriarch_dcs::{PostgresRole, PostgresState, WatchedView};
+use matriarch_dcs::{PostgresRole, PostgresState};
 use matriarch_postgres::Postmaster;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 
+use crate::background::Background;
 use crate::log::retries::Retries;
 use crate::settings::Settings;
 
-pub use link::warnings;
 pub use pause::OpenTransactions;
+pub use pool::{CONSOLE_USER, obstacle as pool_obstacle, program};
+
+/// The start of the names of this work in the list of [`Retries`].
+const SET_ADDRESS: &str = "route the clients of PgBouncer";
+const PAUSE: &str = "pause each database of PgBouncer";
+
+/// Returns one line for each PgBouncer that this node cannot control now.
+pub fn warnings(retries: &Retries) -> Vec<String> {
+    let failing = [SET_ADDRESS, PAUSE].into_iter().flat_map(|prefix| retries.failing(prefix));
+    failing
+        .map(|(what, cause)| format!("Warning: clients may get errors. This node cannot {what}: {cause}"))
+        .collect()
+}
 
 /// The role of the local server for PgBouncer's clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -48,7 +65,8 @@ enum LocalServerRole {
 /// The state that the tasks for the consoles follow.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 struct PgBouncerState {
-    config: Option<PgBouncerConfig>,
+    /// The outside PgBouncers, and the pools of the members.
+    configs: Vec<PgBouncerConfig>,
     /// Name and address of the local server.
     me: Option<(NodeName, Address)>,
     server: LocalServerRole,
@@ -145,16 +163,18 @@ pub struct PgBouncers {
     state: watch::Sender<PgBouncerState>,
     consoles: watch::Sender<ConsoleStates>,
     server: watch::Sender<Option<CrashWatch>>,
+    own_pool: watch::Sender<pool::PoolState>,
 }
 
 impl PgBouncers {
     /// Notes the settings and the state of the local server. Called after each cycle.
-    pub fn note(&self, settings: &Settings, status: &NodeStatus, server: Option<Arc<Postmaster>>) {
+    pub fn note(&self, background: &Background, status: &NodeStatus, server: Option<Arc<Postmaster>>) {
+        let settings = background.settings();
+        let configs: Vec<_> =
+            settings.postgres.pgbouncer.clone().into_iter().chain(pool::control(background)).collect();
         self.state.send_if_modified(|state| {
             let mut updated = state.clone();
-            if updated.config != settings.postgres.pgbouncer {
-                updated.config.clone_from(&settings.postgres.pgbouncer);
-            }
+            updated.configs = configs;
             updated.me = Some((settings.node.name.clone(), settings.server.address.clone()));
             updated.note_status(status, server.as_deref().map(Postmaster::pid));
             let changed = updated != *state;
@@ -164,6 +184,17 @@ impl PgBouncers {
         if !self.state.borrow().is_status_old {
             self.watch_server(server);
         }
+    }
+
+    /// Returns the address of this member's pool, if it runs.
+    pub fn own_pool(&self) -> Option<Address> {
+        self.own_pool.borrow().address.clone()
+    }
+
+    /// Stops this member's pool for good.
+    pub async fn stop_own_pool(&self, settings: &Settings) {
+        self.own_pool.send_modify(|pool| pool.is_retired = true);
+        pool::stop(settings).await;
     }
 
     /// Makes [`Self::notice_crash`] wait for the end of this server.
@@ -253,12 +284,17 @@ impl PgBouncers {
         }
     }
 
-    /// Runs as long as the daemon. With a PgBouncer, the work is done in a thread that gets a CPU at once. After a
+    /// Runs as long as the daemon.
+    pub async fn run(self, background: Background) {
+        tokio::join!(pool::keep_running(background.clone(), self.own_pool.clone()), self.control(background));
+    }
+
+    /// Controls all PgBouncers. If there are any, the work is done in a thread that gets a CPU at once. After a
     /// crash all backends exit together, and an ordinary thread waited up to 50 ms for a CPU. PgBouncer had then
     /// failed to log in, and disconnected clients that had no transaction.
-    pub async fn run(self, seen: watch::Receiver<WatchedView>, retries: Retries) {
-        let _ = self.state.subscribe().wait_for(|state| state.config.is_some()).await;
-        let work = self.clone().follow_settings(seen.clone(), retries.clone());
+    async fn control(&self, background: Background) {
+        let _ = self.state.subscribe().wait_for(|state| !state.configs.is_empty()).await;
+        let work = self.clone().follow_settings(background.clone());
         let (mut running, ended) = oneshot::channel::<()>();
         let _ = std::thread::Builder::new().name("pgbouncer".to_owned()).spawn(move || {
             let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() else { return };
@@ -277,35 +313,35 @@ impl PgBouncers {
         });
         let _ = ended.await;
         tracing::warn!("there is no thread for PgBouncer, so its pause after a crash can begin later");
-        self.follow_settings(seen, retries).await;
+        self.clone().follow_settings(background).await;
     }
 
     /// Runs one task for each console. Changed settings start new tasks.
-    async fn follow_settings(self, seen: watch::Receiver<WatchedView>, retries: Retries) {
-        let mut changes = self.state.subscribe();
+    async fn follow_settings(self, background: Background) {
+        let (mut changes, seen) = (self.state.subscribe(), &background.watched);
+        let mut watches = JoinSet::new();
         loop {
-            let config = changes.borrow_and_update().config.clone();
+            let configs = changes.borrow_and_update().configs.clone();
             let mut tasks = JoinSet::new();
             self.consoles.send_replace(ConsoleStates::default());
-            if let Some(config) = &config {
-                tasks.spawn(leader_watch::watch_leader(seen.clone(), self.state.clone()));
-                tasks.spawn(self.clone().notice_crash());
+            if configs.is_empty() {
+                watches = JoinSet::new();
+            } else if watches.is_empty() {
+                watches.spawn(leader_watch::watch_leader(seen.clone(), self.state.clone()));
+                watches.spawn(self.clone().notice_crash());
+            }
+            for config in &configs {
                 for console in config.consoles.clone() {
-                    let link = PgBouncerLink::new(config.clone(), console, seen.clone(), retries.clone());
+                    let link = PgBouncerLink::new(config.clone(), console, background.clone());
                     tasks.spawn(link.follow(changes.clone(), self.consoles.clone()));
                 }
                 if let NewAddress::File(file) = &config.address {
-                    let databases = config.databases.clone();
-                    tasks.spawn(address_file::keep_updated(
-                        file.clone(),
-                        databases,
-                        seen.clone(),
-                        retries.clone(),
-                    ));
+                    let (databases, retries) = (config.databases.clone(), background.retries.clone());
+                    tasks.spawn(address_file::keep_updated(file.clone(), databases, seen.clone(), retries));
                 }
             }
             // The sender is in `self`, so this ends only with a change.
-            let _ = changes.wait_for(|state| state.config != config).await;
+            let _ = changes.wait_for(|state| state.configs != configs).await;
         }
     }
 }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use matriarch_config::{Address, PgBouncerConfig};
+use matriarch_config::{Address, NewAddress, PgBouncerConfig};
 use matriarch_dcs::Moment;
 use matriarch_postgres::PostgresSession;
 use tokio::task::JoinSet;
@@ -28,6 +28,19 @@ const POLL_INTERVAL: Duration = Duration::from_millis(4);
 )]
 pub struct OpenTransactions(Duration);
 
+/// One PgBouncer, with a connection for each command that pauses it.
+struct PreparedPause {
+    config: PgBouncerConfig,
+    address: Address,
+    consoles: Vec<(Console, String)>,
+    /// One more connection, for other commands.
+    spare: Console,
+}
+
+fn each_console(configs: &[PgBouncerConfig]) -> impl Iterator<Item = (&PgBouncerConfig, &Address)> {
+    configs.iter().flat_map(|config| config.consoles.iter().map(move |address| (config, address)))
+}
+
 impl PgBouncers {
     /// True from [`Self::pause`] until the primary has stopped.
     pub fn is_paused_for_stop(&self) -> bool {
@@ -36,10 +49,13 @@ impl PgBouncers {
 
     /// Returns how long clients can wait without an error, and the setting that says so. `None` without PgBouncer.
     pub async fn longest_pause(&self) -> Option<(Duration, String)> {
-        let config = self.state.borrow().config.clone()?;
-        let mut limits = vec![(config.pause_timeout, "pgbouncer.pause_timeout".to_owned())];
-        for address in &config.consoles {
-            let read = async { Console::open(&config, address).await?.setting("query_wait_timeout").await };
+        let configs = self.state.borrow().configs.clone();
+        let mut limits: Vec<_> = configs
+            .iter()
+            .map(|config| (config.pause_timeout, "pgbouncer.pause_timeout".to_owned()))
+            .collect();
+        for (config, address) in each_console(&configs) {
+            let read = async { Console::open(config, address).await?.setting("query_wait_timeout").await };
             let limit = read.await.ok().and_then(|text| Duration::try_from_secs_f64(text.parse().ok()?).ok());
             let setting = format!("query_wait_timeout of PgBouncer at {address}");
             limits.extend(limit.filter(|limit| !limit.is_zero()).map(|limit| (limit, setting)));
@@ -61,35 +77,42 @@ impl PgBouncers {
     ) -> Result<(), OpenTransactions> {
         let state = self.state.borrow().clone();
         let is_primary = matches!(state.server, LocalServerRole::Primary | LocalServerRole::Stopping);
-        let Some(config) = state.config.filter(|_| is_primary) else { return Ok(()) };
+        // Both kinds of PgBouncer have their times from the same section.
+        let (Some(config), true) = (state.configs.first(), is_primary) else { return Ok(()) };
         // First connect to all of them: one that is silent must not make the clients of the others
         // wait.
         let mut opening = JoinSet::new();
-        for address in config.consoles.clone() {
-            let config = config.clone();
+        for (config, address) in each_console(&state.configs) {
+            let (config, address) = (config.clone(), address.clone());
             opening.spawn(async move {
                 let opened = prepare(&config, &address).await;
-                (address, opened)
+                (config, address, opened)
             });
         }
         let mut ready = Vec::new();
-        while let Some(Ok((address, opened))) = opening.join_next().await {
+        while let Some(Ok((config, address, opened))) = opening.join_next().await {
             match opened {
-                Ok(consoles) => ready.push((address, consoles)),
+                Ok((spare, consoles)) => ready.push(PreparedPause { config, address, consoles, spare }),
                 Err(error) => warn_not_paused(&address, &error),
             }
         }
         if let Some(session) = session.filter(|_| !ready.is_empty()) {
             wait_for_long_transactions(session).await;
         }
-        wait_for_logins(&config, &ready).await;
+        wait_for_logins(&ready).await;
         self.state.send_modify(|state| {
             state.set_role(LocalServerRole::Stopping);
             state.is_paused_for_stop = true;
         });
         let (mut pausing, limit) = (JoinSet::new(), config.transaction_timeout);
-        for (address, consoles) in ready {
-            pausing.spawn(async move { (address, pause(consoles, limit).await) });
+        for PreparedPause { config, address, consoles, spare } in ready {
+            pausing.spawn(async move {
+                let paused = pause(consoles, limit).await;
+                if config.address == NewAddress::Managed {
+                    spare.pause_the_rest().await;
+                }
+                (address, paused)
+            });
         }
         let mut open = Vec::new();
         while let Some(Ok((address, paused))) = pausing.join_next().await {
@@ -134,14 +157,14 @@ async fn wait_for_long_transactions(session: &PostgresSession) {
 
 /// Returns when no PgBouncer logs in to the server, at the latest after [`LOGIN_TIMEOUT`]. A pause cancels a login.
 /// PgBouncer counts it as failed, and disconnects clients after the pause (findings/pgbouncer-login-in-a-pause.sh).
-async fn wait_for_logins(config: &PgBouncerConfig, ready: &[(Address, Vec<(Console, String)>)]) {
+async fn wait_for_logins(ready: &[PreparedPause]) {
     let deadline = Moment::now() + LOGIN_TIMEOUT;
-    let mut consoles: Vec<_> = ready.iter().filter_map(|(_, consoles)| consoles.first()).collect();
+    let mut consoles: Vec<_> = ready.iter().map(|it| (&it.spare, &it.config)).collect();
     while Moment::now() < deadline {
         let (mut logins, mut answering) = (0, Vec::new());
-        for entry in consoles {
+        for entry @ (console, config) in consoles {
             // The `PAUSE` reports a console that does not answer.
-            if let Ok(count) = entry.0.sum("SHOW POOLS", &["sv_login"], config).await {
+            if let Ok(count) = console.sum("SHOW POOLS", &["sv_login"], config).await {
                 logins += count;
                 answering.push(entry);
             }
@@ -192,12 +215,12 @@ fn warn_not_paused(address: &Address, error: &ConsoleError) {
     );
 }
 
-/// Opens a connection for each command that pauses a database of this cluster. A `PAUSE` waits for open
+/// Opens a spare connection, and one for each command that pauses a database of this cluster. A `PAUSE` waits for open
 /// transactions, and its connection takes no other command until then.
 async fn prepare(
     config: &PgBouncerConfig,
     address: &Address,
-) -> Result<Vec<(Console, String)>, ConsoleError> {
+) -> Result<(Console, Vec<(Console, String)>), ConsoleError> {
     let console = Console::open(config, address).await?;
     // `PAUSE` would wait for the end of each session.
     let sessions = console.pooled_by_session(config).await?;
@@ -215,7 +238,7 @@ async fn prepare(
     while let Some(Ok(opened)) = opening.join_next().await {
         consoles.push(opened?);
     }
-    Ok(consoles)
+    Ok((console, consoles))
 }
 
 /// The warning about databases that cannot be paused.

@@ -115,11 +115,12 @@ struct CommandRunner {
 
 impl CommandRunner {
     /// Returns why the changed settings cannot work. Then nothing is written.
-    async fn refusal(&self, members: usize, before: &Value, after: &Value) -> Option<String> {
-        if let Some(problem) = matriarch_config::ClusterConfig::new_problem(before, after) {
+    async fn refusal(&self, view: &ClusterView, before: &Value, after: &Value) -> Option<String> {
+        let problem = matriarch_config::ClusterConfig::new_problem(before, after);
+        if let Some(problem) = problem.or_else(|| matriarch_api::exceeds_memory(view, after)) {
             return Some(problem);
         }
-        self.trial.as_ref()?.refusal(before, after, members < 2).await
+        self.trial.as_ref()?.refusal(before, after, view.members.len() < 2).await
     }
 
     async fn perform(&self, command: RestCommand) -> CommandReply {
@@ -194,7 +195,7 @@ impl CommandRunner {
         if let Some(refusal) = matriarch_api::keeps_protection(&view, &document) {
             return CommandReply::text(403, refusal);
         }
-        if let Some(problem) = self.refusal(view.members.len(), &config.value, &document).await {
+        if let Some(problem) = self.refusal(&view, &config.value, &document).await {
             return CommandReply::text(400, problem);
         }
         matriarch_api::record_promotion(&view, &mut document);
@@ -208,15 +209,15 @@ impl CommandRunner {
     /// `PUT /config`: replaces the document without a revision check, as Patroni does.
     async fn put_config(&self, view: ClusterView, mut document: Value) -> CommandReply {
         matriarch_api::record_promotion(&view, &mut document);
-        let (refusal, members) = (matriarch_api::keeps_protection(&view, &document), view.members.len());
-        let current = view.config.map(|config| config.value).unwrap_or_default();
+        let refusal = matriarch_api::keeps_protection(&view, &document);
+        let current = view.config.as_ref().map(|config| config.value.clone()).unwrap_or_default();
         if patch::same(&current, &document) {
             return CommandReply::json(200, document);
         }
         if let Some(refusal) = refusal {
             return CommandReply::text(403, refusal);
         }
-        if let Some(problem) = self.refusal(members, &current, &document).await {
+        if let Some(problem) = self.refusal(&view, &current, &document).await {
             return CommandReply::text(400, problem);
         }
         match self.dcs.put_config(&document).await {

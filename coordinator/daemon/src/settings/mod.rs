@@ -15,8 +15,8 @@ use std::sync::Arc;
 
 use matriarch_config::hba::{RequiredLogin, rejects};
 use matriarch_config::{
-    Address, BootstrapMethod, ClusterConfig, Credentials, Generations, Listen, MergedSettings, NodeConfig,
-    NodeName, RestApiConfig, SettingsRole, StandbyCluster, TlsMode,
+    Address, BootstrapMethod, ClusterConfig, Credentials, Generations, Listen, MemberMemory, MergedSettings,
+    NodeConfig, NodeName, RestApiConfig, SettingsRole, StandbyCluster, TlsMode,
 };
 use matriarch_core::slots::STANDBY_SLOTS;
 use matriarch_core::{AllowedRepairs, BootstrapPermission, ThisNode, Upstream};
@@ -68,6 +68,8 @@ pub struct Settings {
     pub hosts: Vec<String>,
     /// True while an operation keeps this member read-only (`Upgrade::holds_writes`).
     pub holds_writes: bool,
+    /// The memory of this host or container, if it can be read.
+    pub memory: Option<MemberMemory>,
 }
 
 /// How to connect to the local server.
@@ -143,7 +145,9 @@ impl Settings {
         let postgres = MergedSettings::of(&node, &cluster, version / 10_000);
         let paths = paths(&node);
         let server = LocalConnection::of(&node, &postgres, &paths);
+        let memory = matriarch_os::memory::read().ok().map(|memory| MemberMemory::new(memory.total, &node));
         Self {
+            memory,
             node,
             cluster,
             postgres,

@@ -4,11 +4,12 @@
 use serde_json::{Value, json};
 
 /// The settings with which a cluster reaches beyond its own hosts, or is reached by others. A copy gets none of them.
-const OWNED: [&str; 8] = [
+const OWNED: [&str; 9] = [
     "backup",
     "drill",
     "dump",
     "pgbouncer",
+    "roles",
     "partner_cluster",
     "cluster_switchover",
     "matriarch.event_command",

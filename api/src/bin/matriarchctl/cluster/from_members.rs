@@ -70,6 +70,8 @@ pub async fn complete(rest: &MemberClient, member_list: &mut MemberList) {
     let requests = member_list.members.iter_mut().map(|member| async {
         let status = reported_status(rest, member).await.ok_or_else(|| member.name.clone())?;
         member.copying = status.pointer("/patroni/copying").and_then(Value::as_str).map(str::to_owned);
+        member.warmth =
+            status.pointer("/patroni/warmth").and_then(|it| serde_json::from_value(it.clone()).ok());
         member.is_second_primary = !member.is_leader()
             && status.get("role").is_some_and(|role| role == PostgresRole::Primary.text());
         let retrying = status.pointer("/patroni/retrying").cloned().unwrap_or_default();

@@ -41,6 +41,19 @@ pub struct HaproxyListener {
     check: String,
 }
 
+impl HaproxyListener {
+    /// The default port for reads, which leads to replicas that are not stale.
+    pub fn for_reads() -> Self {
+        Self { port: 5001, check: format!("/replica?lag={}", matriarch_config::MAX_READ_LAG) }
+    }
+}
+
+impl std::fmt::Display for HaproxyListener {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}={}", self.port, self.check)
+    }
+}
+
 impl FromStr for HaproxyListener {
     type Err = String;
 

@@ -16,6 +16,8 @@ type HasColumnValue = fn(&ListedMember) -> bool;
 
 /// Maximum length of a changed parameter in a table.
 const LONGEST_REASON: usize = 50;
+/// A smaller working set is read within a second, so the table does not say how warm the members are. In bytes.
+const MIN_WORKING_SET: u64 = 64 << 20;
 
 /// The output format of the members.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,9 +58,15 @@ fn narrow(table: &mut OutputTable, columns: usize) -> String {
         ["Receive LSN", "Lag"].iter().for_each(|name| drop(table.take_column(name)));
     }
     let members = table.clone().take_column("Member");
-    for name in
-        ["Pending restart reason", "Copying", "Scheduled restart", "Tags", "Pending restart", "Replay LSN"]
-    {
+    for name in [
+        "Pending restart reason",
+        "Copying",
+        "Scheduled restart",
+        "Tags",
+        "Pending restart",
+        "Replay LSN",
+        "Warm",
+    ] {
         let cells = if is_wide(table) { table.take_column(name) } else { Vec::new() };
         for (member, cell) in
             members.iter().zip(cells).filter(|(_, cell)| !cell.is_empty() && name != "Replay LSN")
@@ -132,6 +140,9 @@ fn member_table(
     // of columns.
     let show_copying = is_table && member_list.members.iter().any(|member| member.copying.is_some());
     columns.extend(show_copying.then_some("Copying"));
+    let mut warmths = member_list.members.iter().filter_map(|member| member.warmth);
+    let show_warmth = is_table && warmths.any(|warmth| warmth.working_set >= MIN_WORKING_SET);
+    columns.extend(show_warmth.then_some("Warm"));
     // Only in JSON and YAML, where programs read columns by name. Tables for people have an extra
     // line for it.
     let by_name = matches!(layout, ListLayout::Rows(OutputFormat::Json | OutputFormat::Yaml));
@@ -146,6 +157,7 @@ fn member_table(
         row.extend(show_site.then(|| member.site.as_deref().map_or(Cell::Empty, Cell::text)));
         row.extend(shown.iter().map(|column| extra_cell(column, member, is_table)));
         row.extend(show_copying.then(|| member.copying.as_deref().map_or(Cell::Empty, Cell::text)));
+        row.extend(show_warmth.then(|| member.warmth.map_or(Cell::Empty, |it| Cell::text(it.percent()))));
         let size = Some(member.old_data).filter(|bytes| *bytes > 0).map(megabytes);
         row.extend(show_old_data.then(|| size.map_or(Cell::Empty, Cell::Number)));
         row
@@ -308,6 +320,15 @@ fn notes(member_list: &MemberList) -> String {
     }
     if let Some(operation) = &member_list.operation {
         text.push_str(&format!("\n Operation: {operation}"));
+    }
+    for member in &member_list.members {
+        if let Some(warmth) = member.warmth.filter(|warmth| warmth.fitting < warmth.working_set) {
+            let [fitting, all] = [warmth.fitting, warmth.working_set].map(megabytes);
+            text.push_str(&format!(
+                "\n {} has room for {fitting} of the {all} MB that the leader has in memory",
+                member.name
+            ));
+        }
     }
     let old = member_list.members.iter().filter(|member| member.old_data > 0);
     let old: Vec<_> =

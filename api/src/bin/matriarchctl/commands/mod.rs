@@ -7,6 +7,7 @@ pub(crate) mod backup;
 mod cluster_switchover;
 pub(crate) mod connection_string;
 pub(crate) mod credentials;
+mod database;
 pub(crate) mod edit_config;
 pub(crate) mod fleet;
 pub(crate) mod haproxy;
@@ -92,6 +93,11 @@ pub enum CtlCommand {
         cluster: ClusterArg,
         #[command(flatten)]
         member_choice: MemberChoice,
+    },
+    /// Create the database and the role of an application
+    Database {
+        #[command(subcommand)]
+        verb: database::DatabaseCommand,
     },
     /// Print a connection string for an application, which finds the primary itself
     ConnectionString(ConnectionStringArgs),
@@ -320,6 +326,7 @@ pub async fn run_command(settings: &CtlSettings, command: &CtlCommand) -> anyhow
         CtlCommand::ConnectionString(args) => {
             connection_string::connection_string(&open(&args.cluster.cluster).await?, settings, args).await
         }
+        CtlCommand::Database { verb } => database::database(settings, verb).await,
         CtlCommand::Haproxy(args) => haproxy::haproxy(settings, args).await,
         CtlCommand::Query(args) => query::query(&open(&args.cluster.cluster).await?, settings, args).await,
         CtlCommand::ShowConfig { cluster } => edit_config::show(&open(&cluster.cluster).await?).await,

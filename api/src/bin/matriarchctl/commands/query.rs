@@ -66,6 +66,26 @@ pub async fn query(access: &ClusterAccess, settings: &CtlSettings, args: &QueryA
     }
 }
 
+/// Opens a connection, which lasts until the task is dropped. `root` is the file with the authority of the server.
+///
+/// # Errors
+/// If `PGSSLMODE` cannot be used, or the login fails.
+pub async fn connect(
+    mut settings: tokio_postgres::Config,
+    root: Option<&Path>,
+) -> anyhow::Result<(Client, tokio::task::JoinSet<()>)> {
+    let (mode, files) = tls(variable("PGSSLMODE").as_deref(), root)?;
+    settings.ssl_mode(mode).application_name("matriarchctl").connect_timeout(CONNECT_TIMEOUT);
+    let tls = MakeRustlsConnect::new(matriarch_api::tls::client(&files)?);
+    let (client, connection) = settings.connect(tls).await.map_err(error_text)?;
+    let mut task = tokio::task::JoinSet::new();
+    task.spawn(async move {
+        // Ignore the result, because the client's calls return the same error.
+        let _ = connection.await;
+    });
+    Ok((client, task))
+}
+
 struct QuerySession {
     client: Client,
     member: String,
@@ -93,27 +113,14 @@ impl QuerySession {
         let dbname = args.dbname.clone().or_else(|| variable("PGDATABASE")).unwrap_or_else(|| user.clone());
         let port = member.port.unwrap_or(5432);
         let mut settings = tokio_postgres::Config::new();
-        settings
-            .host(host)
-            .port(port)
-            .user(&user)
-            .dbname(&dbname)
-            .application_name("matriarchctl")
-            .connect_timeout(CONNECT_TIMEOUT);
-        let (mode, files) = tls(variable("PGSSLMODE").as_deref(), root.filter(|_| seen.has_tls()))?;
-        settings.ssl_mode(mode);
-        let tls = MakeRustlsConnect::new(matriarch_api::tls::client(&files)?);
+        settings.host(host).port(port).user(&user).dbname(&dbname);
         let from_pgpass = || pgpass::password([host, &port.to_string(), &dbname, &user]);
         if let Some(password) = password.map(str::to_owned).or_else(from_pgpass) {
             settings.password(password);
         }
         let failed = || format!("No connection to member {} is available", member.name);
-        let (client, connection) = settings.connect(tls).await.map_err(error_text).with_context(failed)?;
-        let mut task = tokio::task::JoinSet::new();
-        task.spawn(async move {
-            // Ignore the result, because the client's calls return the same error.
-            let _ = connection.await;
-        });
+        let root = if seen.has_tls() { root } else { None };
+        let (client, task) = connect(settings, root).await.with_context(failed)?;
         let session = Self { client, member: member.name.clone(), _connection: task };
         session.check_role(role).await?;
         Ok(session)

@@ -4,9 +4,11 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use futures::future::join_all;
 use http::Method;
 use matriarch_api::call::NoBody;
 use matriarch_api::command::switchover::{CHECK_SWITCHOVER, Objection, SwitchoverBody, SwitchoverCheck};
+use matriarch_api::command::warm::{WARM_UP, WarmUp};
 use matriarch_dcs::Moment;
 use serde_json::{Value, json};
 
@@ -24,6 +26,10 @@ const CANDIDATE_TIMEOUT: Duration = Duration::from_secs(300);
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Timeout of a check. The leader reads each database.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout of one call for a warm-up, which is answered within 2 s.
+const WARM_UP_TIMEOUT: Duration = Duration::from_secs(4);
+/// How long a switchover waits for a warm-up that does not get on.
+const WARM_UP_STALL: Duration = Duration::from_secs(20);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum HandoverKind {
@@ -120,6 +126,13 @@ pub async fn switchover(access: &ClusterAccess, args: &SwitchoverArgs) -> anyhow
     confirm(access, &seen, &handover_plan, force)?;
     if handover_plan.at.is_none() {
         wait_for_candidate(access, &seen, &handover_plan, checked).await;
+        let may_take_over = |member: &&ListedMember| {
+            member.is_streaming()
+                && member.tags.may_lead()
+                && handover_plan.candidate.as_ref().is_none_or(|name| *name == member.name)
+                && (handover_plan.site.is_none() || handover_plan.site == member.site)
+        };
+        join_all(seen.member_list.members.iter().filter(may_take_over).map(|it| warm_up(access, it))).await;
     }
     execute(access, &seen, &handover_plan).await
 }
@@ -210,6 +223,26 @@ async fn wait_for_candidate(
         note(format!("{} the leader goes on, and waits for {name}: {cause}", time::stamp(false)));
         tokio::time::sleep(CHECK_INTERVAL).await;
         checked = read_check(access, seen).await.unwrap_or_default();
+    }
+}
+
+/// Waits while a candidate reads the rest of the leader's working set. The leader waits for that too, but only briefly,
+/// because it cannot show the progress. A member that does not answer is not waited for.
+async fn warm_up(access: &ClusterAccess, member: &ListedMember) {
+    let (mut most, mut moved_at) = (0, Moment::now());
+    while let Ok(WarmUp { is_done: false, warmth }) =
+        access.call(member, &WARM_UP, &NoBody, WARM_UP_TIMEOUT).await
+    {
+        if let Some(warmth) = warmth {
+            let (now, name) = (time::stamp(false), &member.name);
+            note(format!("{now} the leader goes on while {name} fills its cache: {}", warmth.percent()));
+            if warmth.cached > most {
+                (most, moved_at) = (warmth.cached, Moment::now());
+            }
+        }
+        if Moment::now().since(moved_at) > WARM_UP_STALL {
+            return;
+        }
     }
 }
 

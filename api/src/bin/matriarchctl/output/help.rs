@@ -6,7 +6,7 @@ use crate::output::width;
 
 const GROUPS: [(&str, &str); 7] = [
     ("Monitoring", "list topology top activity why history version"),
-    ("Applications", "connection-string haproxy dsn query"),
+    ("Applications", "database connection-string haproxy dsn query"),
     (
         "Switchover and maintenance",
         "switchover failover restart upgrade reindex operation flush pause resume handover",
@@ -20,6 +20,7 @@ const GROUPS: [(&str, &str); 7] = [
 const EXAMPLES: &str = "\
 Examples:
   matriarchctl list                        show the members
+  matriarchctl database add shop           print the URI of a new database
   matriarchctl activity                    find out why the application hangs
   matriarchctl switchover --candidate n2   make n2 the primary
   matriarchctl member add n4 10.0.0.4      add a host

@@ -233,14 +233,15 @@ pub(super) fn check_earlier_members(settings: &Settings, view: &ClusterView) -> 
     (!names.is_empty()).then(|| warning(format!("earlier members that are missing now: {names}; {advice}")))
 }
 
-/// Reads whether the last WAL file was archived, and when. The last column is the time since which a file waits, if
+/// Reads whether the last WAL file was archived, and when. The eighth column is the time since which a file waits, if
 /// nothing was archived for a minute. Postgres counts no failure if `archive_command` is empty, hangs or is not found.
 const ARCHIVER: &str = "SELECT pg_catalog.current_setting('archive_mode'), pg_catalog.pg_is_in_recovery(), \
      last_archived_wal, last_archived_time::pg_catalog.timestamptz(0), \
      last_failed_wal, last_failed_time::pg_catalog.timestamptz(0), \
      last_failed_time > COALESCE(last_archived_time, '-infinity'), \
      (SELECT pg_catalog.min(modification) FROM pg_catalog.pg_ls_archive_statusdir() WHERE name LIKE '%.ready' \
-       AND GREATEST(modification, last_archived_time) < pg_catalog.now() - interval '1 min') \
+       AND GREATEST(modification, last_archived_time) < pg_catalog.now() - interval '1 min'), \
+     pg_catalog.current_setting('archive_command') \
      FROM pg_catalog.pg_stat_archiver";
 
 /// Checks that the synchronous mode covers the subscriptions. The check of the logins reports a server that refuses
@@ -271,12 +272,16 @@ pub(super) async fn check_archiving(settings: &Settings) -> Option<DoctorFinding
         }
     };
     let row = rows.into_iter().next()?;
-    let [mode, recovery, last, at, failed, failed_at, fails, waits_since] =
-        <[Option<String>; 8]>::try_from(row).ok()?;
+    let [mode, recovery, last, at, failed, failed_at, fails, waits_since, command] =
+        <[Option<String>; 9]>::try_from(row).ok()?;
     let is = |value: &Option<String>, text: &str| value.as_deref() == Some(text);
     let text = |value: Option<String>| value.unwrap_or_default();
     Some(if is(&mode, "off") {
         warning("WAL is not archived (archive_mode is off): backups cannot be restored to a point in time")
+    } else if is(&command, matriarch_config::NO_ARCHIVE) {
+        warning(
+            "WAL is not archived, and there are no backups: set backup.repository with matriarchctl edit-config",
+        )
     } else if is(&recovery, "t") && !is(&mode, "always") {
         fine("the primary archives the WAL")
     } else if is(&fails, "t") {

@@ -3,6 +3,7 @@
 
 mod backups;
 mod cluster;
+mod memory;
 
 use std::fmt;
 use std::io;
@@ -122,6 +123,8 @@ async fn examine(path: Option<&Path>, loaded: LoadedConfig) -> Vec<DoctorFinding
     }
     findings.extend(fencing);
     findings.extend(check_space(&settings).await);
+    findings.extend(memory::examine(&settings, view.as_ref()));
+    findings.extend(check_pool(&settings));
     findings.push(store);
     findings.extend(cluster::check_health(&settings.node, view.as_ref()).await);
     findings.extend(cluster::check_members(&settings.node, view.as_ref(), voters.as_deref()).await);
@@ -198,6 +201,15 @@ fn check_ports(settings: &Settings, daemon: Option<u32>) -> Vec<DoctorFinding> {
         });
     }
     findings
+}
+
+/// Checks that the pool can run. Postgres does not need it.
+fn check_pool(settings: &Settings) -> Option<DoctorFinding> {
+    let port = settings.postgres.pool.as_ref()?.port;
+    Some(match crate::pgbouncer::pool_obstacle(settings, port) {
+        Some(obstacle) => warning(format!("the pool cannot run: {}: {}", obstacle.cause, obstacle.way_out)),
+        None => fine(format!("PgBouncer is installed, and can use port {port}")),
+    })
 }
 
 /// Checks the configured logins on the running server.

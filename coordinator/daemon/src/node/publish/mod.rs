@@ -23,10 +23,10 @@ use matriarch_dcs::{
 };
 use tokio::sync::watch;
 
+use crate::background::BackgroundInput;
 use crate::events::Events;
 use crate::lease::LeaseState;
 use crate::log::retries::{Retries, epoch_of};
-use crate::monitor::MonitorInput;
 use crate::node::Node;
 use crate::node::publish::documents::{
     PositionFilter, confirmed_position, leader_status, logical_slots, postgres_status, sync_state,
@@ -65,10 +65,10 @@ impl Node {
         self.lease.flags.pause(paused);
         let status = Arc::new(status);
         self.publisher.status.send_replace(Arc::clone(&status));
-        self.pgbouncers.note(&self.config.settings, &status, self.postgres.instance.postmaster());
+        self.update_background(&status);
+        self.pgbouncers.note(&self.background.shared, &status, self.postgres.instance.postmaster());
         self.publisher.events.note(&self.config.settings, &status);
         self.publisher.events.note_answers(&status.name, &self.members.peers.answers());
-        self.update_monitor(&status);
         self.call_back(&status);
         self.backups.note_settings(&self.config.settings.cluster);
         if self.requests.exit_code.is_some() {
@@ -86,10 +86,10 @@ impl Node {
         }
     }
 
-    fn update_monitor(&self, status: &NodeStatus) {
+    fn update_background(&self, status: &NodeStatus) {
         let address =
             |name: &NodeName| Some((name.to_string(), self.members.peers.addresses().get(name)?.clone()));
-        self.background.monitor.send_replace(MonitorInput {
+        self.background.input.send_replace(BackgroundInput {
             settings: self.config.settings.clone(),
             session: self.postgres.instance.session().as_ref().map(Arc::downgrade).unwrap_or_default(),
             missing: status.why.missing.iter().chain(&status.why.former).filter_map(address).collect(),
@@ -110,12 +110,7 @@ impl Node {
             synchronous_mode: cluster.synchronous.mode,
             store: self.store.connection.names().0,
             pgbouncers: pgbouncer.flat_map(|section| section.consoles.clone()).collect(),
-            has_archive: settings.postgres.backup.is_some()
-                || settings
-                    .postgres
-                    .parameters
-                    .get("archive_mode")
-                    .is_some_and(|mode| mode == "on" || mode == "always"),
+            has_archive: settings.postgres.has_archive(),
         }
     }
 
@@ -145,8 +140,8 @@ impl Node {
         };
         self.publisher.writes.role = Some(role);
         let settings = self.published_settings(&view);
-        // `Monitor` sets it.
-        let sessions = self.publisher.status.borrow().postgres.sessions.clone();
+        // Background tasks set `sessions` and `warmth`.
+        let last = self.publisher.status.borrow().clone();
         let cluster = &self.config.settings.cluster;
         // Roles may be missing, and `post_bootstrap` has not finished.
         let is_new = matches!(state, PostgresState::Initializing | PostgresState::BootstrapStarting);
@@ -189,7 +184,8 @@ impl Node {
                 untested: self.why_clients_wait(),
                 foreign_senders: self.postgres.foreign_senders,
                 statistics: self.postgres.statistics.last(),
-                sessions,
+                sessions: last.postgres.sessions.clone(),
+                warmth: last.postgres.warmth,
             },
             lease: lease.leading().map(|held| LeaseStatus { epoch: held.epoch, until: held.soft }),
             settings,
@@ -452,6 +448,8 @@ impl Node {
                 fitness => fitness.unfit().cloned(),
             },
             keyring: self.keyring.published.clone(),
+            pool: self.pgbouncers.own_pool(),
+            memory: self.config.settings.memory.clone(),
             data_dir: MemberDataDir {
                 old_data: self.background.quarantine_worker.old_data(),
                 special_file: self

@@ -1,0 +1,127 @@
+//! `database add`: makes the database and the role of an application, and prints its URI.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use clap::Subcommand;
+use futures::future::join_all;
+use matriarch_api::command::databases::{ADD_DATABASE, AddedDatabase, NewDatabase};
+use matriarch_dcs::Moment;
+
+use crate::cli::{ClusterArg, ConnectionStringArgs};
+use crate::cluster::ClusterAccess;
+use crate::cluster::settings::CtlSettings;
+use crate::commands::connection_string::{self, ClientDriver, NewLogin};
+use crate::commands::query;
+use crate::output::prompt::note;
+
+/// Timeout of the leader. It copies the template, and creates each extension.
+const TIMEOUT: Duration = Duration::from_secs(300);
+/// How long the pools may take to learn the role. They ask every second.
+const POOL_TIMEOUT: Duration = Duration::from_secs(8);
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
+
+/// The commands below `database`.
+#[derive(Debug, Subcommand)]
+pub enum DatabaseCommand {
+    /// Create a database and the role that owns it, and print the application's URI
+    Add {
+        /// The name of the database
+        name: String,
+        /// The role [default: the name of the database]
+        #[arg(long, value_name = "ROLE")]
+        owner: Option<String>,
+        /// Create this extension in the database; can be given several times
+        #[arg(long, value_name = "NAME")]
+        extension: Vec<String>,
+        /// Replace the password of a role that has one
+        #[arg(long)]
+        new_password: bool,
+        /// The driver of the application
+        #[arg(long, value_enum, default_value = "libpq")]
+        driver: ClientDriver,
+        /// CA certificate of the members, as a file on the application's host [default: root.crt of this host]
+        #[arg(long, value_name = "FILE")]
+        ca_file: Option<PathBuf>,
+    },
+}
+
+/// Runs `database`. The password is made here, and the leader gets only its SCRAM secret.
+///
+/// # Errors
+/// If there is no leader, or it refuses.
+pub async fn database(settings: &CtlSettings, command: &DatabaseCommand) -> anyhow::Result<()> {
+    let DatabaseCommand::Add { name, owner, extension, new_password, driver, ca_file } = command;
+    let access = ClusterAccess::open(settings, None).await?;
+    let seen = access.read_state().await?;
+    let leader = seen
+        .member_list
+        .leader()
+        .context("the cluster has no leader, so nothing was changed: see matriarchctl why")?;
+    let random = matriarch_api::identity::random().context("the system provides no random numbers")?;
+    let (owner, password) = (owner.as_ref().unwrap_or(name), format!("{random:032x}"));
+    let request = NewDatabase {
+        name: name.clone(),
+        owner: owner.clone(),
+        extensions: extension.clone(),
+        secret: Some(postgres_protocol::password::scram_sha_256(password.as_bytes())),
+        replaces_password: *new_password,
+    };
+    let AddedDatabase { has_new_password } =
+        access.send(leader, &ADD_DATABASE, &request, TIMEOUT).await?.unless_refused()?.document()?;
+    // The members of a new cluster may have started their pools meanwhile.
+    let seen = access.read_state().await.unwrap_or(seen);
+    let pool = seen.member_list.members.iter().any(|member| member.pool.is_some());
+    if has_new_password {
+        let mut login = tokio_postgres::Config::new();
+        login.user(owner).password(&password).dbname(name);
+        let hosts = connection_string::hosts(&seen, pool);
+        let attempts = hosts.iter().map(|host| wait_for_login(login.clone(), host, settings, seen.has_tls()));
+        for ((host, port), result) in hosts.iter().zip(join_all(attempts).await) {
+            if let Err(error) = result {
+                note(format!("Warning: {owner} cannot log in from here at {host}, port {port}: {error:#}"));
+            }
+        }
+        note(format!(
+            "The database {name} belongs to {owner}. Keep this URI, because the password is not stored:"
+        ));
+    } else {
+        note(format!(
+            "The database {name} belongs to {owner}, which keeps its password: --new-password replaces it"
+        ));
+    }
+    let args = ConnectionStringArgs {
+        cluster: ClusterArg { cluster: None },
+        pool,
+        driver: *driver,
+        dbname: name.clone(),
+        username: Some(owner.clone()),
+        ca_file: ca_file.clone(),
+    };
+    let login = NewLogin { password: has_new_password.then_some(password.as_str()) };
+    connection_string::print(&access, settings, &seen, &args, Some(login)).await
+}
+
+/// Returns when a statement has succeeded at this address, or the last error after [`POOL_TIMEOUT`].
+async fn wait_for_login(
+    mut login: tokio_postgres::Config,
+    (host, port): &(String, u16),
+    settings: &CtlSettings,
+    has_tls: bool,
+) -> anyhow::Result<()> {
+    login.host(host).port(*port);
+    let root = if has_tls { settings.client.tls.cacert.as_deref() } else { None };
+    let end = Moment::now() + POOL_TIMEOUT;
+    loop {
+        let attempt = async {
+            let (client, _connection) = query::connect(login.clone(), root).await?;
+            anyhow::Ok(client.batch_execute("SELECT").await?)
+        };
+        let result = tokio::time::timeout(POOL_TIMEOUT, attempt).await.context("there is no answer")?;
+        if result.is_ok() || Moment::now() >= end {
+            return result;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}

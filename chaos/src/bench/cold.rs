@@ -1,0 +1,215 @@
+//! `bench --cold`: how fast a new leader is, if its cache was emptied and its volume is slow.
+
+use std::net::SocketAddr;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use rustix::process::Signal;
+use serde_json::json;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use super::BenchArgs;
+use crate::cluster::spec::{HaProgram, SUPERUSER_PASSWORD};
+use crate::cluster::sql::SqlSession;
+use crate::cluster::{process, test_slot};
+use crate::fault::cgroup::LimitedCgroup;
+use crate::{Cluster, ClusterNode, until};
+
+const TIMEOUT: Duration = Duration::from_secs(600);
+/// The scale of pgbench, which gives 1.5 GB.
+const SCALE: u64 = 100;
+const READERS: usize = 4;
+/// What a host may read per second: requests, and bytes.
+const READ_LIMITS: (u64, u64) = (3000, 125 << 20);
+/// How long the clients work on the old leader.
+const LOAD_TIME: Duration = Duration::from_secs(120);
+/// The first time of the new leader in which statements are counted, and that in which reads are.
+const FIRST_STATEMENTS: Duration = Duration::from_secs(10);
+const FIRST_READS: Duration = Duration::from_secs(60);
+/// The cost is measured in this many pairs of windows. Each is as long as the standbys' interval.
+const COST_PAIRS: usize = 4;
+const COST_WINDOW: Duration = Duration::from_secs(20);
+
+/// Measures each program, and prints the rounds.
+pub(super) async fn play(args: &BenchArgs) -> anyhow::Result<()> {
+    let device =
+        device(&test_slot::home()).context("this needs a disk: name a directory with MATRIARCH_TEST_DIR")?;
+    for program in &args.program {
+        let parameters = json!({"shared_buffers": "512MB", "max_wal_size": "4GB"});
+        let spec = args.spec(*program).local(&json!({"postgresql": {"parameters": parameters}}));
+        let cluster = Cluster::healthy(spec).await?;
+        fill(&cluster).await?;
+        if *program == HaProgram::Matriarch {
+            cluster.explain(measure_cost(&cluster).await)?;
+        }
+        for round in 1..=args.runs {
+            for kills in [false, true] {
+                let result = cluster.explain(change_leader(&cluster, &device, kills).await)?;
+                println!(
+                    "{program}, round {round}, {}: {result}",
+                    if kills { "killed host" } else { "switchover" }
+                );
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Returns the number of the disk with this directory, such as `254:0`. A limit is for a whole disk, not a partition.
+fn device(dir: &Path) -> Option<String> {
+    let number = dir.metadata().ok()?.dev();
+    let own = format!("/sys/dev/block/{}:{}", rustix::fs::major(number), rustix::fs::minor(number));
+    let file = if Path::new(&own).join("partition").exists() { "../dev" } else { "dev" };
+    Some(std::fs::read_to_string(Path::new(&own).join(file)).ok()?.trim().to_owned())
+}
+
+async fn fill(cluster: &Cluster) -> anyhow::Result<()> {
+    let (leader, _) = cluster.roles().await?;
+    let mut pgbench = Command::new(cluster.tools.postgres.join("pgbench"));
+    pgbench.args(["-i", "-q", "-I", "dtGvp", "-U", "postgres", "-s", &SCALE.to_string()]);
+    pgbench.args(["-h", &leader.postgres.ip().to_string(), "-p", &leader.postgres.port().to_string()]);
+    pgbench.env("PGPASSWORD", SUPERUSER_PASSWORD).arg("postgres");
+    process::run(pgbench, TIMEOUT).await?;
+    settle(cluster).await.map(drop)
+}
+
+/// Waits until all members have all WAL, and have written their pages. Returns the leader.
+async fn settle(cluster: &Cluster) -> anyhow::Result<&ClusterNode> {
+    let leader = cluster.wait_healthy(TIMEOUT).await?;
+    SqlSession::open(leader.postgres, TIMEOUT).await?.rows("checkpoint", TIMEOUT).await?;
+    let has_replayed = format!(
+        "select pg_last_wal_replay_lsn() >= '{}'",
+        leader.cell("select pg_current_wal_flush_lsn()").await?
+    );
+    for standby in cluster.others(leader) {
+        cluster.wait_answer(standby, &has_replayed, "t", TIMEOUT).await?;
+        SqlSession::open(standby.postgres, TIMEOUT).await?.rows("checkpoint", TIMEOUT).await?;
+    }
+    Ok(leader)
+}
+
+/// Lets the clients work on a leader whose standbys are cold, and replaces that leader. Returns the figures.
+async fn change_leader(cluster: &Cluster, device: &str, kills: bool) -> anyhow::Result<String> {
+    let leader = settle(cluster).await?;
+    let ((requests, bytes), standbys) = (READ_LIMITS, cluster.others(leader));
+    let limits = [
+        ("blkio.throttle.read_iops_device", format!("{device} {requests}")),
+        ("blkio.throttle.read_bps_device", format!("{device} {bytes}")),
+        ("io.max", format!("{device} riops={requests} rbps={bytes}")),
+    ];
+    let limit = |node| {
+        LimitedCgroup::of(cluster, node, &["blkio"], &limits).context("no control group can limit reads here")
+    };
+    let groups = cluster.nodes.iter().map(limit).collect::<anyhow::Result<Vec<_>>>()?;
+    standbys.iter().try_for_each(|standby| standby.empty_cache())?;
+    let clients = Clients::start(leader.postgres);
+    sleep(LOAD_TIME - FIRST_STATEMENTS).await;
+    let before = clients.count_for(FIRST_STATEMENTS).await;
+    let change = async {
+        match kills {
+            true => leader.kill(),
+            false => cluster.switch_over(leader, &json!({"leader": leader.name})).await?,
+        }
+        anyhow::Ok(())
+    };
+    let measure = async {
+        let new = until(TIMEOUT, "a new primary", async || {
+            for standby in &standbys {
+                if standby.cell("select pg_is_in_recovery()").await? == "f" {
+                    return Ok(Some(*standby));
+                }
+            }
+            Ok(None)
+        })
+        .await?;
+        drop(clients);
+        let group =
+            groups.iter().zip(&cluster.nodes).find(|(_, node)| node.name == new.name).context("no group")?.0;
+        let (read, clients) = (group.read_bytes(device), Clients::start(new.postgres));
+        let after = clients.count_for(FIRST_STATEMENTS).await;
+        sleep(FIRST_READS - FIRST_STATEMENTS).await;
+        anyhow::Ok((after, (group.read_bytes(device) - read) as f64 / f64::from(1 << 20)))
+    };
+    let ((), (after, megabytes)) = tokio::try_join!(change, measure)?;
+    if kills {
+        leader.start()?;
+    }
+    Ok(format!(
+        "{after} statements in the first 10 s ({before} in the last 10 s), {megabytes:.1} MB read in the first minute"
+    ))
+}
+
+/// Compares the leader's rate in turns with standbys that follow its working set, and with ones that may not lead.
+async fn measure_cost(cluster: &Cluster) -> anyhow::Result<()> {
+    let (leader, standbys) = cluster.roles().await?;
+    let (clients, mut counts) = (Clients::start(leader.postgres), [Vec::new(), Vec::new()]);
+    sleep(COST_WINDOW).await;
+    for _ in 0..COST_PAIRS {
+        for (nofailover, counts) in [true, false].into_iter().zip(&mut counts) {
+            for standby in &standbys {
+                standby.edit(&json!({"tags": {"nofailover": nofailover}}))?;
+                standby.signal(Signal::HUP);
+            }
+            counts.push(clients.count_for(COST_WINDOW).await);
+        }
+    }
+    let [without, with] = counts.each_ref().map(|counts| counts.iter().sum::<u64>() as f64);
+    ensure!(without > 0.0, "no statement has succeeded");
+    println!(
+        "cost for the leader: {:.1} % (statements without and with warming: {counts:?})",
+        100.0 - 100.0 * with / without
+    );
+    Ok(())
+}
+
+/// The readers and one writer. They end when this is dropped.
+struct Clients {
+    statements: Arc<AtomicU64>,
+    _tasks: JoinSet<()>,
+}
+
+impl Clients {
+    fn start(server: SocketAddr) -> Self {
+        let (statements, mut tasks) = (Arc::new(AtomicU64::new(0)), JoinSet::new());
+        let rows = |count| {
+            format!(
+                "aid = any (array(select 1 + floor(random() * {SCALE}e5)::int from generate_series(1, {count})))"
+            )
+        };
+        let read = format!("select sum(abalance) from pgbench_accounts where {}", rows(16));
+        for _ in 0..READERS {
+            tasks.spawn(repeat(server, read.clone(), Duration::ZERO, Arc::clone(&statements)));
+        }
+        let write = format!("update pgbench_accounts set abalance = abalance + 1 where {}", rows(1));
+        tasks.spawn(repeat(server, write, Duration::from_millis(10), Arc::default()));
+        Self { statements, _tasks: tasks }
+    }
+
+    /// Returns the readers' statements in this time from now.
+    async fn count_for(&self, time: Duration) -> u64 {
+        let before = self.statements.load(Ordering::Relaxed);
+        sleep(time).await;
+        self.statements.load(Ordering::Relaxed) - before
+    }
+}
+
+/// Runs a statement again and again, and counts its successes.
+async fn repeat(server: SocketAddr, sql: String, pause: Duration, count: Arc<AtomicU64>) {
+    loop {
+        if let Ok(session) = SqlSession::open(server, TIMEOUT).await {
+            while session.rows(&sql, TIMEOUT).await.is_ok() {
+                count.fetch_add(1, Ordering::Relaxed);
+                if !pause.is_zero() {
+                    sleep(pause).await;
+                }
+            }
+        }
+        sleep(Duration::from_millis(50)).await;
+    }
+}

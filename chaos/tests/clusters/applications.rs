@@ -1,0 +1,230 @@
+//! What an application gets from a generated cluster: the members' pools, declared databases, and warm standbys.
+//! `pages/application.py` has real applications.
+
+use std::net::{SocketAddr, TcpListener};
+use std::time::Duration;
+
+use matriarch_chaos::cluster::disk::{self, FileSystem};
+use matriarch_chaos::cluster::process;
+use matriarch_chaos::cluster::sql::SqlSession;
+use matriarch_chaos::workload::applications::Applications;
+use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
+use rustix::process::Signal;
+use serde_json::json;
+
+const TIMEOUT: Duration = Duration::from_secs(90);
+
+fn pool(node: &ClusterNode) -> SocketAddr {
+    SocketAddr::new(node.postgres.ip(), 6432)
+}
+
+fn pool_process(node: &ClusterNode) -> Option<i32> {
+    process::working_within(&node.data().with_extension("pgbouncer")).pop()
+}
+
+/// Runs a query through the pool of `node`. `login` has keywords of libpq.
+async fn ask(cluster: &Cluster, node: &ClusterNode, login: &str, sql: &str) -> anyhow::Result<String> {
+    let mut psql = std::process::Command::new(cluster.tools.postgres.join("psql"));
+    psql.args(["-XAtw", "-c", sql, &format!("host={} port=6432 {login}", node.postgres.ip())]);
+    Ok(process::run(psql, TIMEOUT).await?.trim().to_owned())
+}
+
+/// Waits until that query gives this answer, or fails with these words.
+async fn wait_for(cluster: &Cluster, node: &ClusterNode, login: &str, sql: &str, wanted: &str) {
+    let seen = until(TIMEOUT, wanted, async || match ask(cluster, node, login, sql).await {
+        Ok(answer) => Ok((answer == wanted).then_some(())),
+        Err(error) if wanted.contains(' ') && format!("{error:#}").contains(wanted) => Ok(Some(())),
+        Err(error) => Err(error),
+    });
+    cluster.explain(seen.await).unwrap();
+}
+
+async fn wait_until_listed(cluster: &Cluster, words: &str, is_listed: bool) {
+    let seen = until(TIMEOUT, words, async || {
+        let list = cluster.matriarchctl(&["list"]).await?;
+        anyhow::ensure!((list.out + &list.err).contains(words) == is_listed, "list says something else");
+        Ok(Some(()))
+    });
+    cluster.explain(seen.await).unwrap();
+}
+
+/// Postgres admits the address of each pool, so the pool must refuse the clients that Postgres would refuse.
+async fn assert_that_pools_check_logins(cluster: &Cluster, leader: &ClusterNode) {
+    let [n1, n2, _] = &cluster.nodes[..] else { unreachable!() };
+    let rules = [
+        "local all all trust",
+        "hostnossl all shop all reject",
+        "host all,replication all all scram-sha-256",
+    ];
+    for node in &cluster.nodes {
+        node.edit(&json!({"postgresql": {"pg_hba": rules}})).unwrap();
+        node.signal(Signal::HUP);
+    }
+    wait_for(
+        cluster,
+        n2,
+        "user=shop password=second dbname=shop sslmode=disable",
+        "select 1",
+        "login rejected",
+    )
+    .await;
+
+    leader.sql("alter role shop nologin").await.unwrap();
+    wait_for(cluster, n2, "user=shop password=second dbname=shop", "select 1", "login rejected").await;
+    leader.sql("alter role shop login").await.unwrap();
+
+    // The console shows each name that a client has tried, here one in Latin-1.
+    let login = "postgresql://shop:second@/caf%E9?port=6432&host=".to_owned() + &n1.postgres.ip().to_string();
+    let mut psql = std::process::Command::new(cluster.tools.postgres.join("psql"));
+    psql.args(["-Xwc", "select", &login]);
+    assert!(process::run(psql, TIMEOUT).await.is_err());
+}
+
+#[tokio::test]
+async fn each_member_leads_to_the_primary_and_its_pool_heals_itself() {
+    let cluster = Cluster::in_slot(Spec::generated(3).with_pool()).await.unwrap();
+    let [n1, n2, n3] = &cluster.nodes[..] else { unreachable!() };
+    let stranger = TcpListener::bind(pool(n3)).unwrap();
+    cluster.nodes.iter().try_for_each(ClusterNode::start).unwrap();
+    let leader = cluster.wait_healthy(TIMEOUT).await.unwrap();
+    wait_until_listed(&cluster, &format!("another program uses {}", pool(n3)), true).await;
+    matriarch_dcs::test_ports::close(stranger).unwrap();
+    wait_until_listed(&cluster, "PgBouncer", false).await;
+
+    let too_much = json!({"postgresql": {"parameters": {"work_mem": "1TB"}}});
+    let refused = leader.send("PATCH", "/config", &too_much).await.unwrap();
+    assert!(refused.status == 400 && refused.body.contains("of memory, but needs"), "{refused:?}");
+
+    // The password of a declared role comes from its file.
+    let file = cluster.dir().join("shop.password");
+    std::fs::write(&file, "first\n").unwrap();
+    let shop = json!({"owner": "shop", "extensions": ["no_such", "citext"]});
+    cluster
+        .patch_config(&json!({"roles": {"shop": {"password_file": file}}, "databases": {"shop": shop}}))
+        .await
+        .unwrap();
+    wait_for(&cluster, n3, "user=shop password=first dbname=shop", "select 'A'::citext = 'a'", "t").await;
+    wait_until_listed(&cluster, "the extension no_such is not installed", true).await;
+    std::fs::write(&file, "second\n").unwrap();
+    wait_for(&cluster, n3, "user=shop password=first dbname=shop", "select 1", "authentication failed").await;
+    cluster.patch_config(&json!({"roles": null, "databases": {"shop": null}})).await.unwrap();
+    wait_until_listed(&cluster, "no_such", false).await;
+
+    // The second name leaves out a replica that is stale.
+    let (reads, servers) =
+        ("user=shop password=second dbname=shop-replica", "select host(inet_server_addr())");
+    let [stale, fresh] = cluster.others(leader)[..] else { unreachable!() };
+    cluster.patch_config(&json!({"pgbouncer": {"max_lag": "1MB"}})).await.unwrap();
+    stale.sql("select pg_wal_replay_pause()").await.unwrap();
+    leader.sql("create table filler as select generate_series(1, 100000)").await.unwrap();
+    let files = n3.data().with_extension("pgbouncer").join(format!("to-{}.ini", leader.name));
+    let only_fresh = format!("shop-replica = host={} ", fresh.postgres.ip());
+    until(TIMEOUT, &only_fresh, async || {
+        Ok(std::fs::read_to_string(&files)?.contains(&only_fresh).then_some(()))
+    })
+    .await
+    .unwrap();
+    wait_for(&cluster, n3, reads, servers, &fresh.postgres.ip().to_string()).await;
+    stale.sql("select pg_wal_replay_resume()").await.unwrap();
+
+    assert_that_pools_check_logins(&cluster, leader).await;
+
+    let killed = pool_process(n2).unwrap();
+    process::signal(killed, Signal::KILL);
+    wait_for(
+        &cluster,
+        n2,
+        "user=shop password=second dbname=shop",
+        servers,
+        &leader.postgres.ip().to_string(),
+    )
+    .await;
+    let pools = [n1, n2, n3].map(|node| pool_process(node).unwrap());
+    let clients = Applications::start(leader, &[n1, n2, n3].map(pool), 1).await.unwrap();
+    cluster.switch_over(leader, &json!({"leader": leader.name})).await.unwrap();
+    clients.work().await.unwrap();
+    let leader = cluster.wait_healthy(TIMEOUT).await.unwrap();
+    leader.stop(TIMEOUT).await.unwrap();
+    clients.work().await.unwrap();
+    leader.start().unwrap();
+    let leader = cluster.wait_healthy(TIMEOUT).await.unwrap();
+    clients.work().await.unwrap();
+    assert_eq!(
+        cluster.explain(Ok(clients.end().await.failed)).unwrap(),
+        Vec::<String>::new(),
+        "{}",
+        cluster.report()
+    );
+    assert_eq!(
+        [n1, n2, n3].map(|node| pool_process(node).unwrap()),
+        pools,
+        "the pools outlive their daemons"
+    );
+
+    let other = cluster.others(leader)[0];
+    leader.kill();
+    wait_for(&cluster, other, "user=shop password=second dbname=shop", "select pg_is_in_recovery()", "f")
+        .await;
+    cluster.patch_config(&json!({"pgbouncer": {"port": 0}})).await.unwrap();
+    until(TIMEOUT, "the end of the pool", async || Ok(pool_process(other).is_none().then_some(())))
+        .await
+        .unwrap();
+}
+
+/// Returns the part of the table `hot` that is in the kernel's cache of `node`.
+async fn cached(node: &ClusterNode) -> anyhow::Result<f64> {
+    let mut fincore = std::process::Command::new("fincore");
+    fincore
+        .args(["-nb", "-o", "RES,SIZE"])
+        .arg(node.data().join(node.cell("select pg_relation_filepath('hot')").await?));
+    let printed = process::run(fincore, TIMEOUT).await?;
+    let sizes = printed.split_whitespace().map(str::parse).collect::<Result<Vec<f64>, _>>()?;
+    Ok(sizes[0] / sizes[1])
+}
+
+#[tokio::test]
+#[cfg_attr(skip = "volumes", ignore = "MATRIARCH_SKIP")]
+async fn a_new_leader_has_the_working_set_and_the_due_tables_of_the_old_one() {
+    crate::requirements::require("volumes", disk::works());
+    let spec = Spec { volumes: Some(FileSystem::Ext4), volume_size: 1 << 30, ..Spec::generated(3) };
+    let cluster =
+        Cluster::healthy(spec.dcs(&json!({"postgresql": {"parameters": {"autovacuum_naptime": "1d"}}})))
+            .await
+            .unwrap();
+    let (leader, standbys) = cluster.roles().await.unwrap();
+    let session = SqlSession::open(leader.postgres, TIMEOUT).await.unwrap();
+    for sql in [
+        "create table hot as select id, repeat('x', 1000) as pad from generate_series(1, 60000) as id",
+        "vacuum freeze analyze hot",
+        "create table due as select generate_series(1, 5000) as id; delete from due",
+        "create table spared with (autovacuum_enabled = off) as select generate_series(1, 5000) as id; delete from spared",
+        "checkpoint",
+    ] {
+        session.rows(sql, TIMEOUT).await.unwrap();
+    }
+    let counted = "select sum(n_dead_tup) from pg_stat_user_tables";
+    cluster.wait_answer(leader, counted, "10000", TIMEOUT).await.unwrap();
+    let make_cold = async |node: &ClusterNode| {
+        cluster.wait_answer(node, "select count(*) from spared", "0", TIMEOUT).await.unwrap();
+        node.sql("checkpoint").await.unwrap();
+        node.empty_cache().unwrap();
+    };
+
+    // At this rate, only the switchover can fill the cache.
+    cluster.patch_config(&json!({"matriarch": {"warm_rate": "100kB"}})).await.unwrap();
+    let [first, second] = standbys[..] else { unreachable!() };
+    make_cold(first).await;
+    make_cold(second).await;
+    assert!(cached(first).await.unwrap() < 0.2);
+    cluster.switch_over(leader, &json!({"leader": leader.name, "candidate": first.name})).await.unwrap();
+    assert!(cached(first).await.unwrap() > 0.9 && cached(second).await.unwrap() < 0.2);
+    let vacuumed =
+        "select string_agg(relname, ' ') from pg_stat_user_tables where vacuum_count + analyze_count > 0";
+    cluster.wait_answer(first, vacuumed, "due", TIMEOUT).await.unwrap();
+
+    cluster.patch_config(&json!({"matriarch": {"warm_rate": null}})).await.unwrap();
+    let is_warm = async || Ok((cached(second).await? > 0.9).then_some(()));
+    cluster.explain(until(TIMEOUT, "a warm standby", is_warm).await).unwrap();
+    wait_until_listed(&cluster, "100%", true).await;
+    assert!(second.get("/metrics").await.unwrap().body.contains("\nmatriarch_cache_warm_ratio{"));
+}

@@ -1,0 +1,129 @@
+"""From the installation to applications that write through the pools: Django, and node-postgres if it is installed."""
+
+import os
+import pathlib
+import shutil
+
+from book import Page, play
+from hosts import until
+from steps import FILE, healthy, install, new_cluster, sql
+
+DJANGO = """
+import sys, time, django, dj_database_url
+from django.conf import settings
+database = {**dj_database_url.parse(sys.argv[1]), "DISABLE_SERVER_SIDE_CURSORS": True}
+settings.configure(DATABASES={"default": database}, INSTALLED_APPS=["django.contrib.contenttypes", "django.contrib.auth"])
+django.setup()
+from django.contrib.auth.models import Group
+from django.core.management import call_command
+from django.db import connection, transaction
+call_command("migrate", verbosity=0)
+while not time.sleep(0.02):
+    try:
+        with transaction.atomic():
+            group = Group.objects.create(name=f"django {time.time_ns()}")
+        print(group.name, flush=True)
+    except Exception as error:
+        print("FAILED", repr(error), flush=True)
+    # As after each request.
+    connection.close()
+"""
+
+NODE = """
+const pool = new (require("/srv/backups/node_modules/pg").Pool)({connectionString: process.argv[2], maxUses: 20});
+pool.on("error", error => console.log("FAILED", error.message));
+async function write(client) {
+  for (let number = 0; ; number++) {
+    const name = `node ${client} ${number}`;
+    await pool.query("insert into auth_group (name) values ($1)", [name])
+      .then(() => console.log(name), error => console.log("FAILED", error.message));
+    await new Promise(resume => setTimeout(resume, 30));
+  }
+}
+[1, 2, 3].forEach(write);
+"""
+
+
+def run(machine):
+    members = n1, n2, n3 = new_cluster(machine)
+    pool, databases, tuning = (Page(f"operate/{name}.md") for name in ["pgbouncer", "databases", "tuning"])
+    # Debian's package starts a PgBouncer of its own on localhost.
+    until("the pools", lambda: n1.run("matriarchctl connection-string --pool").count("6432") == 3)
+    n2.run("systemctl stop matriarch; pkill pgbouncer; while pgrep pgbouncer; do sleep 0.1; done; systemctl start pgbouncer matriarch")
+    healthy(members)
+    until("the pools", lambda: n1.run("matriarchctl connection-string --pool").count("6432") == 3)
+
+    printed = play(n1, install.block("database add"))
+    assert "Warning" not in printed, printed
+    uri = next(line for line in printed.splitlines() if line.startswith("postgresql://"))
+    logs = [start(n1, "django", "python3", DJANGO, uri)]
+    if modules := os.environ.get("MATRIARCH_NODE_MODULES"):
+        shutil.copytree(modules, machine.shared / "node_modules")
+        single = n1.run("matriarchctl connection-string --pool --driver node-postgres -d shop -U shop 2>/dev/null").strip()
+        single = single.replace("postgresql://shop@10.0.0.1", uri.split("@")[0] + "@10.0.0.2")
+        logs.append(start(n1, "node", shutil.which("node"), NODE, single))
+
+    def go_on():
+        for log in logs:
+            before = n1.read(log)
+            assert "FAILED" not in before, [line for line in before.splitlines() if "FAILED" in line]
+            until("new rows", lambda: n1.read(log).count("\n") > before.count("\n") + 3)
+
+    n1.run("matriarchctl switchover --force")
+    go_on()
+    healthy(members)
+    n1.run("matriarchctl restart --force")
+    go_on()
+    (n4,) = machine.boot(n4=4)
+    n4.run("MATRIARCH_MEMORY=1GB matriarch join " + n1.run("matriarchctl member add n4 10.0.0.4 2>/dev/null").split("join ")[1])
+    members = [*members, n4]
+    healthy(members)
+    assert sql(n4, "show shared_buffers") == "256MB" != sql(n1, "show shared_buffers")
+    n1.run("matriarchctl new-passwords --force")
+    go_on()
+    healthy(members)
+    n1.run("matriarchctl switchover --candidate n4 --force")
+    go_on()
+    # The pool of a host follows the leader while its daemon is down.
+    n2.run("systemctl stop matriarch")
+    n1.run("matriarchctl switchover --candidate n1 --force")
+    go_on()
+    n2.run("systemctl start matriarch")
+    leader = healthy(members)[0]
+    go_on()
+    n1.run("systemctl stop 'application-*'")
+    confirmed = {line for log in logs for line in n1.read(log).splitlines()}
+    assert confirmed <= set(sql(leader, "select name from auth_group", "shop").splitlines())
+    print(f"{len(confirmed)} rows of {len(logs)} applications, and no error")
+
+    replica = f"psql '{uri.replace('/shop?', '/shop-replica?')}' -Atc 'select pg_is_in_recovery()'"
+    until("a replica behind the second name", lambda: n1.run(replica).strip() == "t")
+    play(n1, pool.command("pgbouncer.port=6432"))
+    play(n1, pool.block("connection-string --pool"), "10.0.0.4")
+    play(n1, pool.block("show pools"), "shop")
+    play(n1, tuning.block("work_mem=64MB"), "Configuration changed")
+    assert "n4 has" not in play(n1, tuning.block("matriarch doctor"), "huge pages")
+    assert "lower one of them" in n1.run("! matriarchctl edit-config --pg shared_buffers=900GB --force 2>&1")
+    assert "# A quarter of the memory" in n1.read(FILE)
+    assert sql(leader, "select count(*) > 0 from pg_stat_statements") == "t"
+
+    play(n1, databases.block("--extension"), "postgresql://blog:")
+    play(n1, databases.command("--new-password"), "postgresql://shop:")
+    play(n1, databases.block("openssl rand"))
+    for host in members[1:]:
+        host.write("/etc/matriarch/reports.password", n1.read("/etc/matriarch/reports.password"), "postgres")
+    n1.write("databases.yml", databases.file("password_file"))
+    play(n1, databases.block("--apply"))
+    login = "PGPASSWORD=$(cat /etc/matriarch/reports.password) psql -h 10.0.0.3 -p 6432 -U reports reports"
+    until("the declared database", lambda: n1.run(f"{login} -Atc \"select similarity('a', 'a')\"").strip() == "1")
+
+
+def start(host, name, interpreter, program, uri):
+    """Starts an application, and waits for its first row. Returns the file with its confirmed rows and its errors."""
+    file, log = pathlib.PurePath(f"/tmp/{name}-application"), f"/tmp/{name}.log"
+    host.write(file, program)
+    host.write(f"{file}.sh", f"NODE_NO_WARNINGS=1 exec {interpreter} {file} '{uri}' > {log} 2>&1")
+    host.run(f"touch {log}; systemd-run --unit application-{name} sh {file}.sh")
+    first = until("the first row", lambda: host.read(log))
+    assert first.startswith(name), first
+    return log

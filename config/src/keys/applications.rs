@@ -1,0 +1,34 @@
+//! The keys that prepare a cluster for its applications: declared roles and databases, tuning and the cache.
+
+use super::dynamic::{both, dynamic};
+use super::{ConfigKey, KeyScope};
+use crate::value_type::ValueType;
+
+pub(super) const KEYS: &[ConfigKey] = &[
+    dynamic(
+        "roles.*.password_file",
+        ValueType::Text,
+        "",
+        "The leader creates this role, with the password in this file of each host. Without a file, write {}.",
+    ),
+    dynamic(
+        "databases.*.owner",
+        ValueType::Text,
+        "the superuser",
+        "The leader creates this database, with this role as its owner.",
+    ),
+    dynamic("databases.*.extensions", ValueType::Names, "", "The extensions that it creates there."),
+    ConfigKey::new(
+        KeyScope::Local,
+        crate::tuning::DEFAULTS,
+        ValueType::Texts,
+        "",
+        "Parameters of Postgres that fit this host, from --generate-config. Any other setting overrides them.",
+    ),
+    both(
+        "matriarch.warm_rate",
+        ValueType::Bytes(0),
+        "50MB",
+        "How much of the leader's working set a standby reads into its cache per second; 0 reads nothing.",
+    ),
+];

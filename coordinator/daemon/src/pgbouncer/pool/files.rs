@@ -1,0 +1,192 @@
+//! Writes the configuration of the pool: one file for each member as the primary, the users and the access rules.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+
+use matriarch_config::{Address, NodeName, PoolConfig, Secret, SettingsRole, TlsMode, quantity};
+use matriarch_postgres::files;
+use ring::digest;
+
+use super::CONSOLE_USER;
+use super::catalog::{Catalog, has_line};
+use crate::settings::Settings;
+
+/// A setting of PgBouncer that the pool does not use. It holds a digest of the files, so the console tells whether they
+/// were loaded.
+pub const VERSION_SETTING: &str = "syslog_ident";
+const USERS: &str = "users.txt";
+const ACCESS_RULES: &str = "hba.conf";
+/// The files have the secrets of all roles.
+const MODE: u32 = 0o600;
+
+/// Returns the name of the file that leads to this member.
+pub fn name(primary: &NodeName) -> String {
+    format!("to-{primary}.ini")
+}
+
+/// All that the files are made from.
+pub struct PoolInput<'a> {
+    pub settings: &'a Settings,
+    pub pool: &'a PoolConfig,
+    pub catalog: &'a Catalog,
+    /// The servers of all members.
+    pub servers: &'a BTreeMap<NodeName, Address>,
+    /// The members that get reads.
+    pub replicas: &'a [NodeName],
+    /// The password of the console, and its SCRAM secret.
+    pub console_login: &'a (Secret, Secret),
+    /// True from PgBouncer 1.21.
+    pub has_prepared_statements: bool,
+}
+
+/// The texts of the files.
+#[derive(Clone, PartialEq, Eq)]
+pub struct PoolFiles {
+    users: String,
+    console_login: (Secret, Secret),
+    access_rules: String,
+    /// The configuration for each primary, without the digest.
+    configurations: BTreeMap<NodeName, String>,
+    /// The certificates that these name.
+    certificates: Vec<PathBuf>,
+}
+
+impl PoolInput<'_> {
+    /// Returns the files in `dir`.
+    pub fn files(&self, dir: &Path) -> PoolFiles {
+        let (mut general, mut certificates) = (self.general(dir), Vec::new());
+        for (name, value) in self.tls() {
+            let _ = writeln!(general, "{name} = {value}");
+            if name.ends_with("_file") {
+                certificates.push(value.into());
+            }
+        }
+        let configuration = |primary| format!("{}\n[pgbouncer]\n{general}", self.databases(primary));
+        PoolFiles {
+            users: self.catalog.users(),
+            console_login: self.console_login.clone(),
+            access_rules: self.catalog.access_rules(),
+            configurations: self.servers.iter().map(|it| (it.0.clone(), configuration(it))).collect(),
+            certificates,
+        }
+    }
+
+    fn databases(&self, (primary, server): (&NodeName, &Address)) -> String {
+        let writes = format!("host={} port={}", server.host, server.port);
+        let others =
+            self.replicas.iter().filter(|name| *name != primary).filter_map(|name| self.servers.get(name));
+        // A line has several hosts, but only one port.
+        let port = others.clone().next().map(|first| first.port);
+        let hosts: Vec<&str> = others.filter(|it| Some(it.port) == port).map(|it| it.host.as_str()).collect();
+        let reads = match port {
+            Some(port) => format!("host={} port={port}", hosts.join(",")),
+            None => format!("{writes} connect_query='SET default_transaction_read_only = on'"),
+        };
+        let mut text =
+            format!("; Written by matriarch, for the time in which {primary} leads.\n[databases]\n");
+        for name in self.catalog.databases.iter().filter(|name| has_line(name)) {
+            let _ = writeln!(text, "{name} = {writes}");
+            if let Some(second) = self.catalog.second_name(name) {
+                let _ = writeln!(text, "{second} = {reads} dbname={name}");
+            }
+        }
+        text + &format!("* = {writes}\n")
+    }
+
+    /// Clients wait longer than any pause, a silent server is given up after 5 s, and an idle pool soon leaves its
+    /// connections to the others (docs/src/operate/own-pgbouncer.md, "Required settings").
+    fn general(&self, dir: &Path) -> String {
+        let (pool, place) = (self.pool, dir.display());
+        let share = self.catalog.max_connections / 3 / i64::try_from(self.servers.len().max(1)).unwrap_or(1);
+        let mut text = format!(
+            "listen_addr = {}\nlisten_port = {}\nlisten_backlog = 4096\nunix_socket_dir = {place}\n\
+             auth_type = hba\nauth_file = {place}/{USERS}\nauth_hba_file = {place}/{ACCESS_RULES}\n\
+             admin_users = {CONSOLE_USER}\n\
+             pool_mode = transaction\ndefault_pool_size = {}\nmax_client_conn = {}\n\
+             ignore_startup_parameters = extra_float_digits\n\
+             query_wait_timeout = {wait}\nclient_login_timeout = {wait}\n\
+             server_idle_timeout = 30\nserver_connect_timeout = 5\nserver_login_retry = 0.1\ndns_max_ttl = 1\ndns_nxdomain_ttl = 1\n\
+             tcp_user_timeout = 5000\ntcp_keepidle = 2\ntcp_keepintvl = 1\ntcp_keepcnt = 3\n\
+             log_connections = 0\nlog_disconnections = 0\nlog_stats = 0\n",
+            listen_addresses(self.settings).join(","),
+            pool.port,
+            pool.default_pool_size.unwrap_or(share.max(2)),
+            pool.max_client_conn,
+            wait = pool.control.pause_timeout.as_secs() * 2,
+        );
+        if self.has_prepared_statements {
+            text.push_str("max_prepared_statements = 200\n");
+        }
+        text
+    }
+
+    /// Clients get the certificate of Postgres, and servers are checked as the replication checks them.
+    fn tls(&self) -> Vec<(&'static str, String)> {
+        let (settings, mut all) = (self.settings, Vec::new());
+        let parameters = settings.parameters(SettingsRole::Primary);
+        if parameters.get("ssl").and_then(|value| quantity::boolean(value)) == Some(true) {
+            let file = |name: &str, default: &str| {
+                let file = parameters.get(name).map_or(default, String::as_str);
+                settings.paths.data_dir.join(file).display().to_string()
+            };
+            all.push(("client_tls_sslmode", "prefer".to_owned()));
+            all.push(("client_tls_cert_file", file("ssl_cert_file", "server.crt")));
+            all.push(("client_tls_key_file", file("ssl_key_file", "server.key")));
+        } else {
+            all.push(("client_tls_sslmode", "disable".to_owned()));
+        }
+        let options = &settings.node.postgresql.roles.replication.options;
+        if settings.tls() == TlsMode::Required {
+            all.push(("server_tls_sslmode", "verify-ca".to_owned()));
+            all.push(("server_tls_ca_file", settings.node.keyring.root_file().display().to_string()));
+        } else {
+            all.push((
+                "server_tls_sslmode",
+                options.get("sslmode").map_or("prefer", String::as_str).to_owned(),
+            ));
+            all.extend(options.get("sslrootcert").map(|file| ("server_tls_ca_file", file.clone())));
+        }
+        all
+    }
+}
+
+/// Returns the addresses of Postgres, and then that of this member. PgBouncer uses those that it can bind. Debian's
+/// package starts one of its own on `localhost`, and then only the last one is free.
+pub fn listen_addresses(settings: &Settings) -> Vec<String> {
+    let mut all = settings.node.postgresql.listen.addresses.clone();
+    if all.iter().any(|host| Address { host: host.clone(), port: 0 }.is_any()) {
+        all.push(settings.node.postgresql.connect_address.host.clone());
+    }
+    all
+}
+
+impl PoolFiles {
+    /// Writes the files that differ, and returns the digest of each configuration by the name of its file. Blocking.
+    pub fn write(&self, dir: &Path) -> io::Result<BTreeMap<String, String>> {
+        std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+        let (password, secret) = &self.console_login;
+        let users = format!("\"{CONSOLE_USER}\" \"{}\"\n{}", secret.reveal(), self.users);
+        files::replace_if_changed(&dir.join(USERS), users.as_bytes(), MODE)?;
+        files::replace_if_changed(&dir.join(ACCESS_RULES), self.access_rules.as_bytes(), MODE)?;
+        let mut shared = digest::Context::new(&digest::SHA256);
+        // Each daemon makes another secret for the same password.
+        [&self.users, password.reveal(), &self.access_rules]
+            .iter()
+            .for_each(|text| shared.update(text.as_bytes()));
+        self.certificates.iter().for_each(|file| shared.update(&std::fs::read(file).unwrap_or_default()));
+        let mut versions = BTreeMap::new();
+        for (primary, text) in &self.configurations {
+            let mut whole = shared.clone();
+            whole.update(text.as_bytes());
+            let version: String =
+                whole.finish().as_ref().iter().take(8).map(|byte| format!("{byte:02x}")).collect();
+            let text = format!("{text}{VERSION_SETTING} = {version}\n");
+            files::replace_if_changed(&dir.join(name(primary)), text.as_bytes(), MODE)?;
+            versions.insert(name(primary), version);
+        }
+        Ok(versions)
+    }
+}

@@ -1,0 +1,425 @@
+//! Runs the PgBouncer of this member (`pgbouncer.port`), and keeps its files up to date
+//! (docs/src/decisions/0171-pool.md).
+//!
+//! The leader pauses it and gives it its address through the console, so that also works while this daemon is down.
+
+mod catalog;
+mod files;
+mod process;
+mod replicas;
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, bail};
+use matriarch_config::{Address, NodeName, PgBouncerConfig, PoolConfig, Secret, TlsMode};
+use matriarch_dcs::url::rest_address;
+use matriarch_dcs::{Epoch, Moment};
+use matriarch_os::pidfd::Pidfd;
+use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
+use matriarch_postgres::{PostgresLogin, roles, run_blocking};
+use ring::hmac;
+use tokio::sync::watch;
+
+use self::catalog::Catalog;
+use self::files::{PoolInput, VERSION_SETTING};
+use self::process::Obstacle;
+pub use self::process::{obstacle, program};
+use self::replicas::Replicas;
+use super::console::{Console, ConsoleError};
+use crate::background::Background;
+use crate::settings::Settings;
+
+/// The user with which the members log in to the consoles.
+pub const CONSOLE_USER: &str = "matriarch_pool";
+
+/// The names of this work in the list of retries.
+const RUN: &str = "run its PgBouncer";
+const READ_CATALOG: &str = "read the roles for its PgBouncer";
+/// Time between two steps.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// How long a new PgBouncer may take to answer.
+const START_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// A PgBouncer that has not answered for this time is replaced.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long the leader has to give the pool its address, before this daemon does it.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
+/// The size at which the log is rotated, in bytes.
+const MAX_LOG_SIZE: u64 = 4 << 20;
+
+/// What the main loop and the pool tell each other.
+#[derive(Debug, Default)]
+pub struct PoolState {
+    /// The address of the pool, if it runs.
+    pub address: Option<Address>,
+    /// This member was removed, so its pool must not be started again.
+    pub is_retired: bool,
+}
+
+/// Returns the password of the consoles, and the other one during a change of the passwords. It is derived from that of
+/// the superuser, so all members know it, and a witness does not.
+fn console_passwords(settings: &Settings) -> Option<(Secret, Option<Secret>)> {
+    let roles = &settings.node.postgresql.roles;
+    let role = [&roles.superuser, &roles.replication].into_iter().find(|role| role.password.is_some())?;
+    let derive = |password: &Secret| {
+        let key = hmac::Key::new(hmac::HMAC_SHA256, password.reveal().as_bytes());
+        let tag = hmac::sign(&key, format!("{CONSOLE_USER} {}", settings.node.scope).as_bytes());
+        Secret::new(tag.as_ref().iter().map(|byte| format!("{byte:02x}")).collect())
+    };
+    Some((derive(role.password.as_ref()?), role.other_password.as_ref().map(derive)))
+}
+
+/// Returns how to control the pools of all members. A member without a record may have only lost its daemon.
+pub fn control(background: &Background) -> Option<PgBouncerConfig> {
+    let (input, view) = (background.input(), background.view());
+    let mut consoles: Vec<Address> = view.members.values().filter_map(|member| member.pool.clone()).collect();
+    let own = input.settings.postgres.pool.as_ref();
+    if let Some(own) = own {
+        let hosts = input.missing.iter().filter_map(|(_, url)| rest_address(url));
+        consoles.extend(hosts.map(|(host, _)| Address { host, port: own.port }));
+    }
+    consoles.sort();
+    consoles.dedup();
+    consoles.first()?;
+    let (password, other_password) = console_passwords(&input.settings)?;
+    let mut tls = BTreeMap::from([("require_auth".to_owned(), "scram-sha-256".to_owned())]);
+    if input.settings.tls() == TlsMode::Required {
+        tls.insert("sslmode".to_owned(), "verify-ca".to_owned());
+        tls.insert("sslrootcert".to_owned(), input.settings.node.keyring.root_file().display().to_string());
+    }
+    let (username, password) = (CONSOLE_USER.to_owned(), Some(password));
+    let times = own.map_or_else(PoolConfig::default_control, |own| own.control.clone());
+    Some(PgBouncerConfig { consoles, username, password, other_password, tls, ..times })
+}
+
+/// Sets the file that leads a pool to this member, for the next `RELOAD`. Returns false if it was set already.
+pub async fn choose_primary(console: &Console, primary: &NodeName) -> Result<bool, ConsoleError> {
+    let present = console.setting("conffile").await?;
+    let wanted = Path::new(&present).with_file_name(files::name(primary)).display().to_string();
+    if wanted != present {
+        console.set_conffile(&wanted).await?;
+    }
+    Ok(wanted != present)
+}
+
+/// Stops the pool of this member, if it runs.
+pub async fn stop(settings: &Settings) {
+    if let Some(process) = process::adopt(settings).await {
+        process::end(&process).await;
+        tracing::info!("stopped PgBouncer");
+    }
+}
+
+/// Runs as long as the daemon.
+pub async fn keep_running(background: Background, state: watch::Sender<PoolState>) {
+    let (mut keeper, mut may_run) = (PoolKeeper::new(background.clone()), true);
+    // Before the first cycle, the settings may not be those of the cluster.
+    let _ = background.input.clone().changed().await;
+    loop {
+        let settings = background.settings();
+        let pool = if state.borrow().is_retired { None } else { settings.postgres.pool.as_ref() };
+        let done = match pool {
+            Some(pool) => keeper.step(&settings, pool).await,
+            None if may_run && background.view().config.is_some() => {
+                stop(&settings).await;
+                (keeper, may_run) = (PoolKeeper::new(background.clone()), false);
+                Ok(())
+            }
+            None => Ok(()),
+        };
+        may_run |= pool.is_some();
+        let obstacle = done.err().map(|error| {
+            error.downcast().unwrap_or_else(|error| Obstacle {
+                cause: format!("{error:#}"),
+                way_out: "correct that; its log is <data_dir>.pgbouncer/pgbouncer.log",
+            })
+        });
+        let (cause, way_out) = obstacle.map_or((None, ""), |it| (Some(it.cause), it.way_out));
+        if background.retries.alarm(RUN, cause.clone(), way_out) {
+            tracing::error!("the pool does not work: {}: {way_out}", cause.unwrap_or_default());
+        }
+        let host = settings.node.postgresql.connect_address.host.clone();
+        let address = keeper.process.as_ref().and(pool).map(|pool| Address { host, port: pool.port });
+        if state.send_if_modified(|state| std::mem::replace(&mut state.address, address.clone()) != address) {
+            background.refresh.notify_one();
+        }
+        match &keeper.process {
+            Some(process) => drop(tokio::time::timeout(INTERVAL, process.exited()).await),
+            None => tokio::time::sleep(INTERVAL).await,
+        }
+    }
+}
+
+/// The pool of this member, and what its files are made from.
+struct PoolKeeper {
+    background: Background,
+    process: Option<Pidfd>,
+    console: Option<Console>,
+    /// When the console last answered.
+    answered_at: Moment,
+    /// The version of the PgBouncer that runs, or will be started.
+    version: Option<(u32, u32)>,
+    /// The session in which the catalog is read, and the epoch of the leader for which it was opened.
+    source: Option<(Epoch, PostgresSession)>,
+    catalog: Option<Catalog>,
+    /// The password of the console, and its SCRAM secret.
+    console_login: Option<(Secret, Secret)>,
+    /// The servers of all members that this daemon has seen.
+    servers: BTreeMap<NodeName, Address>,
+    replicas: Replicas,
+    /// The last leader.
+    leader: Option<NodeName>,
+    /// Since when the pool has not led to that leader.
+    astray_since: Option<Moment>,
+}
+
+impl PoolKeeper {
+    fn new(background: Background) -> Self {
+        Self {
+            background,
+            process: None,
+            console: None,
+            answered_at: Moment::now(),
+            version: None,
+            source: None,
+            catalog: None,
+            console_login: None,
+            servers: BTreeMap::new(),
+            replicas: Replicas::default(),
+            leader: None,
+            astray_since: None,
+        }
+    }
+
+    /// Brings the files up to date, and lets a PgBouncer run with them.
+    async fn step(&mut self, settings: &Arc<Settings>, pool: &PoolConfig) -> anyhow::Result<()> {
+        let dir = process::directory(settings);
+        if let Some(process) = &self.process
+            && tokio::time::timeout(Duration::ZERO, process.exited()).await.is_ok()
+        {
+            tracing::warn!("PgBouncer has ended, so its clients were disconnected: it is started again");
+            (self.process, self.console, self.version) = (None, None, None);
+        }
+        self.note_members();
+        if self.process.is_none() {
+            (self.process, self.answered_at) = (process::adopt(settings).await, Moment::now());
+        }
+        if self.process.is_some() {
+            self.check_process(settings, pool).await?;
+        }
+        if self.process.is_none() {
+            let (settings, port) = (Arc::clone(settings), pool.port);
+            if let Some(obstacle) = run_blocking(move || Ok(obstacle(&settings, port))).await? {
+                return Err(obstacle.into());
+            }
+            self.version = process::installed_version().await;
+        }
+        // A PgBouncer that has ended is started without these waits.
+        if self.process.is_some() || self.catalog.is_none() {
+            self.replicas.check(&self.background, pool.max_lag).await;
+            match self.read_catalog(settings).await {
+                Ok(()) => self.background.retries.succeeded(READ_CATALOG),
+                Err(error) => {
+                    let way_out =
+                        "correct that; until then, its pool learns no new roles, passwords and rules";
+                    self.background.retries.failed(READ_CATALOG, &format!("{error:#}"), way_out);
+                    self.source = None;
+                }
+            }
+        }
+        let (Some(versions), Some(leader)) = (self.write_files(settings, pool).await?, self.leader.clone())
+        else {
+            return Ok(());
+        };
+        match self.console.take() {
+            Some(console) => {
+                if let Err(error) = self.load_files(&console, &versions, &leader, pool).await {
+                    // The next step notices a PgBouncer that does not answer.
+                    return if error.is::<ConsoleError>() { Ok(()) } else { Err(error) };
+                }
+                self.console = Some(console);
+            }
+            None if self.process.is_none() => self.start(&dir, &leader, pool).await?,
+            None => {}
+        }
+        Ok(())
+    }
+
+    fn note_members(&mut self) {
+        let view = self.background.view();
+        self.servers.retain(|name, _| !view.removed.contains_key(name));
+        for (name, member) in &view.members {
+            // The text goes into a file.
+            let address =
+                member.postgres_address().filter(|(host, _)| !host.contains([' ', '\'', '\n', ',']));
+            self.servers.extend(address.map(|(host, port)| (name.clone(), Address { host, port })));
+        }
+        if let Some(leader) = view.leader.as_ref().filter(|leader| self.servers.contains_key(&leader.name)) {
+            self.leader = Some(leader.name.clone());
+        }
+    }
+
+    /// Connects to the running PgBouncer. Ends it if it listens elsewhere than it should, or has long been silent.
+    async fn check_process(&mut self, settings: &Settings, pool: &PoolConfig) -> anyhow::Result<()> {
+        let dir = process::directory(settings);
+        let asked = async {
+            let console = match self.console.take() {
+                Some(console) => console,
+                None => local_console(&dir, pool.port).await?,
+            };
+            let listens = [console.setting("listen_addr").await?, console.setting("listen_port").await?];
+            let version = console
+                .run("SHOW VERSION")
+                .await?
+                .first()
+                .and_then(|row| process::version(row.get("version")?));
+            Ok::<_, ConsoleError>((console, listens, version))
+        };
+        let why = match asked.await {
+            Ok((console, listens, version))
+                if listens == [files::listen_addresses(settings).join(","), pool.port.to_string()] =>
+            {
+                (self.console, self.version, self.answered_at) = (Some(console), version, Moment::now());
+                return Ok(());
+            }
+            Ok(_) => "its address has changed".to_owned(),
+            Err(_) if Moment::now().since(self.answered_at) < SILENCE_TIMEOUT => return Ok(()),
+            Err(error) => error.to_string(),
+        };
+        tracing::warn!("PgBouncer is replaced: {why}");
+        if let Some(process) = self.process.take() {
+            process::end(&process).await;
+        }
+        Ok(())
+    }
+
+    /// Reads the catalog of the leader while it admits clients, because a standby may lag. If the leader refuses the
+    /// login, the local server answers.
+    async fn read_catalog(&mut self, settings: &Settings) -> anyhow::Result<()> {
+        let view = self.background.view();
+        let leader = view.leader.as_ref().zip(view.leader_member()).filter(|(_, member)| member.is_running());
+        let (Some((leader, member)), false) = (leader, view.holds_writes()) else {
+            // A smart shutdown would wait for the session.
+            self.source = None;
+            return Ok(());
+        };
+        let session = match &mut self.source {
+            Some((epoch, session)) if *epoch == leader.epoch => session,
+            source => {
+                let open = async |target| PostgresSession::open(&target, SessionTimeouts::default()).await;
+                let session = match member.postgres_address() {
+                    Some((host, port)) if leader.name != settings.node.name => {
+                        match open(settings.remote_superuser(&host, port)).await {
+                            Err(error) if error.refused_login().is_some() => open(settings.local()).await,
+                            opened => opened,
+                        }
+                    }
+                    _ => open(settings.local()).await,
+                };
+                &mut source.insert((leader.epoch, session?)).1
+            }
+        };
+        if let Some(catalog) = Catalog::read(session, self.catalog.as_ref()).await? {
+            self.catalog = Some(catalog);
+        }
+        Ok(())
+    }
+
+    /// Writes the files, and returns their digests. `None` while too little is known.
+    async fn write_files(
+        &mut self,
+        settings: &Settings,
+        pool: &PoolConfig,
+    ) -> anyhow::Result<Option<BTreeMap<String, String>>> {
+        let Some((password, _)) = console_passwords(settings) else {
+            let cause = "the members have no password to derive that of its console from".to_owned();
+            bail!(Obstacle { cause, way_out: "set postgresql.authentication.superuser.password" });
+        };
+        let (Some(catalog), Some(version)) = (&self.catalog, self.version) else { return Ok(None) };
+        self.console_login.take_if(|(known, _)| *known != password);
+        let console_login =
+            self.console_login.get_or_insert_with(|| (password.clone(), roles::scram_secret(&password)));
+        let (dir, replicas) = (process::directory(settings), self.replicas.chosen(&self.background));
+        let has_prepared_statements = version >= (1, 21);
+        let input = PoolInput {
+            settings,
+            pool,
+            catalog,
+            servers: &self.servers,
+            replicas: &replicas,
+            console_login,
+            has_prepared_statements,
+        };
+        let (texts, place) = (input.files(&dir), dir.clone());
+        let written = run_blocking(move || {
+            let versions = texts.write(&dir)?;
+            matriarch_postgres::files::rotate_log(&dir.join(process::LOG), MAX_LOG_SIZE).map(|()| versions)
+        });
+        written.await.map(Some).with_context(|| format!("{} cannot be written", place.display()))
+    }
+
+    async fn start(&mut self, dir: &Path, leader: &NodeName, pool: &PoolConfig) -> anyhow::Result<()> {
+        let (process, end) =
+            (process::start(dir, &files::name(leader)).await?, Moment::now() + START_TIMEOUT);
+        while self.console.is_none() && Moment::now() < end {
+            if tokio::time::timeout(POLL_INTERVAL, process.exited()).await.is_ok() {
+                bail!("PgBouncer ends at its start: {}", process::last_words(dir).await);
+            }
+            self.console = local_console(dir, pool.port).await.ok();
+        }
+        (self.process, self.answered_at) = (Some(process), Moment::now());
+        tracing::info!("started PgBouncer on port {}", pool.port);
+        Ok(())
+    }
+
+    /// Lets PgBouncer read its files if they have changed. If the leader cannot reach the pool, or is that of a standby
+    /// cluster, this also gives it the leader's address.
+    async fn load_files(
+        &mut self,
+        console: &Console,
+        versions: &BTreeMap<String, String>,
+        leader: &NodeName,
+        pool: &PoolConfig,
+    ) -> anyhow::Result<()> {
+        let (view, conffile) = (self.background.view(), console.setting("conffile").await?);
+        let is_standby_cluster = view.modes().standby_cluster;
+        let file = Path::new(&conffile).file_name().unwrap_or_default().to_string_lossy();
+        let is_astray =
+            file != files::name(leader) || is_standby_cluster && console.is_paused(&pool.control).await?;
+        self.astray_since = is_astray.then(|| self.astray_since.unwrap_or(Moment::now()));
+        if self.astray_since.is_some_and(|since| Moment::now().since(since) >= LEADER_TIMEOUT)
+            && let Some(member) = view.members.get(leader)
+            // The view may be old, so the leader must say so itself.
+            && replicas::passes(&self.background, member, if is_standby_cluster { "standby-leader" } else { "primary" }).await
+        {
+            choose_primary(console, leader).await?;
+            console.run("RELOAD").await?;
+            console.resume(&pool.control).await?;
+            tracing::info!("the pool of this member leads to {leader}");
+            return Ok(());
+        }
+        let Some(wanted) = versions.get(&*file) else { return Ok(()) };
+        if console.setting(VERSION_SETTING).await? == *wanted || console.is_paused(&pool.control).await? {
+            return Ok(());
+        }
+        // Before PgBouncer 1.22, a RELOAD cancels the logins in progress, and clients then get errors
+        // (findings/pgbouncer-reload-with-tls.sh).
+        if console.sum("SHOW POOLS", &["sv_login"], &pool.control).await? == 0 {
+            let reloaded = console.run_each(vec!["RELOAD".to_owned()]).await?;
+            let is_same_file = console.setting("conffile").await? == conffile;
+            if is_same_file && console.setting(VERSION_SETTING).await? != *wanted {
+                bail!("PgBouncer does not load {conffile}. {}", reloaded.concat());
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Connects through the Unix socket, where PgBouncer lets its own user in without a password.
+async fn local_console(dir: &Path, port: u16) -> Result<Console, ConsoleError> {
+    let login = PostgresLogin { user: "pgbouncer".to_owned(), is_ordinary: true, ..PostgresLogin::default() };
+    Console::log_in(&Address { host: dir.display().to_string(), port }, login).await
+}
