@@ -51,6 +51,17 @@ async fn wait_until_listed(cluster: &Cluster, words: &str, is_listed: bool) {
 /// Postgres admits the address of each pool, so the pool must refuse the clients that Postgres would refuse.
 async fn assert_that_pools_check_logins(cluster: &Cluster, leader: &ClusterNode) {
     let [n1, n2, _] = &cluster.nodes[..] else { unreachable!() };
+    let wait_for_refusal = async |login: &str| {
+        let seen = until(TIMEOUT, "a refusal by the pool", async || {
+            let Err(error) = ask(cluster, n2, login, "select 1").await else { return Ok(None) };
+            // The second text is that of PgBouncer 1.26 if no rule matches.
+            let is_refusal = ["login rejected", "no authentication method"]
+                .iter()
+                .any(|words| format!("{error:#}").contains(words));
+            if is_refusal { Ok(Some(())) } else { Err(error) }
+        });
+        cluster.explain(seen.await).unwrap();
+    };
     let rules = [
         "local all all trust",
         "hostnossl all shop all reject",
@@ -60,17 +71,10 @@ async fn assert_that_pools_check_logins(cluster: &Cluster, leader: &ClusterNode)
         node.edit(&json!({"postgresql": {"pg_hba": rules}})).unwrap();
         node.signal(Signal::HUP);
     }
-    wait_for(
-        cluster,
-        n2,
-        "user=shop password=second dbname=shop sslmode=disable",
-        "select 1",
-        "login rejected",
-    )
-    .await;
+    wait_for_refusal("user=shop password=second dbname=shop sslmode=disable").await;
 
     leader.sql("alter role shop nologin").await.unwrap();
-    wait_for(cluster, n2, "user=shop password=second dbname=shop", "select 1", "login rejected").await;
+    wait_for_refusal("user=shop password=second dbname=shop").await;
     leader.sql("alter role shop login").await.unwrap();
 
     // The console shows each name that a client has tried, here one in Latin-1.
@@ -202,6 +206,8 @@ async fn a_new_leader_has_the_working_set_and_the_due_tables_of_the_old_one() {
     ] {
         session.rows(sql, TIMEOUT).await.unwrap();
     }
+    // Before PostgreSQL 15, an idle session does not report its last counts.
+    drop(session);
     let counted = "select sum(n_dead_tup) from pg_stat_user_tables";
     cluster.wait_answer(leader, counted, "10000", TIMEOUT).await.unwrap();
     let make_cold = async |node: &ClusterNode| {
