@@ -198,7 +198,7 @@ async fn a_new_leader_has_the_working_set_and_the_due_tables_of_the_old_one() {
     let (leader, standbys) = cluster.roles().await.unwrap();
     let session = SqlSession::open(leader.postgres, TIMEOUT).await.unwrap();
     for sql in [
-        "create table hot as select id, repeat('x', 1000) as pad from generate_series(1, 60000) as id",
+        "create table hot with (autovacuum_enabled = off) as select id, repeat('x', 1000) as pad from generate_series(1, 60000) as id",
         "vacuum freeze analyze hot",
         "create table due as select generate_series(1, 5000) as id; delete from due",
         "create table spared with (autovacuum_enabled = off) as select generate_series(1, 5000) as id; delete from spared",
