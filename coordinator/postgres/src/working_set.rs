@@ -182,7 +182,7 @@ pub fn survey(data_dir: &Path, files: &[CachedFile], room: u64) -> (Warmth, Vec<
     (Warmth { fitting: warmth.working_set.min(room).max(warmth.cached), ..warmth }, missing)
 }
 
-/// Reads cached blocks of one file without copying them. The kernel drops blocks that nobody reads first, and with
+/// Reads cached blocks of one file without copying them. The kernel drops unread blocks first, and with
 /// proactive reclaim, as on some virtual machines, it does so even if there is free memory.
 fn mark_as_used(path: &Path, runs: &[Run]) -> io::Result<()> {
     if runs.is_empty() {
