@@ -26,6 +26,7 @@ pub mod page_scan;
 pub mod parameters;
 mod password_guard;
 pub mod paths;
+pub mod preload;
 pub mod process;
 pub mod progress;
 pub mod promote;

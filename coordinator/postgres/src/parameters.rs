@@ -168,6 +168,7 @@ pub struct PendingParameter {
 /// one, or the server reports it.
 ///
 /// The server alone cannot tell, because values on its command line hide those in the files.
+/// `shared_preload_libraries` is there too (`preload`), so it is compared with the files.
 /// Recovery settings are ignored: a primary does not use them.
 pub async fn pending_restart(
     session: &PostgresSession,
@@ -175,11 +176,15 @@ pub async fn pending_restart(
 ) -> Result<BTreeMap<String, PendingParameter>, QueryError> {
     let rows = session
         .simple(
-            "SELECT lower(name), setting, unit, vartype, current_setting(name), pending_restart, source = 'override', \
-             CASE WHEN pending_restart THEN (SELECT f.setting FROM pg_file_settings f \
-             WHERE lower(f.name) = lower(s.name) ORDER BY f.seqno DESC LIMIT 1) END, \
+            "SELECT lower(name), setting, unit, vartype, current_setting(name), \
+             CASE WHEN is_ours THEN setting <> coalesce(in_file, '') ELSE pending_restart END, \
+             source = 'override', in_file, \
              min_val, max_val, array_to_string(enumvals, ',') \
-             FROM pg_settings s WHERE context = 'postmaster' \
+             FROM pg_settings s, \
+             LATERAL (SELECT name = 'shared_preload_libraries' AND source = 'command line') o (is_ours), \
+             LATERAL (SELECT CASE WHEN pending_restart OR is_ours THEN (SELECT f.setting FROM pg_file_settings f \
+             WHERE lower(f.name) = lower(s.name) ORDER BY f.seqno DESC LIMIT 1) END) w (in_file) \
+             WHERE context = 'postmaster' \
              AND name NOT LIKE 'recovery\\_target%' \
              AND name NOT IN ('restore_command', 'primary_conninfo', 'primary_slot_name')",
         )

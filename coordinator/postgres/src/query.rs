@@ -14,6 +14,7 @@ use crate::connect::FOREIGN_LISTENER;
 use crate::connect::connect_to;
 pub use crate::connect::open_console;
 use crate::password_guard::CLEAR_TEXT;
+use crate::preload::{LibraryState, STATE_COLUMNS};
 
 /// Time limits of a session.
 #[derive(Debug, Clone, Copy)]
@@ -50,6 +51,7 @@ pub struct PostgresSession {
     /// Start time of the postmaster, in seconds since 1970.
     postmaster_start: f64,
     hba_file: Option<String>,
+    library: LibraryState,
     status_statement: tokio::sync::OnceCell<Statement>,
 }
 
@@ -79,6 +81,7 @@ impl PostgresSession {
                 system_id: SystemId(first.get::<_, i64>(1).cast_unsigned()),
                 postmaster_start: first.get(2),
                 hba_file: first.get(3),
+                library: LibraryState::of(first.get(4), first.get(5)),
                 status_statement: tokio::sync::OnceCell::new(),
             })
         };
@@ -115,6 +118,11 @@ impl PostgresSession {
     /// Returns the `hba_file` of the server. `None` if this role may not see it.
     pub fn hba_file(&self) -> Option<&str> {
         self.hba_file.as_deref()
+    }
+
+    /// Returns whether the server has our library.
+    pub fn library(&self) -> &LibraryState {
+        &self.library
     }
 
     /// Returns true if the server is in recovery, and therefore read-only.
@@ -197,7 +205,7 @@ fn first() -> String {
         "SELECT pg_catalog.current_setting('server_version_num')::pg_catalog.int4, \
          (SELECT system_identifier FROM pg_catalog.pg_control_system()), \
          pg_catalog.date_part('epoch', pg_catalog.pg_postmaster_start_time()), \
-         (SELECT setting FROM pg_catalog.pg_settings WHERE name = 'hba_file'), \
+         (SELECT setting FROM pg_catalog.pg_settings WHERE name = 'hba_file'), {STATE_COLUMNS}, \
          (SELECT pg_catalog.count(pg_catalog.set_config(name, '0', false)) FROM pg_catalog.pg_settings \
           WHERE name IN ({LATER_TIMEOUTS}))"
     )

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use matriarch_config::quantity;
-use matriarch_os::program::Program;
+use matriarch_os::program::{CommandError, Output, Program};
 
 use crate::conf::Conf;
 use crate::parameters::ConfigErrorMessage;
@@ -32,12 +32,7 @@ pub async fn obstacle(
     if let Err(missing) = tablespaces::check(paths).await {
         return Some(missing.to_string());
     }
-    let program = Program::new(paths.program("postgres"))
-        .args(["-C", "shared_preload_libraries"])
-        .args(paths.server_arguments(&paths.conf()))
-        .args(command_line.iter().map(|(name, value)| format!("--{name}={value}")))
-        .in_c_locale();
-    let answer = match program.run(TIMEOUT).await {
+    let answer = match ask_for_libraries(paths, command_line).await {
         Ok(answer) => answer,
         Err(error) => {
             tracing::warn!("the configuration is not checked before the restart: {error}");
@@ -58,6 +53,18 @@ pub async fn obstacle(
         return Some(wrong);
     }
     missing_library(session, server, &libraries).await
+}
+
+/// Lets the server read its configuration, and print its `shared_preload_libraries`.
+pub(crate) async fn ask_for_libraries(
+    paths: &Paths,
+    command_line: &BTreeMap<String, String>,
+) -> Result<Output, CommandError> {
+    let program = Program::new(paths.program("postgres"))
+        .args(["-C", "shared_preload_libraries"])
+        .args(paths.server_arguments(&paths.conf()))
+        .args(command_line.iter().map(|(name, value)| format!("--{name}={value}")));
+    program.in_c_locale().run(TIMEOUT).await
 }
 
 /// Returns a parameter that is too low for the replication slots or the prepared transactions of

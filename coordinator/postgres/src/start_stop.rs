@@ -20,7 +20,7 @@ use crate::paths::{note_places, remove_stale_locks};
 use crate::process::{PidFile, ProcessError};
 use crate::progress::{ShutdownTimeout, wait_for_archive_timeout, wait_for_standby_timeout};
 use crate::tablespaces::{self, UnusableDirectory};
-use crate::{Paths, Postmaster, Stopped, files, process, promote, run_blocking, socket_lock};
+use crate::{Paths, Postmaster, Stopped, files, preload, process, promote, run_blocking, socket_lock};
 
 /// Pause between two checks of a starting or stopping server.
 const POLL_INTERVAL: Duration = Duration::from_millis(4);
@@ -128,6 +128,7 @@ pub async fn start(
     let log = run_blocking(move || prepare(&prepare_paths, start, &port).map(|()| open_log(&prepare_paths)))
         .await
         .map_err(|cause| prepare_error(&paths.data_dir, cause))??;
+    let command_line = preload::add_to(paths, command_line).await;
     let mut program = Program::new(paths.program("postgres"))
         .args(paths.server_arguments(&paths.conf()))
         .args(command_line.iter().map(|(name, value)| format!("--{name}={value}")))

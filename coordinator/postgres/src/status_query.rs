@@ -5,6 +5,7 @@ use matriarch_config::VersionFeature;
 use matriarch_dcs::{Lsn, SystemId, Timeline};
 use serde::Deserialize;
 
+use crate::preload::LibraryState;
 use crate::query::{PostgresSession, QueryError};
 
 /// The status of a running server.
@@ -40,6 +41,8 @@ pub struct ServerStatus {
     pub closed: bool,
     /// Start time of the postmaster, in seconds since 1970.
     pub postmaster_start: f64,
+    /// Whether the server has our library.
+    pub library: LibraryState,
 }
 
 /// What the processes of a server wait for.
@@ -327,6 +330,7 @@ impl PostgresSession {
             version: self.version(),
             closed: self.hba_file().is_some_and(super::hba_lockout::is_lockout_file),
             postmaster_start: self.postmaster_start(),
+            library: self.library().clone(),
         })
     }
 }

@@ -1,0 +1,27 @@
+//! The library that Postgres preloads. It does only what cannot be done outside the server.
+//!
+//! One file serves all supported versions, without their headers. The postmaster loads it, and every other process
+//! inherits it. Postgres leaves a function with `longjmp` after an error, so no value here may have a destructor.
+
+#![no_std]
+#![allow(unsafe_code, reason = "every call goes to Postgres or to the C library")]
+
+mod commit_wait;
+mod libc;
+mod magic;
+mod parameters;
+mod postgres;
+
+/// Postgres calls this once, after it has loaded the library.
+#[unsafe(no_mangle)]
+pub extern "C" fn _PG_init() {
+    parameters::init();
+    commit_wait::init();
+}
+
+/// Only the shared object needs a handler, and only that is built to abort.
+#[cfg(panic = "abort")]
+#[panic_handler]
+fn panic(_: &core::panic::PanicInfo<'_>) -> ! {
+    libc::abort()
+}

@@ -1,0 +1,72 @@
+//! The symbols of Postgres that are used. Each is the same in versions 13 to 19, unless its comment says otherwise.
+//! Check all of them against the headers before a version is added to `magic::NEWEST`.
+
+use core::ffi::{CStr, c_char, c_int, c_uint, c_void};
+use core::sync::atomic::{AtomicI32, AtomicPtr};
+
+/// A pointer to a structure of Postgres. Its fields differ between versions, so it is only passed on.
+pub type Opaque = *mut c_void;
+
+/// Values of `XactEvent`.
+pub const XACT_EVENT_COMMIT: c_uint = 0;
+pub const XACT_EVENT_ABORT: c_uint = 2;
+pub const XACT_EVENT_PREPARE: c_uint = 4;
+pub const XACT_EVENT_PRE_COMMIT: c_uint = 5;
+pub const XACT_EVENT_PRE_PREPARE: c_uint = 7;
+
+/// Values of `GucContext`.
+pub const PGC_INTERNAL: c_uint = 0;
+pub const PGC_POSTMASTER: c_uint = 1;
+/// A value of `GucSource`: the command line.
+pub const PGC_S_ARGV: c_uint = 4;
+
+/// `ProcessUtility_hook_type` of version 13.
+pub type ProcessUtility13 = unsafe extern "C" fn(Opaque, Opaque, c_uint, Opaque, Opaque, Opaque, Opaque);
+/// `ProcessUtility_hook_type` of later versions.
+pub type ProcessUtility = unsafe extern "C" fn(Opaque, Opaque, bool, c_uint, Opaque, Opaque, Opaque, Opaque);
+
+// A process of Postgres has one thread. The variables are atomic because its signal handlers write some of them.
+unsafe extern "C" {
+    pub safe static InterruptPending: AtomicI32;
+    pub safe static QueryCancelPending: AtomicI32;
+    /// Not null while a statement runs.
+    pub safe static ActivePortal: AtomicPtr<c_void>;
+    /// A `ProcessUtility13` or a `ProcessUtility`, or null.
+    pub safe static ProcessUtility_hook: AtomicPtr<c_void>;
+
+    /// Has the type of the hook.
+    pub fn standard_ProcessUtility();
+    pub fn ProcessInterrupts();
+    pub fn RegisterXactCallback(callback: extern "C" fn(c_uint, Opaque), argument: Opaque);
+    pub safe fn GetTopTransactionIdIfAny() -> u32;
+    pub fn CreateCommandTag(statement: Opaque) -> c_uint;
+    pub fn GetCommandTagName(tag: c_uint) -> *const c_char;
+    fn GetConfigOption(name: *const c_char, missing_ok: bool, restrict_privileged: bool) -> *const c_char;
+    pub fn SetConfigOption(name: *const c_char, value: *const c_char, context: c_uint, source: c_uint);
+    pub fn DefineCustomBoolVariable(
+        name: *const c_char,
+        short_description: *const c_char,
+        long_description: *const c_char,
+        value: *mut bool,
+        boot_value: bool,
+        context: c_uint,
+        flags: c_int,
+        check_hook: Opaque,
+        assign_hook: Opaque,
+        show_hook: Opaque,
+    );
+}
+
+/// Calls `read` with the value of a parameter. Returns `None` if there is no such parameter.
+pub fn with_parameter<T>(name: &CStr, read: impl FnOnce(&CStr) -> T) -> Option<T> {
+    // SAFETY: the name is a C string. With these arguments the call raises no error.
+    let value = unsafe { GetConfigOption(name.as_ptr(), true, false) };
+    // SAFETY: the value is a C string. It lasts until this parameter is set, or a number is read.
+    (!value.is_null()).then(|| read(unsafe { CStr::from_ptr(value) }))
+}
+
+/// Returns the major version of the server, or 0 if it cannot be read.
+pub fn major_version() -> c_int {
+    let number = with_parameter(c"server_version_num", |text| text.to_str().ok()?.parse::<c_int>().ok());
+    number.flatten().unwrap_or_default() / 10_000
+}
