@@ -3,6 +3,7 @@
 import base64
 import contextlib
 import os
+import re
 import subprocess
 import time
 
@@ -12,6 +13,7 @@ from statefulset import PAGE, StatefulSet, Writer, run, until
 import application
 
 S3 = "10.77.0.1:8333"
+POD_AUTHORITY = "/var/lib/postgresql/matriarch.tls/root.crt"
 
 
 @contextlib.contextmanager
@@ -43,15 +45,30 @@ def uri(cluster, database):
     return base64.b64decode(cluster.get(f"secret {cluster.name}-{database}")["data"].get("uri", "")).decode()
 
 
+def mount_authority(cluster):
+    """Writes the CA certificate of the Secret into a file, as the kubelet does for an application."""
+    file = cluster.dir / "ca.crt"
+    file.write_bytes(base64.b64decode(cluster.get(f"secret {cluster.name}-app")["data"]["ca.crt"]))
+    return file
+
+
+def with_authority(cluster, address, file):
+    """The URI with the path of another copy of the CA certificate."""
+    return re.sub(f"sslrootcert=/run/secrets/{cluster.name}-[a-z]+/ca.crt", f"sslrootcert={file}", address)
+
+
 def logs_in(cluster, address):
-    """The URI must work as it is in a pod, which also resolves its host."""
+    """The URI must work in a pod, which also resolves its host."""
+    address = with_authority(cluster, address, POD_AUTHORITY)
     return cluster.run(f"kubectl exec {cluster.name}-0 -- psql '{address}' -Atc 'select current_user'")
 
 
 @contextlib.contextmanager
 def django(cluster):
-    """Runs Django with the URI in the Secret. At the end, the primary must have each row that it has written."""
+    """Runs Django with the URI and the CA in the Secret. At the end, the primary must have each row that it has written."""
     address, log = until("the URI", lambda: uri(cluster, "app")), cluster.dir / "django.log"
+    assert "@db-primary:5432/app?sslmode=verify-full&" in address, address
+    address = with_authority(cluster, address, mount_authority(cluster))
     with log.open("w") as output:
         process = subprocess.Popen(["/usr/bin/python3", "-c", application.DJANGO, address], stdout=output, stderr=output,
                                    env=os.environ | {"PGHOSTADDR": cluster.service})
@@ -104,10 +121,13 @@ def changes(cluster):
             assert logs_in(cluster, old := uri(cluster, "blog")) == "blog"
             change(cluster, log, values("passwordVersion"), "its password", lambda: uri(cluster, "blog") != old)
             assert logs_in(cluster, uri(cluster, "blog")) == "blog"
-            cluster.run(f"! kubectl exec db-0 -- psql '{old}' -c select")
+            old = with_authority(cluster, old, POD_AUTHORITY)
+            assert "authentication failed" in cluster.run(f"! kubectl exec db-0 -- psql '{old}' -c select 2>&1")
             replicator = "host=db-primary user=replicator password=NEW_PASSWORD dbname=postgres replication=database"
             change(cluster, log, values("NEW_PASSWORD"), "the replication password", lambda: logs_in(cluster, replicator))
             until("the end of the change", lambda: cluster.page("new-secret") is not None and cluster.page("new-authority"))
+            until("the new CA in the Secret", lambda: mount_authority(cluster).read_text().strip() == cluster.run(
+                f"kubectl exec db-0 -- cat {POD_AUTHORITY}"))
             assert containers(cluster) == running, "a pod was restarted"
             change(cluster, log, values("memory: 2Gi"), "the memory",
                    lambda: everywhere(cluster, "show effective_cache_size") == {"1536MB"})

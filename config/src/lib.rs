@@ -8,6 +8,7 @@ pub mod bin_dirs;
 mod bootstrap;
 mod check;
 mod check_postgresql;
+pub mod client_timeout;
 mod cluster;
 mod cluster_switchover;
 pub mod command_settings;

@@ -35,7 +35,7 @@ roles: {}
 passwords: {}
 
 pool:
-  # The URIs lead through PgBouncer.
+  # Each pod runs PgBouncer on port 6432.
   enabled: true
   # Connections to Postgres for one role and database, from each pod. By default, it depends on max_connections.
   size: null

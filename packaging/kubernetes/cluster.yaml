@@ -41,7 +41,7 @@ kind: Secret
 metadata: {name: db-app}
 data:
   host: ZGItcHJpbWFyeQ==
-  port: NjQzMg==
+  port: NTQzMg==
   dbname: YXBw
   username: YXBw
 ---

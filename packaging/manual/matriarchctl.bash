@@ -1192,16 +1192,12 @@ _matriarchctl() {
             return 0
             ;;
         matriarchctl__subcmd__connection__subcmd__string)
-            opts="-d -U -f -h --pool --driver --dbname --username --ca-file --format --help"
+            opts="-d -U -f -h --pool --dbname --username --driver --ca-file --timeout --format --help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
             fi
             case "${prev}" in
-                --driver)
-                    COMPREPLY=($(compgen -W "libpq psycopg sqlalchemy django asyncpg pgjdbc pgx tokio-postgres sqlx node-postgres postgres.js" -- "${cur}"))
-                    return 0
-                    ;;
                 --dbname)
                     COMPREPLY=($(compgen -f "${cur}"))
                     return 0
@@ -1218,7 +1214,15 @@ _matriarchctl() {
                     COMPREPLY=($(compgen -f "${cur}"))
                     return 0
                     ;;
+                --driver)
+                    COMPREPLY=($(compgen -W "libpq psycopg sqlalchemy django asyncpg pgjdbc pgx tokio-postgres sqlx node-postgres postgres.js" -- "${cur}"))
+                    return 0
+                    ;;
                 --ca-file)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --timeout)
                     COMPREPLY=($(compgen -f "${cur}"))
                     return 0
                     ;;
@@ -1252,7 +1256,7 @@ _matriarchctl() {
             return 0
             ;;
         matriarchctl__subcmd__database__subcmd__add)
-            opts="-f -h --owner --extension --new-password --driver --ca-file --format --help"
+            opts="-f -h --owner --extension --new-password --driver --ca-file --timeout --format --help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -1271,6 +1275,10 @@ _matriarchctl() {
                     return 0
                     ;;
                 --ca-file)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --timeout)
                     COMPREPLY=($(compgen -f "${cur}"))
                     return 0
                     ;;

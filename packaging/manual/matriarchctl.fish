@@ -145,12 +145,15 @@ sqlx\t'Rust'
 node-postgres\t'Node.js, the package pg'
 postgres.js\t'Node.js, the package postgres'"
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand database; and __fish_seen_subcommand_from add" -l ca-file -d 'CA certificate of the members, as a file on the application\'s host [default: root.crt of this host]' -r -F
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand database; and __fish_seen_subcommand_from add" -l timeout -d 'Give up a server that accepts no data for this long: 2s for short transactions, none for loads [default: 15s, through a pool none]' -r
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand database; and __fish_seen_subcommand_from add" -s f -l format -d 'Output format' -r -f -a "text\t''
 json\t''"
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand database; and __fish_seen_subcommand_from add" -l new-password -d 'Replace the password of a role that has one'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand database; and __fish_seen_subcommand_from add" -s h -l help -d 'Print help (see more with \'--help\')'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand database; and __fish_seen_subcommand_from help" -f -a "add" -d 'Create a database and the role that owns it, and print the application\'s URI'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand database; and __fish_seen_subcommand_from help" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand connection-string" -s d -l dbname -d 'Database' -r
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand connection-string" -s U -l username -d 'Database user [default: chosen by the driver]' -r
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand connection-string" -l driver -d 'The driver of the application' -r -f -a "libpq\t'C, and everything that uses libpq, such as psql'
 psycopg\t'Python'
 sqlalchemy\t'Python, with psycopg'
@@ -162,9 +165,8 @@ tokio-postgres\t'Rust'
 sqlx\t'Rust'
 node-postgres\t'Node.js, the package pg'
 postgres.js\t'Node.js, the package postgres'"
-complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand connection-string" -s d -l dbname -d 'Database' -r
-complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand connection-string" -s U -l username -d 'Database user [default: chosen by the driver]' -r
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand connection-string" -l ca-file -d 'CA certificate of the members, as a file on the application\'s host [default: root.crt of this host]' -r -F
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand connection-string" -l timeout -d 'Give up a server that accepts no data for this long: 2s for short transactions, none for loads [default: 15s, through a pool none]' -r
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand connection-string" -s f -l format -d 'Output format' -r -f -a "text\t''
 json\t''"
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand connection-string" -l pool -d 'Connect through the members\' PgBouncers'

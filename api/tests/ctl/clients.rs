@@ -67,8 +67,8 @@ fn a_connection_string_names_every_member() {
     let stage = CtlFixture::new();
     assert_eq!(
         stage.shown(&["connection-string", "-d", "shop", "-U", "app"]),
-        "host=127.0.0.1,127.0.0.1 port=30541,30542 dbname=shop user=app target_session_attrs=read-write \
-         connect_timeout=2 tcp_user_timeout=2000 keepalives_idle=1 keepalives_interval=1 keepalives_count=2\n"
+        "host=127.0.0.1,127.0.0.1 port=30541,30542 dbname=shop user=app target_session_attrs=primary \
+         connect_timeout=2 tcp_user_timeout=15000 keepalives_idle=1 keepalives_interval=1 keepalives_count=15\n"
     );
     let one_by_one = stage.run(&["connection-string", "--driver", "sqlx"]);
     assert_eq!(

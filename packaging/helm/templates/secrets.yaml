@@ -15,7 +15,7 @@ kind: Secret
 metadata: {name: {{ $database.secret }}}
 data:
   host: {{ print $.Release.Name "-primary" | b64enc }}
-  port: {{ ternary "6432" "5432" $.Values.pool.enabled | b64enc }}
+  port: {{ b64enc "5432" }}
   dbname: {{ $name | b64enc }}
   username: {{ $database.owner | b64enc }}
 {{- end }}

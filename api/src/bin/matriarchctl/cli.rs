@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use clap::{Args, Parser, ValueEnum};
 
 use crate::commands::CtlCommand;
-use crate::commands::connection_string::ClientDriver;
+use crate::commands::connection_string::ClientArgs;
 use crate::commands::haproxy::HaproxyListener;
 use crate::output::OutputFormat;
 
@@ -218,18 +218,14 @@ pub struct ConnectionStringArgs {
     /// Connect through the members' PgBouncers
     #[arg(long)]
     pub pool: bool,
-    /// The driver of the application
-    #[arg(long, value_enum, default_value = "libpq")]
-    pub driver: ClientDriver,
     /// Database
     #[arg(short, long, default_value = "postgres")]
     pub dbname: String,
     /// Database user [default: chosen by the driver]
     #[arg(short = 'U', long)]
     pub username: Option<String>,
-    /// CA certificate of the members, as a file on the application's host [default: root.crt of this host]
-    #[arg(long, value_name = "FILE")]
-    pub ca_file: Option<PathBuf>,
+    #[command(flatten)]
+    pub client: ClientArgs,
 }
 
 /// `haproxy`.

@@ -9,6 +9,7 @@ use anyhow::Context as _;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use kube::api::{DynamicObject, Patch, PatchParams};
+use matriarch_config::client_timeout::{ClientTimeout, Route};
 use matriarch_config::quoting::url_part;
 use matriarch_config::{
     ClusterConfig, MergedSettings, PASSWORD_FILES, Secret, SettingsFile, parse_password, read_password,
@@ -24,9 +25,10 @@ use crate::settings::Settings;
 
 /// The annotation of a pod with the versions of what it mounts.
 const MOUNTED: &str = "matriarch/mounted";
-/// The options of the URI in the Secret of a database. Kubernetes ends no connection to a lost pod.
-const URI_OPTIONS: &str =
-    "sslmode=require&connect_timeout=2&tcp_user_timeout=5000&keepalives_idle=2&keepalives_interval=1";
+/// Where applications mount the Secret of their database, each in a directory with its name.
+const MOUNTS: &str = "/run/secrets";
+/// The port of Postgres in the chart.
+const POSTGRES_PORT: &str = "5432";
 /// How long the pools take to learn a new role or password.
 const POOL_DELAY: Duration = Duration::from_secs(2);
 /// How often a write is tried. All pods of a new cluster write at the same time, and the first one wins.
@@ -160,6 +162,14 @@ fn needed_keys(settings: &Settings, known: &Values) -> BTreeMap<String, Option<S
     keys
 }
 
+/// Returns the options of a URI. With the name of a Secret that has `ca.crt`, the driver verifies the server.
+fn uri_options(route: Route, secret_name: Option<&str>) -> String {
+    let tls = secret_name.map(|name| format!("sslmode=verify-full&sslrootcert={MOUNTS}/{name}/ca.crt"));
+    let others = ClientTimeout::default_for(route).libpq_options(route);
+    let others = others.iter().map(|(name, value)| format!("{name}={value}"));
+    tls.into_iter().chain(others).collect::<Vec<_>>().join("&")
+}
+
 /// Adds the password, the URI and the CA certificate to the Secret of each database, once they work.
 async fn publish_logins(background: &Background, objects: &Objects) -> anyhow::Result<()> {
     let settings = background.settings();
@@ -167,12 +177,12 @@ async fn publish_logins(background: &Background, objects: &Objects) -> anyhow::R
     for (database, declared) in &declarations.databases {
         let Some(role) = &declared.owner else { continue };
         let Some(Some(file)) = declarations.roles.get(role) else { continue };
-        let secret =
-            match objects.secrets.get(&format!("{}-{}", objects.set, database.replace('_', "-"))).await {
-                // The chart has not declared this database.
-                Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404) => continue,
-                found => found?,
-            };
+        let secret_name = format!("{}-{}", objects.set, database.replace('_', "-"));
+        let secret = match objects.secrets.get(&secret_name).await {
+            // The chart has not declared this database.
+            Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404) => continue,
+            found => found?,
+        };
         let files: [PathBuf; 2] = [file.clone(), settings.node.keyring.root_file()];
         let read = move || Ok((read_password(&files[0]).ok(), std::fs::read_to_string(&files[1]).ok()));
         let ((Some(password), root), present) = (run_blocking(read).await?, values(&secret)) else {
@@ -180,9 +190,11 @@ async fn publish_logins(background: &Background, objects: &Objects) -> anyhow::R
         };
         let (Some(host), Some(port)) = (present.get("host"), present.get("port")) else { continue };
         let [user, hidden, name] = [role, password.reveal(), database].map(url_part);
+        let route = if port == POSTGRES_PORT { Route::Direct } else { Route::Pool };
+        let options = uri_options(route, root.is_some().then_some(secret_name.as_str()));
         let mut new = Values::from([
             ("password".to_owned(), password.reveal().to_owned()),
-            ("uri".to_owned(), format!("postgresql://{user}:{hidden}@{host}:{port}/{name}?{URI_OPTIONS}")),
+            ("uri".to_owned(), format!("postgresql://{user}:{hidden}@{host}:{port}/{name}?{options}")),
         ]);
         new.extend(root.map(|root| ("ca.crt".to_owned(), root)));
         if new.iter().all(|(key, value)| present.get(key) == Some(value)) {
@@ -201,4 +213,19 @@ async fn publish_logins(background: &Background, objects: &Objects) -> anyhow::R
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_uri_verifies_the_server_with_the_file_that_the_page_mounts() {
+        let options = uri_options(Route::Direct, Some("db-app"));
+        let start =
+            "sslmode=verify-full&sslrootcert=/run/secrets/db-app/ca.crt&target_session_attrs=primary&";
+        assert!(options.starts_with(start), "{options}");
+        let page = include_str!("../../../../docs/src/operate/kubernetes.md");
+        assert!(page.contains("mountPath: /run/secrets/db-app,"));
+    }
 }

@@ -3,10 +3,12 @@
 //! The values were measured at switchovers and with silent hosts (docs/src/operate/connecting.md).
 
 use std::fmt::Write as _;
+use std::path::PathBuf;
 
 use anyhow::bail;
-use clap::ValueEnum;
+use clap::{Args, ValueEnum};
 use matriarch_config::ROOT_FILE;
+use matriarch_config::client_timeout::{ClientTimeout, Route};
 use matriarch_config::quoting::{self, url_part};
 
 use crate::cli::ConnectionStringArgs;
@@ -44,35 +46,27 @@ pub enum ClientDriver {
     PostgresJs,
 }
 
-/// libpq gives up a silent server after 2 s, also during a statement (`tcp_user_timeout`, in ms).
-const LIBPQ: [(&str, &str); 6] = [
-    ("target_session_attrs", "read-write"),
-    ("connect_timeout", "2"),
-    ("tcp_user_timeout", "2000"),
-    ("keepalives_idle", "1"),
-    ("keepalives_interval", "1"),
-    ("keepalives_count", "2"),
-];
-/// The same for tokio-postgres, which counts `tcp_user_timeout` in seconds.
-const TOKIO: [(&str, &str); 6] = [
-    ("target_session_attrs", "read-write"),
-    ("connect_timeout", "2"),
-    ("tcp_user_timeout", "2"),
-    ("keepalives_idle", "1"),
-    ("keepalives_interval", "1"),
-    ("keepalives_retries", "2"),
-];
-
-/// A pool finds the primary itself, and a statement must be able to wait there for the next one.
-const NOT_FOR_POOLS: [&str; 4] =
-    ["target_session_attrs", "targetServerType", "hostRecheckSeconds", "socketTimeout"];
+/// The options of each command that prints a connection string.
+#[derive(Debug, Clone, Args)]
+pub struct ClientArgs {
+    /// The driver of the application
+    #[arg(long, value_enum, default_value = "libpq")]
+    pub driver: ClientDriver,
+    /// CA certificate of the members, as a file on the application's host [default: root.crt of this host]
+    #[arg(long, value_name = "FILE")]
+    pub ca_file: Option<PathBuf>,
+    /// Give up a server that accepts no data for this long: 2s for short transactions, none for loads [default: 15s,
+    /// through a pool none]
+    #[arg(long, value_name = "TIME")]
+    pub timeout: Option<ClientTimeout>,
+}
 
 const SINGLE_HOST_ADVICE: &str = "this driver takes one host at a time: connect to them one after the other, with a limit of 1 s \
                           each, until one answers false to SELECT pg_is_in_recovery()";
 
 impl ClientDriver {
     fn takes_one_host(self) -> bool {
-        matches!(self, Self::Asyncpg | Self::Sqlx | Self::NodePostgres)
+        matches!(self, Self::Sqlx | Self::NodePostgres)
     }
 
     fn takes_url(self) -> bool {
@@ -99,40 +93,18 @@ impl ClientDriver {
         }
     }
 
-    /// Returns what the application needs besides a connection string for the pools.
-    fn pool_advice(self) -> &'static str {
-        match self {
-            Self::Sqlx | Self::NodePostgres => {
-                "this driver takes one host: any member will do, so use another one if that host is down"
-            }
-            Self::Django => {
-                "set DISABLE_SERVER_SIDE_CURSORS, because a cursor cannot outlive its transaction"
-            }
-            _ => "",
-        }
-    }
-
-    /// Returns what the application needs besides the connection string.
-    fn advice(self) -> &'static str {
-        match self {
-            Self::Libpq | Self::Psycopg | Self::Django | Self::TokioPostgres => "",
-            Self::Sqlalchemy => "pass pool_pre_ping=True to create_engine",
-            Self::Asyncpg => "connect to them one after the other, each with timeout=1 and command_timeout=2",
-            Self::Pgjdbc => {
-                "socketTimeout also ends every statement that takes longer than 2 s: raise it if yours do"
-            }
-            Self::Pgx => "give each statement a context with a time limit",
-            Self::Sqlx | Self::NodePostgres => SINGLE_HOST_ADVICE,
-            Self::PostgresJs => "do not write read-write here: this driver then stays on a standby",
-        }
+    /// Returns true if its connection string can contain a [`ClientTimeout`].
+    fn takes_timeout(self) -> bool {
+        !matches!(self, Self::Asyncpg | Self::Pgx | Self::Sqlx | Self::NodePostgres | Self::PostgresJs)
     }
 }
 
 /// What a connection string contains, besides the driver's settings.
 struct ConnectionTarget<'a> {
     hosts: &'a [(String, u16)],
-    /// True if the hosts are the members' pools. Each of them leads to the primary.
-    is_pool: bool,
+    route: Route,
+    /// `None` if the user has not chosen one.
+    timeout: Option<ClientTimeout>,
     user: Option<&'a str>,
     password: Option<&'a str>,
     dbname: &'a str,
@@ -166,58 +138,98 @@ impl ConnectionTarget<'_> {
         format!("{scheme}://{user}{hosts}/{dbname}{question}{settings}")
     }
 
+    /// Returns the settings with which the driver finds the primary, and gives up a silent host.
+    fn settings(&self, driver: ClientDriver) -> Vec<(&'static str, String)> {
+        use ClientDriver as Driver;
+        let timeout = self.timeout.unwrap_or(ClientTimeout::default_for(self.route));
+        let seconds = timeout.limit().map(|limit| limit.as_secs().to_string());
+        let (to_find_primary, others): (&[_], &[_]) = match driver {
+            Driver::Libpq | Driver::Psycopg | Driver::Sqlalchemy | Driver::Django => {
+                return timeout.libpq_options(self.route);
+            }
+            Driver::TokioPostgres => {
+                let translate = |(name, value)| match name {
+                    "target_session_attrs" => (name, "read-write".to_owned()),
+                    "tcp_user_timeout" => (name, seconds.clone().unwrap_or_default()),
+                    "keepalives_count" => ("keepalives_retries", value),
+                    _ => (name, value),
+                };
+                return timeout.libpq_options(self.route).into_iter().map(translate).collect();
+            }
+            Driver::Pgjdbc => (
+                &[("targetServerType", "primary"), ("hostRecheckSeconds", "1")],
+                &[("connectTimeout", "1"), ("tcpKeepAlive", "true")],
+            ),
+            Driver::Pgx => (&[("target_session_attrs", "primary")], &[("connect_timeout", "2")]),
+            Driver::Asyncpg | Driver::PostgresJs => (&[("target_session_attrs", "primary")], &[]),
+            Driver::Sqlx | Driver::NodePostgres => (&[], &[]),
+        };
+        let fixed = to_find_primary.iter().filter(|_| self.route == Route::Direct).chain(others);
+        // The only limit of pgjdbc also ends a long statement, so the user must ask for it.
+        let limit = seconds.filter(|_| driver == Driver::Pgjdbc && self.timeout.is_some());
+        let limit = limit.map(|seconds| ("socketTimeout", seconds));
+        fixed.map(|(name, value)| (*name, (*value).to_owned())).chain(limit).collect()
+    }
+
     /// Returns one line, or one line per host for drivers that must try each. With `as_url`, libpq gets a URL too.
     fn write(&self, driver: ClientDriver, as_url: bool) -> String {
         let in_url = self.root_file.map(|file| url_part(file).replace("%2F", "/"));
         let is_url = as_url && driver != ClientDriver::TokioPostgres || driver.takes_url();
         let tls = driver.tls_settings(if is_url { in_url.as_deref() } else { self.root_file });
-        let with_tls = |settings: &[(&'static str, &'static str)]| {
-            let mut all = [settings, &tls].concat();
-            all.retain(|(name, _)| !(self.is_pool && NOT_FOR_POOLS.contains(name)));
-            all
-        };
-        let one_by_one = |settings: &[(&str, &str)]| {
-            let urls = self.hosts.chunks(1).map(|host| self.url("postgresql", host, settings));
-            urls.take(if self.is_pool { 1 } else { usize::MAX }).collect::<Vec<_>>().join("\n")
-        };
+        let own = self.settings(driver);
+        let settings: Vec<_> = own.iter().map(|(name, value)| (*name, value.as_str())).chain(tls).collect();
+        let after = |first: &[(&str, &str)], scheme| self.url(scheme, &[], &[first, &settings].concat());
         match driver {
-            ClientDriver::Libpq | ClientDriver::Psycopg if is_url => {
-                self.url("postgresql", self.hosts, &with_tls(&LIBPQ))
-            }
-            ClientDriver::Libpq | ClientDriver::Psycopg => self.keyword_value(&with_tls(&LIBPQ)),
-            ClientDriver::TokioPostgres => self.keyword_value(&with_tls(&TOKIO)),
+            _ if !is_url => self.keyword_value(&settings),
             ClientDriver::Sqlalchemy | ClientDriver::Django => {
                 // Python reads only one host from a URL. SQLAlchemy splits `host=host:port` at each colon, also in an
                 // IPv6 address (findings/sqlalchemy-ipv6-hosts.sh).
                 let (hosts, ports): (Vec<_>, Vec<_>) =
                     self.hosts.iter().map(|(host, port)| (host.as_str(), port.to_string())).unzip();
-                let (hosts, ports) = (hosts.join(","), ports.join(","));
-                let hosts = [("host", hosts.as_str()), ("port", ports.as_str())].into_iter();
                 let scheme = if driver == ClientDriver::Django { "postgresql" } else { "postgresql+psycopg" };
-                self.url(scheme, &[], &hosts.chain(with_tls(&LIBPQ)).collect::<Vec<_>>())
+                after(&[("host", &hosts.join(",")), ("port", &ports.join(","))], scheme)
             }
-            ClientDriver::Asyncpg => one_by_one(&with_tls(&[("target_session_attrs", "primary")])),
-            ClientDriver::Sqlx | ClientDriver::NodePostgres => one_by_one(&tls),
-            ClientDriver::Pgx => {
-                let settings = [("target_session_attrs", "read-write"), ("connect_timeout", "2")];
-                self.url("postgresql", self.hosts, &with_tls(&settings))
+            ClientDriver::Asyncpg => {
+                // Python refuses a URL with several IPv6 addresses before the path.
+                let hosts: Vec<_> = self.hosts.iter().map(authority).collect();
+                after(&[("host", &hosts.join(","))], "postgresql")
             }
-            ClientDriver::PostgresJs => {
-                self.url("postgresql", self.hosts, &with_tls(&[("target_session_attrs", "primary")]))
+            ClientDriver::Sqlx | ClientDriver::NodePostgres => {
+                let urls = self.hosts.chunks(1).map(|host| self.url("postgresql", host, &settings));
+                let count = if self.route == Route::Pool { 1 } else { usize::MAX };
+                urls.take(count).collect::<Vec<_>>().join("\n")
             }
             ClientDriver::Pgjdbc => {
                 let login = [("user", self.user.map(url_part)), ("password", self.password.map(url_part))];
                 let user = login.iter().filter_map(|(name, value)| Some((*name, value.as_deref()?)));
-                let settings = [
-                    ("targetServerType", "primary"),
-                    ("connectTimeout", "1"),
-                    ("socketTimeout", "2"),
-                    ("hostRecheckSeconds", "1"),
-                ];
-                let settings: Vec<_> = user.chain(with_tls(&settings)).collect();
+                let settings: Vec<_> = user.chain(settings).collect();
                 ConnectionTarget { user: None, ..*self }.url("jdbc:postgresql", self.hosts, &settings)
             }
+            _ => self.url("postgresql", self.hosts, &settings),
         }
+    }
+
+    /// Returns what the application needs besides the connection string.
+    fn advice(&self, driver: ClientDriver) -> Option<&'static str> {
+        use ClientDriver as Driver;
+        Some(match (driver, self.route, self.timeout) {
+            (Driver::Pgjdbc, _, Some(ClientTimeout::After(_))) => {
+                "socketTimeout also ends every statement that takes longer"
+            }
+            (Driver::Sqlalchemy, ..) => "pass pool_pre_ping=True to create_engine",
+            (Driver::Sqlx | Driver::NodePostgres, Route::Pool, _) if self.hosts.len() > 1 => {
+                "this driver takes one host: any member will do, so use another one if that host is down"
+            }
+            (Driver::Sqlx | Driver::NodePostgres, ..) if self.hosts.len() > 1 => SINGLE_HOST_ADVICE,
+            (Driver::Asyncpg, ..) if self.hosts.len() > 1 => {
+                "this driver does not skip a silent host: if connect times out, pass the hosts in another order"
+            }
+            (Driver::Pgjdbc, Route::Direct, None) => {
+                "this driver waits for minutes if the primary's host goes silent: for short statements, add --timeout 2s"
+            }
+            (Driver::Pgx, Route::Direct, _) => "give each statement a context with a time limit",
+            _ => return None,
+        })
     }
 }
 
@@ -243,11 +255,23 @@ pub struct NewLogin<'a> {
     pub password: Option<&'a str>,
 }
 
-/// Returns the addresses of the members' pools, or else those of their servers.
-pub fn hosts(seen: &ClusterSnapshot, is_pool: bool) -> Vec<(String, u16)> {
-    let address = |member: &ListedMember| match is_pool {
-        true => member.pool.clone().map(|pool| (pool.host, pool.port)),
-        false => Some((member.host.clone()?, member.port.unwrap_or(5432))),
+/// Returns where the string leads: to the primary, unless the user wants the pools or the driver needs them.
+pub fn route(
+    settings: &CtlSettings,
+    seen: &ClusterSnapshot,
+    driver: ClientDriver,
+    wants_pool: bool,
+) -> Route {
+    // A Service is one host that leads to the primary.
+    let needs_pool = driver.takes_one_host() && settings.primary_service.is_none();
+    if wants_pool || needs_pool && !hosts(seen, Route::Pool).is_empty() { Route::Pool } else { Route::Direct }
+}
+
+/// Returns the addresses of the members' pools, or those of their servers.
+pub fn hosts(seen: &ClusterSnapshot, route: Route) -> Vec<(String, u16)> {
+    let address = |member: &ListedMember| match route {
+        Route::Pool => member.pool.clone().map(|pool| (pool.host, pool.port)),
+        Route::Direct => Some((member.host.clone()?, member.port.unwrap_or(5432))),
     };
     seen.member_list.members.iter().filter_map(address).collect()
 }
@@ -263,7 +287,9 @@ pub async fn print(
     args: &ConnectionStringArgs,
     login: Option<NewLogin<'_>>,
 ) -> anyhow::Result<()> {
-    let (mut hosts, cluster) = (hosts(seen, args.pool), access.cluster());
+    let ClientArgs { driver, ref ca_file, timeout } = args.client;
+    let route = route(settings, seen, driver, args.pool);
+    let (mut hosts, cluster) = (hosts(seen, route), access.cluster());
     if hosts.is_empty() && args.pool {
         bail!(
             "no member of {cluster} runs a pool: install PgBouncer, and run matriarchctl edit-config -s pgbouncer.port=6432"
@@ -278,29 +304,31 @@ pub async fn print(
         _ => super::list::warn_about_missing_members(access, &seen.member_list).await,
     }
     let own = seen.has_tls().then(|| settings.client.tls.cacert.clone().unwrap_or_else(|| ROOT_FILE.into()));
-    let root_file = args.ca_file.as_ref().or(own.as_ref()).map(|file| file.display().to_string());
+    let root_file = ca_file.as_ref().or(own.as_ref()).map(|file| file.display().to_string());
     let target = ConnectionTarget {
         hosts: &hosts,
-        is_pool: args.pool,
+        route,
+        timeout,
         user: args.username.as_deref(),
         password: login.as_ref().and_then(|login| login.password),
         dbname: &args.dbname,
         root_file: root_file.as_deref(),
     };
-    let text = target.write(args.driver, login.is_some());
+    let text = target.write(driver, login.is_some());
     report::result(|| text.clone().into(), &text)?;
-    if let (Some(file), None) = (own, &args.ca_file) {
+    if let (Some(file), None) = (own, ca_file) {
         let advice = match settings.primary_service {
             Some(_) => {
                 "the Secret of each database has it as ca.crt, so mount that, and name it with --ca-file"
             }
-            None => args.driver.tls_advice(),
+            None => driver.tls_advice(),
         };
         note(format!("the CA certificate of the servers is in {}: {advice}", file.display()));
     }
-    let advice = if args.pool { args.driver.pool_advice() } else { args.driver.advice() };
-    // With a Service, the driver has no hosts to choose from.
-    if !advice.is_empty() && (settings.primary_service.is_none() || !args.driver.takes_one_host()) {
+    if timeout.and_then(ClientTimeout::limit).is_some() && !driver.takes_timeout() {
+        note("the string of this driver cannot contain --timeout: set a time limit in the application");
+    }
+    if let Some(advice) = target.advice(driver) {
         note(advice);
     }
     Ok(())
@@ -313,7 +341,8 @@ mod tests {
     fn target(hosts: &[(String, u16)]) -> ConnectionTarget<'_> {
         ConnectionTarget {
             hosts,
-            is_pool: false,
+            route: Route::Direct,
+            timeout: None,
             user: None,
             password: None,
             dbname: "shop",
@@ -325,7 +354,7 @@ mod tests {
     fn any_pool_is_the_address() {
         let hosts = ["db1", "db2"].map(|host| (host.to_owned(), 6432));
         let target =
-            ConnectionTarget { is_pool: true, user: Some("a"), password: Some("p/w"), ..target(&hosts) };
+            ConnectionTarget { route: Route::Pool, user: Some("a"), password: Some("p/w"), ..target(&hosts) };
         let start = |driver| target.write(driver, true).split('&').next().unwrap_or_default().to_owned();
         assert_eq!(
             start(ClientDriver::Libpq),
@@ -345,15 +374,37 @@ mod tests {
     fn tokio_postgres_reads_its_string() {
         let read: tokio_postgres::Config = of(ClientDriver::TokioPostgres).parse().unwrap();
         assert_eq!((read.get_ports(), read.get_dbname()), ([5432, 5433].as_slice(), Some("my shop")));
-        assert_eq!(read.get_tcp_user_timeout().map(std::time::Duration::as_secs), Some(2));
+        assert_eq!(read.get_tcp_user_timeout().map(std::time::Duration::as_secs), Some(15));
+    }
+
+    #[test]
+    fn one_option_sets_the_limit() {
+        let hosts = [("db1".to_owned(), 5432)];
+        let limits = |driver, route, timeout: Option<&str>| {
+            let timeout = timeout.map(|text| text.parse().unwrap());
+            let text = ConnectionTarget { route, timeout, ..target(&hosts) }.write(driver, false);
+            let names = ["tcp_user_timeout", "socketTimeout", "keepalives_count"];
+            let is_limit = |option: &&str| names.iter().any(|name| option.starts_with(name));
+            text.split([' ', '&']).filter(is_limit).collect::<Vec<_>>().join(" ")
+        };
+        for (route, timeout, libpq, pgjdbc) in [
+            (Route::Direct, None, "tcp_user_timeout=15000 keepalives_count=15", ""),
+            (Route::Direct, Some("2s"), "tcp_user_timeout=2000 keepalives_count=2", "socketTimeout=2"),
+            (Route::Direct, Some("none"), "keepalives_count=15", ""),
+            (Route::Pool, None, "keepalives_count=15", ""),
+            (Route::Pool, Some("2s"), "tcp_user_timeout=2000 keepalives_count=2", "socketTimeout=2"),
+        ] {
+            assert_eq!(limits(ClientDriver::Libpq, route, timeout), libpq);
+            assert_eq!(limits(ClientDriver::Pgjdbc, route, timeout), pgjdbc);
+        }
     }
 
     #[test]
     fn names_are_encoded_and_hosts_are_listed() {
         assert_eq!(
             of(ClientDriver::Pgjdbc),
-            "jdbc:postgresql://10.0.0.1:5432,[fd00::2]:5433/my%20shop?user=app&targetServerType=primary&connectTimeout=1\
-             &socketTimeout=2&hostRecheckSeconds=1"
+            "jdbc:postgresql://10.0.0.1:5432,[fd00::2]:5433/my%20shop?user=app&targetServerType=primary\
+             &hostRecheckSeconds=1&connectTimeout=1&tcpKeepAlive=true"
         );
         assert_eq!(
             of(ClientDriver::Sqlx),
@@ -368,8 +419,11 @@ mod tests {
     #[test]
     fn the_page_has_the_string_of_each_driver() {
         let page = include_str!("../../../../../docs/src/operate/connecting.md");
-        let hosts = ["db1", "db2", "db3"].map(|host| (host.to_owned(), 5432));
-        for text in ClientDriver::value_variants().iter().map(|driver| target(&hosts).write(*driver, false)) {
+        for driver in ClientDriver::value_variants() {
+            let (route, port) =
+                if driver.takes_one_host() { (Route::Pool, 6432) } else { (Route::Direct, 5432) };
+            let hosts = ["db1", "db2", "db3"].map(|host| (host.to_owned(), port));
+            let text = ConnectionTarget { route, ..target(&hosts) }.write(*driver, false);
             assert!(page.contains(&format!("\n{text}\n")), "{text}");
         }
     }

@@ -1,18 +1,18 @@
 //! `database add`: makes the database and the role of an application, and prints its URI.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Context as _;
 use clap::Subcommand;
 use futures::future::join_all;
 use matriarch_api::command::databases::{ADD_DATABASE, AddedDatabase, NewDatabase};
+use matriarch_config::client_timeout::Route;
 use matriarch_dcs::Moment;
 
 use crate::cli::{ClusterArg, ConnectionStringArgs};
 use crate::cluster::ClusterAccess;
 use crate::cluster::settings::CtlSettings;
-use crate::commands::connection_string::{self, ClientDriver, NewLogin};
+use crate::commands::connection_string::{self, ClientArgs, NewLogin};
 use crate::commands::query;
 use crate::output::prompt::note;
 
@@ -38,12 +38,8 @@ pub enum DatabaseCommand {
         /// Replace the password of a role that has one
         #[arg(long)]
         new_password: bool,
-        /// The driver of the application
-        #[arg(long, value_enum, default_value = "libpq")]
-        driver: ClientDriver,
-        /// CA certificate of the members, as a file on the application's host [default: root.crt of this host]
-        #[arg(long, value_name = "FILE")]
-        ca_file: Option<PathBuf>,
+        #[command(flatten)]
+        client: ClientArgs,
     },
 }
 
@@ -52,7 +48,7 @@ pub enum DatabaseCommand {
 /// # Errors
 /// If there is no leader, or it refuses.
 pub async fn database(settings: &CtlSettings, command: &DatabaseCommand) -> anyhow::Result<()> {
-    let DatabaseCommand::Add { name, owner, extension, new_password, driver, ca_file } = command;
+    let DatabaseCommand::Add { name, owner, extension, new_password, client } = command;
     let access = ClusterAccess::open(settings, None).await?;
     let seen = access.read_state().await?;
     let leader = seen
@@ -72,11 +68,11 @@ pub async fn database(settings: &CtlSettings, command: &DatabaseCommand) -> anyh
         access.send(leader, &ADD_DATABASE, &request, TIMEOUT).await?.unless_refused()?.document()?;
     // The members of a new cluster may have started their pools meanwhile.
     let seen = access.read_state().await.unwrap_or(seen);
-    let pool = seen.member_list.members.iter().any(|member| member.pool.is_some());
+    let route = connection_string::route(settings, &seen, client.driver, false);
     if has_new_password {
         let mut login = tokio_postgres::Config::new();
         login.user(owner).password(&password).dbname(name);
-        let hosts = connection_string::hosts(&seen, pool);
+        let hosts = connection_string::hosts(&seen, route);
         let attempts = hosts.iter().map(|host| wait_for_login(login.clone(), host, settings, seen.has_tls()));
         for ((host, port), result) in hosts.iter().zip(join_all(attempts).await) {
             if let Err(error) = result {
@@ -93,11 +89,10 @@ pub async fn database(settings: &CtlSettings, command: &DatabaseCommand) -> anyh
     }
     let args = ConnectionStringArgs {
         cluster: ClusterArg { cluster: None },
-        pool,
-        driver: *driver,
+        pool: route == Route::Pool,
         dbname: name.clone(),
         username: Some(owner.clone()),
-        ca_file: ca_file.clone(),
+        client: client.clone(),
     };
     let login = NewLogin { password: has_new_password.then_some(password.as_str()) };
     connection_string::print(&access, settings, &seen, &args, Some(login)).await
