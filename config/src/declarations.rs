@@ -26,6 +26,8 @@ pub struct DeclaredDatabase {
     pub owner: Option<String>,
     /// The extensions that it has.
     pub extensions: Vec<String>,
+    /// The roles that it admits besides its owner. `None` leaves a database open that was open.
+    pub roles: Option<Vec<String>>,
 }
 
 impl Declarations {
@@ -36,6 +38,7 @@ impl Declarations {
         let database = |node: &YamlNode| DeclaredDatabase {
             owner: read::text(node, "owner"),
             extensions: read::names(node, "extensions"),
+            roles: node.get("roles").map(|_| read::names(node, "roles")),
         };
         Self {
             roles: valid("roles").map(|it| (it.key.clone(), read::path(&it.node, "password_file"))).collect(),
@@ -101,7 +104,11 @@ mod tests {
         });
         let tree = YamlNode::from_json(&document, &ValueOrigin::Document);
         assert_eq!(problems(&tree).len(), 5);
-        let shop = DeclaredDatabase { owner: Some("a.b".to_owned()), extensions: vec!["citext".to_owned()] };
+        let shop = DeclaredDatabase {
+            owner: Some("a.b".to_owned()),
+            extensions: vec!["citext".to_owned()],
+            ..Default::default()
+        };
         let wanted = Declarations {
             roles: [("a.b".to_owned(), Some("/p".into()))].into(),
             databases: [("shop".to_owned(), shop)].into(),

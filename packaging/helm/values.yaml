@@ -22,7 +22,7 @@ storage:
 parameters: {}
 
 # Each database gets a Secret RELEASE-NAME with its URI. Its owner is a role of the same name, unless you set owner.
-# A database that is removed here is not dropped.
+# It admits only its owner and those that you list in its roles. A database that is removed here is not dropped.
 databases:
   app:
     extensions: []

@@ -48,6 +48,37 @@ async fn wait_until_listed(cluster: &Cluster, words: &str, is_listed: bool) {
     cluster.explain(seen.await).unwrap();
 }
 
+/// `shop` is a declared database.
+async fn assert_that_only_declared_roles_are_admitted(cluster: &Cluster, leader: &ClusterNode) {
+    let admits = async |database: &str, wanted: &str| {
+        let sql = format!(
+            "select coalesce(string_agg(rolname, ' ' order by rolname), '') from pg_roles, pg_database \
+             where datname = '{database}' and datallowconn and rolname in ('shop', 'by_hand', 'listed') \
+             and has_database_privilege(rolname, datname, 'connect')"
+        );
+        let seen = until(TIMEOUT, wanted, async || Ok((leader.cell(&sql).await? == wanted).then_some(())));
+        cluster.explain(seen.await).unwrap();
+    };
+    for sql in [
+        "create role by_hand; create role listed; grant connect on database shop to by_hand",
+        "create database older",
+        // What a leader leaves behind that dies right after this statement.
+        "create database interrupted owner shop allow_connections false connection limit 2147483646",
+    ] {
+        leader.sql(sql).await.unwrap();
+    }
+    admits("shop", "by_hand shop").await;
+    let declare = async |databases| cluster.patch_config(&json!({"databases": databases})).await.unwrap();
+    declare(json!({"shop": {"roles": ["listed"]}, "older": {"owner": "shop"}, "interrupted": {}})).await;
+    admits("shop", "by_hand listed shop").await;
+    admits("interrupted", "shop").await;
+    admits("older", "by_hand listed shop").await;
+    declare(json!({"shop": {"roles": null}, "older": {"roles": []}})).await;
+    admits("shop", "by_hand shop").await;
+    admits("older", "shop").await;
+    declare(json!({"older": null, "interrupted": null})).await;
+}
+
 /// Postgres admits the address of each pool, so the pool must refuse the clients that Postgres would refuse.
 async fn assert_that_pools_check_logins(cluster: &Cluster, leader: &ClusterNode) {
     let [n1, n2, _] = &cluster.nodes[..] else { unreachable!() };
@@ -109,6 +140,7 @@ async fn each_member_leads_to_the_primary_and_its_pool_heals_itself() {
         .unwrap();
     wait_for(&cluster, n3, "user=shop password=first dbname=shop", "select 'A'::citext = 'a'", "t").await;
     wait_until_listed(&cluster, "the extension no_such is not installed", true).await;
+    assert_that_only_declared_roles_are_admitted(&cluster, leader).await;
     std::fs::write(&file, "second\n").unwrap();
     wait_for(&cluster, n3, "user=shop password=first dbname=shop", "select 1", "authentication failed").await;
     cluster.patch_config(&json!({"roles": null, "databases": {"shop": null}})).await.unwrap();

@@ -18,6 +18,12 @@ pub(super) const KEYS: &[ConfigKey] = &[
         "The leader creates this database, with this role as its owner.",
     ),
     dynamic("databases.*.extensions", ValueType::Names, "", "The extensions to create in this database."),
+    dynamic(
+        "databases.*.roles",
+        ValueType::Names,
+        "",
+        "The roles that may connect besides the owner. If set, even to [], a database that matriarch did not create is closed to others too.",
+    ),
     ConfigKey::new(
         KeyScope::Local,
         crate::tuning::DEFAULTS,

@@ -105,12 +105,21 @@ async fn apply(settings: &Settings, wanted: &Wanted) -> Vec<String> {
         }
     }
     for (name, database) in &wanted.declared.databases {
-        if let Err(error) = declared::create_database(&session, &server, name, database).await {
+        let created = declared::create_database(&session, &server, name, database).await;
+        let own = own_roles_in(settings, name);
+        if let Err(error) = created.and(declared::admit_roles(&session, name, database, &own).await) {
             problems.push(format!("database {name}: {error:#}"));
         }
     }
     // What a stop of the server has interrupted is not a problem of the declarations.
     if session.is_usable() { problems } else { Vec::new() }
+}
+
+/// Returns the roles with which the members log in to a database. Only the superuser enters any other than
+/// `postgresql.database`.
+fn own_roles_in<'a>(settings: &'a Settings, database: &str) -> Vec<&'a str> {
+    let roles = settings.node.postgresql.roles.by_section().map(|(_, role)| role.username.as_str());
+    if settings.local().database == database { roles.collect() } else { Vec::new() }
 }
 
 async fn apply_role(
@@ -132,7 +141,7 @@ async fn apply_role(
 pub(crate) fn refuse_own_role(settings: &Settings, role: &str) -> anyhow::Result<()> {
     let is_own = settings.node.postgresql.roles.by_section().any(|(_, own)| own.username == role);
     ensure!(
-        !is_own && ![CHECK_ROLE, crate::pgbouncer::CONSOLE_USER].contains(&role),
+        !is_own && ![CHECK_ROLE, declared::GRANTOR_ROLE, crate::pgbouncer::CONSOLE_USER].contains(&role),
         "matriarch itself uses the role {role}, so an application needs another one"
     );
     Ok(())
@@ -215,7 +224,11 @@ async fn try_to_add(background: &Background, request: &NewDatabase) -> anyhow::R
         })?;
     }
     declared::create_role(&session, owner).await?;
-    let database = DeclaredDatabase { owner: Some(owner.clone()), extensions: request.extensions.clone() };
+    let database = DeclaredDatabase {
+        owner: Some(owner.clone()),
+        extensions: request.extensions.clone(),
+        ..Default::default()
+    };
     declared::create_database(&session, &server, name, &database).await?;
     ensure!(
         !is_new || background.dcs.write_config(&document, Some(config.revision)).await?,

@@ -194,9 +194,10 @@ async fn check_declarations(before: &Settings, after: &Settings) -> anyhow::Resu
     }
     for (name, database) in new.databases.iter().filter(|(name, it)| old.databases.get(*name) != Some(it)) {
         let session = declared::connect(&before.local()).await.map_err(|error| NotYet(error.to_string()))?;
-        if let Some(owner) = database.owner.as_ref().filter(|owner| !new.roles.contains_key(*owner)) {
-            let exists = declared::may_log_in(&session, owner).await?.is_some();
-            ensure!(exists, "database {name}: the role {owner} does not exist, and is not declared");
+        let roles = database.owner.iter().chain(database.roles.iter().flatten());
+        for role in roles.filter(|role| !new.roles.contains_key(*role)) {
+            let exists = declared::may_log_in(&session, role).await?.is_some();
+            ensure!(exists, "database {name}: the role {role} does not exist, and is not declared");
         }
         if let (Some(wanted), Some(owner)) = (&database.owner, declared::owner(&session, name).await?) {
             ensure!(

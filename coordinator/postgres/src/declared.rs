@@ -1,5 +1,6 @@
-//! Creates declared roles, databases and extensions. Nothing here drops or takes away anything.
+//! Creates declared roles, databases and extensions, and admits roles to databases. Nothing here drops anything.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
@@ -14,6 +15,12 @@ use crate::upgrade::rows;
 
 /// Time limit for one statement. `CREATE DATABASE` may write two checkpoints.
 const TIMEOUT: Duration = Duration::from_secs(240);
+/// The connection limit of a database that is created, but still open to all roles. `CREATE DATABASE` runs in no
+/// transaction, so this mark tells the next try, also on another member, to finish the work.
+const UNFINISHED: i32 = i32::MAX - 1;
+/// The role in whose name declared roles are admitted. Postgres records it with each privilege, so a role that is no
+/// longer declared can be told from one that an operator has admitted with `GRANT`.
+pub const GRANTOR_ROLE: &str = "matriarch_grantor";
 
 /// Opens a superuser's session in which objects can be created.
 ///
@@ -97,7 +104,8 @@ pub async fn require_extension(session: &PostgresSession, name: &str) -> anyhow:
     Ok(())
 }
 
-/// Creates a database and its extensions, as far as they are missing. `session` leads to `server`.
+/// Creates a database that admits only its owner, and its extensions, as far as they are missing. `session` leads to
+/// `server`.
 ///
 /// # Errors
 /// The first thing that failed. The other extensions are created nevertheless.
@@ -107,9 +115,22 @@ pub async fn create_database(
     name: &str,
     declared: &DeclaredDatabase,
 ) -> anyhow::Result<()> {
+    let database = identifier(name);
     if owner(session, name).await?.is_none() {
         let owner = declared.owner.as_deref().map(|owner| format!(" OWNER {}", identifier(owner)));
-        session.simple(&format!("CREATE DATABASE {}{}", identifier(name), owner.unwrap_or_default())).await?;
+        let closed = format!("ALLOW_CONNECTIONS false CONNECTION LIMIT {UNFINISHED}");
+        session.simple(&format!("CREATE DATABASE {database}{} {closed}", owner.unwrap_or_default())).await?;
+    }
+    let unfinished = format!(
+        "SELECT 1 FROM pg_database WHERE datname = {} AND NOT datallowconn AND datconnlimit = {UNFINISHED}",
+        literal(name)
+    );
+    if !session.simple(&unfinished).await?.is_empty() {
+        let finish = format!(
+            "REVOKE CONNECT ON DATABASE {database} FROM PUBLIC; \
+             ALTER DATABASE {database} ALLOW_CONNECTIONS true CONNECTION LIMIT -1"
+        );
+        session.simple(&finish).await?;
         tracing::info!("created the database {name}");
     }
     if declared.extensions.is_empty() {
@@ -122,6 +143,62 @@ pub async fn create_database(
         result = result.and(create_extension(&inside, extension).await);
     }
     result
+}
+
+/// Admits the declared roles to an existing database, and takes that back from those that are no longer declared.
+/// `own` are the roles of matriarch that need it.
+///
+/// # Errors
+/// If Postgres refuses it, or a declared role does not exist. The others are admitted nevertheless.
+pub async fn admit_roles(
+    session: &PostgresSession,
+    name: &str,
+    declared: &DeclaredDatabase,
+    own: &[&str],
+) -> anyhow::Result<()> {
+    let Some(owner) = owner(session, name).await? else { return Ok(()) };
+    let sql = format!(
+        "SELECT grantee = 0, pg_get_userbyid(grantee), pg_get_userbyid(grantor) \
+         FROM pg_database, aclexplode(coalesce(datacl, acldefault('d', datdba))) \
+         WHERE datname = {} AND privilege_type = 'CONNECT'",
+        literal(name)
+    );
+    let privileges = rows::<3>(session, &sql).await?;
+    let is_open = privileges.iter().any(|[is_public, ..]| is_public == "t");
+    // Unknown applications may use a database that matriarch did not create.
+    if is_open && declared.roles.is_none() {
+        return Ok(());
+    }
+    let of_ours = privileges.iter().filter(|[.., grantor]| grantor == GRANTOR_ROLE);
+    let admitted: BTreeSet<&str> = of_ours.map(|[_, role, _]| role.as_str()).collect();
+    let existing = rows::<1>(session, "SELECT rolname FROM pg_authid").await?.concat();
+    let exists = |role: &str| existing.iter().any(|it| it == role);
+    let listed = || declared.roles.iter().flatten().map(String::as_str);
+    let all = listed().chain(declared.owner.as_deref()).chain(own.iter().copied());
+    let wanted: BTreeSet<&str> = all.filter(|role| *role != owner && exists(role)).collect();
+    if is_open || wanted != admitted {
+        let on = format!("CONNECT ON DATABASE {}", identifier(name));
+        let mut statements = vec![format!("REVOKE {on} FROM PUBLIC")];
+        if exists(GRANTOR_ROLE) {
+            statements.push(format!("REVOKE {on} FROM {GRANTOR_ROLE} CASCADE"));
+        } else if !wanted.is_empty() {
+            statements.push(format!("CREATE ROLE {GRANTOR_ROLE}"));
+        }
+        if !wanted.is_empty() {
+            statements.push(format!(
+                "GRANT {on} TO {GRANTOR_ROLE} WITH GRANT OPTION; SET LOCAL ROLE {GRANTOR_ROLE}"
+            ));
+            statements.extend(wanted.iter().map(|role| format!("GRANT {on} TO {}", identifier(role))));
+        }
+        // One transaction, so a role that stays is admitted at each moment.
+        session.simple(&statements.join("; ")).await?;
+        let roles: Vec<&str> = std::iter::once(owner.as_str()).chain(wanted).collect();
+        tracing::info!("the database {name} admits {}", roles.join(", "));
+    }
+    match listed().find(|role| !exists(role)) {
+        Some(role) => bail!("the role {role} does not exist, and is not declared"),
+        None => Ok(()),
+    }
 }
 
 async fn create_extension(session: &PostgresSession, name: &str) -> anyhow::Result<()> {

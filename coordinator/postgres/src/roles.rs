@@ -6,7 +6,7 @@ use anyhow::Context as _;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use matriarch_config::Secret;
-use matriarch_config::quoting::literal;
+use matriarch_config::quoting::{identifier, literal};
 use ring::{digest, hmac, pbkdf2};
 
 use crate::initdb::create_or_alter_role;
@@ -86,7 +86,7 @@ pub async fn set_first_password(
 }
 
 /// Logs in as [`CHECK_ROLE`] at the first of `servers` that lets it in. `admin` is a superuser's session there, which
-/// creates the role if it is missing. The role can log in only for this moment, and with a new password.
+/// creates and admits the role if necessary. The role can log in only for this moment, and with a new password.
 pub async fn open_check_session(
     admin: &PostgresSession,
     servers: &[ConnectTarget],
@@ -96,6 +96,12 @@ pub async fn open_check_session(
     let verifier = scram_secret(&password);
     let attributes = ["NOSUPERUSER NOCREATEROLE NOCREATEDB NOREPLICATION"];
     create_or_alter_role(admin, CHECK_ROLE, Some(&verifier), &attributes).await?;
+    let refusing = format!(
+        "SELECT current_database() WHERE NOT has_database_privilege('{CHECK_ROLE}', current_database(), 'CONNECT')"
+    );
+    if let Some(database) = admin.simple(&refusing).await?.into_iter().flatten().flatten().next() {
+        admin.simple(&format!("GRANT CONNECT ON DATABASE {} TO {CHECK_ROLE}", identifier(&database))).await?;
+    }
     let mut opened = Err(QueryError::Answer("address"));
     for server in servers {
         let options =
@@ -114,9 +120,5 @@ pub async fn open_check_session(
         }
     }
     admin.simple(&format!("ALTER ROLE {CHECK_ROLE} NOLOGIN")).await?;
-    opened.with_context(|| {
-        format!(
-            "{CHECK_ROLE} cannot log in from this host: give it a line in pg_hba, and the CONNECT privilege"
-        )
-    })
+    opened.with_context(|| format!("{CHECK_ROLE} cannot log in from this host: give it a line in pg_hba"))
 }

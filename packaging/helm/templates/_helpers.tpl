@@ -10,6 +10,7 @@
   {{- $secret := printf "%s-%s" $.Release.Name (replace "_" "-" $name) }}
   {{- $extensions := $database.extensions | default list }}
   {{- $_ := set $all $name (dict "owner" ($database.owner | default $name) "extensions" $extensions "secret" $secret) }}
+  {{- if kindIs "slice" $database.roles }}{{ $_ := set (get $all $name) "roles" $database.roles }}{{ end }}
 {{- end }}
 {{- toJson $all }}
 {{- end }}

@@ -368,12 +368,7 @@ async fn run_checks(
 
 /// Logs in to the copy with a role that can read all of it, and is not a superuser.
 async fn open_reader(admin: &PostgresSession, copy: &ConnectTarget) -> anyhow::Result<PostgresSession> {
-    let database = identifier(&copy.database);
-    admin
-        .simple(&format!(
-            "SET session_replication_role = replica; GRANT CONNECT ON DATABASE {database} TO PUBLIC"
-        ))
-        .await?;
+    admin.simple("SET session_replication_role = replica").await?;
     let reader = open_check_session(admin, std::slice::from_ref(copy), CHECK_TIMEOUTS).await?;
     let read = match admin.version() >= 140_000 {
         true => format!("GRANT pg_read_all_data TO {CHECK_ROLE}"),
