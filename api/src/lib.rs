@@ -22,6 +22,7 @@ pub mod lenient;
 mod listen;
 pub mod member_list;
 mod member_memory;
+mod member_pools;
 pub mod metrics;
 mod openapi;
 pub mod overview;
@@ -47,6 +48,7 @@ pub mod wall_clock;
 
 pub use deletion_protection::{keeps_protection, protects};
 pub use member_memory::exceeds_memory;
+pub use member_pools::exceeds_pgbouncer;
 pub use promotion::record_promotion;
 
 /// The Patroni version that this node reports. Patroni members use it to choose their behaviour.

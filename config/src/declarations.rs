@@ -66,6 +66,11 @@ fn refusal(section: &str, entry: &YamlEntry) -> Option<(&'static str, &'static s
         Some(("is not a section", "write {} if it has no settings"))
     } else if read::path(&entry.node, "password_file").is_some_and(|file| file.is_relative()) {
         Some(("has a password_file with a relative path", "write the absolute path"))
+    } else if entry.node.get("pool").is_some() && !crate::has_plain_name(name) {
+        Some((
+            "has a name for which PgBouncer takes no pool mode",
+            "use only ASCII letters, digits, _, - and .",
+        ))
     } else {
         None
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::address::Address;
 use crate::problem::Problem;
 use crate::tree::{YamlNode, YamlValue};
-use crate::{Secret, quantity, read};
+use crate::{PoolModes, Secret, quantity, read};
 
 /// The default of `transaction_timeout`.
 const DEFAULT_TRANSACTION_TIMEOUT: Duration = Duration::from_secs(5);
@@ -38,11 +38,13 @@ const OUTSIDE_KEYS: [&str; 9] = [
 pub struct PoolConfig {
     /// Its port.
     pub port: u16,
-    /// The most server connections for one role and database. `None`: this member's share of a third of
-    /// `max_connections`.
+    /// The mode of each database.
+    pub modes: PoolModes,
+    /// The most server connections for one role and database with transaction pooling. `None`: this member's share of a
+    /// third of `max_connections`.
     pub default_pool_size: Option<i64>,
-    /// The most clients.
-    pub max_client_conn: i64,
+    /// The most clients. `None`: at least as many as Postgres takes.
+    pub max_client_conn: Option<i64>,
     /// The lag above which a replica gets no reads, in bytes.
     pub max_lag: u64,
     /// Its times. The daemon adds the consoles and their login.
@@ -59,8 +61,9 @@ impl PoolConfig {
         let section = without_outside_keys(section);
         (port > 0).then(|| Self {
             port,
+            modes: PoolModes::read(document),
             default_pool_size: read::integer(&section, "default_pool_size"),
-            max_client_conn: read::integer(&section, "max_client_conn").unwrap_or(1000),
+            max_client_conn: read::integer(&section, "max_client_conn"),
             max_lag: read::bytes(&section, "max_lag").or(quantity::bytes(MAX_READ_LAG)).unwrap_or_default(),
             control: Self::control(&section),
         })

@@ -23,6 +23,7 @@ parameters: {}
 
 # Each database gets a Secret RELEASE-NAME with its URI. Its owner is a role of the same name, unless you set owner.
 # It admits only its owner and those that you list in its roles. A database that is removed here is not dropped.
+# With pool: transaction, its URI leads through PgBouncer, and no statement fails in a switchover.
 databases:
   app:
     extensions: []
@@ -37,7 +38,8 @@ passwords: {}
 pool:
   # Each pod runs PgBouncer on port 6432.
   enabled: true
-  # Connections to Postgres for one role and database, from each pod. By default, it depends on max_connections.
+  # Connections to Postgres from each pod, for one role and database with transaction pooling. By default, it depends
+  # on max_connections.
   size: null
   maxClients: null
 

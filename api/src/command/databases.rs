@@ -36,6 +36,10 @@ pub struct NewDatabase {
     /// Its extensions.
     #[serde(default)]
     pub extensions: Vec<String>,
+    /// The mode of the members' pools for it: `session` or `transaction`. Without it, the mode stays.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<String>")]
+    pub pool: Option<matriarch_config::PoolMode>,
     /// The SCRAM secret of a password, as in `pg_authid`. The owner gets it if it has no password yet.
     #[serde(default)]
     pub secret: Option<String>,

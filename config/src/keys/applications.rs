@@ -24,6 +24,19 @@ pub(super) const KEYS: &[ConfigKey] = &[
         "",
         "The roles that may connect besides the owner. If set, even to [], a database that matriarch did not create is closed to others too.",
     ),
+    dynamic(
+        "databases.*.pool",
+        ValueType::OneOf(&crate::PoolMode::NAMES),
+        "pgbouncer.pool_mode",
+        "For how long a client of the members' pools keeps its connection to this database; transaction needs \
+         PgBouncer 1.21.",
+    ),
+    dynamic(
+        "pgbouncer.pool_mode",
+        ValueType::OneOf(&crate::PoolMode::NAMES),
+        "session",
+        "The mode of the members' pools for each database that sets no pool.",
+    ),
     ConfigKey::new(
         KeyScope::Local,
         crate::tuning::DEFAULTS,

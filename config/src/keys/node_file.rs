@@ -410,12 +410,12 @@ pub(super) const KEYS: &[ConfigKey] = &[
         "pgbouncer.default_pool_size",
         ValueType::Integer(1, 100_000),
         "max_connections / 3 / members",
-        "How many connections that PgBouncer opens to Postgres for one role and database.",
+        "How many connections that PgBouncer opens to Postgres for one role and database with transaction pooling.",
     ),
     both(
         "pgbouncer.max_client_conn",
         ValueType::Integer(1, 1_000_000),
-        "1000",
+        "max_connections, at least 1000",
         "How many clients that PgBouncer accepts.",
     ),
     both(

@@ -8,7 +8,9 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow, bail, ensure};
 use matriarch_api::command::CommandReply;
 use matriarch_api::command::databases::{ADD_DATABASE, AddedDatabase, NewDatabase};
-use matriarch_config::{ClusterConfig, Declarations, DeclaredDatabase, Secret, patch};
+use matriarch_config::{
+    ClusterConfig, Declarations, DeclaredDatabase, PgBouncerVersion, PoolMode, Secret, patch,
+};
 use matriarch_dcs::Moment;
 use matriarch_postgres::roles::{CHECK_ROLE, StoredPassword};
 use matriarch_postgres::{PostgresSession, declared, run_blocking};
@@ -196,11 +198,21 @@ async fn try_to_add(background: &Background, request: &NewDatabase) -> anyhow::R
     if !extensions.is_empty() {
         patch::merge(&mut change, &json!({"databases": {name: {"extensions": extensions}}}));
     }
+    if let Some(mode) = request.pool {
+        patch::merge(&mut change, &json!({"databases": {name: {"pool": mode}}}));
+    }
     let mut document = config.value.clone();
     let is_new = patch::merge(&mut document, &change);
-    if let Some(problem) = ClusterConfig::new_problem(&config.value, &document) {
+    let (view, problem) = (background.view(), ClusterConfig::new_problem(&config.value, &document));
+    if let Some(problem) = problem.or_else(|| matriarch_api::exceeds_pgbouncer(&view, &document)) {
         bail!(problem);
     }
+    ensure!(
+        request.pool != Some(PoolMode::Transaction) || view.members.values().any(|it| it.pgbouncer.is_some()),
+        "transaction pooling needs a pool, and no member runs one: install PgBouncer {} or later, and set \
+         pgbouncer.port to 6432; nothing was changed",
+        PgBouncerVersion::FOR_TRANSACTIONS
+    );
     let file = settings.postgres.declared.roles.get(owner).and_then(Option::as_ref);
     if let (Some(file), true) = (file, request.replaces_password) {
         bail!("the password of {owner} is in {}: change it there, on each host", file.display());

@@ -39,6 +39,8 @@ struct MemberJson<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     matriarch_pool: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    matriarch_pgbouncer: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     matriarch_memory: Option<&'a MemberMemory>,
     #[serde(skip_serializing_if = "Option::is_none")]
     proxy_url: Option<&'a str>,
@@ -111,6 +113,7 @@ pub(crate) fn member_text(member: &Member) -> String {
         matriarch_keyring: &member.keyring,
         matriarch_unfit: member.unfit.as_ref(),
         matriarch_pool: member.pool.as_ref().map(ToString::to_string),
+        matriarch_pgbouncer: member.pgbouncer.as_ref().map(ToString::to_string),
         matriarch_memory: member.memory.as_ref(),
         proxy_url: member.proxy_url.as_deref(),
         checkpoint_after_promote: member.checkpoint_pending.then_some(false),
@@ -173,6 +176,7 @@ pub(super) fn member(value: &str, lease: i64) -> Member {
             .unwrap_or_default(),
         unfit: field(&record, "matriarch_unfit").and_then(|value| Unfit::deserialize(value).ok()),
         pool: word("matriarch_pool").and_then(Address::parse),
+        pgbouncer: word("matriarch_pgbouncer").and_then(matriarch_config::PgBouncerVersion::parse),
         memory: field(&record, "matriarch_memory").and_then(|value| MemberMemory::deserialize(value).ok()),
         checkpoint_pending: field(&record, "checkpoint_after_promote").is_some_and(|value| !is_true(value)),
         tags: Tags::of(&record),

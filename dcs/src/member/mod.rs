@@ -71,6 +71,9 @@ pub struct Member {
     /// The address of the PgBouncer that its daemon runs. Patroni does not write this.
     #[serde(skip)]
     pub pool: Option<Address>,
+    /// The version of that PgBouncer, also while its port is closed. Patroni does not write this.
+    #[serde(skip)]
+    pub pgbouncer: Option<matriarch_config::PgBouncerVersion>,
     /// Its memory. Patroni does not write this.
     #[serde(skip)]
     pub memory: Option<MemberMemory>,

@@ -2,7 +2,7 @@
 {app.kubernetes.io/name: matriarch, app.kubernetes.io/instance: {{ .Release.Name | quote }}}
 {{- end }}
 
-{{/* The databases as JSON, each with its owner, its extensions and the name of its Secret. */}}
+{{/* The databases as JSON, each with its owner, its extensions, its pool if set, and the name of its Secret. */}}
 {{- define "matriarch.databases" }}
 {{- $all := dict }}
 {{- range $name, $database := .Values.databases }}
@@ -11,6 +11,7 @@
   {{- $extensions := $database.extensions | default list }}
   {{- $_ := set $all $name (dict "owner" ($database.owner | default $name) "extensions" $extensions "secret" $secret) }}
   {{- if kindIs "slice" $database.roles }}{{ $_ := set (get $all $name) "roles" $database.roles }}{{ end }}
+  {{- with $database.pool }}{{ $_ := set (get $all $name) "pool" . }}{{ end }}
 {{- end }}
 {{- toJson $all }}
 {{- end }}

@@ -12,8 +12,8 @@ use tokio_postgres::{Client, SimpleQueryMessage, SimpleQueryRow};
 
 /// Time limit for a connection, and for each command that does not wait for clients.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long [`Console::pause_the_rest`] waits for its answer.
-const REST_TIMEOUT: Duration = Duration::from_millis(20);
+/// How long a `PAUSE` waits for its answer, if sessions or the clients of standbys may delay that without end.
+pub const REST_TIMEOUT: Duration = Duration::from_millis(20);
 /// How many databases of a member's pool are paused by name although they have no connection to a server yet.
 const MAX_UNUSED: usize = 8;
 /// The kernel chooses the process for each connection. With this many, a second process is missed once in 4,096 times.
@@ -172,6 +172,40 @@ impl Console {
         let ours = rows.iter().filter(|row| row.get("database").is_some_and(|name| is_ours(name, config)));
         let value = |row: &ConsoleRow, column: &str| row.get(column)?.parse::<u64>().ok();
         Ok(ours.flat_map(|row| columns.iter().filter_map(move |column| value(row, column))).sum())
+    }
+
+    /// Returns how many clients wait for a server, or have a transaction. A session keeps its server while it is idle.
+    pub async fn busy_clients(&self, config: &PgBouncerConfig) -> Result<u64, ConsoleError> {
+        let rows = self.run("SHOW POOLS").await?;
+        let ours = rows.iter().filter(|row| row.get("database").is_some_and(|name| is_ours(name, config)));
+        let busy = |row: &ConsoleRow| {
+            let count = |column| row.get(column).and_then(|text| text.parse::<u64>().ok()).unwrap_or(0);
+            count("cl_waiting") + if row.get("pool_mode") == Some("session") { 0 } else { count("sv_active") }
+        };
+        Ok(ours.map(busy).sum())
+    }
+
+    /// Disconnects the clients of these rows of `SHOW SERVERS`. PgBouncer before 1.24 can only disconnect all clients of
+    /// a database, which is paused afterwards.
+    pub async fn disconnect(&self, servers: &[ConsoleRow]) -> Result<(), ConsoleError> {
+        let linked: Vec<_> =
+            servers.iter().filter(|row| row.get("link").is_some_and(|it| !it.is_empty())).collect();
+        let Some(first) = linked.first() else { return Ok(()) };
+        let commands = if first.get("id").is_some() {
+            let links: BTreeSet<_> = linked.iter().filter_map(|row| row.get("link")).collect();
+            let clients = self.run("SHOW CLIENTS").await?;
+            let theirs = clients.iter().filter(|row| row.get("ptr").is_some_and(|it| links.contains(it)));
+            theirs.filter_map(|row| Some(format!("KILL_CLIENT {}", row.get("id")?))).collect()
+        } else {
+            let names: BTreeSet<_> = linked.iter().filter_map(|row| row.get("database")).collect();
+            // It refuses KILL while all databases are paused together.
+            ["RESUME".to_owned()]
+                .into_iter()
+                .chain(names.iter().map(|name| with_name("KILL", name)))
+                .collect()
+        };
+        // A client may have left meanwhile.
+        self.run_each(commands).await.map(drop)
     }
 
     /// Returns the commands that pause the databases of this cluster, except those in `except`. A PgBouncer

@@ -14,8 +14,7 @@ use super::arrival::Arrival;
 use super::console::{Console, ConsoleError, for_each_database};
 use super::leader_watch::LeaderLoss;
 use super::member_addresses::MemberAddresses;
-use super::pause::session_pooling_warning;
-use super::{ConsoleStates, LocalServerRole, PAUSE, PgBouncerState, SET_ADDRESS, pool};
+use super::{ConsoleStates, LocalServerRole, PAUSE, PgBouncerState, SET_ADDRESS, outside_settings, pool};
 use crate::background::Background;
 use crate::log::RateLimit;
 
@@ -339,7 +338,7 @@ impl PgBouncerLink {
             () = tokio::time::sleep(PROGRESS_TIMEOUT) => {}
             _ = state.changed() => return Ok(true),
         }
-        let waiting = console.sum("SHOW POOLS", &["cl_waiting", "sv_active"], &self.config).await?;
+        let waiting = console.busy_clients(&self.config).await?;
         let after = console.sum("SHOW STATS_TOTALS", &["xact_count"], &self.config).await?;
         Ok(waiting == 0 || after != before)
     }
@@ -363,7 +362,7 @@ impl PgBouncerLink {
                 console.set_conffile(&files).await?;
             }
             NewAddress::Managed => {
-                if !pool::choose_primary(console, name).await?
+                if !pool::choose_primary(console, &self.config, name).await?
                     && self.database_with_other_address(console, name, server).await?.is_none()
                 {
                     return Ok(());
@@ -446,46 +445,12 @@ impl PgBouncerLink {
         }
         refused.extend(console.resume(&self.config).await?);
         (self.pause.since, self.pause.is_for_crash) = (None, false);
-        self.check_settings(console, refused.into_iter().next()).await
-    }
-
-    /// Reports settings with which clients get errors in a switchover. `refused` is a command that PgBouncer
-    /// has refused.
-    async fn check_settings(
-        &mut self,
-        console: &Console,
-        refused: Option<String>,
-    ) -> Result<(), ConsoleError> {
-        let mut problem = refused.map(|refused| (refused, "correct pgbouncer.databases in the node's file"));
-        let connecting = console.connecting_in_pause(&self.config).await?;
-        if problem.is_none() && !connecting.is_empty() {
-            let names = connecting.join(", ");
-            let cause =
-                format!("{names} has a min_pool_size, so PgBouncer can disconnect clients after a pause");
-            problem = Some((cause, "set min_pool_size = 0"));
-        }
-        if let Some((cause, advice)) = &problem {
-            self.warn(&format!("PgBouncer at {}: {cause}: {advice}", self.address));
-        }
-        let sessions = console.pooled_by_session(&self.config).await?;
-        if !sessions.is_empty() {
-            let names = sessions.join(", ");
-            let cause =
-                format!("{names} has pool_mode = session, and a session cannot move to another server");
-            problem = Some((
-                cause,
-                "set pool_mode = transaction, or leave this database out of pgbouncer.databases",
-            ));
-            self.warn(&session_pooling_warning(&self.address, &sessions));
-        }
-        let (cause, advice) = problem.unzip();
-        self.background.retries.state(&self.pause_name(), cause, advice.unwrap_or_default());
-        if console.setting("tcp_user_timeout").await? == "0" {
-            self.warn(&format!(
-                "PgBouncer at {} has tcp_user_timeout = 0: if the host of the primary loses its power, statements that \
-                 run there end only after minutes; set it to 5000",
-                self.address
-            ));
+        if self.config.address != NewAddress::Managed {
+            let refused = refused.into_iter().next();
+            let found = outside_settings::check(console, &self.config, &self.address, refused).await?;
+            found.warnings.iter().for_each(|warning| self.warn(warning));
+            let (cause, advice) = found.problem.unzip();
+            self.background.retries.state(&self.pause_name(), cause, advice.unwrap_or_default());
         }
         Ok(())
     }

@@ -13,6 +13,7 @@ mod console;
 mod leader_watch;
 mod link;
 mod member_addresses;
+mod outside_settings;
 mod pause;
 mod pool;
 
@@ -23,7 +24,7 @@ use std::time::Duration;
 use leader_watch::LeaderLoss;
 use link::PgBouncerLink;
 use matriarch_api::status::NodeStatus;
-use matriarch_config::{Address, NewAddress, NodeName, PgBouncerConfig};
+use matriarch_config::{Address, NewAddress, NodeName, PgBouncerConfig, PgBouncerVersion};
 use matriarch_dcs::{PostgresRole, PostgresState};
 use matriarch_postgres::Postmaster;
 use tokio::sync::{oneshot, watch};
@@ -189,6 +190,11 @@ impl PgBouncers {
     /// Returns the address of this member's pool, if it runs.
     pub fn own_pool(&self) -> Option<Address> {
         self.own_pool.borrow().address.clone()
+    }
+
+    /// Returns the version of this member's PgBouncer, if it has a pool.
+    pub fn own_version(&self) -> Option<PgBouncerVersion> {
+        self.own_pool.borrow().version
     }
 
     /// Stops this member's pool for good.

@@ -9,7 +9,7 @@ use matriarch_dcs::Moment;
 use matriarch_postgres::PostgresSession;
 use tokio::task::JoinSet;
 
-use super::console::{Console, ConsoleError};
+use super::console::{Console, ConsoleError, REST_TIMEOUT};
 use super::{LocalServerRole, PgBouncers};
 
 /// A transaction that has been open for this time counts as long.
@@ -33,6 +33,8 @@ struct PreparedPause {
     config: PgBouncerConfig,
     address: Address,
     consoles: Vec<(Console, String)>,
+    /// The same for the session pools of a member. Their pause only makes new sessions wait, and is not awaited.
+    session_consoles: Vec<(Console, String)>,
     /// One more connection, for other commands.
     spare: Console,
 }
@@ -85,18 +87,18 @@ impl PgBouncers {
         for (config, address) in each_console(&state.configs) {
             let (config, address) = (config.clone(), address.clone());
             opening.spawn(async move {
-                let opened = prepare(&config, &address).await;
-                (config, address, opened)
+                let opened = prepare(config, &address).await;
+                (address, opened)
             });
         }
         let mut ready = Vec::new();
-        while let Some(Ok((config, address, opened))) = opening.join_next().await {
+        while let Some(Ok((address, opened))) = opening.join_next().await {
             match opened {
-                Ok((spare, consoles)) => ready.push(PreparedPause { config, address, consoles, spare }),
+                Ok(prepared) => ready.push(prepared),
                 Err(error) => warn_not_paused(&address, &error),
             }
         }
-        if let Some(session) = session.filter(|_| !ready.is_empty()) {
+        if let Some(session) = session.filter(|_| ready.iter().any(|it| !it.consoles.is_empty())) {
             wait_for_long_transactions(session).await;
         }
         wait_for_logins(&ready).await;
@@ -105,10 +107,12 @@ impl PgBouncers {
             state.is_paused_for_stop = true;
         });
         let (mut pausing, limit) = (JoinSet::new(), config.transaction_timeout);
-        for PreparedPause { config, address, consoles, spare } in ready {
+        for PreparedPause { config, address, consoles, session_consoles, spare } in ready {
             pausing.spawn(async move {
                 let paused = pause(consoles, limit).await;
                 if config.address == NewAddress::Managed {
+                    // Only now, because PgBouncer answers no `PAUSE` while any paused database has a session.
+                    let _ = pause(session_consoles, REST_TIMEOUT).await;
                     spare.pause_the_rest().await;
                 }
                 (address, paused)
@@ -217,17 +221,28 @@ fn warn_not_paused(address: &Address, error: &ConsoleError) {
 
 /// Opens a spare connection, and one for each command that pauses a database of this cluster. A `PAUSE` waits for open
 /// transactions, and its connection takes no other command until then.
-async fn prepare(
-    config: &PgBouncerConfig,
-    address: &Address,
-) -> Result<(Console, Vec<(Console, String)>), ConsoleError> {
-    let console = Console::open(config, address).await?;
+async fn prepare(config: PgBouncerConfig, address: &Address) -> Result<PreparedPause, ConsoleError> {
+    let spare = Console::open(&config, address).await?;
     // `PAUSE` would wait for the end of each session.
-    let sessions = console.pooled_by_session(config).await?;
-    if !sessions.is_empty() {
+    let sessions = spare.pooled_by_session(&config).await?;
+    let (awaited, mut others) = (spare.pause_commands(&config, &sessions).await?, Vec::new());
+    if config.address == NewAddress::Managed {
+        others = spare.pause_commands(&config, &[]).await?;
+        others.retain(|command| !awaited.contains(command));
+    } else if !sessions.is_empty() {
         tracing::warn!("{}", session_pooling_warning(address, &sessions));
     }
-    let commands = console.pause_commands(config, &sessions).await?;
+    let consoles = open_each(&config, address, awaited).await?;
+    let session_consoles = open_each(&config, address, others).await?;
+    Ok(PreparedPause { config, address: address.clone(), consoles, session_consoles, spare })
+}
+
+/// Opens a connection for each command.
+async fn open_each(
+    config: &PgBouncerConfig,
+    address: &Address,
+    commands: Vec<String>,
+) -> Result<Vec<(Console, String)>, ConsoleError> {
     let mut opening = JoinSet::new();
     for command in commands {
         let (config, address) = (config.clone(), address.clone());
@@ -238,7 +253,7 @@ async fn prepare(
     while let Some(Ok(opened)) = opening.join_next().await {
         consoles.push(opened?);
     }
-    Ok((console, consoles))
+    Ok(consoles)
 }
 
 /// The warning about databases that cannot be paused.

@@ -28,7 +28,8 @@ pub async fn refusal(
     before: &Value,
     after: &Value,
 ) -> Option<String> {
-    let problem = ClusterConfig::new_problem(before, after);
+    let problem =
+        ClusterConfig::new_problem(before, after).or_else(|| matriarch_api::exceeds_pgbouncer(view, after));
     if let Some(problem) = problem.or_else(|| matriarch_api::exceeds_memory(view, after)) {
         return Some(problem);
     }

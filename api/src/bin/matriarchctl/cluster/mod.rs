@@ -83,6 +83,15 @@ impl ClusterSnapshot {
         }
     }
 
+    /// The mode of the members' pools for this database. Sessions if the store could not be read.
+    #[must_use]
+    pub fn pool_mode(&self, database: &str) -> matriarch_config::PoolMode {
+        let config = self.view.as_ref().and_then(|view| view.config.as_ref());
+        config
+            .map(|it| matriarch_config::PoolModes::from_document(&it.value).of(database))
+            .unwrap_or_default()
+    }
+
     /// The past promotions, oldest first. `None` if the store could not be read.
     #[must_use]
     pub fn history(&self) -> Option<&[HistoryRow]> {

@@ -6,6 +6,7 @@ use anyhow::Context as _;
 use clap::Subcommand;
 use futures::future::join_all;
 use matriarch_api::command::databases::{ADD_DATABASE, AddedDatabase, NewDatabase};
+use matriarch_config::PoolMode;
 use matriarch_config::client_timeout::Route;
 use matriarch_dcs::Moment;
 
@@ -35,6 +36,9 @@ pub enum DatabaseCommand {
         /// Create this extension in the database; can be given several times
         #[arg(long, value_name = "NAME")]
         extension: Vec<String>,
+        /// The mode of the pools: session, or transaction, with which no statement fails in a switchover
+        #[arg(long, value_name = "MODE")]
+        pool: Option<PoolMode>,
         /// Replace the password of a role that has one
         #[arg(long)]
         new_password: bool,
@@ -48,7 +52,7 @@ pub enum DatabaseCommand {
 /// # Errors
 /// If there is no leader, or it refuses.
 pub async fn database(settings: &CtlSettings, command: &DatabaseCommand) -> anyhow::Result<()> {
-    let DatabaseCommand::Add { name, owner, extension, new_password, client } = command;
+    let DatabaseCommand::Add { name, owner, extension, pool, new_password, client } = command;
     let access = ClusterAccess::open(settings, None).await?;
     let seen = access.read_state().await?;
     let leader = seen
@@ -61,6 +65,7 @@ pub async fn database(settings: &CtlSettings, command: &DatabaseCommand) -> anyh
         name: name.clone(),
         owner: owner.clone(),
         extensions: extension.clone(),
+        pool: *pool,
         secret: Some(postgres_protocol::password::scram_sha_256(password.as_bytes())),
         replaces_password: *new_password,
     };
@@ -68,7 +73,8 @@ pub async fn database(settings: &CtlSettings, command: &DatabaseCommand) -> anyh
         access.send(leader, &ADD_DATABASE, &request, TIMEOUT).await?.unless_refused()?.document()?;
     // The members of a new cluster may have started their pools meanwhile.
     let seen = access.read_state().await.unwrap_or(seen);
-    let route = connection_string::route(settings, &seen, client.driver, false);
+    let wants_pool = pool.unwrap_or_else(|| seen.pool_mode(name)) == PoolMode::Transaction;
+    let route = connection_string::route(settings, &seen, client.driver, wants_pool);
     if has_new_password {
         let mut login = tokio_postgres::Config::new();
         login.user(owner).password(&password).dbname(name);

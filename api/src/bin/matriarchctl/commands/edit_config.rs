@@ -61,7 +61,8 @@ pub async fn edit(access: &ClusterAccess, args: &EditConfigArgs) -> anyhow::Resu
     if let Some(refusal) = matriarch_api::keeps_protection(&view, &after) {
         bail!("{refusal}");
     }
-    let problem = ClusterConfig::new_problem(&before, &after);
+    let problem = ClusterConfig::new_problem(&before, &after)
+        .or_else(|| matriarch_api::exceeds_pgbouncer(&view, &after));
     if let Some(problem) = problem.or_else(|| matriarch_api::exceeds_memory(&view, &after)) {
         bail!("{problem}");
     }

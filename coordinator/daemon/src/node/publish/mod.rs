@@ -449,6 +449,7 @@ impl Node {
             },
             keyring: self.keyring.published.clone(),
             pool: self.pgbouncers.own_pool(),
+            pgbouncer: self.pgbouncers.own_version(),
             memory: self.config.settings.memory.clone(),
             data_dir: MemberDataDir {
                 old_data: self.background.quarantine_worker.old_data(),

@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 use std::net::IpAddr;
 
 use anyhow::{Context as _, ensure};
-use matriarch_config::{REPLICA_SUFFIX, Secret};
+use matriarch_config::{REPLICA_SUFFIX, Secret, has_plain_name};
 use matriarch_postgres::upgrade::rows;
 use matriarch_postgres::{PostgresSession, hba_lockout};
 use serde::Deserialize;
@@ -210,15 +210,9 @@ impl Catalog {
     pub fn second_name(&self, database: &str) -> Option<String> {
         let second = format!("{database}{REPLICA_SUFFIX}");
         let exists = |name: &str| self.databases.iter().any(|other| other == name);
-        (has_line(database) && exists(database) && second.len() <= MAX_NAME && !exists(&second))
+        (has_plain_name(database) && exists(database) && second.len() <= MAX_NAME && !exists(&second))
             .then_some(second)
     }
-}
-
-/// True if a database gets a line of its own in the configuration. PgBouncer 1.18 cannot quote a name there.
-pub fn has_line(database: &str) -> bool {
-    database.chars().all(|letter| letter.is_ascii_alphanumeric() || "_-.".contains(letter))
-        && !["pgbouncer", "template1"].contains(&database)
 }
 
 /// True if a name can stand between double quotes in PgBouncer's files.

@@ -6,12 +6,15 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
-use matriarch_config::{Address, NodeName, PoolConfig, Secret, SettingsRole, TlsMode, quantity};
+use matriarch_config::{
+    Address, NodeName, PgBouncerVersion, PoolConfig, PoolMode, Secret, SettingsRole, TlsMode, has_plain_name,
+    quantity,
+};
 use matriarch_postgres::files;
 use ring::digest;
 
 use super::CONSOLE_USER;
-use super::catalog::{Catalog, has_line};
+use super::catalog::Catalog;
 use crate::settings::Settings;
 
 /// A setting of PgBouncer that the pool does not use. It holds a digest of the files, so the console tells whether they
@@ -21,6 +24,17 @@ const USERS: &str = "users.txt";
 const ACCESS_RULES: &str = "hba.conf";
 /// The files have the secrets of all roles.
 const MODE: u32 = 0o600;
+/// The default of `max_client_conn`, unless Postgres takes more.
+const CLIENTS: i64 = 1000;
+/// For how long transactions share a connection to Postgres, in seconds.
+const SHARED_LIFETIME: u32 = 3600;
+/// From this version on, each database can have its own `server_lifetime`.
+const OWN_LIFETIMES: PgBouncerVersion = PgBouncerVersion(1, 23);
+/// Ends a new connection for writers if it has arrived at a standby. PgBouncer would ignore a mere error.
+const ONLY_PRIMARY: &str = "connect_query='SELECT pg_catalog.pg_terminate_backend(pg_catalog.pg_backend_pid()) \
+     WHERE pg_catalog.pg_is_in_recovery()'";
+/// Standbys get this too: PgBouncer 1.26 gives each server the value that the client has seen on its first one.
+const ONLY_READS: &str = "connect_query='SET default_transaction_read_only = on'";
 
 /// Returns the name of the file that leads to this member.
 pub fn name(primary: &NodeName) -> String {
@@ -38,8 +52,8 @@ pub struct PoolInput<'a> {
     pub replicas: &'a [NodeName],
     /// The password of the console, and its SCRAM secret.
     pub console_login: &'a (Secret, Secret),
-    /// True from PgBouncer 1.21.
-    pub has_prepared_statements: bool,
+    /// The version of the PgBouncer that reads the files.
+    pub version: PgBouncerVersion,
 }
 
 /// The texts of the files.
@@ -75,48 +89,70 @@ impl PoolInput<'_> {
     }
 
     fn databases(&self, (primary, server): (&NodeName, &Address)) -> String {
-        let writes = format!("host={} port={}", server.host, server.port);
+        let at_primary = format!("host={} port={}", server.host, server.port);
+        let check = if self.settings.cluster.standby_cluster.is_some() { "" } else { ONLY_PRIMARY };
         let others =
             self.replicas.iter().filter(|name| *name != primary).filter_map(|name| self.servers.get(name));
         // A line has several hosts, but only one port.
         let port = others.clone().next().map(|first| first.port);
         let hosts: Vec<&str> = others.filter(|it| Some(it.port) == port).map(|it| it.host.as_str()).collect();
-        let reads = match port {
-            Some(port) => format!("host={} port={port}", hosts.join(",")),
-            None => format!("{writes} connect_query='SET default_transaction_read_only = on'"),
-        };
+        let reads = port.map_or(at_primary.clone(), |port| format!("host={} port={port}", hosts.join(",")));
         let mut text = format!("; Written by matriarch, for as long as {primary} leads.\n[databases]\n");
-        for name in self.catalog.databases.iter().filter(|name| has_line(name)) {
-            let _ = writeln!(text, "{name} = {writes}");
+        for name in self.catalog.databases.iter().filter(|name| has_plain_name(name)) {
+            let pooling = self.pooling(self.pool.modes.of(name));
+            let _ = writeln!(text, "{name} = {at_primary} {check} {pooling}");
             if let Some(second) = self.catalog.second_name(name) {
-                let _ = writeln!(text, "{second} = {reads} dbname={name}");
+                let _ = writeln!(text, "{second} = {reads} dbname={name} {ONLY_READS} {pooling}");
             }
         }
-        text + &format!("* = {writes}\n")
+        text + &format!("* = {at_primary} {check} {}\n", self.pooling(self.pool.modes.default))
     }
 
-    /// Clients wait longer than any pause, a silent server is given up after 5 s, and an idle pool soon leaves its
-    /// connections to the others (docs/src/operate/own-pgbouncer.md, "Required settings").
+    /// True if some database has transaction pooling, and this PgBouncer can do that. Otherwise all have sessions.
+    fn pools_transactions(&self) -> bool {
+        self.pool.modes.has_transactions() && self.version >= PgBouncerVersion::FOR_TRANSACTIONS
+    }
+
+    /// Returns the end of the line of a database with this mode. Only Postgres limits the sessions.
+    fn pooling(&self, mode: PoolMode) -> String {
+        if mode == PoolMode::Session || !self.pools_transactions() {
+            return format!("pool_mode=session pool_size={}", self.max_clients());
+        }
+        let share = self.catalog.max_connections / 3 / i64::try_from(self.servers.len().max(1)).unwrap_or(1);
+        let line = format!(
+            "pool_mode=transaction pool_size={}",
+            self.pool.default_pool_size.unwrap_or(share.max(2))
+        );
+        if self.version >= OWN_LIFETIMES { format!("{line} server_lifetime={SHARED_LIFETIME}") } else { line }
+    }
+
+    fn max_clients(&self) -> i64 {
+        self.pool.max_client_conn.unwrap_or(CLIENTS.max(self.catalog.max_connections))
+    }
+
+    /// Clients wait longer than any pause. With `server_lifetime = 0`, a session gets a new connection that ends with it,
+    /// so Postgres decides about each one. No limit of TCP ends a slow peer: the keepalives only find a host that has
+    /// restarted or was silent for 20 minutes, and the daemons end the connections to an old primary.
     fn general(&self, dir: &Path) -> String {
         let (pool, place) = (self.pool, dir.display());
-        let share = self.catalog.max_connections / 3 / i64::try_from(self.servers.len().max(1)).unwrap_or(1);
+        let lifetime =
+            if self.pools_transactions() && self.version < OWN_LIFETIMES { SHARED_LIFETIME } else { 0 };
         let mut text = format!(
             "listen_addr = {}\nlisten_port = {}\nlisten_backlog = 4096\nunix_socket_dir = {place}\n\
              auth_type = hba\nauth_file = {place}/{USERS}\nauth_hba_file = {place}/{ACCESS_RULES}\n\
              admin_users = {CONSOLE_USER}\n\
-             pool_mode = transaction\ndefault_pool_size = {}\nmax_client_conn = {}\n\
+             pool_mode = session\nmax_client_conn = {}\nserver_lifetime = {lifetime}\n\
              ignore_startup_parameters = extra_float_digits\n\
              query_wait_timeout = {wait}\nclient_login_timeout = {wait}\n\
              server_idle_timeout = 30\nserver_connect_timeout = 5\nserver_login_retry = 0.1\ndns_max_ttl = 1\ndns_nxdomain_ttl = 1\n\
-             tcp_user_timeout = 5000\ntcp_keepidle = 2\ntcp_keepintvl = 1\ntcp_keepcnt = 3\n\
+             tcp_user_timeout = 0\ntcp_keepidle = 10\ntcp_keepintvl = 10\ntcp_keepcnt = 120\n\
              log_connections = 0\nlog_disconnections = 0\nlog_stats = 0\n",
             listen_addresses(self.settings).join(","),
             pool.port,
-            pool.default_pool_size.unwrap_or(share.max(2)),
-            pool.max_client_conn,
+            self.max_clients(),
             wait = pool.control.pause_timeout.as_secs() * 2,
         );
-        if self.has_prepared_statements {
+        if self.version >= PgBouncerVersion::FOR_TRANSACTIONS {
             text.push_str("max_prepared_statements = 200\n");
         }
         text

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use matriarch_config::{Address, NodeName, PgBouncerConfig, PoolConfig, Secret, TlsMode};
+use matriarch_config::{Address, NodeName, PgBouncerConfig, PgBouncerVersion, PoolConfig, Secret, TlsMode};
 use matriarch_dcs::url::rest_address;
 use matriarch_dcs::{Epoch, Moment};
 use matriarch_os::pidfd::Pidfd;
@@ -28,7 +28,7 @@ use self::files::{PoolInput, VERSION_SETTING};
 use self::process::Obstacle;
 pub use self::process::{obstacle, program};
 use self::replicas::Replicas;
-use super::console::{Console, ConsoleError};
+use super::console::{Console, ConsoleError, is_ours};
 use crate::background::Background;
 use crate::settings::Settings;
 
@@ -55,6 +55,8 @@ const MAX_LOG_SIZE: u64 = 4 << 20;
 pub struct PoolState {
     /// The address of the pool, if it runs.
     pub address: Option<Address>,
+    /// The version of its PgBouncer, also while that does not run.
+    pub version: Option<PgBouncerVersion>,
     /// This member was removed, so its pool must not be started again.
     pub is_retired: bool,
 }
@@ -96,10 +98,19 @@ pub fn control(background: &Background) -> Option<PgBouncerConfig> {
 }
 
 /// Sets the file that leads a pool to this member, for the next `RELOAD`. Returns false if it was set already.
-pub async fn choose_primary(console: &Console, primary: &NodeName) -> Result<bool, ConsoleError> {
+///
+/// The clients that still have a connection to the old primary are disconnected, because its host may never answer.
+pub async fn choose_primary(
+    console: &Console,
+    control: &PgBouncerConfig,
+    primary: &NodeName,
+) -> Result<bool, ConsoleError> {
     let present = console.setting("conffile").await?;
     let wanted = Path::new(&present).with_file_name(files::name(primary)).display().to_string();
     if wanted != present {
+        let mut old = console.run("SHOW SERVERS").await?;
+        old.retain(|row| row.get("database").is_some_and(|name| is_ours(name, control)));
+        console.disconnect(&old).await?;
         console.set_conffile(&wanted).await?;
     }
     Ok(wanted != present)
@@ -143,7 +154,12 @@ pub async fn keep_running(background: Background, state: watch::Sender<PoolState
         }
         let host = settings.node.postgresql.connect_address.host.clone();
         let address = keeper.process.as_ref().and(pool).map(|pool| Address { host, port: pool.port });
-        if state.send_if_modified(|state| std::mem::replace(&mut state.address, address.clone()) != address) {
+        let version = pool.and(keeper.version);
+        if state.send_if_modified(|state| {
+            let is_new = (&state.address, state.version) != (&address, version);
+            (state.address, state.version) = (address, version);
+            is_new
+        }) {
             background.refresh.notify_one();
         }
         match &keeper.process {
@@ -161,7 +177,7 @@ struct PoolKeeper {
     /// When the console last answered.
     answered_at: Moment,
     /// The version of the PgBouncer that runs, or will be started.
-    version: Option<(u32, u32)>,
+    version: Option<PgBouncerVersion>,
     /// The session in which the catalog is read, and the epoch of the leader for which it was opened.
     source: Option<(Epoch, PostgresSession)>,
     catalog: Option<Catalog>,
@@ -275,7 +291,7 @@ impl PoolKeeper {
                 .run("SHOW VERSION")
                 .await?
                 .first()
-                .and_then(|row| process::version(row.get("version")?));
+                .and_then(|row| PgBouncerVersion::parse(row.get("version")?));
             Ok::<_, ConsoleError>((console, listens, version))
         };
         let why = match asked.await {
@@ -343,7 +359,6 @@ impl PoolKeeper {
         let console_login =
             self.console_login.get_or_insert_with(|| (password.clone(), roles::scram_secret(&password)));
         let (dir, replicas) = (process::directory(settings), self.replicas.chosen(&self.background));
-        let has_prepared_statements = version >= (1, 21);
         let input = PoolInput {
             settings,
             pool,
@@ -351,7 +366,7 @@ impl PoolKeeper {
             servers: &self.servers,
             replicas: &replicas,
             console_login,
-            has_prepared_statements,
+            version,
         };
         let (texts, place) = (input.files(&dir), dir.clone());
         let written = run_blocking(move || {
@@ -395,7 +410,7 @@ impl PoolKeeper {
             // The view may be old, so the leader must say so itself.
             && replicas::passes(&self.background, member, if is_standby_cluster { "standby-leader" } else { "primary" }).await
         {
-            choose_primary(console, leader).await?;
+            choose_primary(console, &pool.control, leader).await?;
             console.run("RELOAD").await?;
             console.resume(&pool.control).await?;
             tracing::info!("this member's pool points to {leader}");

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context as _;
+use matriarch_config::PgBouncerVersion;
 use matriarch_os::pidfd::Pidfd;
 use matriarch_os::program::Program;
 use matriarch_postgres::run_blocking;
@@ -77,16 +78,10 @@ pub async fn adopt(settings: &Settings) -> Option<Pidfd> {
     Pidfd::open(run_blocking(move || Ok(find(&dir))).await.ok()??).ok()
 }
 
-/// Returns the version of the installed PgBouncer, such as `(1, 18)`.
-pub async fn installed_version() -> Option<(u32, u32)> {
+/// Returns the version of the installed PgBouncer.
+pub async fn installed_version() -> Option<PgBouncerVersion> {
     let printed = Program::new(program()?).arg("--version").succeed(STOP_TIMEOUT).await.ok()?;
-    version(&printed.text())
-}
-
-/// Reads a text such as `PgBouncer 1.18.0`.
-pub fn version(text: &str) -> Option<(u32, u32)> {
-    let mut numbers = text.split_whitespace().nth(1)?.split('.').map(str::parse);
-    Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
+    PgBouncerVersion::parse(&printed.text())
 }
 
 /// Starts PgBouncer with this file of its directory.
