@@ -23,6 +23,8 @@ raft:
 bootstrap:
   dcs:
     synchronous_mode: quorum
+    # A commit always waits for a second host, even if all standbys are gone.
+    synchronous_mode_strict: true
     postgresql:
       use_pg_rewind: true
       parameters:

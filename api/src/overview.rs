@@ -208,7 +208,7 @@ pub fn proxy_warnings(reports: &[MemberReport]) -> Vec<String> {
 /// those of the alerts.
 fn warnings(status: &NodeStatus) -> Vec<String> {
     let (name, stats) = (&status.name, &status.postgres.statistics);
-    let mut list = Vec::new();
+    let mut list = Vec::from_iter(status.postgres.library_warning.clone());
     if let Some(waits) = &status.postgres.sessions.waits {
         list.push(format!("On {name}, {waits}. See Troubleshooting: The application hangs."));
     }

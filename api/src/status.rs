@@ -71,6 +71,8 @@ pub struct PostgresStatus {
     pub is_handicapped: bool,
     /// Why clients must not use this primary yet. Empty if they may.
     pub untested: String,
+    /// The promise that it cannot keep without the preloaded library, as a sentence with advice.
+    pub library_warning: Option<String>,
     /// Unknown clients that used a member's name for replication.
     pub foreign_senders: ForeignWalSenders,
     /// Values for alerts, at most a minute old.
@@ -262,6 +264,7 @@ impl NodeStatus {
                 fitness: matriarch_dcs::Fitness::Fit,
                 is_handicapped: false,
                 untested: String::new(),
+                library_warning: None,
                 foreign_senders: ForeignWalSenders::default(),
                 statistics: Arc::default(),
                 sessions: SessionSummary::default(),

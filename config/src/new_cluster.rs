@@ -11,21 +11,23 @@ use crate::tree::YamlNode;
 use crate::tuning::{self, HostSize};
 use crate::yaml::{self, YamlSource};
 
-/// The settings that are the same for every new cluster.
+/// The settings with which every new cluster begins.
 const COMMON: &str = "
 bootstrap:
   dcs:
     synchronous_mode: quorum
+    synchronous_mode_strict: true
     matriarch: {catch_up: true}
     postgresql: {use_pg_rewind: true, parameters: {password_encryption: scram-sha-256}}
   initdb: [data-checksums, {encoding: UTF8}, {auth: scram-sha-256}]
 ";
 
-pub(crate) const COMMENTS: [(&str, &str); 9] = [
+pub(crate) const COMMENTS: [(&str, &str); 10] = [
     ("scope", "The name of the cluster, and of this node in it."),
     ("restapi", "The other members and HAProxy connect to this address."),
     ("raft", "The members keep the records of the cluster themselves, in this store."),
     ("bootstrap", "Read only when the cluster is created. Afterwards, use matriarchctl edit-config."),
+    (STRICT, "A commit always waits for a second host, even if all standbys are gone."),
     ("bootstrap.dcs.pgbouncer", "Each member runs a PgBouncer on this port, which routes to the primary."),
     ("bootstrap.dcs.databases", "The leader creates these databases and their extensions."),
     (
@@ -38,6 +40,10 @@ pub(crate) const COMMENTS: [(&str, &str); 9] = [
         "These are sized for this host. The settings of the cluster (matriarchctl edit-config) override them.",
     ),
 ];
+
+/// From this many members with Postgres on, a new cluster is strict. With two, the loss of one would stop all commits.
+pub const STRICT_MEMBERS: usize = 3;
+const STRICT: &str = "bootstrap.dcs.synchronous_mode_strict";
 
 /// The ports that a new node uses.
 pub const PORTS: [(&str, u16); 3] = [("restapi", 8008), ("postgresql", 5432), ("raft", 2222)];
@@ -63,6 +69,8 @@ pub struct NewNode {
     pub host: String,
     /// The host names or addresses of the other members.
     pub others: Vec<String>,
+    /// The number of members with Postgres, also this one.
+    pub database_members: usize,
     /// The directory of the PostgreSQL programs, if they are not in `PATH`.
     pub bin_dir: Option<PathBuf>,
     /// The data directory. It does not exist yet.
@@ -204,6 +212,8 @@ impl NewNode {
             &format!("{}:{port}", listen.as_deref().unwrap_or(self.listen())),
         );
         put(&mut tree, "postgresql.connect_address", &format!("{}:{port}", self.host));
+        // The server has clients, whose commits must not wait until the first standby is cloned.
+        tree.put(STRICT, YamlNode::from_json(&false.into(), &ValueOrigin::Document));
         self.changes = Some(tree.exact_json());
         (shared.exact_json(), left_out)
     }
@@ -250,6 +260,9 @@ impl NewNode {
         let (mut tree, _) = yaml::parse(COMMON, &YamlSource::Variable("the common settings".into()))?;
         put(&mut tree, "scope", &self.scope);
         put(&mut tree, "name", &self.name);
+        if self.database_members < STRICT_MEMBERS {
+            tree.take_at(STRICT);
+        }
         if let Some(site) = &self.site {
             put(&mut tree, "site", site);
             put(&mut tree, "bootstrap.dcs.synchronous_cross_site", "prefer_remote");
@@ -308,6 +321,10 @@ impl NewNode {
         if let Some(restored) = &self.restored {
             tree.take("bootstrap");
             tree.merge(YamlNode::from_json(restored, &ValueOrigin::Document));
+            if self.database_members == 1 {
+                // No commit would ever return.
+                tree.take_at(STRICT);
+            }
         }
         self.prepare_for_applications(&mut tree);
         if let Some(changes) = &self.changes {
@@ -374,6 +391,7 @@ mod tests {
             site: None,
             host: "10.0.0.1".to_owned(),
             others: vec!["10.0.0.2".to_owned(), "db3".to_owned()],
+            database_members: 3,
             bin_dir: None,
             data_dir: "/var/lib/postgresql/matriarch".into(),
             own_dir: None,
@@ -407,6 +425,24 @@ mod tests {
         let node = NewNode { passwords: Some(dir.path().to_owned()), ..node };
         std::fs::write(&file, node.write(std::iter::empty()).unwrap()).unwrap();
         crate::load(Some(&file), std::iter::empty()).unwrap()
+    }
+
+    #[test]
+    fn a_cluster_is_strict_if_it_can_lose_a_member_and_still_commit() {
+        let is_strict = |node: NewNode| {
+            let text = node.write(std::iter::empty()).unwrap();
+            assert!(text.contains("synchronous_mode: quorum"), "{text}");
+            text.contains("synchronous_mode_strict: true")
+        };
+        let of = |database_members| NewNode { database_members, ..node() };
+        assert_eq!([1, 2, 3, 7].map(|count| is_strict(of(count))), [false, false, true, true]);
+        let saved = serde_json::json!({"synchronous_mode": "quorum", "synchronous_mode_strict": true});
+        let restored =
+            |count| NewNode { restored: Some(serde_json::json!({"bootstrap": {"dcs": saved}})), ..of(count) };
+        assert_eq!([1, 2, 3].map(|count| is_strict(restored(count))), [false, true, true]);
+        let mut running = node();
+        running.take_over(RunningServer::default(), &[]);
+        assert!(!is_strict(running));
     }
 
     #[test]

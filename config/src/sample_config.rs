@@ -114,7 +114,9 @@ impl SampleInput {
         if !["etcd", "etcd3", "raft"].iter().any(|store| given.get(store).is_some()) {
             tree.put("etcd3.hosts", list(&[format!("{}:2379", self.host)]));
         }
+        put(&mut tree, "bootstrap.dcs.synchronous_mode", "quorum");
         put(&mut tree, "bootstrap.dcs.postgresql.use_pg_rewind", "true");
+        tree.put("bootstrap.initdb", list(&["data-checksums".to_owned()]));
         let mut left_out = Vec::new();
         match &self.server {
             Some(server) => self.adopt(server, &mut tree, &mut left_out),

@@ -173,6 +173,8 @@ async fn a_running_server_becomes_a_configuration() {
     let shared = &found["bootstrap"]["dcs"]["postgresql"]["parameters"];
     assert_eq!((&shared["work_mem"], &shared["log_line_prefix"]), (&json!("7MB"), &json!("%m # ")), "{text}");
     assert_eq!(shared["max_connections"], 50);
+    assert_eq!(found["bootstrap"]["dcs"]["synchronous_mode"], "quorum");
+    assert_eq!(found["bootstrap"]["initdb"], json!(["data-checksums"]));
     assert_eq!(judged(&cluster, &file).await, [(Some(0), String::new()), (Some(0), String::new())], "{text}");
 
     let by_variables = [("PGHOST", host.as_str()), ("PGPORT", &port), ("PGUSER", "postgres"), variables[0]];

@@ -93,6 +93,7 @@ async fn tour(major: u32) {
     slot_everywhere(&cluster, major).await;
     recovery_parameters_follow(&cluster, major).await;
     let (leader, _) = cluster.roles().await.unwrap();
+    assert_eq!(leader.cell("show matriarch.library_loaded").await.unwrap(), "on");
     leader.sql("create table told (id int); create publication told for table told").await.unwrap();
     leader.sql("insert into told values (1)").await.unwrap();
     assert_eq!(inserts(leader, "changes").await.unwrap(), "1");

@@ -69,7 +69,8 @@ def run(machine):
 def sites(machine, members, page):
     first = members[0]
     show(first, page.block("slots.site2"))
-    settings = merge(yaml.safe_load(first.run("matriarchctl show-config")), {"slots": None})
+    left_out = {"slots": None, "synchronous_mode_strict": None}
+    settings = merge(yaml.safe_load(first.run("matriarchctl show-config")), left_out)
     (other,) = machine.boot(far=11)
     other.run("tar -x -C /etc/matriarch < <(base64 -d)", first.run("tar -c -C /etc/matriarch passwords | base64"))
     other.run(f"matriarch --generate-config --scope site2 --members far=10.0.0.11 {FILE}", user="postgres")

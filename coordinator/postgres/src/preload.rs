@@ -88,7 +88,8 @@ async fn install_and_try(paths: &Paths) -> anyhow::Result<String> {
             .or_else(|_| trial_dir(&data_dir, &data_dir.with_file_name("")))
     });
     let trial = trial.await.context("no directory for a trial can be made")?;
-    let program = Program::new(paths.program("postgres")).arg("-D").arg(trial.path());
+    let program =
+        Program::new(paths.program("postgres")).arg("-D").arg(trial.path()).arg("--log_min_messages=fatal");
     let ended = program.arg(format!("--{LIST}={entry},{END_OF_TRIAL}")).in_c_locale().run(TIMEOUT).await;
     let _ = run_blocking(move || trial.close()).await;
     let ended = ended?;

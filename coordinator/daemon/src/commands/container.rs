@@ -13,7 +13,9 @@ use matriarch_config::{AUTHORITY_FILE, NODE_FILE, NewNode, PASSWORD_FILES, PORTS
 use matriarch_postgres::{Paths, files};
 use serde_json::{Value, json};
 
-use super::generate_config::{DEFAULT_SCOPE, NewMember, member, own_host, own_user, prepare_restore};
+use super::generate_config::{
+    DEFAULT_SCOPE, NewMember, count_databases, member, own_host, own_user, prepare_restore,
+};
 use super::new_files::{FileOwner, directories};
 use crate::backup::RestoreFromArgs;
 use crate::keyring::authority::Authority;
@@ -170,6 +172,11 @@ fn new_node(args: &ContainerArgs) -> anyhow::Result<NewNode> {
         scope: variable("PATRONI_SCOPE")
             .or(args.statefulset.clone())
             .unwrap_or_else(|| DEFAULT_SCOPE.to_owned()),
+        database_members: if args.statefulset.is_some() {
+            voters.len()
+        } else {
+            count_databases(&args.members)
+        },
         others: voters.into_iter().filter(|other| *other != host).collect(),
         data_dir: data_dir.unwrap_or_else(|| directories(Some(file), &name).0),
         site: args.members.iter().find(|member| member.name == name).and_then(|member| member.site.clone()),

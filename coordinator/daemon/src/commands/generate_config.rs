@@ -16,7 +16,8 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use matriarch_api::sites::{SiteHost, SiteLayout};
 use matriarch_config::{
-    ClusterConfig, NewNode, Passwords, RunningServer, SampleInput, Secret, WITNESS, WITNESS_PASSWORD_FILE,
+    ClusterConfig, NewNode, Passwords, RunningServer, STRICT_MEMBERS, SampleInput, Secret, WITNESS,
+    WITNESS_PASSWORD_FILE,
 };
 use matriarch_postgres::paths::DEFAULT_SOCKET_DIRS;
 use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
@@ -46,7 +47,7 @@ const PROGRAMS: [&str; 6] = ["postgres", "pg_ctl", "initdb", "pg_controldata", "
 
 /// Reads the settings that are always needed, and those from the configuration of the server.
 const SETTINGS: &str = "SELECT name, pg_catalog.current_setting(name) FROM pg_catalog.pg_settings \
-     WHERE context <> 'internal' AND setting <> '(disabled)' \
+     WHERE context <> 'internal' AND setting <> '(disabled)' AND (name, setting) <> ('shared_preload_libraries', '') \
      AND category <> 'Write-Ahead Log / Recovery Target' \
      AND source IN ('configuration file', 'command line', 'environment variable') \
      OR name IN ('data_directory', 'config_file', 'hba_file', 'ident_file', 'listen_addresses', 'port', \
@@ -61,9 +62,7 @@ pub fn sample(file: Option<&Path>) -> anyhow::Result<i32> {
 /// Writes a configuration for a running server, found by a connection string or libpq variables.
 pub async fn of_server(file: Option<&Path>, dsn: Option<&str>) -> anyhow::Result<i32> {
     let FoundServer { server, bin_dir, .. } = read_server(dsn).await?;
-    eprintln!(
-        "this file needs etcd, and has no synchronous mode: add --members for the store and the settings of a new cluster"
-    );
+    eprintln!("this file needs etcd: add --members for the store and the settings of a new cluster");
     write(file, &SampleInput { bin_dir: Some(bin_dir), server: Some(server), ..sample_input()? })
 }
 
@@ -338,6 +337,11 @@ pub(super) fn member(text: &str) -> Result<NewMember, String> {
 const UNKNOWN_SITE: &str =
     "so the only copies of a commit could be lost in one disaster: write NAME=ADDRESS@SITE";
 
+/// The number of members with Postgres.
+pub(super) fn count_databases(members: &[NewMember]) -> usize {
+    members.iter().filter(|member| !member.name.starts_with(WITNESS)).count()
+}
+
 /// Refuses members that cannot form a cluster. If they have sites, says what the loss of each one means.
 fn check_members(members: &[NewMember]) -> anyhow::Result<()> {
     let has_sites = members.iter().any(|member| member.site.is_some());
@@ -360,9 +364,12 @@ fn check_members(members: &[NewMember]) -> anyhow::Result<()> {
             may_confirm: true,
         };
         let voters: Vec<SiteHost> = members.iter().map(host).collect();
+        let document = serde_json::json!({
+            "synchronous_mode": "quorum",
+            "synchronous_mode_strict": count_databases(members) >= STRICT_MEMBERS,
+            "synchronous_cross_site": "prefer_remote",
+        });
         let members = voters.iter().filter(|host| !host.name.starts_with(WITNESS)).cloned().collect();
-        let document =
-            serde_json::json!({"synchronous_mode": "quorum", "synchronous_cross_site": "prefer_remote"});
         let settings = ClusterConfig::from_document(&document).0;
         let report = SiteLayout { members, voters, settings, ..SiteLayout::default() }.report();
         eprintln!("{report}");
@@ -389,6 +396,7 @@ pub async fn of_new_cluster(
         site: own.site,
         host: own.host,
         others: others.iter().map(|member| member.host.clone()).collect(),
+        database_members: count_databases(&options.members).max(1),
         bin_dir: bin_dir(),
         data_dir,
         own_dir: own_dir.clone(),

@@ -130,7 +130,7 @@ fn logins_are_tried_before_a_takeover() {
 }
 
 /// Installs a script that starts the server of a stopped instance.
-fn wrap(bench: &TestDir, node: &mut TestInstance, before: &str) {
+pub(super) fn wrap(bench: &TestDir, node: &mut TestInstance, before: &str) {
     let (text, script) = (bench.path("numa"), bench.path("numa.sh"));
     let real = node.paths.program("postgres");
     std::fs::write(&text, format!("#!/bin/sh\n{before}\nexec {} \"$@\"\n", real.display())).unwrap();
@@ -161,7 +161,8 @@ fn a_script_that_has_not_started_the_server_yet_is_killed() {
         let (mut node, postmaster, session) = bench.primary("n1").await;
         drop(session);
         let proof = start_stop::stop(&node.paths, &postmaster, ShutdownMode::Fast, LONG).await.unwrap().proof;
-        wrap(bench, &mut node, "sleep 600");
+        // Only the server itself begins in the data directory. The checks before it would wait for their time limit.
+        wrap(bench, &mut node, "[ ! -e PG_VERSION ] || sleep 600");
         let line = conf::command_line(&node.parameters);
         start_stop::start(&node.paths, proof, StartRole::Primary, &line, || true).await.unwrap();
         assert!(matches!(process::find(&node.paths).unwrap(), FoundProcesses::Leftovers));

@@ -9,6 +9,7 @@ mod lifecycle;
 #[allow(dead_code, reason = "these tests need only Postgres")]
 #[path = "../../../../chaos/src/cluster/packages.rs"]
 mod packages;
+mod preload;
 mod quoting;
 mod rejoin;
 mod status;

@@ -3,6 +3,7 @@
 
 pub(crate) mod documents;
 mod last_writes;
+mod library;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -140,6 +141,8 @@ impl Node {
         };
         self.publisher.writes.role = Some(role);
         let settings = self.published_settings(&view);
+        let library_warning =
+            server_status.as_ref().and_then(|(_, status)| self.library_warning(&status.library));
         // Background tasks set `sessions` and `warmth`.
         let last = self.publisher.status.borrow().clone();
         let cluster = &self.config.settings.cluster;
@@ -182,6 +185,7 @@ impl Node {
                         && fitness.unfit().is_some_and(|it| it.defect == Defect::Collation)),
                 fitness,
                 untested: self.why_clients_wait(),
+                library_warning,
                 foreign_senders: self.postgres.foreign_senders,
                 statistics: self.postgres.statistics.last(),
                 sessions: last.postgres.sessions.clone(),

@@ -1,0 +1,171 @@
+//! Tests the preloaded library inside each installed version of Postgres.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use matriarch_postgres::conf::{self, STANDBY_NAMES};
+use matriarch_postgres::preload::LibraryState;
+use matriarch_postgres::start_stop::{self, ShutdownMode, StartRole};
+use matriarch_postgres::{PostgresSession, initdb, parameters};
+use tokio::task::JoinSet;
+
+use super::{LONG, TestDir, TestInstance, directories, packages, real, until};
+
+const CANCELLED: &str = "57014";
+const WAITING: &str = "FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
+
+/// What a session does first without waiting, the statement that waits, and its error after the wait.
+const COMMITS: [(&str, &str, Option<&str>); 7] = [
+    // The log line after the commit checks for a cancel.
+    ("SET log_min_duration_statement = 0", "INSERT INTO t VALUES (1)", None),
+    ("", "BEGIN; INSERT INTO t VALUES (2); COMMIT; SELECT pg_sleep(0.01)", None),
+    ("BEGIN; INSERT INTO t VALUES (3); PREPARE TRANSACTION 'a'", "COMMIT PREPARED 'a'", None),
+    ("BEGIN; INSERT INTO t VALUES (0); PREPARE TRANSACTION 'b'", "ROLLBACK PREPARED 'b'", None),
+    ("", "BEGIN; INSERT INTO t VALUES (0); PREPARE TRANSACTION 'c'", None),
+    ("", "CALL add_and_sleep(4)", Some(CANCELLED)),
+    ("SET statement_timeout = 200", "CALL add_and_sleep(5)", Some(CANCELLED)),
+];
+
+/// The trigger cancels its own session as the last thing before the commit.
+const SCHEMA: &str = "CREATE TABLE t (id int); \
+    CREATE PROCEDURE add_and_sleep(id int) LANGUAGE plpgsql AS \
+      'BEGIN INSERT INTO t VALUES (id); COMMIT; PERFORM pg_sleep(600); END'; \
+    CREATE FUNCTION cancel() RETURNS trigger LANGUAGE plpgsql AS \
+      'BEGIN RETURN CASE WHEN pg_cancel_backend(pg_backend_pid()) THEN NEW END; END'; \
+    CREATE CONSTRAINT TRIGGER cancel AFTER INSERT ON t INITIALLY DEFERRED FOR EACH ROW WHEN (NEW.id < 0) \
+      EXECUTE FUNCTION cancel()";
+
+/// Creates a stopped primary whose synchronous standby does not exist.
+async fn without_standby(bench: &TestDir, name: &str, bin_dir: Option<PathBuf>) -> TestInstance {
+    let mut node = bench.node(name);
+    node.paths.bin_dir = bin_dir;
+    node.parameters.insert(STANDBY_NAMES.into(), "absent".into());
+    node.parameters.insert("max_prepared_transactions".into(), "3".into());
+    initdb::initdb(&node.paths, &node.paths.data_dir, &Default::default(), &node.login()).await.unwrap();
+    conf::write(&node.paths, &node.conf(None)).unwrap();
+    node
+}
+
+async fn cell(session: &PostgresSession, sql: &str) -> String {
+    session.simple(sql).await.unwrap().pop().unwrap().remove(0).unwrap_or_default()
+}
+
+/// Opens a session that has run `first`, and whose commits wait from then on.
+async fn client(node: &TestInstance, first: &str) -> PostgresSession {
+    let session = node.session().await;
+    // The checkpointer tells the sessions that there is a standby to wait for.
+    session.simple("CHECKPOINT; SET search_path = public").await.unwrap();
+    session.simple(&format!("SET synchronous_commit = local; {first}")).await.unwrap();
+    while session.simple("SET synchronous_commit = on").await.is_err_and(|it| it.code() == Some(CANCELLED)) {}
+    session
+}
+
+#[test]
+fn no_cancel_ends_the_wait_for_a_standby() {
+    real(async |bench: &TestDir| {
+        let installed: Vec<_> =
+            (13..=19).filter_map(|major| Some((major, packages::find_major(major)?))).collect();
+        assert!(!installed.is_empty());
+        for (major, bin_dir) in installed {
+            eprintln!("Postgres {major}");
+            cancel_commits(&without_standby(bench, &format!("v{major}"), Some(bin_dir)).await).await;
+        }
+    });
+}
+
+async fn cancel_commits(node: &TestInstance) {
+    let (postmaster, admin) = node.start(StartRole::Primary).await;
+    assert_eq!(admin.status().await.unwrap().library, LibraryState::Loaded);
+    let early = client(node, SCHEMA).await.simple("INSERT INTO t VALUES (-1)").await;
+    assert_eq!(early.unwrap_err().code(), Some(CANCELLED), "a cancel before the commit aborts");
+
+    let (mut clients, is_released) = (JoinSet::new(), Arc::new(AtomicBool::new(false)));
+    for (first, sql, error) in COMMITS {
+        let (session, is_released) = (client(node, first).await, Arc::clone(&is_released));
+        clients.spawn(async move {
+            let mut ended = session.simple(sql).await;
+            // On a busy machine the timeout can come before the commit.
+            while first.contains("timeout") && !is_released.load(Ordering::Relaxed) {
+                ended = session.simple(sql).await;
+            }
+            assert!(is_released.load(Ordering::Relaxed), "{sql} did not wait: {ended:?}");
+            assert_eq!(ended.as_ref().err().map(|it| it.code().unwrap()), error, "{sql}");
+            if error.is_none() {
+                session.query("SELECT pg_sleep(0.01)", &[]).await.unwrap();
+            }
+        });
+    }
+    let wait = async |since: &str| {
+        let sql = format!("SELECT count(*) {WAITING} AND query_start < now() - interval '{since}'");
+        until("all commits wait", async || cell(&admin, &sql).await == COMMITS.len().to_string()).await;
+    };
+    wait("0").await;
+    admin.simple(&format!("SELECT pg_cancel_backend(pid) {WAITING} AND query !~ '5'")).await.unwrap();
+    wait("400ms").await;
+    let rows = "SELECT string_agg(id::text, ' ' ORDER BY id) FROM public.t";
+    assert_eq!(cell(&admin, rows).await, "");
+
+    is_released.store(true, Ordering::Relaxed);
+    admin.simple("ALTER SYSTEM SET synchronous_standby_names = ''").await.unwrap();
+    start_stop::reload(&postmaster).unwrap();
+    clients.join_all().await;
+    assert_eq!(cell(&admin, rows).await, "1 2 3 4 5");
+    assert_eq!(cell(&admin, "SELECT string_agg(gid, ' ') FROM pg_prepared_xacts").await, "c");
+    assert!(parameters::pending_restart(&admin, &BTreeMap::new()).await.unwrap().is_empty());
+    start_stop::stop(&node.paths, &postmaster, ShutdownMode::Immediate, LONG).await.unwrap();
+}
+
+/// The list of the operator is loaded too, is shown as it was written, and needs a restart only if it changes.
+#[test]
+fn the_operators_libraries_stay_as_they_are() {
+    real(async |bench: &TestDir| {
+        let node = without_standby(bench, "it's \"n1\"", packages::find_postgres()).await;
+        let auto = node.paths.data_dir.join("postgresql.auto.conf");
+        let list = "shared_preload_libraries = 'auto_explain, pg_stat_statements'\n";
+        std::fs::write(&auto, list).unwrap();
+        let (postmaster, session) = node.start(StartRole::Primary).await;
+        assert_eq!(*session.library(), LibraryState::Loaded);
+        assert_eq!(cell(&session, "SHOW shared_preload_libraries").await, "auto_explain, pg_stat_statements");
+        assert_eq!(cell(&session, "SHOW pg_stat_statements.max").await, "5000");
+        assert_eq!(cell(&session, "SELECT count(error) FROM pg_file_settings").await, "0");
+        for (text, new) in [
+            ("shared_preload_libraries = 'auto_explain'\n", Some("auto_explain")),
+            ("", Some("(the default)")),
+            (list, None),
+        ] {
+            std::fs::write(&auto, text).unwrap();
+            start_stop::reload(&postmaster).unwrap();
+            let pending = parameters::pending_restart(&session, &BTreeMap::new()).await.unwrap();
+            assert_eq!(pending.get("shared_preload_libraries").map(|it| it.new.as_str()), new);
+        }
+        assert!(!std::fs::read_to_string(node.paths.conf()).unwrap().contains("preload"));
+    });
+}
+
+/// The server starts all the same, and then a cancel does confirm a commit.
+#[test]
+fn a_library_that_cannot_be_loaded_is_left_out_with_the_reason() {
+    real(async |bench: &TestDir| {
+        let mut node = without_standby(bench, "n1", packages::find_postgres()).await;
+        let file = node.paths.beside(".preload.so");
+        let fails = async |node: &TestInstance, words: &str| {
+            let (postmaster, session) = node.start(StartRole::Primary).await;
+            let state = session.library();
+            assert!(matches!(state, LibraryState::Failed(why) if why.contains(words)), "{state:?}");
+            let client =
+                client(node, &format!("DROP SCHEMA public CASCADE; CREATE SCHEMA public; {SCHEMA}")).await;
+            client.simple("INSERT INTO t VALUES (-1)").await.unwrap();
+            start_stop::stop(&node.paths, &postmaster, ShutdownMode::Fast, LONG).await.unwrap();
+        };
+        // A link to itself cannot be opened.
+        std::os::unix::fs::symlink(&file, &file).unwrap();
+        fails(&node, "n1.preload.so cannot be written").await;
+        std::fs::remove_file(&file).unwrap();
+        // The magic block now has another FUNC_MAX_ARGS than the server, as with a build of another vendor.
+        let change = format!(r"LC_ALL=C sed -i 's/d\(\x00\x00\x00 \x00\x00\x00@\)/e\1/' {}", file.display());
+        directories::wrap(bench, &mut node, &change);
+        fails(&node, "Server has FUNC_MAX_ARGS = 100, library has 101").await;
+    });
+}
