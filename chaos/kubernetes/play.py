@@ -6,6 +6,7 @@ Without a PART, all but the benchmarks are played. Those are matriarch and patro
 Then each command of the page must have run. With MATRIARCH_BLESS=1, the outputs on the page are written again.
 """
 
+import base64
 import json
 import os
 import shutil
@@ -29,7 +30,7 @@ EVERY_VALUE = """
 members: 11
 storage: {className: fast, extra: {wal: {size: 1Gi, mountPath: /wal}}}
 parameters: {vacuum_freeze_table_age: 100000000, shared_buffers: 0.5GB}
-databases: {my_blog: {owner: writer, extensions: [citext]}}
+databases: {my_blog: {owner: writer, extensions: [citext], pool: transaction}}
 roles: {writer: {password: hidden, passwordVersion: 3}}
 passwords: {raft: hidden}
 pool: {size: 10, maxClients: 100}
@@ -62,6 +63,8 @@ def manifests(cluster):
     cluster.run(f"{render} | kubectl apply --warnings-as-errors --validate=strict -f -")
     settings = cluster.get("configmap all-settings")["data"]["settings.yml"]
     assert '"vacuum_freeze_table_age": 100000000' in settings and "hidden" not in settings, settings
+    ports = [cluster.get(f"secret all-{name}")["data"]["port"] for name in ["app", "my-blog"]]
+    assert [base64.b64decode(port) for port in ports] == [b"5432", b"6432"], ports
     for option, words in BAD_VALUES.items():
         assert words in cluster.run(f"! helm template db packaging/helm --set {option} 2>&1"), option
 

@@ -1,4 +1,4 @@
-"""From the installation to applications that write through the pools: Django, and node-postgres if it is installed."""
+"""From the installation to applications: Django at the primary, and node-postgres at a pool if it is installed."""
 
 import os
 import pathlib
@@ -12,7 +12,7 @@ from steps import FILE, healthy, install, new_cluster, sql
 DJANGO = """
 import sys, time, django, dj_database_url
 from django.conf import settings
-database = {**dj_database_url.parse(sys.argv[1]), "DISABLE_SERVER_SIDE_CURSORS": True}
+database = dj_database_url.parse(sys.argv[1])
 settings.configure(DATABASES={"default": database}, INSTALLED_APPS=["django.contrib.contenttypes", "django.contrib.auth"])
 django.setup()
 from django.contrib.auth.models import Group
@@ -62,15 +62,19 @@ def run(machine):
     logs = [start(n1, "django", "python3", DJANGO, uri)]
     if modules := os.environ.get("MATRIARCH_NODE_MODULES"):
         shutil.copytree(modules, machine.shared / "node_modules")
-        single = n1.run("matriarchctl connection-string --pool --driver node-postgres -d shop -U shop 2>/dev/null").strip()
-        single = single.replace("postgresql://shop@10.0.0.1", uri.split("@")[0] + "@10.0.0.2")
+        single = n1.run("matriarchctl connection-string --driver node-postgres -d shop -U shop 2>/dev/null").strip()
+        single = single.replace("postgresql://shop@10.0.0.1:6432", uri.split("@")[0] + "@10.0.0.2:6432")
         logs.append(start(n1, "node", shutil.which("node"), NODE, single))
 
+    def failures():
+        return [line for log in logs for line in n1.read(log).splitlines() if line.startswith("FAILED")]
+
     def go_on():
+        """A session ends with its primary. Each application must find the next one by itself."""
         for log in logs:
-            before = n1.read(log)
-            assert "FAILED" not in before, [line for line in before.splitlines() if "FAILED" in line]
-            until("new rows", lambda: n1.read(log).count("\n") > before.count("\n") + 3)
+            seen = len(n1.read(log))
+            newest = lambda: n1.read(log)[seen:].splitlines()[-10:]
+            until("new rows", lambda: sum(not line.startswith("FAILED") for line in newest()) == 10)
 
     n1.run("matriarchctl switchover --force")
     go_on()
@@ -82,8 +86,10 @@ def run(machine):
     members = [*members, n4]
     healthy(members)
     assert sql(n4, "show shared_buffers") == "256MB" != sql(n1, "show shared_buffers")
+    before = failures()
     n1.run("matriarchctl new-passwords --force")
     go_on()
+    assert failures() == before, failures()[len(before):]
     healthy(members)
     n1.run("matriarchctl switchover --candidate n4 --force")
     go_on()
@@ -95,11 +101,11 @@ def run(machine):
     leader = healthy(members)[0]
     go_on()
     n1.run("systemctl stop 'application-*'")
-    confirmed = {line for log in logs for line in n1.read(log).splitlines()}
+    confirmed = {line for log in logs for line in n1.read(log).splitlines()} - set(failures())
     assert confirmed <= set(sql(leader, "select name from auth_group", "shop").splitlines())
-    print(f"{len(confirmed)} rows of {len(logs)} applications, and no error")
+    print(f"{len(confirmed)} rows of {len(logs)} applications, and {len(failures())} errors")
 
-    replica = f"psql '{uri.replace('/shop?', '/shop-replica?')}' -Atc 'select pg_is_in_recovery()'"
+    replica = f"psql '{uri.split('@')[0]}@10.0.0.3:6432/shop-replica' -Atc 'select pg_is_in_recovery()'"
     until("a replica behind the second name", lambda: n1.run(replica).strip() == "t")
     play(n1, pool.command("pgbouncer.port=6432"))
     play(n1, pool.block("connection-string --pool"), "10.0.0.4")

@@ -15,7 +15,7 @@ kind: Secret
 metadata: {name: {{ $database.secret }}}
 data:
   host: {{ print $.Release.Name "-primary" | b64enc }}
-  port: {{ b64enc "5432" }}
+  port: {{ and $.Values.pool.enabled (eq (toString $database.pool) "transaction") | ternary "6432" "5432" | b64enc }}
   dbname: {{ $name | b64enc }}
   username: {{ $database.owner | b64enc }}
 {{- end }}

@@ -7,9 +7,9 @@ use std::path::PathBuf;
 
 use anyhow::bail;
 use clap::{Args, ValueEnum};
-use matriarch_config::ROOT_FILE;
 use matriarch_config::client_timeout::{ClientTimeout, Route};
 use matriarch_config::quoting::{self, url_part};
+use matriarch_config::{PoolMode, ROOT_FILE};
 
 use crate::cli::ConnectionStringArgs;
 use crate::cluster::members::ListedMember;
@@ -327,6 +327,10 @@ pub async fn print(
     }
     if timeout.and_then(ClientTimeout::limit).is_some() && !driver.takes_timeout() {
         note("the string of this driver cannot contain --timeout: set a time limit in the application");
+    }
+    let shares_sessions = route == Route::Pool && seen.pool_mode(&args.dbname) == PoolMode::Transaction;
+    if shares_sessions && driver == ClientDriver::Django {
+        note("set DISABLE_SERVER_SIDE_CURSORS, because a cursor cannot outlive its transaction");
     }
     if let Some(advice) = target.advice(driver) {
         note(advice);
