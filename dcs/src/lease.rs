@@ -263,6 +263,16 @@ impl Dcs {
         self.prove_within(leadership, self.timeouts()).await
     }
 
+    /// Asks the store in one attempt if the leader key of this epoch still exists. The read is linearizable.
+    ///
+    /// # Errors
+    /// If the store does not answer within `time_limit`.
+    pub async fn has_leader_of(&self, epoch: Epoch, time_limit: Duration) -> Result<bool, StoreError> {
+        let txn = Txn { read: Some(self.path(&RecordKey::Leader)), ..Txn::default() };
+        let found = self.commit_within(&txn, Timeouts::once(time_limit)).await?.record;
+        Ok(found.is_some_and(|key| key.created == epoch.0))
+    }
+
     /// Returns the transaction that compares the leader key with our last write.
     fn proof(&self, leadership: &Leadership) -> Txn {
         let key = self.path(&RecordKey::Leader);

@@ -32,6 +32,7 @@ impl World {
             }
         }
         self.one_writer();
+        self.no_old_rows_are_read();
         self.nothing_promised_is_lost();
         self.candidates_have_every_commit();
         self.no_toxic_directory_runs();

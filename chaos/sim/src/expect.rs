@@ -24,6 +24,8 @@ impl World {
                     self.nodes[&name].server.writable()
                 }
             }
+            ["answering", name] => self.answers_at_once(&known(self, name)?),
+            ["not", "answering", name] => !self.answers_at_once(&known(self, name)?),
             ["no", "leader"] => leader.is_none(),
             ["sync", wanted @ ..] => self.synchronous_are(wanted),
             ["waiting", name] => !self.nodes[&known(self, name)?].server.commits.waiting.is_empty(),

@@ -287,6 +287,7 @@ impl World {
             return;
         };
         let proof = self.prove_lease(name, *epoch);
+        self.wait_for_predecessor(name);
         let fails = self.nodes[name].faults.failing_jobs.iter().any(|wanted| wanted == script_name(task));
         let ends = self.daemon(name).job.as_ref().map(|(_, ends)| *ends);
         let server = &mut self.node(name).server;

@@ -42,6 +42,7 @@ pub mod random_script;
 mod random_sickness;
 mod random_sites;
 mod random_tags;
+mod read_lease;
 pub mod reasons;
 mod remote_fencing;
 mod replication;

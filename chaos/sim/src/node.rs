@@ -23,6 +23,7 @@ use super::credentials::SimKeyringWorker;
 use super::failsafe::SimFailsafeRequest;
 use super::fencer::SimFencer;
 use super::lease_thread::RenewalInFlight;
+use super::read_lease::SimReadLease;
 use super::remote_fencing::SimLeaderFencer;
 use super::server::{SimDataDir, SimServer};
 use super::sickness::Snapshot;
@@ -48,6 +49,7 @@ pub struct SimNode {
     /// The settings of the node.
     pub config: SimNodeConfig,
     pub server: SimServer,
+    pub reads: SimReadLease,
     pub daemon: Option<SimDaemon>,
     /// Exit status of the daemon, if it ended itself.
     pub exited: Option<i32>,
@@ -308,6 +310,7 @@ impl SimNode {
                 backup: None,
             },
             server,
+            reads: SimReadLease::default(),
             daemon: None,
             exited: None,
             saved: SavedFiles { voter: None, memory: Memory::default(), keyring: MemberKeyring::default() },

@@ -40,6 +40,7 @@ impl World {
         self.break_promise(&mut seen);
         self.change_observation(name, &mut seen);
         self.permit_answers(name, &seen);
+        self.set_read_lease_terms(name, &seen);
         self.ask_fencer(name, false);
         let (now, past) = (self.now, std::mem::take(&mut self.daemon(name).memory));
         let mut decision = decide(&seen, past);

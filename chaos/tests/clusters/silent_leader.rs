@@ -133,6 +133,8 @@ async fn a_leader_that_reaches_no_member_and_no_store_answers_503_before_a_renew
     let (leader, standbys) = cluster.roles().await.unwrap();
     let postmaster = leader.postmaster();
     cluster.store.freeze().unwrap();
+    // The second statement comes after the last read lease from the store, so the standbys must renew it.
+    cluster.explain(leader.sql("select pg_sleep(0.3); select 1").await).unwrap();
     standbys.iter().for_each(|standby| standby.kill());
     answers(&cluster, leader, 503).await;
     cluster.wait_log(leader, "reaches neither the store nor a majority", TIMEOUT).await.unwrap();
@@ -184,10 +186,12 @@ async fn a_leader_that_is_cut_off_sends_its_clients_away_and_shows_no_unconfirme
     let (writer, reader) = (open().await.unwrap(), open().await.unwrap());
     // With this setting, the backend notices the closed connection. It must go on waiting.
     writer.rows("set client_connection_check_interval = 10", TIMEOUT).await.unwrap();
+    writer.rows("begin; insert into orders values (1)", TIMEOUT).await.unwrap();
+    reader.rows("set matriarch.read_lease = off", TIMEOUT).await.unwrap();
     standbys.iter().for_each(|standby| standby.signal(Signal::STOP));
     let cut = cut_off_leader(&faulted).await;
 
-    writer.rows("insert into orders values (1)", TIMEOUT).await.unwrap_err();
+    writer.rows("commit", TIMEOUT).await.unwrap_err();
     until(TIMEOUT, "a refused connection", async || Ok(open().await.err())).await.unwrap();
     let rows = reader.rows("select pg_sleep(0.1); select count(*) from orders", TIMEOUT).await;
     assert_eq!(cluster.explain(rows).unwrap()[1], ["0"]);
@@ -200,13 +204,20 @@ async fn a_leader_that_is_cut_off_sends_its_clients_away_and_shows_no_unconfirme
 }
 
 /// F53: the network comes back before the old lease ends. The old leader reaches the members before the
-/// store, so it does not know yet that they have replaced it.
+/// store, so it does not know yet that they have replaced it. S8: its open sessions read no old rows.
 #[tokio::test]
 #[cfg_attr(skip = "namespaces", ignore = "MATRIARCH_SKIP")]
 async fn a_replaced_leader_does_not_answer_200_when_its_network_is_back() {
     let faulted = start_in_namespaces().await;
     let cluster = &faulted.cluster;
+    let leader = cluster.roles().await.unwrap().0;
+    leader.sql("create table account as select 100 balance").await.unwrap();
+    let reader = SqlSession::open(leader.postgres, TIMEOUT).await.unwrap();
+    assert_eq!(reader.rows("select balance from account", TIMEOUT).await.unwrap(), [["100"]]);
     let (old, next, cut) = replace_leader(&faulted).await;
+    cluster.explain(next.sql("update account set balance = 0").await).unwrap();
+    let refusal = format!("{:#}", reader.rows("select balance from account", TIMEOUT).await.unwrap_err());
+    assert!(refusal.contains("is cut off from its cluster"), "{refusal}");
     let rejoined = async {
         let index =
             u8::try_from(cluster.nodes.iter().position(|node| node.name == old.name).unwrap()).unwrap();

@@ -23,6 +23,8 @@ pub enum Safety {
     Gate,
     /// A data directory is removed only with evidence, and is kept in the quarantine.
     Proofs,
+    /// Statements on a primary wait for the read lease.
+    ReadLease,
 }
 
 /// Returns true if this function is switched off.
@@ -32,6 +34,7 @@ pub fn lacks(safety: Safety) -> bool {
         Safety::Fencer => "fencer",
         Safety::Gate => "gate",
         Safety::Proofs => "proofs",
+        Safety::ReadLease => "read-lease",
     };
     std::env::var(VARIABLE).is_ok_and(|chosen| chosen == name)
 }

@@ -162,6 +162,16 @@ impl Paths {
     pub fn beside(&self, suffix: &str) -> PathBuf {
         beside(&self.data_dir, suffix)
     }
+
+    /// Returns the file of this server with this name in shared memory, where no disk can hang.
+    pub fn in_shared_memory(&self, name: &str) -> PathBuf {
+        format!("/dev/shm/matriarch.{name}{}", self.data_dir.to_string_lossy().replace('/', "%")).into()
+    }
+
+    /// Returns the file in which the daemon renews the read lease.
+    pub fn read_lease_file(&self) -> PathBuf {
+        self.in_shared_memory("reads")
+    }
 }
 
 /// Suffix of the restricted `pg_hba.conf`. It shows that a running server keeps clients out.

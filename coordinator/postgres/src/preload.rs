@@ -20,6 +20,8 @@ const LIBRARY: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/libmatriarch_pr
 const LIST: &str = "shared_preload_libraries";
 /// The library sets `LIST` back to this value.
 const OTHERS: &str = "matriarch.other_libraries";
+/// The file in which the library finds the read lease.
+const READ_LEASE_FILE: &str = "matriarch.read_lease_file";
 /// Why the library is not loaded. The server keeps it for a later daemon.
 const FAILURE: &str = "matriarch.library_failure";
 /// The columns for `LibraryState::of`.
@@ -55,6 +57,7 @@ pub async fn add_to(paths: &Paths, command_line: &BTreeMap<String, String>) -> B
         Ok((ours, others)) => {
             let all = if others.trim().is_empty() { ours } else { format!("{ours},{others}") };
             line.extend([(LIST.to_owned(), all), (OTHERS.to_owned(), others)]);
+            line.insert(READ_LEASE_FILE.to_owned(), paths.read_lease_file().display().to_string());
         }
         Err(error) => {
             // Every database can show ASCII, whatever its encoding.

@@ -212,7 +212,7 @@ fn first() -> String {
 }
 
 /// Parameters that each role may set, in all supported versions.
-const NEEDED: [(&str, &str); 13] = [
+const NEEDED: [(&str, &str); 14] = [
     ("post_auth_delay", "0"),
     ("role", "none"),
     ("default_transaction_isolation", "read\\ committed"),
@@ -226,6 +226,7 @@ const NEEDED: [(&str, &str); 13] = [
     ("intervalstyle", "postgres"),
     ("client_min_messages", "notice"),
     ("synchronous_commit", "local"),
+    ("matriarch.read_lease", "off"),
 ];
 
 /// Parameters that only a superuser may set. A missing library would end each session. `pg_stat_statements` writes

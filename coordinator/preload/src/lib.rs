@@ -7,16 +7,20 @@
 #![allow(unsafe_code, reason = "every call goes to Postgres or to the C library")]
 
 mod commit_wait;
+#[allow(dead_code, reason = "one field is for the daemon")]
+mod lease_page;
 mod libc;
 mod magic;
 mod parameters;
 mod postgres;
+mod read_lease;
 
 /// Postgres calls this once, after it has loaded the library.
 #[unsafe(no_mangle)]
 pub extern "C" fn _PG_init() {
     parameters::init();
     commit_wait::init();
+    read_lease::init();
 }
 
 /// Only the shared object needs a handler, and only that is built to abort.

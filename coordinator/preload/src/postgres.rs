@@ -17,6 +17,7 @@ pub const XACT_EVENT_PRE_PREPARE: c_uint = 7;
 /// Values of `GucContext`.
 pub const PGC_INTERNAL: c_uint = 0;
 pub const PGC_POSTMASTER: c_uint = 1;
+pub const PGC_USERSET: c_uint = 6;
 /// A value of `GucSource`: the command line.
 pub const PGC_S_ARGV: c_uint = 4;
 
@@ -24,6 +25,10 @@ pub const PGC_S_ARGV: c_uint = 4;
 pub type ProcessUtility13 = unsafe extern "C" fn(Opaque, Opaque, c_uint, Opaque, Opaque, Opaque, Opaque);
 /// `ProcessUtility_hook_type` of later versions.
 pub type ProcessUtility = unsafe extern "C" fn(Opaque, Opaque, bool, c_uint, Opaque, Opaque, Opaque, Opaque);
+
+/// `ExecutorCheckPerms_hook_type`. It has two arguments before version 16, and three since. Each is in a register, so
+/// three words can be passed on in both cases.
+pub type CheckPermissions = unsafe extern "C" fn(usize, usize, usize) -> bool;
 
 // A process of Postgres has one thread. The variables are atomic because its signal handlers write some of them.
 unsafe extern "C" {
@@ -33,6 +38,8 @@ unsafe extern "C" {
     pub safe static ActivePortal: AtomicPtr<c_void>;
     /// A `ProcessUtility13` or a `ProcessUtility`, or null.
     pub safe static ProcessUtility_hook: AtomicPtr<c_void>;
+    /// A `CheckPermissions`, or null.
+    pub safe static ExecutorCheckPerms_hook: AtomicPtr<c_void>;
 
     /// Has the type of the hook.
     pub fn standard_ProcessUtility();
@@ -55,6 +62,22 @@ unsafe extern "C" {
         assign_hook: Opaque,
         show_hook: Opaque,
     );
+    pub fn DefineCustomStringVariable(
+        name: *const c_char,
+        short_description: *const c_char,
+        long_description: *const c_char,
+        value: *mut *const c_char,
+        boot_value: *const c_char,
+        context: c_uint,
+        flags: c_int,
+        check_hook: Opaque,
+        assign_hook: Opaque,
+        show_hook: Opaque,
+    );
+    fn errstart(level: c_int, domain: *const c_char) -> bool;
+    fn errcode(code: c_int) -> c_int;
+    fn errmsg_internal(format: *const c_char, ...) -> c_int;
+    fn errfinish(file: *const c_char, line: c_int, function: *const c_char);
 }
 
 /// Calls `read` with the value of a parameter. Returns `None` if there is no such parameter.
@@ -69,4 +92,18 @@ pub fn with_parameter<T>(name: &CStr, read: impl FnOnce(&CStr) -> T) -> Option<T
 pub fn major_version() -> c_int {
     let number = with_parameter(c"server_version_num", |text| text.to_str().ok()?.parse::<c_int>().ok());
     number.flatten().unwrap_or_default() / 10_000
+}
+
+/// Ends the session with `FATAL` and the SQLSTATE `admin_shutdown`, after which drivers connect again. Does not return.
+pub fn end_session(message: &CStr) {
+    let fatal = if major_version() == 13 { 21 } else { 22 };
+    // Each character has six bits, the first one the lowest.
+    let code = b"57P01".iter().rev().fold(0, |code, character| (code << 6) + c_int::from(character - b'0'));
+    // SAFETY: these are the calls of `ereport`, with C strings.
+    unsafe {
+        errstart(fatal, core::ptr::null());
+        errcode(code);
+        errmsg_internal(c"%s".as_ptr(), message.as_ptr());
+        errfinish(c"matriarch".as_ptr(), 0, c"end_session".as_ptr());
+    }
 }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use matriarch_config::Tags;
+use matriarch_config::{NodeName, Tags};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -113,6 +113,15 @@ pub struct PeerEpochs {
 }
 
 impl PeerAnswer {
+    /// Returns true if the answer is from this member, because another member may now use its address.
+    /// Old versions of Patroni do not send their name.
+    #[must_use]
+    pub fn is_from(body: &Value, scope: &str, name: &NodeName) -> bool {
+        let field = |key: &str| body.get("patroni").and_then(|patroni| patroni.get(key)?.as_str());
+        field("scope").is_none_or(|value| value == scope)
+            && field("name").is_none_or(|value| value == name.as_str())
+    }
+
     /// True if its server answers queries.
     #[must_use]
     pub fn is_running(&self) -> bool {

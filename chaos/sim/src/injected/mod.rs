@@ -203,10 +203,18 @@ pub enum InjectedBug {
     DelayIgnored,
     /// A standby that was restarted votes with the position that it has replayed.
     VotesWithReplayed,
+    /// A leader answers without the read lease.
+    NoReadLease,
+    /// A new leader does not wait for the end of the old read lease.
+    SuccessorAnswersAtOnce,
+    /// One standby renews the read lease, although a commit needs more.
+    ReadQuorumTooSmall,
 }
 
 /// Faults that random scripts must find too. For the others, the exact moment matters too much.
-pub const FOUND_AT_RANDOM: [InjectedBug; 23] = [
+pub const FOUND_AT_RANDOM: [InjectedBug; 25] = [
+    InjectedBug::NoReadLease,
+    InjectedBug::SuccessorAnswersAtOnce,
     InjectedBug::VotesWithReplayed,
     InjectedBug::LostFileIgnored,
     InjectedBug::VoteDespitePromise,
@@ -233,7 +241,10 @@ pub const FOUND_AT_RANDOM: [InjectedBug; 23] = [
 ];
 
 /// Each fault, a script or scenario that shows it, and the expected message.
-pub const PLANTED: [(InjectedBug, &str, &str); 88] = [
+pub const PLANTED: [(InjectedBug, &str, &str); 91] = [
+    (InjectedBug::NoReadLease, "scenario read-lease", "old rows"),
+    (InjectedBug::SuccessorAnswersAtOnce, "scenario read-lease-leader-keeps-the-store", "old rows"),
+    (InjectedBug::ReadQuorumTooSmall, "scenario read-lease-minority", "old rows"),
     (InjectedBug::VotesWithReplayed, "scenario synchronous-restarted-voter", "lacks a commit"),
     (InjectedBug::UpgradeIgnored, "scenario upgrade", "on the old version"),
     (InjectedBug::HungDiskIgnored, "scenario sick-disk-hangs", "it is not so"),

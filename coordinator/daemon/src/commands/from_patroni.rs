@@ -10,12 +10,12 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow, bail, ensure};
 use matriarch_api::client::{ClientSettings, RestClient};
 use matriarch_config::{Address, NewNode, NodeConfig, NodeName, PORTS, PatroniFile, StoreVoter, WITNESS};
+use matriarch_dcs::PeerAnswer;
 use matriarch_dcs::url::{call_url, rest_address};
 use serde_json::{Value, json};
 
 use super::generate_config::NewClusterArgs;
 use super::new_files::{FileOwner, PASSWORDS, is_local, new_password};
-use crate::node::peers::is_answer_of;
 use crate::settings;
 use crate::startup::patroni;
 
@@ -141,7 +141,7 @@ async fn members(client: &RestClient, node: &NodeConfig) -> anyhow::Result<Vec<(
         let (name, url) = (text(member, "name"), text(member, "api_url"));
         let status = ask(client, &name, &url).await?;
         ensure!(
-            is_answer_of(&status, &node.scope, &NodeName::new(&name)?),
+            PeerAnswer::is_from(&status, &node.scope, &NodeName::new(&name)?),
             "another program answers at {url}, the address of {name}: correct its restapi.connect_address"
         );
         let state = text(&status, "state");

@@ -13,6 +13,7 @@ use matriarch_postgres::{Paths, Postmaster, process};
 use tokio::sync::{Notify, watch};
 
 use crate::lease::fencer::{FencerClient, Unguarded};
+use crate::lease::reads::ReadLease;
 use crate::lease::{LeaseState, error_chain};
 
 /// Time limit for killing all processes of the instance.
@@ -33,11 +34,14 @@ pub struct LeaseFlags {
     changes: Notify,
     /// The separate process that kills the instance at the deadline, even if this process fails.
     pub fencer: FencerClient,
+    /// The lease that statements on a primary need.
+    pub reads: ReadLease,
 }
 
 impl LeaseFlags {
     /// Arms the hard deadline: from now on it kills the instance.
     pub fn arm(&self, paths: &Paths) {
+        self.reads.set_primary(true);
         if self.armed.load(Ordering::SeqCst) {
             return;
         }
@@ -54,6 +58,7 @@ impl LeaseFlags {
     /// # Errors
     /// Fails if the fencer does not confirm. Then Postgres must not accept writes.
     pub async fn arm_confirmed(&self, paths: &Paths) -> Result<(), Unguarded> {
+        self.reads.wait_for_predecessor();
         self.arm(paths);
         let number = self.update_fencer(true);
         if self.is_enforced() { self.fencer.confirm(number).await } else { Ok(()) }
@@ -66,6 +71,7 @@ impl LeaseFlags {
 
     /// Disarms the hard deadline, because Postgres accepts no writes.
     pub fn disarm(&self) {
+        self.reads.set_primary(false);
         self.armed.store(false, Ordering::SeqCst);
         self.update_fencer(false);
     }

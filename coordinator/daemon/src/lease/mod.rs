@@ -3,7 +3,9 @@
 
 pub(crate) mod fencer;
 pub(crate) mod hard_deadline;
+pub(crate) mod reads;
 mod renew;
+mod shared_memory;
 
 pub use hard_deadline::LeaseFlags;
 
@@ -128,6 +130,7 @@ impl LeaseHandle {
         let state_sender = publish;
         flags.fencer.set_ttl(settings.ttl);
         flags.fencer.set_former_deadline(saved_deadline::read(&settings.paths));
+        flags.reads.open(&settings.paths);
         let thread_flags = Arc::clone(&flags);
         std::thread::Builder::new()
             .name("lease".into())
@@ -156,6 +159,7 @@ impl LeaseHandle {
                             launch,
                             fencer,
                         ));
+                        tasks.spawn(reads::renew::run(Arc::clone(&thread_flags), publish.subscribe()));
                         tasks.spawn(renew::Renewer::new(settings, publish, thread_flags).run(inbox));
                         // If one task ends, stop the others. The main loop notices because the
                         // channel closes.

@@ -202,6 +202,7 @@ impl Renewer {
                 .connection
                 .connect(self.settings.keys.clone(), self.settings.time_limit)
                 .await?;
+            self.flags.reads.set_store(dcs.clone());
             self.dcs = Some(dcs);
         }
         let Some(dcs) = &self.dcs else { return Err(StoreError::Unreachable("not connected".into())) };

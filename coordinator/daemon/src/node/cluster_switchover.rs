@@ -169,7 +169,7 @@ async fn ask_member(context: &JobContext, name: &str) -> Option<PeerAnswer> {
     let (name, member) = context.view.members.iter().find(|(member, _)| member.as_str() == name)?;
     let url = matriarch_dcs::url::call_url(member.api_url.as_deref()?, "patroni?fresh");
     let document = context.client.ask("GET", &url, None, ANSWER_TIMEOUT).await.ok()?.json()?;
-    if !super::peers::is_answer_of(&document, &context.settings.node.scope, name) {
+    if !PeerAnswer::is_from(&document, &context.settings.node.scope, name) {
         return None;
     }
     PeerAnswer::read(&document)

@@ -2,8 +2,8 @@
 //! replace it after `failure_timeout`, so `/primary` answers 503 at the same time, and clients leave it.
 //!
 //! Postgres keeps running until the lease ends, because the whole network may be down for only a moment.
-//! Clients without a proxy do not see the 503. So new connections are refused, and clients whose commits wait are
-//! disconnected.
+//! Clients without a proxy do not see the 503. So new connections are refused, and clients are disconnected if
+//! they wait for a commit or for the read lease.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -151,6 +151,7 @@ impl CutOffReport {
         loop {
             let was_silent = members.silence().is_some();
             self.lease.fencer.refuse_new_connections(was_silent);
+            self.lease.reads.set_cut_off(was_silent);
             // Disconnect only clients that cannot come back. Each retry would leave one more commit that waits, and
             // a cancel request would show its rows. The fencer writes its rule in this time.
             sleep(DISCONNECT_INTERVAL).await;
@@ -178,6 +179,7 @@ impl CutOffReport {
         self.status.send_modify(|status| Arc::make_mut(status).failover.cut_off = is_cut_off);
         self.pgbouncers.note_cut_off(is_cut_off);
         self.lease.fencer.refuse_new_connections(is_cut_off);
+        self.lease.reads.set_cut_off(is_cut_off);
         if is_cut_off {
             tracing::warn!(
                 "this leader reaches neither the store nor a majority of the members, so another member may replace it: \

@@ -21,6 +21,7 @@ pub(crate) mod observe;
 mod partner;
 pub(crate) mod peers;
 pub(crate) mod publish;
+mod read_lease;
 pub(crate) mod remote_fencing;
 pub(crate) mod replication_slots;
 pub(crate) mod requests;
@@ -270,6 +271,7 @@ impl Node {
                 self.wait().await;
             }
             if let Some(code) = self.requests.exit_code {
+                self.close_read_lease();
                 if !self.is_removed() {
                     return code;
                 }
@@ -328,6 +330,7 @@ impl Node {
         self.failsafe.save_ended_promises();
         let observation = self.observe().await;
         self.let_fencer_answer(&observation);
+        self.set_read_lease_terms(&observation);
         self.members.cut_off.update(&observation, self.postgres.instance.session());
         let decision = decide(&observation, self.decisions.memory.clone());
         self.jobs.outcome = None;

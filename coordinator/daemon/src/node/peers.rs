@@ -83,7 +83,7 @@ impl Peers {
                 let answer = client.ask("GET", &format!("{url}?fresh"), None, TIMEOUT).await.ok();
                 let document: Option<Value> =
                     answer.and_then(|answer| serde_json::from_slice(&answer.body).ok());
-                let document = document.filter(|document| is_answer_of(document, &scope, &name));
+                let document = document.filter(|document| PeerAnswer::is_from(document, &scope, &name));
                 (name, asked, document.as_ref().and_then(PeerAnswer::read))
             });
         }
@@ -143,14 +143,6 @@ impl Peers {
     }
 }
 
-/// Returns true if the answer is from this member, because another member may now use its address.
-/// Old versions of Patroni do not send their name.
-pub fn is_answer_of(document: &Value, scope: &str, name: &NodeName) -> bool {
-    let field = |key: &str| document.get("patroni").and_then(|patroni| patroni.get(key)?.as_str());
-    field("scope").is_none_or(|value| value == scope)
-        && field("name").is_none_or(|value| value == name.as_str())
-}
-
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, reason = "a panic is a failed test, in its helpers too")]
@@ -183,7 +175,8 @@ mod tests {
     #[test]
     fn another_members_answer_does_not_count() {
         let name = NodeName::new("n1").unwrap();
-        let speaks = |patroni: Value| is_answer_of(&serde_json::json!({ "patroni": patroni }), "demo", &name);
+        let speaks =
+            |patroni: Value| PeerAnswer::is_from(&serde_json::json!({ "patroni": patroni }), "demo", &name);
         assert!(speaks(serde_json::json!({"scope": "demo", "name": "n1"})));
         assert!(speaks(serde_json::json!({"scope": "demo"})));
         assert!(!speaks(serde_json::json!({"scope": "demo", "name": "n2"})));

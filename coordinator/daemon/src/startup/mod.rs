@@ -19,7 +19,7 @@ use matriarch_api::recording::{FORMAT, RecentDecisions, RecordingHeader};
 use matriarch_api::server::{RestServer, ServerInputs};
 use matriarch_api::status::NodeStatus;
 use matriarch_config::{ClusterConfig, LoadedConfig, NodeConfig};
-use matriarch_dcs::{ClusterKeys, ClusterView, Dcs, Moment, Timeline, WatchedView, grace};
+use matriarch_dcs::{ClusterKeys, ClusterView, Dcs, Moment, PeerAnswer, Timeline, WatchedView, grace};
 use matriarch_fencing::test_faults;
 use matriarch_os::systemd::Signal;
 use matriarch_os::{malloc, systemd};
@@ -38,7 +38,7 @@ use crate::node::decisions::{Decisions, SavedMemory};
 use crate::node::failsafe::Promises;
 use crate::node::foreign_start::{disable_debian_service, save_data_dir_path, set_standby_only};
 use crate::node::requests::Requests;
-use crate::node::{Node, NodeParts, peers};
+use crate::node::{Node, NodeParts};
 use crate::recorder::Recorder;
 use crate::rest::member_secret;
 use crate::settings::source::ConfigSource;
@@ -494,7 +494,7 @@ async fn refuse_duplicate(node: &NodeConfig, view: &ClusterView, client: &RestCl
     };
     // Another program may use that port now.
     let is_member = |document: &serde_json::Value| {
-        document.get("state").is_some() && peers::is_answer_of(document, &node.scope, &node.name)
+        document.get("state").is_some() && PeerAnswer::is_from(document, &node.scope, &node.name)
     };
     if answer.json().as_ref().is_some_and(is_member) {
         bail!(

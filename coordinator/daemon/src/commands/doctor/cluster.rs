@@ -8,7 +8,7 @@ use matriarch_api::sites::{SiteLayout, SiteReport};
 use matriarch_api::verdict::{Health, Verdict};
 use matriarch_config::{Address, NodeConfig, StoreConfig};
 use matriarch_dcs::url::{call_url, rest_address};
-use matriarch_dcs::{ClusterKeys, ClusterView, Dcs, StoreError, StoreMember};
+use matriarch_dcs::{ClusterKeys, ClusterView, Dcs, PeerAnswer, StoreError, StoreMember};
 use matriarch_postgres::process::{self, FoundProcesses};
 use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
 use matriarch_postgres::subscriptions;
@@ -19,7 +19,6 @@ use tokio::task::JoinSet;
 use super::{DoctorFinding, fine, problem, warning};
 use crate::lease::error_chain;
 use crate::node::decisions::SavedMemory;
-use crate::node::peers::is_answer_of;
 use crate::node::takeover;
 use crate::settings::Settings;
 use crate::store::StoreConnection;
@@ -170,7 +169,7 @@ pub(super) async fn check_members(
                 let answer = client.ask("GET", &url, None, TIMEOUT).await;
                 let answer = answer.map_err(|error| format!("{name} does not answer ({}): {advice}", error_chain(&error)))?;
                 let document: Option<Value> = answer.json();
-                if document.is_some_and(|document| is_answer_of(&document, &scope, &name)) {
+                if document.is_some_and(|document| PeerAnswer::is_from(&document, &scope, &name)) {
                     return Ok(Some(name.to_string()));
                 }
                 Err(format!("another program answers at {url}, the address of {name}: correct restapi.connect_address there"))

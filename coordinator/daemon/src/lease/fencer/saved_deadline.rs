@@ -1,10 +1,8 @@
 //! Keeps a copy of the fencer's deadline in shared memory. If the daemon and the fencer are killed together, the next
 //! daemon enforces that deadline. It is not on disk, because a disk may hang, and a reboot ends Postgres too.
 
-use std::fs::File;
-use std::io;
-use std::os::unix::fs::{FileExt as _, MetadataExt as _};
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::FileExt as _;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use matriarch_dcs::Moment;
@@ -12,24 +10,16 @@ use matriarch_fencing::deadline::{Deadline, Now};
 use matriarch_fencing::process_table::DataDirIdentity;
 use matriarch_fencing::protocol::FencerCommand;
 use matriarch_postgres::Paths;
-use rustix::fs::{Mode, OFlags};
+use rustix::fs::OFlags;
 
 use crate::lease::LeaseFlags;
 use crate::lease::fencer::supervisor::{self, FencerLink, FencerStartError};
 use crate::lease::fencer::{FencerLaunch, send_without_blocking};
+use crate::lease::shared_memory::open;
 
 /// Returns the file for this data directory. It has a [`Moment`] as 8 bytes, and exists while the fencer is armed.
 fn file(paths: &Paths) -> PathBuf {
-    format!("/dev/shm/matriarch.deadline{}", paths.data_dir.to_string_lossy().replace('/', "%")).into()
-}
-
-/// Opens the file, unless another user has put it there. Every user can write to its directory.
-fn open(path: &Path, flags: OFlags) -> io::Result<File> {
-    let flags = flags | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-    let file = File::from(rustix::fs::open(path, flags, Mode::RUSR | Mode::WUSR)?);
-    let found = file.metadata()?;
-    let is_own = found.uid() == rustix::process::geteuid().as_raw() && found.nlink() == 1;
-    if is_own { Ok(file) } else { Err(io::Error::other("it belongs to another user")) }
+    paths.in_shared_memory("deadline")
 }
 
 /// Returns the last deadline that a daemon has saved. It may have passed.

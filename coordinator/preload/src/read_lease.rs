@@ -1,0 +1,127 @@
+//! Lets each statement wait for the read lease, which the daemon renews (`lease_page.rs`).
+//!
+//! The check comes after the statement has taken its snapshot. So no later leader had answered when that was taken.
+
+use core::ffi::{CStr, c_char, c_void};
+use core::mem::transmute;
+use core::ptr::{null, null_mut};
+use core::sync::atomic::AtomicPtr;
+use core::sync::atomic::Ordering::{Relaxed, SeqCst};
+
+use crate::lease_page::LeasePage;
+use crate::libc;
+use crate::postgres::{self, CheckPermissions, Opaque, PGC_POSTMASTER, PGC_USERSET};
+
+/// Time between two checks for interrupts, in nanoseconds. A signal also ends the wait.
+const WAIT_STEP: u64 = 100_000_000;
+/// Time limit of the wait, in nanoseconds. The fencer stops a leader without a lease long before.
+const WAIT_LIMIT: u64 = 60_000_000_000;
+
+const CUT_OFF: &CStr = c"terminating connection because this server is cut off from its cluster, and may no longer be the primary";
+const NO_DAEMON: &CStr =
+    c"terminating connection because matriarch has not confirmed for 60 s that this server is the primary";
+
+/// The values of `matriarch.read_lease` and `matriarch.read_lease_file`.
+static mut IS_ON: bool = true;
+static mut FILE: *const c_char = null();
+/// The mapping of that file in this process, or null.
+static PAGE: AtomicPtr<LeasePage> = AtomicPtr::new(null_mut());
+/// The hook of another library, or null.
+static NEXT_HOOK: AtomicPtr<c_void> = AtomicPtr::new(null_mut());
+
+/// Defines the parameters and installs the hook. Postgres calls it for each plan that it runs, and for `COPY`.
+pub fn init() {
+    // SAFETY: the texts and the variables last as long as the process.
+    unsafe {
+        postgres::DefineCustomBoolVariable(
+            c"matriarch.read_lease".as_ptr(),
+            c"Makes statements wait until this server is certain to be the primary.".as_ptr(),
+            null(),
+            &raw mut IS_ON,
+            true,
+            PGC_USERSET,
+            0,
+            null_mut(),
+            null_mut(),
+            null_mut(),
+        );
+        postgres::DefineCustomStringVariable(
+            c"matriarch.read_lease_file".as_ptr(),
+            c"The file in which matriarch renews the read lease.".as_ptr(),
+            null(),
+            &raw mut FILE,
+            c"".as_ptr(),
+            PGC_POSTMASTER,
+            0,
+            null_mut(),
+            null_mut(),
+            null_mut(),
+        );
+    }
+    let ours = before_statement as CheckPermissions as Opaque;
+    NEXT_HOOK.store(postgres::ExecutorCheckPerms_hook.swap(ours, Relaxed), Relaxed);
+}
+
+unsafe extern "C" fn before_statement(first: usize, second: usize, third: usize) -> bool {
+    // SAFETY: the process has one thread.
+    if unsafe { IS_ON } {
+        wait_for_lease();
+    }
+    // SAFETY: the next hook is null or has the type of this one, and gets the arguments that Postgres has passed.
+    unsafe {
+        let next = transmute::<Opaque, Option<CheckPermissions>>(NEXT_HOOK.load(Relaxed));
+        next.is_none_or(|next| next(first, second, third))
+    }
+}
+
+/// Returns when the lease covers the arrival of this statement. So a slow network delays it by one round trip.
+fn wait_for_lease() {
+    let mut arrived = None;
+    while let Some(page) = page() {
+        let changes = page.changes.load(SeqCst);
+        if page.is_needed.load(SeqCst) == 0 {
+            return;
+        }
+        if page.is_wanted.load(SeqCst) == 0 {
+            page.is_wanted.store(1, SeqCst);
+            libc::wake_all(&page.is_wanted);
+        }
+        let arrived = *arrived.get_or_insert_with(libc::boot_time);
+        if arrived < page.until.load(SeqCst) {
+            return;
+        }
+        if page.is_cut_off.load(SeqCst) != 0 {
+            postgres::end_session(CUT_OFF);
+        }
+        if libc::boot_time() > arrived + WAIT_LIMIT {
+            postgres::end_session(NO_DAEMON);
+        }
+        if !libc::wait_for_change(&page.changes, changes, WAIT_STEP) {
+            // If the file was deleted, the next daemon has made another one.
+            map_file();
+        }
+        if postgres::InterruptPending.load(SeqCst) != 0 {
+            // SAFETY: the statement has not begun, so Postgres may raise an error here.
+            unsafe { postgres::ProcessInterrupts() };
+        }
+    }
+}
+
+/// Returns the shared page. `None` if no daemon has made the file.
+fn page() -> Option<&'static LeasePage> {
+    if PAGE.load(Relaxed).is_null() {
+        map_file();
+    }
+    // SAFETY: every bit pattern is a page, and the address stays mapped.
+    unsafe { PAGE.load(Relaxed).as_ref() }
+}
+
+/// Maps the file, in place of the last mapping if there is one. After a failure that mapping stays.
+fn map_file() {
+    // SAFETY: Postgres has set the variable to a C string, and never changes it in a running server.
+    let file = unsafe { CStr::from_ptr(FILE) };
+    // SAFETY: the address is null or that of the last mapping.
+    if let Some(page) = unsafe { libc::map_own_file(file, PAGE.load(Relaxed)) } {
+        PAGE.store(page, Relaxed);
+    }
+}
