@@ -7,7 +7,7 @@ use std::sync::{Arc, LazyLock};
 use axum::response::IntoResponse as _;
 use futures::FutureExt as _;
 use http::Method;
-use matriarch_config::command_settings;
+use matriarch_config::public_settings;
 use matriarch_dcs::{ClusterView, Moment};
 use serde_json::{Map, Value};
 
@@ -98,7 +98,7 @@ pub(crate) static CALLS: &[&dyn AnyCall] = &[
     &RestCall::get(
         "/config",
         &[200, 502],
-        "The configuration that the cluster shares. Secret values are shown only with a login.",
+        "The configuration that the cluster shares. Without a login, only harmless values are shown.",
         |context, NoBody| config(context).boxed(),
     ),
     &RestCall::get("/metrics", &[200], "Metrics in Prometheus's text format.", |context, NoBody| {
@@ -331,12 +331,14 @@ async fn history(context: CallContext) -> TypedResponse<Vec<Vec<NumberOrText>>> 
 }
 
 async fn config(context: CallContext) -> TypedResponse<SettingsDocument> {
-    let Some(mut settings) = context.current().await.view.as_deref().and_then(documents::config) else {
+    let Some(settings) = context.current().await.view.as_deref().and_then(documents::config) else {
         return TypedResponse::or_error(None, 502);
     };
     let mut answer = response::json(200, spaced(&settings));
-    if command_settings::hide_secrets(&mut settings.0) {
-        answer.extensions_mut().insert(PublicBody(spaced(&settings)));
+    let all = Value::Object(settings.0);
+    let public = public_settings::public(&all);
+    if public != all {
+        answer.extensions_mut().insert(PublicBody(spaced(&public)));
     }
     TypedResponse::raw(answer)
 }

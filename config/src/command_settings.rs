@@ -1,12 +1,10 @@
-//! Rules for changes of the cluster's settings: which ones the role `operate` may make, which characters a value may
-//! have, and which values are secret.
+//! Rules for changes of the cluster's settings: which ones the role `operate` may make, and which values are
+//! refused.
 
 use serde_json::{Map, Value};
 
+use crate::public_settings::{HIDDEN, has_placeholder};
 use crate::{pgbackrest_options, postgres_parameters};
-
-/// What a caller without a login reads instead of a secret value.
-pub const HIDDEN: &str = "(secret)";
 
 /// The settings that the role `operate` may change where a user has the role `approve`. None of them names a program,
 /// a file or a host, gives access, or lets old data go earlier. `*` stands for any text.
@@ -105,9 +103,6 @@ const COMMANDS: &[&str] = &["*command", "*.commands.*", "*.callbacks.*", "*.pre_
 /// The other settings whose values may have several lines and tabs. Each format that gets them can hold these.
 const SEVERAL_LINES: &[&str] = &["*.pg_hba*", "*.pg_ident*", "*.log_line_prefix", "*.sql", "drill.queries.*"];
 
-/// The settings whose values are secret, besides options of pgBackRest.
-const SECRETS: &[&str] = &["*password", "*secret", "*token", "*_webhook", "*primary_conninfo"];
-
 /// A setting that differs between two documents.
 struct ChangedSetting<'a> {
     /// Its path, for example `postgresql.parameters.work_mem`.
@@ -203,9 +198,9 @@ pub(crate) fn refusal(before: &Value, after: &Value) -> Option<String> {
         if lower.contains(char::is_control) || has_letter(change.after, &is_forbidden) {
             return Some(format!("{path} has a control character, such as a line break or a tab: remove it"));
         }
-        if is_secret(&lower) && *change.after == HIDDEN {
+        if has_placeholder(change.after) {
             return Some(format!(
-                "{path} is {HIDDEN}, as shown to callers without a login: log in to read the settings"
+                "{path} has {HIDDEN}, as shown to callers without a login: log in to read the settings"
             ));
         }
         let is_key = lower.strip_prefix("backup.options.").is_some_and(pgbackrest_options::is_secret);
@@ -221,42 +216,6 @@ fn has_letter(value: &Value, is_match: &dyn Fn(char) -> bool) -> bool {
         Value::Array(items) => items.iter().any(|item| has_letter(item, is_match)),
         Value::Object(fields) => {
             fields.iter().any(|(key, item)| key.contains(is_match) || has_letter(item, is_match))
-        }
-        _ => false,
-    }
-}
-
-fn is_secret(path: &str) -> bool {
-    matches_any(SECRETS, path)
-        || path.strip_prefix("backup.options.").is_some_and(pgbackrest_options::is_secret)
-}
-
-/// Replaces the secret values by [`HIDDEN`], and the secret options in the rules of `pg_hba`. Returns true if there
-/// were any.
-pub fn hide_secrets(settings: &mut Map<String, Value>) -> bool {
-    settings.iter_mut().fold(false, |found, (key, value)| hide(&key.to_lowercase(), value) | found)
-}
-
-fn hide(path: &str, value: &mut Value) -> bool {
-    match value {
-        Value::Object(fields) => fields.iter_mut().fold(false, |found, (key, value)| {
-            hide(&format!("{path}.{}", key.to_lowercase()), value) | found
-        }),
-        Value::Array(items) => items.iter_mut().fold(false, |found, item| hide(path, item) | found),
-        Value::String(rule) if path.contains(".pg_hba") => {
-            let Some(at) =
-                ["ldapbindpasswd", "radiussecret"].iter().filter_map(|option| rule.find(option)).min()
-            else {
-                return false;
-            };
-            // Postgres cannot read this word, so a caller who writes the rule back is refused.
-            rule.replace_range(at.., HIDDEN);
-            true
-        }
-        Value::Null | Value::Bool(_) => false,
-        _ if is_secret(path) => {
-            *value = HIDDEN.into();
-            true
         }
         _ => false,
     }
@@ -388,22 +347,9 @@ mod tests {
     }
 
     #[test]
-    fn secrets_are_hidden_and_not_written() {
-        let rule = "host all all all ldap ldapserver=a ldapbindpasswd=KEY";
-        let Value::Object(mut settings) = json!({
-            "backup": {"options": {"repo1-cipher-pass": "KEY", "repo1-s3-key-type": "auto"}},
-            "matriarch": {"event_webhook": "https://a/KEY"},
-            "postgresql": {"pg_hba": [rule], "parameters": {"password_encryption": "md5"}},
-        }) else {
-            unreachable!()
-        };
-        let before = Value::Object(settings.clone());
-        assert!(refusal(&json!({}), &before).unwrap().contains("credentials_file"));
-        assert!(hide_secrets(&mut settings));
-        let public = Value::Object(settings);
-        assert_eq!(differences(&before, &public).len(), 3);
-        assert!(!public.to_string().contains("KEY"), "{public}");
-        assert!(refusal(&before, &public).unwrap().contains("without a login"));
-        assert!(crate::hba::refusal(public["postgresql"]["pg_hba"][0].as_str().unwrap()).is_some());
+    fn a_key_of_pgbackrest_is_not_written() {
+        let options = |name: &str| refusal(&json!({}), &json!({"backup": {"options": {name: "a"}}}));
+        assert!(options("repo1-cipher-pass").unwrap().contains("credentials_file"));
+        assert_eq!(options("repo1-s3-key-type"), None);
     }
 }

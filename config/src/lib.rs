@@ -48,6 +48,7 @@ pub mod postgres_parameters;
 pub mod private_text;
 mod problem;
 mod program_arguments;
+pub mod public_settings;
 pub mod quantity;
 pub mod quoting;
 mod raft;

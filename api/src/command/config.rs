@@ -1,8 +1,8 @@
 //! `PATCH /config` and `PUT /config`: checks that the user may change these settings.
 
 use http::Method;
-use matriarch_config::command_settings;
 use matriarch_config::patch::merge;
+use matriarch_config::{command_settings, public_settings};
 use serde_json::{Map, Value};
 
 use super::{CommandReply, RestCommand};
@@ -20,7 +20,8 @@ pub static PATCH_CONFIG: RestCall<SettingsDocument, SettingsDocument> = RestCall
     &[200, 400, 409, 411, 503],
     "Merges the body into the shared configuration; null removes a key.",
     |context, SettingsDocument(change)| {
-        let (before, change) = (shared_settings(&context.node), Value::Object(change));
+        let (before, mut change) = (shared_settings(&context.node), Value::Object(change));
+        public_settings::restore(&before, &mut change);
         let mut after = before.clone();
         merge(&mut after, &change);
         permitted(context, &before, &after)?;
@@ -36,8 +37,9 @@ pub static PUT_CONFIG: RestCall<SettingsDocument, SettingsDocument> = RestCall::
     &[200, 400, 411, 502],
     "Replaces the shared configuration.",
     |context, SettingsDocument(after)| {
-        let after = Value::Object(after);
-        permitted(context, &shared_settings(&context.node), &after)?;
+        let (before, mut after) = (shared_settings(&context.node), Value::Object(after));
+        public_settings::restore(&before, &mut after);
+        permitted(context, &before, &after)?;
         Ok(RestCommand::PutConfig(after))
     },
 )

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use matriarch_config::private_text;
+use matriarch_config::public_settings::is_harmless_parameter;
 use matriarch_dcs::{Moment, PostgresRole, PostgresState, ReplicationState};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -383,10 +385,13 @@ fn running(status: &NodeStatus, server: &ServerInfo) -> RunningServerFields {
     }
 }
 
-/// Converts the parameters that need a restart: name → (old, new).
+/// Converts the parameters that need a restart: name → (old, new). A value that may be secret needs a login.
 pub(super) fn pending(parameters: &BTreeMap<String, (String, String)>) -> BTreeMap<String, PendingValue> {
-    let changes = parameters.clone().into_iter();
-    changes.map(|(name, (old_value, new_value))| (name, PendingValue { old_value, new_value })).collect()
+    let change = |(name, (old, new)): (&String, &(String, String))| {
+        let shown = if is_harmless_parameter(name) { str::to_owned } else { private_text::mark };
+        (name.clone(), PendingValue { old_value: shown(old), new_value: shown(new) })
+    };
+    parameters.iter().map(change).collect()
 }
 
 /// `GET /api/role`: `primary`, `replica`, or `unknown` if PostgreSQL does not answer. For scripts

@@ -62,6 +62,21 @@ fn reading_needs_no_password() {
     }
 }
 
+#[test]
+fn a_key_in_the_settings_is_shown_only_with_a_login() {
+    let status = crate::fixture::changed(primary(later()), |status| {
+        status.restart.parameters.insert("app.jwt".to_owned(), ("KEY1".to_owned(), "KEY2".to_owned()));
+    });
+    let served = RestFixture::new(guarded(), status);
+    let settings = serde_json::json!({"ttl": 30, "matriarch": {"event_command": "curl https://a/KEY"}});
+    served.seen.send_modify(|seen| seen.view = Some(crate::fixture::with_config(settings).into()));
+    for path in ["/config", "/patroni", "/primary"] {
+        assert!(!served.get(path).2.contains("KEY"), "{path}");
+        let (.., text) = served.call("GET", path, "Authorization: Basic YWRtaW46c2VjcmV0\r\n", "");
+        assert!(text.contains("KEY"), "{path}: {text}");
+    }
+}
+
 fn from_loopback(allowlist: &[&str], allowlist_include_members: bool) -> (u16, String) {
     let allowlist = allowlist.iter().map(|entry| (*entry).to_owned()).collect();
     let served = RestFixture::new(

@@ -89,7 +89,7 @@ async fn a_drill_checks_the_copy_and_its_failure_is_an_alarm() {
     leader.sql("create index bad on orders (id); update pg_index set indoption = '1' where indexrelid = 'bad'::regclass").await.unwrap();
     leader.sql("insert into orders values (0); create unlogged table writes2 as select 1").await.unwrap();
     change_settings(&cluster, leader, json!({"drill": {"row_counts": ["writes2"]}})).await;
-    let text = refused(&cluster, DRILL, "did not answer \"42|42\"").await;
+    let text = refused(&cluster, DRILL, "did not answer «\"42|42\"»").await;
     assert!(text.contains("pg_amcheck failed") && text.contains("writes2 has 0 rows in the copy"), "{text}");
     assert_eq!(shell(&scratch, "ls"), "");
     assert!(doctor(&cluster, leader).contains("the last restore drill failed: writes2"));

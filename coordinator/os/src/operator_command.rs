@@ -17,7 +17,7 @@ pub const POST_BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 /// # Errors
 /// Fails if the line is empty or has an open quote.
 pub fn program(key: &str, line: &str) -> anyhow::Result<Program> {
-    let words = shlex::split(line).with_context(|| format!("{key}: {line:?} has an unterminated quote"))?;
+    let words = shlex::split(line).with_context(|| format!("{key} has an unterminated quote"))?;
     let Some((program, arguments)) = words.split_first() else { bail!("{key} is empty") };
     Ok(Program::new(program.as_str()).args(arguments.iter().map(String::as_str)).keeping_environment())
 }

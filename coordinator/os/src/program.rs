@@ -124,6 +124,8 @@ impl Program {
     pub fn new(path: impl Into<PathBuf>) -> Self {
         let (path, args, env) = (path.into(), Vec::new(), BTreeMap::new());
         let name = path.display().to_string();
+        // An operator may begin a command with `KEY=value`, or quote all of it as one word.
+        let name = if name.contains(['=', ' ']) { private_text::mark(&name) } else { name };
         Self {
             path,
             name,

@@ -415,10 +415,11 @@ fn compare_table(sample: &TableSample, restored: &TableContent, is_changing: boo
 }
 
 async fn run_query(copy: &PostgresSession, sql: &str, expected: &str) -> anyhow::Result<String> {
+    let [query, wanted] = [sql, expected].map(|text| private_text::mark(&format!("{text:?}")));
     let rows = copy
         .simple(sql)
         .await
-        .map_err(|error| anyhow!("the query {sql:?} failed: {}", private_text::mark(&error.to_string())))?;
+        .map_err(|error| anyhow!("the query {query} failed: {}", private_text::mark(&error.to_string())))?;
     // As `psql -At` prints it.
     let line = |row: Vec<Option<String>>| {
         row.into_iter().map(Option::unwrap_or_default).collect::<Vec<_>>().join("|")
@@ -427,8 +428,8 @@ async fn run_query(copy: &PostgresSession, sql: &str, expected: &str) -> anyhow:
     let is_same = answer == expected.trim_end()
         || matches!((answer.as_str(), expected), ("t", "true") | ("f", "false"));
     // Every client of the REST API can read the result, so it does not contain the answer.
-    ensure!(is_same, "the query {sql:?} did not answer {expected:?}");
-    Ok(format!("the query {sql:?} answered {expected:?}"))
+    ensure!(is_same, "the query {query} did not answer {wanted}");
+    Ok(format!("the query {query} answered {wanted}"))
 }
 
 async fn amcheck(server: &ScratchServer) -> anyhow::Result<String> {

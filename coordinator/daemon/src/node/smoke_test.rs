@@ -193,7 +193,7 @@ async fn run(setting: &SmokeTestConfig, context: &JobContext) -> Result<(), Stri
     })?;
     let first = rows.first().and_then(|row| row.first());
     match first {
-        Some(Some(value)) if value == "f" => Err(format!("{sql} returned false")),
+        Some(Some(value)) if value == "f" => Err(format!("{} returned false", private_text::mark(sql))),
         _ => Ok(()),
     }
 }
