@@ -8,13 +8,14 @@ use axum::response::IntoResponse as _;
 use futures::FutureExt as _;
 use http::Method;
 use matriarch_config::public_settings;
-use matriarch_dcs::{ClusterView, Moment};
+use matriarch_dcs::{ClusterView, Moment, Work};
 use serde_json::{Map, Value};
 
 use crate::admission::PublicBody;
 use crate::backups::BackupCatalog;
 use crate::call::{AnyCall, CallContext, NoBody, PlainTextBody, RestCall, SentenceBody, TypedResponse};
 use crate::command::CommandReply;
+use crate::command::operation::OperationStatus;
 use crate::documents::{
     ClusterDocument, LoginDocument, MembersDocument, NodeDocument, RoleDocument, SettingsDocument,
     WhyDocument,
@@ -135,6 +136,7 @@ pub(crate) static CALLS: &[&dyn AnyCall] = &[
     &CHALLENGE,
     &JOIN,
     &KEYRING,
+    &REMOVAL,
     &RestCall::get(
         "/troubleshooting",
         &[200],
@@ -241,6 +243,27 @@ async fn keyring(context: CallContext) -> TypedResponse<SentenceBody> {
         }
     }
     TypedResponse::raw(reply.into_response())
+}
+
+/// `GET /matriarch/removal`. It needs no login, because a removal ends by changing the password of its caller.
+pub static REMOVAL: RestCall<NoBody, OperationStatus> = RestCall::get(
+    "/matriarch/removal",
+    &[200, 503],
+    "Like /operation, but without the user, and with a text only for a removal or a change of the passwords.",
+    |context, NoBody| removal(context).boxed(),
+);
+
+async fn removal(context: CallContext) -> TypedResponse<OperationStatus> {
+    let StatusAndView { status, view, now } = context.current().await;
+    let view = view.filter(|_| health::store_is_fresh(&status, now));
+    let shown = view.as_ref().and_then(|view| view.operation.as_ref()).map(|record| {
+        let mut shown = OperationStatus { asked_by: String::new(), ..(&record.value).into() };
+        if !matches!(record.value.work, Work::MemberRemoval(_) | Work::Credentials(_)) {
+            shown.text.clear();
+        }
+        shown
+    });
+    TypedResponse::or_error(shown.as_ref(), 503)
 }
 
 const fn health_check(path: &'static str, summary: &'static str) -> RestCall<NoBody, NodeDocument> {

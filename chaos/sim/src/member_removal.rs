@@ -13,7 +13,12 @@ use super::script_commands::{CommandResult, known};
 impl World {
     /// Handles `member-remove NAME`.
     pub(super) fn request_removal(&mut self, name: &str) -> CommandResult {
-        match operation::first_removal_phase(&self.store.view(), &self.store.settings, known(self, name)?) {
+        match operation::first_removal_phase(
+            &self.store.view(),
+            &self.store.settings,
+            known(self, name)?,
+            None,
+        ) {
             Ok(work) => self.begin_operation(work, None),
             Err(why) => self.say("store", &format!("refused: {why}")),
         }
@@ -23,7 +28,10 @@ impl World {
     /// Handles `member-add NAME`: waits for the end of a removal, and lets that host join again with its data.
     pub(super) fn add_again(&mut self, name: &str) -> CommandResult {
         let name = known(self, name)?;
-        if self.open_operation().is_some_and(|open| matches!(open.work, Work::MemberRemoval(_))) {
+        if self
+            .open_operation()
+            .is_some_and(|open| matches!(open.work, Work::MemberRemoval(_) | Work::Credentials(_)))
+        {
             self.end_faults();
             self.finish_operation();
         }

@@ -170,7 +170,7 @@ impl World {
             (Work::Credentials(_), Some(OperationResult::Done)) => {
                 _ = self.outcome.counted.insert("a change of the passwords");
             }
-            (Work::MemberRemoval(_), Some(OperationResult::Done)) => {
+            (Work::MemberRemoval(work), None) if work.phase == matriarch_dcs::RemovalPhase::Stop => {
                 _ = self.outcome.counted.insert("a removal of a member");
             }
             _ => {}

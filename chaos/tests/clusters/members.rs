@@ -40,6 +40,11 @@ async fn a_token_works_once_and_only_a_spare_member_is_removed() {
     matriarch_chaos::until(TIMEOUT, "the end of its record", is_gone).await.unwrap();
     refused(&cluster, &["member", "remove", &needed.name, "--force"], "not a majority").await;
     done(&cluster, &["member", "remove", &lost.name, "--force"]).await;
+    for name in ["superuser", "replication", "restapi", "raft"] {
+        let [known, of_leader, of_other] = [lost, leader, needed]
+            .map(|node| matriarch_chaos::cluster::passwords::read(&node.dir, name).unwrap());
+        assert!(known != of_leader && of_leader == of_other, "{name}");
+    }
     let target = format!("host={} dbname=postgres", leader.postgres.ip());
     let is_dropped =
         async || Ok((crate::tls::psql(&cluster, &target, slots).await? == needed.name).then_some(()));

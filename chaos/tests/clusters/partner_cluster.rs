@@ -237,7 +237,6 @@ async fn a_removed_host_loses_its_sessions_in_both_clusters() {
         open.push((server, SqlSession::open(relay, TIMEOUT).await.unwrap()));
     }
     done_by_leader(&["member", "remove", &removed.name, "--force"]).await;
-    done_by_leader(&["new-passwords", "--force"]).await;
     for (server, session) in open {
         let has_ended = async || Ok(session.client.is_closed().then_some(()));
         west.explain(until(TIMEOUT, &format!("the end of the session on {server}"), has_ended).await)

@@ -232,9 +232,17 @@ async fn certificates_the_authority_and_the_passwords_change_under_load() {
     ];
     let before = files.map(|file| read(leader.dir.join(file)));
     let options = format!("sslmode=verify-ca sslrootcert={}", cluster.dir().join("root.crt").display());
+    let streams = "select string_agg(pid::text, ' ' order by pid) from pg_stat_replication";
+    let (streams_before, mut old_sessions) = (leader.cell(streams).await.unwrap(), Vec::new());
+    for node in &cluster.nodes {
+        old_sessions.push(SqlSession::open(node.postgres, TIMEOUT).await.unwrap());
+    }
     without_a_failed_statement(&cluster, &options, async {
         let lifetime = tokio::time::sleep(Duration::from_secs(31));
         done(&cluster, &["new-passwords", "--force"]).await;
+        let have_ended = async || Ok(old_sessions.iter().all(|old| old.client.is_closed()).then_some(()));
+        cluster.explain(until(TIMEOUT, "the end of the old sessions", have_ended).await).unwrap();
+        assert_eq!(leader.cell(streams).await.unwrap(), streams_before);
         done(&cluster, &["tls", "new-authority", "--force"]).await;
         // A busy host delays HAProxy's checks.
         leader.signal(Signal::STOP);

@@ -54,12 +54,17 @@ def run(machine):
 
     fourth_member(machine, members, proxy, [through, through.replace("6432", "5000")])
 
-    rolling_reboot(members, proxy, password)
+    # The removal has changed the passwords.
+    old, new = password.split("=")[1], n1.read("/etc/matriarch/passwords/superuser").strip()
+    assert old != new
+    proxy.write("/etc/pgbouncer/userlist.txt", proxy.read("/etc/pgbouncer/userlist.txt").replace(old, new))
+    proxy.run("systemctl reload pgbouncer")
+    rolling_reboot(members, proxy, f"PGPASSWORD={new}")
     show(n1, upgrades.block("switchover --check"), repeat=True)
     show(n1, upgrades.block("maintenance.schedule"))
     play(n1, runbook.command("--scheduled"), "scheduled", fill={"TIME": "2099-01-01T10:00"})
     play(n1, runbook.command("flush"), "Success")
-    play(n1, runbook.command("matriarchctl operation"), "member removal done")
+    play(n1, runbook.command("matriarchctl operation"), "change of the passwords done")
     play(n1, "matriarchctl restart CLUSTER --scheduled 2099-01-01T10:00 --force", "Success")
     play(n1, Page("operate/restore.md").command("operation --cancel"), "rolling restart cancelled")
     for words in ["failover --candidate NAME", "failover --candidate NODE"]:

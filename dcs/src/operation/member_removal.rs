@@ -12,6 +12,9 @@ pub struct MemberRemoval {
     pub member: NodeName,
     /// How far it has come.
     pub phase: RemovalPhase,
+    /// Why the passwords are not changed afterwards, and what to do. `None`: the operation goes on as their change.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub passwords_stay: Option<String>,
 }
 
 /// The phases of a removal, in their order.

@@ -187,6 +187,11 @@ impl fmt::Display for Operation {
                     ". A second cancel lets clients write at once, and the indexes may then accept duplicates",
                 )
             }
+            Work::MemberRemoval(MemberRemoval { member, passwords_stay: Some(why), .. })
+                if self.result == Some(OperationResult::Done) =>
+            {
+                write!(f, ". The host of {member} still knows the passwords of the cluster: {why}")
+            }
             Work::Upgrade(work) if self.result.is_some() => write!(f, ". {}", work.outcome()),
             _ => Ok(()),
         }

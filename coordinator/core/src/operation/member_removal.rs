@@ -4,14 +4,16 @@
 //! After a failover the new leader goes on, unless it is that member. The member itself need not run. A pause or a
 //! cancel ends the removal before the member leaves the store, and it stays a member. So does a store that would lose
 //! its majority.
+//!
+//! The removed host knows the shared passwords, so the same operation goes on as their change.
 
 use alloc::format;
 use alloc::string::{String, ToString};
 
 use matriarch_config::{ClusterConfig, NodeName, SynchronousMode};
-use matriarch_dcs::{ClusterView, MemberRemoval, OperationResult, RemovalPhase, Work};
+use matriarch_dcs::{ClusterView, KeyringChange, MemberRemoval, OperationResult, RemovalPhase, Work};
 
-use super::{Next, PHASE_TIMEOUT, Turn};
+use super::{Next, PHASE_TIMEOUT, Turn, first_step, request};
 use crate::memory::TaskState;
 use crate::observation::Observation;
 use crate::sync::candidate;
@@ -20,7 +22,7 @@ use crate::task::Task;
 /// How often the leader asks a store that refuses. Another voter may be back after a few seconds.
 const STORE_TRIES: u32 = 3;
 
-/// Returns the first phase of a removal.
+/// Returns the first phase of a removal. `passwords_stay` says why matriarch cannot change the passwords.
 ///
 /// # Errors
 /// If the cluster would lose its leader, its ability to commit, or the way back from an upgrade.
@@ -28,6 +30,7 @@ pub fn first_removal_phase(
     view: &ClusterView,
     settings: &ClusterConfig,
     member: NodeName,
+    passwords_stay: Option<String>,
 ) -> Result<Work, String> {
     if view.leader.as_ref().is_some_and(|leader| leader.name == member) {
         return Err(format!("{member} is the leader: run matriarchctl switchover first"));
@@ -50,7 +53,7 @@ pub fn first_removal_phase(
             ));
         }
     }
-    Ok(Work::MemberRemoval(MemberRemoval { member, phase: RemovalPhase::LeaveSync }))
+    Ok(Work::MemberRemoval(MemberRemoval { member, phase: RemovalPhase::LeaveSync, passwords_stay }))
 }
 
 /// Returns what comes next on this node.
@@ -85,7 +88,7 @@ pub(super) fn next(seen: &Observation, turn: &Turn<'_>, work: &MemberRemoval) ->
             .running
             .as_ref()
             .is_some_and(|own| !own.senders.iter().any(|it| it.is_for(name.as_str())));
-    let go_to = |phase| Next::Phase(Work::MemberRemoval(MemberRemoval { member: name.clone(), phase }));
+    let go_to = |phase| Next::Phase(Work::MemberRemoval(MemberRemoval { phase, ..work.clone() }));
     let is_late = turn.waited >= PHASE_TIMEOUT;
     match work.phase {
         RemovalPhase::LeaveSync if has_left_sync => go_to(RemovalPhase::LeaveFailsafe),
@@ -96,11 +99,26 @@ pub(super) fn next(seen: &Observation, turn: &Turn<'_>, work: &MemberRemoval) ->
         }
         RemovalPhase::LeaveStore if *turn.task == TaskState::Done => go_to(RemovalPhase::Stop),
         RemovalPhase::LeaveStore => leave_store(seen, turn, name),
-        RemovalPhase::Stop if has_stopped => turn.end(OperationResult::Done),
+        RemovalPhase::Stop if has_stopped => change_passwords(&view, work),
         RemovalPhase::Stop if is_late => turn.fail(format!(
-            "{name} is no longer a member, but is still running: stop matriarch and Postgres on its host"
+            "{name} is no longer a member, but is still running: stop matriarch and Postgres on its host, and run \
+             matriarchctl new-passwords"
         )),
         _ => Next::Wait,
+    }
+}
+
+/// Goes on with the change of the passwords, or ends the removal with the reason why they stay.
+fn change_passwords(view: &ClusterView, work: &MemberRemoval) -> Next {
+    let change = first_step(view, KeyringChange::Passwords);
+    let obstacle = request::why_members_cannot(view, &change)
+        .map(|why| format!("{}; then run matriarchctl new-passwords", why.trim_end_matches('.')));
+    match work.passwords_stay.clone().or(obstacle) {
+        None => Next::Phase(change),
+        passwords_stay => Next::End(
+            Work::MemberRemoval(MemberRemoval { passwords_stay, ..work.clone() }),
+            OperationResult::Done,
+        ),
     }
 }
 

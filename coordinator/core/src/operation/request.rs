@@ -34,22 +34,10 @@ pub fn begin(
     if is_paused {
         return Err("the cluster is paused: run matriarchctl resume first".to_string());
     }
-    let reminder = view.upgrade.as_ref().and_then(matriarch_dcs::MajorUpgrade::reminder);
-    if let (Some(reminder), Work::Credentials(_) | Work::RollingRestart(_)) = (reminder, &work) {
-        return Err(format!("the {} needs all members. {reminder}", work.title()));
-    }
     if view.leader_member().is_none() && !is_undo {
         return Err(NO_LEADER.to_string());
     }
-    // A removal is work for the leader and for that member, so the others may run Patroni.
-    let takes_part = |name: &NodeName| match &work {
-        Work::MemberRemoval(removal) => {
-            removal.member == *name || view.leader.as_ref().is_some_and(|leader| leader.name == *name)
-        }
-        _ => true,
-    };
-    let mut members = view.members.iter().filter(|(name, _)| takes_part(name));
-    if let Some(why) = members.find_map(|(name, member)| why_unable(name, member, &work)) {
+    if let Some(why) = why_members_cannot(view, &work) {
         return Err(why);
     }
     let id = view.operation.as_ref().map_or(now, |last| now.max(last.value.id.saturating_add(1)));
@@ -91,6 +79,23 @@ pub fn why_too_late(view: &ClusterView) -> Option<String> {
     (matches!(work, Work::Restore(_)) && work.has_begun()).then(|| {
         format!("it is too late to cancel the restore ({work}): wait until it has finished, then run matriarchctl restore --undo")
     })
+}
+
+/// Returns why the present members cannot do this work.
+pub(super) fn why_members_cannot(view: &ClusterView, work: &Work) -> Option<String> {
+    let reminder = view.upgrade.as_ref().and_then(matriarch_dcs::MajorUpgrade::reminder);
+    if let (Some(reminder), Work::Credentials(_) | Work::RollingRestart(_)) = (reminder, work) {
+        return Some(format!("the {} needs all members. {reminder}", work.title()));
+    }
+    // A removal is work for the leader and for that member, so the others may run Patroni.
+    let takes_part = |name: &NodeName| match work {
+        Work::MemberRemoval(removal) => {
+            removal.member == *name || view.leader.as_ref().is_some_and(|leader| leader.name == *name)
+        }
+        _ => true,
+    };
+    let mut members = view.members.iter().filter(|(name, _)| takes_part(name));
+    members.find_map(|(name, member)| why_unable(name, member, work))
 }
 
 /// Returns why this member cannot take part in an operation of this kind.

@@ -200,7 +200,9 @@ impl Dumper<'_> {
         options: &[String],
         file: &Path,
     ) -> anyhow::Result<()> {
-        let conninfo = Conninfo::to(server, None).with_long_timeouts().text(self.settings.version);
+        let conninfo =
+            Conninfo::to(server, None).with("application_name", "matriarch dump").with_long_timeouts();
+        let conninfo = conninfo.text(self.settings.version);
         let program = self.priority.program(self.settings.paths.program(name)).args(options).in_c_locale();
         // Dump in the encoding of the database, which needs no conversion. Use UTF-8 if the name of a table is not
         // ASCII, because `pg_dump` reads its arguments in the client encoding.

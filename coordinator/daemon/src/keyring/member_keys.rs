@@ -1,6 +1,6 @@
 //! The key of this member, and the public keys of the others (docs/src/decisions/0164-member-keys.md).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::PathBuf;
 
@@ -8,12 +8,11 @@ use anyhow::Context as _;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use matriarch_config::NodeName;
-use matriarch_config::quoting::literal;
 use matriarch_dcs::PublishedKey;
 use matriarch_postgres::{Paths, files, run_blocking};
 use serde::{Deserialize, Serialize};
 
-use super::exchange::{self, TIMEOUT};
+use super::exchange;
 use crate::jobs::JobContext;
 
 /// How many of its keys a member keeps. One that was away knows only an earlier one.
@@ -29,6 +28,9 @@ pub struct MemberKeys {
     change: u64,
     /// The valid keys of all members.
     pub members: BTreeMap<NodeName, PublishedKey>,
+    /// For each role, the hash of the only password that its sessions on this member can have used.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) session_passwords: BTreeMap<String, String>,
 }
 
 /// An X25519 key, in Base64.
@@ -89,37 +91,6 @@ pub async fn update(context: &JobContext) -> anyhow::Result<()> {
     let is_listed = view.members.get(&node.name).is_some_and(|it| it.api_url.as_ref() == Some(&own.api_url));
     if is_listed && view.protection.keys.get(&node.name) != Some(&own) {
         context.dcs.write_member_key(&node.name, &own).await.context("its key cannot be published")?;
-    }
-    Ok(())
-}
-
-/// Ends the sessions and WAL streams that the hosts of removed members have with the roles of matriarch. `of_partner`
-/// are those of the partner cluster, which has the same passwords.
-pub async fn end_sessions(context: &JobContext, of_partner: Vec<String>) -> anyhow::Result<()> {
-    let (Some(session), node) = (&context.session, &context.settings.node) else { return Ok(()) };
-    let roles: Vec<String> =
-        node.postgresql.roles.by_section().map(|(_, role)| literal(&role.username)).collect();
-    let mut own = context.view.removed_hosts();
-    own.remove(&node.name);
-    for host in own.into_values().chain(of_partner) {
-        // The name of a host that is gone may be gone too.
-        let Ok(Ok(found)) = tokio::time::timeout(TIMEOUT, tokio::net::lookup_host((host.as_str(), 0))).await
-        else {
-            continue;
-        };
-        let mut addresses: BTreeSet<_> = found.map(|address| address.ip()).collect();
-        // Each local client has such an address.
-        addresses.retain(|address| !["127.0.0.1", "::1"].contains(&address.to_string().as_str()));
-        for address in addresses {
-            let sql = format!(
-                "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE client_addr = '{address}' AND usename IN ({})",
-                roles.join(", ")
-            );
-            let ended = session.simple(&sql).await?.len();
-            if ended > 0 {
-                tracing::warn!("ended {ended} sessions from {address}, the host of a removed member");
-            }
-        }
     }
     Ok(())
 }

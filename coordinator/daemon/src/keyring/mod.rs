@@ -5,6 +5,7 @@ pub mod authority;
 pub mod exchange;
 pub mod files;
 pub mod member_keys;
+pub mod old_sessions;
 pub mod partner;
 pub mod password_dir;
 pub mod steps;

@@ -59,7 +59,7 @@ pub fn differences(node: &NodeConfig) -> anyhow::Result<Vec<GivenPassword>> {
     Ok(found)
 }
 
-fn hash(password: &str) -> String {
+pub(super) fn hash(password: &str) -> String {
     BASE64.encode(ring::digest::digest(&ring::digest::SHA256, password.as_bytes()))
 }
 

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, bail, ensure};
-use matriarch_config::{Keyring, NodeConfig, PasswordStage, Secret, StoreConfig, TlsMode};
+use matriarch_config::{Keyring, NodeConfig, PasswordStage, Secret, SharedPassword, StoreConfig, TlsMode};
 use matriarch_dcs::{CredentialsChange, KeyringChange, KeyringStep, StoreMember};
 use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
 use matriarch_postgres::roles::StoredPassword;
 use matriarch_postgres::{ConnectTarget, ServerProof, run_blocking};
 
 use super::authority::Authority;
-use super::{files, member_keys, partner, password_dir};
+use super::{files, old_sessions, partner, password_dir};
 use crate::jobs::JobContext;
 use crate::settings::Settings;
 
@@ -167,7 +167,9 @@ pub async fn confirm(
     }
     if step == Some(KeyringStep::NewSecret) {
         // From now on these hosts cannot log in again.
-        member_keys::end_sessions(context, Vec::new()).await?;
+        old_sessions::end_of_removed_hosts(context, Vec::new()).await?;
+        // A standby that is behind does this later.
+        old_sessions::end_of_old_passwords(context).await?;
         if leads {
             context.dcs.replace_secret(&Secret::new(random()? + &random()?)).await?;
         }
@@ -261,12 +263,27 @@ fn check_password_files(node: &NodeConfig) -> anyhow::Result<()> {
     check_writable(node, &node.keyring.saved)
 }
 
+/// Returns why matriarch cannot change the passwords of this node, and who must. Blocking.
+pub fn why_passwords_stay(node: &NodeConfig) -> Option<String> {
+    if let Some(dir) = &node.matriarch.password_dir {
+        return Some(format!("they come from {}, so your secret manager must change them", dir.display()));
+    }
+    let (section, _) = node.keyring.passwords.iter().find(|(_, own)| !is_replaceable(own))?;
+    Some(format!(
+        "{section}.password is not in a file that matriarch may replace, so you or your secret manager must change them"
+    ))
+}
+
+fn is_replaceable(password: &SharedPassword) -> bool {
+    password.file.as_deref().is_some_and(files::is_writable)
+}
+
 /// Checks that this node can write and use the new passwords of this keyring. Blocking.
 pub fn check_writable(node: &NodeConfig, keyring: &Keyring) -> anyhow::Result<()> {
     for section in keyring.passwords.keys() {
         let Some(own) = node.keyring.passwords.get(section) else { continue };
         ensure!(
-            own.file.as_deref().is_some_and(files::is_writable),
+            is_replaceable(own),
             "{section}.password is not in a file that matriarch may replace: on each member, write it into a \
              file in a directory owned by the Postgres user, and name that as {section}.password_file instead"
         );

@@ -14,6 +14,7 @@ use matriarch_postgres::run_blocking;
 use tokio::task::JoinSet;
 
 use crate::jobs::JobContext;
+use crate::keyring::old_sessions::{self, RolePasswords};
 use crate::keyring::{exchange, files, member_keys, partner, steps};
 use crate::node::Node;
 
@@ -21,6 +22,8 @@ use crate::node::Node;
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// The same while the certificate of a member is refused.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// How often a server is asked whether it has the new passwords.
+const REPLAY_INTERVAL: Duration = Duration::from_secs(2);
 /// Pause after a failure.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Names of this work in the list of retries.
@@ -42,6 +45,10 @@ pub struct KeyringWorker {
     compared: Option<((u64, u64), Moment)>,
     /// The last state that was confirmed.
     confirmed: Option<KeyringState>,
+    /// The passwords that all sessions on this member have used.
+    session_passwords: Option<RolePasswords>,
+    /// When the sessions of other passwords may next be ended.
+    sessions_at: Moment,
     /// Why the last work failed.
     problem: Option<String>,
     /// What the member record says.
@@ -81,12 +88,14 @@ enum KeyringWork {
     Step(CredentialsChange),
     /// Check that the keyring works, for the step that it belongs to.
     Confirm(KeyringState, Option<CredentialsChange>),
+    /// End the sessions that have not used these passwords.
+    EndSessions(RolePasswords),
     /// Renew the certificate if it is due, and check those of the others.
     Renew,
 }
 
 impl KeyringWork {
-    /// Does the work. Returns true if files have changed.
+    /// Does the work. Returns true if files have changed, or if all old sessions have ended.
     async fn run(&self, context: &JobContext) -> anyhow::Result<bool> {
         let node = context.settings.node.clone();
         let keyring = match self {
@@ -94,7 +103,7 @@ impl KeyringWork {
                 member_keys::update(context).await?;
                 // Not only those of the last removal, because this member may have been away.
                 let of_partner = super::partner::removed_hosts(&context.settings, &context.view).await;
-                if let Err(error) = member_keys::end_sessions(context, of_partner).await {
+                if let Err(error) = old_sessions::end_of_removed_hosts(context, of_partner).await {
                     tracing::warn!("the sessions of a removed member were not ended: {error:#}");
                 }
                 return Ok(false);
@@ -131,6 +140,7 @@ impl KeyringWork {
             Self::Confirm(state, open) => {
                 return steps::confirm(context, *open, state.primary_in.is_some()).await.map(|()| false);
             }
+            Self::EndSessions(_) => return old_sessions::end_of_old_passwords(context).await,
             Self::Renew => {
                 let has_changed =
                     run_blocking(move || Ok(files::renew(&node, &node.keyring.saved))).await??;
@@ -247,6 +257,12 @@ impl Node {
         } else {
             self.keyring.catch_up_at.get_or_insert(now + exchange::CATCH_UP_INTERVAL);
         }
+        let passwords = old_sessions::role_passwords(&settings.node);
+        let has_old_sessions =
+            keys.listed_url.is_some() && self.keyring.session_passwords.as_ref() != Some(&passwords);
+        if has_old_sessions && now < self.keyring.sessions_at {
+            self.wakeup.at = self.wakeup.at.min(self.keyring.sessions_at);
+        }
         let work = match duty {
             _ if now >= self.keyring.check_at => KeyringWork::Renew,
             _ if now < self.keyring.retry_at => {
@@ -260,6 +276,7 @@ impl Node {
             }
             Some(KeyringDuty::Make(work)) => KeyringWork::Step(work),
             Some(KeyringDuty::Confirm(work)) if is_applied => KeyringWork::Confirm(state, work),
+            _ if has_old_sessions && now >= self.keyring.sessions_at => KeyringWork::EndSessions(passwords),
             _ => match self.partner_work().filter(|_| epoch.is_some() && open.is_none()) {
                 Some(work) => work,
                 None => {
@@ -298,6 +315,9 @@ impl Node {
         if matches!(work, KeyringWork::CatchUp) {
             self.keyring.catch_up_at = None;
         }
+        if matches!(work, KeyringWork::EndSessions(_)) {
+            self.keyring.sessions_at = now + REPLAY_INTERVAL;
+        }
         let result = result.map_err(|error| format!("{error:#}")).and_then(|has_changed| match work {
             KeyringWork::Confirm(state, _) => {
                 self.keyring.confirmed = Some(state);
@@ -306,6 +326,10 @@ impl Node {
             KeyringWork::Renew if has_changed => {
                 // Do not read the node's file: the operator has not asked for a reload.
                 self.use_configuration(self.config.settings.node.as_ref().clone());
+                Ok(())
+            }
+            KeyringWork::EndSessions(passwords) => {
+                self.keyring.session_passwords = has_changed.then_some(passwords);
                 Ok(())
             }
             _ if has_changed => self.reload(),

@@ -9,7 +9,9 @@ use matriarch_api::wall_clock;
 use matriarch_config::ClusterConfig;
 use matriarch_core::operation;
 use matriarch_dcs::{ClusterView, Operation, Restore, Revision, Work};
+use matriarch_postgres::run_blocking;
 
+use crate::keyring::steps;
 use crate::rest::{CommandRunner, unreachable_store};
 
 /// How often a write is tried. A member may write the next phase at the same time.
@@ -28,6 +30,7 @@ fn work_of(
     request: OperationRequest,
     view: &ClusterView,
     now: u64,
+    passwords_stay: Option<String>,
 ) -> Result<(Work, Option<String>), CommandReply> {
     match request {
         OperationRequest::RollingRestart(request) => {
@@ -44,7 +47,7 @@ fn work_of(
         )),
         OperationRequest::MemberRemoval { member } => {
             let settings = view.config.as_ref().map(|config| ClusterConfig::from_document(&config.value).0);
-            operation::first_removal_phase(view, &settings.unwrap_or_default(), member)
+            operation::first_removal_phase(view, &settings.unwrap_or_default(), member, passwords_stay)
                 .map(|work| (work, None))
                 .map_err(|why| CommandReply::text(409, why))
         }
@@ -56,6 +59,13 @@ fn work_of(
 }
 
 impl CommandRunner {
+    /// Returns why the passwords of this node cannot be changed. If that is unknown, the change finds out.
+    async fn why_passwords_stay(&self) -> Option<String> {
+        let source = self.trial.as_ref()?.source.clone();
+        let read = move || Ok(source.load().ok().and_then(|loaded| steps::why_passwords_stay(&loaded.node)));
+        run_blocking(read).await.ok()?
+    }
+
     /// `POST /operation`.
     pub(super) async fn begin_operation(
         &self,
@@ -64,8 +74,9 @@ impl CommandRunner {
         request: OperationRequest,
     ) -> CommandReply {
         let now = u64::try_from(wall_clock::now().as_millisecond()).unwrap_or_default();
+        let passwords_stay = self.why_passwords_stay().await;
         let begun = self.write_operation(view, |view| {
-            let (work, at) = work_of(request.clone(), view, now)?;
+            let (work, at) = work_of(request.clone(), view, now, passwords_stay.clone())?;
             operation::begin(view, view.modes().pause, by.name.clone().unwrap_or_default(), work, at, now)
                 .map_err(|why| CommandReply::text(409, why))
         });

@@ -55,13 +55,8 @@ pub async fn change(settings: &CtlSettings, change: KeyringChange, args: &Change
     for name in list::absent_members(&access, &seen.member_list, &["missing"]).await {
         note(format!("{name} is down: it will apply this change when it is back"));
     }
-    if change == KeyringChange::Passwords
-        && access.store_members().await.iter().any(StoreMember::needs_store_password_by_hand)
-    {
-        note(
-            "raft.password is unchanged, because a witness uses it or does not answer: see Choosing a store in the \
-             manual",
-        );
+    if change == KeyringChange::Passwords {
+        note_kept_store_password(access.store_members().await.iter());
     }
     let has_partner = access.settings_document().await?.is_some_and(|it| it.get("partner_cluster").is_some());
     let (question, afterwards) = match change {
@@ -102,4 +97,14 @@ pub async fn change(settings: &CtlSettings, change: KeyringChange, args: &Change
         )?;
     }
     Ok(())
+}
+
+/// Says so if a change of the passwords leaves out that of the embedded store, which has these members.
+pub fn note_kept_store_password<'a>(mut members: impl Iterator<Item = &'a StoreMember>) {
+    if members.any(StoreMember::needs_store_password_by_hand) {
+        note(
+            "raft.password is unchanged, because a witness uses it or does not answer: see Choosing a store in the \
+             manual",
+        );
+    }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use clap::Subcommand;
 use matriarch_api::command::members::{INVITE, JoinToken, NewMember};
-use matriarch_api::command::operation::OperationRequest;
+use matriarch_api::command::operation::{OperationRequest, OperationState};
 use matriarch_api::invitations;
 use matriarch_config::{NodeName, WITNESS};
 use matriarch_dcs::StoreMember;
@@ -14,7 +14,7 @@ use serde_json::json;
 use crate::cli::ForceArg;
 use crate::cluster::settings::CtlSettings;
 use crate::cluster::{ClusterAccess, select};
-use crate::commands::{list, operation};
+use crate::commands::{credentials, list, operation};
 use crate::output::prompt::{confirm, note, say};
 use crate::output::report;
 
@@ -35,7 +35,7 @@ pub enum MemberCommand {
         #[arg(long)]
         site: Option<String>,
     },
-    /// Stop a member, and remove it from the store, the slots and the alerts; its data directory stays
+    /// Stop a member, remove it from the cluster, and change the shared passwords; its data directory stays
     Remove {
         /// The member
         name: String,
@@ -100,7 +100,11 @@ async fn remove(access: &ClusterAccess, name: &NodeName, force: bool) -> anyhow:
             "Two voters will be left, so there will be no failover if a host dies: add a member or a witness",
         );
     }
-    if !force && !confirm(&format!("Stop {name}, and remove it from the cluster {}?", access.cluster()))? {
+    let question = format!(
+        "Stop {name}, remove it from the cluster {}, and change the members' passwords?",
+        access.cluster()
+    );
+    if !force && !confirm(&question)? {
         bail!("nothing was changed");
     }
     // The question may have been open for long.
@@ -108,12 +112,28 @@ async fn remove(access: &ClusterAccess, name: &NodeName, force: bool) -> anyhow:
     let seen = access.read_state().await?;
     let begun =
         operation::begin(access, &seen, &OperationRequest::MemberRemoval { member: name.clone() }).await?;
-    // If this runs on the removed host, the store refuses it before the end.
-    operation::watch_through_members(access, &seen, begun).await?;
-    say(format!(
-        "Success: {name} is no longer a member. On its host, run systemctl disable --now matriarch. That host keeps its data and \
-         the secrets of the cluster: see Remove a node in the manual"
-    ))
+    let ended = operation::watch_removal(access, &seen, begun).await?;
+    let gone = format!("{name} is no longer a member. On its host, run systemctl disable --now matriarch");
+    let text = &ended.text;
+    match (ended.state == OperationState::Done, ended.kind == "member_removal") {
+        (false, true) => bail!("{text}"),
+        (false, false) => bail!(
+            "{gone}. That host may still know the passwords, so run matriarchctl new-passwords on a member: {text}"
+        ),
+        (true, true) => say(format!("Success: {text}. {gone}")),
+        (true, false) => {
+            credentials::note_kept_store_password(voters.iter().filter(|voter| !is_own(voter)));
+            if seen.modes.standby_cluster {
+                note(
+                    "The roles of Postgres keep their passwords: change those in the cluster that takes writes",
+                );
+            }
+            say(format!(
+                "Success: {gone}. The members have new passwords: copy them to other programs that use them. That \
+                 host keeps its data and the certificate authority: see Remove a node in the manual"
+            ))
+        }
+    }
 }
 
 /// Fails if the embedded store would lose its majority.

@@ -1,13 +1,15 @@
 //! `operation`: watches or cancels the operation of the cluster. Other commands begin theirs here.
 //! The members do the work, so it goes on if matriarchctl ends.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use matriarch_api::call::{NoBody, RequestType, RestCall};
 use matriarch_api::command::operation::{
-    BEGIN_OPERATION, CANCEL_OPERATION, OperationRequest, OperationState, OperationStatus, SHOW_OPERATION,
+    BEGIN_OPERATION, CANCEL_OPERATION, OperationRequest, OperationState, OperationStatus,
 };
+use matriarch_api::get::REMOVAL;
 use matriarch_dcs::{MemberTurn, Moment, Operation, OperationResult, TurnResult, Work};
 use serde_json::json;
 
@@ -114,37 +116,37 @@ pub async fn watch(access: &ClusterAccess, id: u64) -> anyhow::Result<Operation>
     Ok(ended)
 }
 
-/// Like [`watch`], but asks the members instead of the store.
+/// Prints the phases of a removal, and returns its end. It asks the members without a login, because the store refuses
+/// a removed host, and the passwords change.
 ///
 /// # Errors
-/// If it has failed or was cancelled, or no member answers.
-pub async fn watch_through_members(
+/// If no member answers.
+pub async fn watch_removal(
     access: &ClusterAccess,
     seen: &ClusterSnapshot,
-    mut last: OperationStatus,
-) -> anyhow::Result<()> {
-    let mut answered = Moment::now();
-    note(format!("{} {}", time::stamp(false), last.text));
+    begun: OperationStatus,
+) -> anyhow::Result<OperationStatus> {
+    note(format!("{} {}", time::stamp(false), begun.text));
+    // A member may be a phase behind another.
+    let (mut answered, mut printed) = (Moment::now(), BTreeSet::from([begun.text]));
     while Moment::now().since(answered) < SILENCE_TIMEOUT {
         tokio::time::sleep(POLL_INTERVAL).await;
         let questions = leader_first(seen).map(|member| {
             Box::pin(async {
-                let status: OperationStatus =
-                    access.send(member, &SHOW_OPERATION, &NoBody, REQUEST_TIMEOUT).await?.document()?;
-                anyhow::Ok(status)
+                let status = access.call(member, &REMOVAL, &NoBody, REQUEST_TIMEOUT).await?;
+                ensure!(status.id >= begun.id, "it has not seen the request yet");
+                Ok(status)
             })
         });
         let Ok((status, _)) = futures::future::select_ok(questions).await else { continue };
-        match status.state {
-            _ if status.id != last.id => {
-                bail!("the store no longer has this operation: see the log of the leader")
-            }
-            OperationState::Done => return Ok(()),
-            OperationState::Cancelled | OperationState::Failed => bail!("{}", status.text),
-            _ if status.text != last.text => note(format!("{} {}", time::stamp(false), status.text)),
-            _ => {}
+        ensure!(status.id == begun.id, "the store no longer has this operation: see the log of the leader");
+        if matches!(status.state, OperationState::Done | OperationState::Cancelled | OperationState::Failed) {
+            return Ok(status);
         }
-        (last, answered) = (status, Moment::now());
+        if printed.insert(status.text.clone()) {
+            note(format!("{} {}", time::stamp(false), status.text));
+        }
+        answered = Moment::now();
     }
     bail!("no member answers, and the operation may still be running: run matriarchctl operation later")
 }
