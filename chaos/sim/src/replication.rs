@@ -185,7 +185,7 @@ impl World {
         let mut standbys =
             self.nodes.values().filter(|node| node.name != *name && node.server.standby.streaming);
         let kept_by = standbys.find(|node| node.faults.oldest_wal <= end).map(|node| node.name.clone());
-        (end < until).then_some(matriarch_core::RemovedWal { until: Lsn(until), kept_by })
+        (end < until).then_some(matriarch_core::RemovedWal { from: Lsn(end), until: Lsn(until), kept_by })
     }
 
     /// Handles the arrival of WAL on a standby.

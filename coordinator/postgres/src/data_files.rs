@@ -205,12 +205,21 @@ impl FileFormat {
 /// If a query fails.
 pub async fn oldest_wal(session: &PostgresSession) -> Result<Lsn, QueryError> {
     let FileFormat { wal_segment_size: size, redo, .. } = FileFormat::read(session).await?;
-    let names = rows(session, "SELECT pg_ls_dir('pg_wal', true, false)").await?;
+    let names = wal_files(session).await?;
     let numbers: BTreeSet<u64> =
-        names.iter().filter_map(|[name]| waldump::segment_number(name, size)).collect();
+        names.iter().filter_map(|name| waldump::segment_number(name, size)).collect();
     let mut first = redo.0 / size;
     while first > 0 && numbers.contains(&(first - 1)) {
         first -= 1;
     }
     Ok(Lsn(first * size))
+}
+
+/// Returns the names in `pg_wal` of the server.
+///
+/// # Errors
+/// If the query fails.
+pub async fn wal_files(session: &PostgresSession) -> Result<BTreeSet<String>, QueryError> {
+    let names = rows(session, "SELECT pg_ls_dir('pg_wal', true, false)").await?;
+    Ok(names.into_iter().map(|[name]| name).collect())
 }

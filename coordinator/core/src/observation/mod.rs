@@ -315,6 +315,9 @@ pub struct LeaderHistory {
 /// WAL that this server needs, and the leader no longer has.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemovedWal {
+    /// This server needed the WAL from here on.
+    #[serde(default)]
+    pub from: Lsn,
     /// The leader has the WAL from here on.
     pub until: Lsn,
     /// A standby that still has it.

@@ -13,15 +13,16 @@ use crate::observation::{Observation, RemovedWal};
 use crate::postgres::{DataDirState, ProcessState};
 use crate::reason::Reason;
 use crate::replica::history::{leader_history, leader_serves};
-use crate::replica::rejoin::read_leader_history;
 use crate::step::Step;
-use crate::task::{RemovalReason, Task};
+use crate::task::{RemovalReason, StopMode, Task};
 use crate::{bootstrap, step_down};
 
 /// How long replay may stand still before the WAL counts as lost.
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(1);
 /// The same if the archive or another member may deliver it.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(15);
+/// Pause between two questions to the leader about the WAL of a standby that is not consistent.
+const READ_PAUSE: Duration = Duration::from_secs(10);
 /// A rewind is cheaper, so it is tried this often first.
 const REWINDS: u32 = 2;
 /// A full copy follows after this many failed catch-ups. They take turns among the sources.
@@ -56,30 +57,65 @@ pub fn wait_for_wal(seen: &Observation, memory: &mut Memory, leader: &NodeName) 
     Some(since + if has_other_way { DELIVERY_TIMEOUT } else { REPLAY_TIMEOUT })
 }
 
-/// Decides for a stopped standby whose WAL is gone. That is known if it has run, and is checked if it has not become
-/// consistent.
+/// Waits for a standby that has not become consistent since `started`. If that takes long, the leader is asked whether
+/// it has the WAL that is missing here. If it has not, and none arrives from elsewhere, the standby is stopped for a
+/// repair, or the operator is told.
+pub fn wait_for_consistency(
+    seen: &Observation,
+    mut memory: Memory,
+    leader: &NodeName,
+    started: Moment,
+) -> Decision {
+    let (view, first_read) = (seen.view(), started + DELIVERY_TIMEOUT);
+    if !leader_serves(&view, leader) || !seen.me.tags.may_stream() {
+        return Decision::wait(seen, memory, Reason::StartingHere);
+    }
+    if seen.now < first_read {
+        memory.replica.waits_for_wal = None;
+        return Decision::wait(seen, memory, Reason::StartingHere).wake_by(first_read);
+    }
+    let removed = leader_history(seen, &view, leader).and_then(|history| history.removed_wal.as_ref());
+    let before = memory.replica.waits_for_wal;
+    memory.replica.waits_for_wal =
+        removed.map(|wal| before.filter(|(_, at)| *at == wal.from).unwrap_or((seen.now, wal.from)));
+    let is_lost =
+        memory.replica.waits_for_wal.is_some_and(|(since, _)| seen.now.since(since) >= DELIVERY_TIMEOUT);
+    if is_lost && (seen.me.repair.by_pages || may_clone(seen)) {
+        memory.replica.must_catch_up = view.leader.as_ref().map(|key| (leader.clone(), key.epoch));
+        let because = if seen.me.repair.by_pages { Reason::CatchUp } else { wal_is_gone() };
+        return step_down::stop(seen, memory, because, StopMode::Fast);
+    }
+    let because = if is_lost { wal_is_gone() } else { Reason::StartingHere };
+    let again = memory.replica.history_read.map_or(seen.now, |(at, _)| at + READ_PAUSE);
+    if seen.now < again {
+        return Decision::wait(seen, memory, because).wake_by(again);
+    }
+    memory.replica.history_read = Some((seen.now, view.revision));
+    Decision::act(seen, memory, because, [Step::ReadLeaderHistory(leader.clone())])
+        .wake_by(seen.now + READ_PAUSE)
+}
+
+fn wal_is_gone() -> Reason {
+    Reason::CannotRejoin("this standby needs WAL to become consistent that the leader has removed".into())
+}
+
+/// True if the data are a rewound directory or another copy whose recovery has not begun, and Patroni's settings allow
+/// a new copy after a failed rewind.
+fn may_clone(seen: &Observation) -> bool {
+    matches!(&seen.storage.data, DataDirState::Present(control) if control.backup_label)
+        && (seen.me.repair.after_failed_rewind || seen.me.repair.when_diverged)
+}
+
+/// Decides for a standby that was stopped because its WAL is gone.
 pub fn after_lost_wal(seen: &Observation, memory: &Memory, leader: &NodeName) -> Option<Decision> {
-    let view = seen.view();
-    let key = Some((leader.clone(), view.leader.as_ref()?.epoch));
-    let DataDirState::Present(control) = &seen.storage.data else { return None };
-    if !seen.me.repair.by_pages {
+    if memory.replica.must_catch_up != Some((leader.clone(), seen.view().leader.as_ref()?.epoch)) {
         return None;
     }
-    if memory.replica.must_catch_up != key {
-        if memory.replica.inconsistent != key || !leader_serves(&view, leader) {
-            return None;
-        }
-        let Some(history) = leader_history(seen, &view, leader) else {
-            return Some(read_leader_history(
-                seen,
-                memory.clone(),
-                leader,
-                Reason::ReadLeaderHistory(leader.clone()),
-            ));
-        };
-        history.removed_wal.as_ref().filter(|removed| control.checkpoint < removed.until)?;
+    if seen.me.repair.by_pages {
+        return Some(next_step(seen, memory.clone(), leader, Reason::CatchUp));
     }
-    Some(next_step(seen, memory.clone(), leader, Reason::CatchUp))
+    may_clone(seen)
+        .then(|| bootstrap::reclone(seen, memory.clone(), leader, RemovalReason::FailedRewind, wal_is_gone()))
 }
 
 /// True if a catch-up or a full copy follows this failure of a diverged server. After a failed copy, it all begins

@@ -125,16 +125,18 @@ fn wait_for_server(seen: &Observation, mut memory: Memory, name: &NodeName) -> D
     }
     let epoch = view.leader.as_ref().map(|key| (name.clone(), key.epoch));
     let deadline = seen.postgres.silent_since.map(|since| since + CONSISTENCY_TIMEOUT);
-    match deadline.filter(|_| {
+    let deadline = deadline.filter(|_| {
         standby && memory.replica.inconsistent != epoch && history::leader_takes_writes(&view, name)
-    }) {
-        Some(at) if seen.now >= at => {
-            memory.replica.inconsistent = epoch;
-            stop(seen, memory, Reason::StandbyInconsistent, StopMode::Fast)
-        }
-        Some(at) => Decision::wait(seen, memory, Reason::StartingHere).wake_by(at),
-        None => Decision::wait(seen, memory, Reason::StartingHere),
+    });
+    if deadline.is_some_and(|at| seen.now >= at) {
+        memory.replica.inconsistent = epoch;
+        return stop(seen, memory, Reason::StandbyInconsistent, StopMode::Fast);
     }
+    let decision = match seen.postgres.silent_since.filter(|_| standby) {
+        Some(since) => catch_up::wait_for_consistency(seen, memory, name, since),
+        None => Decision::wait(seen, memory, Reason::StartingHere),
+    };
+    deadline.into_iter().fold(decision, Decision::wake_by)
 }
 
 /// How long a standby may take to become consistent. After that it is stopped and its history is

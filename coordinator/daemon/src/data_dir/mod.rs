@@ -16,6 +16,7 @@ mod outside_parts;
 mod permit;
 pub mod purge;
 pub(crate) mod quarantine;
+pub mod recovery_wal;
 mod rename;
 pub mod reserved_space;
 pub mod restore;

@@ -390,9 +390,16 @@ pub(super) fn evidence(paths: &Paths) -> Option<BackupCopy> {
 /// Reads the start of a backup from its label: `START WAL LOCATION: 0/2000028 (file …)` and, since
 /// PostgreSQL 11, `START TIMELINE: 1`.
 fn backup_start(label: &str) -> Option<(Timeline, Lsn)> {
-    let word = |key: &str| label.lines().find_map(|line| line.strip_prefix(key)?.split_whitespace().next());
-    let timeline = word("START TIMELINE:")?.parse().ok()?;
-    Some((Timeline(timeline), word("START WAL LOCATION:")?.parse().ok()?))
+    Some((Timeline(label_word(label, "START TIMELINE:")?.parse().ok()?), backup_position(label)?))
+}
+
+/// Reads where the recovery of a backup begins. The label of `pg_rewind` has this too, but no timeline.
+pub(super) fn backup_position(label: &str) -> Option<Lsn> {
+    label_word(label, "START WAL LOCATION:")?.parse().ok()
+}
+
+fn label_word<'a>(label: &'a str, key: &str) -> Option<&'a str> {
+    label.lines().find_map(|line| line.strip_prefix(key)?.split_whitespace().next())
 }
 
 #[cfg(test)]

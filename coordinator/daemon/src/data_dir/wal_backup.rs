@@ -24,8 +24,13 @@ pub struct WalBackup {
 }
 
 impl WalBackup {
+    /// The folder with the control file and the WAL.
+    pub fn part(&self) -> PathBuf {
+        self.directory.join(PART)
+    }
+
     fn wal_directory(&self) -> PathBuf {
-        self.directory.join(PART).join("pg_wal")
+        self.part().join("pg_wal")
     }
 
     /// Adds these files of `pg_wal`. If they do not all fit, it adds none. Blocking.
@@ -234,7 +239,7 @@ fn check_no_gap(mut numbers: Vec<u64>, first: Option<u64>) -> io::Result<()> {
 
 /// Returns true if the segment contains its own WAL. A recycled segment still has its old address
 /// in the first page (`XLogPageHeaderData.xlp_pageaddr`).
-fn is_in_use(path: &Path, start: u64) -> io::Result<bool> {
+pub(super) fn is_in_use(path: &Path, start: u64) -> io::Result<bool> {
     use std::io::Read;
     if fs::metadata(path)?.len() == 0 {
         return Ok(false);

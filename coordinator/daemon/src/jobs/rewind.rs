@@ -18,12 +18,13 @@ use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
 use matriarch_postgres::unfinished::{UnfinishedMark, UnfinishedWork};
 use matriarch_postgres::waldump::READ_TIMEOUT;
 use matriarch_postgres::{
-    ConnectTarget, Conninfo, Paths, Stopped, conf, controldata, files, hint_bits, query, replication,
-    run_blocking, start_stop, waldump,
+    ConnectTarget, Conninfo, Paths, Stopped, conf, controldata, data_files, files, hint_bits, query,
+    replication, run_blocking, start_stop, waldump,
 };
 use tokio::sync::watch;
 
 use crate::data_dir;
+use crate::data_dir::recovery_wal::RecoveryWal;
 use crate::data_dir::snapshot::{SnapshotError, SnapshotSource};
 use crate::data_dir::{LockAttempt, WalBackup, snapshot, wal_space};
 use crate::jobs::archive::{COMMAND_TIMEOUT, command_for_wal_file};
@@ -110,6 +111,8 @@ async fn rewind_with_lock(
     make_room(context, fork).await?;
     let (stopped, saved_wal) = match earlier_backup {
         Some(earlier_backup) => {
+            let kept = RecoveryWal::of(&settings.paths, &earlier_backup, control.wal_segment_size);
+            run_blocking(move || kept.put_back(Lsn(0))).await?;
             fetch_truncated_segments(context, &settings.remote(&host, port), &control).await?;
             (stopped, earlier_backup)
         }
@@ -125,8 +128,7 @@ async fn rewind_with_lock(
         options: settings.postgres.repair.rewind.clone(),
         restore_command: archive::setting(context, "restore_command").await,
         version: settings.version,
-        // The server must only pass the fork, because the leader does not have the WAL after it.
-        minimum_lsn: fork,
+        fork,
         progress: context.progress.clone(),
     };
     keep_unarchived(context, &saved_wal, archive::archive_before_repair(context).await?).await?;
@@ -380,8 +382,9 @@ pub struct RewindOptions {
     pub restore_command: Option<String>,
     /// Version of the local programs (`server_version_num`).
     pub version: u32,
-    /// WAL position that this server must pass again before it votes or leads.
-    pub minimum_lsn: Lsn,
+    /// Where the histories have diverged. The server must pass this again before it votes or leads. It need not go
+    /// further, because the leader does not have its later WAL.
+    pub fork: Lsn,
     /// Receives the progress.
     pub progress: watch::Sender<CloneProgress>,
 }
@@ -416,10 +419,11 @@ pub async fn run_pg_rewind(
     let mut mark = UnfinishedMark {
         unarchived,
         what: format!("a rewind from {}:{}", options.source.host(), options.source.port()),
-        minimum_lsn: Some(options.minimum_lsn.0),
+        minimum_lsn: Some(options.fork.0),
         log: Some(saved_wal.directory().to_owned()),
         ..UnfinishedMark::default()
     };
+    let recovery_wal = keep_recovery_wal(paths, saved_wal, options).await?;
     set_mark(paths, &mark).await?;
     let mut program = Program::new(paths.program("pg_rewind"))
         .arg("-D")
@@ -461,19 +465,41 @@ pub async fn run_pg_rewind(
         }
     }
     options.progress.send_modify(|progress| progress.doing = ClonePhase::Syncing);
-    let (data_dir, wal) = (paths.data_dir.clone(), paths.wal());
+    let rewound = paths.clone();
     run_blocking(move || {
+        recovery_wal.finish(&rewound)?;
         if !archives_all {
-            skip_archiving(&wal)?;
+            skip_archiving(&rewound.wal())?;
         }
-        let mut places = matriarch_postgres::paths::outside_links(&data_dir)?;
-        places.push(data_dir);
+        let mut places = matriarch_postgres::paths::outside_links(&rewound.data_dir)?;
+        places.push(rewound.data_dir);
         files::sync_file_systems(&places)
     })
     .await
     .map_err(failed("making the rewound directory durable"))?;
     mark.done = true;
     set_mark(paths, &mark).await
+}
+
+/// Puts the WAL that the rewound server may need out of the reach of `pg_rewind`.
+async fn keep_recovery_wal(
+    paths: &Paths,
+    saved_wal: &WalBackup,
+    options: &RewindOptions,
+) -> Result<RecoveryWal, RewindError> {
+    // This control file is from before the crash recovery. If its checkpoint is not common, the last common one is unknown.
+    let control = controldata::read_from(paths, &saved_wal.part()).await?;
+    let start = if control.checkpoint < options.fork { control.redo } else { Lsn(0) };
+    let on_source = async {
+        data_files::wal_files(&PostgresSession::open(&options.source, SessionTimeouts::default()).await?)
+            .await
+    };
+    // `pg_rewind` reports a source that does not answer.
+    let (wal, on_source) = (start..options.fork, on_source.await.unwrap_or_default());
+    let kept = RecoveryWal::of(paths, saved_wal, control.wal_segment_size);
+    run_blocking(move || kept.keep(wal, &on_source).map(|()| kept))
+        .await
+        .map_err(failed("keeping the WAL that the rewound server needs"))
 }
 
 /// Checks everything that can fail before the directory is marked, because a marked directory is

@@ -400,29 +400,12 @@ impl Node {
             .context("the leader's conn_url cannot be read")?;
         let (target, recorded) =
             (self.config.settings.remote(&host, port), timeline_history::recorded(&view, member));
-        let wal = self.config.settings.postgres.matriarch.catch_up.then(|| self.needed_wal(&view, member));
+        let wal =
+            timeline_history::NeededWal::of(&self.postgres.instance, &self.config.settings, &view, member);
         let request =
             timeline_history::HistoryRequest { member: member.clone(), epoch, target, recorded, wal };
         self.postgres.history_reader.begin(request);
         Ok(())
-    }
-
-    fn needed_wal(
-        &self,
-        view: &matriarch_dcs::ClusterView,
-        leader: &NodeName,
-    ) -> timeline_history::NeededWal {
-        let (instance, settings) = (&self.postgres.instance, &self.config.settings);
-        let checkpoint = || Some(instance.disk().last_result()?.head?.checkpoint);
-        let from = instance.last_status().map(|(_, status)| status.position()).or_else(checkpoint);
-        let standbys = view.members.iter().filter(|(name, member)| {
-            *name != leader && **name != settings.node.name && member.is_streaming()
-        });
-        let standbys = standbys.filter_map(|(name, member)| {
-            let (host, port) = member.postgres_address()?;
-            Some((name.clone(), settings.remote(&host, port)))
-        });
-        timeline_history::NeededWal { from: from.unwrap_or(Lsn(u64::MAX)), standbys: standbys.collect() }
     }
 
     /// Changes the upstream server, without a restart if possible.

@@ -12,10 +12,13 @@ use matriarch_core::RemovedWal;
 use matriarch_dcs::{ClusterView, Epoch, HistoryRow, Lsn, Moment, Timeline};
 use matriarch_postgres::data_files;
 use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
-use matriarch_postgres::{ConnectTarget, Paths, replication};
+use matriarch_postgres::{ConnectTarget, Paths, controldata, replication, run_blocking};
 use tokio::task::JoinSet;
 
+use crate::data_dir::recovery_wal;
+use crate::instance::Instance;
 use crate::log::RateLimit;
+use crate::settings::Settings;
 
 /// Start of the reason in rows of timelines that the leader has skipped.
 const LEFT_OUT: &str = "left out";
@@ -33,7 +36,7 @@ pub struct HistoryRequest {
     pub target: ConnectTarget,
     /// History from the store, used if the server allows only replication connections.
     pub recorded: Option<LeaderHistory>,
-    /// The WAL to look for, with `matriarch.catch_up`.
+    /// The WAL to look for, with `matriarch.catch_up` or while Postgres starts.
     pub wal: Option<NeededWal>,
 }
 
@@ -41,24 +44,74 @@ pub struct HistoryRequest {
 #[derive(Debug, Clone)]
 pub struct NeededWal {
     /// Its start.
-    pub from: Lsn,
+    pub from: WalStart,
     /// The other standbys that stream.
     pub standbys: Vec<(NodeName, ConnectTarget)>,
 }
 
+/// Where the needed WAL begins.
+#[derive(Debug, Clone)]
+pub enum WalStart {
+    /// At this position.
+    At(Lsn),
+    /// After the WAL in this data directory. A server that is not consistent cannot be asked.
+    AfterLocal(Box<Paths>),
+}
+
+impl WalStart {
+    async fn position(self) -> Option<Lsn> {
+        match self {
+            Self::At(position) => Some(position),
+            Self::AfterLocal(paths) => {
+                let control = controldata::read(&paths).await.ok()?;
+                run_blocking(move || recovery_wal::needed_from(&paths, &control)).await.ok()
+            }
+        }
+    }
+}
+
 impl NeededWal {
+    /// Returns what to look for on `leader`. `None` if no decision depends on it.
+    pub fn of(
+        instance: &Instance,
+        settings: &Settings,
+        view: &ClusterView,
+        leader: &NodeName,
+    ) -> Option<Self> {
+        let from = match (instance.known_status(), instance.postmaster()) {
+            (None, Some(_)) => {
+                return Some(Self {
+                    from: WalStart::AfterLocal(Box::new(settings.paths.clone())),
+                    standbys: Vec::new(),
+                });
+            }
+            _ if !settings.postgres.matriarch.catch_up => return None,
+            (Some(status), Some(_)) => status.position(),
+            (_, None) => instance.disk().last_result()?.head?.checkpoint,
+        };
+        let standbys = view.members.iter().filter(|(name, member)| {
+            *name != leader && **name != settings.node.name && member.is_streaming()
+        });
+        let standbys = standbys.filter_map(|(name, member)| {
+            let (host, port) = member.postgres_address()?;
+            Some((name.clone(), settings.remote(&host, port)))
+        });
+        Some(Self { from: WalStart::At(from), standbys: standbys.collect() })
+    }
+
     /// Returns `None` if the leader has it, or does not tell.
     async fn find(&self, leader: &PostgresSession) -> Option<RemovedWal> {
-        let until = data_files::oldest_wal(leader).await.ok().filter(|oldest| self.from < *oldest)?;
+        let from = self.from.clone().position().await?;
+        let until = data_files::oldest_wal(leader).await.ok().filter(|oldest| from < *oldest)?;
         for (name, server) in &self.standbys {
             let Ok(session) = PostgresSession::open(server, SessionTimeouts::default()).await else {
                 continue;
             };
-            if data_files::oldest_wal(&session).await.is_ok_and(|oldest| oldest <= self.from) {
-                return Some(RemovedWal { until, kept_by: Some(name.clone()) });
+            if data_files::oldest_wal(&session).await.is_ok_and(|oldest| oldest <= from) {
+                return Some(RemovedWal { from, until, kept_by: Some(name.clone()) });
             }
         }
-        Some(RemovedWal { until, kept_by: None })
+        Some(RemovedWal { from, until, kept_by: None })
     }
 }
 

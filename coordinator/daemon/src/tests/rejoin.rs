@@ -45,19 +45,46 @@ fn verdict(
     matriarch_core::compare_histories(control.timeline, end, was_primary, &[], &history)
 }
 
-fn order(leader: &TestInstance, minimum_lsn: Lsn) -> RewindOptions {
+fn order(leader: &TestInstance, fork: Lsn) -> RewindOptions {
     RewindOptions {
         source: leader.target(),
         options: matriarch_config::ToolArguments::default(),
         restore_command: None,
         version: 150_000,
-        minimum_lsn,
+        fork,
         progress: tokio::sync::watch::Sender::default(),
     }
 }
 
 fn save_wal(node: &TestInstance, control: &ControlFile, fork: Lsn) -> WalBackup {
     data_dir::save(&node.paths, &node.stopped(), &node.paths.beside(".quarantine"), control, fork).unwrap()
+}
+
+const NEXT_SEGMENT: &str = "SELECT pg_logical_emit_message(false, '', ''), pg_switch_wal()";
+
+async fn set(session: &PostgresSession, name: &str, value: &str) {
+    session.simple(&format!("ALTER SYSTEM SET {name} = '{value}'")).await.unwrap();
+    session.simple("SELECT pg_reload_conf()").await.unwrap();
+}
+
+/// Switches the WAL segment during a slow checkpoint. Returns the segment with its redo point.
+async fn checkpoint_over_two_segments(node: &TestInstance, session: &PostgresSession) -> String {
+    set(session, "wal_keep_size", "1GB").await;
+    session.simple("CREATE TABLE public.dirty AS SELECT generate_series(1, 50000)").await.unwrap();
+    let other = node.session().await;
+    let start =
+        if session.version() < 150_000 { "pg_start_backup('', false, false)" } else { "pg_backup_start('')" };
+    let hurry = async {
+        let pauses = "SELECT 1 FROM pg_stat_activity WHERE wait_event = 'CheckpointWriteDelay'";
+        until("the checkpoint pauses", async || !session.simple(pauses).await.unwrap().is_empty()).await;
+        session.simple(NEXT_SEGMENT).await.unwrap();
+        set(session, "checkpoint_completion_target", "0").await;
+    };
+    let start = format!("SELECT {start}");
+    tokio::join!(other.simple(&start), hurry).0.unwrap();
+    let control = controldata::read(&node.paths).await.unwrap();
+    assert!(control.redo.0 >> 24 < control.checkpoint.0 >> 24, "{control:?}");
+    waldump::segment_name(Timeline(1), control.redo.0 >> 24, 16 << 20)
 }
 
 /// After a switchover, the shutdown checkpoint of the old primary ends where the new timeline
@@ -91,20 +118,24 @@ fn a_former_primary_follows_after_a_clean_handover() {
 }
 
 /// P230, P232: the old primary crashes with WAL that no other server has. After recovery and rewind
-/// it has the rows of the new primary. Its own rows are only in the WAL backup.
+/// it has the rows of the new primary. Its own rows are only in the WAL backup. As on a busy server, the last common
+/// checkpoint has begun in an earlier segment than that of its record, and the new primary has recycled both.
 #[test]
 fn a_diverged_primary_is_rewound() {
     real(async |bench: &TestDir| {
         let (old, old_postmaster, old_session) = bench.primary("n1").await;
         old_session.simple("CREATE TABLE public.t (i int)").await.unwrap();
         let (new, new_postmaster, new_session) = bench.standby("n2", &old).await;
+        set(&new_session, "wal_keep_size", "0").await;
+        let redo_segment = checkpoint_over_two_segments(&old, &old_session).await;
+        old_session.simple(NEXT_SEGMENT).await.unwrap();
+        old_session.simple("CREATE TABLE public.last ()").await.unwrap();
         caught_up(&old_session, &new_session).await;
         promote(&new.paths, &new_postmaster, &new_session, LONG, || true).await.unwrap();
         new_session.simple("INSERT INTO public.t VALUES (-2)").await.unwrap();
         old_session.simple("INSERT INTO public.t VALUES (-1); SELECT pg_switch_wal()").await.unwrap();
         old_session.checkpoint(LONG).await.unwrap();
         old_session.simple("INSERT INTO public.t VALUES (-1)").await.unwrap();
-        let minimum_lsn = old_session.status().await.unwrap().write;
         old_postmaster.signal(Signal::KILL).unwrap();
         let stopped = process::kill_all(&old.paths, LONG).await.unwrap();
 
@@ -134,18 +165,26 @@ fn a_diverged_primary_is_rewound() {
 
         new_session.checkpoint(LONG).await.unwrap();
         assert!(replication::timeline_history(&new_session).await.unwrap().settled);
+        assert!(!new.paths.wal().join(&redo_segment).exists());
         let saved_wal = save_wal(&old, &control, fork);
         let copied = std::fs::read_dir(saved_wal.directory().join("fork-wal/pg_wal")).unwrap().count();
         assert!(copied >= 3, "only {copied} files in the copy of the WAL");
         let rewinding = Moment::now();
-        rewind::run_pg_rewind(&old.paths, &stopped, &saved_wal, &order(&new, minimum_lsn)).await.unwrap();
+        rewind::run_pg_rewind(&old.paths, &stopped, &saved_wal, &order(&new, fork)).await.unwrap();
         println!(
             "rewound in {:?}, {:?} after the crash",
             Moment::now().since(rewinding),
             Moment::now().since(began)
         );
         let mark = UnfinishedWork::Rewind.read(&old.paths).unwrap().unwrap();
-        assert!(mark.done && mark.minimum_lsn == Some(minimum_lsn.0));
+        assert!(mark.done && mark.minimum_lsn == Some(fork.0));
+        let control = controldata::read(&old.paths).await.unwrap();
+        let needed = || data_dir::recovery_wal::needed_from(&old.paths, &control).unwrap();
+        assert!(needed().0 >> 24 >= fork.0 >> 24, "the WAL has a gap at {}", needed());
+        let (place, aside) = (old.paths.wal().join(&redo_segment), bench.path("segment"));
+        matriarch_postgres::files::rename(&place, &aside).unwrap();
+        assert_eq!(waldump::segment_name(Timeline(1), needed().0 >> 24, 16 << 20), redo_segment);
+        matriarch_postgres::files::rename(&aside, &place).unwrap();
         old.follow(Some(&new));
         let (_postmaster, session) = old.start(StartRole::Standby).await;
         caught_up(&new_session, &session).await;
@@ -226,7 +265,7 @@ fn missing_wal_is_restored_for_a_rewind() {
         new_session.checkpoint(LONG).await.unwrap();
         let control = controldata::read(&old.paths).await.unwrap();
         let saved_wal = save_wal(&old, &control, fork);
-        let mut order = order(&new, control.checkpoint);
+        let mut order = order(&new, fork);
         order.restore_command = Some(restore);
         rewind::run_pg_rewind(&old.paths, &halted.proof, &saved_wal, &order).await.unwrap();
         old.follow(Some(&new));
