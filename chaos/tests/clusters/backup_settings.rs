@@ -117,9 +117,13 @@ async fn a_new_cluster_checks_its_host_and_leaves_logical_replication_off() {
     ] {
         leader.sql(sql).await.unwrap();
     }
-    for (value, is_covered) in [("local", false), ("remote_write", true)] {
+    // In a synchronous mode, the leader makes it wait for a standby, whatever its owner has chosen.
+    for (value, result) in [("off", "on"), ("local", "on"), ("remote_apply", "remote_apply")] {
         leader.sql(&format!("alter subscription prices set (synchronous_commit = {value})")).await.unwrap();
-        assert_ne!(doctor(&cluster, leader).contains("does not cover the subscription prices"), is_covered);
+        cluster
+            .wait_answer(leader, "select subsynccommit from pg_subscription", result, TIMEOUT)
+            .await
+            .unwrap();
     }
     done(&cluster, &["backup", "check"]).await;
 

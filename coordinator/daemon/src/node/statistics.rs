@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use matriarch_api::statistics::{INTERVAL, Sample, Statistics, TREND};
-use matriarch_config::{NodeConfig, StoreConfig, SynchronousMode, TlsMode};
+use matriarch_config::{NodeConfig, StoreConfig, TlsMode};
 use matriarch_dcs::Moment;
 use matriarch_postgres::query::{PostgresSession, QueryError, SessionTimeouts};
-use matriarch_postgres::{ConnectTarget, run_blocking, subscriptions, tablespaces};
+use matriarch_postgres::{ConnectTarget, run_blocking, tablespaces};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use tokio::task::JoinSet;
@@ -161,7 +161,6 @@ async fn read(context: &JobContext, last: &Statistics, counts_rows: bool) -> Sta
         tracing::debug!("statistics of Postgres were not read: {error}");
     }
     check_kept_wal(context, &stats, last).await;
-    check_subscriptions(context, session).await;
     check_overrides(context, session).await;
     if counts_rows {
         stats.rows = read_rows(session, &context.settings.local()).await.unwrap_or_default();
@@ -225,18 +224,6 @@ fn time_left(kept: u64, before: Option<u64>, free: u64) -> Option<String> {
         }
         None => format!("{} MB are free", free >> 20),
     })
-}
-
-/// On the leader, reports the subscriptions that the synchronous mode does not cover.
-async fn check_subscriptions(context: &JobContext, session: &PostgresSession) {
-    let leads = context.lease.state.borrow().leading().is_some();
-    let is_synchronous = context.settings.cluster.synchronous.mode != SynchronousMode::Off;
-    let found =
-        if leads && is_synchronous { subscriptions::without_standby(session).await } else { Ok(None) };
-    let Ok(cause) = found else { return };
-    if context.retries.alarm("protect the rows of subscriptions", cause.clone(), subscriptions::CURE) {
-        tracing::warn!("{}: {}", cause.unwrap_or_default(), subscriptions::CURE);
-    }
 }
 
 /// Reports values of `ALTER SYSTEM` that override the settings. They are on this member only, so they surprise after a

@@ -11,7 +11,6 @@ use matriarch_dcs::url::{call_url, rest_address};
 use matriarch_dcs::{ClusterKeys, ClusterView, Dcs, PeerAnswer, StoreError, StoreMember};
 use matriarch_postgres::process::{self, FoundProcesses};
 use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
-use matriarch_postgres::subscriptions;
 use serde_json::Value;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
@@ -242,17 +241,6 @@ const ARCHIVER: &str = "SELECT pg_catalog.current_setting('archive_mode'), pg_ca
        AND GREATEST(modification, last_archived_time) < pg_catalog.now() - interval '1 min'), \
      pg_catalog.current_setting('archive_command') \
      FROM pg_catalog.pg_stat_archiver";
-
-/// Checks that the synchronous mode covers the subscriptions. The check of the logins reports a server that refuses
-/// this session.
-pub(super) async fn check_subscriptions(settings: &Settings) -> Option<DoctorFinding> {
-    if settings.cluster.synchronous.mode == matriarch_config::SynchronousMode::Off {
-        return None;
-    }
-    let session = PostgresSession::open(&settings.local(), SessionTimeouts::default()).await.ok()?;
-    let cause = subscriptions::without_standby(&session).await.ok()??;
-    Some(warning(format!("{cause}: {}", subscriptions::CURE)))
-}
 
 /// Checks if the running server archives its WAL.
 pub(super) async fn check_archiving(settings: &Settings) -> Option<DoctorFinding> {

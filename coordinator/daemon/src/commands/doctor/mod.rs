@@ -115,7 +115,6 @@ async fn examine(path: Option<&Path>, loaded: LoadedConfig) -> Vec<DoctorFinding
     findings.extend(view.as_ref().and_then(|view| cluster::check_earlier_members(&settings, view)));
     findings.extend(check_logins(&settings).await);
     findings.extend(cluster::check_archiving(&settings).await);
-    findings.extend(cluster::check_subscriptions(&settings).await);
     findings.extend(backups::examine(&settings, view.as_ref()).await);
     findings.extend(check_ports(&settings, daemon));
     if daemon.is_none() {
