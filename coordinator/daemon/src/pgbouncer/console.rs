@@ -208,6 +208,17 @@ impl Console {
         self.run_each(commands).await.map(drop)
     }
 
+    /// Ends the pause of the databases of these rows of `SHOW SERVERS`.
+    pub async fn resume_those_of(&self, servers: &[ConsoleRow]) -> Result<(), ConsoleError> {
+        let names: BTreeSet<_> = servers.iter().filter_map(|row| row.get("database")).collect();
+        self.run_each(names.iter().map(|name| with_name("RESUME", name)).collect()).await.map(drop)
+    }
+
+    /// True if a client is connected to a database.
+    pub async fn has_clients(&self) -> Result<bool, ConsoleError> {
+        Ok(self.run("SHOW CLIENTS").await?.iter().any(|row| row.get("database") != Some("pgbouncer")))
+    }
+
     /// Returns the commands that pause the databases of this cluster, except those in `except`. A PgBouncer
     /// before 1.19 does not show a pause of all databases, so no other member could end it. There, each
     /// database is paused by its name.

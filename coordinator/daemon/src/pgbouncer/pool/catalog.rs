@@ -14,25 +14,34 @@ use serde::Deserialize;
 
 use super::CONSOLE_USER;
 
-/// Returns a text that changes with the result of [`CATALOG`], at a fraction of its cost.
-const VERSION: &str = "SELECT concat_ws(' ', pg_conf_load_time(), \
+/// Returns two texts that change with the result of [`CATALOG`], at a fraction of its cost. The second one is the same on
+/// each member, and changes with each catalog that Postgres consults for a login.
+const VERSION: &str = "SELECT pg_conf_load_time(), concat_ws(' ', \
      (SELECT row(count(*), sum(xmin::text::int8), count(*) FILTER (WHERE rolvaliduntil < now())) FROM pg_authid), \
      (SELECT row(count(*), sum(xmin::text::int8)) FROM pg_auth_members), \
+     (SELECT row(count(*), sum(xmin::text::int8)) FROM pg_db_role_setting), \
      (SELECT row(count(*), sum(xmin::text::int8)) FROM pg_database))";
 
-/// Returns a [`Catalog`] as JSON. `pg_has_role` would make a superuser a member of each group, and `pg_hba.conf` does
-/// not.
+/// Returns a [`Catalog`] as JSON, in hex: a name has the encoding of the database in which it was created.
+/// `pg_has_role` would make a superuser a member of each group, and `pg_hba.conf` does not.
 const CATALOG: &str = "WITH RECURSIVE belongs (member, role) AS (
         SELECT oid, oid FROM pg_authid WHERE rolcanlogin
         UNION SELECT belongs.member, roleid FROM belongs JOIN pg_auth_members AS next ON next.member = belongs.role)
-    SELECT json_build_object(
+    SELECT encode(textsend(json_build_object(
         'roles', ARRAY(SELECT json_build_object('name', rolname, 'secret', rolpassword, 'groups', groups)
             FROM pg_authid JOIN (SELECT member, array_agg(pg_get_userbyid(role)) AS groups FROM belongs GROUP BY 1) AS g
                 ON member = oid
             WHERE rolpassword IS NOT NULL AND COALESCE(rolvaliduntil >= now(), true) ORDER BY oid),
         'databases', ARRAY(SELECT datname FROM pg_database WHERE datallowconn AND datconnlimit <> -2 ORDER BY oid),
         'rules', ARRAY(SELECT row_to_json(rule) FROM pg_hba_file_rules AS rule),
-        'max_connections', current_setting('max_connections')::int)";
+        'parameters', ARRAY(SELECT name FROM pg_settings WHERE context = 'user' AND name ~ '^[a-z0-9_.]+$'
+            AND name !~ '^transaction_(isolation|read_only|deferrable)$|_tablespaces$|_libraries$' ORDER BY 1),
+        'defaults', ARRAY(SELECT name || '=' || setting FROM pg_file_settings WHERE applied AND lower(name) IN (
+            'client_encoding', 'datestyle', 'default_transaction_read_only', 'intervalstyle', 'search_path',
+            'standard_conforming_strings', 'timezone') ORDER BY 1),
+        'tls', json_build_object('min', current_setting('ssl_min_protocol_version'),
+            'max', current_setting('ssl_max_protocol_version'), 'ciphers', current_setting('ssl_ciphers')),
+        'max_connections', current_setting('max_connections')::int)::text), 'hex')";
 
 /// The longest secret that the pool accepts, in bytes. Those that Postgres makes have 133.
 const MAX_SECRET: usize = 512;
@@ -75,6 +84,28 @@ struct Rule {
     error: Option<String>,
 }
 
+/// The limits of Postgres for TLS. An empty text is no limit.
+#[derive(Debug, Clone, Default, Deserialize)]
+pub struct TlsLimits {
+    min: String,
+    max: String,
+    ciphers: String,
+}
+
+impl TlsLimits {
+    /// Returns them as settings of PgBouncer.
+    pub fn settings(&self) -> [(&'static str, String); 2] {
+        // The names sort like the versions.
+        let is_allowed =
+            |name: &&str| *name >= self.min.as_str() && (self.max.is_empty() || *name <= self.max.as_str());
+        let protocols: Vec<_> = ["TLSv1.2", "TLSv1.3"].into_iter().filter(is_allowed).collect();
+        [
+            ("client_tls_protocols", protocols.join(",").to_lowercase()),
+            ("client_tls_ciphers", self.ciphers.replace(char::is_control, " ")),
+        ]
+    }
+}
+
 /// What the pool must know about the primary.
 #[derive(Debug, Clone, Deserialize)]
 pub struct Catalog {
@@ -84,8 +115,17 @@ pub struct Catalog {
     rules: Vec<Rule>,
     /// That parameter.
     pub max_connections: i64,
+    /// The parameters that each client may set.
+    #[serde(default)]
+    pub parameters: Vec<String>,
+    /// The configured values of the parameters that PgBouncer remembers from its first login.
+    #[serde(default)]
+    defaults: Vec<String>,
+    /// The limits for TLS.
+    #[serde(default)]
+    pub tls: TlsLimits,
     #[serde(skip)]
-    version: String,
+    version: [String; 2],
 }
 
 impl Catalog {
@@ -98,13 +138,17 @@ impl Catalog {
             !session.hba_file().is_some_and(hba_lockout::is_lockout_file),
             "the primary does not accept clients yet"
         );
-        let [version] = rows(session, VERSION).await?.pop().context("no answer")?;
+        let version = rows(session, VERSION).await?.pop().context("no answer")?;
         if known.is_some_and(|known| known.version == version) {
             return Ok(None);
         }
         let [text] = rows(session, CATALOG).await?.pop().context("no answer")?;
+        let byte = |digits| u8::from_str_radix(str::from_utf8(digits).ok()?, 16).ok();
+        let bytes: Option<Vec<u8>> = text.as_bytes().chunks(2).map(byte).collect();
         // The error could quote a secret.
-        let mut catalog: Self = serde_json::from_str(&text).ok().context("the answer cannot be read")?;
+        let read =
+            bytes.and_then(|bytes| serde_json::from_str::<Self>(&String::from_utf8_lossy(&bytes)).ok());
+        let mut catalog = read.context("the answer cannot be read")?;
         catalog.version = version;
         catalog.roles.retain(Role::is_usable);
         // Postgres keeps its last rules too if the file has an error.
@@ -112,6 +156,12 @@ impl Catalog {
             catalog.rules = known.context("pg_hba.conf has an error")?.rules.clone();
         }
         Ok(Some(catalog))
+    }
+
+    /// Returns a text that changes whenever Postgres might answer a login differently.
+    pub fn login_state(&self) -> String {
+        let [_, catalogs] = &self.version;
+        format!("{catalogs} {:?} {:?}", self.defaults, self.tls)
     }
 
     /// Returns the roles' lines of `auth_file`. PgBouncer logs in to Postgres with the keys that a client has proved.
@@ -215,9 +265,9 @@ impl Catalog {
     }
 }
 
-/// True if a name can stand between double quotes in PgBouncer's files.
+/// True if a name can stand between double quotes in PgBouncer's files, and was UTF-8.
 fn is_writable(name: &str) -> bool {
-    !name.contains(|letter: char| letter.is_control() || "\"\\".contains(letter))
+    !name.contains(|letter: char| letter.is_control() || "\"\\\u{fffd}".contains(letter))
 }
 
 fn list<'a>(names: impl Iterator<Item = &'a str>) -> String {
@@ -276,6 +326,16 @@ mod tests {
         };
         assert!(is_usable(matriarch_postgres::roles::scram_secret(&Secret::new("p".to_owned())).reveal()));
         assert!(!is_usable("") && !is_usable("a b") && !is_usable(&"a".repeat(MAX_SECRET + 1)));
+    }
+
+    #[test]
+    fn the_pool_speaks_only_the_versions_of_tls_that_postgres_does() {
+        for (min, max, wanted) in
+            [("", "", "tlsv1.2,tlsv1.3"), ("TLSv1.3", "", "tlsv1.3"), ("TLSv1", "TLSv1.2", "tlsv1.2")]
+        {
+            let limits = TlsLimits { min: min.to_owned(), max: max.to_owned(), ciphers: String::new() };
+            assert_eq!(limits.settings()[0].1, wanted);
+        }
     }
 
     #[test]

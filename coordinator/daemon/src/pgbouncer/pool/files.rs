@@ -13,12 +13,12 @@ use matriarch_config::{
 use matriarch_postgres::files;
 use ring::digest;
 
-use super::CONSOLE_USER;
 use super::catalog::Catalog;
+use super::{CONSOLE_USER, process};
 use crate::settings::Settings;
 
-/// A setting of PgBouncer that the pool does not use. It holds a digest of the files, so the console tells whether they
-/// were loaded.
+/// A setting of PgBouncer that the pool does not use. It holds two digests, so the console tells what was loaded: one
+/// of all that decides about logins, and one of all files.
 pub const VERSION_SETTING: &str = "syslog_ident";
 const USERS: &str = "users.txt";
 const ACCESS_RULES: &str = "hba.conf";
@@ -30,6 +30,8 @@ const CLIENTS: i64 = 1000;
 const SHARED_LIFETIME: u32 = 3600;
 /// From this version on, each database can have its own `server_lifetime`.
 const OWN_LIFETIMES: PgBouncerVersion = PgBouncerVersion(1, 23);
+/// From this version on, PgBouncer passes on the startup parameters that Postgres does not report.
+const ALL_PARAMETERS: PgBouncerVersion = PgBouncerVersion(1, 26);
 /// Ends a new connection for writers if it has arrived at a standby. PgBouncer would ignore a mere error.
 const ONLY_PRIMARY: &str = "connect_query='SELECT pg_catalog.pg_terminate_backend(pg_catalog.pg_backend_pid()) \
      WHERE pg_catalog.pg_is_in_recovery()'";
@@ -39,6 +41,26 @@ const ONLY_READS: &str = "connect_query='SET default_transaction_read_only = on'
 /// Returns the name of the file that leads to this member.
 pub fn name(primary: &NodeName) -> String {
     format!("to-{primary}.ini")
+}
+
+/// Returns the first digest in a value of [`VERSION_SETTING`].
+pub fn logins_digest(version: &str) -> Option<&str> {
+    Some(version.split_once('-')?.0)
+}
+
+/// True if each `RELOAD` replaces the connections to Postgres. Before 1.24 it does, unless they never use TLS.
+pub fn reconnects_in_reload(version: PgBouncerVersion, settings: &Settings) -> bool {
+    version < PgBouncerVersion(1, 24) && server_sslmode(settings) != "disable"
+}
+
+/// Servers are checked as the replication checks them.
+fn server_sslmode(settings: &Settings) -> &str {
+    let configured = settings.node.postgresql.roles.replication.options.get("sslmode");
+    if settings.tls() == TlsMode::Required {
+        "verify-ca"
+    } else {
+        configured.map_or("prefer", String::as_str)
+    }
 }
 
 /// All that the files are made from.
@@ -62,6 +84,7 @@ pub struct PoolFiles {
     users: String,
     console_login: (Secret, Secret),
     access_rules: String,
+    login_state: String,
     /// The configuration for each primary, without the digest.
     configurations: BTreeMap<NodeName, String>,
     /// The certificates that these name.
@@ -83,6 +106,7 @@ impl PoolInput<'_> {
             users: self.catalog.users(),
             console_login: self.console_login.clone(),
             access_rules: self.catalog.access_rules(),
+            login_state: self.catalog.login_state(),
             configurations: self.servers.iter().map(|it| (it.0.clone(), configuration(it))).collect(),
             certificates,
         }
@@ -127,7 +151,8 @@ impl PoolInput<'_> {
     }
 
     fn max_clients(&self) -> i64 {
-        self.pool.max_client_conn.unwrap_or(CLIENTS.max(self.catalog.max_connections))
+        let wanted = self.pool.max_client_conn.unwrap_or(CLIENTS.max(self.catalog.max_connections));
+        wanted.min(process::most_clients())
     }
 
     /// Clients wait longer than any pause. With `server_lifetime = 0`, a session gets a new connection that ends with it,
@@ -155,10 +180,13 @@ impl PoolInput<'_> {
         if self.version >= PgBouncerVersion::FOR_TRANSACTIONS {
             text.push_str("max_prepared_statements = 200\n");
         }
+        if self.version >= ALL_PARAMETERS {
+            let _ = writeln!(text, "track_extra_parameters = {}", self.catalog.parameters.join(","));
+        }
         text
     }
 
-    /// Clients get the certificate of Postgres, and servers are checked as the replication checks them.
+    /// Clients get the certificate and the limits of Postgres.
     fn tls(&self) -> Vec<(&'static str, String)> {
         let (settings, mut all) = (self.settings, Vec::new());
         let parameters = settings.parameters(SettingsRole::Primary);
@@ -170,18 +198,15 @@ impl PoolInput<'_> {
             all.push(("client_tls_sslmode", "prefer".to_owned()));
             all.push(("client_tls_cert_file", file("ssl_cert_file", "server.crt")));
             all.push(("client_tls_key_file", file("ssl_key_file", "server.key")));
+            all.extend(self.catalog.tls.settings());
         } else {
             all.push(("client_tls_sslmode", "disable".to_owned()));
         }
         let options = &settings.node.postgresql.roles.replication.options;
+        all.push(("server_tls_sslmode", server_sslmode(settings).to_owned()));
         if settings.tls() == TlsMode::Required {
-            all.push(("server_tls_sslmode", "verify-ca".to_owned()));
             all.push(("server_tls_ca_file", settings.node.keyring.root_file().display().to_string()));
         } else {
-            all.push((
-                "server_tls_sslmode",
-                options.get("sslmode").map_or("prefer", String::as_str).to_owned(),
-            ));
             all.extend(options.get("sslrootcert").map(|file| ("server_tls_ca_file", file.clone())));
         }
         all
@@ -207,17 +232,21 @@ impl PoolFiles {
         files::replace_if_changed(&dir.join(USERS), users.as_bytes(), MODE)?;
         files::replace_if_changed(&dir.join(ACCESS_RULES), self.access_rules.as_bytes(), MODE)?;
         let mut shared = digest::Context::new(&digest::SHA256);
-        // Each daemon makes another secret for the same password.
-        [&self.users, password.reveal(), &self.access_rules]
+        let short = |digest: digest::Context| -> String {
+            digest.finish().as_ref().iter().take(8).map(|byte| format!("{byte:02x}")).collect()
+        };
+        [&self.users, &self.access_rules, &self.login_state]
             .iter()
             .for_each(|text| shared.update(text.as_bytes()));
+        let logins = short(shared.clone());
+        // Each daemon makes another secret for the same password.
+        shared.update(password.reveal().as_bytes());
         self.certificates.iter().for_each(|file| shared.update(&std::fs::read(file).unwrap_or_default()));
         let mut versions = BTreeMap::new();
         for (primary, text) in &self.configurations {
             let mut whole = shared.clone();
             whole.update(text.as_bytes());
-            let version: String =
-                whole.finish().as_ref().iter().take(8).map(|byte| format!("{byte:02x}")).collect();
+            let version = format!("{logins}-{}", short(whole));
             let text = format!("{text}{VERSION_SETTING} = {version}\n");
             files::replace_if_changed(&dir.join(name(primary)), text.as_bytes(), MODE)?;
             versions.insert(name(primary), version);

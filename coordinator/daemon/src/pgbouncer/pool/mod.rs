@@ -2,11 +2,16 @@
 //! (docs/src/decisions/0171-pool.md).
 //!
 //! The leader pauses it and gives it its address through the console, so that also works while this daemon is down.
+//! A pool that cannot serve correctly is ended, so that drivers take their next host: by its daemon (`patience`), or
+//! without one by the other members (`abandoned`).
 
+mod abandoned;
 mod catalog;
 mod files;
+mod patience;
 mod process;
 mod replicas;
+mod source;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -15,19 +20,19 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use matriarch_config::{Address, NodeName, PgBouncerConfig, PgBouncerVersion, PoolConfig, Secret, TlsMode};
+use matriarch_dcs::Moment;
 use matriarch_dcs::url::rest_address;
-use matriarch_dcs::{Epoch, Moment};
-use matriarch_os::pidfd::Pidfd;
-use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
 use matriarch_postgres::{PostgresLogin, roles, run_blocking};
 use ring::hmac;
 use tokio::sync::watch;
 
-use self::catalog::Catalog;
+use self::abandoned::Expected;
 use self::files::{PoolInput, VERSION_SETTING};
-use self::process::Obstacle;
+use self::patience::Patience;
+use self::process::{Condition, Obstacle, PoolProcess};
 pub use self::process::{obstacle, program};
 use self::replicas::Replicas;
+use self::source::CatalogReader;
 use super::console::{Console, ConsoleError, is_ours};
 use crate::background::Background;
 use crate::settings::Settings;
@@ -38,6 +43,9 @@ pub const CONSOLE_USER: &str = "matriarch_pool";
 /// The names of this work in the list of retries.
 const RUN: &str = "run its PgBouncer";
 const READ_CATALOG: &str = "read the roles for its PgBouncer";
+const POOL_TRANSACTIONS: &str = "pool transactions";
+const TAKE_CLIENTS: &str = "apply pgbouncer.max_client_conn";
+const RUN_UPDATE: &str = "run the updated PgBouncer";
 /// Time between two steps.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// How long a new PgBouncer may take to answer.
@@ -45,6 +53,11 @@ const START_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A PgBouncer that has not answered for this time is replaced.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(15);
+/// The same for one that is out of files.
+const FILES_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a `RELOAD` waits for a moment without a login to Postgres.
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
+const LOGIN_POLL_INTERVAL: Duration = Duration::from_millis(4);
 /// How long the leader has to give the pool its address, before this daemon does it.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The size at which the log is rotated, in bytes.
@@ -119,13 +132,22 @@ pub async fn choose_primary(
 /// Stops the pool of this member, if it runs.
 pub async fn stop(settings: &Settings) {
     if let Some(process) = process::adopt(settings).await {
-        process::end(&process).await;
+        process.end().await;
         tracing::info!("stopped PgBouncer");
     }
 }
 
 /// Runs as long as the daemon.
 pub async fn keep_running(background: Background, state: watch::Sender<PoolState>) {
+    let (expected, for_others) = watch::channel(None);
+    tokio::join!(keep_own(&background, &state, &expected), abandoned::keep_checking(&background, for_others));
+}
+
+async fn keep_own(
+    background: &Background,
+    state: &watch::Sender<PoolState>,
+    expected: &watch::Sender<Option<Expected>>,
+) {
     let (mut keeper, mut may_run) = (PoolKeeper::new(background.clone()), true);
     // Before the first cycle, the settings may not be those of the cluster.
     let _ = background.input.clone().changed().await;
@@ -142,6 +164,8 @@ pub async fn keep_running(background: Background, state: watch::Sender<PoolState
             None => Ok(()),
         };
         may_run |= pool.is_some();
+        expected.send_replace(keeper.expected.take());
+        keeper.report_limits(pool);
         let obstacle = done.err().map(|error| {
             error.downcast().unwrap_or_else(|error| Obstacle {
                 cause: format!("{error:#}"),
@@ -172,15 +196,19 @@ pub async fn keep_running(background: Background, state: watch::Sender<PoolState
 /// The pool of this member, and what its files are made from.
 struct PoolKeeper {
     background: Background,
-    process: Option<Pidfd>,
+    process: Option<PoolProcess>,
+    condition: Condition,
+    /// Since when PgBouncer has been out of files.
+    full_since: Option<Moment>,
     console: Option<Console>,
     /// When the console last answered.
     answered_at: Moment,
     /// The version of the PgBouncer that runs, or will be started.
     version: Option<PgBouncerVersion>,
-    /// The session in which the catalog is read, and the epoch of the leader for which it was opened.
-    source: Option<(Epoch, PostgresSession)>,
-    catalog: Option<Catalog>,
+    reader: CatalogReader,
+    patience: Patience,
+    /// What the last step has found out for all pools.
+    expected: Option<Expected>,
     /// The password of the console, and its SCRAM secret.
     console_login: Option<(Secret, Secret)>,
     /// The servers of all members that this daemon has seen.
@@ -197,11 +225,14 @@ impl PoolKeeper {
         Self {
             background,
             process: None,
+            condition: Condition::default(),
+            full_since: None,
             console: None,
             answered_at: Moment::now(),
             version: None,
-            source: None,
-            catalog: None,
+            reader: CatalogReader::default(),
+            patience: Patience::new(Moment::now()),
+            expected: None,
             console_login: None,
             servers: BTreeMap::new(),
             replicas: Replicas::default(),
@@ -234,25 +265,33 @@ impl PoolKeeper {
             self.version = process::installed_version().await;
         }
         // A PgBouncer that has ended is started without these waits.
-        if self.process.is_some() || self.catalog.is_none() {
+        if self.process.is_some() || self.reader.catalog.is_none() || !self.patience.is_proven() {
             self.replicas.check(&self.background, pool.max_lag).await;
-            match self.read_catalog(settings).await {
-                Ok(()) => self.background.retries.succeeded(READ_CATALOG),
-                Err(error) => {
-                    let way_out =
-                        "correct that; until then, its pool does not pick up new roles, passwords or rules";
-                    self.background.retries.failed(READ_CATALOG, &format!("{error:#}"), way_out);
-                    self.source = None;
-                }
+            self.read_catalog(settings, pool).await;
+        }
+        if let Some(why) = self.patience.reason_to_close() {
+            if let Some(process) = self.process.take() {
+                tracing::warn!("closing the pool, so that its clients take another host: {why}");
+                self.console = None;
+                process.kill().await;
             }
+            return Ok(());
         }
         let (Some(versions), Some(leader)) = (self.write_files(settings, pool).await?, self.leader.clone())
         else {
             return Ok(());
         };
+        let logins = versions.get(&files::name(&leader)).and_then(|version| files::logins_digest(version));
+        let known = logins.zip(self.servers.get(&leader)).filter(|_| self.patience.is_proven());
+        self.expected =
+            known.map(|(logins, primary)| Expected { logins: logins.to_owned(), primary: primary.clone() });
         match self.console.take() {
             Some(console) => {
-                if let Err(error) = self.load_files(&console, &versions, &leader, pool).await {
+                let done = async {
+                    self.load_files(&console, &versions, &leader, pool).await?;
+                    anyhow::Ok(self.check_readers(&console, pool).await?)
+                };
+                if let Err(error) = done.await {
                     // The next step notices a PgBouncer that does not answer.
                     return if error.is::<ConsoleError>() { Ok(()) } else { Err(error) };
                 }
@@ -260,6 +299,42 @@ impl PoolKeeper {
             }
             None if self.process.is_none() => self.start(&dir, &leader, pool).await?,
             None => {}
+        }
+        Ok(())
+    }
+
+    /// Raises an alarm for each promise that this PgBouncer cannot keep.
+    fn report_limits(&self, pool: Option<&PoolConfig>) {
+        let alarm = |what, cause: Option<String>, way_out| {
+            if self.background.retries.alarm(what, cause.clone(), way_out) {
+                tracing::error!("{}: {way_out}", cause.unwrap_or_default());
+            }
+        };
+        let (needed, most) = (PgBouncerVersion::FOR_TRANSACTIONS, process::most_clients());
+        let old =
+            self.version.filter(|it| *it < needed && pool.is_some_and(|pool| pool.modes.has_transactions()));
+        let cause = old.map(|version| {
+            format!(
+                "PgBouncer {version} is older than {needed}, so it pools sessions, which end in a switchover"
+            )
+        });
+        alarm(POOL_TRANSACTIONS, cause, "update PgBouncer, or choose session pooling");
+        let too_many = pool.and_then(|pool| pool.max_client_conn).filter(|wanted| *wanted > most);
+        let cause =
+            too_many.map(|_| format!("the hard limit of open files lets PgBouncer take only {most} clients"));
+        alarm(TAKE_CLIENTS, cause, "raise that limit for the daemon, or lower the setting");
+        let is_outdated = self.process.is_some() && self.condition.is_outdated;
+        let cause =
+            is_outdated.then(|| "the pool runs the old program for as long as it has clients".to_owned());
+        alarm(RUN_UPDATE, cause, "run SHUTDOWN on its console, which disconnects them once");
+    }
+
+    /// Ends the reads from a member that the store has lost. In a paused cluster, its server may go on.
+    async fn check_readers(&self, console: &Console, pool: &PoolConfig) -> Result<(), ConsoleError> {
+        let view = self.background.view();
+        let has_lost = self.servers.keys().any(|name| !view.members.contains_key(name));
+        if has_lost && self.patience.is_proven() && !view.modes().pause {
+            replicas::disconnect_lost_readers(console, &pool.control, &view).await?;
         }
         Ok(())
     }
@@ -278,9 +353,14 @@ impl PoolKeeper {
         }
     }
 
-    /// Connects to the running PgBouncer. Ends it if it listens elsewhere than it should, or has long been silent.
+    /// Connects to the running PgBouncer. Ends it if it listens elsewhere than it should, has long been silent, is out of
+    /// files, or was updated and has no clients.
     async fn check_process(&mut self, settings: &Settings, pool: &PoolConfig) -> anyhow::Result<()> {
-        let dir = process::directory(settings);
+        let (dir, Some(running)) = (process::directory(settings), &self.process) else { return Ok(()) };
+        let (condition, now) = (running.condition().await, Moment::now());
+        self.condition = condition;
+        self.full_since = condition.is_out_of_files.then(|| self.full_since.unwrap_or(now));
+        let is_full = self.full_since.is_some_and(|since| now.since(since) >= FILES_TIMEOUT);
         let asked = async {
             let console = match self.console.take() {
                 Some(console) => console,
@@ -292,10 +372,13 @@ impl PoolKeeper {
                 .await?
                 .first()
                 .and_then(|row| PgBouncerVersion::parse(row.get("version")?));
-            Ok::<_, ConsoleError>((console, listens, version))
+            let may_update = condition.is_outdated && !console.has_clients().await?;
+            Ok::<_, ConsoleError>((console, listens, version, may_update))
         };
         let why = match asked.await {
-            Ok((console, listens, version))
+            _ if is_full => "it is out of files".to_owned(),
+            Ok((.., true)) => "its program was updated".to_owned(),
+            Ok((console, listens, version, _))
                 if listens == [files::listen_addresses(settings).join(","), pool.port.to_string()] =>
             {
                 (self.console, self.version, self.answered_at) = (Some(console), version, Moment::now());
@@ -307,41 +390,28 @@ impl PoolKeeper {
         };
         tracing::warn!("PgBouncer is replaced: {why}");
         if let Some(process) = self.process.take() {
-            process::end(&process).await;
+            if is_full { process.kill().await } else { process.end().await }
         }
+        (self.condition, self.full_since) = (Condition::default(), None);
         Ok(())
     }
 
-    /// Reads the catalog of the leader while it admits clients, because a standby may lag. If the leader refuses the
-    /// login, the local server answers.
-    async fn read_catalog(&mut self, settings: &Settings) -> anyhow::Result<()> {
-        let view = self.background.view();
-        let leader = view.leader.as_ref().zip(view.leader_member()).filter(|(_, member)| member.is_running());
-        let (Some((leader, member)), false) = (leader, view.holds_writes()) else {
-            // A smart shutdown would wait for the session.
-            self.source = None;
-            return Ok(());
-        };
-        let session = match &mut self.source {
-            Some((epoch, session)) if *epoch == leader.epoch => session,
-            source => {
-                let open = async |target| PostgresSession::open(&target, SessionTimeouts::default()).await;
-                let session = match member.postgres_address() {
-                    Some((host, port)) if leader.name != settings.node.name => {
-                        match open(settings.remote_superuser(&host, port)).await {
-                            Err(error) if error.refused_login().is_some() => open(settings.local()).await,
-                            opened => opened,
-                        }
-                    }
-                    _ => open(settings.local()).await,
-                };
-                &mut source.insert((leader.epoch, session?)).1
+    async fn read_catalog(&mut self, settings: &Settings, pool: &PoolConfig) {
+        let leader = self.leader.as_ref().and_then(|name| self.servers.get_key_value(name));
+        let read = self.reader.read(&self.background, leader).await;
+        match &read {
+            Err((_, Some(error))) => {
+                let way_out = "correct that; until then, its pool is closed";
+                self.background.retries.failed(READ_CATALOG, &format!("{error:#}"), way_out);
             }
-        };
-        if let Some(catalog) = Catalog::read(session, self.catalog.as_ref()).await? {
-            self.catalog = Some(catalog);
+            _ => self.background.retries.succeeded(READ_CATALOG),
         }
-        Ok(())
+        match read {
+            Ok(()) => self.patience = Patience::new(Moment::now()),
+            Err((doubt, _)) => {
+                self.patience.note(doubt, Moment::now(), settings.cluster.ttl, pool.control.pause_timeout);
+            }
+        }
     }
 
     /// Writes the files, and returns their digests. `None` while too little is known.
@@ -354,7 +424,7 @@ impl PoolKeeper {
             let cause = "the members have no password from which to derive its console password".to_owned();
             bail!(Obstacle { cause, way_out: "set postgresql.authentication.superuser.password" });
         };
-        let (Some(catalog), Some(version)) = (&self.catalog, self.version) else { return Ok(None) };
+        let (Some(catalog), Some(version)) = (&self.reader.catalog, self.version) else { return Ok(None) };
         self.console_login.take_if(|(known, _)| *known != password);
         let console_login =
             self.console_login.get_or_insert_with(|| (password.clone(), roles::scram_secret(&password)));
@@ -417,17 +487,31 @@ impl PoolKeeper {
             return Ok(());
         }
         let Some(wanted) = versions.get(&*file) else { return Ok(()) };
-        if console.setting(VERSION_SETTING).await? == *wanted || console.is_paused(&pool.control).await? {
+        let loaded = console.setting(VERSION_SETTING).await?;
+        if loaded == *wanted {
             return Ok(());
         }
-        // Before PgBouncer 1.22, a RELOAD cancels the logins in progress, and clients then get errors
-        // (findings/pgbouncer-reload-with-tls.sh).
-        if console.sum("SHOW POOLS", &["sv_login"], &pool.control).await? == 0 {
-            let reloaded = console.run_each(vec!["RELOAD".to_owned()]).await?;
-            let is_same_file = console.setting("conffile").await? == conffile;
-            if is_same_file && console.setting(VERSION_SETTING).await? != *wanted {
-                bail!("PgBouncer does not load {conffile}. {}", reloaded.concat());
+        // A RELOAD can cancel the logins in progress, and clients then get errors (findings/pgbouncer-reload-with-tls.sh).
+        let end = Moment::now() + LOGIN_TIMEOUT;
+        loop {
+            if console.is_paused(&pool.control).await? {
+                return Ok(());
             }
+            if console.sum("SHOW POOLS", &["sv_login"], &pool.control).await? == 0 || Moment::now() >= end {
+                break;
+            }
+            tokio::time::sleep(LOGIN_POLL_INTERVAL).await;
+        }
+        // PgBouncer answers a login from its memory of an earlier one. After RECONNECT, it asks Postgres again. An older
+        // one does the same for a RELOAD, and the second command would cancel the logins that the first has caused.
+        let is_stale = files::logins_digest(&loaded) != files::logins_digest(wanted);
+        let reconnects =
+            self.version.is_some_and(|it| files::reconnects_in_reload(it, &self.background.settings()));
+        let commands = ["RELOAD"].into_iter().chain((is_stale && !reconnects).then_some("RECONNECT"));
+        let reloaded = console.run_each(commands.map(str::to_owned).collect()).await?;
+        let is_same_file = console.setting("conffile").await? == conffile;
+        if is_same_file && console.setting(VERSION_SETTING).await? != *wanted {
+            bail!("PgBouncer does not load {conffile}. {}", reloaded.concat());
         }
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! Finds, starts and stops the process of the pool. It outlives the daemon, and is known by its working directory.
 
 use std::fs::{self, OpenOptions};
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::net::TcpListener;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
@@ -12,7 +12,7 @@ use matriarch_config::PgBouncerVersion;
 use matriarch_os::pidfd::Pidfd;
 use matriarch_os::program::Program;
 use matriarch_postgres::run_blocking;
-use rustix::process::Signal;
+use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, prlimit};
 
 use crate::settings::Settings;
 
@@ -20,6 +20,80 @@ use crate::settings::Settings;
 pub const LOG: &str = "pgbouncer.log";
 /// How long PgBouncer may finish its transactions before it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The files that PgBouncer needs besides those of its sessions: for consoles, cancel requests and refused clients.
+const SPARE_FILES: u64 = 128;
+
+/// A running PgBouncer.
+#[derive(Debug)]
+pub struct PoolProcess {
+    handle: Pidfd,
+    pid: u32,
+}
+
+/// What `/proc` says about a PgBouncer.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Condition {
+    /// It can open no more files, so it accepts no connection.
+    pub is_out_of_files: bool,
+    /// An update has replaced its program.
+    pub is_outdated: bool,
+}
+
+impl PoolProcess {
+    /// Opens the process, and lets it have all files that this user may have. PgBouncer keeps the soft limit.
+    fn open(pid: u32) -> io::Result<Self> {
+        let (handle, maximum) = (Pidfd::open(pid)?, getrlimit(Resource::Nofile).maximum);
+        if let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw) {
+            // One that an earlier daemon has started may have a lower hard limit. It is replaced if it reaches that.
+            let _ = prlimit(Some(pid), Resource::Nofile, Rlimit { current: maximum, maximum });
+        }
+        Ok(Self { handle, pid })
+    }
+
+    /// Returns when it has ended.
+    pub async fn exited(&self) {
+        self.handle.exited().await;
+    }
+
+    /// Lets it finish its transactions and exit, and kills it if that takes too long.
+    pub async fn end(&self) {
+        if !self.ends_by(Signal::INT).await {
+            self.kill().await;
+        }
+    }
+
+    /// Ends it at once. PgBouncer has no other way to close its port.
+    pub async fn kill(&self) {
+        self.ends_by(Signal::KILL).await;
+    }
+
+    async fn ends_by(&self, signal: Signal) -> bool {
+        self.handle.signal(signal).is_err() || tokio::time::timeout(STOP_TIMEOUT, self.exited()).await.is_ok()
+    }
+
+    /// Reads its condition. What cannot be read counts as good.
+    pub async fn condition(&self) -> Condition {
+        let dir = PathBuf::from(format!("/proc/{}", self.pid));
+        let read = run_blocking(move || {
+            let limits = fs::read_to_string(dir.join("limits"))?;
+            let line = limits.lines().find_map(|line| line.strip_prefix("Max open files"));
+            let limit = line.and_then(|line| line.split_whitespace().next()?.parse::<usize>().ok());
+            let is_deleted = fs::read_link(dir.join("exe"))?.to_string_lossy().ends_with(" (deleted)");
+            Ok(Condition {
+                is_out_of_files: fs::read_dir(dir.join("fd"))?.count() >= limit.unwrap_or(usize::MAX),
+                is_outdated: is_deleted && program().is_some(),
+            })
+        });
+        read.await.unwrap_or_default()
+    }
+}
+
+/// Returns for how many clients PgBouncer has files. Each session needs two.
+pub fn most_clients() -> i64 {
+    let files = getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX);
+    i64::try_from(files.saturating_sub(SPARE_FILES) / 2).unwrap_or(i64::MAX).max(1)
+}
 
 /// Why the pool does not run.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -50,7 +124,8 @@ pub fn obstacle(settings: &Settings, port: u16) -> Option<Obstacle> {
             "install the package pgbouncer, or set pgbouncer.port to 0",
             "use an image with PgBouncer, or set pool.enabled to false",
         );
-        return Some(Obstacle { cause: "PgBouncer is not installed".to_owned(), way_out });
+        let cause = format!("PgBouncer is not installed, so port {port} does not lead to the primary");
+        return Some(Obstacle { cause, way_out });
     }
     let own = &settings.node.postgresql.connect_address.host;
     let is_taken =
@@ -73,9 +148,9 @@ pub fn find(dir: &Path) -> Option<u32> {
 }
 
 /// Returns the running pool of this member, if there is one.
-pub async fn adopt(settings: &Settings) -> Option<Pidfd> {
+pub async fn adopt(settings: &Settings) -> Option<PoolProcess> {
     let dir = directory(settings);
-    Pidfd::open(run_blocking(move || Ok(find(&dir))).await.ok()??).ok()
+    PoolProcess::open(run_blocking(move || Ok(find(&dir))).await.ok()??).ok()
 }
 
 /// Returns the version of the installed PgBouncer.
@@ -85,23 +160,12 @@ pub async fn installed_version() -> Option<PgBouncerVersion> {
 }
 
 /// Starts PgBouncer with this file of its directory.
-pub async fn start(dir: &Path, file: &str) -> anyhow::Result<Pidfd> {
+pub async fn start(dir: &Path, file: &str) -> anyhow::Result<PoolProcess> {
     let log = dir.join(LOG);
     let log =
         run_blocking(move || OpenOptions::new().create(true).append(true).mode(0o600).open(log)).await?;
     let program = Program::new(program().context("PgBouncer is not installed")?);
-    Ok(Pidfd::open(program.arg(dir.join(file)).in_dir(dir).start_detached(log)?)?)
-}
-
-/// Lets PgBouncer finish its transactions and exit, and kills it if that takes too long.
-pub async fn end(process: &Pidfd) {
-    for signal in [Signal::INT, Signal::KILL] {
-        if process.signal(signal).is_err()
-            || tokio::time::timeout(STOP_TIMEOUT, process.exited()).await.is_ok()
-        {
-            return;
-        }
-    }
+    Ok(PoolProcess::open(program.arg(dir.join(file)).in_dir(dir).start_detached(log)?)?)
 }
 
 /// Returns the last line of the log, without its time. If that is fatal, the line before it may have the cause.

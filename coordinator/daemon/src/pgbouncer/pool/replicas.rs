@@ -1,15 +1,17 @@
 //! Chooses the replicas that get the reads of the pool, by the same health check as HAProxy.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use matriarch_api::health;
-use matriarch_config::NodeName;
-use matriarch_dcs::Member;
+use matriarch_config::{NodeName, PgBouncerConfig, REPLICA_SUFFIX};
 use matriarch_dcs::url::call_url;
+use matriarch_dcs::{ClusterView, Member};
 use tokio::task::JoinSet;
 
 use crate::background::Background;
+use crate::pgbouncer::console::{Console, ConsoleError, ConsoleRow};
 
 /// Time limit for a health check.
 const TIMEOUT: Duration = Duration::from_millis(900);
@@ -35,6 +37,34 @@ pub async fn passes(background: &Background, member: &Member, check: &str) -> bo
     let Some(url) = &member.api_url else { return false };
     let answer = background.client.ask("OPTIONS", &call_url(url, check), None, TIMEOUT).await;
     answer.is_ok_and(|answer| answer.code == health::OK)
+}
+
+/// Disconnects the readers whose server belongs to no member of `view`, because its host may never answer.
+pub async fn disconnect_lost_readers(
+    console: &Console,
+    control: &PgBouncerConfig,
+    view: &ClusterView,
+) -> Result<(), ConsoleError> {
+    let mut readers = console.run("SHOW SERVERS").await?;
+    readers.retain(|row| row.get("database").is_some_and(|name| name.ends_with(REPLICA_SUFFIX)));
+    if readers.is_empty() || console.is_paused(control).await? {
+        return Ok(());
+    }
+    let mut present = BTreeSet::new();
+    for member in view.members.values() {
+        // Any server may be that of a member whose address is unknown.
+        let Some(address) = member.postgres_address() else { return Ok(()) };
+        let Ok(Ok(found)) = tokio::time::timeout(TIMEOUT, tokio::net::lookup_host(address)).await else {
+            return Ok(());
+        };
+        present.extend(found);
+    }
+    let server = |row: &ConsoleRow| {
+        Some(SocketAddr::new(row.get("addr")?.parse().ok()?, row.get("port")?.parse().ok()?))
+    };
+    readers.retain(|row| server(row).is_some_and(|it| !present.contains(&it)));
+    console.disconnect(&readers).await?;
+    console.resume_those_of(&readers).await
 }
 
 impl Replicas {
