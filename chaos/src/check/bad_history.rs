@@ -11,7 +11,7 @@ use crate::scenarios;
 use crate::scenarios::random::Round;
 use crate::scenarios::schedule::{Schedule, StoreKind};
 use crate::workload::history::{
-    AttemptOutcome, Balance, ClientHistory, CompareAndSet, Insert, RowsRead, Span,
+    AttemptOutcome, Balance, ClientHistory, CompareAndSet, Insert, ListStep, ListTransaction, RowsRead, Span,
 };
 
 const SECOND: u64 = 1_000_000;
@@ -75,6 +75,13 @@ pub fn with_a_quiet_round() -> RunHistory {
     history
 }
 
+/// A transaction on n1 that begins at `ms`, and is acknowledged 10 ms later.
+#[must_use]
+pub fn transaction(ms: u64, steps: Vec<ListStep>) -> ListTransaction {
+    let when = Span { from: ms * 1000, to: (ms + 10) * 1000 };
+    ListTransaction { node: Some(0), when, outcome: AttemptOutcome::Ok, was_cancelled: false, steps }
+}
+
 /// Forty rows written on n1 and timeline 1, then forty on n2 and timeline 2, 0.1 s apart.
 fn journal() -> ClientHistory {
     let insert = |id: i64| {
@@ -111,16 +118,12 @@ fn journal() -> ClientHistory {
             recovery: true,
             lsn: 5_000,
         }],
-        transactions: [
-            r#"{"type":"invoke","process":0,"value":[["append",1,1]]}"#,
-            r#"{"type":"ok","process":0,"value":[["append",1,1]]}"#,
-            r#"{"type":"invoke","process":1,"value":[["r",1,null],["append",1,2]]}"#,
-            r#"{"type":"ok","process":1,"value":[["r",1,[1]],["append",1,2]]}"#,
-            r#"{"type":"invoke","process":0,"value":[["r",1,null],["append",2,3]]}"#,
-            r#"{"type":"ok","process":0,"value":[["r",1,[1,2]],["append",2,3]]}"#,
-        ]
-        .map(str::to_owned)
-        .to_vec(),
+        lists: vec![
+            transaction(0, vec![ListStep::Append(1, 1)]),
+            transaction(100, vec![ListStep::Read(1, vec![1]), ListStep::Append(1, 2)]),
+            transaction(200, vec![ListStep::Read(1, vec![1, 2])]),
+        ],
+        last_read: Some(transaction(29_000, vec![ListStep::Read(1, vec![1, 2])])),
         discarded: Vec::new(),
     }
 }

@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 
 use crate::check::history::RunHistory;
 use crate::check::{CheckVerdict, at, name};
-use crate::scenarios::schedule::CommitMode;
 
 const INVARIANT: &str = "what was read does not vanish";
 
@@ -30,7 +29,7 @@ pub fn judge(history: &RunHistory) -> CheckVerdict {
         }
         *before = look.lsn.max(*before);
     }
-    let is_strict = history.schedule.commits == CommitMode::Strict && history.end.leader.is_some();
+    let is_strict = history.schedule.is_strict() && history.end.leader.is_some();
     if is_strict {
         let mut told = std::collections::BTreeSet::new();
         for look in looks.iter().filter(|look| !look.recovery) {
@@ -60,6 +59,7 @@ pub fn judge(history: &RunHistory) -> CheckVerdict {
 mod tests {
     use super::*;
     use crate::check::{CheckOutcome, bad_history};
+    use crate::scenarios::schedule::CommitMode;
     use crate::workload::history::RowsRead;
 
     #[test]

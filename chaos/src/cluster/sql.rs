@@ -38,8 +38,21 @@ impl SqlSession {
     /// # Errors
     /// If the server refuses or does not answer within `limit`.
     pub async fn open_as(user: &str, server: SocketAddr, limit: Duration) -> anyhow::Result<Self> {
+        Self::open_in("postgres", user, server, limit).await
+    }
+
+    /// The same in another database.
+    ///
+    /// # Errors
+    /// If the server refuses or does not answer within `limit`.
+    pub async fn open_in(
+        database: &str,
+        user: &str,
+        server: SocketAddr,
+        limit: Duration,
+    ) -> anyhow::Result<Self> {
         let mut config = tokio_postgres::Config::new();
-        config.host(server.ip().to_string()).port(server.port()).user(user).dbname("postgres");
+        config.host(server.ip().to_string()).port(server.port()).user(user).dbname(database);
         config.application_name("matriarch-chaos").tcp_user_timeout(limit);
         // As libpq does by default, use TLS if the server has it. The generated rules require it for the superuser.
         let tls = MakeRustlsConnect::new(tls::client(&ClientFiles {
@@ -49,7 +62,8 @@ impl SqlSession {
         let mut passwords = passwords::of_superuser(server.ip()).into_iter();
         let log_in = async {
             loop {
-                match config.password(passwords.next().unwrap_or_default()).connect(tls.clone()).await {
+                match Self::connect(config.password(passwords.next().unwrap_or_default()), tls.clone()).await
+                {
                     Err(error)
                         if error.code() == Some(&SqlState::INVALID_PASSWORD) && passwords.len() > 0 => {}
                     ended => return ended,
@@ -58,7 +72,18 @@ impl SqlSession {
         };
         let connected = tokio::time::timeout(limit, log_in).await;
         let connected = connected.with_context(|| format!("{server} did not answer within {limit:?}"))?;
-        let (client, mut connection) = connected.with_context(|| format!("connect to {server}"))?;
+        connected.with_context(|| format!("connect to {server}"))
+    }
+
+    /// Connects with these settings, without a timeout.
+    ///
+    /// # Errors
+    /// If the server refuses.
+    pub async fn connect(
+        config: &tokio_postgres::Config,
+        tls: MakeRustlsConnect,
+    ) -> Result<Self, tokio_postgres::Error> {
+        let (client, mut connection) = config.connect(tls).await?;
         let warned = Arc::new(AtomicBool::new(false));
         let flag = Arc::clone(&warned);
         let mut driver = JoinSet::new();

@@ -66,6 +66,8 @@ pub enum Fault {
     PowerCut,
     /// Cuts network connections.
     Partition(Partition),
+    /// The same, but each sender gets a reset. A host that is cut off then looks like one whose programs have ended.
+    Resets(Partition),
     /// Drops this percentage of the packets to and from the node.
     PacketsLost(u8),
     /// Delays the packets from the node to the other nodes and the store, in milliseconds.
@@ -227,7 +229,8 @@ pub async fn inject(faulted: &FaultedCluster, scheduled: &ScheduledFault) -> any
         Fault::HostDies if scheduled.on == FaultTarget::All => processes::all_hosts_die(faulted).await,
         Fault::HostDies => processes::host_dies(faulted, node).await,
         Fault::PowerCut => power::cut(faulted, wanted).await,
-        Fault::Partition(partition) => partition::inject(faulted, node, partition).await,
+        Fault::Partition(partition) => partition::inject(faulted, node, partition, false).await,
+        Fault::Resets(partition) => partition::inject(faulted, node, partition, true).await,
         Fault::PacketsLost(percent) => partition::drop_packets(faulted, node, percent).await,
         Fault::PacketsDelayed(ms) => partition::delay_packets(faulted, wanted, ms).await,
         Fault::Store(loss) => store::inject(faulted, loss).await,
@@ -293,7 +296,9 @@ impl Fault {
     #[must_use]
     pub fn needs(self) -> Option<FaultRequirement> {
         match self {
-            Self::PacketsLost(_) | Self::PacketsDelayed(_) => Some(FaultRequirement::Namespaces),
+            Self::Resets(_) | Self::PacketsLost(_) | Self::PacketsDelayed(_) => {
+                Some(FaultRequirement::Namespaces)
+            }
             Self::DiskFull | Self::DiskReadOnly | Self::DiskStalls => Some(FaultRequirement::Volumes),
             Self::ClockSteps(_) => Some(FaultRequirement::Faketime),
             Self::Squeezed(_) => Some(FaultRequirement::Memory),

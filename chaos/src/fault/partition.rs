@@ -111,24 +111,19 @@ fn ring(nodes: &[u8]) -> BTreeSet<Cut> {
         .collect()
 }
 
-/// Makes the cuts. Returns their number and the list.
+/// Makes the cuts. Returns their number.
 ///
 /// # Errors
 /// If there was no connection to cut, or if a cut connection still works. The cuts are then
 /// removed.
-pub async fn cut(
-    faulted: &FaultedCluster,
-    node: u8,
-    partition: Partition,
-) -> anyhow::Result<(u32, BTreeSet<Cut>)> {
-    let cuts = around(faulted, node, partition);
+async fn cut(faulted: &FaultedCluster, cuts: &BTreeSet<Cut>) -> anyhow::Result<u32> {
     let probes: Vec<Cut> =
         cuts.iter().copied().filter(|cut| cut.from != Host::Proxy && cut.to != Host::Proxy).collect();
     anyhow::ensure!(answers(faulted, &probes).await?.contains(&true), "nothing answers over these links");
     let number = faulted.cut(cuts.clone()).await?;
     let after = answers(faulted, &probes).await;
     if after.as_ref().is_ok_and(|after| !after.contains(&true)) {
-        return Ok((number, cuts));
+        return Ok(number);
     }
     faulted.repair(number).await?;
     let after = after?;
@@ -136,7 +131,7 @@ pub async fn cut(
     anyhow::bail!("the partition did not take: {} still answers", open.collect::<Vec<_>>().join(", "))
 }
 
-/// Injects a partition.
+/// Injects a partition. With `resets`, senders get a reset instead of silence.
 ///
 /// # Errors
 /// If it has no effect.
@@ -144,10 +139,12 @@ pub async fn inject(
     faulted: &FaultedCluster,
     node: u8,
     partition: Partition,
+    resets: bool,
 ) -> anyhow::Result<InjectedFault> {
-    let (number, cuts) = cut(faulted, node, partition).await?;
+    let cuts = around(faulted, node, partition).into_iter().map(|cut| Cut { resets, ..cut }).collect();
+    let (number, how) = (cut(faulted, &cuts).await?, if resets { "reset" } else { "cut" });
     let name = &faulted.node(node)?.name;
-    let words = format!("{partition:?} around {name}: {} links are cut", cuts.len());
+    let words = format!("{partition:?} around {name}: {} links are {how}", cuts.len());
     Ok(InjectedFault::hit(node, words, FaultRepair::RemoveCuts(number)))
 }
 

@@ -18,6 +18,7 @@ use crate::cluster::sql::SqlSession;
 use crate::cluster::wait::until;
 use crate::fault::FaultedCluster;
 use crate::fault::operator::MOVED_ASIDE;
+use crate::workload::append;
 use crate::workload::history::lsn;
 
 /// How long a standby may take to replay the leader's WAL.
@@ -90,10 +91,15 @@ async fn same_rows(leader: &ClusterNode, replica: &ClusterNode) -> anyhow::Resul
         Ok((replica.cell(&sql).await? == "t").then_some(()))
     })
     .await?;
-    for table in ["writes", "accounts", "registers", "lists"] {
+    let tables = ["writes", "accounts", "registers"].map(|table| ("postgres", table));
+    for (database, table) in tables.into_iter().chain([(append::DATABASE, "lists")]) {
         let sql =
             format!("select md5(coalesce(string_agg(t::text, ',' order by t::text), '')) from {table} t");
-        let (one, other) = (leader.cell(&sql).await?, replica.cell(&sql).await?);
+        let digest = async |node: &ClusterNode| {
+            let session = SqlSession::open_in(database, "postgres", node.postgres, QUERY_TIMEOUT).await?;
+            session.rows(&sql, QUERY_TIMEOUT).await
+        };
+        let (one, other) = (digest(leader).await?, digest(replica).await?);
         anyhow::ensure!(one == other, "the table {table} differs from that of {}", leader.name);
     }
     Ok(())

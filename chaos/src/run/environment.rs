@@ -120,14 +120,15 @@ fn dcs(schedule: &Schedule) -> Value {
     })
 }
 
-/// `synchronous_mode` and `synchronous_mode_strict` for this level of commit safety.
+/// `synchronous_mode` and `synchronous_mode_strict` for this level of commit safety. Null keeps what a file has.
 #[must_use]
-pub fn modes(commits: CommitMode) -> (Value, bool) {
+pub fn modes(commits: CommitMode) -> (Value, Option<bool>) {
     match commits {
-        CommitMode::Async => (json!(false), false),
-        CommitMode::Sync => (json!(true), false),
-        CommitMode::Strict => (json!(true), true),
-        CommitMode::Quorum => (json!("quorum"), false),
+        CommitMode::Async => (json!(false), Some(false)),
+        CommitMode::Sync => (json!(true), Some(false)),
+        CommitMode::Strict => (json!(true), Some(true)),
+        CommitMode::Quorum => (json!("quorum"), Some(false)),
+        CommitMode::Generated => (Value::Null, None),
     }
 }
 

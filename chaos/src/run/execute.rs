@@ -21,7 +21,7 @@ use crate::fault;
 use crate::fault::{FaultRepair, FaultRequirement, FaultedCluster, InjectedFault, ScheduledFault};
 use crate::run::environment::MachineFeatures;
 use crate::run::observer::SharedObservations;
-use crate::run::{collect, environment, inspect, observer};
+use crate::run::{application, collect, environment, inspect, observer};
 use crate::scenarios::schedule::{CALM_MS, Schedule};
 use crate::workload::clients;
 use crate::workload::clients::RunningClients;
@@ -95,6 +95,7 @@ pub async fn play(
     });
     cluster.explain(started.await)?;
     clients::tables(cluster.roles().await?.0).await?;
+    let uri = cluster.explain(application::add_database(&faulted).await)?;
     let mut history = RunHistory {
         schedule: schedule.clone(),
         began: matriarch_api::wall_clock::now().strftime("%Y-%m-%d %H:%M:%S UTC").to_string(),
@@ -105,7 +106,8 @@ pub async fn play(
     let writer = &HistoryWriter::new(Moment::now());
     let routed = cluster.haproxy.as_ref().map(|proxy| proxy.write);
     let slowdown = if schedule.is_light { 5 } else { 1 };
-    let clients = RunningClients::start(routed, &cluster.servers(), schedule.seed, slowdown, writer);
+    let mut clients = RunningClients::start(routed, &cluster.servers(), schedule.seed, slowdown, writer);
+    clients.add_application(&uri, schedule.seed, slowdown);
     let run =
         Run { schedule, faulted: &faulted, writer, clients, notes: SharedObservations::default(), printer };
     Box::pin(run.record(&mut history)).await;
@@ -138,7 +140,7 @@ impl Run<'_> {
         self.printer.say(self.writer.now(), words);
     }
 
-    async fn record(self, history: &mut RunHistory) {
+    async fn record(mut self, history: &mut RunHistory) {
         let (stop, watching) = watch::channel(false);
         let mut observers = JoinSet::new();
         for node in observer::nodes(&self.faulted.cluster) {
@@ -165,6 +167,11 @@ impl Run<'_> {
         };
         history.length = self.writer.now();
         stop.send_replace(true);
+        if end.leader.is_some()
+            && let Err(error) = self.clients.read_lists().await
+        {
+            self.say(&format!("BROKEN: {error:#}"));
+        }
         history.journal = self.clients.stop().await;
         while observers.join_next().await.is_some() {}
         self.notes.copy_to(history);

@@ -159,7 +159,7 @@ pub fn figures(history: &RunHistory) -> Vec<(&'static str, String)> {
         ("the longest of them", format!("{longest:.2} s")),
         ("all of them", format!("{:.2} s", out.iter().sum::<f64>())),
         ("compare-and-sets", history.journal.changes.len().to_string()),
-        ("transactions on lists", (history.journal.transactions.len() / 2).to_string()),
+        ("transactions on lists", history.journal.lists.len().to_string()),
         (
             "members that got new passwords by hand",
             history.rounds.iter().flat_map(|round| &round.helped).count().to_string(),

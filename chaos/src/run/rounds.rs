@@ -13,9 +13,8 @@ use crate::cluster::wait::until;
 use crate::commands::{self, OperatorCommand, PreparedCommand, ctl};
 use crate::fault::FaultTarget;
 use crate::run::execute::Run;
-use crate::run::{collect, inspect};
+use crate::run::{application, collect, inspect};
 use crate::scenarios::random::Round;
-use crate::scenarios::schedule::CommitMode;
 
 /// How long the other hosts may take to have a leader while one is lost.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(60);
@@ -116,6 +115,7 @@ impl Run<'_> {
         self.settle(round, prepared.as_ref(), record).await?;
         self.recover().await?;
         self.read_state(record).await?;
+        application::copy_authority(faulted).await?;
         if let Some(prepared) =
             prepared.filter(|_| record.command.as_ref().is_some_and(CommandRecord::is_done))
         {
@@ -183,8 +183,7 @@ impl Run<'_> {
         let left: Vec<u8> = faulted.all().into_iter().filter(|node| !lost.contains(node)).collect();
         // These commands take one more standby away. In strict mode, a leader without any confirms nothing.
         let away = matches!(round.command, Some(OperatorCommand::Upgrade | OperatorCommand::MemberRemove));
-        let is_alone =
-            self.schedule.commits == CommitMode::Strict && servers <= lost.len() + 1 + usize::from(away);
+        let is_alone = self.schedule.is_strict() && servers <= lost.len() + 1 + usize::from(away);
         let leads = async || {
             for node in &left {
                 let confirms = self.clients.has_confirmed(*node, since);

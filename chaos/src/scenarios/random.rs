@@ -15,10 +15,24 @@ const ROUND_MS: u64 = 5_000;
 /// The rounds without a command, for each pass through all commands.
 const PLAIN_ROUNDS: usize = 6;
 
+const LEADER: &[FaultTarget] = &[FaultTarget::Leader];
 const NODE: &[FaultTarget] =
     &[FaultTarget::Leader, FaultTarget::Leader, FaultTarget::Replica, FaultTarget::OtherReplica];
 /// The faults that may last. Each takes one host away.
 const LASTING: [Fault; 3] = [Fault::HostDies, Fault::PowerCut, Fault::Partition(Partition::Isolate)];
+
+/// The partitions in which clients still reach every member. The first one replaces the leader, so it is frequent.
+const BETWEEN_MEMBERS: [Partition; 9] = [
+    Partition::Isolate,
+    Partition::Halves,
+    Partition::Ring,
+    Partition::Outward,
+    Partition::Inward,
+    Partition::StoreOnly,
+    Partition::ReplicationOnly,
+    Partition::Acknowledgements,
+    Partition::PeersOnly,
+];
 
 /// One round. It begins with a healthy cluster, and must end with one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,6 +58,9 @@ pub struct RandomChoices {
     /// With --random: only rounds with these commands, and with those that belong to them.
     #[arg(long, value_enum, value_delimiter = ',', requires = "random")]
     pub commands: Vec<OperatorCommand>,
+    /// With --random: no commands, and only partitions in which clients still reach every member.
+    #[arg(long, requires = "random", conflicts_with = "commands")]
+    pub partitions: bool,
     /// With --random: never stop the daemon of n1, to see if its memory and descriptors keep growing.
     #[arg(long, requires = "random")]
     pub spare: bool,
@@ -61,7 +78,8 @@ pub fn schedule(
     let mut random = Rng::with_seed(seed);
     let shape = choices.shape.or(random.choice([Shape::Three, Shape::Two, Shape::Sites])).unwrap_or_default();
     let store = store.unwrap_or(if random.u8(..3) == 0 { StoreKind::Etcd } else { StoreKind::Raft });
-    let commits = random.choice([CommitMode::Sync, CommitMode::Strict, CommitMode::Quorum]);
+    let commits =
+        random.choice([CommitMode::Sync, CommitMode::Strict, CommitMode::Quorum, CommitMode::Generated]);
     let can = |need: Option<FaultRequirement>| need.is_none_or(|need| has(need, store));
     let mut kinds = faults();
     kinds.retain(|(fault, on)| can(fault.needs()) && !(choices.spare && *on == [FaultTarget::All]));
@@ -80,6 +98,10 @@ pub fn schedule(
     }
     let mut rounds = Vec::new();
     while rounds.len() as u64 * ROUND_MS <= duration_ms {
+        if choices.partitions {
+            rounds.push(partitions(&mut random, shape, has(FaultRequirement::Namespaces, store)));
+            continue;
+        }
         random.shuffle(&mut sequences);
         rounds
             .extend(sequences.concat().into_iter().map(|command| round(&mut random, command, shape, &kinds)));
@@ -111,10 +133,7 @@ fn round(
     let mut round = Round { command, typed_on, ctrl_c_ms: None, faults: Vec::new(), is_lasting: false };
     let mut at_ms = random.u64(..command.map_or(1_000, OperatorCommand::usual_ms));
     let strike = |random: &mut Rng, at_ms, fault, on: &[FaultTarget]| {
-        let on = match random.choice(on).copied().unwrap_or(FaultTarget::Leader) {
-            FaultTarget::OtherReplica if shape == Shape::Two => FaultTarget::Replica,
-            on => on,
-        };
+        let on = target(random, shape, on);
         ScheduledFault { at_ms, for_ms: 500 + random.u64(..14_000), on, fault }
     };
     match (random.u8(..10), command) {
@@ -144,10 +163,31 @@ fn round(
     round
 }
 
+/// A round of one or two partitions between the members. One in three ends at about the time of a failover.
+fn partitions(random: &mut Rng, shape: Shape, can_reset: bool) -> Round {
+    let (mut faults, mut at_ms) = (Vec::new(), random.u64(..1_000));
+    for on in [LEADER, NODE].into_iter().take(random.usize(1..=2)) {
+        let partition =
+            random.choice(BETWEEN_MEMBERS).filter(|_| random.bool()).unwrap_or(Partition::Isolate);
+        let resets = random.u8(..3) == 0 && can_reset;
+        let fault = if resets { Fault::Resets(partition) } else { Fault::Partition(partition) };
+        let for_ms = if random.u8(..3) == 0 { random.u64(200..3_000) } else { random.u64(3_000..14_000) };
+        faults.push(ScheduledFault { at_ms, for_ms, on: target(random, shape, on), fault });
+        at_ms += random.u64(..for_ms + 2_000);
+    }
+    Round { command: None, typed_on: FaultTarget::Leader, ctrl_c_ms: None, faults, is_lasting: false }
+}
+
+fn target(random: &mut Rng, shape: Shape, on: &[FaultTarget]) -> FaultTarget {
+    match random.choice(on).copied().unwrap_or(FaultTarget::Leader) {
+        FaultTarget::OtherReplica if shape == Shape::Two => FaultTarget::Replica,
+        on => on,
+    }
+}
+
 /// Every fault that a random schedule may contain, with its possible targets.
 fn faults() -> Vec<(Fault, &'static [FaultTarget])> {
     use Fault::{Freeze, HostDies, Kill, Operator, PowerCut, Starved, Store};
-    const LEADER: &[FaultTarget] = &[FaultTarget::Leader];
     const REPLICA: &[FaultTarget] = &[FaultTarget::Replica, FaultTarget::OtherReplica];
     const STORE: &[FaultTarget] = &[FaultTarget::Store];
     let part = |partition| Fault::Partition(partition);
@@ -182,6 +222,7 @@ fn faults() -> Vec<(Fault, &'static [FaultTarget])> {
         (part(Partition::Acknowledgements), LEADER),
         (part(Partition::ClientsOnly), LEADER),
         (part(Partition::PeersOnly), NODE),
+        (Fault::Resets(Partition::Isolate), NODE),
         (Fault::PacketsLost(20), NODE),
         (Store(StoreFault::Leader), STORE),
         (Store(StoreFault::LeaderFrozen), STORE),
@@ -207,6 +248,7 @@ mod tests {
     use clap::ValueEnum as _;
 
     use super::*;
+    use crate::cluster::hosts::Host;
 
     fn make(seed: u64, minutes: u64) -> Schedule {
         schedule(seed, None, minutes * 60_000, &RandomChoices::default(), &|_, _| true)
@@ -225,7 +267,7 @@ mod tests {
         let plans = (0..200).map(|seed| make(seed, 1));
         let kinds: BTreeSet<_> =
             plans.map(|plan| format!("{:?}", (plan.shape, plan.commits, plan.store))).collect();
-        assert_eq!(kinds.len(), 3 * 3 * 2, "{kinds:?}");
+        assert_eq!(kinds.len(), 3 * 4 * 2, "{kinds:?}");
     }
 
     #[test]
@@ -237,6 +279,26 @@ mod tests {
             assert!(own().any(|round| round.is_lasting), "{command}");
             assert!(own().any(|round| !round.is_lasting && !round.faults.is_empty()), "{command}");
         }
+    }
+
+    #[test]
+    fn a_run_of_partitions_drops_and_resets_but_never_cuts_a_client_off() {
+        let choices = RandomChoices { partitions: true, ..RandomChoices::default() };
+        let plan = schedule(1, None, 1_800_000, &choices, &|_, _| true);
+        let mut kinds = BTreeSet::new();
+        for scheduled in plan.all_faults() {
+            let (Fault::Partition(partition) | Fault::Resets(partition)) = scheduled.fault else {
+                panic!("{scheduled}");
+            };
+            let cuts = crate::fault::partition::cuts(partition, 0, &[0, 1, 2], 3);
+            assert!(
+                cuts.iter().all(|cut| cut.from != Host::Clients && cut.to != Host::Clients),
+                "{scheduled}"
+            );
+            kinds.insert(format!("{:?}", scheduled.fault));
+        }
+        assert_eq!(kinds.len(), 2 * BETWEEN_MEMBERS.len());
+        assert_eq!(schedule(1, None, 600_000, &choices, &|_, _| false).needs(), BTreeSet::new());
     }
 
     #[test]

@@ -45,6 +45,8 @@ pub enum CommitMode {
     /// `synchronous_mode: quorum`.
     #[default]
     Quorum,
+    /// What `--generate-config` writes: quorum, and strict with three members or more.
+    Generated,
 }
 
 impl CommitMode {
@@ -193,6 +195,13 @@ impl Schedule {
     /// The faults, with those of the rounds.
     pub fn all_faults(&self) -> impl Iterator<Item = &ScheduledFault> {
         self.faults.iter().chain(self.rounds.iter().flat_map(|round| &round.faults))
+    }
+
+    /// True if commits wait even without a standby.
+    #[must_use]
+    pub fn is_strict(&self) -> bool {
+        self.commits == CommitMode::Strict
+            || (self.commits == CommitMode::Generated && self.shape != Shape::Two)
     }
 
     /// The kind of cluster, in words.

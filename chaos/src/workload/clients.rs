@@ -1,5 +1,5 @@
 //! Starts and stops all clients of a run. Some connect through HAProxy, some to the first node that
-//! accepts writes, and some always to the same node.
+//! accepts writes, some through the printed URI, and some always to the same node.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -11,14 +11,18 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::cluster::node::ClusterNode;
+use crate::workload::append::{ListClient, Lists};
 use crate::workload::history::{AttemptOutcome, ClientHistory, HistoryWriter, Insert};
 use crate::workload::insert::Inserter;
+use crate::workload::uri::PrintedUri;
 use crate::workload::{append, bank, insert, reader, register};
 
 /// How often a client tries each node.
 pub const PROBE_INTERVAL: Duration = Duration::from_millis(50);
 /// First number of the clients that always use the same node.
 const PINNED: u16 = 100;
+/// How long one reader waits for an answer, which an old leader may still send after a partition.
+const LONG_PATIENCE: Duration = Duration::from_secs(20);
 
 /// The running clients.
 #[derive(Debug)]
@@ -26,14 +30,15 @@ pub struct RunningClients {
     history_writer: HistoryWriter,
     clients: JoinSet<()>,
     stop: watch::Sender<bool>,
+    lists: Option<Lists>,
 }
 
-/// Creates all tables.
+/// Creates the tables of the clients that log in as the superuser.
 ///
 /// # Errors
 /// If the node refuses.
 pub async fn tables(leader: &ClusterNode) -> anyhow::Result<()> {
-    for sql in [insert::TABLE, append::TABLE, &bank::table(), &register::table()] {
+    for sql in [insert::TABLE, &bank::table(), &register::table()] {
         leader.sql(sql).await?;
     }
     Ok(())
@@ -65,7 +70,7 @@ impl RunningClients {
     ) -> Self {
         let (stop, _) = watch::channel(false);
         let mut running_clients =
-            Self { history_writer: history_writer.clone(), clients: JoinSet::new(), stop };
+            Self { history_writer: history_writer.clone(), clients: JoinSet::new(), stop, lists: None };
         let next = Arc::new(AtomicI64::new(1));
         for client in 0..2u16 {
             running_clients.insert(
@@ -110,20 +115,11 @@ impl RunningClients {
                 watch,
             ));
         }
-        let (values, cells) = (Arc::new(AtomicI64::new(1)), Arc::new(AtomicI64::new(1)));
+        let cells = Arc::new(AtomicI64::new(1));
         let mut random = Rng::with_seed(seed);
         for client in 0..3u16 {
             let servers = servers_of(client, routed, nodes);
-            let (pace, watch) = (Duration::from_millis(40) * slowdown, running_clients.stop.subscribe());
-            let pair = (history_writer.clone(), Arc::clone(&values));
-            running_clients.clients.spawn(append::transact(
-                client,
-                servers.clone(),
-                pace,
-                random.fork(),
-                pair,
-                watch,
-            ));
+            let pace = Duration::from_millis(40) * slowdown;
             let watch = running_clients.stop.subscribe();
             let pair = (history_writer.clone(), Arc::clone(&cells));
             running_clients.clients.spawn(register::change(
@@ -143,6 +139,20 @@ impl RunningClients {
             ));
         }
         running_clients
+    }
+
+    /// Starts the clients of an application: two that write, two that read, and one that writes on each host.
+    pub fn add_application(&mut self, uri: &PrintedUri, seed: u64, slowdown: u32) {
+        let (lists, mut random) = (Lists::new(uri.clone(), &self.history_writer), Rng::with_seed(seed));
+        let usual = append::PATIENCE;
+        let roaming = [(true, usual), (true, usual), (false, usual), (false, LONG_PATIENCE)];
+        let roaming = roaming.into_iter().map(|kind| (uri.clone(), kind));
+        for (uri, (writes, patience)) in roaming.chain(uri.each_host().map(|uri| (uri, (true, usual)))) {
+            let (lists, pace) = (lists.through(uri), Duration::from_millis(40) * slowdown);
+            let client = ListClient { lists, writes, pace, patience, random: random.fork() };
+            self.clients.spawn(client.run(self.stop.subscribe()));
+        }
+        self.lists = Some(lists);
     }
 
     fn insert(&mut self, client: u16, servers: Vec<SocketAddr>, pace: Duration, next: &Arc<AtomicI64>) {
@@ -177,10 +187,26 @@ impl RunningClients {
         journal.inserts.iter().rfind(own).map(|insert| insert.when.to)
     }
 
+    /// Stops all clients, and records what the application reads then.
+    ///
+    /// # Errors
+    /// If its URI does not lead to the primary.
+    pub async fn read_lists(&mut self) -> anyhow::Result<()> {
+        self.join().await;
+        match &self.lists {
+            Some(lists) => lists.read_all().await,
+            None => Ok(()),
+        }
+    }
+
     /// Stops all clients and returns their records.
     pub async fn stop(mut self) -> ClientHistory {
+        self.join().await;
+        std::mem::take(&mut *self.history_writer.open())
+    }
+
+    async fn join(&mut self) {
         self.stop.send_replace(true);
         while self.clients.join_next().await.is_some() {}
-        std::mem::take(&mut *self.history_writer.open())
     }
 }

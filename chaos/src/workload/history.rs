@@ -99,6 +99,31 @@ pub struct RowsRead {
     pub lsn: u64,
 }
 
+/// One step of a transaction on lists.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum ListStep {
+    /// The key of a list, and the values that were read.
+    Read(i64, Vec<i64>),
+    /// The key of a list, and a value that is never used twice.
+    Append(i64, i64),
+}
+
+/// One transaction on lists.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListTransaction {
+    /// The node of the session, if known.
+    pub node: Option<u8>,
+    /// When its first statement was sent, and when its last one was answered.
+    pub when: Span,
+    /// The result. A warning does not change it, because drivers raise none.
+    pub outcome: AttemptOutcome,
+    /// True if the client has sent a cancel request for one of its statements.
+    pub was_cancelled: bool,
+    /// Its steps. It has reads only if it was acknowledged.
+    pub steps: Vec<ListStep>,
+}
+
 /// Rows that an operator has given up, with a restore or an undo.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiscardedRows {
@@ -141,8 +166,11 @@ pub struct ClientHistory {
     pub balances: Vec<Balance>,
     /// Reads of the rows.
     pub looks: Vec<RowsRead>,
-    /// Transactions on lists. One line of JSON per start or end, in the format of Elle and Jepsen.
-    pub transactions: Vec<String>,
+    /// Transactions on lists.
+    #[serde(default)]
+    pub lists: Vec<ListTransaction>,
+    /// The read of all lists at the end.
+    pub last_read: Option<ListTransaction>,
     /// What operators have given up.
     #[serde(default)]
     pub discarded: Vec<DiscardedRows>,
@@ -223,7 +251,7 @@ pub async fn attempt(session: &SqlSession, sql: &str, limit: Duration) -> (Attem
 
 /// True for errors after which nothing was changed: read-only, serialization failure, deadlock,
 /// server starting or in recovery, or a statement that failed before its commit.
-fn is_refusal(error: &tokio_postgres::Error) -> bool {
+pub(super) fn is_refusal(error: &tokio_postgres::Error) -> bool {
     let never = ["25006", "40001", "40P01", "57P03", "42P01", "53100", "25P02"];
     error.code().is_some_and(|code| never.contains(&code.code()))
 }

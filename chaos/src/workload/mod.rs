@@ -25,6 +25,7 @@ pub mod history;
 pub mod insert;
 pub mod reader;
 pub mod register;
+pub mod uri;
 pub mod verified;
 
 /// Timeout of a connection attempt. A frozen server accepts connections but does not answer.

@@ -80,10 +80,10 @@ impl Relays {
     /// Replaces the active cuts.
     ///
     /// # Errors
-    /// If only a part of the packets should be lost. Relays cannot do that.
+    /// If only a part of the packets should be lost, or answered with resets. Relays cannot do that.
     pub fn cut(&self, cuts: &BTreeSet<Cut>) -> anyhow::Result<()> {
-        if let Some(cut) = cuts.iter().find(|cut| cut.percent < 100) {
-            anyhow::bail!("{cut}: packets can only be lost between network namespaces");
+        if let Some(cut) = cuts.iter().find(|cut| cut.percent < 100 || cut.resets) {
+            anyhow::bail!("{cut}: packets can only be lost or rejected between network namespaces");
         }
         self.cuts.send_replace(cuts.clone());
         Ok(())

@@ -132,6 +132,8 @@ pub struct Cut {
     pub port: Option<Port>,
     /// The percentage of lost packets.
     pub percent: u8,
+    /// True if the sender of a TCP packet gets a reset, as from a firewall that rejects.
+    pub resets: bool,
 }
 
 impl Cut {
@@ -144,13 +146,13 @@ impl Cut {
     /// Cuts one direction.
     #[must_use]
     pub fn one_way(from: Host, to: Host, port: Option<Port>) -> Self {
-        Self { from, to, port, percent: 100 }
+        Self { from, to, port, percent: 100, resets: false }
     }
 }
 
 impl std::fmt::Display for Cut {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { from, to, port, percent } = self;
+        let Self { from, to, port, percent, .. } = self;
         write!(f, "{from}→{to}")?;
         if let Some(port) = port {
             write!(f, " ({})", format!("{port:?}").to_lowercase())?;

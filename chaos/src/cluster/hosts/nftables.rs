@@ -1,5 +1,5 @@
 //! Network cuts as nftables rules in the namespace of one host. Packets are dropped silently, as in
-//! a real network failure.
+//! a real network failure, unless the cut asks for resets.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -23,6 +23,9 @@ pub fn rules(host: Host, cuts: &BTreeSet<Cut>, addresses: &BTreeMap<Host, Ipv4Ad
             };
             let Some(address) = addresses.get(&peer) else { continue };
             for line in matches(cut, direction, *address) {
+                if cut.resets {
+                    let _infallible = writeln!(text, "    {line} meta l4proto tcp reject with tcp reset");
+                }
                 let _infallible = writeln!(text, "    {line} drop");
             }
         }
@@ -64,5 +67,9 @@ mod tests {
         assert!(text.contains("ip daddr 10.0.0.12 tcp dport { 5432 } drop"), "{text}");
         assert!(text.contains("ip saddr 10.0.0.254 drop"), "{text}");
         assert!(!text.contains("saddr 10.0.0.12"), "what n2 sends is dropped at n2: {text}");
+        assert!(!text.contains("reject"), "{text}");
+        let text =
+            rules(one, &BTreeSet::from([Cut { resets: true, ..Cut::one_way(one, two, None) }]), &addresses);
+        assert!(text.contains("ip daddr 10.0.0.12 meta l4proto tcp reject with tcp reset"), "{text}");
     }
 }
