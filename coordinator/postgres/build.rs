@@ -17,6 +17,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     rustc.args(["-Copt-level=2", "-Cpanic=abort", "-Clto", "-Cstrip=symbols"]);
     rustc.args(["--target", &var("TARGET")?, "--out-dir", &var("OUT_DIR")?]);
     rustc.args(var("RUSTC_LINKER").map(|linker| format!("-Clinker={linker}")));
+    rustc.args(var("CARGO_FEATURE_CANARY").map(|_| "--cfg=feature=\"canary\""));
     match rustc.status()?.success() {
         true => Ok(()),
         false => Err("the library for Postgres was not compiled".into()),

@@ -140,8 +140,11 @@ impl Cluster {
         let bin = dir.path().join("bin");
         let firewall = spec.hosts == HostKind::Namespaces;
         match spec.canary {
-            // The firewall would hide that the fencer does nothing.
-            Some(_) => workspace::copy_binaries(&workspace::canaries().await?, &bin, false)?,
+            Some(canary) => workspace::copy_binaries(
+                &workspace::canaries().await?,
+                &bin,
+                firewall && canary.keeps_fencing(),
+            )?,
             None => workspace::copy_binaries(&tools.built, &bin, firewall)?,
         }
         let older = dir.path().join("older");

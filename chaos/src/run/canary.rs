@@ -19,7 +19,7 @@ use crate::{check, scenarios};
 
 impl Canary {
     /// Every canary.
-    pub const ALL: [Self; 3] = [Self::Fencer, Self::Gate, Self::Proofs];
+    pub const ALL: [Self; 5] = [Self::Fencer, Self::Gate, Self::Proofs, Self::Cancel, Self::ReadLease];
 
     /// The value of [`VARIABLE`] for this canary.
     #[must_use]
@@ -28,6 +28,8 @@ impl Canary {
             Self::Fencer => "fencer",
             Self::Gate => "gate",
             Self::Proofs => "proofs",
+            Self::Cancel => "cancel",
+            Self::ReadLease => "read-lease",
         }
     }
 
@@ -38,6 +40,7 @@ impl Canary {
             Self::Fencer => check::single_writer::INVARIANT,
             Self::Gate => check::no_lost_commit::INVARIANT,
             Self::Proofs => check::data_dir_kept::INVARIANT,
+            Self::Cancel | Self::ReadLease => check::isolation::INVARIANT,
         }
     }
 
@@ -51,6 +54,7 @@ impl Canary {
             Self::Fencer => ("daemon-frozen", CommitMode::Async),
             Self::Gate => ("nothing-sent-leader-dies", CommitMode::Sync),
             Self::Proofs => ("made-anew", CommitMode::Sync),
+            Self::Cancel | Self::ReadLease => ("leader-isolated", CommitMode::Generated),
         };
         let plan = Schedule::of(&scenarios::named(name)?, seed, store);
         Ok(Schedule { canary: Some(self), name: format!("canary-{}", self.name()), commits, ..plan })

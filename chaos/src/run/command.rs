@@ -8,6 +8,7 @@ use anyhow::Context;
 use clap::{Args, ValueEnum};
 
 use crate::check::history::RunHistory;
+use crate::cluster::canary::Canary;
 use crate::cluster::hosts::HostKind;
 use crate::run::environment::MachineFeatures;
 use crate::run::execute::RunPrinter;
@@ -59,6 +60,9 @@ pub struct RunArgs {
     /// starts with them.
     #[arg(long, value_name = "DIR")]
     older: Option<PathBuf>,
+    /// Use daemons that lack this safety on purpose; the run should then fail.
+    #[arg(long, value_enum, conflicts_with = "schedule")]
+    canary: Option<Canary>,
     /// The directory for the reports.
     #[arg(long, default_value = "chaos-reports")]
     to: PathBuf,
@@ -167,6 +171,7 @@ fn plans(args: &RunArgs, machine: &MachineFeatures) -> anyhow::Result<Vec<Schedu
     for plan in &mut plans {
         plan.commits = args.commits.unwrap_or(plan.commits);
         plan.is_light = args.light;
+        plan.canary = args.canary;
     }
     Ok(plans)
 }

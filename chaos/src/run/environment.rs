@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::cluster::hosts::HostKind;
 use crate::cluster::spec::Spec;
-use crate::cluster::{disk, packages};
+use crate::cluster::{canary, disk, packages};
 use crate::commands::{self, OperatorCommand};
 use crate::fault::{Fault, FaultRequirement, cgroup, clock};
 use crate::scenarios::schedule::{CommitMode, Schedule, Shape, StoreKind};
@@ -94,9 +94,11 @@ pub async fn spec(schedule: &Schedule, machine: &MachineFeatures) -> anyhow::Res
         spec.volume_size = 8 * disk::SIZE;
     }
     spec.postgres = schedule.wants(FaultRequirement::TwoVersions).then(commands::first_version).flatten();
-    if schedule.canary.is_some() {
-        // Remote fencing would stand in for the missing safety.
-        spec = spec.local(&json!({"matriarch": {"remote_fencing": false}}));
+    if let Some(lacking) = schedule.canary {
+        spec = spec.local(&json!({"postgresql": {"parameters": {canary::PARAMETER: lacking.name()}}}));
+        if !lacking.keeps_fencing() {
+            spec = spec.local(&json!({"matriarch": {"remote_fencing": false}}));
+        }
     }
     spec.clocks = schedule.wants(FaultRequirement::Faketime);
     spec.canary = schedule.canary;

@@ -27,6 +27,10 @@ static NEXT_UTILITY: AtomicPtr<c_void> = AtomicPtr::new(null_mut());
 
 /// Installs the callback and the hook. Postgres calls later ones first, so those of extensions can still be cancelled.
 pub fn init() {
+    #[cfg(feature = "canary")]
+    if postgres::with_parameter(c"canary.lacks", |safety| safety == c"cancel") == Some(true) {
+        return;
+    }
     // SAFETY: the callback has the type that Postgres expects, and the library is never unloaded.
     unsafe { postgres::RegisterXactCallback(on_transaction_event, null_mut()) };
     let ours = match postgres::major_version() {
