@@ -46,6 +46,9 @@ impl PrintedUri {
                 Some(("sslmode", "verify-ca")) => files.verify = VerifyServer::Chain,
                 Some(("sslmode", "verify-full")) => files.verify = VerifyServer::Name,
                 Some(("sslrootcert", file)) => files.cacert = Some(PathBuf::from(file)),
+                Some(("target_session_attrs", "primary")) => {
+                    settings.push("target_session_attrs=read-write".to_owned())
+                }
                 Some(("keepalives_count", count)) => settings.push(format!("keepalives_retries={count}")),
                 Some(("tcp_user_timeout", ms)) => {
                     settings.push(format!("tcp_user_timeout={}", ms.parse::<u64>()?.div_ceil(1000)));
@@ -98,7 +101,7 @@ impl UriSession {
 mod tests {
     use super::*;
 
-    const URI: &str = "postgresql://shop:secret@10.0.0.1:5432,10.0.0.2:5432/shop?target_session_attrs=read-write\
+    const URI: &str = "postgresql://shop:secret@10.0.0.1:5432,10.0.0.2:5432/shop?target_session_attrs=primary\
                        &tcp_user_timeout=15000&keepalives_count=3&sslmode=verify-ca&sslrootcert=/etc/root.crt";
 
     #[test]
