@@ -2,8 +2,8 @@
 //! counted as ignored. The test runner cannot decide this at run time: it would count the test as passed.
 
 /// What a machine may lack. docs/src/developing.md explains each name.
-const NAMES: &str = "cgroups namespaces volumes systemd sshd weed second-postgres postgres-13 postgres-14 \
-                     postgres-15 postgres-16 postgres-17 postgres-18 postgres-19";
+const NAMES: &str = "cgroups namespaces volumes systemd sshd weed new-pgbouncer second-postgres postgres-13 \
+                     postgres-14 postgres-15 postgres-16 postgres-17 postgres-18 postgres-19";
 
 fn main() {
     let known: Vec<&str> = NAMES.split(' ').collect();

@@ -8,6 +8,7 @@ use std::process::Child;
 use std::time::Duration;
 
 use anyhow::Context;
+use matriarch_config::PgBouncerVersion;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio_postgres::{Client, NoTls, SimpleQueryMessage};
@@ -66,12 +67,28 @@ pub fn section(cluster: &Cluster, consoles: &[SocketAddr]) -> Value {
 /// # Errors
 /// If it cannot be installed, or does not tell its version.
 pub async fn keeps_prepared_statements() -> anyhow::Result<bool> {
-    let mut command = std::process::Command::new(packages::get("pgbouncer", RequiredProgram::Pgbouncer)?);
+    pools_transactions(&packages::get("pgbouncer", RequiredProgram::Pgbouncer)?).await
+}
+
+/// Returns a PgBouncer with which the members may pool transactions: `MATRIARCH_NEW_PGBOUNCER`, or the installed one.
+///
+/// # Errors
+/// If that one is too old.
+pub async fn for_transactions() -> anyhow::Result<PathBuf> {
+    let program = match std::env::var_os("MATRIARCH_NEW_PGBOUNCER") {
+        Some(named) => PathBuf::from(named),
+        None => packages::get("pgbouncer", RequiredProgram::Pgbouncer)?,
+    };
+    let needed = PgBouncerVersion::FOR_TRANSACTIONS;
+    let advice = format!("this test needs PgBouncer {needed} or later: name one in MATRIARCH_NEW_PGBOUNCER");
+    pools_transactions(&program).await?.then_some(program).context(advice)
+}
+
+async fn pools_transactions(program: &Path) -> anyhow::Result<bool> {
+    let mut command = std::process::Command::new(program);
     command.arg("--version");
-    let said = process::run(command, ANSWER_TIMEOUT).await?;
-    let mut numbers = said.split([' ', '.']).skip(1).map(str::parse::<u32>);
-    let version = numbers.next().zip(numbers.next()).context("PgBouncer does not tell its version")?;
-    Ok((version.0?, version.1?) >= (1, 21))
+    let version = PgBouncerVersion::parse(&process::run(command, ANSWER_TIMEOUT).await?);
+    Ok(version.context("PgBouncer does not tell its version")? >= PgBouncerVersion::FOR_TRANSACTIONS)
 }
 
 /// The lines of `auth_file` for the superusers, if the cluster has a leader. They have SCRAM secrets: with a plain

@@ -2,11 +2,15 @@
 //! `pages/application.py` has real applications.
 
 use std::net::{SocketAddr, TcpListener};
+use std::path::Path;
 use std::time::Duration;
 
+use futures::TryStreamExt as _;
 use matriarch_chaos::cluster::disk::{self, FileSystem};
-use matriarch_chaos::cluster::process;
+use matriarch_chaos::cluster::packages::{self, RequiredProgram};
+use matriarch_chaos::cluster::spec::SUPERUSER_PASSWORD;
 use matriarch_chaos::cluster::sql::SqlSession;
+use matriarch_chaos::cluster::{pgbouncer, process};
 use matriarch_chaos::workload::applications::Applications;
 use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
 use rustix::process::Signal;
@@ -20,6 +24,28 @@ fn pool(node: &ClusterNode) -> SocketAddr {
 
 fn pool_process(node: &ClusterNode) -> Option<i32> {
     process::working_within(&node.data().with_extension("pgbouncer")).pop()
+}
+
+/// Installs a PgBouncer for [`start`]. As in an update of its package, it is a new file.
+fn install(cluster: &Cluster, program: &Path) {
+    let installed = cluster.binary("pgbouncer");
+    let _ = std::fs::remove_file(&installed);
+    std::fs::copy(program, installed).unwrap();
+}
+
+fn start(cluster: &Cluster, node: &ClusterNode) {
+    let path = format!("{}:{}", cluster.binary("").display(), std::env::var("PATH").unwrap());
+    node.start_with(&[node.file().display().to_string()], &[("PATH".to_owned(), path)]).unwrap();
+}
+
+async fn wait_until_closed(cluster: &Cluster, node: &ClusterNode) {
+    let seen = until(TIMEOUT, "the end of the pool", async || Ok(pool_process(node).is_none().then_some(())));
+    cluster.explain(seen.await).unwrap();
+}
+
+async fn open_session(node: &ClusterNode) -> SqlSession {
+    let open = async || SqlSession::open(pool(node), TIMEOUT).await.map(Some);
+    until(TIMEOUT, "a session through the pool", open).await.unwrap()
 }
 
 /// Runs a query through the pool of `node`. `login` has keywords of libpq.
@@ -104,9 +130,34 @@ async fn assert_that_pools_check_logins(cluster: &Cluster, leader: &ClusterNode)
     }
     wait_for_refusal("user=shop password=second dbname=shop sslmode=disable").await;
 
+    // A name has the encoding of the database in which it was created.
+    leader.sql("create database latin template template0 encoding 'LATIN1' locale 'C'").await.unwrap();
+    let in_latin = format!("user=postgres password={SUPERUSER_PASSWORD} dbname=latin");
+    ask(cluster, n2, &in_latin, r#"create role U&"j\00FCrgen" login password 'x'"#).await.unwrap();
     leader.sql("alter role shop nologin").await.unwrap();
     wait_for_refusal("user=shop password=second dbname=shop").await;
     leader.sql("alter role shop login").await.unwrap();
+
+    // Postgres decides, although the pool remembers the last login.
+    let shop = "user=shop password=second dbname=shop";
+    for (refuse, words, admit) in [
+        (
+            "revoke connect on database shop from shop",
+            "permission denied",
+            "grant connect on database shop to shop",
+        ),
+        ("alter role shop connection limit 0", "too many connections", "alter role shop connection limit -1"),
+    ] {
+        wait_for(cluster, n2, shop, "select 1", "1").await;
+        leader.sql(refuse).await.unwrap();
+        wait_for(cluster, n2, shop, "select 1", words).await;
+        leader.sql(admit).await.unwrap();
+    }
+    let old_tls = format!("{shop} sslmode=require ssl_max_protocol_version=TLSv1.2");
+    wait_for(cluster, n2, &old_tls, "select 1", "1").await;
+    let minimum = json!({"postgresql": {"parameters": {"ssl_min_protocol_version": "TLSv1.3"}}});
+    cluster.patch_config(&minimum).await.unwrap();
+    wait_for(cluster, n2, &old_tls, "select 1", "protocol version").await;
 
     // The console shows each name that a client has tried, here one in Latin-1.
     let login = "postgresql://shop:second@/caf%E9?port=6432&host=".to_owned() + &n1.postgres.ip().to_string();
@@ -115,16 +166,110 @@ async fn assert_that_pools_check_logins(cluster: &Cluster, leader: &ClusterNode)
     assert!(process::run(psql, TIMEOUT).await.is_err());
 }
 
+/// Switches over with an idle session, and then updates PgBouncer to `new`, for transaction pooling.
+async fn move_from_sessions_to_transactions<'a>(
+    cluster: &'a Cluster,
+    leader: &ClusterNode,
+    new: &Path,
+) -> &'a ClusterNode {
+    let node = cluster.others(leader)[0];
+    let idle = open_session(node).await;
+    idle.rows("select", TIMEOUT).await.unwrap();
+    // A switchover that waited for this session would be given up.
+    cluster.patch_config(&json!({"pgbouncer": {"on_transaction_timeout": "give_up"}})).await.unwrap();
+    cluster.switch_over(leader, &json!({"leader": leader.name})).await.unwrap();
+    assert!(idle.rows("select", TIMEOUT).await.is_err(), "a session never moves to another server");
+    let leader = cluster.wait_healthy(TIMEOUT).await.unwrap();
+
+    let add = ["database", "add", "orders", "--pool", "transaction"];
+    if !pgbouncer::keeps_prepared_statements().await.unwrap() {
+        let refused = cluster.matriarchctl(&add).await.unwrap().err;
+        assert!(refused.contains("needs PgBouncer 1.21"), "{refused}");
+        assert_eq!(
+            leader.cell("select count(*) from pg_database where datname = 'orders'").await.unwrap(),
+            "0"
+        );
+    }
+    let (client, before) = (open_session(node).await, pool_process(node));
+    install(cluster, new);
+    wait_until_listed(cluster, "updated PgBouncer", true).await;
+    assert_eq!(pool_process(node), before, "a pool with clients is not replaced");
+    drop(client);
+    wait_until_listed(cluster, "updated PgBouncer", false).await;
+    let added = until(TIMEOUT, "a URI for the pools", async || {
+        let printed = cluster.matriarchctl(&add).await?;
+        anyhow::ensure!(printed.out.matches(":6432").count() == 3, "{}{}", printed.out, printed.err);
+        Ok(Some(()))
+    });
+    cluster.explain(added.await).unwrap();
+    let change = json!({"pgbouncer": {"pool_mode": "transaction", "on_transaction_timeout": null}});
+    cluster.patch_config(&change).await.unwrap();
+    for node in &cluster.nodes {
+        // A client of transaction pooling gets the idle connection of the one before it.
+        let shares = async || {
+            let backend =
+                async || ask(cluster, node, "user=shop password=second", "select pg_backend_pid()").await;
+            Ok((backend().await? == backend().await?).then_some(()))
+        };
+        cluster.explain(until(TIMEOUT, "transaction pooling", shares).await).unwrap();
+    }
+    // PgBouncer 1.26 would carry `off` over to the primary, when the name leads there.
+    let reads = "user=shop password=second dbname=shop-replica";
+    let sql = "select pg_is_in_recovery(), current_setting('default_transaction_read_only')";
+    wait_for(cluster, node, reads, sql, "t|on").await;
+    leader
+}
+
+/// Takes away its daemon, its primary, its port and the other members from a pool.
+async fn assert_that_pools_give_way(cluster: &Cluster, leader: &ClusterNode) {
+    let (standby, shop) = (cluster.others(leader)[0], "user=shop password=second dbname=shop");
+    standby.stop(TIMEOUT).await.unwrap();
+    wait_for(cluster, standby, shop, "select 1", "1").await;
+    leader.sql("create role late login password 'late'").await.unwrap();
+    wait_until_closed(cluster, standby).await;
+    start(cluster, standby);
+    wait_for(cluster, standby, "user=late password=late dbname=postgres", "select 1", "1").await;
+    let leader = cluster.wait_healthy(TIMEOUT).await.unwrap();
+
+    // The kernel of a frozen host keeps its connections open, so only a daemon can end this one.
+    let standby = cluster.others(leader)[0];
+    let stuck = open_session(standby).await;
+    stuck.rows("begin", TIMEOUT).await.unwrap();
+    process::within(&leader.dir).into_iter().for_each(|pid| process::signal(pid, Signal::STOP));
+    let error = stuck.rows("select", TIMEOUT).await.unwrap_err();
+    assert!(error.downcast_ref::<tokio_postgres::Error>().is_some(), "{error:#}");
+    leader.kill();
+    wait_for(cluster, standby, shop, "select pg_is_in_recovery()", "f").await;
+
+    let next = cluster.wait_leader(&[&leader.name], TIMEOUT).await.unwrap();
+    let last = cluster.others(leader).into_iter().find(|node| node.name != next.name).unwrap();
+    cluster.patch_config(&json!({"pgbouncer": {"port": 0}})).await.unwrap();
+    wait_until_closed(cluster, last).await;
+    cluster.patch_config(&json!({"pgbouncer": {"port": 6432}})).await.unwrap();
+    wait_for(cluster, last, shop, "select 1", "1").await;
+    next.kill();
+    cluster.wait_log(last, "reaches neither the primary nor the store", TIMEOUT).await.unwrap();
+    wait_until_closed(cluster, last).await;
+}
+
 #[tokio::test]
+#[cfg_attr(skip = "new-pgbouncer", ignore = "MATRIARCH_SKIP")]
 async fn each_member_leads_to_the_primary_and_its_pool_heals_itself() {
+    let new = crate::requirements::require("new-pgbouncer", pgbouncer::for_transactions().await);
     let cluster = Cluster::in_slot(Spec::generated(3).with_pool()).await.unwrap();
+    install(&cluster, &packages::get("pgbouncer", RequiredProgram::Pgbouncer).unwrap());
     let [n1, n2, n3] = &cluster.nodes[..] else { unreachable!() };
     let stranger = TcpListener::bind(pool(n3)).unwrap();
-    cluster.nodes.iter().try_for_each(ClusterNode::start).unwrap();
+    cluster.nodes.iter().for_each(|node| start(&cluster, node));
     let leader = cluster.wait_healthy(TIMEOUT).await.unwrap();
     wait_until_listed(&cluster, &format!("another program uses {}", pool(n3)), true).await;
     matriarch_dcs::test_ports::close(stranger).unwrap();
     wait_until_listed(&cluster, "PgBouncer", false).await;
+
+    // This client reads nothing during the next steps.
+    let slow = open_session(n1).await;
+    let export = "copy (select repeat('x', 999) from generate_series(1, 30000)) to stdout";
+    let export = slow.client.copy_out(export).await.unwrap();
 
     let too_much = json!({"postgresql": {"parameters": {"work_mem": "1TB"}}});
     let refused = leader.send("PATCH", "/config", &too_much).await.unwrap();
@@ -164,6 +309,10 @@ async fn each_member_leads_to_the_primary_and_its_pool_heals_itself() {
     stale.sql("select pg_wal_replay_resume()").await.unwrap();
 
     assert_that_pools_check_logins(&cluster, leader).await;
+    let exported = export.try_fold(0, async |bytes, row| Ok(bytes + row.len()));
+    assert_eq!(tokio::time::timeout(TIMEOUT, exported).await.unwrap().unwrap(), 30_000_000);
+    drop(slow);
+    let leader = move_from_sessions_to_transactions(&cluster, leader, &new).await;
 
     let killed = pool_process(n2).unwrap();
     process::signal(killed, Signal::KILL);
@@ -182,7 +331,7 @@ async fn each_member_leads_to_the_primary_and_its_pool_heals_itself() {
     let leader = cluster.wait_healthy(TIMEOUT).await.unwrap();
     leader.stop(TIMEOUT).await.unwrap();
     clients.work().await.unwrap();
-    leader.start().unwrap();
+    start(&cluster, leader);
     let leader = cluster.wait_healthy(TIMEOUT).await.unwrap();
     clients.work().await.unwrap();
     assert_eq!(
@@ -197,14 +346,7 @@ async fn each_member_leads_to_the_primary_and_its_pool_heals_itself() {
         "the pools outlive their daemons"
     );
 
-    let other = cluster.others(leader)[0];
-    leader.kill();
-    wait_for(&cluster, other, "user=shop password=second dbname=shop", "select pg_is_in_recovery()", "f")
-        .await;
-    cluster.patch_config(&json!({"pgbouncer": {"port": 0}})).await.unwrap();
-    until(TIMEOUT, "the end of the pool", async || Ok(pool_process(other).is_none().then_some(())))
-        .await
-        .unwrap();
+    assert_that_pools_give_way(&cluster, leader).await;
 }
 
 /// Returns the part of the table `hot` that is in the kernel's cache of `node`.

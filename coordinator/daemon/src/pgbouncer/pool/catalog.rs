@@ -32,7 +32,7 @@ const CATALOG: &str = "WITH RECURSIVE belongs (member, role) AS (
             FROM pg_authid JOIN (SELECT member, array_agg(pg_get_userbyid(role)) AS groups FROM belongs GROUP BY 1) AS g
                 ON member = oid
             WHERE rolpassword IS NOT NULL AND COALESCE(rolvaliduntil >= now(), true) ORDER BY oid),
-        'databases', ARRAY(SELECT datname FROM pg_database WHERE datallowconn AND datconnlimit <> -2 ORDER BY oid),
+        'databases', ARRAY(SELECT datname FROM pg_database WHERE datname <> 'template0' ORDER BY oid),
         'rules', ARRAY(SELECT row_to_json(rule) FROM pg_hba_file_rules AS rule),
         'parameters', ARRAY(SELECT name FROM pg_settings WHERE context = 'user' AND name ~ '^[a-z0-9_.]+$'
             AND name !~ '^transaction_(isolation|read_only|deferrable)$|_tablespaces$|_libraries$' ORDER BY 1),
