@@ -43,8 +43,9 @@ pub use operation::{
     Writers,
 };
 pub use records::{
-    ClaimRecord, ClusterView, Epoch, Failover, FailsafeRecords, FlushedWal, HistoryRow, Initialize,
-    LastRestore, Leader, ProtectionRecords, PublishedKey, Revision, StatusRecord, SyncState, Versioned,
+    ClaimRecord, ClusterView, ConsumerSlot, Epoch, Failover, FailsafeRecords, FlushedWal, HistoryRow,
+    Initialize, LastRestore, Leader, ProtectionRecords, PublishedKey, Revision, StatusRecord, SyncState,
+    Versioned,
 };
 pub use store::StoreError;
 pub use store::etcd::change_etcd;

@@ -383,6 +383,18 @@ pub struct StatusRecord {
     /// Patroni does not write this.
     #[serde(default)]
     pub lost_slots: BTreeSet<String>,
+    /// Logical slots that their consumers have created on the leader. Patroni does not write this.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub consumer_slots: BTreeMap<String, ConsumerSlot>,
+}
+
+/// A logical slot that the settings do not name.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ConsumerSlot {
+    /// Its database.
+    pub database: String,
+    /// Its output plugin.
+    pub plugin: String,
 }
 
 /// WAL that a primary has flushed. A disk of that member with less WAL is an old copy.

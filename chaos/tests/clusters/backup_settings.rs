@@ -5,7 +5,7 @@ use matriarch_chaos::cluster::spec::REPLICATION_PASSWORD;
 use matriarch_chaos::{Cluster, Spec, until};
 use serde_json::json;
 
-use crate::backup_drills::{change_settings, doctor};
+use crate::backup_drills::change_settings;
 use crate::backup_repositories::{generate, start_from};
 use crate::backups::{
     TIMEOUT, directory, done, has_backup, refused, restored, shell, start_with, with_backups,

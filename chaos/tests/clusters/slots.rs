@@ -69,7 +69,7 @@ async fn says(cluster: &Cluster, node: &ClusterNode, sql: &str, wanted: &str) {
 
 /// Permanent slots exist on every node, except those for a standby cluster (P262). After a failover
 /// a logical slot returns only unconfirmed changes (P263). Standbys always send feedback (P264).
-/// `status` has all slot positions (P025).
+/// `status` has all slot positions (P025). A slot that its consumer has created survives too, until that drops it.
 #[tokio::test]
 async fn permanent_slots_are_everywhere_and_a_logical_one_outlives_its_leader() {
     let dcs = json!({
@@ -88,6 +88,16 @@ async fn permanent_slots_are_everywhere_and_a_logical_one_outlives_its_leader() 
         says(&cluster, node, "show hot_standby_feedback", "on").await;
     }
     leader.sql("create table told (id int)").await.unwrap();
+    // Patroni does not copy it.
+    let has_own = cluster.nodes.iter().all(|node| node.program == HaProgram::Matriarch);
+    let own = "select count(*) from pg_replication_slots where slot_name = 'own'";
+    if has_own {
+        leader.sql("select pg_create_logical_replication_slot('own', 'test_decoding')").await.unwrap();
+        for replica in &replicas {
+            says(&cluster, replica, own, "1").await;
+        }
+        cluster.wait_healthy(TIMEOUT).await.unwrap();
+    }
     leader.sql("insert into told values (1)").await.unwrap();
     let take = "select data from pg_logical_slot_get_changes('changes', null, null) where data like 'table%'";
     let first = leader.sql(take).await.unwrap().concat();
@@ -127,6 +137,14 @@ async fn permanent_slots_are_everywhere_and_a_logical_one_outlives_its_leader() 
     leader.kill();
     let next = cluster.wait_leader(&[&leader.name], TIMEOUT).await.unwrap();
     assert_eq!(next.sql(take).await.unwrap().concat(), ["table public.told: INSERT: id[integer]:2"]);
+    if has_own {
+        assert_eq!(next.sql(&take.replace("'changes'", "'own'")).await.unwrap().len(), 2);
+        let other = replicas.iter().find(|node| node.name != next.name).unwrap();
+        let confirmed = "select confirmed_flush_lsn from pg_replication_slots where slot_name = 'own'";
+        says(&cluster, other, confirmed, &next.cell(confirmed).await.unwrap()).await;
+        next.sql("select pg_drop_replication_slot('own')").await.unwrap();
+        says(&cluster, other, own, "0").await;
+    }
 }
 
 /// Postgres refuses to create slots, because there are too many, or because the database does not

@@ -260,6 +260,10 @@ pub enum SlotChange {
 pub enum SlotDropReason {
     /// Neither a member nor the settings need it.
     Unknown,
+    /// It is a copy, and the leader's slot was dropped or invalidated.
+    OriginalGone,
+    /// It is a copy that stays far behind the leader's slot.
+    Behind,
     /// WAL that it needs was removed.
     Lost,
     /// Its type, database or plugin differs from the settings.
@@ -278,6 +282,8 @@ impl fmt::Display for SlotDropReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Unknown => "it belongs to no member and is not in the cluster's settings",
+            Self::OriginalGone => "it is a copy of a slot that the leader no longer has",
+            Self::Behind => "it does not follow the leader's slot and is filling the disk, so it is copied again",
             Self::Lost => "WAL that it needs is gone",
             Self::Different => "it is not of the type, database or plugin that the cluster's settings say",
             Self::Stale => "it is not used here, and it holds back vacuum",

@@ -24,9 +24,9 @@ pub async fn keep_synchronous(background: Background) {
         };
         let changed =
             if is_needed { subscriptions::wait_for_standby(&settings.local()).await } else { Ok(Vec::new()) };
-        for oid in changed.iter().flatten() {
+        for name in changed.iter().flatten() {
             tracing::info!(
-                "the subscription with OID {oid} now has synchronous_commit = on, so that a failover loses none of its rows"
+                "the subscription {name} now has synchronous_commit = on, so that a failover loses none of its rows"
             );
         }
         background.retries.state(

@@ -30,8 +30,8 @@ pub async fn any_without_standby(session: &PostgresSession) -> Result<bool, Quer
     Ok(!session.simple(&sql).await?.is_empty())
 }
 
-/// Sets `synchronous_commit = on` for those subscriptions, and returns their OIDs, because a name can have any encoding.
-/// Their workers use it from their next transaction on. Like [`disable`], it changes the shared catalog.
+/// Sets `synchronous_commit = on` for those subscriptions, and returns their names. Their workers use it from their
+/// next transaction on. Like [`disable`], it changes the shared catalog.
 pub async fn wait_for_standby(server: &ConnectTarget) -> Result<Vec<String>, QueryError> {
     let session = PostgresSession::open(server, SessionTimeouts::default()).await?;
     // The change must count at once, most of all while no standby answers. Without the lock, a concurrent
@@ -40,7 +40,7 @@ pub async fn wait_for_standby(server: &ConnectTarget) -> Result<Vec<String>, Que
         "BEGIN READ WRITE; SET LOCAL synchronous_commit = local; SET LOCAL lock_timeout = '200ms'; \
          LOCK pg_catalog.pg_subscription IN SHARE ROW EXCLUSIVE MODE; \
          UPDATE pg_catalog.pg_subscription SET subsynccommit = 'on' WHERE {WITHOUT_STANDBY} \
-         RETURNING oid; COMMIT"
+         RETURNING subname; COMMIT"
     );
     names(&session, &sql).await
 }

@@ -170,6 +170,9 @@ fn status(value: &str) -> StatusRecord {
         retain_slots: names("retain_slots"),
         failover_slots: names("matriarch_failover_slots"),
         lost_slots: names("matriarch_lost_slots"),
+        consumer_slots: field(&record, "matriarch_consumer_slots")
+            .and_then(|slots| serde_json::from_value(slots.clone()).ok())
+            .unwrap_or_default(),
     }
 }
 
@@ -378,6 +381,7 @@ mod tests {
                 retain_slots: slots.keys().cloned().collect(),
                 failover_slots: slots.keys().take(1).cloned().collect(),
                 lost_slots: slots.keys().skip(1).cloned().collect(),
+                consumer_slots: slots.keys().skip(2).map(|name| (name.clone(), crate::ConsumerSlot { database: "app".into(), plugin: name.clone() })).collect(),
                 slots: slots.into_iter().map(|(name, lsn)| (name, Lsn(lsn))).collect(),
             };
             prop_assert_eq!(one(&RecordKey::Status, &status_text(&status)).status, status);

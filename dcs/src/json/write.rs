@@ -7,7 +7,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::Lsn;
-use crate::records::{Failover, FlushedWal, HistoryRow, StatusRecord, SyncState};
+use crate::records::{ConsumerSlot, Failover, FlushedWal, HistoryRow, StatusRecord, SyncState};
 
 /// Returns compact JSON. Our records can always be converted; `{}` is only a safe fallback.
 pub(super) fn compact(value: &impl Serialize) -> String {
@@ -35,6 +35,8 @@ pub(crate) fn status_text(status: &StatusRecord) -> String {
         matriarch_failover_slots: &'a BTreeSet<String>,
         #[serde(skip_serializing_if = "BTreeSet::is_empty")]
         matriarch_lost_slots: &'a BTreeSet<String>,
+        #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+        matriarch_consumer_slots: &'a BTreeMap<String, ConsumerSlot>,
     }
     compact(&StatusJson {
         optime: status.optime,
@@ -45,6 +47,7 @@ pub(crate) fn status_text(status: &StatusRecord) -> String {
         matriarch_flushed: status.flushed.as_ref(),
         matriarch_failover_slots: &status.failover_slots,
         matriarch_lost_slots: &status.lost_slots,
+        matriarch_consumer_slots: &status.consumer_slots,
     })
 }
 

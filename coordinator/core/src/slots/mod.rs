@@ -1,6 +1,7 @@
 //! Replication slots of the local server: decides which to create, advance, copy and drop (as in
 //! Patroni). Drops no slot in pause, or while the data from the store is incomplete.
 
+mod consumer_slots;
 mod ownership;
 mod problems;
 mod standby_slots;
@@ -23,6 +24,7 @@ use crate::slots::ownership::{
 };
 use crate::slots::wanted::{SlotConsumer, SlotKind, WantedSlot};
 use crate::step::{SlotChange, SlotDropReason, Step};
+pub use consumer_slots::consumer_slots;
 pub use problems::{SlotProblem, problems, shared_slot};
 pub use standby_slots::{STANDBY_SLOTS, standby_slots};
 
@@ -163,7 +165,9 @@ fn published_logical_slots<'a>(
 ) -> impl Iterator<Item = &'a String> {
     view.status.slots.keys().filter(|name| {
         let named = matches!(settings.slots.permanent.get(*name), Some(PermanentSlot::Logical { .. }));
-        (named && settings.slots.enabled) || view.status.failover_slots.contains(*name)
+        (named && settings.slots.enabled)
+            || view.status.failover_slots.contains(*name)
+            || view.status.consumer_slots.contains_key(*name)
     })
 }
 
@@ -203,7 +207,14 @@ pub fn left_behind(seen: &Observation, view: &ClusterView, name: &matriarch_conf
     let own = seen.postgres.running.as_ref().map(|running| {
         running.slots.iter().filter(|slot| !slot.lost).map(|slot| slot.name.clone()).collect()
     });
-    missing_on_member(&seen.settings, view, own.as_ref(), answer.logical_slots.as_ref())
+    let mut missing = missing_on_member(&seen.settings, view, own.as_ref(), answer.logical_slots.as_ref());
+    // A new slot may not be published yet.
+    let slots = seen.postgres.running.iter().flat_map(|running| &running.slots);
+    missing.extend(consumer_slots(&seen.settings, slots).into_keys().filter(|name| {
+        !view.status.consumer_slots.contains_key(name)
+            && answer.logical_slots.as_ref().is_some_and(|on_member| !on_member.contains(name))
+    }));
+    missing
 }
 
 /// Returns the message about logical slots that a candidate lacks.
@@ -221,12 +232,23 @@ fn update_memory(seen: &Observation, memory: &mut Memory) {
     let Some(running) = &seen.postgres.running else { return };
     let here = |name: &str| running.slots.iter().any(|slot| slot.name == name);
     memory.slots.last_used.retain(|name, _| here(name));
+    memory.slots.confirmed.retain(|name, _| here(name));
     for slot in &running.slots {
-        if slot.active || !memory.slots.last_used.contains_key(&slot.name) {
+        let has_moved =
+            slot.confirmed.is_some_and(|at| memory.slots.confirmed.insert(slot.name.clone(), at) != Some(at));
+        if slot.active || has_moved || !memory.slots.last_used.contains_key(&slot.name) {
             memory.slots.last_used.insert(slot.name.clone(), seen.now);
         }
     }
-    memory.slots.missing_since.retain(|name, _| !here(name));
+    let view = seen.view();
+    consumer_slots::note_copies(seen, memory, &view, running);
+    let is_wanted = |name: &String| {
+        seen.settings.slots.permanent.contains_key(name) || view.status.consumer_slots.contains_key(name)
+    };
+    memory.slots.missing_since.retain(|name, _| !here(name) && is_wanted(name));
+    for name in view.status.consumer_slots.keys().filter(|name| !here(name)) {
+        memory.slots.missing_since.entry(name.clone()).or_insert(seen.now);
+    }
     memory.slots.existed.retain(|name| seen.settings.slots.permanent.contains_key(name));
     for name in seen.settings.slots.permanent.keys() {
         match (here(name), running.standby.is_some()) {
@@ -241,7 +263,7 @@ fn update_memory(seen: &Observation, memory: &mut Memory) {
 }
 
 /// Returns why a slot can be dropped that neither a member nor the settings name. A recently used
-/// slot is kept for `member_slots_ttl`, because its consumer may only have lost the connection.
+/// slot is kept for a while, because its consumer may only have lost the connection.
 fn reason_to_drop(
     seen: &Observation,
     memory: &Memory,
@@ -253,7 +275,13 @@ fn reason_to_drop(
         return Some(SlotDropReason::Blocks);
     }
     let has_consumers = has_slot_consumers(seen, running);
-    if slot.failover || is_synced_copy(slot, running) || (has_consumers && is_postgres_own(&slot.name)) {
+    if is_synced_copy(slot, running) || (has_consumers && is_postgres_own(&slot.name)) {
+        return None;
+    }
+    if !has_consumers && consumer_slots::is_original_gone(memory, view, &slot.name) {
+        return Some(SlotDropReason::OriginalGone);
+    }
+    if slot.failover && (has_consumers || running.syncs_slots) {
         return None;
     }
     // The settings name it for a standby cluster and this is none, or the other way round.
@@ -265,7 +293,7 @@ fn reason_to_drop(
         return Some(SlotDropReason::Unknown);
     }
     let used = memory.slots.last_used.get(&slot.name)?;
-    (seen.now.since(*used) >= seen.settings.slots.member_ttl).then_some(SlotDropReason::Unknown)
+    (seen.now.since(*used) >= consumer_slots::unused_time(seen, slot)).then_some(SlotDropReason::Unknown)
 }
 
 /// Returns a drop if the slot has the right name but cannot be used; it is then created again. A
@@ -290,8 +318,8 @@ fn drop_if_unusable(
         SlotDropReason::Stale
     } else if slot.physical && wanted.user != SlotConsumer::Here && slot.restart.is_none() {
         SlotDropReason::Empty
-    } else if is_over_budget(seen, slot) {
-        SlotDropReason::OverBudget
+    } else if is_over_budget(seen, wanted, slot) {
+        if slot.physical { SlotDropReason::OverBudget } else { SlotDropReason::Behind }
     } else {
         return None;
     };
@@ -306,11 +334,16 @@ const MIN_BUDGET: u64 = 128 << 20;
 
 /// True if the slot of a member retains more than two thirds of the space that is left for WAL. The last third lets the
 /// server reach the checkpoint that frees it. A slot that the settings name has no budget, because only its consumer
-/// knows what a gap would cost (docs/src/decisions/0167-wal-budget.md).
-fn is_over_budget(seen: &Observation, slot: &ReplicationSlot) -> bool {
+/// knows what a gap would cost (docs/src/decisions/0167-wal-budget.md). For the copy of a consumer's slot,
+/// only the WAL counts that the original has passed.
+fn is_over_budget(seen: &Observation, wanted: &WantedSlot, slot: &ReplicationSlot) -> bool {
     let (Some(wal), Some(restart)) = (seen.storage.disk.wal, slot.restart) else { return false };
     let budget = wal.free.saturating_mul(2).max(MIN_BUDGET);
-    wal.redo.ahead_of(restart) > budget && !seen.settings.slots.permanent.contains_key(&slot.name)
+    let retained = match slot.confirmed {
+        Some(confirmed) => wal.redo.min(wanted.to.unwrap_or_default()).ahead_of(confirmed),
+        None => wal.redo.ahead_of(restart),
+    };
+    retained > budget && !seen.settings.slots.permanent.contains_key(&slot.name)
 }
 
 /// Advances an unused slot to the position of its consumer elsewhere, but not past the local WAL.
@@ -347,7 +380,7 @@ pub fn to_copy(seen: &Observation, memory: &Memory) -> BTreeSet<String> {
     let logical = |slot: &PermanentSlot| matches!(slot, PermanentSlot::Logical { .. });
     if !seen.settings.slots.enabled
         || seen.settings.pause
-        || !seen.settings.slots.permanent.values().any(logical)
+        || (!seen.settings.slots.permanent.values().any(logical) && view.status.consumer_slots.is_empty())
     {
         return BTreeSet::new();
     }
@@ -359,7 +392,9 @@ pub fn to_copy(seen: &Observation, memory: &Memory) -> BTreeSet<String> {
             && running.temporary_copies.iter().all(|copy| copy != name);
         let since = memory.slots.missing_since.get(name);
         let late = since.is_some_and(|since| seen.now.since(*since) >= SLOT_SYNC_TIMEOUT);
-        running.slots.iter().all(|slot| slot.name != name) && (!will_sync || late)
+        let is_turn = !view.status.consumer_slots.contains_key(name)
+            || since.is_some_and(|since| seen.now.since(*since) >= consumer_slots::copy_delay(seen, view));
+        running.slots.iter().all(|slot| slot.name != name) && (!will_sync || late) && is_turn
     };
     wanted::wanted(seen, memory, view)
         .into_iter()

@@ -12,6 +12,7 @@ use crate::memory::Memory;
 use crate::observation::Observation;
 use crate::postgres::{ReplicationSlot, RunningPostgres};
 use crate::slot_name;
+use crate::slots::consumer_slots::{is_original_gone, unused_time};
 use crate::slots::ownership::{
     has_slot_consumers, is_member_slot, is_postgres_own, is_synced_copy, was_lost_in_failover,
 };
@@ -57,6 +58,7 @@ pub fn problems(seen: &Observation, memory: &Memory) -> Vec<SlotProblem> {
         }
     }
     let unknown = running.slots.iter().filter(|slot| !wanted.contains_key(slot.name.as_str()));
+    let unknown = unknown.filter(|slot| !is_original_gone(memory, view, &slot.name));
     found.extend(unknown.filter_map(|slot| unconfigured_slot(seen, view, running, slot, in_use_here)));
     found
 }
@@ -147,11 +149,6 @@ fn unconfigured_slot(
     in_use_here: bool,
 ) -> Option<SlotProblem> {
     let name = &slot.name;
-    if in_use_here && slot.failover && !running.syncs_slots {
-        let way_out = "set sync_replication_slots and hot_standby_feedback to on in the cluster's settings (postgresql.parameters)";
-        let cause = String::from("standbys do not take the slot over, and it would be lost with this server");
-        return Some(problem(name, cause, String::from(way_out)));
-    }
     if slot.active || is_ignored(slot, &seen.settings.slots.ignored) || is_synced_copy(slot, running) {
         return None;
     }
@@ -169,7 +166,7 @@ fn unconfigured_slot(
     (!kept).then(|| {
         let way_out = format!(
             "name it there, or it is dropped {} s after it was last used (member_slots_ttl)",
-            seen.settings.slots.member_ttl.as_secs()
+            unused_time(seen, slot).as_secs()
         );
         let cause = String::from("nothing reads it, and neither slots nor ignore_slots names it");
         SlotProblem { stops: false, ..problem(name, cause, way_out) }

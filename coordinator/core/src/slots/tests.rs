@@ -4,8 +4,8 @@ use alloc::string::ToString;
 use alloc::sync::Arc;
 use alloc::vec;
 
-use matriarch_config::{ClusterConfig, SlotSettings};
-use matriarch_dcs::Moment;
+use matriarch_config::{ClusterConfig, SlotMatcher, SlotSettings};
+use matriarch_dcs::{FlushedWal, Moment, Timeline};
 
 use super::*;
 use crate::sample::{self, view};
@@ -122,6 +122,66 @@ fn a_slot_is_copied_once_the_standby_has_replayed_what_its_reader_has() {
     assert_eq!(copied(80, true), 1);
     assert_eq!(copied(79, true), 0, "its copy would begin behind the end of the WAL here");
     assert_eq!(copied(80, false), 0, "the leader does not know what this standby needs");
+}
+
+/// The status of a leader on this timeline. If `has_slot`, a consumer has created `cdc` there.
+fn consumer_status(timeline: u32, has_slot: bool) -> StatusRecord {
+    let originals = Vec::from_iter(has_slot.then(|| slot("cdc")));
+    let flushed = FlushedWal { member: "n1".to_string(), timeline: Timeline(timeline), lsn: Lsn(100) };
+    StatusRecord {
+        consumer_slots: consumer_slots(&ClusterConfig::default(), &originals),
+        flushed: Some(flushed),
+        ..leader_has(if has_slot { &["cdc"] } else { &[] }, &[])
+    }
+}
+
+#[test]
+fn only_usable_slots_without_another_owner_are_those_of_consumers() {
+    let mut settings = Arc::unwrap_or_clone(standby(StatusRecord::default(), vec![]).settings);
+    settings.slots.ignored = vec![SlotMatcher { name: Some("theirs".to_string()), ..SlotMatcher::default() }];
+    let mut slots = Vec::from(["cdc", "app", "theirs", "pg_1_sync_2_3"].map(slot));
+    slots.push(ReplicationSlot { lost: true, ..slot("lost") });
+    slots.push(ReplicationSlot { confirmed: None, ..slot("unfinished") });
+    assert_eq!(Vec::from_iter(consumer_slots(&settings, &slots).into_keys()), ["cdc"]);
+}
+
+#[test]
+fn the_slot_of_a_consumer_is_copied_and_needed_for_a_switchover() {
+    let (mut seen, mut memory) = (standby(consumer_status(1, true), vec![]), Memory::default());
+    update_memory(&seen, &mut memory);
+    seen.now = seen.now + Duration::from_secs(3);
+    assert_eq!(Vec::from_iter(to_copy(&seen, &memory)), ["cdc"]);
+    assert_eq!(missing_on_member(&seen.settings, &seen.view(), None, Some(&BTreeSet::new())), ["cdc"]);
+}
+
+#[test]
+fn a_copy_ends_with_the_slot_of_its_consumer_but_not_with_a_failover() {
+    let mut memory = Memory::default();
+    let mut at = |minutes: u64, status| {
+        let mut seen = standby(status, vec![ReplicationSlot { failover: false, ..slot("cdc") }]);
+        seen.now = sample::NOW + Duration::from_secs(60 * minutes);
+        update_memory(&seen, &mut memory);
+        changes(&seen, &memory).into_iter().find(|change| !matches!(change, SlotChange::Create(_)))
+    };
+    let dropped = |why| Some(SlotChange::Drop("cdc".to_string(), why));
+    for minutes in [0, 100] {
+        assert!(matches!(at(minutes, consumer_status(1, true)), Some(SlotChange::AdvanceLogical { .. })));
+    }
+    assert_eq!(at(101, consumer_status(1, false)), dropped(SlotDropReason::OriginalGone));
+    assert_eq!(at(101, consumer_status(2, false)), None, "the new leader never had it");
+    assert_eq!(at(130, consumer_status(2, false)), dropped(SlotDropReason::Unknown));
+}
+
+#[test]
+fn a_copy_that_does_not_follow_its_original_cannot_fill_the_disk() {
+    let is_dropped = |original: u64| {
+        let status =
+            StatusRecord { slots: [("cdc".to_string(), Lsn(original))].into(), ..consumer_status(1, true) };
+        let mut seen = standby(status, vec![slot("cdc")]);
+        seen.storage.disk.wal = Some(crate::WalSpace { free: 1 << 20, redo: Lsn(1 << 30) });
+        logical(&seen) == [SlotChange::Drop("cdc".to_string(), SlotDropReason::Behind)]
+    };
+    assert!(is_dropped(1 << 30) && !is_dropped(80));
 }
 
 #[test]

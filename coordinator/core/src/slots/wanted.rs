@@ -21,8 +21,8 @@ pub struct WantedSlot {
     pub user: SlotConsumer,
     /// Its position on the leader, or the position of its consumer on another server.
     pub to: Option<Lsn>,
-    /// True if the cluster's settings name it (`slots`). Its consumer is not a member, so only the
-    /// slot knows what was read.
+    /// True if the cluster's settings name it (`slots`), or its consumer has created it. That is not a member, so only
+    /// the slot knows what was read.
     pub permanent: bool,
 }
 
@@ -114,6 +114,15 @@ pub fn wanted<'a>(
         let reported = follower.filter(|_| cascades).and_then(|(_, member)| member.wal.xlog_location);
         let to = view.status.slots.get(name).copied().max(reported);
         wanted.insert(Cow::Borrowed(name), WantedSlot { kind, user, to, permanent: true });
+    }
+    // The leader has the originals, which only their consumers create and drop.
+    if !is_upstream(seen) && seen.settings.standby_cluster.is_none() && streams_from_leader(seen, view) {
+        for (name, slot) in &view.status.consumer_slots {
+            let kind = SlotKind::Logical { database: slot.database.clone(), plugin: slot.plugin.clone() };
+            let to = view.status.slots.get(name).copied();
+            let copy = WantedSlot { kind, user: SlotConsumer::Elsewhere, to, permanent: true };
+            wanted.entry(Cow::Borrowed(name)).or_insert(copy);
+        }
     }
     wanted
 }

@@ -99,13 +99,14 @@ async fn leader_slots(
     );
     let names: Vec<String> = names.iter().cloned().collect();
     let found = slots::read(&leader, &names).await?;
-    let is_configured = |original: &LeaderSlot| match settings.cluster.slots.permanent.get(&original.name) {
+    let is_wanted = |original: &LeaderSlot| match settings.cluster.slots.permanent.get(&original.name) {
         Some(PermanentSlot::Logical { database, plugin }) => {
             *database == original.database && *plugin == original.plugin
         }
-        _ => false,
+        Some(PermanentSlot::Physical { .. }) => false,
+        None => context.view.status.consumer_slots.contains_key(&original.name),
     };
-    let mut originals: Vec<LeaderSlot> = found.into_iter().filter(is_configured).collect();
+    let mut originals: Vec<LeaderSlot> = found.into_iter().filter(is_wanted).collect();
     ensure!(
         !originals.is_empty(),
         "{from} has no such slots with the database and plugin of the cluster's settings"

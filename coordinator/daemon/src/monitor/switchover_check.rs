@@ -6,6 +6,7 @@ use std::time::Duration;
 use matriarch_api::command::CommandReply;
 use matriarch_api::command::switchover::{CHECK_SWITCHOVER, Objection, SwitchoverCheck};
 use matriarch_config::NodeName;
+use matriarch_core::slots::{left_behind_text, missing_on_member};
 use matriarch_core::{Obstacle, STANDSTILL, planned_obstacle};
 use matriarch_dcs::{Moment, PeerAnswer};
 use matriarch_postgres::fitness;
@@ -48,7 +49,7 @@ pub async fn run(context: JobContext, obstacles: BTreeMap<NodeName, Option<Strin
                 };
                 Some(Objection { cause: obstacle.to_string(), is_passing })
             }
-            (None, None) => None,
+            (None, None) => missing_slots(&context, &name, &last),
         };
         candidates.insert(name.to_string(), objection);
     }
@@ -65,6 +66,15 @@ async fn ask(context: &JobContext) -> Answers {
         });
     }
     requests.join_all().await.into_iter().flatten().collect()
+}
+
+/// Objects to a member that lacks logical slots of the leader.
+fn missing_slots(context: &JobContext, name: &NodeName, answers: &Answers) -> Option<Objection> {
+    let (settings, slots_of) = (&context.settings, |name| answers.get(name)?.1.logical_slots.as_ref());
+    let missing =
+        missing_on_member(&settings.cluster, &context.view, slots_of(&settings.node.name), slots_of(name));
+    (!missing.is_empty() && settings.cluster.standby_cluster.is_none())
+        .then(|| Objection { cause: left_behind_text(name.as_str(), &missing), is_passing: false })
 }
 
 fn obstacle(context: &JobContext, name: &NodeName, first: &Answers, last: &Answers) -> Option<Obstacle> {

@@ -197,6 +197,7 @@ impl Node {
         }
         // The next cycle checks if the operator has changed the list.
         settings.standby_slots.clone_from(&self.config.settings.standby_slots);
+        settings.has_consumer_slots = self.config.settings.has_consumer_slots;
         settings.hosts.clone_from(&self.config.settings.hosts);
         settings.holds_writes = self.config.settings.holds_writes;
         for warning in &settings.postgres.warnings {

@@ -3,8 +3,8 @@
 use matriarch_config::{SynchronousMode, VersionFeature};
 use matriarch_core::{
     CommitProgress, ControlState, DataDirState, DiskState, Job, JobsState, LeaderHost, Observation,
-    OpenRequests, ProcessState, ReplicationSlot, RunningPostgres, Standby, Storage, StoreState, Task,
-    Timelines, Unfinished, Upstream, WalSender, WritesEnded,
+    OpenRequests, ProcessState, RunningPostgres, Standby, Storage, StoreState, Task, Timelines, Unfinished,
+    Upstream, WalSender, WritesEnded,
 };
 use matriarch_dcs::{Lsn, Moment, Timeline, WalEnd};
 use matriarch_postgres::controldata::DbState;
@@ -16,6 +16,7 @@ use matriarch_postgres::{Conninfo, parameters, replication, run_blocking};
 use crate::lease::fencer::{firewall, watchdog};
 use crate::node::Node;
 use crate::node::decisions::UNREADABLE;
+use crate::node::replication_slots;
 
 /// How long a cycle waits for the removal of a marker file.
 const MARKER_REMOVAL_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(500);
@@ -427,25 +428,7 @@ fn running(
         } else {
             WalEnd::of_primary(server_status.write)
         },
-        slots: server_status
-            .slots
-            .iter()
-            // Temporary slots belong to a session.
-            .filter(|slot| !slot.temporary)
-            .map(|slot| ReplicationSlot {
-                name: slot.name.clone(),
-                physical: slot.kind == "physical",
-                active: slot.active,
-                restart: slot.restart.map(Lsn),
-                database: slot.database.clone(),
-                plugin: slot.plugin.clone(),
-                confirmed: slot.confirmed.map(Lsn),
-                holds_xmin: slot.kind == "physical" && (slot.xmin.is_some() || slot.catalog_xmin.is_some()),
-                lost: slot.wal_status.as_deref() == Some("lost"),
-                failover: slot.failover,
-                synced: slot.synced,
-            })
-            .collect(),
+        slots: replication_slots::of(server_status),
         syncs_slots: server_status.standby.syncs_slots,
         temporary_copies: (server_status.slots.iter())
             .filter(|slot| slot.temporary && slot.synced)

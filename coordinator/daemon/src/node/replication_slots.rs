@@ -8,10 +8,11 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use matriarch_core::slots::{STANDBY_SLOTS, SlotProblem};
-use matriarch_core::{Observation, SlotChange, slots};
-use matriarch_dcs::Moment;
+use matriarch_core::{Observation, ReplicationSlot, SlotChange, slots};
+use matriarch_dcs::{Lsn, Moment};
 use matriarch_postgres::query::{PostgresSession, QueryError, SessionTimeouts};
 use matriarch_postgres::slots::{advance, create, create_logical, drop_slot};
+use matriarch_postgres::status_query::ServerStatus;
 use tokio::task::JoinSet;
 
 use crate::log::retries::Retries;
@@ -29,6 +30,29 @@ const REMINDERS: u32 = 6;
 pub struct SlotSyncAttempts {
     next: Moment,
     times: u32,
+}
+
+/// Returns the slots of the server, as the decisions see them.
+pub(super) fn of(server_status: &ServerStatus) -> Vec<ReplicationSlot> {
+    server_status
+        .slots
+        .iter()
+        // Temporary slots belong to a session.
+        .filter(|slot| !slot.temporary)
+        .map(|slot| ReplicationSlot {
+            name: slot.name.clone(),
+            physical: slot.kind == "physical",
+            active: slot.active,
+            restart: slot.restart.map(Lsn),
+            database: slot.database.clone(),
+            plugin: slot.plugin.clone(),
+            confirmed: slot.confirmed.map(Lsn),
+            holds_xmin: slot.kind == "physical" && (slot.xmin.is_some() || slot.catalog_xmin.is_some()),
+            lost: slot.wal_status.as_deref() == Some("lost"),
+            failover: slot.failover,
+            synced: slot.synced,
+        })
+        .collect()
 }
 
 impl Node {
@@ -74,6 +98,12 @@ impl Node {
                 tracing::info!("{STANDBY_SLOTS} is now '{names}'");
             }
             Arc::make_mut(&mut self.config.settings).standby_slots = names;
+            self.config.must_apply = true;
+            self.wakeup.at = Moment::now();
+        }
+        let has_consumer_slots = seen.store.view.as_ref().map(|view| !view.status.consumer_slots.is_empty());
+        if let Some(now) = has_consumer_slots.filter(|now| *now != self.config.settings.has_consumer_slots) {
+            Arc::make_mut(&mut self.config.settings).has_consumer_slots = now;
             self.config.must_apply = true;
             self.wakeup.at = Moment::now();
         }

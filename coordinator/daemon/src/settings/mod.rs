@@ -64,6 +64,8 @@ pub struct Settings {
     pub version: u32,
     /// `synchronized_standby_slots` for this member, if the operator has set it.
     pub standby_slots: Option<String>,
+    /// True while the leader has logical slots that their consumers have created.
+    pub has_consumer_slots: bool,
     /// The hosts of the members, this one first. Those of removed members begin with `-`. Empty without a partner
     /// cluster.
     pub hosts: Vec<String>,
@@ -156,6 +158,7 @@ impl Settings {
             server,
             version,
             standby_slots: None,
+            has_consumer_slots: false,
             hosts: Vec::new(),
             holds_writes: false,
         }
@@ -314,6 +317,10 @@ impl Settings {
         parameters.extend(self.postgres.overlays.of(role).parameters.clone());
         if let (Some(listed), Some(names)) = (parameters.get_mut(STANDBY_SLOTS), &self.standby_slots) {
             listed.clone_from(names);
+        }
+        // The primary must keep the catalog rows that the copies of these slots need.
+        if self.has_consumer_slots {
+            parameters.insert("hot_standby_feedback".to_owned(), "on".to_owned());
         }
         if self.cluster.standby_cluster.is_none() && !self.cluster.generations.is_empty() {
             parameters

@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use matriarch_api::status::{ReplicationRow, ServerInfo, WalPosition};
 use matriarch_api::wall_clock;
-use matriarch_config::{NodeName, PermanentSlot, SynchronousMode, VersionFeature};
-use matriarch_core::slots::inherit_logical_slots;
+use matriarch_config::{NodeName, PermanentSlot, SynchronousMode};
+use matriarch_core::slots::{consumer_slots, inherit_logical_slots};
 use matriarch_core::sync::resolver::RequiredAcks;
 use matriarch_core::sync::{leave, standby_names};
 use matriarch_core::{DataDirState, Memory, Task, slot_name};
@@ -17,7 +17,7 @@ use matriarch_dcs::{
 use matriarch_postgres::status_query::{ServerStatus, SlotRow};
 use matriarch_postgres::waldump;
 
-use crate::node::Node;
+use crate::node::{Node, replication_slots};
 use crate::settings::Settings;
 
 /// The leader's `status`: its position, its slots, and the member slots to keep. Unusable slots are
@@ -51,6 +51,7 @@ pub fn leader_status(
         retain_slots: BTreeSet::new(),
         failover_slots,
         lost_slots,
+        consumer_slots: consumer_slots(cluster, &replication_slots::of(server_status)),
     };
     if cluster.standby_cluster.is_none() {
         let exists = |name: &str| server_status.slots.iter().any(|slot| slot.name == name);
@@ -67,8 +68,10 @@ pub fn leader_status(
     let own_slot = slot_name(me.as_str()).into_owned();
     status.slots.insert(own_slot.clone(), server_status.position());
     if member_ttl.is_zero() {
-        // Member slots are dropped with the members, so publish only permanent slots.
-        status.slots.retain(|name, _| cluster.slots.permanent.contains_key(name));
+        // Member slots are dropped with the members, so publish only the others.
+        status.slots.retain(|name, _| {
+            cluster.slots.permanent.contains_key(name) || status.consumer_slots.contains_key(name)
+        });
         return status;
     }
     let streams = |member: &&Member| member.tags.may_stream();
@@ -140,18 +143,11 @@ fn is_usable(slot: &SlotRow, cluster: &matriarch_config::ClusterConfig) -> bool 
     matches_settings && slot.wal_status.as_deref() != Some("lost")
 }
 
-/// Logical slots whose consumers could continue if this server became leader. `None` if Postgres 17
-/// should synchronise slots on this standby but is not configured for it.
-pub fn logical_slots(server_status: &ServerStatus) -> Option<Vec<String>> {
-    if server_status.in_recovery
-        && VersionFeature::SyncsSlots.of(server_status.version)
-        && !server_status.standby.syncs_slots
-    {
-        return None;
-    }
+/// Logical slots whose consumers could continue if this server became leader.
+pub fn logical_slots(server_status: &ServerStatus) -> Vec<String> {
     let usable = server_status.slots.iter().filter(|slot| slot.kind == "logical" && !slot.temporary);
     let usable = usable.filter(|slot| slot.wal_status.as_deref() != Some("lost"));
-    Some(usable.map(|slot| slot.name.clone()).collect())
+    usable.map(|slot| slot.name.clone()).collect()
 }
 
 /// The member record without positions. Any other change is written at once.
@@ -218,6 +214,7 @@ impl PositionFilter {
             || before.current_site != now.current_site
             || before.failover_slots != now.failover_slots
             || before.lost_slots != now.lost_slots
+            || before.consumer_slots != now.consumer_slots
             || !permanent_slots(before).eq(permanent_slots(now))
         {
             return true;

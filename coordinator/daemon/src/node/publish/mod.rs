@@ -217,9 +217,7 @@ impl Node {
                 has_copied: Some(self.jobs.has_copied),
                 partner: self.members.partner.role(),
                 copy_failed: self.jobs.copy_failed.clone().unwrap_or_default(),
-                logical_slots: server_status
-                    .as_ref()
-                    .and_then(|(_, server_status)| logical_slots(server_status)),
+                logical_slots: server_status.as_ref().map(|(_, server_status)| logical_slots(server_status)),
                 replicates_from_epoch: self.replicates_from_epoch(&view, server_status.as_ref()),
             },
             last_cycle: now,
