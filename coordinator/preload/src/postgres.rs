@@ -30,6 +30,14 @@ pub type ProcessUtility = unsafe extern "C" fn(Opaque, Opaque, bool, c_uint, Opa
 /// three words can be passed on in both cases.
 pub type CheckPermissions = unsafe extern "C" fn(usize, usize, usize) -> bool;
 
+/// `object_access_hook_type`: the kind of access, the catalog, the object, its column, and an argument.
+pub type ObjectAccess = unsafe extern "C" fn(c_uint, u32, u32, c_int, Opaque);
+/// A value of `ObjectAccessType`.
+pub const OAT_FUNCTION_EXECUTE: c_uint = 4;
+/// The OIDs of two functions.
+pub const F_LO_OPEN: u32 = 952;
+pub const F_LOREAD: u32 = 954;
+
 // A process of Postgres has one thread. The variables are atomic because its signal handlers write some of them.
 unsafe extern "C" {
     pub safe static InterruptPending: AtomicI32;
@@ -40,6 +48,8 @@ unsafe extern "C" {
     pub safe static ProcessUtility_hook: AtomicPtr<c_void>;
     /// A `CheckPermissions`, or null.
     pub safe static ExecutorCheckPerms_hook: AtomicPtr<c_void>;
+    /// An `ObjectAccess`, or null.
+    pub safe static object_access_hook: AtomicPtr<c_void>;
 
     /// Has the type of the hook.
     pub fn standard_ProcessUtility();

@@ -2,7 +2,7 @@
 //!
 //! The check comes after the statement has taken its snapshot. So no later leader had answered when that was taken.
 
-use core::ffi::{CStr, c_char, c_void};
+use core::ffi::{CStr, c_char, c_int, c_uint, c_void};
 use core::mem::transmute;
 use core::ptr::{null, null_mut};
 use core::sync::atomic::AtomicPtr;
@@ -10,7 +10,7 @@ use core::sync::atomic::Ordering::{Relaxed, SeqCst};
 
 use crate::lease_page::LeasePage;
 use crate::libc;
-use crate::postgres::{self, CheckPermissions, Opaque, PGC_POSTMASTER, PGC_USERSET};
+use crate::postgres::{self, CheckPermissions, ObjectAccess, Opaque, PGC_POSTMASTER, PGC_USERSET};
 
 /// Time between two checks for interrupts, in nanoseconds. A signal also ends the wait.
 const WAIT_STEP: u64 = 100_000_000;
@@ -26,10 +26,11 @@ static mut IS_ON: bool = true;
 static mut FILE: *const c_char = null();
 /// The mapping of that file in this process, or null.
 static PAGE: AtomicPtr<LeasePage> = AtomicPtr::new(null_mut());
-/// The hook of another library, or null.
-static NEXT_HOOK: AtomicPtr<c_void> = AtomicPtr::new(null_mut());
+/// The hooks of another library, or null.
+static NEXT_STATEMENT_HOOK: AtomicPtr<c_void> = AtomicPtr::new(null_mut());
+static NEXT_ACCESS_HOOK: AtomicPtr<c_void> = AtomicPtr::new(null_mut());
 
-/// Defines the parameters and installs the hook. Postgres calls it for each plan that it runs, and for `COPY`.
+/// Defines the parameters and installs the hooks.
 pub fn init() {
     // SAFETY: the texts and the variables last as long as the process.
     unsafe {
@@ -59,23 +60,47 @@ pub fn init() {
         );
     }
     let ours = before_statement as CheckPermissions as Opaque;
-    NEXT_HOOK.store(postgres::ExecutorCheckPerms_hook.swap(ours, Relaxed), Relaxed);
+    NEXT_STATEMENT_HOOK.store(postgres::ExecutorCheckPerms_hook.swap(ours, Relaxed), Relaxed);
+    let ours = before_access as ObjectAccess as Opaque;
+    NEXT_ACCESS_HOOK.store(postgres::object_access_hook.swap(ours, Relaxed), Relaxed);
 }
 
+/// Postgres calls this for each plan that it runs, and for `COPY`.
 unsafe extern "C" fn before_statement(first: usize, second: usize, third: usize) -> bool {
-    // SAFETY: the process has one thread.
-    if unsafe { IS_ON } {
-        wait_for_lease();
-    }
+    wait_for_lease();
     // SAFETY: the next hook is null or has the type of this one, and gets the arguments that Postgres has passed.
     unsafe {
-        let next = transmute::<Opaque, Option<CheckPermissions>>(NEXT_HOOK.load(Relaxed));
+        let next = transmute::<Opaque, Option<CheckPermissions>>(NEXT_STATEMENT_HOOK.load(Relaxed));
         next.is_none_or(|next| next(first, second, third))
+    }
+}
+
+/// Drivers read large objects with the fast-path interface, which runs no plan.
+unsafe extern "C" fn before_access(
+    access: c_uint,
+    catalog: u32,
+    object: u32,
+    column: c_int,
+    argument: Opaque,
+) {
+    if access == postgres::OAT_FUNCTION_EXECUTE && matches!(object, postgres::F_LO_OPEN | postgres::F_LOREAD)
+    {
+        wait_for_lease();
+    }
+    // SAFETY: as in `before_statement`.
+    unsafe {
+        if let Some(next) = transmute::<Opaque, Option<ObjectAccess>>(NEXT_ACCESS_HOOK.load(Relaxed)) {
+            next(access, catalog, object, column, argument);
+        }
     }
 }
 
 /// Returns when the lease covers the arrival of this statement. So a slow network delays it by one round trip.
 fn wait_for_lease() {
+    // SAFETY: the process has one thread.
+    if !unsafe { IS_ON } {
+        return;
+    }
     let mut arrived = None;
     while let Some(page) = page() {
         let changes = page.changes.load(SeqCst);

@@ -5,13 +5,16 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use matriarch_dcs::Moment;
+use matriarch_os::program::Program;
 use matriarch_postgres::conf::{self, STANDBY_NAMES};
 use matriarch_postgres::preload::LibraryState;
 use matriarch_postgres::start_stop::{self, ShutdownMode, StartRole};
-use matriarch_postgres::{PostgresSession, initdb, parameters};
+use matriarch_postgres::{PostgresSession, Postmaster, initdb, parameters};
 use tokio::task::JoinSet;
 
 use super::{LONG, TestDir, TestInstance, directories, packages, real, until};
+use crate::lease::reads::ReadLease;
 
 const CANCELLED: &str = "57014";
 const WAITING: &str = "FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
@@ -27,6 +30,9 @@ const COMMITS: [(&str, &str, Option<&str>); 7] = [
     ("", "CALL add_and_sleep(4)", Some(CANCELLED)),
     ("SET statement_timeout = 200", "CALL add_and_sleep(5)", Some(CANCELLED)),
 ];
+
+const READS: [&str; 4] =
+    ["SELECT * FROM t", "COPY t TO STDOUT", "DO 'BEGIN PERFORM FROM t; END'", "\\lo_export 7 /dev/null"];
 
 /// The trigger cancels its own session as the last thing before the commit.
 const SCHEMA: &str = "CREATE TABLE t (id int); \
@@ -63,21 +69,25 @@ async fn client(node: &TestInstance, first: &str) -> PostgresSession {
 }
 
 #[test]
-fn no_cancel_ends_the_wait_for_a_standby() {
+fn the_library_guards_commits_and_reads_in_each_version() {
     real(async |bench: &TestDir| {
         let installed: Vec<_> =
             (13..=19).filter_map(|major| Some((major, packages::find_major(major)?))).collect();
         assert!(!installed.is_empty());
         for (major, bin_dir) in installed {
             eprintln!("Postgres {major}");
-            cancel_commits(&without_standby(bench, &format!("v{major}"), Some(bin_dir)).await).await;
+            let node = without_standby(bench, &format!("v{major}"), Some(bin_dir)).await;
+            let (postmaster, admin) = node.start(StartRole::Primary).await;
+            assert_eq!(admin.status().await.unwrap().library, LibraryState::Loaded);
+            cancel_commits(&node, &postmaster, &admin).await;
+            read_without_lease(&node, &admin).await;
+            start_stop::stop(&node.paths, &postmaster, ShutdownMode::Immediate, LONG).await.unwrap();
         }
     });
 }
 
-async fn cancel_commits(node: &TestInstance) {
-    let (postmaster, admin) = node.start(StartRole::Primary).await;
-    assert_eq!(admin.status().await.unwrap().library, LibraryState::Loaded);
+/// No cancel ends the wait for a standby.
+async fn cancel_commits(node: &TestInstance, postmaster: &Postmaster, admin: &PostgresSession) {
     let early = client(node, SCHEMA).await.simple("INSERT INTO t VALUES (-1)").await;
     assert_eq!(early.unwrap_err().code(), Some(CANCELLED), "a cancel before the commit aborts");
 
@@ -99,22 +109,59 @@ async fn cancel_commits(node: &TestInstance) {
     }
     let wait = async |since: &str| {
         let sql = format!("SELECT count(*) {WAITING} AND query_start < now() - interval '{since}'");
-        until("all commits wait", async || cell(&admin, &sql).await == COMMITS.len().to_string()).await;
+        until("all commits wait", async || cell(admin, &sql).await == COMMITS.len().to_string()).await;
     };
     wait("0").await;
     admin.simple(&format!("SELECT pg_cancel_backend(pid) {WAITING} AND query !~ '5'")).await.unwrap();
     wait("400ms").await;
     let rows = "SELECT string_agg(id::text, ' ' ORDER BY id) FROM public.t";
-    assert_eq!(cell(&admin, rows).await, "");
+    assert_eq!(cell(admin, rows).await, "");
 
     is_released.store(true, Ordering::Relaxed);
     admin.simple("ALTER SYSTEM SET synchronous_standby_names = ''").await.unwrap();
-    start_stop::reload(&postmaster).unwrap();
+    start_stop::reload(postmaster).unwrap();
     clients.join_all().await;
-    assert_eq!(cell(&admin, rows).await, "1 2 3 4 5");
-    assert_eq!(cell(&admin, "SELECT string_agg(gid, ' ') FROM pg_prepared_xacts").await, "c");
-    assert!(parameters::pending_restart(&admin, &BTreeMap::new()).await.unwrap().is_empty());
-    start_stop::stop(&node.paths, &postmaster, ShutdownMode::Immediate, LONG).await.unwrap();
+    assert_eq!(cell(admin, rows).await, "1 2 3 4 5");
+    assert_eq!(cell(admin, "SELECT string_agg(gid, ' ') FROM pg_prepared_xacts").await, "c");
+    assert!(parameters::pending_restart(admin, &BTreeMap::new()).await.unwrap().is_empty());
+}
+
+/// Starts a session for each of `READS`. The results are their errors.
+fn start_reads(node: &TestInstance) -> JoinSet<String> {
+    let run = |read| {
+        // libpq looks up the functions for large objects once, with a query.
+        let commands = ["SET matriarch.read_lease = off", READS[3], "RESET matriarch.read_lease", read];
+        let psql = Program::new(node.paths.program("psql"))
+            .args(["-XAt", "-U", "admin", "-d", "postgres", "-h", node.sockets()])
+            .args(commands.map(|command| format!("--command={command}")));
+        async move { psql.run(LONG).await.unwrap().errors() }
+    };
+    READS.map(run).into_iter().collect()
+}
+
+/// Each kind of read waits for the read lease, and ends its session if the server is cut off.
+async fn read_without_lease(node: &TestInstance, admin: &PostgresSession) {
+    admin.simple("SELECT lo_from_bytea(7, 'large')").await.unwrap();
+    let lease = ReadLease::default();
+    lease.open(&node.paths);
+    lease.set_terms(true, None);
+    lease.set_primary(true);
+    let waiting = "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'psql' \
+                   AND state ~ 'active|fastpath' AND state_change < now() - interval '200ms'";
+    let reads = start_reads(node);
+    until("all reads wait", async || cell(admin, waiting).await == READS.len().to_string()).await;
+    lease.grant(Moment::now() + LONG);
+    assert_eq!(reads.join_all().await.concat(), "");
+
+    // This also ends the lease.
+    lease.wait_for_predecessor();
+    lease.set_cut_off(true);
+    for error in start_reads(node).join_all().await {
+        assert!(error.contains("this server is cut off from its cluster"), "{error}");
+    }
+    lease.set_primary(false);
+    assert_eq!(start_reads(node).join_all().await.concat(), "");
+    std::fs::remove_file(node.paths.read_lease_file()).unwrap();
 }
 
 /// The list of the operator is loaded too, is shown as it was written, and needs a restart only if it changes.

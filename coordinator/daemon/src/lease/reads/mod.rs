@@ -44,7 +44,7 @@ impl std::fmt::Debug for ReadLease {
 
 impl ReadLease {
     /// Maps the file that the processes of Postgres read.
-    pub(super) fn open(&self, paths: &Paths) {
+    pub fn open(&self, paths: &Paths) {
         let file = paths.read_lease_file();
         match mmap::map(&file) {
             Ok(page) => self.page.get_or_init(|| page).is_cut_off.store(0, SeqCst),
@@ -62,7 +62,7 @@ impl ReadLease {
     }
 
     /// Notes whether the server may be a primary.
-    pub(super) fn set_primary(&self, is_primary: bool) {
+    pub fn set_primary(&self, is_primary: bool) {
         let mut terms = self.terms();
         terms.is_primary = Some(is_primary);
         self.apply(&terms);
@@ -85,7 +85,7 @@ impl ReadLease {
     }
 
     /// Grants nothing until the lease of the leader before has ended. Call it before the server becomes a primary.
-    pub(super) fn wait_for_predecessor(&self) {
+    pub fn wait_for_predecessor(&self) {
         let _terms = self.terms();
         if let Some(page) = self.page.get() {
             page.begins.store((Moment::now() + SUCCESSOR_WAIT).0, SeqCst);
@@ -94,9 +94,11 @@ impl ReadLease {
     }
 
     /// Extends the lease after a proof whose question was sent at this time.
-    fn grant(&self, page: &LeasePage, sent: Moment) {
+    pub fn grant(&self, sent: Moment) {
         let _terms = self.terms();
-        if Moment::now() >= Moment(page.begins.load(SeqCst)) {
+        if let Some(page) = self.page.get()
+            && Moment::now() >= Moment(page.begins.load(SeqCst))
+        {
             page.until.fetch_max((sent + DURATION).0, SeqCst);
             wake_statements(page);
         }

@@ -58,7 +58,7 @@ pub async fn run(flags: Arc<LeaseFlags>, state: watch::Receiver<LeaseState>) {
         let (flags, state) = (Arc::clone(&flags), state.borrow().clone());
         renewals.spawn(async move {
             if let Ok(Some(sent)) = timeout(TIMEOUT, prove(&flags.reads, &state)).await {
-                flags.reads.grant(page, sent);
+                flags.reads.grant(sent);
             }
         });
         sleep(INTERVAL).await;
