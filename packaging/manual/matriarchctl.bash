@@ -1256,7 +1256,7 @@ _matriarchctl() {
             return 0
             ;;
         matriarchctl__subcmd__database__subcmd__add)
-            opts="-f -h --owner --extension --new-password --driver --ca-file --timeout --format --help"
+            opts="-f -h --owner --extension --pool --new-password --driver --ca-file --timeout --format --help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -1267,6 +1267,10 @@ _matriarchctl() {
                     return 0
                     ;;
                 --extension)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --pool)
                     COMPREPLY=($(compgen -f "${cur}"))
                     return 0
                     ;;

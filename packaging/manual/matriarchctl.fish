@@ -133,6 +133,7 @@ complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand database; and 
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand database; and not __fish_seen_subcommand_from add help" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand database; and __fish_seen_subcommand_from add" -l owner -d 'The role [default: the name of the database]' -r
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand database; and __fish_seen_subcommand_from add" -l extension -d 'Create this extension in the database; can be given several times' -r
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand database; and __fish_seen_subcommand_from add" -l pool -d 'The mode of the pools: session, or transaction, with which no statement fails in a switchover' -r
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand database; and __fish_seen_subcommand_from add" -l driver -d 'The driver of the application' -r -f -a "libpq\t'C, and everything that uses libpq, such as psql'
 psycopg\t'Python'
 sqlalchemy\t'Python, with psycopg'
@@ -316,7 +317,7 @@ complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand handover" -l f
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand handover" -s h -l help -d 'Print help'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand member; and not __fish_seen_subcommand_from add remove help" -s h -l help -d 'Print help'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand member; and not __fish_seen_subcommand_from add remove help" -f -a "add" -d 'Print the command that a new host runs to join the cluster'
-complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand member; and not __fish_seen_subcommand_from add remove help" -f -a "remove" -d 'Stop a member, and remove it from the store, the slots and the alerts; its data directory stays'
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand member; and not __fish_seen_subcommand_from add remove help" -f -a "remove" -d 'Stop a member, remove it from the cluster, and change the shared passwords; its data directory stays'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand member; and not __fish_seen_subcommand_from add remove help" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand member; and __fish_seen_subcommand_from add" -l site -d 'Its site, if the cluster has sites' -r
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand member; and __fish_seen_subcommand_from add" -s f -l format -d 'Output format' -r -f -a "text\t''
@@ -327,7 +328,7 @@ json\t''"
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand member; and __fish_seen_subcommand_from remove" -l force -l yes -d 'Do not ask'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand member; and __fish_seen_subcommand_from remove" -s h -l help -d 'Print help'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand member; and __fish_seen_subcommand_from help" -f -a "add" -d 'Print the command that a new host runs to join the cluster'
-complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand member; and __fish_seen_subcommand_from help" -f -a "remove" -d 'Stop a member, and remove it from the store, the slots and the alerts; its data directory stays'
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand member; and __fish_seen_subcommand_from help" -f -a "remove" -d 'Stop a member, remove it from the cluster, and change the shared passwords; its data directory stays'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand member; and __fish_seen_subcommand_from help" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand store; and not __fish_seen_subcommand_from members add remove dump load new-secret help" -s h -l help -d 'Print help'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand store; and not __fish_seen_subcommand_from members add remove dump load new-secret help" -f -a "members" -d 'Show the members of the embedded store'
@@ -577,7 +578,7 @@ complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and not 
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and not __fish_seen_subcommand_from list topology top activity history version dsn database connection-string haproxy query show-config edit-config why switchover failover restart operation reload reinit pause resume demote-cluster promote-cluster pair-cluster flush verify handover member store backup restore quarantine audit approvals tls upgrade reindex new-passwords hash-password remove help" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and __fish_seen_subcommand_from database" -f -a "add" -d 'Create a database and the role that owns it, and print the application\'s URI'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and __fish_seen_subcommand_from member" -f -a "add" -d 'Print the command that a new host runs to join the cluster'
-complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and __fish_seen_subcommand_from member" -f -a "remove" -d 'Stop a member, and remove it from the store, the slots and the alerts; its data directory stays'
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and __fish_seen_subcommand_from member" -f -a "remove" -d 'Stop a member, remove it from the cluster, and change the shared passwords; its data directory stays'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and __fish_seen_subcommand_from store" -f -a "members" -d 'Show the members of the embedded store'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and __fish_seen_subcommand_from store" -f -a "add" -d 'Add a new member to the store; then start it with an empty raft.data_dir'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and __fish_seen_subcommand_from store" -f -a "remove" -d 'Remove a member permanently'
