@@ -1,7 +1,8 @@
 //! How long an application's driver waits for a server that accepts no data, and the options that tell it so.
 //!
 //! TCP cannot tell a silent host from a server that has stopped reading, such as a `COPY` that waits for a lock:
-//! `tcp_user_timeout` ends both. Keepalives end only a connection to a silent host, but only while no data is on its way.
+//! `tcp_user_timeout` ends both. Keepalives end only a connection to a silent host, but only while no data is on its
+//! way.
 
 use std::str::FromStr;
 use std::time::Duration;

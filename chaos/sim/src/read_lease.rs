@@ -3,7 +3,7 @@
 
 use matriarch_config::NodeName;
 use matriarch_core::Observation;
-use matriarch_core::sync::read_lease::{self, CommitQuorum, DURATION, SUCCESSOR_WAIT};
+use matriarch_core::read_lease::{self, CommitQuorum, DURATION, SUCCESSOR_WAIT};
 use matriarch_dcs::{Epoch, Moment};
 
 use super::World;
@@ -106,12 +106,7 @@ impl World {
             return false;
         };
         let has_key = self.store.records.leader.as_ref().is_some_and(|key| key.epoch == epoch);
-        (has_key && self.connected(&node.name))
-            || daemon
-                .failsafe
-                .allowed_until
-                .is_some_and(|(promised, until)| promised == epoch && local < until)
-            || self.is_backed_by_standbys(node, epoch)
+        (has_key && self.connected(&node.name)) || self.is_backed_by_standbys(node, epoch)
     }
 
     fn is_backed_by_standbys(&self, node: &SimNode, epoch: Epoch) -> bool {

@@ -1,4 +1,5 @@
-//! A session through the printed URI or through a pool is a real session. `sessions.py` has a test for each kind of state.
+//! A session through the printed URI or through a pool is a real session. `sessions.py` has a test for each kind of
+//! state.
 
 use std::process::Command;
 use std::time::Duration;

@@ -26,6 +26,7 @@ mod operator;
 mod partner;
 mod peers;
 mod postgres;
+pub mod read_lease;
 mod reason;
 mod recorded_decision;
 mod replica;

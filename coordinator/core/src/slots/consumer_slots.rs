@@ -18,7 +18,8 @@ use crate::slots::wanted::is_ignored;
 /// The least time for which an unused logical slot stays. Its consumer must be able to reconnect after a failover, also
 /// with `member_slots_ttl: 0`.
 const MIN_UNUSED_TIME: Duration = Duration::from_secs(30 * 60);
-/// Every second standby waits this long before it restarts for a copy, so that the others confirm the commits meanwhile.
+/// Every second standby waits this long before it restarts for a copy, so that the others confirm the commits
+/// meanwhile.
 const SECOND_TURN: Duration = Duration::from_secs(3);
 
 /// Returns those of the leader's slots that their consumers have created, and that can be used.

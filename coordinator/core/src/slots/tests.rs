@@ -210,6 +210,7 @@ fn only_the_slot_of_an_absent_member_is_given_up_for_disk_space() {
         restart: Some(Lsn(0)),
         database: None,
         plugin: None,
+        confirmed: None,
         failover: false,
         ..slot(name)
     };

@@ -5,7 +5,6 @@ pub mod client_gate;
 pub mod detach;
 pub mod leave;
 pub mod primary;
-pub mod read_lease;
 pub(crate) mod replaced_leader;
 pub mod resolver;
 pub mod standby_names;

@@ -487,7 +487,8 @@ async fn keep_recovery_wal(
     saved_wal: &WalBackup,
     options: &RewindOptions,
 ) -> Result<RecoveryWal, RewindError> {
-    // This control file is from before the crash recovery. If its checkpoint is not common, the last common one is unknown.
+    // This control file is from before the crash recovery. If its checkpoint is not common, the last common one is
+    // unknown.
     let control = controldata::read_from(paths, &saved_wal.part()).await?;
     let start = if control.checkpoint < options.fork { control.redo } else { Lsn(0) };
     let on_source = async {

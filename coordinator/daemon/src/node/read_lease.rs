@@ -1,7 +1,7 @@
 //! Tells the lease thread whether statements need the read lease, and which standbys can renew it.
 
 use matriarch_core::Observation;
-use matriarch_core::sync::read_lease::{self, CommitQuorum};
+use matriarch_core::read_lease::{self, CommitQuorum};
 
 use crate::lease::reads::renew::QuorumContact;
 use crate::node::Node;

@@ -185,8 +185,8 @@ impl Console {
         Ok(ours.map(busy).sum())
     }
 
-    /// Disconnects the clients of these rows of `SHOW SERVERS`. PgBouncer before 1.24 can only disconnect all clients of
-    /// a database, which is paused afterwards.
+    /// Disconnects the clients of these rows of `SHOW SERVERS`. PgBouncer before 1.24 can only disconnect all clients
+    /// of a database, which is paused afterwards.
     pub async fn disconnect(&self, servers: &[ConsoleRow]) -> Result<(), ConsoleError> {
         let linked: Vec<_> =
             servers.iter().filter(|row| row.get("link").is_some_and(|it| !it.is_empty())).collect();

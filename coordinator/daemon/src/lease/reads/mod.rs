@@ -1,5 +1,5 @@
 //! The daemon's side of the read lease. The preloaded library lets statements wait for it, and
-//! `matriarch_core::sync::read_lease` has the rules.
+//! `matriarch_core::read_lease` has the rules.
 
 #[path = "../../../../preload/src/lease_page.rs"]
 mod lease_page;
@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
-use matriarch_core::sync::read_lease::{DURATION, SUCCESSOR_WAIT};
+use matriarch_core::read_lease::{DURATION, SUCCESSOR_WAIT};
 use matriarch_dcs::{Dcs, Moment};
 use matriarch_fencing::test_faults::{self, Safety};
 use matriarch_postgres::Paths;

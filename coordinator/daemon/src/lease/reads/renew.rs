@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use matriarch_api::client::RestClient;
 use matriarch_config::NodeName;
-use matriarch_core::sync::read_lease::CommitQuorum;
+use matriarch_core::read_lease::CommitQuorum;
 use matriarch_dcs::{Epoch, Moment, PeerAnswer};
 use serde_json::Value;
 use tokio::sync::watch;
@@ -68,9 +68,6 @@ pub async fn run(flags: Arc<LeaseFlags>, state: watch::Receiver<LeaseState>) {
 /// Returns a time at which no later leader had begun its promotion. `None` if that is not known.
 async fn prove(reads: &ReadLease, state: &LeaseState) -> Option<Moment> {
     let (sent, epoch) = (Moment::now(), state.leading()?.epoch);
-    if state.failsafe_deadline.is_some_and(|(promised, until)| promised == epoch && sent < until) {
-        return Some(sent);
-    }
     let by_store = async { reads.store.get()?.has_leader_of(epoch, TIMEOUT).await.ok()?.then_some(sent) };
     let by_standbys = async {
         sleep(STORE_PATIENCE).await;

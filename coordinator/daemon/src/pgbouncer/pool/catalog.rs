@@ -14,8 +14,8 @@ use serde::Deserialize;
 
 use super::CONSOLE_USER;
 
-/// Returns two texts that change with the result of [`CATALOG`], at a fraction of its cost. The second one is the same on
-/// each member, and changes with each catalog that Postgres consults for a login.
+/// Returns two texts that change with the result of [`CATALOG`], at a fraction of its cost. The second one is the same
+/// on each member, and changes with each catalog that Postgres consults for a login.
 const VERSION: &str = "SELECT pg_conf_load_time(), concat_ws(' ', \
      (SELECT row(count(*), sum(xmin::text::int8), count(*) FILTER (WHERE rolvaliduntil < now())) FROM pg_authid), \
      (SELECT row(count(*), sum(xmin::text::int8)) FROM pg_auth_members), \

@@ -155,9 +155,9 @@ impl PoolInput<'_> {
         wanted.min(process::most_clients())
     }
 
-    /// Clients wait longer than any pause. With `server_lifetime = 0`, a session gets a new connection that ends with it,
-    /// so Postgres decides about each one. No limit of TCP ends a slow peer: the keepalives only find a host that has
-    /// restarted or was silent for 20 minutes, and the daemons end the connections to an old primary.
+    /// Clients wait longer than any pause. With `server_lifetime = 0`, a session gets a new connection that ends with
+    /// it, so Postgres decides about each one. No limit of TCP ends a slow peer: the keepalives only find a host that
+    /// has restarted or was silent for 20 minutes, and the daemons end the connections to an old primary.
     fn general(&self, dir: &Path) -> String {
         let (pool, place) = (self.pool, dir.display());
         let lifetime =

@@ -353,8 +353,8 @@ impl PoolKeeper {
         }
     }
 
-    /// Connects to the running PgBouncer. Ends it if it listens elsewhere than it should, has long been silent, is out of
-    /// files, or was updated and has no clients.
+    /// Connects to the running PgBouncer. Ends it if it listens elsewhere than it should, has long been silent, is out
+    /// of files, or was updated and has no clients.
     async fn check_process(&mut self, settings: &Settings, pool: &PoolConfig) -> anyhow::Result<()> {
         let (dir, Some(running)) = (process::directory(settings), &self.process) else { return Ok(()) };
         let (condition, now) = (running.condition().await, Moment::now());
@@ -491,7 +491,8 @@ impl PoolKeeper {
         if loaded == *wanted {
             return Ok(());
         }
-        // A RELOAD can cancel the logins in progress, and clients then get errors (findings/pgbouncer-reload-with-tls.sh).
+        // A RELOAD can cancel the logins in progress, and clients then get errors
+        // (findings/pgbouncer-reload-with-tls.sh).
         let end = Moment::now() + LOGIN_TIMEOUT;
         loop {
             if console.is_paused(&pool.control).await? {
@@ -502,8 +503,9 @@ impl PoolKeeper {
             }
             tokio::time::sleep(LOGIN_POLL_INTERVAL).await;
         }
-        // PgBouncer answers a login from its memory of an earlier one. After RECONNECT, it asks Postgres again. An older
-        // one does the same for a RELOAD, and the second command would cancel the logins that the first has caused.
+        // PgBouncer answers a login from its memory of an earlier one. After RECONNECT, it asks Postgres again. An
+        // older one does the same for a RELOAD, and the second command would cancel the logins that the first has
+        // caused.
         let is_stale = files::logins_digest(&loaded) != files::logins_digest(wanted);
         let reconnects =
             self.version.is_some_and(|it| files::reconnects_in_reload(it, &self.background.settings()));

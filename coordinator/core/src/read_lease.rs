@@ -4,7 +4,8 @@
 //! Each of these proves that no later leader had begun its promotion when the question was sent:
 //! - The store shows the leader key of this epoch.
 //! - The standbys of a [`CommitQuorum`] still stream from this epoch. One of them must leave before a promotion.
-//! - Members have promised in failsafe mode not to vote.
+//!
+//! The promises of failsafe mode prove nothing: once that mode is switched off, a successor needs no votes.
 
 use alloc::collections::BTreeSet;
 use core::time::Duration;
