@@ -28,6 +28,9 @@ const MODE: u32 = 0o600;
 const CLIENTS: i64 = 1000;
 /// For how long transactions share a connection to Postgres, in seconds.
 const SHARED_LIFETIME: u32 = 3600;
+/// How long a new session waits for its connection, in seconds. PgBouncer answers a login from its memory, and does not
+/// tell the client if Postgres then refuses it.
+const SESSION_WAIT: u64 = 15;
 /// From this version on, each database can have its own `server_lifetime`.
 const OWN_LIFETIMES: PgBouncerVersion = PgBouncerVersion(1, 23);
 /// From this version on, PgBouncer passes on the startup parameters that Postgres does not report.
@@ -155,9 +158,14 @@ impl PoolInput<'_> {
         wanted.min(process::most_clients())
     }
 
-    /// Clients wait longer than any pause. With `server_lifetime = 0`, a session gets a new connection that ends with
-    /// it, so Postgres decides about each one. No limit of TCP ends a slow peer: the keepalives only find a host that
-    /// has restarted or was silent for 20 minutes, and the daemons end the connections to an old primary.
+    /// Returns how long a client waits for a connection to Postgres, in seconds. Transactions outlast any pause.
+    fn wait_timeout(&self) -> u64 {
+        if self.pools_transactions() { self.pool.control.pause_timeout.as_secs() * 2 } else { SESSION_WAIT }
+    }
+
+    /// With `server_lifetime = 0`, a session gets a new connection that ends with it, so Postgres decides about each
+    /// one. No limit of TCP ends a slow peer: the keepalives only find a host that has restarted or was silent for 20
+    /// minutes, and the daemons end the connections to an old primary.
     fn general(&self, dir: &Path) -> String {
         let (pool, place) = (self.pool, dir.display());
         let lifetime =
@@ -175,7 +183,7 @@ impl PoolInput<'_> {
             listen_addresses(self.settings).join(","),
             pool.port,
             self.max_clients(),
-            wait = pool.control.pause_timeout.as_secs() * 2,
+            wait = self.wait_timeout(),
         );
         if self.version >= PgBouncerVersion::FOR_TRANSACTIONS {
             text.push_str("max_prepared_statements = 200\n");
