@@ -117,14 +117,6 @@ async fn a_new_cluster_checks_its_host_and_leaves_logical_replication_off() {
     ] {
         leader.sql(sql).await.unwrap();
     }
-    // In a synchronous mode, the leader makes it wait for a standby, whatever its owner has chosen.
-    for (value, result) in [("off", "on"), ("local", "on"), ("remote_apply", "remote_apply")] {
-        leader.sql(&format!("alter subscription prices set (synchronous_commit = {value})")).await.unwrap();
-        cluster
-            .wait_answer(leader, "select subsynccommit from pg_subscription", result, TIMEOUT)
-            .await
-            .unwrap();
-    }
     done(&cluster, &["backup", "check"]).await;
 
     let new = Cluster::prepare(Spec::like_patroni(1)).await.unwrap();

@@ -34,8 +34,9 @@ async fn started(node: &ClusterNode) -> anyhow::Result<String> {
 
 /// Replaces the node's `postgres` with a script that first runs the commands of [`next_start`].
 async fn wrap_postgres(cluster: &Cluster, node: &ClusterNode) -> anyhow::Result<()> {
-    let first = "[ \"$1\" = -D ] && mv $0.first $0.now && . $0.now";
-    stand_in(cluster, node, "postgres", first).await.map(drop)
+    // The trial of the library has another directory.
+    let first = format!("[ \"$1 $2\" = '-D {}' ] && mv $0.first $0.now && . $0.now", node.data().display());
+    stand_in(cluster, node, "postgres", &first).await.map(drop)
 }
 
 /// Sets the commands that run before the server starts the next time.

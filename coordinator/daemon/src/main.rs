@@ -25,7 +25,6 @@ mod settings;
 mod settings_file;
 mod startup;
 mod store;
-mod subscriptions;
 #[cfg(test)]
 mod tests;
 mod upgrade;

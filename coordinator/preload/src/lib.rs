@@ -14,6 +14,7 @@ mod magic;
 mod parameters;
 mod postgres;
 mod read_lease;
+mod subscriptions;
 
 /// Postgres calls this once, after it has loaded the library.
 #[unsafe(no_mangle)]
@@ -21,6 +22,7 @@ pub extern "C" fn _PG_init() {
     parameters::init();
     commit_wait::init();
     read_lease::init();
+    subscriptions::init();
 }
 
 /// Only the shared object needs a handler, and only that is built to abort.

@@ -18,8 +18,11 @@ pub const XACT_EVENT_PRE_PREPARE: c_uint = 7;
 pub const PGC_INTERNAL: c_uint = 0;
 pub const PGC_POSTMASTER: c_uint = 1;
 pub const PGC_USERSET: c_uint = 6;
-/// A value of `GucSource`: the command line.
+/// Values of `GucSource`: the command line, and the server's own code.
 pub const PGC_S_ARGV: c_uint = 4;
+pub const PGC_S_OVERRIDE: c_uint = 10;
+/// The lowest value of `SyncCommitLevel` that waits for a standby.
+pub const SYNCHRONOUS_COMMIT_REMOTE_WRITE: c_int = 2;
 
 /// `ProcessUtility_hook_type` of version 13.
 pub type ProcessUtility13 = unsafe extern "C" fn(Opaque, Opaque, c_uint, Opaque, Opaque, Opaque, Opaque);
@@ -42,6 +45,7 @@ pub const F_LOREAD: u32 = 954;
 unsafe extern "C" {
     pub safe static InterruptPending: AtomicI32;
     pub safe static QueryCancelPending: AtomicI32;
+    pub safe static synchronous_commit: AtomicI32;
     /// Not null while a statement runs.
     pub safe static ActivePortal: AtomicPtr<c_void>;
     /// A `ProcessUtility13` or a `ProcessUtility`, or null.
@@ -56,6 +60,7 @@ unsafe extern "C" {
     pub fn ProcessInterrupts();
     pub fn RegisterXactCallback(callback: extern "C" fn(c_uint, Opaque), argument: Opaque);
     pub safe fn GetTopTransactionIdIfAny() -> u32;
+    pub safe fn IsLogicalWorker() -> bool;
     pub fn CreateCommandTag(statement: Opaque) -> c_uint;
     pub fn GetCommandTagName(tag: c_uint) -> *const c_char;
     fn GetConfigOption(name: *const c_char, missing_ok: bool, restrict_privileged: bool) -> *const c_char;

@@ -218,7 +218,6 @@ impl Node {
         background.spawn(warmer.clone().run());
         background.spawn(crate::declared::keep_applying(shared.clone()));
         background.spawn(crate::keyring::password_dir::keep_applying(shared.clone()));
-        background.spawn(crate::subscriptions::keep_synchronous(shared.clone()));
         let trial = ConfigTrial { source: Arc::new(config.source.without_server()) };
         background.spawn(crate::settings_file::keep_applying(shared.clone(), trial));
         Self {

@@ -17,7 +17,8 @@ use super::{LONG, TestDir, TestInstance, directories, packages, real, until};
 use crate::lease::reads::ReadLease;
 
 const CANCELLED: &str = "57014";
-const WAITING: &str = "FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
+const WAITING: &str =
+    "FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND backend_type = 'client backend'";
 
 /// What a session does first without waiting, the statement that waits, and its error after the wait.
 const COMMITS: [(&str, &str, Option<&str>); 7] = [
@@ -48,6 +49,7 @@ async fn without_standby(bench: &TestDir, name: &str, bin_dir: Option<PathBuf>) 
     let mut node = bench.node(name);
     node.paths.bin_dir = bin_dir;
     node.parameters.insert(STANDBY_NAMES.into(), "absent".into());
+    node.parameters.insert("wal_level".into(), "logical".into());
     node.parameters.insert("max_prepared_transactions".into(), "3".into());
     initdb::initdb(&node.paths, &node.paths.data_dir, &Default::default(), &node.login()).await.unwrap();
     conf::write(&node.paths, &node.conf(None)).unwrap();
@@ -79,11 +81,32 @@ fn the_library_guards_commits_and_reads_in_each_version() {
             let node = without_standby(bench, &format!("v{major}"), Some(bin_dir)).await;
             let (postmaster, admin) = node.start(StartRole::Primary).await;
             assert_eq!(admin.status().await.unwrap().library, LibraryState::Loaded);
+            subscribe(&node, &admin).await;
             cancel_commits(&node, &postmaster, &admin).await;
             read_without_lease(&node, &admin).await;
             start_stop::stop(&node.paths, &postmaster, ShutdownMode::Immediate, LONG).await.unwrap();
         }
     });
+}
+
+/// A subscription with the default settings waits for the standby.
+async fn subscribe(node: &TestInstance, admin: &PostgresSession) {
+    let table = "CREATE TABLE public.prices (id int)";
+    let slot = "SELECT pg_create_logical_replication_slot('prices', 'pgoutput')";
+    for sql in ["CREATE DATABASE copy", table, "CREATE PUBLICATION prices FOR TABLE public.prices", slot] {
+        admin.simple(sql).await.unwrap();
+    }
+    let mut copy = node.target();
+    copy.database = "copy".to_owned();
+    let subscription = format!(
+        "{table}; CREATE SUBSCRIPTION prices CONNECTION 'host={} user=admin dbname=postgres' PUBLICATION prices \
+         WITH (create_slot = false, copy_data = false)",
+        node.sockets()
+    );
+    PostgresSession::open(&copy, Default::default()).await.unwrap().simple(&subscription).await.unwrap();
+    admin.simple("CHECKPOINT; INSERT INTO public.prices VALUES (1)").await.unwrap();
+    let waiting = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND datname = 'copy'";
+    until("the subscription waits", async || cell(admin, waiting).await == "1").await;
 }
 
 /// No cancel ends the wait for a standby.

@@ -23,8 +23,8 @@ impl Node {
             }
         };
         let text = format!(
-            "On {name}, a cancelled commit can report success and be lost: Postgres {cause} run matriarchctl restart \
-             {scope} {name}."
+            "On {name}, a failover can lose a cancelled commit or the last rows of a subscription, and clients can read old \
+             rows meanwhile: Postgres {cause} run matriarchctl restart {scope} {name}."
         );
         let is_new = self.publisher.status.borrow().postgres.library_warning.as_ref() != Some(&text);
         if is_new && self.decisions.log_limit.allows("library", &text, Moment::now()) {
