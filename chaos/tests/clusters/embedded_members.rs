@@ -205,6 +205,8 @@ async fn a_member_that_lost_its_disk_is_a_new_one() {
 #[tokio::test]
 async fn a_removal_below_quorum_is_refused() {
     let cluster = THREE.lend().await.unwrap();
+    // A strict cluster would refuse the removal before the store is asked.
+    cluster.patch_config(&json!({"synchronous_mode_strict": false})).await.unwrap();
     let before = epoch(&cluster).await;
     let (_, replicas) = cluster.roles().await.unwrap();
     let index = cluster.nodes.iter().position(|node| node.name == replicas[1].name).unwrap();

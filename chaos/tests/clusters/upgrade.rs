@@ -222,7 +222,9 @@ async fn an_upgrade_is_undone_and_a_late_standby_is_copied() {
     let archive = directory(cluster, "archive").display().to_string();
     let parameters = json!({"archive_mode": "on", "archive_command": format!("cp %p {archive}/%f.new && mv {archive}/%f.new {archive}/%f")});
     let postgresql = json!({"parameters": parameters, "recovery_conf": {"restore_command": format!("cp {archive}/%f %p")}});
-    crate::backups::start_with(cluster, &json!({"postgresql": postgresql, "backup": null})).await;
+    // A strict cluster refuses an upgrade after which only a delayed standby could confirm commits.
+    let settings = json!({"postgresql": postgresql, "backup": null, "synchronous_mode_strict": false});
+    crate::backups::start_with(cluster, &settings).await;
     let (leader, standbys) = cluster.roles().await.unwrap();
     let (old, late) = (standbys[0], standbys[1]);
     let delay = |delay: &str| {
