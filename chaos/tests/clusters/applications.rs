@@ -13,7 +13,7 @@ use matriarch_chaos::cluster::sql::SqlSession;
 use matriarch_chaos::cluster::{pgbouncer, process};
 use matriarch_chaos::workload::applications::Applications;
 use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
-use rustix::process::Signal;
+use rustix::process::{Pid, Resource, Rlimit, Signal, prlimit};
 use serde_json::json;
 
 const TIMEOUT: Duration = Duration::from_secs(90);
@@ -314,6 +314,11 @@ async fn each_member_leads_to_the_primary_and_its_pool_heals_itself() {
     drop(slow);
     let leader = move_from_sessions_to_transactions(&cluster, leader, &new).await;
 
+    let full = pool_process(n1).unwrap();
+    let few = Rlimit { current: Some(4), maximum: Some(4) };
+    prlimit(Pid::from_raw(full), Resource::Nofile, few).unwrap();
+    cluster.wait_log(n1, "PgBouncer is replaced: it is out of files", TIMEOUT).await.unwrap();
+    wait_for(&cluster, n1, "user=shop password=second dbname=shop", "select 1", "1").await;
     let killed = pool_process(n2).unwrap();
     process::signal(killed, Signal::KILL);
     wait_for(

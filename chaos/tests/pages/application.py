@@ -91,6 +91,11 @@ def run(machine):
     go_on()
     assert failures() == before, failures()[len(before):]
     healthy(members)
+    # As `member add` asks. The application at a pool needs no change.
+    n1.run("systemctl stop application-django")
+    longer = uri.replace("10.0.0.3", "10.0.0.3,10.0.0.4").replace("port=5432", "port=5432,5432")
+    n1.run(f"mv {logs[0]} {logs[0]}.first")
+    start(n1, "django", "python3", DJANGO, longer)
     n1.run("matriarchctl switchover --candidate n4 --force")
     go_on()
     # The pool of a host follows the leader while its daemon is down.
@@ -100,7 +105,7 @@ def run(machine):
     n2.run("systemctl start matriarch")
     leader = healthy(members)[0]
     go_on()
-    n1.run("systemctl stop 'application-*'")
+    n1.run(f"systemctl stop 'application-*'; cat {logs[0]}.first >> {logs[0]}")
     confirmed = {line for log in logs for line in n1.read(log).splitlines()} - set(failures())
     assert confirmed <= set(sql(leader, "select name from auth_group", "shop").splitlines())
     print(f"{len(confirmed)} rows of {len(logs)} applications, and {len(failures())} errors")

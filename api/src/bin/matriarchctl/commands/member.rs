@@ -71,6 +71,10 @@ async fn add(access: &ClusterAccess, new: NewMember) -> anyhow::Result<()> {
         new.address
     ));
     report::result(|| json!({"command": command, "url": url, "token": token}), &command)?;
+    note(format!(
+        "Connection strings that list the hosts need {} too before {} leads",
+        new.address, new.name
+    ));
     notes.iter().for_each(note);
     Ok(())
 }
