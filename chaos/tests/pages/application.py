@@ -114,7 +114,7 @@ def run(machine):
     until("a replica behind the second name", lambda: n1.run(replica).strip() == "t")
     play(n1, pool.command("pgbouncer.port=6432"))
     play(n1, pool.block("connection-string --pool"), "10.0.0.4")
-    play(n1, pool.block("show pools"), "shop")
+    play(n1, pool.block("show pools"), "cl_waiting")
     show(n1, tuning.block("work_mem=64MB"), "Configuration changed")
     other_checks = "^(?!ok +(the settings need|huge pages))"
     assert "n4 has" not in show(n1, tuning.block("matriarch doctor"), "huge pages", omit=other_checks)

@@ -10,7 +10,7 @@
 use alloc::collections::BTreeSet;
 use core::time::Duration;
 
-use matriarch_config::NodeName;
+use matriarch_config::{NodeName, SynchronousMode};
 use matriarch_dcs::{Epoch, PeerAnswer};
 
 use crate::election::silent_leader;
@@ -28,6 +28,12 @@ pub const SUCCESSOR_WAIT: Duration = Duration::from_millis(250);
 #[must_use]
 pub fn is_needed(seen: &Observation) -> bool {
     silent_leader::is_switched_on(seen)
+}
+
+/// True if matriarch chooses the synchronous standbys of a primary on this node.
+#[must_use]
+pub fn is_synchronous(seen: &Observation) -> bool {
+    primary::mode(seen) != SynchronousMode::Off
 }
 
 /// The standbys that could confirm a commit. Whichever sync record the store has, a new leader needs one of each such

@@ -53,7 +53,7 @@ extern "C" fn on_transaction_event(event: c_uint, _: Opaque) {
 }
 
 /// Lets a cancel that has arrived abort the transaction, and holds later ones back until the transaction has ended.
-fn hold_cancels() {
+pub fn hold_cancels() {
     if IS_HOLDING.load(Relaxed) {
         return;
     }
@@ -68,7 +68,7 @@ fn hold_cancels() {
 
 /// Ends `hold_cancels`. A statement that goes on after its commit, such as `CALL` or `VACUUM`, gets the cancel now.
 /// Otherwise it is dropped: it would report a committed statement as failed, or hit the next one.
-fn release() {
+pub fn release() {
     if !IS_HOLDING.swap(false, Relaxed) {
         return;
     }

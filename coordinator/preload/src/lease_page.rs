@@ -19,4 +19,6 @@ pub struct LeasePage {
     pub is_wanted: AtomicU32,
     /// A futex. The daemon increases it after each change, and wakes the statements that wait.
     pub changes: AtomicU32,
+    /// 1 on a primary in a synchronous mode. The consumers of its logical slots then wait for the standbys.
+    pub is_synchronous_primary: AtomicU32,
 }

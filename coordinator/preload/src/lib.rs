@@ -7,6 +7,7 @@
 #![allow(unsafe_code, reason = "every call goes to Postgres or to the C library")]
 
 mod commit_wait;
+mod consumers;
 #[allow(dead_code, reason = "one field is for the daemon")]
 mod lease_page;
 mod libc;
@@ -14,13 +15,17 @@ mod magic;
 mod parameters;
 mod postgres;
 mod read_lease;
+mod shared_page;
+mod standby_wait;
 mod subscriptions;
 
 /// Postgres calls this once, after it has loaded the library.
 #[unsafe(no_mangle)]
 pub extern "C" fn _PG_init() {
     parameters::init();
+    shared_page::init();
     commit_wait::init();
+    consumers::init();
     read_lease::init();
     subscriptions::init();
 }

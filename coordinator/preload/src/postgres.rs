@@ -2,7 +2,8 @@
 //! Check all of them against the headers before a version is added to `magic::NEWEST`.
 
 use core::ffi::{CStr, c_char, c_int, c_uint, c_void};
-use core::sync::atomic::{AtomicI32, AtomicPtr};
+use core::ops::RangeInclusive;
+use core::sync::atomic::{AtomicBool, AtomicI32, AtomicPtr, AtomicU32};
 
 /// A pointer to a structure of Postgres. Its fields differ between versions, so it is only passed on.
 pub type Opaque = *mut c_void;
@@ -40,11 +41,26 @@ pub const OAT_FUNCTION_EXECUTE: c_uint = 4;
 /// The OIDs of two functions.
 pub const F_LO_OPEN: u32 = 952;
 pub const F_LOREAD: u32 = 954;
+/// The OIDs of `pg_logical_slot_get_changes` and its three variants.
+pub const DECODING_FUNCTIONS: RangeInclusive<u32> = 3782..=3785;
+
+/// `PQcommMethods`: the functions that send messages to the client.
+#[repr(C)]
+pub struct CommMethods {
+    pub before: [Opaque; 4],
+    pub putmessage: unsafe extern "C" fn(c_char, *const u8, usize) -> c_int,
+    pub putmessage_noblock: unsafe extern "C" fn(c_char, *const u8, usize),
+    pub only_in_13: [Opaque; 2],
+}
 
 // A process of Postgres has one thread. The variables are atomic because its signal handlers write some of them.
 unsafe extern "C" {
     pub safe static InterruptPending: AtomicI32;
     pub safe static QueryCancelPending: AtomicI32;
+    pub safe static ProcDiePending: AtomicI32;
+    pub safe static InterruptHoldoffCount: AtomicU32;
+    pub safe static am_db_walsender: AtomicBool;
+    pub safe static PqCommMethods: AtomicPtr<CommMethods>;
     pub safe static synchronous_commit: AtomicI32;
     /// Not null while a statement runs.
     pub safe static ActivePortal: AtomicPtr<c_void>;
@@ -60,6 +76,9 @@ unsafe extern "C" {
     pub fn ProcessInterrupts();
     pub fn RegisterXactCallback(callback: extern "C" fn(c_uint, Opaque), argument: Opaque);
     pub safe fn GetTopTransactionIdIfAny() -> u32;
+    /// Has no argument before version 15.
+    pub safe fn GetFlushRecPtr(timeline: Option<&mut u32>) -> u64;
+    pub fn SyncRepWaitForLSN(position: u64, is_commit: bool);
     pub safe fn IsLogicalWorker() -> bool;
     pub fn CreateCommandTag(statement: Opaque) -> c_uint;
     pub fn GetCommandTagName(tag: c_uint) -> *const c_char;

@@ -2,15 +2,14 @@
 //!
 //! The check comes after the statement has taken its snapshot. So no later leader had answered when that was taken.
 
-use core::ffi::{CStr, c_char, c_int, c_uint, c_void};
+use core::ffi::{CStr, c_int, c_uint, c_void};
 use core::mem::transmute;
 use core::ptr::{null, null_mut};
 use core::sync::atomic::AtomicPtr;
 use core::sync::atomic::Ordering::{Relaxed, SeqCst};
 
-use crate::lease_page::LeasePage;
-use crate::libc;
-use crate::postgres::{self, CheckPermissions, ObjectAccess, Opaque, PGC_POSTMASTER, PGC_USERSET};
+use crate::postgres::{self, CheckPermissions, ObjectAccess, Opaque, PGC_USERSET};
+use crate::{consumers, libc, shared_page};
 
 /// Time between two checks for interrupts, in nanoseconds. A signal also ends the wait.
 const WAIT_STEP: u64 = 100_000_000;
@@ -21,18 +20,15 @@ const CUT_OFF: &CStr = c"terminating connection because this server is cut off f
 const NO_DAEMON: &CStr =
     c"terminating connection because matriarch has not confirmed for 60 s that this server is the primary";
 
-/// The values of `matriarch.read_lease` and `matriarch.read_lease_file`.
+/// The value of `matriarch.read_lease`.
 static mut IS_ON: bool = true;
-static mut FILE: *const c_char = null();
-/// The mapping of that file in this process, or null.
-static PAGE: AtomicPtr<LeasePage> = AtomicPtr::new(null_mut());
 /// The hooks of another library, or null.
 static NEXT_STATEMENT_HOOK: AtomicPtr<c_void> = AtomicPtr::new(null_mut());
 static NEXT_ACCESS_HOOK: AtomicPtr<c_void> = AtomicPtr::new(null_mut());
 
-/// Defines the parameters and installs the hooks.
+/// Defines the parameter and installs the hooks.
 pub fn init() {
-    // SAFETY: the texts and the variables last as long as the process.
+    // SAFETY: the texts and the variable last as long as the process.
     unsafe {
         postgres::DefineCustomBoolVariable(
             c"matriarch.read_lease".as_ptr(),
@@ -41,18 +37,6 @@ pub fn init() {
             &raw mut IS_ON,
             true,
             PGC_USERSET,
-            0,
-            null_mut(),
-            null_mut(),
-            null_mut(),
-        );
-        postgres::DefineCustomStringVariable(
-            c"matriarch.read_lease_file".as_ptr(),
-            c"The file in which matriarch renews the read lease.".as_ptr(),
-            null(),
-            &raw mut FILE,
-            c"".as_ptr(),
-            PGC_POSTMASTER,
             0,
             null_mut(),
             null_mut(),
@@ -75,7 +59,8 @@ unsafe extern "C" fn before_statement(first: usize, second: usize, third: usize)
     }
 }
 
-/// Drivers read large objects with the fast-path interface, which runs no plan.
+/// Postgres calls this before each function. Drivers read large objects with the fast-path interface, which runs no
+/// plan.
 unsafe extern "C" fn before_access(
     access: c_uint,
     catalog: u32,
@@ -83,9 +68,12 @@ unsafe extern "C" fn before_access(
     column: c_int,
     argument: Opaque,
 ) {
-    if access == postgres::OAT_FUNCTION_EXECUTE && matches!(object, postgres::F_LO_OPEN | postgres::F_LOREAD)
-    {
-        wait_for_lease();
+    match (access, object) {
+        (postgres::OAT_FUNCTION_EXECUTE, postgres::F_LO_OPEN | postgres::F_LOREAD) => wait_for_lease(),
+        (postgres::OAT_FUNCTION_EXECUTE, _) if postgres::DECODING_FUNCTIONS.contains(&object) => {
+            consumers::before_decoding_function();
+        }
+        _ => {}
     }
     // SAFETY: as in `before_statement`.
     unsafe {
@@ -102,7 +90,7 @@ fn wait_for_lease() {
         return;
     }
     let mut arrived = None;
-    while let Some(page) = page() {
+    while let Some(page) = shared_page::get() {
         let changes = page.changes.load(SeqCst);
         if page.is_needed.load(SeqCst) == 0 {
             return;
@@ -122,31 +110,12 @@ fn wait_for_lease() {
             postgres::end_session(NO_DAEMON);
         }
         if !libc::wait_for_change(&page.changes, changes, WAIT_STEP) {
-            // If the file was deleted, the next daemon has made another one.
-            map_file();
+            // If the file was deleted, the daemon has made another one.
+            shared_page::map_file();
         }
         if postgres::InterruptPending.load(SeqCst) != 0 {
             // SAFETY: the statement has not begun, so Postgres may raise an error here.
             unsafe { postgres::ProcessInterrupts() };
         }
-    }
-}
-
-/// Returns the shared page. `None` if no daemon has made the file.
-fn page() -> Option<&'static LeasePage> {
-    if PAGE.load(Relaxed).is_null() {
-        map_file();
-    }
-    // SAFETY: every bit pattern is a page, and the address stays mapped.
-    unsafe { PAGE.load(Relaxed).as_ref() }
-}
-
-/// Maps the file, in place of the last mapping if there is one. After a failure that mapping stays.
-fn map_file() {
-    // SAFETY: Postgres has set the variable to a C string, and never changes it in a running server.
-    let file = unsafe { CStr::from_ptr(FILE) };
-    // SAFETY: the address is null or that of the last mapping.
-    if let Some(page) = unsafe { libc::map_own_file(file, PAGE.load(Relaxed)) } {
-        PAGE.store(page, Relaxed);
     }
 }

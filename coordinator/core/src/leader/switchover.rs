@@ -273,21 +273,25 @@ fn candidate_is_ready_soon(seen: &Observation, memory: &Memory, request: &Failov
     })
 }
 
-/// Returns the logical slots that would be lost, if no candidate has them all. A manual failover
-/// accepts this loss.
+/// Returns the logical slots that a candidate lacks. Any of them may win the election. A manual failover accepts this
+/// loss.
 fn slots_left_behind(seen: &Observation, request: &Failover) -> Option<String> {
     if request.leader.is_none() || seen.settings.standby_cluster.is_some() || !seen.is_primary() {
         return None;
     }
     let view = seen.view();
-    let mut texts = Vec::new();
+    let (mut texts, mut complete) = (Vec::new(), None);
     for name in candidates(seen, &view, request) {
         match (obstacle_of_peer(seen, &view, name, false), slots::left_behind(seen, &view, name)) {
             (Some(_), _) => {}
-            (None, lacking) if lacking.is_empty() => return None,
+            (None, lacking) if lacking.is_empty() => complete = Some(name),
             (None, lacking) => texts.push(slots::left_behind_text(name.as_str(), &lacking)),
         }
     }
+    let advice = complete.filter(|_| !texts.is_empty());
+    texts.extend(
+        advice.map(|name| alloc::format!("{name} has all slots, so you can name it as the candidate")),
+    );
     (!texts.is_empty()).then(|| texts.join("; "))
 }
 

@@ -41,12 +41,17 @@ pub fn must_close(seen: &Observation) -> bool {
     is_strict(seen) && (is_record_uncertain(seen, &view) || record_with_standbys(seen, &view).is_some())
 }
 
-/// True if a requested restart must leave the server closed, because it may not be opened yet.
+/// True if a requested restart must leave the server closed. Either it may not be opened yet, or too few standbys are
+/// connected to get its last WAL: the shutdown ends the commits that wait for them, and clients would then see those.
 #[must_use]
 pub fn stays_closed(seen: &Observation, memory: &Memory) -> bool {
     let Some(epoch) = seen.lease.map(|held| held.epoch) else { return false };
     match &seen.postgres.running {
         None => must_close(seen),
+        Some(running) if !running.rejects_clients => {
+            let lacks_standbys = |record| reason_to_stay_closed(seen, running, record, Lsn(0)).is_some();
+            is_strict(seen) && record_with_standbys(seen, &seen.view()).is_some_and(lacks_standbys)
+        }
         Some(running) => {
             let mut memory = memory.clone();
             memory.sync.opening_failed_at = None;

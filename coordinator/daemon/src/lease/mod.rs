@@ -130,7 +130,8 @@ impl LeaseHandle {
         let state_sender = publish;
         flags.fencer.set_ttl(settings.ttl);
         flags.fencer.set_former_deadline(saved_deadline::read(&settings.paths));
-        flags.reads.open(&settings.paths);
+        // The main loop tries again, and reports an error.
+        let _ = flags.reads.keep_file(&settings.paths);
         let thread_flags = Arc::clone(&flags);
         std::thread::Builder::new()
             .name("lease".into())

@@ -3,14 +3,15 @@
 use matriarch_core::Observation;
 use matriarch_core::read_lease::{self, CommitQuorum};
 
+use crate::lease::reads::Terms;
 use crate::lease::reads::renew::QuorumContact;
 use crate::node::Node;
 
 impl Node {
     /// Sets the terms for this observation. Call it before the decision, which may change the sync record.
-    pub(super) fn set_read_lease_terms(&self, seen: &Observation) {
+    pub(super) fn set_read_lease_terms(&mut self, seen: &Observation) {
         let (is_needed, peers) = (read_lease::is_needed(seen), &self.members.peers);
-        let contact = CommitQuorum::of(seen).filter(|_| is_needed).map(|quorum| {
+        let quorum = CommitQuorum::of(seen).filter(|_| is_needed).map(|quorum| {
             let listed = peers.addresses().iter().filter(|(name, _)| quorum.standbys.contains(*name));
             let urls = listed.map(|(name, url)| (name.clone(), url.clone())).collect();
             QuorumContact {
@@ -20,7 +21,17 @@ impl Node {
                 scope: self.config.settings.node.scope.clone(),
             }
         });
-        self.lease.flags.reads.set_terms(is_needed, contact);
+        let (reads, paths) = (&self.lease.flags.reads, &self.config.settings.paths);
+        if let Err(error) = reads.keep_file(paths) {
+            let text = format!(
+                "{} cannot be made ({error}), so clients can read old rows here during a failover: correct that",
+                paths.read_lease_file().display()
+            );
+            if self.decisions.log_limit.allows("read lease", &text, seen.now) {
+                tracing::error!("{text}");
+            }
+        }
+        reads.set_terms(Terms { is_needed, is_synchronous: read_lease::is_synchronous(seen), quorum });
     }
 
     /// Removes the file of the read lease when the daemon ends, unless a server stays that has mapped it.

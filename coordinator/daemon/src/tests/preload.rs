@@ -14,7 +14,7 @@ use matriarch_postgres::{PostgresSession, Postmaster, initdb, parameters};
 use tokio::task::JoinSet;
 
 use super::{LONG, TestDir, TestInstance, directories, packages, real, until};
-use crate::lease::reads::ReadLease;
+use crate::lease::reads::{ReadLease, Terms};
 
 const CANCELLED: &str = "57014";
 const WAITING: &str =
@@ -79,20 +79,30 @@ fn the_library_guards_commits_and_reads_in_each_version() {
         for (major, bin_dir) in installed {
             eprintln!("Postgres {major}");
             let node = without_standby(bench, &format!("v{major}"), Some(bin_dir)).await;
+            let lease = ReadLease::default();
+            lease.keep_file(&node.paths).unwrap();
+            lease.set_primary(true);
             let (postmaster, admin) = node.start(StartRole::Primary).await;
             assert_eq!(admin.status().await.unwrap().library, LibraryState::Loaded);
-            subscribe(&node, &admin).await;
+            replicate_logically(&node, &admin, &lease).await;
             cancel_commits(&node, &postmaster, &admin).await;
-            read_without_lease(&node, &admin).await;
+            read_without_lease(&node, &admin, &lease).await;
             start_stop::stop(&node.paths, &postmaster, ShutdownMode::Immediate, LONG).await.unwrap();
         }
     });
 }
 
-/// A subscription with the default settings waits for the standby.
-async fn subscribe(node: &TestInstance, admin: &PostgresSession) {
+async fn set_standby_names(admin: &PostgresSession, names: &str) {
+    admin.simple(&format!("ALTER SYSTEM SET {STANDBY_NAMES} = '{names}'")).await.unwrap();
+    admin.simple("SELECT pg_reload_conf()").await.unwrap();
+    until("the reload", async || cell(admin, &format!("SHOW {STANDBY_NAMES}")).await == names).await;
+    admin.simple("CHECKPOINT").await.unwrap();
+}
+
+/// A subscription with the default settings waits for the standby, and so do the consumers of slots.
+async fn replicate_logically(node: &TestInstance, admin: &PostgresSession, lease: &ReadLease) {
     let table = "CREATE TABLE public.prices (id int)";
-    let slot = "SELECT pg_create_logical_replication_slot('prices', 'pgoutput')";
+    let slot = "SELECT pg_create_logical_replication_slot(name, 'pgoutput') FROM unnest('{prices,polled}'::text[]) name";
     for sql in ["CREATE DATABASE copy", table, "CREATE PUBLICATION prices FOR TABLE public.prices", slot] {
         admin.simple(sql).await.unwrap();
     }
@@ -103,10 +113,37 @@ async fn subscribe(node: &TestInstance, admin: &PostgresSession) {
          WITH (create_slot = false, copy_data = false)",
         node.sockets()
     );
-    PostgresSession::open(&copy, Default::default()).await.unwrap().simple(&subscription).await.unwrap();
-    admin.simple("CHECKPOINT; INSERT INTO public.prices VALUES (1)").await.unwrap();
-    let waiting = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND datname = 'copy'";
-    until("the subscription waits", async || cell(admin, waiting).await == "1").await;
+    let copy = PostgresSession::open(&copy, Default::default()).await.unwrap();
+    copy.simple(&subscription).await.unwrap();
+    let write_until_it_waits = async |process: &str| {
+        let sql = format!(
+            "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND backend_type ~ '{process}'"
+        );
+        let write = "INSERT INTO public.prices VALUES (1)";
+        until(process, async || cell(admin, &format!("{write}; {sql}")).await == "1").await;
+    };
+    let arrived = async || cell(&copy, "SELECT count(*) FROM public.prices").await;
+    write_until_it_waits("worker").await;
+    let is_active = "SELECT active FROM pg_replication_slots WHERE slot_name = 'prices'";
+    assert_eq!(cell(admin, is_active).await, "f", "a new worker waits before it connects");
+    set_standby_names(admin, "").await;
+    until("the rows", async || arrived().await != "0").await;
+    set_standby_names(admin, "absent").await;
+    write_until_it_waits("worker").await;
+
+    lease.set_terms(Terms { is_synchronous: true, ..Terms::default() });
+    write_until_it_waits("walsender").await;
+    let poller = client(node, "").await;
+    let poll = poller.simple(
+        "SELECT lsn FROM pg_logical_slot_get_binary_changes('polled', NULL, NULL, 'proto_version', '1', \
+         'publication_names', 'prices')",
+    );
+    let release = async {
+        write_until_it_waits("client").await;
+        set_standby_names(admin, "").await;
+    };
+    assert!(!tokio::join!(poll, release).0.unwrap().is_empty());
+    set_standby_names(admin, "absent").await;
 }
 
 /// No cancel ends the wait for a standby.
@@ -163,16 +200,16 @@ fn start_reads(node: &TestInstance) -> JoinSet<String> {
 }
 
 /// Each kind of read waits for the read lease, and ends its session if the server is cut off.
-async fn read_without_lease(node: &TestInstance, admin: &PostgresSession) {
+async fn read_without_lease(node: &TestInstance, admin: &PostgresSession, lease: &ReadLease) {
     admin.simple("SELECT lo_from_bytea(7, 'large')").await.unwrap();
-    let lease = ReadLease::default();
-    lease.open(&node.paths);
-    lease.set_terms(true, None);
-    lease.set_primary(true);
+    lease.set_terms(Terms { is_needed: true, ..Terms::default() });
+    // These sessions begin with the page of the postmaster, and then find the new file.
+    std::fs::remove_file(node.paths.read_lease_file()).unwrap();
     let waiting = "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'psql' \
                    AND state ~ 'active|fastpath' AND state_change < now() - interval '200ms'";
     let reads = start_reads(node);
     until("all reads wait", async || cell(admin, waiting).await == READS.len().to_string()).await;
+    lease.keep_file(&node.paths).unwrap();
     lease.grant(Moment::now() + LONG);
     assert_eq!(reads.join_all().await.concat(), "");
 

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::path::Path;
+use std::sync::atomic::Ordering::SeqCst;
 
 use rustix::fs::{FallocateFlags, OFlags, fallocate};
 use rustix::mm::{MapFlags, ProtFlags, mmap};
@@ -9,9 +10,9 @@ use rustix::mm::{MapFlags, ProtFlags, mmap};
 use crate::lease::reads::lease_page::LeasePage;
 use crate::lease::shared_memory;
 
-/// Maps the file for the life of this process. A new file has only zeros.
+/// Maps the file for the life of this process. A new file has only zeros, or the terms of the page that it replaces.
 #[allow(unsafe_code, reason = "no library maps atomic numbers")]
-pub fn map(path: &Path) -> io::Result<&'static LeasePage> {
+pub fn map(path: &Path, replaced: Option<&LeasePage>) -> io::Result<&'static LeasePage> {
     let file = shared_memory::open(path, OFlags::RDWR | OFlags::CREATE)?;
     let length = size_of::<LeasePage>();
     // Without its memory, the first write to a full file system would end this process with SIGBUS.
@@ -21,5 +22,10 @@ pub fn map(path: &Path) -> io::Result<&'static LeasePage> {
         mmap(std::ptr::null_mut(), length, ProtFlags::READ | ProtFlags::WRITE, MapFlags::SHARED, &file, 0)
     }?;
     // SAFETY: the mapping is aligned and never removed. The page has only atomic numbers, so other processes may write.
-    Ok(unsafe { &*address.cast() })
+    let page: &LeasePage = unsafe { &*address.cast() };
+    if let Some(old) = replaced {
+        page.is_needed.store(old.is_needed.load(SeqCst), SeqCst);
+        page.begins.store(old.begins.load(SeqCst), SeqCst);
+    }
+    Ok(page)
 }

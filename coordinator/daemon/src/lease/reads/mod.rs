@@ -6,6 +6,7 @@ mod lease_page;
 mod mmap;
 pub mod renew;
 
+use std::io;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
@@ -22,18 +23,28 @@ use crate::lease::reads::renew::QuorumContact;
 /// The read lease of the local server. No call blocks.
 #[derive(Default)]
 pub struct ReadLease {
-    page: OnceLock<&'static LeasePage>,
     /// The connection of the lease thread.
     store: OnceLock<Dcs>,
-    terms: Mutex<Terms>,
+    state: Mutex<State>,
 }
 
-/// What the main loop has found. Until it knows both flags, the page stays as the daemon before has left it.
+/// What the main loop has found.
+#[derive(Default, Clone)]
+pub struct Terms {
+    /// True if a primary needs the lease.
+    pub is_needed: bool,
+    /// True in a synchronous mode.
+    pub is_synchronous: bool,
+    /// The standbys that can renew the lease in place of the store.
+    pub quorum: Option<QuorumContact>,
+}
+
+/// Until the role and the terms are known, the page stays as the daemon before has left it.
 #[derive(Default)]
-struct Terms {
+struct State {
+    page: Option<&'static LeasePage>,
     is_primary: Option<bool>,
-    is_needed: Option<bool>,
-    quorum: Option<QuorumContact>,
+    terms: Option<Terms>,
 }
 
 impl std::fmt::Debug for ReadLease {
@@ -43,17 +54,27 @@ impl std::fmt::Debug for ReadLease {
 }
 
 impl ReadLease {
-    /// Maps the file that the processes of Postgres read.
-    pub fn open(&self, paths: &Paths) {
-        let file = paths.read_lease_file();
-        match mmap::map(&file) {
-            Ok(page) => self.page.get_or_init(|| page).is_cut_off.store(0, SeqCst),
-            Err(error) => tracing::warn!(
-                "{} cannot be used ({error}), so this server may answer with old rows while it is replaced as the leader: \
-                 make that file writable, and restart the daemon",
-                file.display()
-            ),
+    /// Maps the file that the processes of Postgres read. Makes it again if it was deleted, as systemd's `RemoveIPC`
+    /// does.
+    ///
+    /// # Errors
+    /// If it cannot be made or mapped.
+    pub fn keep_file(&self, paths: &Paths) -> io::Result<()> {
+        let (file, mut state) = (paths.read_lease_file(), self.state());
+        if state.page.is_some() && file.exists() {
+            return Ok(());
         }
+        let new = mmap::map(&file, state.page)?;
+        new.is_cut_off.store(0, SeqCst);
+        if let Some(old) = state.page.replace(new) {
+            // Each process that still has the old page waits for a moment, and then maps the new one.
+            old.is_needed.store(1, SeqCst);
+            old.is_cut_off.store(0, SeqCst);
+            old.is_wanted.store(1, SeqCst);
+            let _ = futex::wake(&old.is_wanted, futex::Flags::empty(), 1);
+        }
+        state.apply();
+        Ok(())
     }
 
     /// Sets the store that is asked.
@@ -63,21 +84,22 @@ impl ReadLease {
 
     /// Notes whether the server may be a primary.
     pub fn set_primary(&self, is_primary: bool) {
-        let mut terms = self.terms();
-        terms.is_primary = Some(is_primary);
-        self.apply(&terms);
+        let mut state = self.state();
+        state.is_primary = Some(is_primary);
+        state.apply();
     }
 
-    /// Sets whether a primary needs the lease, and which standbys can renew it in place of the store.
-    pub fn set_terms(&self, is_needed: bool, quorum: Option<QuorumContact>) {
-        let mut terms = self.terms();
-        (terms.is_needed, terms.quorum) = (Some(is_needed && !test_faults::lacks(Safety::ReadLease)), quorum);
-        self.apply(&terms);
+    /// Sets the terms for a primary.
+    pub fn set_terms(&self, mut terms: Terms) {
+        terms.is_needed &= !test_faults::lacks(Safety::ReadLease);
+        let mut state = self.state();
+        state.terms = Some(terms);
+        state.apply();
     }
 
     /// Sets whether sessions are ended when they would have to wait.
     pub fn set_cut_off(&self, is_cut_off: bool) {
-        if let Some(page) = self.page.get()
+        if let Some(page) = self.state().page
             && page.is_cut_off.swap(is_cut_off.into(), SeqCst) != u32::from(is_cut_off)
         {
             wake_statements(page);
@@ -86,8 +108,8 @@ impl ReadLease {
 
     /// Grants nothing until the lease of the leader before has ended. Call it before the server becomes a primary.
     pub fn wait_for_predecessor(&self) {
-        let _terms = self.terms();
-        if let Some(page) = self.page.get() {
+        let state = self.state();
+        if let Some(page) = state.page {
             page.begins.store((Moment::now() + SUCCESSOR_WAIT).0, SeqCst);
             page.until.store(0, SeqCst);
         }
@@ -95,8 +117,8 @@ impl ReadLease {
 
     /// Extends the lease after a proof whose question was sent at this time.
     pub fn grant(&self, sent: Moment) {
-        let _terms = self.terms();
-        if let Some(page) = self.page.get()
+        let state = self.state();
+        if let Some(page) = state.page
             && Moment::now() >= Moment(page.begins.load(SeqCst))
         {
             page.until.fetch_max((sent + DURATION).0, SeqCst);
@@ -104,20 +126,21 @@ impl ReadLease {
         }
     }
 
-    fn apply(&self, terms: &Terms) {
-        let (Some(page), Some(is_primary), Some(is_needed)) =
-            (self.page.get(), terms.is_primary, terms.is_needed)
-        else {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl State {
+    fn apply(&self) {
+        let (Some(page), Some(is_primary), Some(terms)) = (self.page, self.is_primary, &self.terms) else {
             return;
         };
-        let wanted = u32::from(is_primary && is_needed);
+        page.is_synchronous_primary.store(u32::from(is_primary && terms.is_synchronous), SeqCst);
+        let wanted = u32::from(is_primary && terms.is_needed);
         if page.is_needed.swap(wanted, SeqCst) != wanted {
             wake_statements(page);
         }
-    }
-
-    fn terms(&self) -> MutexGuard<'_, Terms> {
-        self.terms.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -40,16 +40,19 @@ pub struct QuorumContact {
 
 /// Runs until the lease thread ends.
 pub async fn run(flags: Arc<LeaseFlags>, state: watch::Receiver<LeaseState>) {
-    let Some(&page) = flags.reads.page.get() else { return std::future::pending().await };
     let mut wanted_until = Moment::default();
     let mut renewals = JoinSet::new();
     loop {
+        let Some(page) = flags.reads.state().page else {
+            sleep(INTERVAL).await;
+            continue;
+        };
         if page.is_wanted.swap(0, SeqCst) != 0 {
             wanted_until = Moment::now() + LINGER;
         }
         if Moment::now() >= wanted_until {
             // After a panic the flag is only read again.
-            let _ = spawn_blocking(|| wait_for_statement(page, LINGER)).await;
+            let _ = spawn_blocking(move || wait_for_statement(page, LINGER)).await;
             continue;
         }
         sleep(Moment::now().until(Moment(page.begins.load(SeqCst)))).await;
@@ -84,7 +87,9 @@ async fn prove(reads: &ReadLease, state: &LeaseState) -> Option<Moment> {
 async fn ask_standbys(reads: &ReadLease, epoch: Epoch) -> Option<Moment> {
     // The quorum must be the one of this time, or a later one.
     let sent = Moment::now();
-    let contact = Arc::new(reads.terms().quorum.clone().filter(|contact| contact.quorum.epoch == epoch)?);
+    let contact = Arc::new(
+        reads.state().terms.as_ref()?.quorum.clone().filter(|contact| contact.quorum.epoch == epoch)?,
+    );
     let mut questions = JoinSet::new();
     for (name, url) in contact.urls.iter().cloned() {
         let contact = Arc::clone(&contact);

@@ -23,7 +23,7 @@ impl Node {
             }
         };
         let text = format!(
-            "On {name}, a failover can lose a cancelled commit or the last rows of a subscription, and clients can read old \
+            "On {name}, a failover can lose a cancelled commit or rows of logical replication, and clients can read old \
              rows meanwhile: Postgres {cause} run matriarchctl restart {scope} {name}."
         );
         let is_new = self.publisher.status.borrow().postgres.library_warning.as_ref() != Some(&text);
