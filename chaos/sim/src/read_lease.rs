@@ -46,7 +46,7 @@ impl World {
     pub(super) fn no_old_rows_are_read(&mut self) {
         for name in self.names().iter() {
             let node = &self.nodes[name];
-            if !node.reads.is_renewed && !(node.reads.is_needed && node.server.writable()) {
+            if !(node.reads.is_renewed || node.reads.is_needed && node.server.writable()) {
                 continue;
             }
             let (local, is_renewed) = (self.clock(name), node.server.writable() && self.proves_lead(node));

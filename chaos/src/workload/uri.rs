@@ -47,7 +47,7 @@ impl PrintedUri {
                 Some(("sslmode", "verify-full")) => files.verify = VerifyServer::Name,
                 Some(("sslrootcert", file)) => files.cacert = Some(PathBuf::from(file)),
                 Some(("target_session_attrs", "primary")) => {
-                    settings.push("target_session_attrs=read-write".to_owned())
+                    settings.push("target_session_attrs=read-write".to_owned());
                 }
                 Some(("keepalives_count", count)) => settings.push(format!("keepalives_retries={count}")),
                 Some(("tcp_user_timeout", ms)) => {

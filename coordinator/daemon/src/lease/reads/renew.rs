@@ -91,7 +91,7 @@ async fn ask_standbys(reads: &ReadLease, epoch: Epoch) -> Option<Moment> {
         reads.state().terms.as_ref()?.quorum.clone().filter(|contact| contact.quorum.epoch == epoch)?,
     );
     let mut questions = JoinSet::new();
-    for (name, url) in contact.urls.iter().cloned() {
+    for (name, url) in contact.urls.clone() {
         let contact = Arc::clone(&contact);
         questions.spawn(async move {
             let document: Value = contact.client.ask("GET", &url, None, TIMEOUT).await.ok()?.json()?;
