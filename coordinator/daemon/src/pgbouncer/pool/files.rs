@@ -51,11 +51,6 @@ pub fn logins_digest(version: &str) -> Option<&str> {
     Some(version.split_once('-')?.0)
 }
 
-/// True if each `RELOAD` replaces the connections to Postgres. Before 1.24 it does, unless they never use TLS.
-pub fn reconnects_in_reload(version: PgBouncerVersion, settings: &Settings) -> bool {
-    version < PgBouncerVersion(1, 24) && server_sslmode(settings) != "disable"
-}
-
 /// Servers are checked as the replication checks them.
 fn server_sslmode(settings: &Settings) -> &str {
     let configured = settings.node.postgresql.roles.replication.options.get("sslmode");

@@ -503,14 +503,11 @@ impl PoolKeeper {
             }
             tokio::time::sleep(LOGIN_POLL_INTERVAL).await;
         }
-        // PgBouncer answers a login from its memory of an earlier one. After RECONNECT, it asks Postgres again. An
-        // older one does the same for a RELOAD, and the second command would cancel the logins that the first has
-        // caused.
+        // PgBouncer answers a login from its memory of an earlier one. After RECONNECT, it asks Postgres again. Both
+        // commands go in one packet, or the second would cancel the logins that the first has caused.
         let is_stale = files::logins_digest(&loaded) != files::logins_digest(wanted);
-        let reconnects =
-            self.version.is_some_and(|it| files::reconnects_in_reload(it, &self.background.settings()));
-        let commands = ["RELOAD"].into_iter().chain((is_stale && !reconnects).then_some("RECONNECT"));
-        let reloaded = console.run_each(commands.map(str::to_owned).collect()).await?;
+        let reconnect = Vec::from_iter(is_stale.then(|| "RECONNECT".to_owned()));
+        let (reloaded, _) = tokio::try_join!(biased; console.run_each(vec!["RELOAD".to_owned()]), console.run_each(reconnect))?;
         let is_same_file = console.setting("conffile").await? == conffile;
         if is_same_file && console.setting(VERSION_SETTING).await? != *wanted {
             bail!("PgBouncer does not load {conffile}. {}", reloaded.concat());
