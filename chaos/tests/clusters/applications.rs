@@ -2,6 +2,8 @@
 //! `pages/application.py` has real applications.
 
 use std::net::{SocketAddr, TcpListener};
+use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::time::Duration;
 
@@ -13,7 +15,7 @@ use matriarch_chaos::cluster::sql::SqlSession;
 use matriarch_chaos::cluster::{pgbouncer, process};
 use matriarch_chaos::workload::applications::Applications;
 use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
-use rustix::process::{Pid, Resource, Rlimit, Signal, prlimit};
+use rustix::process::Signal;
 use serde_json::json;
 
 const TIMEOUT: Duration = Duration::from_secs(90);
@@ -220,6 +222,17 @@ async fn move_from_sessions_to_transactions<'a>(
     leader
 }
 
+async fn assert_that_a_pool_without_files_is_replaced(cluster: &Cluster, node: &ClusterNode) {
+    let pid = pool_process(node).unwrap();
+    // In a container, even root may change only the limits of its own user.
+    let owner = std::fs::metadata(format!("/proc/{pid}")).unwrap();
+    let mut limit = std::process::Command::new("prlimit");
+    limit.arg(format!("--pid={pid}")).arg("--nofile=4").uid(owner.uid()).gid(owner.gid());
+    process::run(limit, TIMEOUT).await.unwrap();
+    cluster.wait_log(node, "PgBouncer is replaced: it is out of files", TIMEOUT).await.unwrap();
+    wait_for(cluster, node, "user=shop password=second dbname=shop", "select 1", "1").await;
+}
+
 /// Takes away its daemon, its primary, its port and the other members from a pool.
 async fn assert_that_pools_give_way(cluster: &Cluster, leader: &ClusterNode) {
     let (standby, shop) = (cluster.others(leader)[0], "user=shop password=second dbname=shop");
@@ -314,11 +327,7 @@ async fn each_member_leads_to_the_primary_and_its_pool_heals_itself() {
     drop(slow);
     let leader = move_from_sessions_to_transactions(&cluster, leader, &new).await;
 
-    let full = pool_process(n1).unwrap();
-    let few = Rlimit { current: Some(4), maximum: Some(4) };
-    prlimit(Pid::from_raw(full), Resource::Nofile, few).unwrap();
-    cluster.wait_log(n1, "PgBouncer is replaced: it is out of files", TIMEOUT).await.unwrap();
-    wait_for(&cluster, n1, "user=shop password=second dbname=shop", "select 1", "1").await;
+    assert_that_a_pool_without_files_is_replaced(&cluster, n1).await;
     let killed = pool_process(n2).unwrap();
     process::signal(killed, Signal::KILL);
     wait_for(
