@@ -296,7 +296,10 @@ async fn pgbouncer_keeps_its_connections_while_the_primary_stays() {
 /// PgBouncer's address for the primary is a relay, which follows it late, as a Service does.
 #[tokio::test]
 async fn the_leader_checks_where_a_constant_address_leads() {
-    let cluster = CLUSTER.lend().await.unwrap();
+    // The test waits for a line of the log, which a shared cluster may have from an earlier test.
+    let cluster = Cluster::in_slot(Spec::generated(3)).await.unwrap();
+    cluster.nodes.iter().try_for_each(ClusterNode::start).unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
     let (old, standbys) = cluster.roles().await.unwrap();
     let service = TcpListener::bind((cluster.net().address(28), 5432)).await.unwrap();
     let file = cluster.dir().join("service.ini");
