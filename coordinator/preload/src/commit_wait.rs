@@ -11,6 +11,7 @@ use core::sync::atomic::{AtomicBool, AtomicPtr};
 
 use crate::libc::{SIG_BLOCK, SIG_UNBLOCK, SIGINT, SignalSet, sigprocmask};
 use crate::postgres::{self, Opaque, ProcessUtility, ProcessUtility13, QueryCancelPending};
+use crate::read_lease;
 
 static CANCEL_SIGNAL: SignalSet = {
     let mut bits = [0; 16];
@@ -82,15 +83,21 @@ pub fn release() {
     }
 }
 
-/// Holds cancels back for the two statements that wait before the end of their own transaction.
+/// Holds cancels back for the two statements that wait before the end of their own transaction. Lets those wait for the
+/// read lease that can answer by the catalog alone, such as `DROP TABLE IF EXISTS`.
 ///
 /// # Safety
 /// `statement` is a `PlannedStmt`.
 unsafe fn before_utility(statement: Opaque) {
     // SAFETY: every statement has a tag, and every tag a name that is a constant.
     let name = unsafe { CStr::from_ptr(postgres::GetCommandTagName(postgres::CreateCommandTag(statement))) };
-    if matches!(name.to_bytes(), b"COMMIT PREPARED" | b"ROLLBACK PREPARED") {
-        hold_cancels();
+    match name.to_bytes() {
+        b"COMMIT PREPARED" | b"ROLLBACK PREPARED" => hold_cancels(),
+        b"DO" | b"CALL" => read_lease::wait_for_lease(),
+        name if name.starts_with(b"CREATE") || name.starts_with(b"ALTER") || name.starts_with(b"DROP") => {
+            read_lease::wait_for_lease();
+        }
+        _ => {}
     }
 }
 

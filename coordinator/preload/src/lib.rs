@@ -12,6 +12,7 @@ mod consumers;
 mod lease_page;
 mod libc;
 mod magic;
+mod output;
 mod parameters;
 mod postgres;
 mod read_lease;
@@ -25,7 +26,7 @@ pub extern "C" fn _PG_init() {
     parameters::init();
     shared_page::init();
     commit_wait::init();
-    consumers::init();
+    output::init();
     read_lease::init();
     subscriptions::init();
 }

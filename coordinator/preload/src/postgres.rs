@@ -59,6 +59,9 @@ unsafe extern "C" {
     pub safe static QueryCancelPending: AtomicI32;
     pub safe static ProcDiePending: AtomicI32;
     pub safe static InterruptHoldoffCount: AtomicU32;
+    /// Not null in a process that has a client.
+    pub safe static MyProcPort: AtomicPtr<c_void>;
+    pub safe static am_walsender: AtomicBool;
     pub safe static am_db_walsender: AtomicBool;
     pub safe static PqCommMethods: AtomicPtr<CommMethods>;
     pub safe static synchronous_commit: AtomicI32;

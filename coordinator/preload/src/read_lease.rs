@@ -83,8 +83,17 @@ unsafe extern "C" fn before_access(
     }
 }
 
+/// An error can come from the catalog before any plan runs, as for a table that only a later leader has. A cancel and
+/// the end of a session say nothing about the data.
+pub fn before_error(message: &[u8]) {
+    let has_field = |field: &[u8]| message.split(|byte| *byte == 0).any(|it| it == field);
+    if has_field(b"VERROR") && !has_field(b"C57014") {
+        wait_for_lease();
+    }
+}
+
 /// Returns when the lease covers the arrival of this statement. So a slow network delays it by one round trip.
-fn wait_for_lease() {
+pub fn wait_for_lease() {
     // SAFETY: the process has one thread.
     if !unsafe { IS_ON } {
         return;
@@ -116,6 +125,10 @@ fn wait_for_lease() {
         if postgres::InterruptPending.load(SeqCst) != 0 {
             // SAFETY: the statement has not begun, so Postgres may raise an error here.
             unsafe { postgres::ProcessInterrupts() };
+        }
+        // Postgres holds interrupts off while it reports an error.
+        if postgres::ProcDiePending.load(SeqCst) != 0 {
+            postgres::end_session(c"terminating connection due to administrator command");
         }
     }
 }

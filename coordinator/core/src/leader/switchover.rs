@@ -109,14 +109,12 @@ pub fn handle_request(
     };
     let lacking = slots_left_behind(seen, request);
     match obstacles {
-        None if lacking.is_some() && checkpoints.is_none() && waited < SLOT_SYNC_TIMEOUT => {
+        None if lacking.is_some() && waited < SLOT_SYNC_TIMEOUT => {
             let to_ask = without_recent_answer(seen, &view, seen.now - POLL_INTERVAL);
             let decision = Decision::act(seen, memory, Reason::AskCandidates, ask(seen, to_ask));
             Some(decision.wake_by(seen.now + POLL_INTERVAL))
         }
-        None if lacking.is_some() && checkpoints.is_none() => {
-            clear(Reason::HandOverImpossible(lacking.unwrap_or_default()))
-        }
+        None if lacking.is_some() => clear(Reason::HandOverImpossible(lacking.unwrap_or_default())),
         None if !ready_soon && !candidate_streams(seen, request) => clear(Reason::HandOverImpossible(
             String::from("no member that could take over streams from here, so none would get the last WAL"),
         )),

@@ -32,8 +32,17 @@ const COMMITS: [(&str, &str, Option<&str>); 7] = [
     ("SET statement_timeout = 200", "CALL add_and_sleep(5)", Some(CANCELLED)),
 ];
 
-const READS: [&str; 4] =
-    ["SELECT * FROM t", "COPY t TO STDOUT", "DO 'BEGIN PERFORM FROM t; END'", "\\lo_export 7 /dev/null"];
+const READS: [&str; 7] = [
+    "SELECT * FROM t",
+    "COPY t TO STDOUT",
+    "DO 'BEGIN PERFORM FROM t; END'",
+    "\\lo_export 7 /dev/null",
+    "CREATE TABLE IF NOT EXISTS t ()",
+    "DROP TABLE IF EXISTS later",
+    "SELECT FROM later",
+];
+/// What the last of them says when it gets an answer.
+const NO_SUCH_TABLE: &str = "ERROR:  42P01";
 
 /// The trigger cancels its own session as the last thing before the commit.
 const SCHEMA: &str = "CREATE TABLE t (id int); \
@@ -190,9 +199,10 @@ async fn cancel_commits(node: &TestInstance, postmaster: &Postmaster, admin: &Po
 fn start_reads(node: &TestInstance) -> JoinSet<String> {
     let run = |read| {
         // libpq looks up the functions for large objects once, with a query.
-        let commands = ["SET matriarch.read_lease = off", READS[3], "RESET matriarch.read_lease", read];
+        let quiet = "SET matriarch.read_lease = off; SET client_min_messages = error";
+        let commands = [quiet, READS[3], "RESET matriarch.read_lease", read];
         let psql = Program::new(node.paths.program("psql"))
-            .args(["-XAt", "-U", "admin", "-d", "postgres", "-h", node.sockets()])
+            .args(["-XAt", "-vVERBOSITY=verbose", "-U", "admin", "-d", "postgres", "-h", node.sockets()])
             .args(commands.map(|command| format!("--command={command}")));
         async move { psql.run(LONG).await.unwrap().errors() }
     };
@@ -211,16 +221,21 @@ async fn read_without_lease(node: &TestInstance, admin: &PostgresSession, lease:
     until("all reads wait", async || cell(admin, waiting).await == READS.len().to_string()).await;
     lease.keep_file(&node.paths).unwrap();
     lease.grant(Moment::now() + LONG);
-    assert_eq!(reads.join_all().await.concat(), "");
+    let assert_answered = |mut errors: Vec<String>| {
+        errors.retain(|error| !error.is_empty());
+        assert!(matches!(&errors[..], [error] if error.contains(NO_SUCH_TABLE)), "{errors:?}");
+    };
+    assert_answered(reads.join_all().await);
 
     // This also ends the lease.
     lease.wait_for_predecessor();
     lease.set_cut_off(true);
     for error in start_reads(node).join_all().await {
         assert!(error.contains("this server is cut off from its cluster"), "{error}");
+        assert!(!error.contains(NO_SUCH_TABLE), "{error}");
     }
     lease.set_primary(false);
-    assert_eq!(start_reads(node).join_all().await.concat(), "");
+    assert_answered(start_reads(node).join_all().await);
     std::fs::remove_file(node.paths.read_lease_file()).unwrap();
 }
 
