@@ -38,6 +38,8 @@ pub struct BackupConfig {
     pub dump: Option<DumpSettings>,
     /// The name of this cluster in the storage.
     pub stanza: String,
+    /// The ID of the former owner of the repository.
+    pub replaces: Option<String>,
     /// The commands of another tool than pgBackRest.
     pub commands: Option<BackupCommands>,
     /// True if pgBackRest reads the files from a standby, if there is one that it can reach.
@@ -190,6 +192,7 @@ impl BackupConfig {
                 .map(|repository| SecondRepository { repository, retention: second_retention.max(DAY) }),
             dump: DumpSettings::read(document),
             stanza: text("stanza").unwrap_or_else(|| scope.to_owned()),
+            replaces: text("replaces"),
             commands,
             from_replica: read::boolean(document, "backup.from_replica", false),
             nice: read::integer(document, "backup.nice")

@@ -30,6 +30,7 @@ pub const OPERATE_SETTINGS: &[&str] = &[
     "standby_cluster.recovery_min_apply_delay",
     "partner_cluster.primary_slot_name",
     "maintenance.*",
+    "drill.enabled",
     "drill.schedule",
     "drill.max_*",
     "drill.amcheck",

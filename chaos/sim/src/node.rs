@@ -415,6 +415,7 @@ impl SimNode {
                 .clone()
                 .map_or(matriarch_dcs::Fitness::Fit, matriarch_dcs::Fitness::Unfit),
             bootstrap: self.config.bootstrap,
+            membership_file: None,
             partners: 0,
             repair: self.config.repair,
             restores: self.config.backup.is_some(),

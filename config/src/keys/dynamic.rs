@@ -222,6 +222,12 @@ pub(super) const KEYS: &[ConfigKey] = &[
         "The name of this cluster in the repository. Without it, scope.",
     ),
     dynamic(
+        "backup.replaces",
+        ValueType::Text,
+        "",
+        "The lost cluster whose repository this one takes over, as the alarm names it. --replace sets it.",
+    ),
+    dynamic(
         "backup.commands.archive",
         ValueType::Text,
         "",
@@ -248,10 +254,11 @@ pub(super) const KEYS: &[ConfigKey] = &[
         "",
         "The command that fails if the repository is damaged.",
     ),
+    dynamic("drill.enabled", ValueType::Bool, "on", "With off, a drill runs only on request."),
     dynamic(
         "drill.schedule",
         ValueType::Text,
-        "",
+        "0 6 * * 0",
         "When the newest backup is restored as a test, in the syntax of cron.",
     ),
     dynamic(
@@ -265,7 +272,7 @@ pub(super) const KEYS: &[ConfigKey] = &[
         "drill.max_duration",
         ValueType::Seconds(1),
         "15min",
-        "A drill is aborted if its restore or its checks take longer than this.",
+        "A drill is aborted if its restore or its checks take longer than this. Without drill.schedule, 24h.",
     ),
     dynamic(
         "drill.max_loss",

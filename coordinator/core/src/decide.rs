@@ -51,7 +51,9 @@ type SpecialCase = fn(&Observation, &Memory) -> Option<Decision>;
 
 /// The special cases. They are checked in this order, and the first that applies decides. If none
 /// does, the leader key decides.
-const SPECIAL_CASES: [SpecialCase; 13] = [
+const SPECIAL_CASES: [SpecialCase; 14] = [
+    // The data volume was mounted after the start of the daemon.
+    crate::bootstrap::restart_with_volume,
     // A running server that was not started by this cluster serves until it can be taken over.
     takeover::decide,
     // The killed processes of a crashed leader are still ending.

@@ -74,6 +74,7 @@ pub fn standby(settings: ClusterConfig, view: ClusterView, slots: Vec<Replicatio
             leader_obstacles: Vec::new(),
             fitness: matriarch_dcs::Fitness::Fit,
             bootstrap: BootstrapPermission::Never,
+            membership_file: None,
             partners: 0,
             repair: AllowedRepairs::default(),
             restores: false,

@@ -410,6 +410,7 @@ mod tests {
                 fitness: matriarch_dcs::Fitness::Fit,
                 restores: false,
                 bootstrap: BootstrapPermission::Never,
+                membership_file: None,
                 partners: 0,
                 repair: AllowedRepairs::default(),
             },

@@ -1,5 +1,6 @@
 //! Functions of the operating system: programs, descriptors, memory, systemd.
 
+mod activity;
 pub mod adjtimex;
 pub mod async_fd;
 pub mod confinement;
@@ -10,6 +11,7 @@ pub mod operator_command;
 pub mod page_cache;
 pub mod pidfd;
 pub mod program;
+mod program_output;
 pub mod sched_setattr;
 mod system_calls;
 pub mod systemd;

@@ -19,7 +19,8 @@ pub const POST_BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 pub fn program(key: &str, line: &str) -> anyhow::Result<Program> {
     let words = shlex::split(line).with_context(|| format!("{key} has an unterminated quote"))?;
     let Some((program, arguments)) = words.split_first() else { bail!("{key} is empty") };
-    Ok(Program::new(program.as_str()).args(arguments.iter().map(String::as_str)).keeping_environment())
+    let program = Program::new(program.as_str()).args(arguments.iter().map(String::as_str));
+    Ok(program.keeping_environment().printing_messages())
 }
 
 /// Returns why the command of the setting `key` can never run here, or `None`.

@@ -5,7 +5,7 @@
 //! only the program, so its child processes may run on for a while.
 //! No shell is used. Secrets are passed in the environment or in files, never as arguments.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io::{Seek as _, Write as _};
@@ -17,16 +17,32 @@ use std::time::Duration;
 use matriarch_config::private_text;
 use rustix::process::{Pid, Signal, kill_process_group};
 use rustix::thread::{CapabilitySet, configure_capability_in_ambient_set};
-use tokio::io::{AsyncRead, AsyncReadExt};
-use tokio::process::{Child, ChildStderr, ChildStdout};
+use tokio::process::Child;
 
+use crate::activity;
 use crate::confinement::{Sandbox, confine, mount_over};
 use crate::pidfd::Pidfd;
+use crate::program_output::{BoundedBuffer, read_output};
 
-/// Limit for standard output: the first bytes are kept.
-const KEEP_OUTPUT: usize = 4 << 20;
-/// Limit for standard error: the last bytes are kept.
-const KEEP_ERRORS: usize = 64 << 10;
+/// More standard output than this is an error, in bytes. The caller would take a part for the whole.
+const MAX_OUTPUT: usize = 256 << 20;
+/// How much is kept of the end of output that only a message shows, in bytes.
+const KEEP_MESSAGES: usize = 64 << 10;
+
+/// When a program is killed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TimeLimit {
+    /// After this time.
+    Total(Duration),
+    /// When it has hardly read or written for this time. For work that grows with the data.
+    WithoutProgress(Duration),
+}
+
+impl From<Duration> for TimeLimit {
+    fn from(total: Duration) -> Self {
+        Self::Total(total)
+    }
+}
 
 /// Errors of a program.
 #[derive(Debug, thiserror::Error)]
@@ -51,6 +67,22 @@ pub enum CommandError {
         /// The end of its standard error.
         tail: String,
     },
+    /// The program made no progress and was killed with its process group.
+    #[error("{program} had made no progress for {time:?} and was killed. Its last output: {tail}")]
+    Stalled {
+        /// The program's path.
+        program: String,
+        /// The time limit.
+        time: Duration,
+        /// The end of its standard error.
+        tail: String,
+    },
+    /// The program printed more than is kept.
+    #[error("{program} printed more than {} MB, so its answer cannot be read", MAX_OUTPUT >> 20)]
+    TooMuchOutput {
+        /// The program's path.
+        program: String,
+    },
     /// The program ended with a status other than 0.
     #[error("{program} failed ({status}): {tail}")]
     Failed {
@@ -68,7 +100,7 @@ pub enum CommandError {
 pub struct Output {
     /// The exit code. `None` if a signal ended the program.
     pub code: Option<i32>,
-    /// Standard output, at most the first 4 MiB.
+    /// All of standard output, or only its end after [`Program::printing_messages`].
     pub stdout: Vec<u8>,
     /// Standard error, at most the last 64 KiB.
     pub stderr: Vec<u8>,
@@ -112,6 +144,7 @@ pub struct Program {
     dir: Option<PathBuf>,
     keep_environment: bool,
     keep_net_admin: bool,
+    prints_messages: bool,
     input: Option<Vec<u8>>,
     /// What it may reach. `None` allows all.
     sandbox: Option<Sandbox>,
@@ -134,6 +167,7 @@ impl Program {
             dir: None,
             keep_environment: false,
             keep_net_admin: false,
+            prints_messages: false,
             input: None,
             sandbox: None,
             mounts: Vec::new(),
@@ -188,6 +222,12 @@ impl Program {
         self
     }
 
+    /// Keeps only the end of standard output, as of standard error. The program may then print any amount.
+    pub fn printing_messages(mut self) -> Self {
+        self.prints_messages = true;
+        self
+    }
+
     /// Sets the standard input of [`Program::run`]. It is empty by default.
     pub fn input(mut self, text: impl Into<Vec<u8>>) -> Self {
         self.input = Some(text.into());
@@ -208,22 +248,30 @@ impl Program {
     }
 
     /// Runs the program until it ends. If the future is dropped, the process group is killed.
-    pub async fn run(self, deadline: Duration) -> Result<Output, CommandError> {
-        self.watch(deadline, |_| ()).await
+    pub async fn run(self, limit: impl Into<TimeLimit>) -> Result<Output, CommandError> {
+        self.watch(limit, |_| ()).await
     }
 
     /// Runs the program until it ends. A status other than 0 is an error with the end of the
     /// output.
-    pub async fn succeed(self, deadline: Duration) -> Result<Output, CommandError> {
+    pub async fn succeed(self, limit: impl Into<TimeLimit>) -> Result<Output, CommandError> {
         let program = self.name.clone();
-        self.run(deadline).await?.into_success(&program)
+        self.run(limit).await?.into_success(&program)
     }
 
     /// Runs the program until it ends, and passes its standard error to `on_output` as it arrives.
     pub async fn watch(
         self,
-        deadline: Duration,
-        on_output: impl FnMut(&[u8]),
+        limit: impl Into<TimeLimit>,
+        mut on_output: impl FnMut(&[u8]) + Send,
+    ) -> Result<Output, CommandError> {
+        self.run_to_end(limit.into(), &mut on_output).await
+    }
+
+    async fn run_to_end(
+        self,
+        limit: TimeLimit,
+        on_output: &mut (dyn FnMut(&[u8]) + Send),
     ) -> Result<Output, CommandError> {
         let program = self.name.clone();
         let start_error = |cause| CommandError::Start { program: program.clone(), cause };
@@ -239,9 +287,10 @@ impl Program {
         // ID.
         let group = ProcessGroupGuard(i32::try_from(pid).ok().and_then(Pid::from_raw));
         let pidfd = Pidfd::open(pid).map_err(start_error)?;
-        let (mut out, mut err) = (BoundedBuffer::first(KEEP_OUTPUT), BoundedBuffer::last(KEEP_ERRORS));
+        let mut out = BoundedBuffer::new(if self.prints_messages { KEEP_MESSAGES } else { MAX_OUTPUT });
+        let mut err = BoundedBuffer::new(KEEP_MESSAGES);
         let pipes = (child.stdout.take(), child.stderr.take());
-        let done = {
+        let has_ended = {
             let reading = read_output(pipes, &mut out, &mut err, on_output);
             let work = async {
                 tokio::pin!(reading);
@@ -254,14 +303,31 @@ impl Program {
                     }
                 }
             };
-            tokio::time::timeout(deadline, work).await
+            let too_long = async {
+                match limit {
+                    TimeLimit::Total(time) => tokio::time::sleep(time).await,
+                    TimeLimit::WithoutProgress(time) => activity::until_idle(group.0, time).await,
+                }
+            };
+            tokio::select! {
+                biased;
+                () = work => true,
+                () = too_long => false,
+            }
         };
         group.kill();
         drop(group);
-        if done.is_err() {
+        if !has_ended {
             _ = tokio::time::timeout(Duration::from_secs(1), child.wait()).await;
             let tail = tail(&err.into_bytes());
-            return Err(CommandError::TimedOut { program, after: deadline, tail });
+            return Err(match limit {
+                TimeLimit::Total(after) => CommandError::TimedOut { program, after, tail },
+                TimeLimit::WithoutProgress(time) => CommandError::Stalled { program, time, tail },
+            });
+        }
+        if out.is_cut && !self.prints_messages {
+            _ = child.wait().await;
+            return Err(CommandError::TooMuchOutput { program });
         }
         finish(&mut child, out, err).await.map_err(start_error)
     }
@@ -357,61 +423,6 @@ async fn finish(child: &mut Child, out: BoundedBuffer, err: BoundedBuffer) -> st
         stderr: err.into_bytes(),
         status: status.to_string(),
     })
-}
-
-async fn read_output(
-    (stdout, stderr): (Option<ChildStdout>, Option<ChildStderr>),
-    out: &mut BoundedBuffer,
-    err: &mut BoundedBuffer,
-    on_output: impl FnMut(&[u8]),
-) {
-    tokio::join!(drain(stdout, out, |_| ()), drain(stderr, err, on_output));
-}
-
-async fn drain(
-    pipe: Option<impl AsyncRead + Unpin>,
-    buffer: &mut BoundedBuffer,
-    mut on_output: impl FnMut(&[u8]),
-) {
-    let Some(mut pipe) = pipe else { return };
-    let mut piece = vec![0; 8 << 10];
-    while let Ok(count @ 1..) = pipe.read(&mut piece).await {
-        let read = piece.get(..count).unwrap_or_default();
-        buffer.add(read);
-        on_output(read);
-    }
-}
-
-/// A buffer with a size limit.
-struct BoundedBuffer {
-    bytes: VecDeque<u8>,
-    limit: usize,
-    from_end: bool,
-}
-
-impl BoundedBuffer {
-    fn first(limit: usize) -> Self {
-        Self { bytes: VecDeque::new(), limit, from_end: false }
-    }
-
-    fn last(limit: usize) -> Self {
-        Self { bytes: VecDeque::new(), limit, from_end: true }
-    }
-
-    fn add(&mut self, piece: &[u8]) {
-        if self.from_end {
-            self.bytes.extend(piece);
-            let excess = self.bytes.len().saturating_sub(self.limit);
-            self.bytes.drain(..excess);
-        } else {
-            let room = self.limit.saturating_sub(self.bytes.len());
-            self.bytes.extend(piece.iter().take(room));
-        }
-    }
-
-    fn into_bytes(self) -> Vec<u8> {
-        self.bytes.into()
-    }
 }
 
 /// Kills a process group when dropped.
@@ -616,12 +627,33 @@ mod tests {
     }
 
     #[test]
-    fn output_is_bounded() {
+    fn an_answer_is_whole_or_an_error_and_messages_keep_their_end() {
         on_runtime(async {
-            let script = "head -c 6000000 /dev/zero; head -c 200000 /dev/zero >&2; echo end >&2";
-            let out = Program::new("sh").args(["-c", script]).run(Duration::from_secs(20)).await.unwrap();
-            assert_eq!((out.stdout.len(), out.stderr.len()), (KEEP_OUTPUT, KEEP_ERRORS));
+            let printing = |bytes: usize| {
+                let script = format!("head -c {bytes} /dev/zero; head -c 200000 /dev/zero >&2; echo end >&2");
+                Program::new("sh").args(["-c", &script])
+            };
+            let limit = Duration::from_secs(100);
+            let out = printing(6_000_000).run(limit).await.unwrap();
+            assert_eq!((out.stdout.len(), out.stderr.len()), (6_000_000, KEEP_MESSAGES));
             assert!(out.stderr.ends_with(b"end\n"));
+            let out = printing(6_000_000).printing_messages().run(limit).await.unwrap();
+            assert_eq!(out.stdout.len(), KEEP_MESSAGES);
+            let error = printing(MAX_OUTPUT + 1).run(limit).await.unwrap_err();
+            assert!(matches!(error, CommandError::TooMuchOutput { .. }), "{error}");
+        });
+    }
+
+    #[test]
+    fn long_work_is_killed_only_without_progress() {
+        on_runtime(async {
+            let script = "timeout --foreground 3 cat /dev/zero > /dev/null; echo worked >&2; sleep 300";
+            let limit = TimeLimit::WithoutProgress(Duration::from_secs(2));
+            let error = Program::new("sh").args(["-c", script]).run(limit).await.unwrap_err();
+            assert!(
+                matches!(&error, CommandError::Stalled { tail, .. } if tail.contains("worked")),
+                "{error}"
+            );
         });
     }
 

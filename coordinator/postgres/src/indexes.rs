@@ -38,8 +38,8 @@ const SUBSCRIPTIONS: &str = "SELECT DISTINCT subname FROM pg_subscription AS s
 /// How long a reader may keep a unique index from being rebuilt while all writes wait.
 const READER_TIMEOUT: &str = "3s";
 
-/// What a major version reads differently, as a condition on an index's `definition`.
-const CHANGES: [(u32, &str); 3] = [
+/// What a major version reads differently, as a condition on the `definition` of an index or a column.
+pub(crate) const TEXT_SEARCH_CHANGES: [(u32, &str); 3] = [
     // Snowball's German stemmer now reads "ue" as an umlaut. Seen from 17.12 to 18.6.
     (18, "definition ~ 'to_tsvector\\(''german'"),
     // Release notes of 18, "Migration": full-text search and pg_trgm now use the provider of the default collation.
@@ -114,7 +114,7 @@ impl Staleness {
         collations: &[ChangedCollation],
     ) -> Result<Vec<StaleIndex>, QueryError> {
         let (from, to) = self.upgrade;
-        let changes = CHANGES.iter().filter(|(since, _)| from < *since && *since <= to);
+        let changes = TEXT_SEARCH_CHANGES.iter().filter(|(since, _)| from < *since && *since <= to);
         let mut conditions: Vec<String> = changes
             .map(|(_, condition)| {
                 format!("({})", condition.replace("definition", "pg_get_indexdef(indexrelid)"))

@@ -14,6 +14,7 @@ pub mod data_files;
 pub mod declared;
 pub mod files;
 pub mod fitness;
+pub mod foreign_servers;
 pub mod foreign_start;
 pub mod hba_lockout;
 pub mod hint_bits;
@@ -46,6 +47,7 @@ pub mod unfinished;
 pub mod upgrade;
 pub mod vacuum;
 pub mod waiting_commits;
+pub mod wal_header;
 pub mod waldump;
 pub mod working_set;
 

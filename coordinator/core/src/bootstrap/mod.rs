@@ -13,7 +13,7 @@ use crate::decision::Decision;
 use crate::memory::{Memory, StopIntent};
 use crate::observation::{BootstrapPermission, LeaderKeyState, Observation, PeerReply};
 use crate::peers::{MAX_ANSWER_AGE, ask, without_recent_answer};
-use crate::postgres::{ProcessState, Unfinished};
+use crate::postgres::{DataDirState, ProcessState, Unfinished};
 use crate::reason::Reason;
 use crate::step::Step;
 use crate::sync::candidate;
@@ -38,7 +38,10 @@ pub fn without_leader(seen: &Observation, mut memory: Memory, view: &ClusterView
         return Decision::act(seen, memory, because, [Step::GiveUpInitialize, Step::Exit { code: 1 }]);
     }
     match view.initialize {
-        Initialize::Done(_) if seen.me.restores => create_replica_from_backup(seen, memory, view),
+        Initialize::Done(_) if seen.me.restores => {
+            memory.bootstrap.waits_for_volume = false;
+            create_replica_from_backup(seen, memory, view)
+        }
         Initialize::Done(_) | Initialize::Invalid => Decision::wait(seen, memory, Reason::NoLeaderAndNoData),
         // This node may have created the key before a restart. Then only this node can delete it.
         Initialize::Running => match memory.bootstrap.claim_deleted_at.map(|at| at + DELETE_RETRY_DELAY) {
@@ -61,6 +64,12 @@ pub fn without_leader(seen: &Observation, mut memory: Memory, view: &ClusterView
                 return Decision::act(seen, memory, Reason::DataElsewhere(member_with_data), ask_step)
                     .wake_by(seen.now + MAX_ANSWER_AGE);
             }
+            if let Some(file) =
+                seen.me.membership_file.clone().filter(|_| seen.settings.standby_cluster.is_none())
+            {
+                memory.bootstrap.waits_for_volume = true;
+                return Decision::wait(seen, memory, Reason::WasMember(file));
+            }
             if let Some(waits) = wait_for_custom_method(seen, &mut memory, view) {
                 return waits;
             }
@@ -75,6 +84,15 @@ pub fn without_leader(seen: &Observation, mut memory: Memory, view: &ClusterView
         }
         Initialize::Absent => Decision::wait(seen, memory, Reason::MayNotBootstrap),
     }
+}
+
+/// Ends the daemon when the volume that it has waited for is mounted. Its store and its memory are there too, and it has
+/// opened others below the mount point.
+pub fn restart_with_volume(seen: &Observation, memory: &Memory) -> Option<Decision> {
+    let has_appeared =
+        memory.bootstrap.waits_for_volume && matches!(seen.storage.data, DataDirState::Present(_));
+    has_appeared
+        .then(|| Decision::act(seen, memory.clone(), Reason::VolumeAppeared, [Step::Exit { code: 1 }]))
 }
 
 /// Keeps initdb from creating an empty cluster while another member would restore one. With the embedded store,
@@ -154,8 +172,9 @@ pub fn clean_up(seen: &Observation, memory: Memory) -> Decision {
 }
 
 /// There is a leader but no local data: clones a member.
-pub fn clone(seen: &Observation, memory: Memory, leader: &NodeName) -> Decision {
+pub fn clone(seen: &Observation, mut memory: Memory, leader: &NodeName) -> Decision {
     let view = seen.view();
+    memory.bootstrap.waits_for_volume = false;
     if seen.postgres.process != ProcessState::Gone {
         if let Some(failure) = memory.failure_in_backoff(seen.now, |task| matches!(task, Task::KillRemnants))
         {

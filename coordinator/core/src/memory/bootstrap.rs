@@ -24,4 +24,7 @@ pub struct BootstrapMemory {
     /// Since when this node could run initdb, but has not heard of all members.
     #[serde(default)]
     pub ready_since: Option<Moment>,
+    /// True if this node has not created the cluster, because its host has been a member.
+    #[serde(default)]
+    pub waits_for_volume: bool,
 }

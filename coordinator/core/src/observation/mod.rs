@@ -150,6 +150,9 @@ pub struct ThisNode {
     pub fitness: matriarch_dcs::Fitness,
     /// Whether and how it may create a cluster.
     pub bootstrap: BootstrapPermission,
+    /// The file which says that this host has been a member of the cluster. It then founds none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub membership_file: Option<String>,
     /// How many other members the configuration of the embedded store names. 0 with etcd.
     #[serde(default)]
     pub partners: usize,

@@ -69,6 +69,10 @@ pub enum Reason {
     ReplicaWithoutCluster,
     /// The store lost the records of the cluster. Only a primary may write them again.
     RecordsLost,
+    /// This host has no data and the store no cluster, but this file says that it has been a member.
+    WasMember(String),
+    /// The data have appeared after that.
+    VolumeAppeared,
     /// The store was restored from an old backup, which contains an old leader key.
     OldKey(NodeName),
     /// A step was interrupted and left the data directory unusable.
@@ -307,6 +311,8 @@ pub enum Reason {
     CopySlots(NodeName),
     /// This standby catches up by pages, because its WAL is gone or its catalogs are damaged.
     CatchUp,
+    /// This standby cannot start or cannot replay, so it goes to the next step.
+    Stalled,
     /// This standby replaces its damaged pages.
     RepairPages,
     /// Another node is the leader, and this node starts to replicate from it.

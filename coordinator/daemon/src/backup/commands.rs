@@ -15,7 +15,7 @@ use serde::Deserialize;
 use super::archiver;
 use super::repository::{Repositories, newest, other_cluster};
 use super::scratch::ScratchServer;
-use super::tool::{CpuPriority, LONG_TIMEOUT, SHORT_TIMEOUT};
+use super::tool::{CLIENT_TIMEOUT, CpuPriority, SHORT_TIMEOUT};
 use crate::settings::Settings;
 
 /// The operator's commands, with what they need to know about this server.
@@ -88,13 +88,22 @@ impl CommandTool {
 
     pub(super) async fn backup(&self, kind: &str) -> anyhow::Result<()> {
         ensure!(kind == "full", "backup.commands makes only full backups: run matriarchctl backup run");
-        require_success("backup", self.shell(&self.commands.backup, self.background).run(LONG_TIMEOUT).await?)
-            .map(drop)
+        require_success(
+            "backup",
+            self.shell(&self.commands.backup, self.background)
+                .printing_messages()
+                .run(CLIENT_TIMEOUT)
+                .await?,
+        )
+        .map(drop)
     }
 
     pub(super) async fn expire(&self) -> anyhow::Result<()> {
         if let Some(expire) = &self.commands.expire {
-            require_success("expire", self.shell(expire, self.background).run(LONG_TIMEOUT).await?)?;
+            require_success(
+                "expire",
+                self.shell(expire, self.background).printing_messages().run(CLIENT_TIMEOUT).await?,
+            )?;
         }
         Ok(())
     }
@@ -109,7 +118,7 @@ impl CommandTool {
                 "backup.commands.verify is not set: set it, or test the backups with matriarchctl backup drill"
             )
         };
-        let output = self.shell(line, self.background).run(LONG_TIMEOUT).await?;
+        let output = self.shell(line, self.background).printing_messages().run(CLIENT_TIMEOUT).await?;
         Ok(require_success("verify", output).err().map(|error| error.to_string()).into_iter().collect())
     }
 
@@ -126,8 +135,11 @@ impl CommandTool {
             .env("BACKUP", label);
         let to = &to.paths.data_dir;
         // A command that forgets $DIRECTORY must not write into the data directory.
-        require_success("restore", program.env("DIRECTORY", to).env("PGDATA", to).run(LONG_TIMEOUT).await?)
-            .map(drop)
+        require_success(
+            "restore",
+            program.env("DIRECTORY", to).env("PGDATA", to).printing_messages().run(CLIENT_TIMEOUT).await?,
+        )
+        .map(drop)
     }
 }
 

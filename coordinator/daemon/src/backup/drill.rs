@@ -24,7 +24,7 @@ use super::archiver::{self, query_value};
 use super::recovery;
 use super::scratch::{self, ScratchServer, SourceCluster};
 use super::target::{RecoveryTarget, RestorePlan};
-use super::tool::{BackupTool, CpuPriority, LONG_TIMEOUT};
+use super::tool::{BackupTool, CLIENT_TIMEOUT, CpuPriority};
 use crate::data_dir::{free_space, list};
 use crate::settings::Settings;
 
@@ -60,6 +60,19 @@ pub(super) async fn clean_up(settings: &Settings) -> anyhow::Result<()> {
     run_blocking(move || files::remove(&file).map(drop)).await.context("removing the note about the drill")
 }
 
+/// Returns the directory of the copy.
+fn directory(settings: &Settings, drill: &DrillSettings) -> PathBuf {
+    let usual = || matriarch_config::backup_folder(&settings.paths.data_dir);
+    drill.directory.clone().unwrap_or_else(usual).join(name(settings))
+}
+
+/// Returns true if a copy of this size, in bytes, leaves as much room again. The server may need it meanwhile.
+pub(super) async fn has_room(settings: &Settings, drill: &DrillSettings, size: u64) -> bool {
+    let (place, spare) = (directory(settings, drill), settings.postgres.matriarch.min_free_space);
+    let free = run_blocking(move || free_space(&place)).await.unwrap_or_default();
+    free >= size.saturating_mul(2).saturating_add(spare) && drill.max_size.is_none_or(|limit| size <= limit)
+}
+
 fn name(settings: &Settings) -> String {
     format!("matriarch-drill-{}", settings.node.name)
 }
@@ -75,7 +88,7 @@ pub(super) struct RestoreDrill<'a> {
 impl RestoreDrill<'_> {
     /// Runs the drill. Each failure is a problem in the result. `progress` receives the finished part
     /// of the restore, in percent.
-    pub(super) async fn run(&self, plan: RestorePlan, progress: impl FnMut(f64)) -> DrillResult {
+    pub(super) async fn run(&self, plan: RestorePlan, progress: impl FnMut(f64) + Send) -> DrillResult {
         let mut result = DrillResult {
             member: self.settings.node.name.to_string(),
             backup: plan.backup.label.clone(),
@@ -91,7 +104,7 @@ impl RestoreDrill<'_> {
     async fn restore_and_check(
         &self,
         plan: RestorePlan,
-        progress: impl FnMut(f64),
+        progress: impl FnMut(f64) + Send,
         result: &mut DrillResult,
     ) -> anyhow::Result<()> {
         let (settings, drill) = (self.settings, &self.backup.drill);
@@ -135,12 +148,8 @@ impl RestoreDrill<'_> {
     /// Creates the directory of the copy, if there is room for it.
     async fn create(&self, plan: &RestorePlan) -> anyhow::Result<ScratchServer> {
         let (settings, drill) = (self.settings, &self.backup.drill);
-        let parent = drill
-            .directory
-            .clone()
-            .unwrap_or_else(|| matriarch_config::backup_folder(&settings.paths.data_dir));
         let server =
-            ScratchServer::new(settings, parent.join(name(settings)), PORT, CpuPriority(self.backup.nice));
+            ScratchServer::new(settings, directory(settings, drill), PORT, CpuPriority(self.backup.nice));
         let size = scratch::expected_size(settings, plan).await;
         self.check_allowed(size)?;
         server.check_space(settings, size).await?;
@@ -440,7 +449,7 @@ async fn amcheck(server: &ScratchServer) -> anyhow::Result<String> {
         .args(["-h", address.host(), "-p", &address.port().to_string(), "-U", &address.login().user])
         .env("PGOPTIONS", "-c default_transaction_read_only=off -c statement_timeout=0")
         .in_c_locale()
-        .run(LONG_TIMEOUT)
+        .run(CLIENT_TIMEOUT)
         .await?;
     let report = format!("{} {}", output.text(), output.errors());
     let report: String =

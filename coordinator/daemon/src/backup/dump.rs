@@ -14,7 +14,7 @@ use matriarch_postgres::{ConnectTarget, Conninfo, files, run_blocking};
 
 use super::archiver::{LONG_TIMEOUTS, query_value};
 use super::scratch::{private_directory, remove_directory};
-use super::tool::{CpuPriority, LONG_TIMEOUT};
+use super::tool::{CLIENT_TIMEOUT, CpuPriority};
 use crate::jobs::JobContext;
 use crate::settings::Settings;
 
@@ -190,7 +190,7 @@ impl Dumper<'_> {
         options.push("--format=custom".to_owned());
         self.run("pg_dump", server, &options, file).await?;
         let list = self.priority.program(self.settings.paths.program("pg_restore")).arg("--list").arg(file);
-        Ok(list.in_c_locale().succeed(LONG_TIMEOUT).await.map(drop)?)
+        Ok(list.in_c_locale().printing_messages().succeed(CLIENT_TIMEOUT).await.map(drop)?)
     }
 
     async fn run(
@@ -217,7 +217,7 @@ impl Dumper<'_> {
             .env("PGCLIENTENCODING", encoding);
         let program =
             program.args(["--no-password", LOCK_TIMEOUT, "--dbname", &conninfo, "--file"]).arg(file);
-        Ok(program.succeed(LONG_TIMEOUT).await.map(drop)?)
+        Ok(program.succeed(CLIENT_TIMEOUT).await.map(drop)?)
     }
 }
 

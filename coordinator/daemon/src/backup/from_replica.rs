@@ -38,7 +38,7 @@ pub(super) async fn backup(
     context: &JobContext,
     tool: &PgBackRest,
     kind: &str,
-    mut progress: impl FnMut(f64),
+    mut progress: impl FnMut(f64) + Send,
 ) -> anyhow::Result<BackupSource> {
     let me = &context.settings.node.name;
     let mut replicas: Vec<_> = context.view.members.iter().filter(|(name, _)| *name != me).collect();
@@ -63,7 +63,7 @@ async fn from_member(
     member: &Member,
     tool: &PgBackRest,
     kind: &str,
-    progress: impl FnMut(f64),
+    progress: impl FnMut(f64) + Send,
 ) -> anyhow::Result<()> {
     ensure!(member.is_streaming(), "it does not stream");
     let address = member.postgres_address();

@@ -18,6 +18,7 @@ use tokio::sync::watch;
 
 use super::archive_gaps::ArchivedSegments;
 use super::drill::RestoreDrill;
+use super::ownership::{self, MarkUse};
 use super::repository::{self, Repositories, RepositoryState};
 use super::saved_settings::SavedSettings;
 use super::scratch::SourceCluster;
@@ -96,6 +97,11 @@ impl LeaderWork<'_> {
     pub(super) async fn run(&self, requested: Option<BackupWork>) -> anyhow::Result<Duration> {
         let tool = BackupTool::prepare(&self.context.settings, self.backup, self.state.is_second).await?;
         let obstacle = obstacle(self.context).await?;
+        if self.context.settings.cluster.standby_cluster.is_none() {
+            let usage =
+                if self.state.is_second || obstacle.is_some() { MarkUse::Read } else { MarkUse::Renew };
+            ownership::check(self.context, self.backup, usage).await?;
+        }
         self.state.update(|state| {
             state.why_unread = obstacle.filter(|why| *why != READ_ONLY).map(str::to_owned);
         });
@@ -110,9 +116,10 @@ impl LeaderWork<'_> {
             BackupTool::prepare(&self.context.settings, self.backup, false).await?;
         }
         let (known, now) = (self.state.get(), ZonedDateTime::now());
+        let is_possible = |work: &BackupWork| *work != BackupWork::Drill || known.next_drill_at.is_some();
         let work = requested
             .or_else(|| self.needs_backup(&timelines.present).then_some(BackupWork::Full))
-            .or_else(|| schedule::due(self.backup, &known, &now))
+            .or_else(|| schedule::due(self.backup, &known, &now).filter(is_possible))
             .or_else(|| schedule::is_dump_due(self.backup, &known, &now).then_some(BackupWork::Dump));
         let work = work.filter(|work| !(self.state.is_second && *work == BackupWork::Dump));
         let Some(work) = work else { return Ok(SCHEDULE_INTERVAL) };
@@ -279,7 +286,7 @@ impl LeaderWork<'_> {
         }
         self.archive_state.send_modify(|known| known.place = Some(place.clone()));
         schedule::synchronize_results(context, state, &place).await.unwrap_or_else(warn);
-        self.show_next_drill();
+        self.show_next_drill().await;
         self.report_results();
 
         let session = PostgresSession::open(&context.settings.local(), archiver::LONG_TIMEOUTS).await?;
@@ -318,7 +325,7 @@ impl LeaderWork<'_> {
             state.earlier = earlier;
             (state.backups, state.archived_at, state.read_at) = (backups, archived_at, Some(unix_time()));
         });
-        self.show_next_drill();
+        self.show_next_drill().await;
         self.save_settings(tool, &session, &timelines).await;
         self.examine_pages(tool).await;
         Ok(timelines)
@@ -394,7 +401,7 @@ impl LeaderWork<'_> {
             if let Some((label, settings)) =
                 present.as_ref().filter(|_| self.archive_state.borrow().saved != present)
             {
-                tool.annotate(label, &settings.clone().with_sizes(session).await).await?;
+                tool.annotate(label, settings.clone().with_sizes(session).await).await?;
             }
             self.archive_state.send_modify(|known| known.saved = present);
             anyhow::Ok(())
@@ -424,9 +431,14 @@ impl LeaderWork<'_> {
         self.retries.alarm(&self.state.named(PAGES), known.damaged_pages, AFTER_DAMAGED_PAGES);
     }
 
-    fn show_next_drill(&self) {
+    /// Publishes when the next drill is due. One that nobody has scheduled is never due without room.
+    async fn show_next_drill(&self) {
+        let (drill, size) =
+            (&self.backup.drill, self.state.get().backups.last().map_or(0, |newest| newest.size));
+        let may_run = !drill.is_default || super::drill::has_room(&self.context.settings, drill, size).await;
         self.state.update(|state| {
-            state.next_drill_at = schedule::next_drill(self.backup, state, &ZonedDateTime::now());
+            state.next_drill_at =
+                schedule::next_drill(self.backup, state, &ZonedDateTime::now()).filter(|_| may_run);
         });
     }
 

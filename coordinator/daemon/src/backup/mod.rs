@@ -2,6 +2,7 @@
 //! (docs/src/decisions/0131-backups.md).
 
 mod archive_gaps;
+pub(crate) mod archive_gate;
 mod archiver;
 mod before_accept;
 mod commands;
@@ -11,9 +12,11 @@ mod dump;
 mod from_replica;
 pub(crate) mod inspect;
 mod leader;
-mod ownership;
+mod owner_mark;
+pub(crate) mod ownership;
 mod pgbackrest;
 mod pgbackrest_conf;
+mod pgbackrest_files;
 mod pgbackrest_info;
 mod recovery;
 mod repository;
@@ -38,10 +41,12 @@ use matriarch_api::command::CommandReply;
 use matriarch_api::wall_clock::unix_time;
 use matriarch_config::{BackupConfig, ClusterConfig};
 use matriarch_dcs::{Moment, Timeline};
+use matriarch_postgres::run_blocking;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::JoinSet;
 
 use self::leader::{ArchiveKnowledge, LeaderWork, ReportedFailure};
+use self::ownership::{MarkUse, OtherOwner};
 use self::repository::{OtherCluster, RepositoryState, WrongRepository};
 use self::restored_copy::{CopyOrder, ServedCopy, StopRequest};
 use self::target::ClusterTimelines;
@@ -73,6 +78,8 @@ pub struct BackupWorker {
     /// The running task. Its result is the time until the next check of the schedule.
     working: JoinSet<Duration>,
     requested: Option<BackupWork>,
+    /// True if an operator has asked for the running work.
+    is_requested: bool,
     due: Moment,
     state: SharedBackups,
     changes: watch::Receiver<Arc<BackupCatalog>>,
@@ -93,6 +100,7 @@ impl Default for BackupWorker {
         Self {
             working: JoinSet::new(),
             requested: None,
+            is_requested: false,
             due: Moment::now(),
             state,
             changes,
@@ -121,19 +129,21 @@ impl BackupWorker {
         }
     }
 
-    /// Requests this work. It begins at once.
+    /// Requests this work. It begins at once. A drill that nobody has asked for makes way, and is repeated later.
     ///
     /// # Errors
     /// If other work runs.
     pub fn request(&mut self, work: BackupWork) -> Result<(), String> {
-        if let Some(running) = &self.state.borrow().running {
+        let makes_way =
+            |running: &RunningBackupWork| !self.is_requested && running.what == BackupWork::Drill.name();
+        if let Some(running) = self.state.borrow().running.as_ref().filter(|running| !makes_way(running)) {
             return Err(format!("{} is already running: wait until it has finished", running.what));
         }
         // Abort the present task. It only reads the catalogue, or waits for its next run.
         self.working.abort_all();
         let running = RunningBackupWork { what: work.name().to_owned(), since: unix_time(), percent: None };
         update_state(&self.state, |state| state.running = Some(running));
-        (self.requested, self.due) = (Some(work), Moment::now());
+        (self.requested, self.is_requested, self.due) = (Some(work), true, Moment::now());
         Ok(())
     }
 
@@ -317,6 +327,7 @@ impl BackupWorker {
         let leads = context.lease.state.borrow().leading().is_some();
         let (retries, requested, changed) =
             (retries.clone(), self.requested.take(), Arc::clone(&self.settings.1));
+        self.is_requested = requested.is_some();
         let Some(backup) = backup.clone().filter(|_| leads) else {
             let replica_files = from_replica::published_location(&context.settings);
             let why_unread = backup.is_none().then(|| NOT_SET_UP.to_owned());
@@ -341,9 +352,19 @@ impl BackupWorker {
                 LeaderWork { context, backup, state, archive_state, retries }
             };
             let [first, second] = &knowledge;
-            let pause = run_as_leader(work(false, first), work(true, second), requested).await;
-            // Stop waiting if this node stops leading, because then the new leader reports the problems.
-            wait(context, true, pause, &changed).await
+            let run = async {
+                let pause = run_as_leader(work(false, first), work(true, second), requested).await;
+                // Stop waiting if this node stops leading, because then the new leader reports the problems.
+                wait(context, true, pause, &changed).await
+            };
+            let is_standby_cluster = context.settings.cluster.standby_cluster.is_some();
+            tokio::select! {
+                pause = run => pause,
+                () = ownership::keep_renewing(context, backup), if !is_standby_cluster => {
+                    update_state(&state, |state| (state.running, state.read_at) = (None, None));
+                    Duration::ZERO
+                }
+            }
         });
     }
 }
@@ -391,6 +412,13 @@ async fn run_as_replica(
     match prepared {
         Ok(()) => retries.succeeded(BACKUP),
         Err(error) => retries.failed(BACKUP, &format!("{error:#}"), "correct the backup section"),
+    }
+    let paths = context.settings.paths.clone();
+    let is_closed = run_blocking(move || Ok(archive_gate::is_closed(&paths))).await.unwrap_or_default();
+    if let Some(backup) = backup.as_ref().filter(|_| is_closed)
+        && let Err(error) = ownership::check(&context, backup, MarkUse::Read).await
+    {
+        tracing::debug!("{error}");
     }
     wait(&context, leads, SCHEDULE_INTERVAL, &changed).await
 }
@@ -447,7 +475,9 @@ fn report(work: &LeaderWork<'_>, done: anyhow::Result<Duration>) -> (Duration, O
     let way_out = "run matriarchctl backup check after the repair";
     match &done {
         // Only an operator can end these.
-        Err(error) if error.is::<WrongRepository>() || error.is::<OtherCluster>() => {
+        Err(error)
+            if error.is::<WrongRepository>() || error.is::<OtherCluster>() || error.is::<OtherOwner>() =>
+        {
             retries.alarm(&repository, why.clone(), way_out);
         }
         Err(error) if !error.is::<ReportedFailure>() => {

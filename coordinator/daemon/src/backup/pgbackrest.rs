@@ -14,9 +14,7 @@ use matriarch_postgres::{PostgresLogin, conninfo, controldata, files, run_blocki
 use serde::Deserialize;
 
 use super::pgbackrest_conf;
-use super::pgbackrest_info::{
-    ANNOTATION, BackupDetails, NO_BACKUP, NO_INFO_FILE, NO_STANZA, Stanza, StanzaArchive,
-};
+use super::pgbackrest_info::{BackupDetails, NO_BACKUP, NO_INFO_FILE, NO_STANZA, Stanza, StanzaArchive};
 use super::repository::{Repositories, newest, other_cluster, place};
 use super::scratch::ScratchServer;
 use super::tool::{CpuPriority, LONG_TIMEOUT, SHORT_TIMEOUT};
@@ -34,7 +32,7 @@ const PGPASS_FILE: &str = "pgpass";
 /// The file with the settings of the second repository alone.
 const SECOND_FILE: &str = "pgbackrest-second.conf";
 /// Like [`IO_TIMEOUT`], for the question if the second repository can take WAL. Other work waits meanwhile.
-const PROBE_TIMEOUT: u32 = 5;
+pub(super) const PROBE_TIMEOUT: u32 = 5;
 /// If this many WAL files wait for a second repository that fails, they go only to the first one. Otherwise a
 /// storage in another place could fill the disk of the primary.
 const MAX_BACKLOG: usize = 16;
@@ -48,10 +46,10 @@ pub(super) struct PgBackRest {
     pub file: PathBuf,
     /// The number of the repository: 1 or 2.
     number: u32,
-    stanza: String,
+    pub stanza: String,
     superuser: PostgresLogin,
     /// The place of the backups.
-    repository: String,
+    pub repository: String,
     /// The superuser, and the database to which it connects.
     login: (String, String),
     /// The priority of backups and verifications.
@@ -59,7 +57,7 @@ pub(super) struct PgBackRest {
     /// The major version of the local server, if there is one.
     major: Option<String>,
     /// The number of the major version in the stanza whose archive is read. `None`: the newest.
-    archive_id: Option<u32>,
+    pub archive_id: Option<u32>,
 }
 
 /// An entry in the output of `repo-ls`. A folder has no time.
@@ -94,7 +92,7 @@ impl PgBackRest {
         Ok(tool)
     }
 
-    fn new(settings: &Settings, backup: &BackupConfig, is_second: bool) -> Self {
+    pub(super) fn new(settings: &Settings, backup: &BackupConfig, is_second: bool) -> Self {
         let first = matriarch_config::pgbackrest_file(&settings.paths.data_dir);
         let (file, number) = if is_second { (first.with_file_name(SECOND_FILE), 2) } else { (first, 1) };
         let (login, database) = (settings.local().login().clone(), settings.node.postgresql.database.clone());
@@ -203,12 +201,12 @@ impl PgBackRest {
         Ok(())
     }
 
-    fn command(&self, command: &str) -> Program {
+    pub(super) fn command(&self, command: &str) -> Program {
         self.command_with(command, CpuPriority::NORMAL)
     }
 
     /// Returns a command that works on this repository only.
-    fn in_repository(&self, command: &str, priority: CpuPriority) -> Program {
+    pub(super) fn in_repository(&self, command: &str, priority: CpuPriority) -> Program {
         self.command_with(command, priority).arg(format!("--repo={}", self.number))
     }
 
@@ -230,7 +228,7 @@ impl PgBackRest {
     }
 
     /// Runs `info`. With a label, it has only this backup, with its details.
-    async fn info(&self, io_timeout: u32, label: Option<&str>) -> anyhow::Result<Option<Stanza>> {
+    pub(super) async fn info(&self, io_timeout: u32, label: Option<&str>) -> anyhow::Result<Option<Stanza>> {
         let info =
             self.in_repository("info", CpuPriority::NORMAL).args(label.map(|label| format!("--set={label}")));
         let output = info
@@ -252,16 +250,6 @@ impl PgBackRest {
         backup.map(|backup| backup.details).with_context(|| {
             format!("the manifest of the backup {label} cannot be read ({})", why.unwrap_or_default())
         })
-    }
-
-    /// Saves a text with a backup. pgBackRest has no other way to write into each kind of storage
-    /// (findings/pgbackrest-repo-put-is-gone.sh).
-    pub(super) async fn annotate(&self, label: &str, text: &[u8]) -> anyhow::Result<()> {
-        // The text may have secrets, so it is not an argument. In a variable, `:` and `=` are separators.
-        let digits: String = text.iter().map(|byte| format!("{byte:02x}")).collect();
-        let program = self.in_repository("annotate", CpuPriority::NORMAL).arg(format!("--set={label}"));
-        let program = program.env("PGBACKREST_ANNOTATION", format!("{ANNOTATION}={digits}"));
-        require_success(&program.run(SHORT_TIMEOUT).await?, "pgbackrest annotate (2.41 or later)")
     }
 
     /// Chooses the major version of Postgres for a restore: that of the backup `label`, or else the one in use at
@@ -394,7 +382,7 @@ impl PgBackRest {
         &self,
         kind: &str,
         replica: Option<(&str, &ReplicaFiles)>,
-        progress: impl FnMut(f64),
+        progress: impl FnMut(f64) + Send,
     ) -> anyhow::Result<()> {
         // Begin in a new folder. A worker of an earlier leader may still write into that of its interrupted backup.
         let mut program = self.in_repository("backup", self.background).args([
@@ -421,7 +409,7 @@ impl PgBackRest {
         &self,
         label: &str,
         to: &ScratchServer,
-        progress: impl FnMut(f64),
+        progress: impl FnMut(f64) + Send,
     ) -> anyhow::Result<()> {
         let program = self
             .in_repository("restore", to.priority)
@@ -521,7 +509,7 @@ fn replica_options(host: &str, files: &ReplicaFiles, priority: CpuPriority) -> a
 }
 
 /// Runs a backup or a restore. `progress` receives the finished part, in percent.
-async fn run_with_progress(program: Program, mut progress: impl FnMut(f64)) -> anyhow::Result<Output> {
+async fn run_with_progress(program: Program, mut progress: impl FnMut(f64) + Send) -> anyhow::Result<Output> {
     let program = program.args(["--log-level-console=off", "--log-level-stderr=detail"]);
     let on_output =
         |bytes: &[u8]| percent(&String::from_utf8_lossy(bytes)).into_iter().for_each(&mut progress);
@@ -541,7 +529,7 @@ fn without_warnings(text: &str) -> &str {
     text.get(warnings.map(str::len).sum()..).unwrap_or(text)
 }
 
-fn require_success(output: &Output, what: &str) -> anyhow::Result<()> {
+pub(super) fn require_success(output: &Output, what: &str) -> anyhow::Result<()> {
     if output.code == Some(0) {
         return Ok(());
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use matriarch_config::quoting::{Unquotable, pgbackrest_line};
 use matriarch_config::{BackupConfig, Repository, repository_option};
 
+use super::archive_gate;
 use crate::settings::Settings;
 
 /// Returns the options that name the place of the repository with this number.
@@ -95,8 +96,9 @@ pub(super) fn text(
     let server =
         server.into_iter().chain(settings.socket_directory().map(|directory| ("pg1-socket-path", directory)));
     Ok(format!(
-        "# Written by matriarch. Use the section backup of the cluster's settings.\n{}[{}]\n{}",
+        "# Written by matriarch. Use the section backup of the cluster's settings.\n{}[global:archive-push]\n{}[{}]\n{}",
         global_section(credentials, options, numbers)?,
+        pgbackrest_line("lock-path", &archive_gate::lock_path(&settings.paths).display().to_string())?,
         backup.stanza,
         server.map(|(name, value)| pgbackrest_line(name, &value)).collect::<Result<String, _>>()?
     ))

@@ -123,9 +123,8 @@ impl RestoreFromArgs {
             let obstacle = check_places(&BTreeMap::from([(place.clone(), 0)])).err();
             obstacle.inspect(|why| eprintln!("the WAL stays in the data directory, because {why}")).is_none()
         });
-        if self.replace {
-            ownership::check_lost(&tool, &saved, node).await?;
-        }
+        let former_owner =
+            if self.replace { ownership::check_lost(&tool, &saved, node).await? } else { None };
         let command = restore_command(conf, &stanza, &paths.data_dir, &plan, wal_dir.as_deref())?;
         // Postgres needs the directory of a tablespace that is newer than the backup.
         for place in sizes.keys().filter(|place| !place.starts_with(&paths.data_dir)) {
@@ -142,6 +141,7 @@ impl RestoreFromArgs {
         if self.replace {
             eprintln!("it replaces the lost cluster, and takes over its backups, pools and alerts");
             self.take_over_repositories(&mut dcs, repository, (&tool, conf), &stanza).await?;
+            set(&mut dcs, &["backup", "replaces"], json!(former_owner));
         } else {
             crate::settings::owned::note_original(&mut dcs, repository, &stanza);
             eprintln!(

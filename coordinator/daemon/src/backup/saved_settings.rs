@@ -55,7 +55,7 @@ impl SavedSettings {
         mut skipped: impl FnMut(anyhow::Error),
     ) -> anyhow::Result<Option<Self>> {
         for backup in backups.iter().rev() {
-            match tool.details(&backup.label).await.map(|details| details.annotation()) {
+            match tool.annotation(&backup.label).await {
                 Ok(Some(text)) => return serde_json::from_slice(&text).context("reading the saved settings"),
                 Ok(None) => {}
                 Err(error) => skipped(error),

@@ -156,7 +156,8 @@ mod tests {
 
     #[test]
     fn the_schedule_and_the_catalogue_say_what_is_due() {
-        let backup = backup(&json!({}));
+        assert!(backup(&json!({})).drill.schedule.is_some(), "drills begin with the backups");
+        let backup = backup(&json!({"enabled": false}));
         let mut known = BackupCatalog::default();
         assert_eq!(due(&backup, &known, &at("01:00:00")), Some(BackupWork::Full));
         known.backups.push(entry("full", "2026-12-24T01:00:30Z"));

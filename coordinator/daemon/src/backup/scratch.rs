@@ -18,7 +18,7 @@ use matriarch_os::program::Program;
 use matriarch_postgres::process::{self, FoundProcesses};
 use matriarch_postgres::query::PostgresSession;
 use matriarch_postgres::{
-    ConnectTarget, Paths, ServerProof, conf, controldata, files, paths, promote, run_blocking,
+    ConnectTarget, Paths, ServerProof, conf, controldata, files, paths, promote, run_blocking, wal_header,
 };
 use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
@@ -33,6 +33,8 @@ use crate::settings::{Settings, login};
 
 /// Time to wait for processes of the copy to end.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+/// The largest size of a WAL segment, in bytes.
+const MAX_SEGMENT_SIZE: u64 = 1 << 30;
 /// What helps if a tablespace is newer than the backup.
 pub(super) const NEWER_BACKUP: &str =
     "restore on another host, or run matriarchctl backup run for later times";
@@ -176,7 +178,7 @@ impl ScratchServer {
         (settings, backup, tool): (&Settings, &BackupConfig, &BackupTool),
         plan: &RestorePlan,
         source: SourceCluster,
-        progress: impl FnMut(f64),
+        progress: impl FnMut(f64) + Send,
     ) -> anyhow::Result<()> {
         let label = &plan.backup.label;
         let restored = async {
@@ -223,7 +225,7 @@ impl ScratchServer {
         let paths = &self.paths;
         // The server reads `postgresql.auto.conf` last, so its settings would win.
         let contents = [
-            (CONF, self.conf(parameters)),
+            (CONF, self.conf(parameters) + &self.wal_sizes()),
             ("postgresql.auto.conf", String::new()),
             (HBA, "local all all trust\n".to_owned()),
         ];
@@ -321,6 +323,14 @@ impl ScratchServer {
             });
         }
         Ok(RestoredData { data_dir, tablespaces })
+    }
+
+    /// Returns the settings for the size of the WAL. Postgres refuses less than two segments, and its default is too
+    /// small for large ones. Blocking.
+    fn wal_sizes(&self) -> String {
+        let live = wal_header::newest_segment(&Paths::new(&self.live)).ok().flatten();
+        let segment = live.map_or(MAX_SEGMENT_SIZE, |segment| segment.size) >> 20;
+        format!("min_wal_size = {}MB\nmax_wal_size = {}MB\n", (2 * segment).max(80), (2 * segment).max(1024))
     }
 
     /// Returns the settings of the copy.

@@ -7,7 +7,7 @@ use anyhow::Context as _;
 use matriarch_api::backups::{BackupEntry, EarlierBackups};
 use matriarch_config::BackupConfig;
 use matriarch_dcs::SystemId;
-use matriarch_os::program::Program;
+use matriarch_os::program::{Program, TimeLimit};
 use matriarch_postgres::run_blocking;
 
 use super::commands::CommandTool;
@@ -20,8 +20,10 @@ use crate::settings::Settings;
 
 /// Time limit for reading the catalogue, and for one WAL segment.
 pub(super) const SHORT_TIMEOUT: Duration = Duration::from_secs(120);
-/// Time limit for a backup, a verification or a restore.
-pub(super) const LONG_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+/// Time limit for a backup, a verification or a restore. Its checkpoint alone can take an hour.
+pub(super) const LONG_TIMEOUT: TimeLimit = TimeLimit::WithoutProgress(Duration::from_secs(2 * 3600));
+/// The same for a program whose work may be done by a server or on another host, so that it is not seen here.
+pub(super) const CLIENT_TIMEOUT: TimeLimit = TimeLimit::WithoutProgress(Duration::from_secs(24 * 3600));
 
 /// How much CPU time a program gets on a busy host: the value for `nice -n`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -119,7 +121,7 @@ impl BackupTool {
     }
 
     /// Makes a backup. `progress` receives the finished part, in percent.
-    pub(super) async fn backup(&self, kind: &str, progress: impl FnMut(f64)) -> anyhow::Result<()> {
+    pub(super) async fn backup(&self, kind: &str, progress: impl FnMut(f64) + Send) -> anyhow::Result<()> {
         match self {
             Self::PgBackRest(tool) => tool.backup(kind, None, progress).await,
             Self::Commands(tool) => tool.backup(kind).await,
@@ -154,7 +156,7 @@ impl BackupTool {
         &self,
         label: &str,
         to: &ScratchServer,
-        progress: impl FnMut(f64),
+        progress: impl FnMut(f64) + Send,
     ) -> anyhow::Result<()> {
         match self {
             Self::PgBackRest(tool) => tool.restore(label, to, progress).await,

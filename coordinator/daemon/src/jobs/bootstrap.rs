@@ -15,8 +15,8 @@ use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
 use matriarch_postgres::start_stop::wait_ready;
 use matriarch_postgres::unfinished::{UnfinishedMark, UnfinishedWork};
 use matriarch_postgres::{
-    ConnectTarget, Postmaster, conf, conninfo, controldata, files, initdb, parameters, paths, run_blocking,
-    waldump,
+    ConnectTarget, Postmaster, conf, conninfo, controldata, files, foreign_servers, initdb, parameters,
+    paths, run_blocking, waldump,
 };
 
 use crate::data_dir;
@@ -235,6 +235,13 @@ pub async fn recover(context: &JobContext, epoch: Epoch) -> anyhow::Result<()> {
                     SessionTimeouts { statement_timeout: CREATE_ROLE_TIMEOUT, ..SessionTimeouts::default() };
                 point_in_time::disable_subscriptions(&PostgresSession::open(&target, timeouts).await?)
                     .await?;
+            }
+            if crate::settings::owned::is_copy(&settings.cluster.document) {
+                for (database, [undo]) in foreign_servers::disable(&target).await? {
+                    tracing::warn!(
+                        "this copy does not use the foreign servers in {database}: to allow it, run {undo}"
+                    );
+                }
             }
         }
         start_stop::stop_restored(context, &postmaster).await?;

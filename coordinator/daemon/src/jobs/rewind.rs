@@ -10,7 +10,7 @@ use anyhow::Context as _;
 use matriarch_config::{NodeName, RewindPolicy, ToolArguments, VersionFeature};
 use matriarch_core::RemovalReason;
 use matriarch_dcs::{Lsn, Timeline};
-use matriarch_os::program::{CommandError, Program};
+use matriarch_os::program::{CommandError, Program, TimeLimit};
 use matriarch_postgres::conninfo::write_pgpass;
 use matriarch_postgres::controldata::{ControlError, ControlFile, DbState};
 use matriarch_postgres::progress::{ClonePhase, CloneProgress};
@@ -331,7 +331,7 @@ pub(super) async fn snapshot(
 }
 
 /// Time limit for a rewind. The job can be cancelled earlier; this only ends a program that hangs.
-const REWIND_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+const REWIND_TIMEOUT: TimeLimit = TimeLimit::WithoutProgress(Duration::from_secs(24 * 3600));
 
 /// Runs crash recovery in single-user mode, so no client can connect (P230). `_saved_wal` proves
 /// that the WAL was copied before.

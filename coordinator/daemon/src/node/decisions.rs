@@ -315,6 +315,7 @@ fn needs_operator(because: &Reason) -> bool {
             | Reason::NoLeaderAndNoData
             | Reason::OldKey(_)
             | Reason::RecordsLost
+            | Reason::WasMember(_)
             | Reason::StoreAwayStepDown
             | Reason::NoSynchronousStandby
             | Reason::ClosedToClients { .. }

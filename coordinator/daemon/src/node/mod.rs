@@ -11,6 +11,7 @@ pub(crate) mod execute;
 pub(crate) mod failsafe;
 mod fitness;
 pub(crate) mod foreign_start;
+mod former_cluster;
 mod host_contact;
 mod keyring;
 mod last_wal;
@@ -105,6 +106,7 @@ pub struct Node {
     pub(crate) keyring: KeyringWorker,
     /// Work that fails repeatedly.
     pub(crate) retries: Retries,
+    former_cluster: former_cluster::FormerCluster,
 }
 
 /// Work that runs beside the main loop as long as the daemon.
@@ -168,6 +170,7 @@ impl Node {
     pub fn new(parts: NodeParts) -> Self {
         let NodeParts { config, client, retries, .. } = parts;
         let settings = &config.settings;
+        crate::backup::archive_gate::close_before_start(&settings.paths);
         let members = parts.decisions.saved_memory.members();
         let publisher = Publisher::new(parts.status, retries.clone());
         let (mut background, pgbouncers) = (parts.background, PgBouncers::default());
@@ -221,6 +224,7 @@ impl Node {
         let trial = ConfigTrial { source: Arc::new(config.source.without_server()) };
         background.spawn(crate::settings_file::keep_applying(shared.clone(), trial));
         Self {
+            former_cluster: former_cluster::FormerCluster::load(settings),
             postgres: LocalPostgres::new(&settings.paths, parts.is_new),
             members: MemberConnections {
                 peers: Peers::new(client.clone(), &settings.node.scope, members),
@@ -329,6 +333,7 @@ impl Node {
         self.begin_due_restart();
         self.failsafe.save_ended_promises();
         let observation = self.observe().await;
+        self.former_cluster.note(&observation, &self.config.settings);
         self.let_fencer_answer(&observation);
         self.set_read_lease_terms(&observation);
         self.members.cut_off.update(&observation, self.postgres.instance.session());

@@ -202,6 +202,7 @@ impl Node {
         myself.leader_obstacles.extend(self.lease.flags.fencer.without_watchdog());
         myself.leader_obstacles.extend(self.lease.flags.fencer.without_firewall());
         myself.leader_obstacles.extend(self.without_memory());
+        myself.membership_file = self.former_cluster.obstacle();
         myself.fitness = self.postgres.fitness.fitness();
         myself
     }

@@ -200,6 +200,7 @@ impl Settings {
                 (_, BootstrapMethod::Initdb) => BootstrapPermission::Initdb,
                 (_, BootstrapMethod::Custom(_)) => BootstrapPermission::Custom,
             },
+            membership_file: None,
             partners,
             restores: self
                 .postgres

@@ -14,9 +14,9 @@ use matriarch_postgres::indexes::Staleness;
 use matriarch_postgres::parameters::{self, ParameterCatalog};
 use matriarch_postgres::process::PidFile;
 use matriarch_postgres::upgrade::private_server::{PrivateAccess, PrivateServer};
-use matriarch_postgres::upgrade::{self, ClusterTemplate, inspection};
+use matriarch_postgres::upgrade::{self, ClusterTemplate, inspection, stored_words};
 use matriarch_postgres::{
-    ConnectTarget, Paths, PostgresSession, conf, controldata, operator_files, run_blocking,
+    ConnectTarget, Paths, PostgresSession, conf, controldata, operator_files, query, run_blocking,
 };
 
 use super::client;
@@ -116,12 +116,13 @@ pub(super) async fn run(
     jobs::upgrade::discard(&settings.paths, None).await
 }
 
-/// Names the indexes that the new programs read differently.
+/// Names the indexes and the stored words that the new programs read differently.
 async fn note_stale_indexes(
     server: &ConnectTarget,
     upgrade: (u32, u32),
     report: &mut UpgradeReport,
 ) -> anyhow::Result<()> {
+    report.notes.extend(stored_words::note(server, upgrade).await?);
     let stale = Staleness { upgrade, has_new_icu: report.has_new_icu }.list(server).await?;
     let names = |wanted| stale.iter().filter(|(_, it)| *it == wanted).map(|(name, _)| name.clone()).collect();
     report.has_stale_keys = stale.iter().any(|(_, is_constraint)| *is_constraint);
@@ -329,8 +330,13 @@ impl Scratch<'_> {
         let scratch = PrivateServer::start_for_binary_upgrade(copy, access, &access.settings(*from)).await?;
         let load = access
             .confine(client(&settings.paths, "psql", "--dbname", (&access.server, settings.version)))
+            // The script connects to each database, and that keeps no option of the first connection.
+            .env("PGOPTIONS", query::options(0, true))
             .args(["--no-psqlrc", "--quiet", "--output=/dev/null", "--file"]);
-        let errors = load.arg(&schema).succeed(UPGRADE_WORK_TIMEOUT).await?.errors();
+        let mut errors = Vec::new();
+        let collect = |bytes: &[u8]| errors.extend_from_slice(bytes);
+        load.arg(&schema).watch(UPGRADE_WORK_TIMEOUT, collect).await?.into_success("psql")?;
+        let errors = String::from_utf8_lossy(&errors);
         scratch.stop().await?;
         // The script creates the initial superuser too, unless that one has run the dump.
         let expected = format!("role \"{}\" already exists", self.template.superuser);

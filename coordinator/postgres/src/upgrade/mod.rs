@@ -4,6 +4,7 @@ pub mod bundle;
 pub mod carried;
 pub mod inspection;
 pub mod private_server;
+pub mod stored_words;
 
 use std::collections::BTreeMap;
 use std::fs;

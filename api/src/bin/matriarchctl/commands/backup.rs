@@ -28,8 +28,8 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const TRIES: u32 = 120;
 /// Time limit for the removal of a copy.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(120);
-/// Time limit for the whole work. The leader uses the same.
-pub(super) const WORK_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+/// Time limit for the wait. The leader ends work that makes no progress.
+pub(super) const WORK_TIMEOUT: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// What to do with the backups.
 #[derive(Debug, Subcommand)]
