@@ -382,6 +382,7 @@ impl SimNode {
             slots: self.server.slots.values().cloned().collect(),
             syncs_slots: false,
             temporary_copies: Vec::new(),
+            clone_slots: Vec::new(),
             senders: Vec::new(),
             standby_names: self.server.commits.names.text.clone(),
             is_checkpointer_idle: !self.checkpoints() && !self.server.sickness.checkpointer_stopped,
@@ -492,6 +493,7 @@ impl SimNode {
                     full: self.server.disk.full,
                     hangs: self.knows_hung_disk(now),
                     wal: None,
+                    has_damaged_files: false,
                     has_repairable_pages: self
                         .config
                         .unfit

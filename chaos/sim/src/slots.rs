@@ -72,7 +72,7 @@ impl World {
                         slot.confirmed = slot.confirmed.map(|_| *to);
                     }
                 }
-                SlotChange::Drop(slot, _) => drop(slots.remove(slot)),
+                SlotChange::Drop(slot, _) | SlotChange::GiveUp(slot) => drop(slots.remove(slot)),
             }
         }
         self.soon(name);

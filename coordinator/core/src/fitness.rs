@@ -99,7 +99,9 @@ pub fn pass_on_wal(seen: &Observation, memory: &Memory) -> Option<Decision> {
 
 /// Returns the defect for which this leader looks for a fit successor. One that was accepted stays.
 pub fn must_hand_over<'a>(seen: &'a Observation, memory: &Memory) -> Option<&'a Unfit> {
-    let is_due = seen.now.since(memory.fitness.unfit_since?) >= HANDOVER_DELAY;
+    // Each write to a file that has lost rows could overwrite them on the standbys.
+    let is_due =
+        seen.now.since(memory.fitness.unfit_since?) >= HANDOVER_DELAY || seen.storage.disk.has_damaged_files;
     // An operation relies on its leader.
     let is_busy = seen.view().open_operation().is_some_and(|open| open.waits_until().is_none());
     if is_due && !is_busy && !memory.fitness.is_accepted { seen.me.fitness.unfit() } else { None }

@@ -63,6 +63,12 @@ pub struct Blockers {
     /// Logins fail at a damaged page of the catalogs.
     #[serde(default)]
     pub has_damaged_catalog: bool,
+    /// How many recoveries in a row have failed, for a cause that may be in the files.
+    #[serde(default)]
+    pub failed_recoveries: u32,
+    /// It gets the same WAL again and again, and cannot replay it.
+    #[serde(default)]
+    pub repeats_wal: bool,
     /// Since when the WAL receiver has stayed with a former upstream.
     pub former_receiver_since: Option<Moment>,
 }
@@ -112,6 +118,9 @@ pub struct RunningPostgres {
     /// The slots of which Postgres has made only a temporary copy, which a promotion drops.
     #[serde(default)]
     pub temporary_copies: Vec<String>,
+    /// The temporary slots of the members that copy this server or catch up from it, with their `restart_lsn`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub clone_slots: Vec<(String, Lsn)>,
     /// The standbys and other clients that stream from it.
     pub senders: Vec<WalSender>,
     /// `synchronous_standby_names`, as the server has read it.
@@ -249,8 +258,7 @@ pub enum DataDirState {
     NotRead,
     /// It cannot be read, or it is not a Postgres data directory. An operator must check it.
     Unreadable(String),
-    /// Its control file is damaged. An operator must check it, unless a running server writes the
-    /// file again.
+    /// Its control file is damaged. A running server writes it again, and a stopped one needs a catch-up.
     Damaged(String),
     /// An interrupted bootstrap or rewind left it incomplete. It must not be started.
     Unfinished(Unfinished),

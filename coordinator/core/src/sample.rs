@@ -57,6 +57,7 @@ pub fn standby(settings: ClusterConfig, view: ClusterView, slots: Vec<Replicatio
         slots,
         syncs_slots: true,
         temporary_copies: Vec::new(),
+        clone_slots: Vec::new(),
         senders: Vec::new(),
         standby_names: String::new(),
         rejects_clients: false,

@@ -253,6 +253,8 @@ pub enum SlotChange {
     },
     /// Drop the slot.
     Drop(String, SlotDropReason),
+    /// Drop a slot whose WAL is filling the disk, even if it is in use, and remove that WAL.
+    GiveUp(String),
 }
 
 /// Why a slot is dropped.
@@ -274,8 +276,6 @@ pub enum SlotDropReason {
     Empty,
     /// Postgres cannot synchronize the leader's slot of the same name while this one exists.
     Blocks,
-    /// Its member is absent, and the disk has no room for more of its WAL.
-    OverBudget,
 }
 
 impl fmt::Display for SlotDropReason {
@@ -283,14 +283,13 @@ impl fmt::Display for SlotDropReason {
         f.write_str(match self {
             Self::Unknown => "it belongs to no member and is not in the cluster's settings",
             Self::OriginalGone => "it is a copy of a slot that the leader no longer has",
-            Self::Behind => "it does not follow the leader's slot and is filling the disk, so it is copied again",
+            Self::Behind => {
+                "it does not follow the leader's slot and is filling the disk, so it is copied again"
+            }
             Self::Lost => "WAL that it needs is gone",
             Self::Different => "it is not of the type, database or plugin that the cluster's settings say",
             Self::Stale => "it is not used here, and it holds back vacuum",
             Self::Empty => "it keeps no WAL",
-            Self::OverBudget => {
-                "the WAL for this absent member is filling the disk, so it will need the archive or a new copy"
-            }
             Self::Blocks => {
                 "it conflicts with the leader's slot of that name, which Postgres synchronizes itself"
             }
@@ -303,6 +302,7 @@ impl fmt::Display for SlotChange {
         match self {
             Self::Create(name) | Self::CreateLogical { name, .. } => write!(f, "+{name}"),
             Self::Advance(name, to) | Self::AdvanceLogical { name, to, .. } => write!(f, "{name}→{to}"),
+            Self::GiveUp(name) => write!(f, "give up {name}"),
             Self::Drop(name, _) => write!(f, "-{name}"),
         }
     }

@@ -88,6 +88,8 @@ mod tests {
             let mut seen = sample::standby(settings, sample::view(StatusRecord::default()), Vec::new());
             seen.postgres.blockers = Blockers {
                 has_damaged_catalog: false,
+                failed_recoveries: 0,
+                repeats_wal: false,
                 is_stopping: true,
                 is_starting: true,
                 may_read_archive: true,

@@ -51,6 +51,7 @@ pub fn update(mut memory: Memory, seen: &Observation) -> Memory {
         memory.bootstrap.running = false;
     }
     update_sync(&mut memory.sync, seen);
+    crate::replica::stall::update(&mut memory.replica.stall, seen);
     crate::partner::update(&mut memory.partner, seen);
     crate::fitness::update(&mut memory.fitness, seen);
     if !seen.holds_lease() {

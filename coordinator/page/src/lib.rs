@@ -1,7 +1,9 @@
 //! Checks the data pages of Postgres, and reads the names of their files. The formats are those of `storage/bufpage.h`,
 //! `storage/checksum_impl.h` and `common/relpath.h`, with the default sizes.
 
+pub mod heap;
 mod relation_file;
+pub mod transaction_log;
 
 pub use relation_file::{Fork, RelationFile};
 
@@ -37,7 +39,8 @@ pub enum PageState {
 pub struct Version {
     /// The end of the last WAL record that has changed the page. 0 if none has.
     pub lsn: u64,
-    is_all_visible: bool,
+    /// True if all its rows are visible to all transactions.
+    pub is_all_visible: bool,
     free_space: (u16, u16),
 }
 
@@ -45,11 +48,8 @@ impl Version {
     /// Reads it from the first [`HEADER_SIZE`] bytes of a page. Missing bytes count as zero.
     #[must_use]
     pub fn of(header: &[u8]) -> Self {
-        let half = |at: usize| {
-            header.get(at..).and_then(<[u8]>::first_chunk).map_or(0, |it| u32::from_ne_bytes(*it))
-        };
         Self {
-            lsn: u64::from(half(0)) << 32 | u64::from(half(4)),
+            lsn: u64::from(word(header, 0)) << 32 | u64::from(word(header, 4)),
             is_all_visible: field(header, FLAGS) & ALL_VISIBLE != 0,
             free_space: (field(header, LOWER), field(header, UPPER)),
         }
@@ -58,6 +58,10 @@ impl Version {
 
 fn field(page: &[u8], at: usize) -> u16 {
     page.get(at..).and_then(<[u8]>::first_chunk).map_or(0, |bytes| u16::from_ne_bytes(*bytes))
+}
+
+fn word(page: &[u8], at: usize) -> u32 {
+    page.get(at..).and_then(<[u8]>::first_chunk).map_or(0, |bytes| u32::from_ne_bytes(*bytes))
 }
 
 /// Checks a page as `PageIsVerified` does. `number` counts from the start of the relation, not of the file.

@@ -17,7 +17,9 @@ use crate::{Paths, PostgresSession, files, run_blocking, waldump};
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(3600);
 /// How much WAL one query reads, in bytes.
 const PIECE_SIZE: u64 = 4 << 20;
-/// The temporary slot that keeps the WAL until it is fetched.
+/// How the name of the temporary slot begins.
+pub const SLOT_PREFIX: &str = "matriarch_catch_up_";
+/// That slot. It keeps the WAL until it is fetched.
 const SLOT: &str = "('matriarch_catch_up_' || pg_backend_pid())::name";
 /// Makes the source end the session of a dead or hanging client, whose slot would fill its disk.
 const TIME_LIMITS: &str = "SELECT set_config(name, value, false) FROM pg_settings JOIN (VALUES
@@ -93,7 +95,7 @@ impl<'a> BaseBackup<'a> {
     /// # Errors
     /// If a query fails, for example because the source was promoted, or a file cannot be written.
     pub async fn stop(mut self, paths: &Paths) -> anyhow::Result<BackupEnd> {
-        let control = self.read_control_file().await?;
+        let control = read_control_file(self.source).await?;
         let function = if self.source.version() >= 150_000 {
             "pg_backup_stop(false)"
         } else {
@@ -112,18 +114,6 @@ impl<'a> BaseBackup<'a> {
             }
         }
         Ok(BackupEnd { label, control })
-    }
-
-    async fn read_control_file(&self) -> anyhow::Result<Vec<u8>> {
-        let whole = Piece { path: "global/pg_control".to_owned(), offset: 0, length: PIECE_SIZE };
-        let mut before = None;
-        for _ in 0..CONTROL_READS {
-            match data_files::read(self.source, &[&whole]).await?.pop().flatten() {
-                Some(control) if before.as_ref() == Some(&control) => return Ok(control),
-                read => before = read,
-            }
-        }
-        anyhow::bail!("the control file of the source cannot be read")
     }
 
     /// Fetches the segments of all timelines up to `end`. The rest of the last one is left empty.
@@ -158,6 +148,22 @@ impl<'a> BaseBackup<'a> {
         }
         Ok(())
     }
+}
+
+/// Returns the control file of a server.
+///
+/// # Errors
+/// If a query fails.
+pub async fn read_control_file(source: &PostgresSession) -> anyhow::Result<Vec<u8>> {
+    let whole = Piece { path: "global/pg_control".to_owned(), offset: 0, length: PIECE_SIZE };
+    let mut before = None;
+    for _ in 0..CONTROL_READS {
+        match data_files::read(source, &[&whole]).await?.pop().flatten() {
+            Some(control) if before.as_ref() == Some(&control) => return Ok(control),
+            read => before = read,
+        }
+    }
+    anyhow::bail!("the control file of the source cannot be read")
 }
 
 /// Returns how far a primary has flushed its WAL, or a standby has replayed it.

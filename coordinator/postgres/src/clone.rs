@@ -15,6 +15,8 @@ use crate::paths::outside_links;
 use crate::progress::{ClonePhase, CloneProgress};
 use crate::{CompleteDataDir, ConnectTarget, Conninfo, Paths, controldata, files, run_blocking};
 
+/// The name of its connections on the source.
+pub const APPLICATION_NAME: &str = "matriarch clone";
 /// Time limit for a clone. The job can be cancelled earlier; this only ends a program that hangs.
 const TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 /// Pause before the second attempt (P196).
@@ -73,7 +75,7 @@ pub async fn clone(
     let written =
         run_blocking(move || write_pgpass(&pgpass, &[&source])).await.map_err(CloneError::Pgpass)?;
     let info = Conninfo::to(&options.source, written.then_some(paths.pgpass.as_path()))
-        .with("application_name", "matriarch clone")
+        .with("application_name", APPLICATION_NAME)
         .with_long_timeouts();
     let mut program = Program::new(paths.program("pg_basebackup"))
         .arg("--pgdata")

@@ -9,7 +9,7 @@ use std::time::Duration;
 use matriarch_dcs::{Lsn, SystemId, Timeline};
 use matriarch_os::program::{CommandError, Program};
 
-use crate::Paths;
+use crate::{Paths, crc32c, run_blocking, wal_header};
 
 /// Time limit for `pg_controldata`.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -20,6 +20,11 @@ pub enum ControlError {
     /// `pg_controldata` failed.
     #[error("the control file could not be read: {0}")]
     Run(CommandError),
+    /// Its checksum is wrong, and no WAL segment shows the cluster and the timeline either.
+    #[error(
+        "the control file and the WAL are damaged: move the data directory away, and this member gets a new copy"
+    )]
+    Lost,
     /// The output has no valid value for this field.
     #[error("pg_controldata printed no usable {field:?}; the control file may be damaged")]
     Field {
@@ -90,6 +95,16 @@ pub struct ControlFile {
     pub timeline: Timeline,
     /// The next transaction ID at the latest checkpoint, with its epoch.
     pub next_xid: u64,
+    /// The oldest transaction that the commit log must have.
+    pub oldest_xid: u32,
+    /// The oldest transaction that ran at the latest checkpoint. 0 after a shutdown.
+    pub oldest_active_xid: u32,
+    /// The oldest multixact that is needed.
+    pub oldest_multixact: u32,
+    /// The next multixact at the latest checkpoint.
+    pub next_multixact: u32,
+    /// The place of its first member.
+    pub next_member: u64,
     /// Position up to which a standby must replay to be consistent. 0 on a primary.
     pub min_recovery: Lsn,
     /// Timeline of `min_recovery`. 0 on a primary.
@@ -110,6 +125,15 @@ impl ControlFile {
     /// Returns true if `pg_rewind` can be used on this directory, as in Patroni.
     pub fn allows_rewind(&self) -> bool {
         self.wal_log_hints || self.checksums
+    }
+
+    /// Returns a transaction before which all had ended at the latest checkpoint. `None` if that is not known: a
+    /// shutdown checkpoint does not name the prepared ones.
+    pub fn ended_before(&self) -> Option<u32> {
+        match self.oldest_active_xid {
+            0 => (self.limits.get("max_prepared_transactions") == Some(&0)).then_some(self.next_xid as u32),
+            oldest => Some(oldest),
+        }
     }
 
     /// Returns the control file of a primary as if its last checkpoint were on the timeline that it writes. Until the
@@ -153,6 +177,44 @@ pub async fn read_from(paths: &Paths, data_dir: &Path) -> Result<ControlFile, Co
     parse(&program.succeed(TIMEOUT).await.map_err(ControlError::Run)?.text())
 }
 
+/// Returns true if the control file is missing, or Postgres would refuse its checksum. Blocking.
+pub fn is_damaged(data_dir: &Path) -> bool {
+    match std::fs::read(data_dir.join("global/pg_control")) {
+        Ok(bytes) => bytes.len() < 8192 || crc32c::checked_length(&bytes).is_none(),
+        Err(error) => error.kind() == std::io::ErrorKind::NotFound || crate::page_scan::is_bad_sector(&error),
+    }
+}
+
+/// Reads the control file of a stopped server for its repair. In place of a damaged one, it describes a standby that
+/// has crashed in its last WAL segment, and whose pages cannot be trusted.
+pub async fn read_or_infer(paths: &Paths) -> Result<ControlFile, ControlError> {
+    let own = paths.clone();
+    let last =
+        run_blocking(move || is_damaged(&own.data_dir).then(|| wal_header::newest_segment(&own)).transpose());
+    let Some(last) = last.await.map_err(|_| ControlError::Lost)? else { return read(paths).await };
+    let last = last.ok_or(ControlError::Lost)?;
+    Ok(ControlFile {
+        system_id: last.system_id,
+        state: DbState::InArchiveRecovery,
+        checkpoint: last.start,
+        redo: last.start,
+        timeline: last.timeline,
+        next_xid: 0,
+        oldest_xid: 0,
+        oldest_active_xid: 0,
+        oldest_multixact: 0,
+        next_multixact: 0,
+        next_member: 0,
+        min_recovery: Lsn(0),
+        min_recovery_timeline: Timeline::default(),
+        wal_log_hints: false,
+        checksums: false,
+        wal_segment_size: last.size,
+        wal_block_size: last.block_size,
+        limits: BTreeMap::new(),
+    })
+}
+
 const NEXT_XID: &str = "Latest checkpoint's NextXID";
 
 /// Reads `EPOCH:XID`.
@@ -167,7 +229,8 @@ fn parse(text: &str) -> Result<ControlFile, ControlError> {
     let get = |field: &'static str| fields.get(field).copied().ok_or(ControlError::Field { field });
     let lsn = |field| get(field)?.parse::<Lsn>().map_err(|_| ControlError::Field { field });
     let number = |field| get(field)?.parse::<u64>().map_err(|_| ControlError::Field { field });
-    let timeline = |field| get(field)?.parse().map(Timeline).map_err(|_| ControlError::Field { field });
+    let word = |field| get(field)?.parse::<u32>().map_err(|_| ControlError::Field { field });
+    let timeline = |field| word(field).map(Timeline);
     let limits = LIMITS.iter().filter_map(|(label, name)| Some((*name, fields.get(label)?.parse().ok()?)));
     Ok(ControlFile {
         system_id: SystemId(number("Database system identifier")?),
@@ -177,6 +240,11 @@ fn parse(text: &str) -> Result<ControlFile, ControlError> {
         redo: lsn("Latest checkpoint's REDO location")?,
         timeline: timeline("Latest checkpoint's TimeLineID")?,
         next_xid: full_xid(get(NEXT_XID)?).ok_or(ControlError::Field { field: NEXT_XID })?,
+        oldest_xid: word("Latest checkpoint's oldestXID")?,
+        oldest_active_xid: word("Latest checkpoint's oldestActiveXID")?,
+        oldest_multixact: word("Latest checkpoint's oldestMultiXid")?,
+        next_multixact: word("Latest checkpoint's NextMultiXactId")?,
+        next_member: number("Latest checkpoint's NextMultiOffset")?,
         min_recovery: lsn("Minimum recovery ending location")?,
         min_recovery_timeline: timeline("Min recovery ending loc's timeline")?,
         wal_log_hints: get("wal_log_hints setting")? == "on",
@@ -240,6 +308,11 @@ Latest checkpoint's REDO location:    0/5000028
 Latest checkpoint's TimeLineID:       2
 Latest checkpoint's PrevTimeLineID:   1
 Latest checkpoint's NextXID:          0:745
+Latest checkpoint's NextMultiXactId:  1
+Latest checkpoint's NextMultiOffset:  0
+Latest checkpoint's oldestXID:        716
+Latest checkpoint's oldestActiveXID:  745
+Latest checkpoint's oldestMultiXid:   1
 Minimum recovery ending location:     0/50000D8
 Min recovery ending loc's timeline:   2
 wal_log_hints setting:                on

@@ -6,8 +6,9 @@ use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::Path;
 use std::{fmt, io};
 
-use matriarch_page::{Fork, PAGE_SIZE, PageState, RelationFile, check};
+use matriarch_page::{Fork, PAGE_SIZE, PAGES_PER_FILE, PageState, RelationFile, check};
 use rustix::fs::OFlags;
+use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
 use crate::data_files::{DataFile, Piece, list_local, without_temporary};
@@ -34,6 +35,15 @@ impl fmt::Display for PageId {
 }
 
 impl PageId {
+    /// Returns the page with this number in the relation that begins with this file.
+    pub fn of_relation(file: &str, number: u32) -> Self {
+        let file = match number / PAGES_PER_FILE {
+            0 => file.to_owned(),
+            segment => format!("{file}.{segment}"),
+        };
+        Self { file, block: number % PAGES_PER_FILE }
+    }
+
     /// Its start in the file, in bytes.
     pub fn offset(&self) -> u64 {
         u64::from(self.block) * PAGE_SIZE as u64
@@ -98,8 +108,20 @@ impl PageId {
     }
 }
 
-fn is_bad_sector(error: &io::Error) -> bool {
-    error.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error())
+/// True if the disk or the file system cannot deliver the content. With `O_DIRECT`, Linux reports a medium error as
+/// `ENODATA`, and a failed integrity check as `EILSEQ`. ext4 and XFS have the last two for their own structures.
+pub fn is_bad_sector(error: &io::Error) -> bool {
+    let codes = [Errno::IO, Errno::NODATA, Errno::ILSEQ, Errno::BADMSG, Errno::UCLEAN];
+    Errno::from_io_error(error).is_some_and(|code| codes.contains(&code))
+}
+
+/// Neighbouring pages of a main fork.
+#[derive(Debug)]
+pub struct PageRun {
+    /// The first one.
+    pub first: PageId,
+    /// What each of them is.
+    pub states: Vec<PageState>,
 }
 
 /// What one read has found.
@@ -111,6 +133,8 @@ pub struct Findings {
     pub invalid: Vec<PageId>,
     /// The pages whose bytes are all zero.
     pub empty: Vec<PageId>,
+    /// All pages, without those of the maps.
+    pub runs: Vec<PageRun>,
 }
 
 /// Goes through the files of all logged relations, in the order of their paths. No other member has an unlogged one.
@@ -165,6 +189,9 @@ impl Scanner {
                 PAGES_PER_READ => Some(page(PAGES_PER_READ)),
                 _ => self.file_after(data_dir, &first.file)?.map(|file| PageId { file, block: 0 }),
             };
+            if !states.is_empty() && !first.is_of_map() {
+                found.runs.push(PageRun { first, states });
+            }
         }
         Ok(found)
     }

@@ -50,6 +50,22 @@ pub async fn drop_slot(session: &PostgresSession, name: &str) -> Result<bool, Qu
     tolerate(done, MISSING)
 }
 
+/// Ends the session that uses a slot, and drops the slot. The checkpoint then removes its WAL.
+pub async fn give_up(session: &PostgresSession, name: &str) -> Result<(), QueryError> {
+    const IN_USE: &str = "55006";
+    let end =
+        "SELECT pg_terminate_backend(active_pid) FROM pg_replication_slots WHERE slot_name = $1 AND active";
+    let mut tries = 0;
+    loop {
+        session.query(end, &[&name]).await?;
+        match drop_slot(session, name).await {
+            Err(error) if error.code() == Some(IN_USE) && tries < 500 => tries += 1,
+            dropped => return dropped.and(session.simple("CHECKPOINT").await).map(drop),
+        }
+        tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+    }
+}
+
 /// Returns true for success, and false for an error with this code.
 fn tolerate<T>(done: Result<T, QueryError>, code: &str) -> Result<bool, QueryError> {
     match done {
@@ -318,21 +334,15 @@ pub fn logical_on_disk(paths: &Paths) -> io::Result<Vec<String>> {
 pub fn synced(state: &[u8]) -> Option<Vec<u8>> {
     let number = |at: usize| Some(u32::from_le_bytes(state.get(at..at + 4)?.try_into().ok()?));
     let known = number(MAGIC.0)? == MAGIC.1 && number(VERSION.0)? == VERSION.1 && state.len() == LENGTH;
-    let is_intact = number(CHECKSUM)? == crc32c(state.get(VERSION.0..)?);
+    let is_intact = number(CHECKSUM)? == crate::crc32c::of(state.get(VERSION.0..)?);
     if !known || !is_intact || *state.get(FAILOVER)? != 1 {
         return None;
     }
     let mut marked = state.to_vec();
     *marked.get_mut(SYNCED)? = 1;
-    let checksum = crc32c(marked.get(VERSION.0..)?);
+    let checksum = crate::crc32c::of(marked.get(VERSION.0..)?);
     marked.get_mut(CHECKSUM..VERSION.0)?.copy_from_slice(&checksum.to_le_bytes());
     Some(marked)
-}
-
-/// Calculates the CRC-32C checksum that Postgres uses.
-pub(crate) fn crc32c(bytes: &[u8]) -> u32 {
-    let bit = |crc: u32, _| if crc & 1 == 1 { (crc >> 1) ^ 0x82F6_3B78 } else { crc >> 1 };
-    !bytes.iter().fold(u32::MAX, |crc, byte| (0..8).fold(crc ^ u32::from(*byte), bit))
 }
 
 #[cfg(test)]

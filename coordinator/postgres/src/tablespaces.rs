@@ -47,7 +47,12 @@ pub async fn check(paths: &Paths) -> Result<(), UnusableDirectory> {
 /// If `PG_VERSION` or the control file cannot be read.
 pub fn version_directory(data_dir: &Path) -> io::Result<String> {
     let version = head(data_dir)?.catalog_version;
-    Ok(format!("PG_{}_{version}", fs::read_to_string(data_dir.join("PG_VERSION"))?.trim()))
+    Ok(directory_name(fs::read_to_string(data_dir.join("PG_VERSION"))?.trim(), version))
+}
+
+/// Returns that name for a major version and a version of the catalogs.
+pub fn directory_name(major: impl std::fmt::Display, catalog_version: u32) -> String {
+    format!("PG_{major}_{catalog_version}")
 }
 
 fn head(data_dir: &Path) -> io::Result<controldata::ControlFileHead> {

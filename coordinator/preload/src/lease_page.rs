@@ -21,4 +21,8 @@ pub struct LeasePage {
     pub changes: AtomicU32,
     /// 1 on a primary in a synchronous mode. The consumers of its logical slots then wait for the standbys.
     pub is_synchronous_primary: AtomicU32,
+    /// A process sets it to 1 after an error about a damaged page. The daemon sets it to 0.
+    pub has_met_bad_page: AtomicU32,
+    /// The same for an error that a missing or short file can cause.
+    pub has_met_odd_file: AtomicU32,
 }

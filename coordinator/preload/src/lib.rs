@@ -8,6 +8,7 @@
 
 mod commit_wait;
 mod consumers;
+mod damage;
 #[allow(dead_code, reason = "one field is for the daemon")]
 mod lease_page;
 mod libc;
@@ -26,6 +27,7 @@ pub extern "C" fn _PG_init() {
     parameters::init();
     shared_page::init();
     commit_wait::init();
+    damage::init();
     output::init();
     read_lease::init();
     subscriptions::init();

@@ -44,6 +44,9 @@ pub const F_LOREAD: u32 = 954;
 /// The OIDs of `pg_logical_slot_get_changes` and its three variants.
 pub const DECODING_FUNCTIONS: RangeInclusive<u32> = 3782..=3785;
 
+/// `emit_log_hook_type`.
+pub type EmitLog = unsafe extern "C" fn(Opaque);
+
 /// `PQcommMethods`: the functions that send messages to the client.
 #[repr(C)]
 pub struct CommMethods {
@@ -73,6 +76,8 @@ unsafe extern "C" {
     pub safe static ExecutorCheckPerms_hook: AtomicPtr<c_void>;
     /// An `ObjectAccess`, or null.
     pub safe static object_access_hook: AtomicPtr<c_void>;
+    /// An `EmitLog`, or null.
+    pub safe static emit_log_hook: AtomicPtr<c_void>;
 
     /// Has the type of the hook.
     pub fn standard_ProcessUtility();
@@ -111,6 +116,7 @@ unsafe extern "C" {
         assign_hook: Opaque,
         show_hook: Opaque,
     );
+    pub fn geterrcode() -> c_int;
     fn errstart(level: c_int, domain: *const c_char) -> bool;
     fn errcode(code: c_int) -> c_int;
     fn errmsg_internal(format: *const c_char, ...) -> c_int;
@@ -131,15 +137,21 @@ pub fn major_version() -> c_int {
     number.flatten().unwrap_or_default() / 10_000
 }
 
+/// `MAKE_SQLSTATE`: each character has six bits, the first one the lowest.
+pub const fn sqlstate([first, second, third, fourth, fifth]: [u8; 5]) -> c_int {
+    const fn bits(character: u8) -> c_int {
+        (character - b'0') as c_int
+    }
+    bits(first) | bits(second) << 6 | bits(third) << 12 | bits(fourth) << 18 | bits(fifth) << 24
+}
+
 /// Ends the session with `FATAL` and the SQLSTATE `admin_shutdown`, after which drivers connect again. Does not return.
 pub fn end_session(message: &CStr) {
     let fatal = if major_version() == 13 { 21 } else { 22 };
-    // Each character has six bits, the first one the lowest.
-    let code = b"57P01".iter().rev().fold(0, |code, character| (code << 6) + c_int::from(character - b'0'));
     // SAFETY: these are the calls of `ereport`, with C strings.
     unsafe {
         errstart(fatal, core::ptr::null());
-        errcode(code);
+        errcode(sqlstate(*b"57P01"));
         errmsg_internal(c"%s".as_ptr(), message.as_ptr());
         errfinish(c"matriarch".as_ptr(), 0, c"end_session".as_ptr());
     }

@@ -10,7 +10,7 @@ use crate::{ClusterView, UpgradeAction, UpgradePhase, Writers};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Defect {
-    /// A page is damaged, or a query has met one with a wrong checksum.
+    /// A page or a file is damaged, or a query has met a page with a wrong checksum.
     DamagedPage,
     /// The library of an extension in use is missing.
     Library,

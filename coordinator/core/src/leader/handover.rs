@@ -75,7 +75,8 @@ pub fn next_step(
         let failed = memory.last_failure(|task| matches!(task, Task::Stop(_))).is_some();
         // A node that must not lead stops at once, without the checkpoint before it: clients could
         // write meanwhile.
-        let must_not_lead = revision.is_none() && !seen.me.leader_obstacles.is_empty();
+        let must_not_lead = revision.is_none()
+            && (!seen.me.leader_obstacles.is_empty() || seen.storage.disk.has_damaged_files);
         let mode = if failed || must_not_lead { StopMode::Fast } else { StopMode::Handover };
         return Decision::act(seen, memory, because, [Step::Begin(Task::Stop(mode))]);
     }

@@ -26,7 +26,7 @@ fn is_impaired(seen: &Observation, memory: &Memory) -> bool {
 /// Hands leadership to a better member, if there is one. With a full disk, an unfit one is better too.
 pub fn hand_over(seen: &Observation, memory: &Memory) -> Option<Decision> {
     let is_recent = memory.lease.released_at.is_some_and(|at| seen.now.since(at) < MIN_HANDOVER_INTERVAL);
-    if !is_impaired(seen, memory) || is_recent {
+    if !is_impaired(seen, memory) || (is_recent && !seen.storage.disk.has_damaged_files) {
         return None;
     }
     let ready = candidates::ready_candidates(seen);

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use matriarch_config::NodeName;
-use matriarch_dcs::{ClusterView, Failover, Moment, PostgresState, Revision, Versioned};
+use matriarch_dcs::{ClusterView, Failover, Moment, PeerAnswer, PostgresState, Revision, Versioned};
 
 use crate::decision::Decision;
 use crate::election::candidates::{obstacle_of_peer, switchover_obstacle, timeline_obstacle};
@@ -105,7 +105,10 @@ pub fn handle_request(
     let obstacles = why_impossible(seen, &memory, request);
     let ready_soon = match &obstacles {
         Some(_) => waited < CANDIDATE_READY_TIMEOUT && candidate_is_ready_soon(seen, &memory, request),
-        None => waited < STREAMING_TIMEOUT && !candidate_streams(seen, request),
+        None => {
+            waited < STREAMING_TIMEOUT
+                && !has_candidate(seen, request, |it| it.streaming && !it.limits.is_measuring)
+        }
     };
     let lacking = slots_left_behind(seen, request);
     match obstacles {
@@ -115,9 +118,11 @@ pub fn handle_request(
             Some(decision.wake_by(seen.now + POLL_INTERVAL))
         }
         None if lacking.is_some() => clear(Reason::HandOverImpossible(lacking.unwrap_or_default())),
-        None if !ready_soon && !candidate_streams(seen, request) => clear(Reason::HandOverImpossible(
-            String::from("no member that could take over streams from here, so none would get the last WAL"),
-        )),
+        None if !ready_soon && !has_candidate(seen, request, |it| it.streaming) => {
+            clear(Reason::HandOverImpossible(String::from(
+                "no member that could take over streams from here, so none would get the last WAL",
+            )))
+        }
         _ if ready_soon => {
             let to_ask = without_recent_answer(seen, &view, seen.now - POLL_INTERVAL);
             let decision = Decision::act(seen, memory, Reason::AskCandidates, ask(seen, to_ask));
@@ -293,13 +298,13 @@ fn slots_left_behind(seen: &Observation, request: &Failover) -> Option<String> {
     (!texts.is_empty()).then(|| texts.join("; "))
 }
 
-/// True if a candidate that can take over streams from this server.
-fn candidate_streams(seen: &Observation, request: &Failover) -> bool {
+/// True if a candidate that can take over has given such an answer.
+fn has_candidate(seen: &Observation, request: &Failover, is_good: fn(&PeerAnswer) -> bool) -> bool {
     let view = seen.view();
-    let streams = |name: &NodeName| {
+    let answers = |name: &NodeName| {
         let answer = seen.peers.get(name).map(|peer| &peer.answer);
-        matches!(answer, Some(PeerReply::Answered(_, answer)) if answer.streaming)
+        matches!(answer, Some(PeerReply::Answered(_, answer)) if is_good(answer))
     };
     candidates(seen, &view, request)
-        .any(|name| streams(name) && obstacle_of_peer(seen, &view, name, false).is_none())
+        .any(|name| answers(name) && obstacle_of_peer(seen, &view, name, false).is_none())
 }

@@ -28,7 +28,7 @@ pub use leader::{LeaderMemory, SentWal, SwitchoverCheckpoints};
 pub use lease::LeaseMemory;
 pub use operation::{OperationMemory, PhaseMemory, TaskState};
 pub use partner::PartnerMemory;
-pub use replica::ReplicaMemory;
+pub use replica::{ReplicaMemory, StallMemory};
 pub use slots::SlotMemory;
 pub use store::{KnownStore, PossibleLeaders, StoreMemory};
 pub use sync::{ActiveNames, ClosedServer, LeavingStandby, Placeholder, ReplacedSyncRecord, SyncMemory};

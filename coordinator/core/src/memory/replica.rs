@@ -21,6 +21,9 @@ pub struct ReplicaMemory {
     /// The leader and epoch under which this standby was stopped to catch up by pages.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub must_catch_up: Option<(NodeName, Epoch)>,
+    /// Whether it makes progress.
+    #[serde(default)]
+    pub stall: StallMemory,
     /// Since when this standby has not streamed although it should.
     pub not_streaming_since: Option<Moment>,
     /// Since when this standby has not streamed while the server of the leader runs.
@@ -32,4 +35,19 @@ pub struct ReplicaMemory {
     /// When the leader's timeline history was last read, and the newest store revision at that
     /// time.
     pub history_read: Option<(Moment, Revision)>,
+}
+
+/// What this node remembers of a standby that makes no progress.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct StallMemory {
+    /// Since when it has not replayed past this position, although the leader is ahead.
+    pub stands_at: Option<(Moment, Lsn)>,
+    /// True if it was stopped for a repair.
+    pub is_due: bool,
+    /// How many repairs in a row have failed.
+    pub failures: u32,
+    /// When the last one did.
+    pub failed_at: Option<Moment>,
+    /// True if it has not streamed since its last repair.
+    pub is_repaired: bool,
 }

@@ -88,6 +88,9 @@ pub struct DiskState {
     /// It has damaged pages, and another member has a good copy.
     #[serde(default)]
     pub has_repairable_pages: bool,
+    /// Its files lack what a majority of the members has, so Postgres gives wrong answers.
+    #[serde(default)]
+    pub has_damaged_files: bool,
 }
 
 /// The volume of `pg_wal`.

@@ -26,7 +26,7 @@ const READ_PAUSE: Duration = Duration::from_secs(10);
 /// A rewind is cheaper, so it is tried this often first.
 const REWINDS: u32 = 2;
 /// A full copy follows after this many failed catch-ups. They take turns among the sources.
-const CATCH_UPS: u32 = 3;
+pub(super) const CATCH_UPS: u32 = 3;
 
 /// Returns the WAL that this running standby needs, if the leader has removed it.
 pub fn removed_wal<'a>(seen: &'a Observation, leader: &NodeName) -> Option<&'a RemovedWal> {

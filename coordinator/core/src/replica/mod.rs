@@ -3,6 +3,7 @@
 pub(crate) mod catch_up;
 pub(crate) mod history;
 pub(crate) mod rejoin;
+pub(crate) mod stall;
 pub(crate) mod upstream;
 
 use alloc::vec::Vec;
@@ -42,6 +43,11 @@ pub fn decide(seen: &Observation, memory: Memory, name: &NodeName) -> Decision {
     // A server that can take writes without the lease must stop.
     if seen.may_write() {
         return step_down(seen, memory, Reason::StepDown(name.clone()));
+    }
+    if matches!(seen.storage.data, DataDirState::Present(_) | DataDirState::Damaged(_))
+        && let Some(decision) = stall::repair(seen, &memory, name)
+    {
+        return decision;
     }
     match &seen.storage.data {
         DataDirState::Empty => return bootstrap::clone(seen, memory, name),
@@ -110,14 +116,8 @@ fn wait_for_server(seen: &Observation, mut memory: Memory, name: &NodeName) -> D
     if standby && wanted.is_some() && seen.postgres.upstream != wanted {
         return Decision::act(seen, memory, Reason::Follow(name.clone()), [Step::Follow(wanted)]);
     }
-    // Without a session, its pages can be neither verified nor repaired one by one.
-    if standby
-        && seen.me.repair.by_pages
-        && seen.postgres.blockers.has_damaged_catalog
-        && history::leader_serves(&view, name)
-    {
-        memory.replica.must_catch_up = view.leader.as_ref().map(|key| (name.clone(), key.epoch));
-        return stop(seen, memory, Reason::CatchUp, StopMode::Fast);
+    if let Some(decision) = stall::stop_for_repair(seen, &memory, name).filter(|_| standby) {
+        return decision;
     }
     if let Some(why) = seen.postgres.locked_out.clone() {
         // Postgres runs and may accept other clients; only this daemon cannot log in.
@@ -154,6 +154,9 @@ fn follow(
     let view = seen.view();
     memory.intent = None;
     if let Some(decision) = change_upstream(seen, &memory, name, &view, running) {
+        return decision;
+    }
+    if let Some(decision) = stall::stop_for_repair(seen, &memory, name) {
         return decision;
     }
     if let Some(decision) = compare_with_leader(seen, &mut memory, name, &view, running) {

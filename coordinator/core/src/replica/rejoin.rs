@@ -199,7 +199,7 @@ fn can_rewind(seen: &Observation, control: &ControlData) -> bool {
 
 /// True if the sync record names this node, and another leader than `leader`. Each leader writes its own
 /// record first. So the key may have been written by hand, and a repair could remove acknowledged commits.
-fn may_have_commits_that_leader_lacks(seen: &Observation, leader: &NodeName) -> bool {
+pub(super) fn may_have_commits_that_leader_lacks(seen: &Observation, leader: &NodeName) -> bool {
     candidate::sync_record(seen, &seen.view()).is_some_and(|record| {
         candidate::is_in_record(record, seen.me.name.as_str())
             && !candidate::is_leader_in_record(record, leader.as_str())

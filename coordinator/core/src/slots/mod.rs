@@ -1,6 +1,7 @@
 //! Replication slots of the local server: decides which to create, advance, copy and drop (as in
 //! Patroni). Drops no slot in pause, or while the data from the store is incomplete.
 
+mod budget;
 mod consumer_slots;
 mod ownership;
 mod problems;
@@ -33,17 +34,20 @@ pub use standby_slots::{STANDBY_SLOTS, standby_slots};
 #[must_use]
 pub fn changes(seen: &Observation, memory: &Memory) -> Vec<SlotChange> {
     let (Some(view), Some(running)) = (&seen.store.view, &seen.postgres.running) else { return Vec::new() };
+    let mut changes = budget::end_slow_copies(seen, running);
     if !seen.settings.slots.enabled {
-        return Vec::new();
+        return changes;
     }
     let wanted = wanted::wanted(seen, memory, view);
-    let mut changes = Vec::new();
     for (name, wanted) in &wanted {
         match running.slots.iter().find(|slot| slot.name == **name) {
             None if matches!(wanted.kind, SlotKind::Logical { .. })
                 && was_lost_in_failover(memory, view, running, name) => {}
             None => changes.extend(create(name, wanted, running)),
             Some(slot) if is_synced_copy(slot, running) => {}
+            Some(slot) if budget::is_exceeded(seen, wanted, slot) && may_change(seen, view, slot) => {
+                changes.push(SlotChange::GiveUp(slot.name.clone()));
+            }
             Some(slot) => {
                 let Some(drop) = drop_if_unusable(seen, view, running, wanted, slot) else {
                     changes.extend(advance(slot, wanted, running));
@@ -79,14 +83,15 @@ pub fn advance_without_store(seen: &Observation, memory: &mut Memory) -> Option<
     Some(Step::Slots(changes))
 }
 
-/// Returns due slot changes: once per `loop_wait`, and at once if a slot must be created.
+/// Returns due slot changes: once per `loop_wait`, and at once if a slot must be created or given up.
 pub fn due_changes(seen: &Observation, memory: &mut Memory) -> Option<Step> {
     update_memory(seen, memory);
     let changes = changes(seen, memory);
     let due = memory.slots.updated_at.is_none_or(|at| seen.now.since(at) >= seen.settings.loop_wait);
     let is_recent = memory.slots.updated_at.is_some_and(|at| seen.now.since(at) < Duration::from_secs(1));
-    let new =
-        |change: &SlotChange| matches!(change, SlotChange::Create(_) | SlotChange::CreateLogical { .. });
+    let new = |change: &SlotChange| {
+        matches!(change, SlotChange::Create(_) | SlotChange::CreateLogical { .. } | SlotChange::GiveUp(_))
+    };
     let urgent = !is_recent && changes.iter().any(new);
     if changes.is_empty() || !(due || urgent) {
         return None;
@@ -95,18 +100,18 @@ pub fn due_changes(seen: &Observation, memory: &mut Memory) -> Option<Step> {
     Some(Step::Slots(changes))
 }
 
-/// True if a slot may be dropped: it is neither in use nor in `ignore_slots`, the cluster is not
-/// paused, and the data from the store is complete.
+/// True if a slot may be dropped, and is not in use.
 fn may_drop(seen: &Observation, view: &ClusterView, running: &RunningPostgres, name: &str) -> bool {
+    running.slots.iter().any(|slot| slot.name == name && !slot.active && may_change(seen, view, slot))
+}
+
+/// True if a slot is not in `ignore_slots`, the cluster is not paused, and the data from the store is complete.
+fn may_change(seen: &Observation, view: &ClusterView, slot: &ReplicationSlot) -> bool {
     let complete = seen.store.reachable
         && view.leader.is_some()
         && view.config.as_ref().is_some_and(|config| config.value.is_object())
         && view.members.contains_key(&seen.me.name);
-    let Some(slot) = running.slots.iter().find(|slot| slot.name == name) else { return false };
-    complete
-        && !seen.settings.pause
-        && !slot.active
-        && !wanted::is_ignored(slot, &seen.settings.slots.ignored)
+    complete && !seen.settings.pause && !wanted::is_ignored(slot, &seen.settings.slots.ignored)
 }
 
 /// Creates a missing slot if possible. A new logical slot starts at the present position, so a
@@ -318,8 +323,8 @@ fn drop_if_unusable(
         SlotDropReason::Stale
     } else if slot.physical && wanted.user != SlotConsumer::Here && slot.restart.is_none() {
         SlotDropReason::Empty
-    } else if is_over_budget(seen, wanted, slot) {
-        if slot.physical { SlotDropReason::OverBudget } else { SlotDropReason::Behind }
+    } else if budget::is_copy_behind(seen, wanted, slot) {
+        SlotDropReason::Behind
     } else {
         return None;
     };
@@ -327,23 +332,6 @@ fn drop_if_unusable(
         && matches!(why, SlotDropReason::Different | SlotDropReason::Lost)
         && (has_slot_consumers(seen, running) || !view.status.slots.contains_key(&slot.name));
     (!slot.active && !must_keep).then(|| SlotChange::Drop(slot.name.clone(), why))
-}
-
-/// A slot may always retain this much WAL, in bytes. It is the default of `wal_keep_size`, so less would free nothing.
-const MIN_BUDGET: u64 = 128 << 20;
-
-/// True if the slot of a member retains more than two thirds of the space that is left for WAL. The last third lets the
-/// server reach the checkpoint that frees it. A slot that the settings name has no budget, because only its consumer
-/// knows what a gap would cost (docs/src/decisions/0167-wal-budget.md). For the copy of a consumer's slot,
-/// only the WAL counts that the original has passed.
-fn is_over_budget(seen: &Observation, wanted: &WantedSlot, slot: &ReplicationSlot) -> bool {
-    let (Some(wal), Some(restart)) = (seen.storage.disk.wal, slot.restart) else { return false };
-    let budget = wal.free.saturating_mul(2).max(MIN_BUDGET);
-    let retained = match slot.confirmed {
-        Some(confirmed) => wal.redo.min(wanted.to.unwrap_or_default()).ahead_of(confirmed),
-        None => wal.redo.ahead_of(restart),
-    };
-    retained > budget && !seen.settings.slots.permanent.contains_key(&slot.name)
 }
 
 /// Advances an unused slot to the position of its consumer elsewhere, but not past the local WAL.

@@ -225,7 +225,7 @@ fn only_the_slot_of_an_absent_member_is_given_up_for_disk_space() {
         seen.storage.disk.wal = Some(crate::WalSpace { free: free * MB, redo: Lsn(retained * MB) });
         logical(&seen)
     };
-    assert_eq!(dropped(1001, 500), [SlotChange::Drop("away".to_string(), SlotDropReason::OverBudget)]);
+    assert_eq!(dropped(1001, 500), [SlotChange::GiveUp("away".to_string())]);
     assert_eq!(dropped(1000, 500), []);
     assert_eq!(dropped(100, 0), [], "something else has filled the disk");
 }

@@ -32,6 +32,15 @@ pub(super) fn may_expire(entry: &Path) -> bool {
     entry.join(PART).is_dir() && !entry.as_os_str().as_encoded_bytes().ends_with(LAST_COPY.as_bytes())
 }
 
+/// Returns the name of an entry that may have the last good copy of its pages. Blocking.
+pub fn last_copy(quarantine: &Path) -> Option<String> {
+    let entries = fs::read_dir(quarantine).ok()?.flatten().filter(|entry| entry.path().join(PART).is_dir());
+    entries
+        .filter_map(|entry| entry.file_name().into_string().ok())
+        .filter(|name| name.ends_with(LAST_COPY))
+        .min()
+}
+
 /// Copies these pages into a new entry of the quarantine, and returns that. Blocking.
 pub(super) fn keep(
     paths: &Paths,

@@ -117,7 +117,9 @@ pub fn save(
         make_private(&target)?;
         make_private(&unfinished.path().join("global"))?;
         names.iter().try_for_each(|name| copy(&wal.join(name), &target.join(name)))?;
-        copy(&paths.data_dir.join(CONTROL), &unfinished.path().join(CONTROL))?;
+        if paths.data_dir.join(CONTROL).try_exists()? {
+            copy(&paths.data_dir.join(CONTROL), &unfinished.path().join(CONTROL))?;
+        }
         write(&unfinished.entry().join(SUMMARY), text.as_bytes(), 0o600)
     };
     if let Err(error) = copy_all() {

@@ -24,6 +24,8 @@ const MAX_AGE: Duration = Duration::from_secs(3);
 /// The maximum age if there is little free space, or if the directory could not be read.
 const SHORT_MAX_AGE: Duration = Duration::from_millis(500);
 
+const NO_CONTROL: &str = "it holds files, but no global/pg_control";
+
 /// The result of one read of the data directory.
 #[derive(Debug, Clone)]
 pub struct DataDirReading {
@@ -35,6 +37,10 @@ pub struct DataDirReading {
     pub head: Option<ControlFileHead>,
     /// `pg_control` exists.
     pub control: bool,
+    /// It is missing or has a wrong checksum, and no other program is known to have caused that.
+    pub is_control_damaged: bool,
+    /// If a server is running, it accepts connections.
+    pub is_ready: bool,
     /// If a server is running, it is shutting down and waits only for standbys.
     pub waits_for_standbys: bool,
     /// If a server is running, it is starting.
@@ -174,6 +180,8 @@ fn read(paths: &Paths, before: FreeSpace) -> DataDirReading {
         identity: data_dir::identity(&paths.data_dir).ok(),
         head: controldata::head(&paths.data_dir),
         control: paths.data_dir.join("global/pg_control").exists(),
+        is_control_damaged: is_control_damaged(&paths.data_dir),
+        is_ready: pid_file.as_ref().is_some_and(|file| file.status == "ready"),
         waits_for_standbys: progress::waits_for_standbys(paths),
         starting: pid_file.as_ref().is_some_and(|file| file.status == "starting"),
         stopping: pid_file.filter(|file| file.status == "stopping").map(|file| file.pid),
@@ -189,6 +197,15 @@ fn read(paths: &Paths, before: FreeSpace) -> DataDirReading {
         free_space: FreeSpace::refresh(paths, before),
         free_for_wal: free_bytes(&paths.wal()),
     }
+}
+
+/// `pg_upgrade` renames the control file, and pgBackRest restores it last.
+fn is_control_damaged(data_dir: &Path) -> bool {
+    let has = |name: &str| data_dir.join(name).exists();
+    controldata::is_damaged(data_dir)
+        && has("PG_VERSION")
+        && !has("global/pg_control.old")
+        && !has("backup.manifest")
 }
 
 fn contents(paths: &Paths) -> DataDirContents {
@@ -250,8 +267,8 @@ impl FreeSpace {
         let place = paths.data_dir.display();
         if self.is_exhausted() && !before.is_exhausted() {
             tracing::error!(
-                "Postgres is out of disk space ({place}, or its pg_wal): free up space beside the data directory \
-                 or enlarge its volume; matriarchctl quarantine list shows the size of old copies. Remove nothing \
+                "Postgres is out of disk space or inodes ({place}, or its pg_wal): free up space beside the data \
+                 directory or enlarge its volume; matriarchctl quarantine list shows the size of old copies. Remove nothing \
                  inside the data directory by hand"
             );
         } else if before.is_exhausted() && !self.is_exhausted() {
@@ -260,10 +277,14 @@ impl FreeSpace {
     }
 }
 
-/// Free bytes for an ordinary user. `None` if the file system does not say.
+/// A free inode counts as this many bytes. So a volume is full below 16, and has room again with 1024.
+const BYTES_PER_INODE: u64 = 64 << 10;
+
+/// Free bytes for an ordinary user. `None` if the file system does not say. Btrfs reports no inodes.
 fn free_bytes(place: &Path) -> Option<u64> {
     let found = rustix::fs::statvfs(place).ok()?;
-    (found.f_blocks > 0).then(|| found.f_bavail.saturating_mul(found.f_frsize))
+    let by_inodes = if found.f_files > 0 { found.f_favail.saturating_mul(BYTES_PER_INODE) } else { u64::MAX };
+    (found.f_blocks > 0).then(|| found.f_bavail.saturating_mul(found.f_frsize).min(by_inodes))
 }
 
 /// A disk counts as failed after at least this time without an answer (F108).
@@ -306,10 +327,14 @@ impl Instance {
         if let Some(unfinished) = unfinished {
             return DataDirState::Unfinished(unfinished);
         }
+        if found.is_control_damaged && self.process == Some(ProcessState::Gone) {
+            let flaw = if found.control { "its global/pg_control cannot be read" } else { NO_CONTROL };
+            return DataDirState::Damaged(format!("{dir}: {flaw}"));
+        }
         let Some(head) = found.head else {
             return match found.control {
                 true => DataDirState::Damaged(format!("{dir}: its global/pg_control cannot be read")),
-                false => DataDirState::Unreadable(format!("{dir}: it holds files, but no global/pg_control")),
+                false => DataDirState::Unreadable(format!("{dir}: {NO_CONTROL}")),
             };
         };
         DataDirState::Present(ControlData {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use matriarch_api::audit::AuditEvent;
 use matriarch_config::NodeName;
 use matriarch_core::data_dir::UnreplicatedWal;
@@ -12,7 +12,9 @@ use matriarch_postgres::controldata::{ControlFile, DbState};
 use matriarch_postgres::progress::{ClonePhase, CloneProgress};
 use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
 use matriarch_postgres::unfinished::{UnfinishedMark, UnfinishedWork};
-use matriarch_postgres::{Paths, Stopped, conf, controldata, hint_bits, run_blocking, start_stop};
+use matriarch_postgres::{
+    Paths, Stopped, conf, controldata, hint_bits, lost_hints, run_blocking, start_stop,
+};
 
 use crate::data_dir::catch_up::{CatchUp, CatchUpOptions};
 use crate::data_dir::{audit, wal_space};
@@ -33,7 +35,7 @@ pub async fn run(context: &JobContext, leader: &NodeName, from: &NodeName) -> an
     release_reserve(paths, wal_space::RESERVE).await?;
     let (host, port) = address(context, from)?;
     let source = PostgresSession::open(&settings.remote_superuser(&host, port), TIMEOUTS).await?;
-    let control = controldata::read(paths).await?;
+    let control = controldata::read_or_infer(paths).await?;
     let fork = rewind::divergence_point(context, leader, control.minimum_replay_end().0).await?;
     let (own_paths, own_control) = (paths.clone(), control.clone());
     let (mark, trusted_before) = run_blocking(move || {
@@ -41,6 +43,8 @@ pub async fn run(context: &JobContext, leader: &NodeName, from: &NodeName) -> an
         Ok((mark.clone(), trusted_before(&own_paths, &own_control, mark.as_ref(), fork)?))
     })
     .await?;
+    // With a wrong commit log, Postgres sets wrong hint bits in pages whose LSN stays.
+    let trusted_before = if context.pages.borrow().has_lost_data() { Lsn(0) } else { trusted_before };
     let basebackup = &settings.postgres.cloning.basebackup;
     let options = CatchUpOptions {
         trusted_before,
@@ -54,6 +58,10 @@ pub async fn run(context: &JobContext, leader: &NodeName, from: &NodeName) -> an
         why: format!("it gets the pages of {from}, because it can neither stream nor be rewound"),
         ..audit::new_event(settings.node.name.as_str(), audit::CATCH_UP, paths)
     };
+    ensure!(
+        !context.pages.borrow().is_in_dispute(),
+        "its files differ from those of another member, and no majority says which are right"
+    );
     let catch_up = CatchUp::prepare(paths, &stopped, &source, options).await?;
     // The lock is not held for the transfer, which can take hours. By then this directory no longer counts as a copy.
     let cluster_lock = wait_for_cluster_lock(context, "a catch-up", rewind::LOCK_WAIT).await?;
@@ -109,7 +117,7 @@ async fn ask_to_verify(context: &JobContext, member: &NodeName) -> anyhow::Resul
     let url = context.view.members.get(member).and_then(|member| member.api_url.as_deref());
     let url = call_url(url.context("it has no REST address")?, "verify");
     let answer = context.client.ask("POST", &url, None, TIMEOUTS.deadline).await?;
-    anyhow::ensure!(answer.code == 200, "it has answered {}", answer.code);
+    ensure!(answer.code == 200, "it has answered {}", answer.code);
     Ok(())
 }
 
@@ -162,7 +170,8 @@ pub(crate) fn trusted_before(
     let are_hints_logged =
         control.allows_rewind() && hint_bits::unlogged_until(paths, control)? < Some(control.redo);
     let is_recovered = !paths.data_dir.join("backup_label").try_exists()?;
-    Ok(if are_hints_logged && is_recovered && control.checkpoint < fork { control.redo } else { Lsn(0) })
+    let is_common = control.checkpoint < fork && !lost_hints::are_possible(control, fork);
+    Ok(if are_hints_logged && is_recovered && is_common { control.redo } else { Lsn(0) })
 }
 
 /// Reads `--max-rate` of `pg_basebackup`, in bytes per second. Its default unit is kB.

@@ -117,7 +117,7 @@ async fn wal_of_running_server(session: &PostgresSession) -> anyhow::Result<Dire
 }
 
 async fn wal_of_stopped_server(paths: &Paths) -> anyhow::Result<DirectoryWal> {
-    let control = controldata::read(paths).await.context("reading the control file")?;
+    let control = controldata::read_or_infer(paths).await.context("reading the control file")?;
     let standby = matches!(control.state, DbState::ShutDownInRecovery | DbState::InArchiveRecovery)
         || paths.standby_signal().exists();
     let timeline =

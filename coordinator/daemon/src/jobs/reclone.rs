@@ -190,7 +190,7 @@ async fn exchange(
 /// server votes only after it has passed this position.
 pub(super) async fn minimum_position(context: &JobContext, leader: &NodeName) -> anyhow::Result<Lsn> {
     let paths = &context.settings.paths;
-    let control = controldata::read(paths).await.context("reading the old control file")?;
+    let control = controldata::read_or_infer(paths).await.context("reading the old control file")?;
     let fork = rewind::divergence_point(context, leader, control.timeline).await?;
     let marked =
         UnfinishedWork::Rewind.read(paths)?.and_then(|mark| mark.minimum_lsn).map(Lsn).unwrap_or_default();

@@ -18,8 +18,8 @@ use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
 use matriarch_postgres::unfinished::{UnfinishedMark, UnfinishedWork};
 use matriarch_postgres::waldump::READ_TIMEOUT;
 use matriarch_postgres::{
-    ConnectTarget, Conninfo, Paths, Stopped, conf, controldata, data_files, files, hint_bits, query,
-    replication, run_blocking, start_stop, waldump,
+    ConnectTarget, Conninfo, Paths, Stopped, conf, controldata, data_files, files, hint_bits, lost_hints,
+    query, replication, run_blocking, start_stop, waldump,
 };
 use tokio::sync::watch;
 
@@ -54,6 +54,7 @@ pub async fn recover_crash(context: &JobContext) -> anyhow::Result<JobEffect> {
     let (stopped, saved_wal) = save_wal(context, stopped, fork).await?;
     context.progress.send_replace(CloneProgress::begin(ClonePhase::Recovering));
     let snapshot = snapshot(context, &stopped, &saved_wal).await?;
+    let stopped = lost_hints::clear(stopped, &control, fork).await?;
     // The configuration may be that of a standby, or outdated.
     conf::write_async(&settings.paths, &settings.primary_conf()).await?;
     archive::archive_before_repair(context).await?;
@@ -119,6 +120,7 @@ async fn rewind_with_lock(
         None => save_wal(context, stopped, fork).await?,
     };
     snapshot(context, &stopped, &saved_wal).await?;
+    let stopped = lost_hints::clear(stopped, &control, fork).await?;
     // `pg_rewind` reads `restore_command` from the local configuration. That of a primary has none,
     // and an interrupted attempt may have left the configuration of the source.
     let (conf, _) = settings.standby_conf(None, &BTreeMap::new());
@@ -280,7 +282,7 @@ pub(super) async fn save_wal(
 ) -> anyhow::Result<(Stopped, WalBackup)> {
     let paths = context.settings.paths.clone();
     let quarantine = context.settings.node.matriarch.quarantine_dir.clone();
-    let control = controldata::read(&paths).await?;
+    let control = controldata::read_or_infer(&paths).await?;
     let (stopped, saved_wal) = run_blocking(move || {
         let copied = data_dir::save(&paths, &stopped, &quarantine, &control, fork);
         copied.map(|saved_wal| (stopped, saved_wal)).map_err(std::io::Error::other)

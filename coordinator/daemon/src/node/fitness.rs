@@ -14,7 +14,7 @@ use matriarch_dcs::{ClusterView, Defect, Fitness, Moment, Unfit, Writers};
 use matriarch_postgres::{ConnectTarget, PostgresSession, fitness};
 use tokio::task::JoinSet;
 
-use crate::jobs::pages::ScanReason;
+use crate::jobs::pages::{ScanReason, Situation, peers};
 use crate::node::Node;
 
 /// Time between two readings.
@@ -101,6 +101,10 @@ pub struct FitnessReader {
     last: Reading,
     /// The result of the verification of the pages. Any other defect is worse.
     damaged: Option<Unfit>,
+    /// True while the files wait for their first check.
+    is_unchecked: bool,
+    /// True if no reading may run. With a wrong commit log, a primary would send wrong hint bits to its standbys.
+    is_held: bool,
     /// What the last full reading has examined.
     subject: Option<Subject>,
     /// Until when the first reading of this postmaster is awaited. `None` after it.
@@ -125,23 +129,36 @@ impl FitnessReader {
 
     /// Returns the last result. A defect stays until a reading shows that it is gone.
     pub fn fitness(&self) -> Fitness {
-        match self.last.worst() {
+        let is_first = self.subject.is_none() || self.first_until.is_some_and(|until| Moment::now() < until);
+        match self.last.worst().or(self.damaged.as_ref().filter(|_| !is_first || self.is_held)) {
             Some(unfit) => Fitness::Unfit(unfit.clone()),
-            None if self.subject.is_none() || self.first_until.is_some_and(|until| Moment::now() < until) => {
-                Fitness::Measuring
-            }
-            None => self.damaged.clone().map_or(Fitness::Fit, Fitness::Unfit),
+            None if is_first || self.is_unchecked => Fitness::Measuring,
+            None => Fitness::Fit,
         }
     }
 }
 
 impl Node {
     /// Begins the next round of the verification. None runs beside a job that may change the files.
-    fn continue_verification(&mut self) {
+    fn continue_verification(&mut self, view: Option<&ClusterView>) {
+        let (instance, me) = (&self.postgres.instance, &self.config.settings.node.name);
+        let (postmaster, has_session) = (instance.postmaster(), instance.session().is_some());
+        let is_ready = has_session || instance.disk().last_result().is_some_and(|found| found.is_ready);
+        let situation = postmaster.as_ref().filter(|_| is_ready).map(|postmaster| Situation {
+            postmaster: postmaster.pid(),
+            is_primary: instance.known_status().is_some_and(|status| !status.in_recovery),
+            peers: view.map_or(0, |view| peers::running(view, me).count()),
+            is_alone: view.is_some_and(|view| view.members.keys().all(|name| name == me)),
+            has_leader: view.is_some_and(|view| view.leader.is_some()),
+            is_leader_damaged: view
+                .and_then(|view| view.leader_member()?.unfit.as_ref())
+                .is_some_and(|unfit| unfit.defect == Defect::DamagedPage),
+        });
+        self.postgres.pages.observe(postmaster.is_some(), situation, self.lease.flags.reads.take_errors());
         let has_job = self.jobs.running().is_some_and(|job| job.task != Task::Checkpoint);
-        if has_job || self.postgres.instance.postmaster().is_none() {
+        if has_job || situation.is_none() {
             self.postgres.pages.interrupt();
-        } else if self.postgres.instance.session().is_some() && self.postgres.pages.is_due() {
+        } else if self.postgres.pages.is_due(has_session) {
             let context = self.context();
             self.postgres.pages.begin(context, self.backups.state());
         }
@@ -160,9 +177,12 @@ impl Node {
 
     /// Reports the last result, and begins a reading if one is due.
     pub(super) fn continue_fitness(&mut self, view: Option<&ClusterView>) {
-        self.continue_verification();
+        self.continue_verification(view);
         let (reader, instance, now) = (&mut self.postgres.fitness, &self.postgres.instance, Moment::now());
-        reader.damaged = self.postgres.pages.unfit();
+        (reader.damaged, reader.is_unchecked) =
+            (self.postgres.pages.unfit(), self.postgres.pages.is_unchecked());
+        reader.is_held = self.postgres.pages.holds_statements()
+            && instance.known_status().is_some_and(|status| !status.in_recovery);
         let unfit = reader.last.worst().or(reader.damaged.as_ref());
         let way_out = unfit.map_or("", |unfit| unfit.defect.way_out());
         if self.retries.alarm(Retrying::BE_FIT, unfit.map(Unfit::to_string), way_out) {
@@ -182,7 +202,7 @@ impl Node {
                 .unwrap_or_default(),
         });
         let is_full = reader.subject != subject;
-        if reader.reading.is_empty() && (is_full || now >= reader.due) {
+        if reader.reading.is_empty() && !reader.is_held && (is_full || now >= reader.due) {
             (reader.subject, reader.due) = (subject, now + INTERVAL);
             reader.reading.spawn(reader.last.clone().next(session, self.config.settings.local(), is_full));
         }

@@ -17,7 +17,8 @@ use crate::jobs::pages::PageVerifier;
 use crate::jobs::skip_restore_command::SkippedArchive;
 use crate::lease::error_chain;
 use crate::node::fitness::FitnessReader;
-use crate::node::replication_slots::{LogicalSlots, SlotSyncAttempts};
+use crate::node::replication_slots::{GivenUpSlots, LogicalSlots, SlotSyncAttempts};
+use crate::node::stall::StallWatch;
 use crate::node::statistics::StatisticsReader;
 use crate::node::takeover::Takeover;
 use crate::node::timeline_history::{HistoryReader, LocalHistory};
@@ -54,6 +55,10 @@ pub struct LocalPostgres {
     pub misled: Option<(Timeline, u32)>,
     /// Changes of logical slots in progress.
     pub logical_slots: LogicalSlots,
+    /// Slots that were over their budget.
+    pub given_up_slots: GivenUpSlots,
+    /// Whether a standby is held up by its files.
+    pub stall: StallWatch,
     /// Slots that need the operator.
     pub slot_problems: Vec<SlotProblem>,
     /// How often Postgres was told to synchronise slots.
@@ -95,6 +100,8 @@ impl LocalPostgres {
             no_wal_since: None,
             misled: None,
             logical_slots: LogicalSlots::default(),
+            given_up_slots: GivenUpSlots::default(),
+            stall: StallWatch::default(),
             slot_problems: Vec::new(),
             slot_reminders: SlotSyncAttempts::default(),
             foreign_senders: ForeignWalSenders::default(),

@@ -28,6 +28,7 @@ pub(crate) mod replication_slots;
 pub(crate) mod requests;
 pub(crate) mod restarts;
 pub(crate) mod smoke_test;
+mod stall;
 pub(crate) mod statistics;
 pub(crate) mod synchronous;
 pub(crate) mod takeover;
@@ -350,6 +351,7 @@ impl Node {
         self.wake_standby_without_receiver();
         self.resume_replay();
         self.watch_stream(&decision.because).await;
+        self.watch_replay().await;
         self.publisher.writes.note_admission(observation.store.view.is_some(), &decision);
         let obstacles = matriarch_core::obstacles(&observation, &decision.memory);
         self.check_slots(&observation).await;
@@ -382,6 +384,7 @@ impl Node {
                     if !self.config.settings.cluster.pause {
                         self.pgbouncers.note_crash();
                     }
+                    self.note_failed_recovery().await;
                 }
                 self.postgres.instance.note_end(expected);
                 self.publish_server_end();
@@ -482,6 +485,12 @@ impl Node {
                 _ => {}
             }
         }
+        if done.task == Task::Initdb {
+            self.postgres.pages.note_new_cluster();
+        }
+        self.postgres
+            .stall
+            .note_job(&done.task, done.result.as_ref().err().map(|it| format!("{it:#}")).as_deref());
         let failure =
             done.result.as_ref().err().map(|error| self.log_failure(&done.task, &format!("{error:#}")));
         let stop_refused = match &done.result {

@@ -255,6 +255,7 @@ impl Node {
             hangs,
             wal: disk.wal_space(),
             has_repairable_pages: self.postgres.pages.can_repair(),
+            has_damaged_files: self.postgres.pages.has_damaged_files(),
         }
     }
 
@@ -430,6 +431,7 @@ fn running(
             WalEnd::of_primary(server_status.write)
         },
         slots: replication_slots::of(server_status),
+        clone_slots: replication_slots::of_clones(server_status),
         syncs_slots: server_status.standby.syncs_slots,
         temporary_copies: (server_status.slots.iter())
             .filter(|slot| slot.temporary && slot.synced)

@@ -31,7 +31,13 @@ impl Node {
                 tracing::error!("{text}");
             }
         }
-        reads.set_terms(Terms { is_needed, is_synchronous: read_lease::is_synchronous(seen), quorum });
+        let is_held = self.postgres.pages.holds_statements();
+        reads.set_terms(Terms {
+            is_needed,
+            is_held,
+            is_synchronous: read_lease::is_synchronous(seen),
+            quorum,
+        });
     }
 
     /// Removes the file of the read lease when the daemon ends, unless a server stays that has mapped it.

@@ -11,8 +11,9 @@ use matriarch_core::slots::{STANDBY_SLOTS, SlotProblem};
 use matriarch_core::{Observation, ReplicationSlot, SlotChange, slots};
 use matriarch_dcs::{Lsn, Moment};
 use matriarch_postgres::query::{PostgresSession, QueryError, SessionTimeouts};
-use matriarch_postgres::slots::{advance, create, create_logical, drop_slot};
+use matriarch_postgres::slots::{advance, create, create_logical, drop_slot, give_up};
 use matriarch_postgres::status_query::ServerStatus;
+use matriarch_postgres::{base_backup, clone};
 use tokio::task::JoinSet;
 
 use crate::log::retries::Retries;
@@ -55,6 +56,46 @@ pub(super) fn of(server_status: &ServerStatus) -> Vec<ReplicationSlot> {
         .collect()
 }
 
+/// Returns the temporary slots of our own copies, with the WAL that they keep.
+pub(super) fn of_clones(server_status: &ServerStatus) -> Vec<(String, Lsn)> {
+    let is_clone = |pid: i32| {
+        server_status.senders.iter().any(|it| it.pid == pid && it.application_name == clone::APPLICATION_NAME)
+    };
+    let ours = server_status.slots.iter().filter(|slot| {
+        slot.temporary
+            && (slot.name.starts_with(base_backup::SLOT_PREFIX) || slot.active_pid.is_some_and(is_clone))
+    });
+    ours.filter_map(|slot| Some((slot.name.clone(), Lsn(slot.restart?)))).collect()
+}
+
+/// The slots whose WAL is being removed.
+#[derive(Debug, Default)]
+pub struct GivenUpSlots(BTreeMap<String, JoinSet<()>>);
+
+impl GivenUpSlots {
+    fn is_busy(&mut self, name: &str) -> bool {
+        self.0.retain(|_, work| work.try_join_next().is_none());
+        self.0.contains_key(name)
+    }
+
+    fn begin(&mut self, settings: &Settings, name: &str) {
+        if self.is_busy(name) {
+            return;
+        }
+        tracing::warn!(
+            "dropping the slot {name}: its WAL is filling the disk, so its reader will need the archive or a catch-up"
+        );
+        let (server, name) = (settings.local(), name.to_owned());
+        self.0.entry(name.clone()).or_default().spawn(async move {
+            let timeouts = SessionTimeouts { deadline: TIMEOUT * 10, statement_timeout: Duration::ZERO };
+            let done = async { give_up(&PostgresSession::open(&server, timeouts).await?, &name).await };
+            if let Err(error) = done.await {
+                tracing::warn!("the WAL of the slot {name} was not removed: {error}");
+            }
+        });
+    }
+}
+
 impl Node {
     /// Applies the changes of physical slots, and starts those of logical ones.
     pub(super) async fn change_slots(&mut self, changes: &[SlotChange]) -> anyhow::Result<()> {
@@ -63,6 +104,12 @@ impl Node {
         let (tries, now) = (self.postgres.logical_slots.tries.clone(), Moment::now());
         for change in changes.iter().filter(|change| tries.may_try(change, now)) {
             let done = match change {
+                // Its member would take it, and keep the old WAL.
+                SlotChange::Create(name) if self.postgres.given_up_slots.is_busy(name) => continue,
+                SlotChange::GiveUp(name) => {
+                    self.postgres.given_up_slots.begin(&self.config.settings, name);
+                    continue;
+                }
                 SlotChange::Create(name) => create(&session, name).await,
                 SlotChange::Advance(name, to) => advance(&session, name, *to).await.map(|()| false),
                 SlotChange::Drop(name, why) => {
@@ -208,7 +255,9 @@ async fn apply_change(settings: &Settings, change: &SlotChange) -> Result<(), Qu
             session.simple("SET log_min_messages = fatal").await?;
             advance(&session, name, *to).await
         }
-        SlotChange::Create(_) | SlotChange::Advance(..) | SlotChange::Drop(..) => Ok(()),
+        SlotChange::Create(_) | SlotChange::Advance(..) | SlotChange::Drop(..) | SlotChange::GiveUp(_) => {
+            Ok(())
+        }
     }
 }
 
@@ -277,7 +326,7 @@ fn retry_name(change: &SlotChange) -> String {
         SlotChange::Advance(name, _) | SlotChange::AdvanceLogical { name, .. } => {
             format!("advance the replication slot {name}")
         }
-        SlotChange::Drop(name, _) => format!("drop the replication slot {name}"),
+        SlotChange::Drop(name, _) | SlotChange::GiveUp(name) => format!("drop the replication slot {name}"),
     }
 }
 #[cfg(test)]

@@ -46,6 +46,8 @@ impl Node {
             may_read_archive: status.is_none_or(|status| status.standby.restores),
             has_blocking_readers: status.is_some_and(|status| status.activity.has_conflict),
             has_damaged_catalog: runs && instance.has_damaged_catalog(),
+            failed_recoveries: self.postgres.stall.failed_recoveries,
+            repeats_wal: self.postgres.stall.repeats_wal,
             former_receiver_since: former.map(|(_, since)| since),
         }
     }

@@ -20,7 +20,7 @@ use matriarch_os::program::Program;
 use crate::controldata::{self, ControlFile};
 use crate::parameters::ParameterCatalog;
 use crate::query::{self, PostgresSession, QueryError, SessionTimeouts};
-use crate::{ConnectTarget, Paths, conf, files, run_blocking, slots, waldump};
+use crate::{ConnectTarget, Paths, conf, files, run_blocking, waldump};
 use private_server::PrivateAccess;
 
 /// Time limit for `initdb`, `pg_resetwal`, a start, a stop, and a query of the catalogs.
@@ -313,12 +313,9 @@ pub async fn continue_history(
 /// Returns a control file with a different system identifier, as `pg_createsubscriber` writes it. The identifier is the
 /// first field of `ControlFileData`, and the checksum is the last. `None` if no checksum is found.
 fn with_system_id(mut bytes: Vec<u8>, id: u64) -> Option<Vec<u8>> {
-    let checksum = |bytes: &[u8], end: usize| Some(slots::crc32c(bytes.get(..end)?).to_ne_bytes());
-    let end = (128..512)
-        .step_by(4)
-        .find(|end| checksum(&bytes, *end).is_some_and(|sum| bytes.get(*end..end + 4) == Some(&sum)))?;
+    let end = crate::crc32c::checked_length(&bytes)?;
     bytes.get_mut(..8)?.copy_from_slice(&id.to_ne_bytes());
-    let sum = checksum(&bytes, end)?;
+    let sum = crate::crc32c::of(bytes.get(..end)?).to_ne_bytes();
     bytes.get_mut(end..end + 4)?.copy_from_slice(&sum);
     Some(bytes)
 }

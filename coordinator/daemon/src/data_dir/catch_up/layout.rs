@@ -58,8 +58,11 @@ impl Layout {
             let location = source.query("SELECT pg_tablespace_location($1)", &[&oid]).await?;
             found.push((link.path, location.first().map(|row| PathBuf::from(row.get::<_, &str>(0)))));
         }
+        // The local control file may be damaged.
+        let catalog = source.query("SELECT catalog_version_no FROM pg_control_system()", &[]).await?;
+        let catalog = catalog.first().map_or(0, |row| row.get::<_, i32>(0));
+        let version = tablespaces::directory_name(source.version() / 10_000, catalog.cast_unsigned());
         let planned = target.run(move |target| {
-            let version = tablespaces::version_directory(&target.paths.data_dir)?;
             for (link, place) in &mut found {
                 if target.paths.data_dir.join(&link).is_symlink() {
                     *place = None;

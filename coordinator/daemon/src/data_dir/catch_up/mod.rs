@@ -12,7 +12,7 @@ use std::{fs, io, mem};
 
 use anyhow::{Context as _, ensure};
 use matriarch_dcs::{Lsn, Moment};
-use matriarch_postgres::base_backup::{BackupEnd, BaseBackup};
+use matriarch_postgres::base_backup::{self, BackupEnd, BaseBackup};
 use matriarch_postgres::data_files::{DataFile, FileFormat};
 use matriarch_postgres::page_scan::PageId;
 use matriarch_postgres::progress::{ClonePhase, CloneProgress};
@@ -114,22 +114,25 @@ impl<'a> CatchUp<'a> {
             "the check that Postgres has stopped was for another directory"
         );
         source.simple("SET search_path = pg_catalog, pg_temp; SET jit = off").await?;
-        let (control, format) = (controldata::read(paths).await?, FileFormat::read(source).await?);
+        let (control, format) = (controldata::read_or_infer(paths).await?, FileFormat::read(source).await?);
         ensure!(source.system_id() == control.system_id, "the source belongs to another cluster");
         let data_dir = paths.data_dir.clone();
-        let (major, held) =
-            run_blocking(move || Ok((parameters::major_of_data(&data_dir), lock(&data_dir)))).await?;
+        let (major, lacks_control, held) = run_blocking(move || {
+            Ok((parameters::major_of_data(&data_dir), controldata::is_damaged(&data_dir), lock(&data_dir)))
+        })
+        .await?;
         ensure!(major == Some(source.version() / 10_000), "the source has a different major version");
         ensure!(
             format.is_known,
             "the pages are encrypted or have an unusual size, so only a full copy is possible"
         );
         ensure!(
-            format.has_checksums == control.checksums,
+            format.has_checksums == control.checksums || lacks_control,
             "only one of the two servers has data checksums, so only a full copy is possible"
         );
         let held = held.context("another task is still using the data directory")?;
-        let target = Target { paths: paths.clone(), has_checksums: control.checksums, options, _lock: held };
+        let target =
+            Target { paths: paths.clone(), has_checksums: format.has_checksums, options, _lock: held };
         let target = Arc::new(target);
         let total = Layout::read(source, &target).await?.check_space(source, &target).await?;
         Ok(Self { source, target, wal_segment_size: format.wal_segment_size, total })
@@ -140,6 +143,11 @@ impl<'a> CatchUp<'a> {
     /// # Errors
     /// If a file cannot be removed.
     pub async fn remove_wal(&self) -> anyhow::Result<()> {
+        // Only the WAL says whose data these are, until there is a control file again.
+        if self.target.run(|target| Ok(controldata::is_damaged(&target.paths.data_dir))).await? {
+            let control = base_backup::read_control_file(self.source).await?;
+            self.target.run(move |target| write_file(&target.paths, "global/pg_control", &control)).await?;
+        }
         self.target.run(layout::remove_old_state).await.context("removing the old WAL")
     }
 
@@ -189,17 +197,21 @@ impl<'a> CatchUp<'a> {
         let layout = Layout::read(source, target).await?;
         let mut directories = layout.roots();
         target.run(move |target| layout.link_tablespaces(target)).await.context("linking the tablespaces")?;
-        let mut batch = Batch::default();
+        // All that goes is removed first, because the disk may have room only for the old or for the new files.
+        let mut files = Vec::new();
         while let Some(directory) = directories.pop() {
             for DataFile { path, size } in transfer.mirror(directory).await? {
-                let Some(size) = size else {
-                    directories.push(path);
-                    continue;
-                };
-                for span in batch::spans(&path, size) {
-                    if batch.add(span) {
-                        transfer.send(mem::take(&mut batch)).await?;
-                    }
+                match size {
+                    Some(size) => files.push((path, size)),
+                    None => directories.push(path),
+                }
+            }
+        }
+        let mut batch = Batch::default();
+        for (path, size) in files {
+            for span in batch::spans(&path, size) {
+                if batch.add(span) {
+                    transfer.send(mem::take(&mut batch)).await?;
                 }
             }
         }

@@ -6,6 +6,7 @@ use anyhow::{Context as _, ensure};
 use matriarch_config::NodeName;
 use matriarch_dcs::{Lsn, Member, Moment, SystemId, Timeline};
 use matriarch_page::{PAGE_SIZE, PageState};
+use matriarch_postgres::ConnectTarget;
 use matriarch_postgres::data_files::{self, FileFormat};
 use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
 
@@ -65,8 +66,13 @@ pub async fn connect(
         Some((host, port)) => settings.remote_superuser(&host, port),
         None => anyhow::bail!("it has published no address"),
     };
+    open(server).await
+}
+
+/// Opens a session for reading files.
+pub(super) async fn open(server: ConnectTarget) -> anyhow::Result<PostgresSession> {
     let session = PostgresSession::open(&server, TIMEOUTS).await?;
-    session.simple("SET search_path = pg_catalog, pg_temp").await?;
+    session.simple("SET search_path = pg_catalog, pg_temp; SET jit = off").await?;
     Ok(session)
 }
 

@@ -1,12 +1,18 @@
-//! Verifies all pages of this member beside the main loop, and keeps the list of the damaged ones
-//! (docs/src/decisions/0169-damaged-pages.md). `repair.rs` replaces them.
+//! Verifies the files of this member beside the main loop, and keeps the list of the damage
+//! (docs/src/decisions/0169-damaged-pages.md). `repair.rs` replaces damaged pages, and a catch-up all else.
 //!
 //! The work is done in rounds of a few seconds, so that each has the present view of the cluster.
 
+mod compare;
 pub(super) mod copies;
+pub mod peers;
+mod poll;
 pub mod relation;
 pub(super) mod repair;
 mod round;
+mod schedule;
+mod search;
+mod suspect;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +26,11 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use self::poll::LostData;
+pub use self::schedule::Situation;
+use self::schedule::{ComparisonSchedule, Gate};
 use crate::jobs::JobContext;
+use crate::lease::reads::MetErrors;
 
 /// The file beside the data directory that has the [`PageRecord`].
 const FILE: &str = ".pages";
@@ -32,6 +42,8 @@ const MAX_DAMAGED: usize = 1000;
 const MAX_REPAIRS: usize = 3;
 /// How long a repair counts, in seconds.
 const REPAIR_MEMORY: u64 = 30 * 24 * 3600;
+/// How long statements wait after silent damage was found. By then a leader has handed over, and a standby has stopped.
+const HOLD_TIME: Duration = Duration::from_secs(10);
 
 /// Why a scan runs, from the least to the most urgent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -40,6 +52,8 @@ pub enum ScanReason {
     Schedule,
     /// The data directory is a new copy.
     NewCopy,
+    /// The server was down without this daemon, and the directory is small. Statements wait for it.
+    Start,
     /// Postgres has counted a checksum failure, or the scan has found damage.
     ChecksumFailure,
     /// `matriarchctl verify`.
@@ -72,8 +86,20 @@ pub struct PageRecord {
     pub damaged: Vec<PageId>,
     /// Names the tables of the pages that the last scan has found. It stays after their repair.
     found: Option<String>,
-    /// When pages were replaced.
+    /// The files that lack what other members have.
+    lost: Option<LostData>,
+    /// Names files that were repaired, until `matriarchctl verify` has said so.
+    unreported: Option<String>,
+    /// When pages or files were replaced.
     repairs: Vec<u64>,
+    #[serde(skip)]
+    comparison: ComparisonSchedule,
+    /// Until when statements wait, because they could read wrong rows.
+    #[serde(skip)]
+    hold_until: Moment,
+    /// True if Postgres has met a bad page, and no scan has begun since.
+    #[serde(skip)]
+    has_met_bad_page: bool,
     /// Names the database of a checksum failure that no scan has explained yet.
     #[serde(skip)]
     suspicion: Option<String>,
@@ -98,13 +124,42 @@ pub struct PageRecord {
 }
 
 impl PageRecord {
-    /// Begins a scan from the start, at least as urgent as the running one.
+    /// Begins a comparison and a scan.
     fn begin_scan(&mut self, reason: ScanReason) {
+        self.comparison.request();
+        self.scan_from_start(reason);
+    }
+
+    /// Begins a scan from the start, at least as urgent as the running one.
+    fn scan_from_start(&mut self, reason: ScanReason) {
+        self.has_met_bad_page &= reason < ScanReason::ChecksumFailure;
         let reason = self.scan.as_ref().map_or(reason, |scan| scan.reason.max(reason));
         self.scan = Some(Scan { reason, began: unix_time(), next: PageId::default(), done: 0, total: None });
         if self.damaged.is_empty() {
-            self.found = None;
+            self.found = self.unreported.take_if(|_| reason == ScanReason::Operator);
         }
+    }
+
+    fn hold_statements(&mut self) {
+        self.hold_until = Moment::now() + HOLD_TIME;
+    }
+
+    /// Notes the result of a comparison. Returns true if it is another one than before.
+    fn note_lost_data(&mut self, lost: Option<LostData>) -> bool {
+        if lost.is_some() && self.lost.is_none() {
+            self.hold_statements();
+        }
+        std::mem::replace(&mut self.lost, lost) != self.lost
+    }
+
+    /// True if its files lack what another member has.
+    pub fn has_lost_data(&self) -> bool {
+        self.lost.is_some()
+    }
+
+    /// True if no majority has confirmed that. Both versions must then be kept.
+    pub fn is_in_dispute(&self) -> bool {
+        self.lost.as_ref().is_some_and(|lost| !lost.is_proven)
     }
 
     /// Says why this member is left to a person.
@@ -141,6 +196,14 @@ impl PageRecord {
 /// The record, shared by the main loop, the rounds and the repair.
 pub type SharedPages = watch::Sender<PageRecord>;
 
+/// Changes the record without waking the main loop.
+fn update(context: &JobContext, change: impl FnOnce(&mut PageRecord)) {
+    context.pages.send_if_modified(|record| {
+        change(record);
+        false
+    });
+}
+
 /// Saves the record. Without the file, the next daemon begins a scan.
 pub async fn save(paths: &Paths, record: &SharedPages) {
     let (file, text) = (paths.beside(FILE), serde_json::to_vec(&*record.borrow()).unwrap_or_default());
@@ -156,6 +219,11 @@ pub struct PageVerifier {
     changes: watch::Receiver<PageRecord>,
     round: JoinSet<()>,
     due: Moment,
+    gate: Gate,
+    /// True while statements and the election wait for the first check.
+    is_gate_closed: bool,
+    /// False before the first cycle.
+    has_begun: bool,
 }
 
 impl PageVerifier {
@@ -164,7 +232,15 @@ impl PageVerifier {
         let saved =
             std::fs::read(paths.beside(FILE)).ok().and_then(|text| serde_json::from_slice(&text).ok());
         let (record, changes) = watch::channel(saved.unwrap_or_default());
-        Self { record, changes, round: JoinSet::new(), due: Moment::default() }
+        Self {
+            record,
+            changes,
+            round: JoinSet::new(),
+            due: Moment::default(),
+            gate: Gate::default(),
+            is_gate_closed: false,
+            has_begun: false,
+        }
     }
 
     /// Returns the shared record.
@@ -181,11 +257,52 @@ impl PageVerifier {
         }
     }
 
-    /// Returns true if the next round should begin.
-    pub fn is_due(&self) -> bool {
+    /// Notes the state of the server. `situation` is `None` unless it accepts connections.
+    pub fn observe(&mut self, is_running: bool, situation: Option<Situation>, errors: MetErrors) {
+        let is_after_boot = !std::mem::replace(&mut self.has_begun, true) && !is_running;
+        self.record.send_if_modified(|record| {
+            record.comparison.is_after_boot |= is_after_boot;
+            record.comparison.is_awaited |= is_after_boot;
+            if self.gate.update(situation, &mut record.comparison)
+                && record.has_lost_data()
+                && !record.is_in_dispute()
+            {
+                record.hold_statements();
+            }
+            if errors.bad_page || errors.odd_file {
+                record.comparison.request_after_error();
+            }
+            if errors.bad_page && !std::mem::replace(&mut record.has_met_bad_page, true) {
+                self.due = Moment::default();
+            }
+            let is_scanning = record.scan.as_ref().is_some_and(|scan| scan.reason == ScanReason::Start);
+            self.is_gate_closed =
+                self.gate.is_closed(&record.comparison, is_scanning && record.error.is_none());
+            false
+        });
+    }
+
+    /// True until files that may have changed unseen are checked.
+    pub fn is_unchecked(&self) -> bool {
+        self.is_gate_closed
+    }
+
+    /// True while a statement could read wrong rows, and that will end soon.
+    pub fn holds_statements(&self) -> bool {
         let record = self.record.borrow();
-        self.round.is_empty()
-            && (Moment::now() >= self.due || (record.scan.is_some() && record.error.is_none()))
+        let is_damaged = record.has_lost_data() || !record.damaged.is_empty();
+        self.is_gate_closed || (is_damaged && Moment::now() < record.hold_until)
+    }
+
+    /// Returns true if the next round should begin. Without a session it needs another member.
+    pub fn is_due(&self, has_session: bool) -> bool {
+        let record = self.record.borrow();
+        let is_scanning = record.scan.is_some() && record.error.is_none();
+        let has_work = match has_session {
+            true => is_scanning || Moment::now() >= self.due,
+            false => is_scanning && !record.comparison.has_failed(),
+        };
+        self.round.is_empty() && (has_work || record.comparison.is_due())
     }
 
     /// Begins a round. `backups` has the backups, if this member knows them.
@@ -212,17 +329,33 @@ impl PageVerifier {
     /// count: a person may have replaced the disk.
     pub fn note_new_copy(&mut self, is_full: bool) {
         self.record.send_modify(|record| {
-            let repairs = if is_full { Vec::new() } else { std::mem::take(&mut record.repairs) };
-            *record = PageRecord { repairs, explained_until: unix_time(), ..PageRecord::default() };
+            let mut repairs = if is_full { Vec::new() } else { std::mem::take(&mut record.repairs) };
+            let unreported = record.lost.take().filter(|_| !is_full).map(|lost| lost.sentence);
+            repairs.extend(unreported.as_ref().map(|_| unix_time()));
+            *record =
+                PageRecord { repairs, unreported, explained_until: unix_time(), ..PageRecord::default() };
+            record.comparison.is_awaited = true;
         });
         self.request(ScanReason::NewCopy);
     }
 
-    /// Returns the defect, if a page is damaged or a query has met one.
+    /// Notes that `initdb` has made the files. No other member has any.
+    pub fn note_new_cluster(&mut self) {
+        self.record.send_modify(|record| record.comparison = ComparisonSchedule::default());
+    }
+
+    /// Returns the defect, if a file or a page is damaged, or a query has met one.
     pub fn unfit(&self) -> Option<Unfit> {
         let record = self.record.borrow();
-        let cause = if record.damaged.is_empty() { &record.suspicion } else { &record.found };
-        Some(Unfit { defect: Defect::DamagedPage, cause: cause.clone()? })
+        let of_pages = if record.damaged.is_empty() { &record.suspicion } else { &record.found };
+        let cause = record.lost.as_ref().map(|lost| &lost.sentence).or(of_pages.as_ref());
+        Some(Unfit { defect: Defect::DamagedPage, cause: cause?.clone() })
+    }
+
+    /// Returns true if a majority has outvoted its files, and a catch-up may replace them.
+    pub fn has_damaged_files(&self) -> bool {
+        let record = self.record.borrow();
+        record.has_lost_data() && !record.is_in_dispute() && record.failing_disk().is_none()
     }
 
     /// Returns true if a repair would replace a page.
@@ -234,13 +367,14 @@ impl PageVerifier {
     /// Returns the answer to `GET /verify`.
     pub fn report(&self) -> PageVerification {
         let record = self.record.borrow();
+        let files = record.lost.iter().flat_map(|lost| &lost.suspects).map(|suspect| suspect.file.clone());
         PageVerification {
             is_running: record.scan.is_some(),
             bytes: record.scan.as_ref().map_or(record.verified.unwrap_or_default().1, |scan| scan.done),
             total: record.scan.as_ref().and_then(|scan| scan.total),
             verified_at: record.verified.map(|(at, _)| at),
-            found: record.found.clone(),
-            damaged: record.damaged.iter().map(ToString::to_string).collect(),
+            found: record.lost.as_ref().map(|lost| lost.sentence.clone()).or(record.found.clone()),
+            damaged: files.chain(record.damaged.iter().map(ToString::to_string)).collect(),
             obstacle: record.obstacle.clone(),
             limit: record.limit.map(str::to_owned),
             error: record.error.clone(),

@@ -1,4 +1,4 @@
-//! Names the table or the index of a data file.
+//! Looks up the table or the index of a data file.
 
 use std::fmt;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use matriarch_page::RelationFile;
 use matriarch_postgres::ConnectTarget;
-use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
+use matriarch_postgres::query::{PostgresSession, QueryError, SessionTimeouts};
 
 const TIMEOUTS: SessionTimeouts =
     SessionTimeouts { deadline: Duration::from_secs(30), statement_timeout: Duration::from_secs(30) };
@@ -54,4 +54,55 @@ pub async fn relation_of(server: &ConnectTarget, path: &str) -> anyhow::Result<R
     };
     let name = owner.as_ref().unwrap_or(relation).clone();
     Ok(Relation { own_name: relation.clone(), name, database: target.database, is_index: kind == "i" })
+}
+
+/// What the catalogs say about the files of one directory.
+pub(super) enum Catalog {
+    /// There is no such database.
+    NoDatabase,
+    /// These files belong to logged relations.
+    Has(Vec<u32>),
+    /// Postgres refuses the question, as it does if the catalogs are damaged.
+    Unreadable,
+}
+
+/// The classes of the errors that pass: a lost connection, a conflict, a lack of resources, a lock, a stop.
+const PASSING: [&str; 5] = ["08", "40", "53", "55P03", "57"];
+
+/// Looks up these files in the directory of `place`.
+///
+/// # Errors
+/// If the answer is not known for now.
+pub(super) async fn catalog(
+    server: &ConnectTarget,
+    place: RelationFile,
+    nodes: &[u32],
+) -> anyhow::Result<Catalog> {
+    let timeouts = SessionTimeouts::default();
+    let ask = async {
+        let mut session = PostgresSession::open(server, timeouts).await?;
+        if let Some(oid) = place.database {
+            let rows = session
+                .simple(&format!("SELECT datname FROM pg_catalog.pg_database WHERE oid = {oid}"))
+                .await?;
+            let Some(name) = rows.into_iter().flatten().flatten().next() else {
+                return Ok(Catalog::NoDatabase);
+            };
+            session = PostgresSession::open(&server.in_database(&name), timeouts).await?;
+        }
+        let sql = "SELECT node FROM unnest($2::oid[]) AS node, pg_filenode_relation($1, node) AS relation
+            WHERE relation IS NOT NULL AND NOT EXISTS (SELECT FROM pg_class WHERE oid = relation AND relpersistence <> 'p')";
+        session.simple("SET search_path = pg_catalog, pg_temp").await?;
+        let rows = session.query(sql, &[&place.tablespace, &nodes]).await?;
+        Ok::<_, QueryError>(Catalog::Has(rows.iter().map(|row| row.get(0)).collect()))
+    };
+    match ask.await {
+        // The database was dropped meanwhile, or its directory is missing. The next vote shows which.
+        Err(error)
+            if error.code().is_some_and(|code| !PASSING.iter().any(|class| code.starts_with(class))) =>
+        {
+            Ok(Catalog::Unreadable)
+        }
+        answer => Ok(answer?),
+    }
 }

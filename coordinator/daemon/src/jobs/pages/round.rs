@@ -1,5 +1,6 @@
-//! One round of the verification: looks for checksum failures, continues the scan, and judges what it has found.
+//! One round of the verification: compares the files, continues the scan, and judges what it has found.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -11,9 +12,11 @@ use matriarch_postgres::data_files::FileFormat;
 use matriarch_postgres::page_scan::{self, Findings, Scanner};
 use matriarch_postgres::{Paths, PostgresSession, controldata, fitness, run_blocking};
 
+use super::compare::{self, Comparison};
 use super::copies::{self, OwnFiles, PageCopy};
 use super::relation::relation_of;
-use super::{MAX_DAMAGED, PageId, Scan, ScanReason};
+use super::{MAX_DAMAGED, PageId, PageRecord, Scan, ScanReason, update};
+use crate::data_dir::kept_pages;
 use crate::jobs::JobContext;
 
 /// How long a round scans.
@@ -34,34 +37,13 @@ const NAMED_FILES: usize = 3;
 /// Names in the list of retries.
 const VERIFY: &str = "verify its pages";
 const REPAIR: &str = "find a way to repair its damaged pages";
+const LAST_PAGES: &str = "find the pages that the source of its catch-up may have lost";
+const LAST_PAGES_WAY_OUT: &str = "compare their tables with a backup; then run matriarchctl quarantine purge";
 
 pub(super) async fn run(mut context: JobContext, backups: &BackupCatalog) {
-    let done = async {
-        // The session of the main loop would keep a smart shutdown waiting.
-        let session = context.session.take().context("Postgres does not answer")?;
-        if !begin_scan_if_due(&context, &session).await? {
-            update(&context, |record| (record.obstacle, record.has_copy) = (None, false));
-            return Ok(());
-        }
-        let FileFormat { has_checksums, is_known, .. } = FileFormat::read(&session).await?;
-        drop(session);
-        let limit = match (is_known, has_checksums) {
-            (false, _) => Some("its pages are encrypted or have an unusual size, so they are not verified"),
-            (true, false) => {
-                Some("it has no data checksums, so only broken headers and empty pages are found")
-            }
-            (true, true) => None,
-        };
-        update(&context, |record| record.limit = limit);
-        if is_known {
-            forget_healed(&context, has_checksums).await?;
-            continue_scan(&context, has_checksums).await?;
-            look_for_copies(&context, has_checksums, backups).await?;
-        } else {
-            finish_scan(&context);
-        }
-        anyhow::Ok(())
-    };
+    // The session of the main loop would keep a smart shutdown waiting.
+    let session = context.session.take();
+    let done = verify(&context, session, backups);
     let error = done.await.err().map(|error| format!("{error:#}"));
     match &error {
         Some(error) => {
@@ -74,18 +56,86 @@ pub(super) async fn run(mut context: JobContext, backups: &BackupCatalog) {
     if context.retries.alarm(REPAIR, obstacle.clone(), "see the page \"Damaged pages\"") {
         tracing::error!("{}", obstacle.unwrap_or_default());
     }
+    let quarantine = context.settings.node.matriarch.quarantine_dir.clone();
+    if let Ok(entry) = run_blocking(move || Ok(kept_pages::last_copy(&quarantine))).await {
+        let cause = entry.map(|entry| format!("only the entry {entry} of its quarantine has their rows"));
+        context.retries.alarm(LAST_PAGES, cause, LAST_PAGES_WAY_OUT);
+    }
     super::save(&context.settings.paths, &context.pages).await;
 }
 
-/// Changes the record without waking the main loop.
-fn update(context: &JobContext, change: impl FnOnce(&mut super::PageRecord)) {
-    context.pages.send_if_modified(|record| {
-        change(record);
-        false
-    });
+async fn verify(
+    context: &JobContext,
+    session: Option<Arc<PostgresSession>>,
+    backups: &BackupCatalog,
+) -> anyhow::Result<()> {
+    let mut format = None;
+    if let Some(session) = session {
+        if !begin_scan_if_due(context, &session).await? {
+            update(context, |record| {
+                (record.obstacle, record.has_copy) = (obstacle_to_catch_up(context, record), false)
+            });
+            return Ok(());
+        }
+        format = Some(FileFormat::read(&session).await?);
+    }
+    let schedule = context.pages.borrow().comparison.clone();
+    let mut comparison = match schedule.is_due() || !schedule.has_failed() {
+        true => Comparison::open(context).await,
+        false => None,
+    };
+    if schedule.is_due() {
+        compare::run(context, comparison.as_mut()).await;
+    }
+    let of_peer = comparison.as_ref().and_then(|it| it.peers.first()).map(|peer| peer.format);
+    let Some(FileFormat { has_checksums, is_known, .. }) = format.or(of_peer) else {
+        update(context, |record| record.comparison.postpone());
+        return Ok(());
+    };
+    let limit = match (is_known, has_checksums) {
+        (false, _) => Some("its pages are encrypted or have an unusual size, so they are not verified"),
+        (true, false) => Some("it has no data checksums, so only broken headers and empty pages are found"),
+        (true, true) if context.pages.borrow().comparison.has_failed() && context.view.members.len() > 1 => {
+            Some("its files were not compared, because no other member answers or has come as far")
+        }
+        (true, true) => None,
+    };
+    update(context, |record| record.limit = limit);
+    if !is_known {
+        finish_scan(context);
+        return Ok(());
+    }
+    forget_healed(context, has_checksums).await?;
+    // The main loop waits for the next try of the comparison.
+    if !context.pages.borrow().comparison.is_due() {
+        continue_scan(context, has_checksums, comparison).await?;
+    }
+    look_for_copies(context, has_checksums, backups).await
 }
 
-/// Returns true if there is work: a scan, or damaged pages.
+/// Says why files that differ stay as they are.
+fn obstacle_to_catch_up(context: &JobContext, record: &PageRecord) -> Option<String> {
+    if record.lost.as_ref()?.is_proven {
+        return obstacle_to_repair(context, record);
+    }
+    let text = "no majority says whose files are right, so both versions are kept: start the members that are down, \
+        or run matriarchctl reinit for the member whose disk has failed";
+    Some(text.to_owned())
+}
+
+fn obstacle_to_repair(context: &JobContext, record: &PageRecord) -> Option<String> {
+    match record.failing_disk() {
+        Some(why) => {
+            Some(format!("{why}, so it is not repaired: replace its disk, and run matriarchctl reinit"))
+        }
+        None if !context.settings.postgres.matriarch.catch_up => {
+            Some("matriarch.catch_up is off: switch it on, or run matriarchctl reinit".to_owned())
+        }
+        None => None,
+    }
+}
+
+/// Returns true if there is work: a comparison, a scan, or damaged pages.
 async fn begin_scan_if_due(context: &JobContext, session: &PostgresSession) -> anyhow::Result<bool> {
     let since = context.pages.borrow().explained_until;
     let failure = fitness::checksum_failure(session, since).await?;
@@ -95,7 +145,8 @@ async fn begin_scan_if_due(context: &JobContext, session: &PostgresSession) -> a
         let is_urgent = record.scan.as_ref().is_some_and(|scan| scan.reason >= ScanReason::ChecksumFailure);
         let is_due =
             interval > 0 && record.verified.is_none_or(|(at, _)| at.abs_diff(unix_time()) >= interval);
-        if failure.is_some() && record.damaged.is_empty() && !is_urgent && Moment::now() >= record.rescan_at {
+        let is_suspect = failure.is_some() || record.has_met_bad_page;
+        if is_suspect && record.damaged.is_empty() && !is_urgent && Moment::now() >= record.rescan_at {
             record.begin_scan(ScanReason::ChecksumFailure);
         } else if is_due && record.scan.is_none() {
             record.begin_scan(ScanReason::Schedule);
@@ -104,7 +155,7 @@ async fn begin_scan_if_due(context: &JobContext, session: &PostgresSession) -> a
         is_new
     });
     let record = context.pages.borrow();
-    Ok(record.scan.is_some() || !record.damaged.is_empty())
+    Ok(record.comparison.is_due() || record.scan.is_some() || !record.damaged.is_empty())
 }
 
 /// Returns those of these pages that are invalid or empty on the disk now, each with its state.
@@ -145,12 +196,19 @@ async fn forget_healed(context: &JobContext, has_checksums: bool) -> anyhow::Res
     Ok(())
 }
 
-async fn continue_scan(context: &JobContext, has_checksums: bool) -> anyhow::Result<()> {
+async fn continue_scan(
+    context: &JobContext,
+    has_checksums: bool,
+    mut comparison: Option<Comparison>,
+) -> anyhow::Result<()> {
     let Some(mut scan) = context.pages.borrow().scan.clone() else { return Ok(()) };
     let data_dir = &context.settings.paths.data_dir;
     if scan.total.is_none() {
         if scan.reason == ScanReason::Operator {
             settle(context).await;
+            if let Some(comparison) = &mut comparison {
+                comparison.refresh(context).await?;
+            }
         }
         let data_dir = data_dir.clone();
         scan.total = Some(run_blocking(move || page_scan::total_size(&data_dir)).await?);
@@ -168,14 +226,26 @@ async fn continue_scan(context: &JobContext, has_checksums: bool) -> anyhow::Res
         all.size += found.size;
         all.invalid.extend(found.invalid);
         all.empty.extend(found.empty);
+        // A new copy has just been compared with its source.
+        if let Some(comparison) = comparison.as_mut().filter(|_| scan.reason != ScanReason::NewCopy) {
+            comparison.pages(context, found.runs, scan.reason == ScanReason::Schedule).await;
+        }
         if let Some(rate) = rate(context, &scan) {
             tokio::time::sleep(Moment::now().until(began + Duration::from_millis(all.size * 1000 / rate)))
                 .await;
         }
     }
     scan.done += all.size;
+    if let Some(mut comparison) = comparison
+        && let Err(error) = comparison.judge_pages(context).await
+    {
+        tracing::info!("some pages were not compared with those of the other members: {error:#}");
+    }
     let damaged = confirm(context, all, has_checksums).await?;
     if !damaged.is_empty() {
+        if scan.reason == ScanReason::Start {
+            update(context, PageRecord::hold_statements);
+        }
         // One fault often hits several pages, and one restart should repair all of them.
         scan.reason = scan.reason.max(ScanReason::ChecksumFailure);
     }
@@ -206,7 +276,7 @@ fn finish_scan(context: &JobContext) {
         }
         // A failure during the scan may be of a page that it had passed. Then the next round begins another one.
         record.explained_until = record.explained_until.max(scan.began);
-        record.suspicion.take().is_some()
+        record.suspicion.take().is_some() || scan.reason == ScanReason::Start
     });
 }
 
@@ -299,7 +369,9 @@ async fn look_for_copies(
 ) -> anyhow::Result<()> {
     let record = context.pages.borrow().clone();
     if record.damaged.is_empty() {
-        update(context, |record| (record.obstacle, record.has_copy) = (None, false));
+        update(context, |record| {
+            (record.obstacle, record.has_copy) = (obstacle_to_catch_up(context, record), false)
+        });
         return Ok(());
     }
     let is_scanning = record.scan.as_ref().is_some_and(|scan| scan.reason > ScanReason::Schedule);
@@ -315,15 +387,9 @@ async fn look_for_copies(
         settle(context).await;
         found = best().await?;
     }
-    let obstacle = match record.failing_disk() {
-        Some(why) => {
-            Some(format!("{why}, so it is not repaired: replace its disk, and run matriarchctl reinit"))
-        }
-        None if found == Some(PageCopy::Missing) => Some(without_copy(backups)),
-        None if !context.settings.postgres.matriarch.catch_up => {
-            Some("matriarch.catch_up is off: switch it on, or run matriarchctl reinit".to_owned())
-        }
-        None => None,
+    let obstacle = match found {
+        Some(PageCopy::Missing) if record.failing_disk().is_none() => Some(without_copy(backups)),
+        _ => obstacle_to_repair(context, &record),
     };
     context.pages.send_modify(|record| {
         record.has_copy = matches!(found, Some(PageCopy::Good(_)));

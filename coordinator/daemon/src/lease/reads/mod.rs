@@ -33,10 +33,21 @@ pub struct ReadLease {
 pub struct Terms {
     /// True if a primary needs the lease.
     pub is_needed: bool,
+    /// True if no statement may run in any role, because the files may be damaged.
+    pub is_held: bool,
     /// True in a synchronous mode.
     pub is_synchronous: bool,
     /// The standbys that can renew the lease in place of the store.
     pub quorum: Option<QuorumContact>,
+}
+
+/// Errors that damage can cause.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct MetErrors {
+    /// A page was invalid, or could not be read.
+    pub bad_page: bool,
+    /// A file was missing, or had unexpected content.
+    pub odd_file: bool,
 }
 
 /// Until the role and the terms are known, the page stays as the daemon before has left it.
@@ -45,6 +56,8 @@ struct State {
     page: Option<&'static LeasePage>,
     is_primary: Option<bool>,
     terms: Option<Terms>,
+    /// True if this daemon has held statements back.
+    has_held: bool,
 }
 
 impl std::fmt::Debug for ReadLease {
@@ -93,6 +106,7 @@ impl ReadLease {
     pub fn set_terms(&self, mut terms: Terms) {
         terms.is_needed &= !test_faults::lacks(Safety::ReadLease);
         let mut state = self.state();
+        state.has_held |= terms.is_held;
         state.terms = Some(terms);
         state.apply();
     }
@@ -120,10 +134,19 @@ impl ReadLease {
         let state = self.state();
         if let Some(page) = state.page
             && Moment::now() >= Moment(page.begins.load(SeqCst))
+            && !state.terms.as_ref().is_some_and(|terms| terms.is_held)
         {
             page.until.fetch_max((sent + DURATION).0, SeqCst);
             wake_statements(page);
         }
+    }
+
+    /// Returns the errors that the processes of Postgres have met since the last call.
+    pub fn take_errors(&self) -> MetErrors {
+        self.state().page.map_or_else(MetErrors::default, |page| MetErrors {
+            bad_page: page.has_met_bad_page.swap(0, SeqCst) != 0,
+            odd_file: page.has_met_odd_file.swap(0, SeqCst) != 0,
+        })
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -133,11 +156,16 @@ impl ReadLease {
 
 impl State {
     fn apply(&self) {
-        let (Some(page), Some(is_primary), Some(terms)) = (self.page, self.is_primary, &self.terms) else {
+        // Statements are held back before a server starts, so there is no primary of the daemon before.
+        let is_primary = self.is_primary.or(self.has_held.then_some(false));
+        let (Some(page), Some(is_primary), Some(terms)) = (self.page, is_primary, &self.terms) else {
             return;
         };
+        if terms.is_held {
+            page.until.store(0, SeqCst);
+        }
         page.is_synchronous_primary.store(u32::from(is_primary && terms.is_synchronous), SeqCst);
-        let wanted = u32::from(is_primary && terms.is_needed);
+        let wanted = u32::from(terms.is_held || (is_primary && terms.is_needed));
         if page.is_needed.swap(wanted, SeqCst) != wanted {
             wake_statements(page);
         }

@@ -1,0 +1,136 @@
+//! A standby that makes no progress beside a healthy leader gets the leader's files, whatever the cause
+//! (docs/src/decisions/0168-catch-up-by-pages.md).
+//!
+//! A standby that gets no WAL at all only has an alarm. New files mend no password and no network.
+
+use core::time::Duration;
+
+use matriarch_config::NodeName;
+use matriarch_dcs::{Defect, Moment};
+
+use crate::decision::Decision;
+use crate::memory::{Memory, StallMemory};
+use crate::observation::{JobOutcome, Observation};
+use crate::postgres::{DataDirState, ProcessState};
+use crate::reason::Reason;
+use crate::replica::catch_up::CATCH_UPS;
+use crate::replica::history::leader_serves;
+use crate::replica::rejoin::may_have_commits_that_leader_lacks;
+use crate::step::Step;
+use crate::task::{RemovalReason, StopMode, Task};
+use crate::{bootstrap, step_down};
+
+/// How long replay may stand still. The time doubles with each repair that has failed.
+const PATIENCE: Duration = Duration::from_secs(15);
+/// A single failed recovery may have a cause that passes.
+const FAILED_RECOVERIES: u32 = 2;
+/// With fewer free bytes, a standby that stands still has no room for its WAL.
+const MIN_WAL_ROOM: u64 = 64 << 20;
+
+/// Updates the memory from a new observation.
+pub fn update(memory: &mut StallMemory, seen: &Observation) {
+    let is_repair = |ended: &&JobOutcome| matches!(ended.task, Task::CatchUp { .. } | Task::Reclone { .. });
+    if let Some(ended) = seen.jobs.ended.as_ref().filter(is_repair) {
+        let has_failed = ended.failure.is_some();
+        let failures = if has_failed { memory.failures.saturating_add(1) } else { 0 };
+        *memory = StallMemory {
+            failures,
+            failed_at: has_failed.then_some(ended.at),
+            is_repaired: !has_failed,
+            ..StallMemory::default()
+        };
+    }
+    memory.is_due &= !seen.holds_lease();
+    let Some((_, standby)) = seen.standby() else { return };
+    let view = seen.view();
+    let is_behind = view.leader_member().and_then(|leader| leader.wal.xlog_location) > Some(standby.replayed);
+    let has_moved = memory.stands_at.is_none_or(|(_, at)| at < standby.replayed);
+    if standby.streaming && (!is_behind || (has_moved && memory.stands_at.is_some())) {
+        memory.is_repaired = false;
+        // A damaged standby can stream, and its repair is still due.
+        if !seen.storage.disk.has_damaged_files && seen.jobs.running.is_none() {
+            *memory = StallMemory::default();
+        }
+    }
+    if has_moved || !is_behind {
+        // After a crash it replays the same WAL again, which is no progress.
+        memory.stands_at = is_behind.then_some((seen.now, standby.replayed));
+    }
+}
+
+/// Stops a server that needs the files of the leader. One whose replay is paused or delayed keeps its old data on
+/// purpose.
+pub fn stop_for_repair(seen: &Observation, memory: &Memory, leader: &NodeName) -> Option<Decision> {
+    let standby = seen.standby().map(|(_, standby)| standby);
+    if standby.is_some_and(|standby| standby.paused || standby.delayed) || !may_repair(seen, memory, leader) {
+        return None;
+    }
+    let (disk, stall) = (&seen.storage.disk, &memory.replica.stall);
+    // Without a session, pages cannot be replaced one by one.
+    let has_bad_page = seen.postgres.blockers.has_damaged_catalog || disk.has_repairable_pages;
+    let is_damaged =
+        (disk.has_damaged_files && !is_leader_damaged(seen)) || (standby.is_none() && has_bad_page);
+    let because = match is_damaged {
+        true if stall.failed_at.is_none() || has_waited(seen, stall, stall.failed_at) => Reason::CatchUp,
+        _ if is_stuck(seen, stall) => Reason::Stalled,
+        _ => return None,
+    };
+    let mut memory = memory.clone();
+    memory.replica.stall.is_due = true;
+    Some(step_down::stop(seen, memory, because, StopMode::Fast))
+}
+
+/// Begins the next repair of a stopped server: three catch-ups, and then a full copy. The server is started again
+/// between them, because the operator may have mended the cause.
+pub fn repair(seen: &Observation, memory: &Memory, leader: &NodeName) -> Option<Decision> {
+    let stall = &memory.replica.stall;
+    let cannot_start = seen.postgres.blockers.failed_recoveries >= FAILED_RECOVERIES && !stall.is_repaired;
+    let lacks_control = matches!(seen.storage.data, DataDirState::Damaged(_));
+    let is_wanted = stall.is_due || cannot_start || lacks_control;
+    if !is_wanted || seen.postgres.process != ProcessState::Gone || !may_repair(seen, memory, leader) {
+        return None;
+    }
+    let memory = memory.clone();
+    if let Some(failure) = memory.failure_in_backoff(seen.now, crate::failure::is_rejoin) {
+        let (again, because) = (failure.again, Reason::RejoinFailed(failure.what.clone()));
+        return Some(Decision::wait(seen, memory, because).wake_by(again));
+    }
+    if stall.failures % (CATCH_UPS + 1) == CATCH_UPS {
+        return Some(bootstrap::reclone(seen, memory, leader, RemovalReason::FailedCatchUp, Reason::Stalled));
+    }
+    let (from, _) = bootstrap::clone_source(seen, &memory, &seen.view(), leader);
+    let because = if seen.storage.disk.has_damaged_files { Reason::CatchUp } else { Reason::Stalled };
+    Some(Decision::act(seen, memory, because, [Step::Begin(Task::CatchUp { leader: leader.clone(), from })]))
+}
+
+fn may_repair(seen: &Observation, memory: &Memory, leader: &NodeName) -> bool {
+    seen.me.repair.by_pages
+        && seen.store.reachable
+        && leader_serves(&seen.view(), leader)
+        && !may_have_commits_that_leader_lacks(seen, leader)
+        && memory.failure_in_backoff(seen.now, |task| matches!(task, Task::Stop(_))).is_none()
+}
+
+fn is_leader_damaged(seen: &Observation) -> bool {
+    seen.view()
+        .leader_member()
+        .and_then(|it| it.unfit.as_ref())
+        .is_some_and(|it| it.defect == Defect::DamagedPage)
+}
+
+/// True if the server has WAL that it cannot replay, or no room for more. If a repair has not helped, the cause is not
+/// in the files.
+fn is_stuck(seen: &Observation, stall: &StallMemory) -> bool {
+    let disk = &seen.storage.disk;
+    let has_no_room = disk.full || disk.wal.is_some_and(|wal| wal.free < MIN_WAL_ROOM);
+    let streams = seen.standby().is_some_and(|(_, standby)| standby.streaming);
+    let since = stall.stands_at.map(|(since, _)| since);
+    (seen.postgres.blockers.repeats_wal || (has_no_room && !streams))
+        && seen.me.tags.may_stream()
+        && !stall.is_repaired
+        && has_waited(seen, stall, since)
+}
+
+fn has_waited(seen: &Observation, stall: &StallMemory, since: Option<Moment>) -> bool {
+    since.is_some_and(|since| seen.now.since(since) >= PATIENCE * (1 << stall.failures.min(6)))
+}
