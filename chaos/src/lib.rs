@@ -7,6 +7,7 @@ pub mod bench;
 pub mod check;
 pub mod cluster;
 pub mod commands;
+pub mod damage;
 pub mod demo;
 pub mod drill;
 pub mod fault;

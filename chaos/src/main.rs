@@ -8,6 +8,7 @@ use std::time::Duration;
 use clap::{Parser, Subcommand};
 use matriarch_chaos::bench::{self, BenchArgs, load};
 use matriarch_chaos::cluster::{hosts, process, relay};
+use matriarch_chaos::damage::{self, DamageArgs};
 use matriarch_chaos::demo::{self, live};
 use matriarch_chaos::drill::DrillArgs;
 use matriarch_chaos::run::canary::CanaryArgs;
@@ -53,6 +54,8 @@ enum ChaosCommand {
     Gitlab2017(DrillArgs),
     /// Runs daemons that lack a safety on purpose; an invariant must notice each.
     Canaries(CanaryArgs),
+    /// Damages each kind of file on a leader and on a standby; no client may read a wrong answer.
+    Damage(DamageArgs),
     /// Lists the scenarios for run.
     List,
     /// Checks a recorded run again, and writes its page again.
@@ -160,6 +163,7 @@ async fn run_command(command: ChaosCommand) -> anyhow::Result<ExitCode> {
         }
         ChaosCommand::Run(asked) => return Ok(exit_code(run::command::run(&asked).await)),
         ChaosCommand::Canaries(asked) => return Ok(exit_code(run::canary::run(&asked).await)),
+        ChaosCommand::Damage(asked) => return Ok(exit_code(damage::run(&asked).await)),
         ChaosCommand::Gitlab2017(asked) => {
             drill::gitlab::run(&asked).await.map_err(|why| anyhow::anyhow!("{why:#}"))?;
         }

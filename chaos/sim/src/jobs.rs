@@ -216,6 +216,9 @@ impl World {
             Task::Rewind { from } => return self.rewind_from(name, &self.partner_or(from)),
             // The result is that of a new copy.
             Task::CatchUp { leader, from } => {
+                if std::mem::take(&mut self.node(name).faults.has_lost_data) {
+                    self.node(name).config.unfit = None;
+                }
                 return self.reclone(name, RemovalReason::FailedCatchUp, leader, (from, true));
             }
             Task::RepairPages { upstream, .. } => {

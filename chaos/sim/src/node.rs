@@ -77,6 +77,8 @@ pub struct HostFaults {
     pub refused: bool,
     /// The server has removed its WAL before this position.
     pub oldest_wal: u64,
+    /// Its files lack what the other members have.
+    pub has_lost_data: bool,
     /// Jobs that take longer, with their duration.
     pub slow_jobs: BTreeMap<String, Duration>,
 }
@@ -278,6 +280,7 @@ impl SimNode {
             clock: SimClock::default(),
             faults: HostFaults {
                 oldest_wal: 0,
+                has_lost_data: false,
                 wall_ahead: 0,
                 unfenceable: false,
                 lost_percent: 0,
@@ -493,12 +496,13 @@ impl SimNode {
                     full: self.server.disk.full,
                     hangs: self.knows_hung_disk(now),
                     wal: None,
-                    has_damaged_files: false,
-                    has_repairable_pages: self
-                        .config
-                        .unfit
-                        .as_ref()
-                        .is_some_and(|it| it.defect == matriarch_dcs::Defect::DamagedPage),
+                    has_damaged_files: self.faults.has_lost_data,
+                    has_repairable_pages: !self.faults.has_lost_data
+                        && self
+                            .config
+                            .unfit
+                            .as_ref()
+                            .is_some_and(|it| it.defect == matriarch_dcs::Defect::DamagedPage),
                 },
                 timelines: Timelines {
                     leader: daemon.members.history.clone(),

@@ -104,6 +104,12 @@ impl World {
                 self.node(name).config.unfit = None;
                 self.wake(name);
             }
+            ("lose-data", []) => {
+                let (node, defect) = (self.node(name), matriarch_dcs::Defect::DamagedPage);
+                node.faults.has_lost_data = true;
+                node.config.unfit = Some(matriarch_dcs::Unfit { defect, cause: "its files differ".into() });
+                self.wake(name);
+            }
             ("unfit", [kind]) => {
                 let defect = serde_json::from_value((*kind).into()).map_err(|_| "no such defect")?;
                 self.node(name).config.unfit =

@@ -15,6 +15,7 @@ pub mod history;
 pub mod isolation;
 pub mod max_loss;
 pub mod monotonic_reads;
+pub mod no_false_damage;
 pub mod no_lost_commit;
 pub mod no_panic;
 pub mod one_history;
@@ -93,6 +94,7 @@ pub fn judge(history: &RunHistory) -> Vec<CheckVerdict> {
         isolation::judge(history),
         monotonic_reads::judge(history),
         no_panic::judge(history),
+        no_false_damage::judge(history),
         daemon_growth::judge(history),
     ];
     verdicts.extend(rounds::judge(history));

@@ -32,6 +32,9 @@ pub struct RunArgs {
     /// Let the clients work at a fifth of their pace, for a small or busy machine.
     #[arg(long)]
     light: bool,
+    /// Truncate, rewrite and drop tables all the time, while the members compare their files.
+    #[arg(long)]
+    churn: bool,
     /// Run faults that only slow the cluster down instead; the leader must stay.
     #[arg(long, conflicts_with_all = ["scenario", "random"])]
     slow: bool,
@@ -171,6 +174,7 @@ fn plans(args: &RunArgs, machine: &MachineFeatures) -> anyhow::Result<Vec<Schedu
     for plan in &mut plans {
         plan.commits = args.commits.unwrap_or(plan.commits);
         plan.is_light = args.light;
+        plan.has_churn |= args.churn;
         plan.canary = args.canary;
     }
     Ok(plans)

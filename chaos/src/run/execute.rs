@@ -108,6 +108,9 @@ pub async fn play(
     let slowdown = if schedule.is_light { 5 } else { 1 };
     let mut clients = RunningClients::start(routed, &cluster.servers(), schedule.seed, slowdown, writer);
     clients.add_application(&uri, schedule.seed, slowdown);
+    if schedule.has_churn {
+        clients.add_churn(&cluster.servers(), schedule.seed);
+    }
     let run =
         Run { schedule, faulted: &faulted, writer, clients, notes: SharedObservations::default(), printer };
     Box::pin(run.record(&mut history)).await;

@@ -121,6 +121,9 @@ pub struct Schedule {
     /// True if the clients work at a fifth of their pace.
     #[serde(default)]
     pub is_light: bool,
+    /// True if tables are truncated, rewritten and dropped all the time.
+    #[serde(default)]
+    pub has_churn: bool,
     /// The node whose daemon no fault stops.
     pub spared: Option<u8>,
     /// The rounds of a random run, which has no other faults.

@@ -15,7 +15,7 @@ use crate::workload::append::{ListClient, Lists};
 use crate::workload::history::{AttemptOutcome, ClientHistory, HistoryWriter, Insert};
 use crate::workload::insert::Inserter;
 use crate::workload::uri::PrintedUri;
-use crate::workload::{append, bank, insert, reader, register};
+use crate::workload::{append, bank, churn, insert, reader, register};
 
 /// How often a client tries each node.
 pub const PROBE_INTERVAL: Duration = Duration::from_millis(50);
@@ -153,6 +153,14 @@ impl RunningClients {
             self.clients.spawn(client.run(self.stop.subscribe()));
         }
         self.lists = Some(lists);
+    }
+
+    /// Starts a client on each node that truncates, rewrites and drops tables.
+    pub fn add_churn(&mut self, nodes: &[SocketAddr], seed: u64) {
+        let mut random = Rng::with_seed(seed);
+        for server in nodes {
+            self.clients.spawn(churn::run(*server, random.fork(), self.stop.subscribe()));
+        }
     }
 
     fn insert(&mut self, client: u16, servers: Vec<SocketAddr>, pace: Duration, next: &Arc<AtomicI64>) {

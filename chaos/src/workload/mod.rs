@@ -20,6 +20,7 @@ use crate::cluster::wait::until;
 pub mod append;
 pub mod applications;
 pub mod bank;
+pub mod churn;
 pub mod clients;
 pub mod history;
 pub mod insert;

@@ -5,6 +5,7 @@ use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt as _;
 use std::time::Duration;
 
+use matriarch_chaos::damage::{self, Cell, FileKind};
 use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
 use serde_json::json;
 
@@ -86,14 +87,6 @@ async fn a_standby_gets_lost_wal_from_another_member_or_catches_up_by_pages() {
     // The new database has 7 MB, and the table 13 MB.
     assert!(audit.contains("catch-up") && fetched.is_some_and(|fetched| fetched < 12), "{audit}");
     assert_eq!(entries(absent, "retired").await.unwrap(), Vec::<String>::new());
-
-    // With a damaged page in pg_authid, all logins to the standby fail.
-    let standby = cluster.roles().await.unwrap().1[0];
-    standby.stop(TIMEOUT).await.unwrap();
-    let roles = OpenOptions::new().write(true).open(standby.data().join("global/1260")).unwrap();
-    roles.write_all_at(b"spoiled", 4000).unwrap();
-    standby.start().unwrap();
-    all_have_the_rows_of_the_leader(cluster).await;
 }
 
 /// Writes over a part of one page of the table.
@@ -168,4 +161,18 @@ async fn a_damaged_page_on_each_member_is_repaired_under_writes() {
     cluster.wait_log(leader, "no running member has a good copy", TIMEOUT).await.unwrap();
     assert_eq!(standbys[1].code("/replica").await, 200);
     leader.sql("drop table t").await.unwrap();
+}
+
+/// `matriarch-chaos damage` plays the whole matrix.
+#[tokio::test]
+async fn a_sample_of_damaged_files_is_repaired_without_a_wrong_answer() {
+    let cluster = &Cluster::healthy(damage::spec()).await.unwrap();
+    let mut cells = Cell::all(1);
+    fastrand::Rng::with_seed(1).shuffle(&mut cells);
+    for kind in [FileKind::CommitLog, FileKind::Heap, FileKind::Catalog, FileKind::ControlFile] {
+        let (cell, seed) = *cells.iter().find(|(cell, _)| cell.kind == kind).unwrap();
+        cluster
+            .explain(damage::play(cluster, cell, seed).await)
+            .unwrap_or_else(|error| panic!("{cell}: {error:#}"));
+    }
 }

@@ -59,6 +59,8 @@ pub async fn start_with(cluster: &Cluster, settings: &Value) {
         }
         // With its usual low priority, a backup gets almost no CPU time while the other tests run.
         node.edit(&json!({"bootstrap": {"dcs": {"backup": {"nice": 0}}}})).unwrap();
+        node.edit(&json!({"bootstrap": {"dcs": {"drill": {"enabled": settings.get("drill").is_some()}}}}))
+            .unwrap();
         node.edit(&json!({"bootstrap": {"dcs": settings}})).unwrap();
         node.start().unwrap();
     }

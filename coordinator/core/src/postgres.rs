@@ -66,9 +66,9 @@ pub struct Blockers {
     /// How many recoveries in a row have failed, for a cause that may be in the files.
     #[serde(default)]
     pub failed_recoveries: u32,
-    /// It gets the same WAL again and again, and cannot replay it.
+    /// It stands before a record that it has received, and that is invalid.
     #[serde(default)]
-    pub repeats_wal: bool,
+    pub has_invalid_wal: bool,
     /// Since when the WAL receiver has stayed with a former upstream.
     pub former_receiver_since: Option<Moment>,
 }

@@ -89,7 +89,7 @@ mod tests {
             seen.postgres.blockers = Blockers {
                 has_damaged_catalog: false,
                 failed_recoveries: 0,
-                repeats_wal: false,
+                has_invalid_wal: false,
                 is_stopping: true,
                 is_starting: true,
                 may_read_archive: true,

@@ -125,7 +125,7 @@ fn is_stuck(seen: &Observation, stall: &StallMemory) -> bool {
     let has_no_room = disk.full || disk.wal.is_some_and(|wal| wal.free < MIN_WAL_ROOM);
     let streams = seen.standby().is_some_and(|(_, standby)| standby.streaming);
     let since = stall.stands_at.map(|(since, _)| since);
-    (seen.postgres.blockers.repeats_wal || (has_no_room && !streams))
+    (seen.postgres.blockers.has_invalid_wal || (has_no_room && !streams))
         && seen.me.tags.may_stream()
         && !stall.is_repaired
         && has_waited(seen, stall, since)
@@ -133,4 +133,64 @@ fn is_stuck(seen: &Observation, stall: &StallMemory) -> bool {
 
 fn has_waited(seen: &Observation, stall: &StallMemory, since: Option<Moment>) -> bool {
     since.is_some_and(|since| seen.now.since(since) >= PATIENCE * (1 << stall.failures.min(6)))
+}
+
+#[cfg(test)]
+mod tests {
+    use alloc::vec::Vec;
+
+    use matriarch_config::ClusterConfig;
+    use matriarch_dcs::{Lsn, StatusRecord};
+
+    use super::*;
+    use crate::sample::{self, name};
+
+    fn standby() -> Observation {
+        let mut view = sample::view(StatusRecord::default());
+        let leader = view.members.entry(name("n1")).or_default();
+        (leader.role, leader.wal.xlog_location) = ("primary".into(), Some(Lsn(1 << 30)));
+        let mut seen = sample::standby(ClusterConfig::default(), view, Vec::new());
+        seen.me.repair.by_pages = true;
+        seen.postgres.running.as_mut().unwrap().standby.as_mut().unwrap().streaming = false;
+        seen
+    }
+
+    fn end(seen: &Observation, memory: &mut Memory, task: Task, failure: Option<&str>) {
+        let mut seen = seen.clone();
+        seen.jobs.ended =
+            Some(JobOutcome { task, at: seen.now, failure: failure.map(Into::into), stop_refused: None });
+        update(&mut memory.replica.stall, &seen);
+    }
+
+    #[test]
+    fn a_standby_is_stopped_only_if_it_has_wal_that_it_cannot_replay() {
+        let (mut seen, mut memory) = (standby(), Memory::default());
+        update(&mut memory.replica.stall, &seen);
+        let stops = |seen: &Observation| stop_for_repair(seen, &memory, &name("n1")).is_some();
+        seen.postgres.blockers.has_invalid_wal = true;
+        assert!(!stops(&seen));
+        seen.now = seen.now + PATIENCE;
+        assert!(stops(&seen));
+        seen.postgres.blockers.has_invalid_wal = false;
+        assert!(!stops(&seen), "a wrong password is left to the operator");
+        seen.storage.disk.full = true;
+        assert!(stops(&seen));
+        seen.postgres.running.as_mut().unwrap().standby.as_mut().unwrap().delayed = true;
+        assert!(!stops(&seen));
+    }
+
+    #[test]
+    fn a_full_copy_follows_three_catch_ups_and_a_useless_repair_is_not_repeated() {
+        let (mut seen, mut memory) = (standby(), Memory::default());
+        (seen.postgres.process, seen.postgres.running) = (ProcessState::Gone, None);
+        seen.postgres.blockers.failed_recoveries = FAILED_RECOVERIES;
+        let mut copies = Vec::new();
+        while let Some(Step::Begin(task)) =
+            repair(&seen, &memory, &name("n1")).and_then(|mut it| it.steps.pop())
+        {
+            copies.push(matches!(task, Task::Reclone { .. }));
+            end(&seen, &mut memory, task, (copies.len() < 5).then_some("refused"));
+        }
+        assert_eq!(copies, [false, false, false, true, false]);
+    }
 }

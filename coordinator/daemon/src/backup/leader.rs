@@ -18,7 +18,7 @@ use tokio::sync::watch;
 
 use super::archive_gaps::ArchivedSegments;
 use super::drill::RestoreDrill;
-use super::ownership::{self, MarkUse};
+use super::ownership::{self, MarkState, MarkUse};
 use super::repository::{self, Repositories, RepositoryState};
 use super::saved_settings::SavedSettings;
 use super::scratch::SourceCluster;
@@ -97,11 +97,11 @@ impl LeaderWork<'_> {
     pub(super) async fn run(&self, requested: Option<BackupWork>) -> anyhow::Result<Duration> {
         let tool = BackupTool::prepare(&self.context.settings, self.backup, self.state.is_second).await?;
         let obstacle = obstacle(self.context).await?;
-        if self.context.settings.cluster.standby_cluster.is_none() {
-            let usage =
-                if self.state.is_second || obstacle.is_some() { MarkUse::Read } else { MarkUse::Renew };
-            ownership::check(self.context, self.backup, usage).await?;
-        }
+        let usage = if self.state.is_second || obstacle.is_some() { MarkUse::Read } else { MarkUse::Renew };
+        let mark = match self.context.settings.cluster.standby_cluster {
+            None => ownership::check(self.context, self.backup, usage).await?,
+            Some(_) => MarkState::Present,
+        };
         self.state.update(|state| {
             state.why_unread = obstacle.filter(|why| *why != READ_ONLY).map(str::to_owned);
         });
@@ -111,6 +111,9 @@ impl LeaderWork<'_> {
             return Ok(NOT_READY_DELAY);
         }
         let timelines = self.read(&tool).await?;
+        if mark == MarkState::Lacking {
+            ownership::check(self.context, self.backup, usage).await?;
+        }
         if self.state.is_second {
             // Its stanza may be new. It must get the WAL before its first backup.
             BackupTool::prepare(&self.context.settings, self.backup, false).await?;

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use anyhow::Context as _;
 use matriarch_api::wall_clock::unix_time;
 use matriarch_dcs::ClusterView;
 use matriarch_dcs::url::rest_address;
@@ -29,6 +28,9 @@ pub(super) struct OwnerMark {
     /// When it was written, in seconds since 1970. `None` if the repository has no mark yet, and the members are those
     /// that its newest backup names.
     pub renewed: Option<u64>,
+    /// The owner's `backup.replaces`. It changes the ID, so that a clone with the same settings cannot use it again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replaced: Option<String>,
 }
 
 impl OwnerMark {
@@ -39,21 +41,26 @@ impl OwnerMark {
         let listed = view.members.iter();
         members.extend(listed.filter_map(|(name, member)| Some((name.to_string(), member.api_url.clone()?))));
         members.insert(settings.node.name.to_string(), settings.node.restapi.api_url());
-        Self { members, renewed: Some(unix_time()) }
+        let replaced = settings.postgres.backup.as_ref().and_then(|backup| backup.replaces.clone());
+        Self { members, renewed: Some(unix_time()), replaced }
     }
 
     /// Reads it. `None` if nobody has used the repository.
     pub(super) async fn read(tool: &PgBackRest) -> anyhow::Result<Option<Self>> {
         let Some(stanza) = tool.existing_stanza().await? else { return Ok(None) };
         if let Some(text) = tool.fetch_file(&stanza, FILE).await? {
-            return serde_json::from_slice(&text)
-                .with_context(|| format!("the file {FILE} in the archive is damaged"));
+            match serde_json::from_slice(&text) {
+                Ok(mark) => return Ok(Some(mark)),
+                Err(error) => tracing::warn!(
+                    "{FILE} in the archive is damaged, so the newest backup names the owner: {error}"
+                ),
+            }
         }
         let saved = SavedSettings::newest(tool, &stanza.backups()?, drop).await?;
         let urls = saved.map(|saved| saved.members).filter(|urls| !urls.is_empty());
         Ok(urls.map(|urls| Self {
             members: urls.into_iter().map(|url| (url.clone(), url)).collect(),
-            renewed: None,
+            ..Self::default()
         }))
     }
 
@@ -75,7 +82,10 @@ impl OwnerMark {
 
     /// Returns the value of `backup.replaces` that takes the repository from this owner.
     pub(super) fn id(&self) -> String {
-        let hash = digest(&SHA256, Vec::from_iter(self.addresses()).join(" ").as_bytes());
+        let hash = digest(
+            &SHA256,
+            Vec::from_iter(self.addresses().into_iter().chain(self.replaced.clone())).join(" ").as_bytes(),
+        );
         hash.as_ref().iter().take(4).fold("owner-".to_owned(), |id, byte| format!("{id}{byte:02x}"))
     }
 }
@@ -88,12 +98,13 @@ mod tests {
     fn a_cluster_is_known_by_any_of_its_addresses() {
         let mark = |urls: &[&str]| OwnerMark {
             members: urls.iter().map(|url| ((*url).to_owned(), (*url).to_owned())).collect(),
-            renewed: None,
+            ..Self::default()
         };
         let owner = mark(&["http://a:8008/patroni", "http://b:8008/patroni"]);
         assert!(owner.is_of_same_cluster(&mark(&["https://b:8008/patroni", "https://c:8008/patroni"])));
         assert!(!owner.is_of_same_cluster(&mark(&["http://c:8008/patroni", "http://a:8009/patroni"])));
         assert_ne!(owner.id(), mark(&["http://a:8008/patroni"]).id());
+        assert_ne!(owner.id(), OwnerMark { replaced: Some(owner.id()), ..owner.clone() }.id());
         let stored = r#"{"members":{"n1":"http://a:8008/patroni"},"renewed":1799000000}"#;
         assert!(serde_json::from_str::<OwnerMark>(stored).unwrap().is_of_same_cluster(&owner));
     }

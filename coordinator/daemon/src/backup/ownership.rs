@@ -47,6 +47,14 @@ pub(super) enum MarkUse {
     Renew,
 }
 
+/// Whether the mark was renewed, if that was asked for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum MarkState {
+    Present,
+    /// A repository takes none before its stanza exists.
+    Lacking,
+}
+
 /// Reads the mark of each repository, and lets this host archive if its cluster is the owner. The settings of pgBackRest
 /// must be written. A repository that cannot be read changes nothing: the work there reports that.
 ///
@@ -56,14 +64,14 @@ pub(super) async fn check(
     context: &JobContext,
     backup: &BackupConfig,
     usage: MarkUse,
-) -> Result<(), OtherOwner> {
+) -> Result<MarkState, OtherOwner> {
     if backup.commands.is_some() {
-        return Ok(());
+        return Ok(MarkState::Present);
     }
     let (settings, view) = (&context.settings, &context.view);
     let own = OwnerMark::of_cluster(settings, view, None);
-    let mut owned = Vec::new();
-    for is_second in [false, true].into_iter().take(1 + usize::from(backup.second.is_some())) {
+    let (mut owned, count) = (Vec::new(), 1 + usize::from(backup.second.is_some()));
+    for is_second in [false, true].into_iter().take(count) {
         let tool = PgBackRest::new(settings, backup, is_second);
         match OwnerMark::read(&tool).await {
             Ok(Some(mark)) if mark.is_of_same_cluster(&own) => owned.push((tool, Some(mark))),
@@ -76,16 +84,20 @@ pub(super) async fn check(
             Err(error) => tracing::debug!("the owner of {} is not known: {error:#}", tool.repository),
         }
     }
-    if !owned.is_empty() {
-        set_gate(settings, true).await;
+    // An unused repository says nothing about one that cannot be read.
+    if owned.len() < count && owned.iter().all(|(_, mark)| mark.is_none()) {
+        return Ok(MarkState::Lacking);
     }
+    set_gate(settings, true).await;
+    let mut state = MarkState::Present;
     for (tool, before) in owned.iter().filter(|_| usage == MarkUse::Renew) {
         // The archiver fails for the same cause, and that is reported.
         if let Err(error) = OwnerMark::of_cluster(settings, view, before.as_ref()).write(tool).await {
             tracing::debug!("the mark in {} was not renewed: {error:#}", tool.repository);
+            state = MarkState::Lacking;
         }
     }
-    Ok(())
+    Ok(state)
 }
 
 async fn set_gate(settings: &Settings, is_open: bool) {

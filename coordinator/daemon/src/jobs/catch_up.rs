@@ -58,10 +58,7 @@ pub async fn run(context: &JobContext, leader: &NodeName, from: &NodeName) -> an
         why: format!("it gets the pages of {from}, because it can neither stream nor be rewound"),
         ..audit::new_event(settings.node.name.as_str(), audit::CATCH_UP, paths)
     };
-    ensure!(
-        !context.pages.borrow().is_in_dispute(),
-        "its files differ from those of another member, and no majority says which are right"
-    );
+    context.pages.borrow().check_undisputed()?;
     let catch_up = CatchUp::prepare(paths, &stopped, &source, options).await?;
     // The lock is not held for the transfer, which can take hours. By then this directory no longer counts as a copy.
     let cluster_lock = wait_for_cluster_lock(context, "a catch-up", rewind::LOCK_WAIT).await?;

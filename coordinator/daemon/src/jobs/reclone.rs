@@ -42,6 +42,9 @@ pub async fn reclone(
     let Initialize::Done(system_id) = context.view.initialize else {
         anyhow::bail!("the store does not say which cluster this is (initialize)");
     };
+    if removal_reason == RemovalReason::FailedCatchUp {
+        context.pages.borrow().check_undisputed()?;
+    }
     let settings = &context.settings;
     let paths = settings.paths.clone();
     discard_unused_copies(context).await;

@@ -14,7 +14,7 @@ use matriarch_dcs::{ClusterView, Defect, Fitness, Moment, Unfit, Writers};
 use matriarch_postgres::{ConnectTarget, PostgresSession, fitness};
 use tokio::task::JoinSet;
 
-use crate::jobs::pages::{ScanReason, Situation, peers};
+use crate::jobs::pages::{ScanReason, ServerState, Situation, peers};
 use crate::node::Node;
 
 /// Time between two readings.
@@ -154,7 +154,14 @@ impl Node {
                 .and_then(|view| view.leader_member()?.unfit.as_ref())
                 .is_some_and(|unfit| unfit.defect == Defect::DamagedPage),
         });
-        self.postgres.pages.observe(postmaster.is_some(), situation, self.lease.flags.reads.take_errors());
+        let server = match postmaster {
+            Some(_) => ServerState::Running,
+            None if self.config.settings.cluster.pause && self.jobs.running().is_none() => {
+                ServerState::LeftToOperator
+            }
+            None => ServerState::Down,
+        };
+        self.postgres.pages.observe(server, situation, self.lease.flags.reads.take_errors());
         let has_job = self.jobs.running().is_some_and(|job| job.task != Task::Checkpoint);
         if has_job || situation.is_none() {
             self.postgres.pages.interrupt();

@@ -351,7 +351,7 @@ impl Node {
         self.wake_standby_without_receiver();
         self.resume_replay();
         self.watch_stream(&decision.because).await;
-        self.watch_replay().await;
+        self.watch_replay();
         self.publisher.writes.note_admission(observation.store.view.is_some(), &decision);
         let obstacles = matriarch_core::obstacles(&observation, &decision.memory);
         self.check_slots(&observation).await;

@@ -1,19 +1,20 @@
-//! Finds out if a standby is held up by its own files: its recovery fails, or it gets the same WAL again and again.
+//! Finds out if a standby is held up by its own files: its recovery fails, or the WAL that it has received is invalid.
 //! `matriarch_core::replica::stall` decides what follows.
 
-use std::fs;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use matriarch_core::Task;
-use matriarch_dcs::{Lsn, Moment};
-use matriarch_postgres::{Paths, run_blocking, start_stop};
+use matriarch_dcs::{Lsn, Moment, Timeline};
+use matriarch_postgres::last_wal::WalFiles;
+use matriarch_postgres::{Paths, controldata, run_blocking, start_stop, waldump};
+use tokio::task::JoinSet;
 
 use crate::node::Node;
 
 /// Time limit for a look at the disk.
 const READ_TIMEOUT: Duration = Duration::from_millis(300);
 /// Time between two looks at the WAL of a standby that stands still.
-const INTERVAL: Duration = Duration::from_secs(3);
+const INTERVAL: Duration = Duration::from_secs(10);
 /// With these words Postgres reports a recovery that an operator must mend. New files would not help.
 const OPERATOR_FAULTS: [&str; 10] = [
     "insufficient parameter settings",
@@ -33,12 +34,11 @@ const OPERATOR_FAULTS: [&str; 10] = [
 pub struct StallWatch {
     /// How many recoveries in a row have failed, for another cause than a fault of the operator.
     pub failed_recoveries: u32,
-    /// True if its WAL is written again and again, while its positions stay.
-    pub repeats_wal: bool,
-    /// The replayed and the received position, and when the WAL is looked at next.
-    standing: Option<((Lsn, Lsn), Moment)>,
-    /// When the WAL was last written, at the last look.
-    written_at: Option<SystemTime>,
+    /// True if it stands before a record that is invalid.
+    pub has_invalid_wal: bool,
+    /// The replayed position, and when the WAL after it is looked at next.
+    standing: Option<(Lsn, Moment)>,
+    look: JoinSet<bool>,
 }
 
 impl StallWatch {
@@ -77,39 +77,41 @@ impl Node {
     }
 
     /// Looks at a standby that has WAL which it does not replay.
-    pub(super) async fn watch_replay(&mut self) {
+    pub(super) fn watch_replay(&mut self) {
         let (now, watch) = (Moment::now(), &mut self.postgres.stall);
         let Some((_, status)) = self.postgres.instance.last_status() else { return };
-        let (standby, positions) = (&status.standby, (status.standby.replayed, status.standby.received));
-        if !status.in_recovery || (standby.is_streaming() && standby.replayed >= standby.received) {
+        let (replayed, received) = (status.standby.replayed, status.standby.received);
+        if !status.in_recovery || (status.standby.is_streaming() && replayed >= received) {
             *watch = StallWatch::default();
             return;
         }
-        let Some((_, look_at)) = watch.standing.as_mut().filter(|(before, _)| *before == positions) else {
-            watch.repeats_wal &=
-                watch.standing.is_some_and(|((replayed, _), _)| replayed == standby.replayed);
-            (watch.standing, watch.written_at) = (Some((positions, now + INTERVAL)), None);
+        let Some((_, look_at)) = watch.standing.as_mut().filter(|(before, _)| *before == replayed) else {
+            (watch.standing, watch.has_invalid_wal, watch.look) =
+                (Some((replayed, now + INTERVAL)), false, JoinSet::new());
             return;
         };
-        if now < *look_at || standby.is_streaming() || standby.received <= standby.replayed {
-            return;
+        if let Some(Ok(is_invalid)) = watch.look.try_join_next() {
+            watch.has_invalid_wal = is_invalid;
         }
-        *look_at = now + INTERVAL;
-        let paths = self.config.settings.paths.clone();
-        if let Ok(Ok(at)) = tokio::time::timeout(READ_TIMEOUT, run_blocking(move || last_write(&paths))).await
-        {
-            watch.repeats_wal |= watch.written_at.replace(at).is_some_and(|before| before < at);
+        if now >= *look_at && watch.look.is_empty() && !status.standby.is_streaming() && received > replayed {
+            *look_at = now + INTERVAL;
+            let (paths, timeline) = (self.config.settings.paths.clone(), status.timeline);
+            watch
+                .look
+                .spawn(async move { find_damage(&paths, timeline, replayed, received).await.is_some() });
         }
     }
 }
 
-/// Returns when a segment was last written. Blocking.
-fn last_write(paths: &Paths) -> std::io::Result<SystemTime> {
-    let files = fs::read_dir(paths.wal())?.flatten().filter(|entry| entry.file_name().len() == 24);
-    Ok(files
-        .filter_map(|entry| entry.metadata().ok()?.modified().ok())
-        .max()
-        .unwrap_or(SystemTime::UNIX_EPOCH))
+/// Returns what `pg_waldump` finds wrong with the next records. `None` if that is not known.
+async fn find_damage(paths: &Paths, timeline: Timeline, replayed: Lsn, received: Lsn) -> Option<String> {
+    let control = controldata::ControlFile { timeline, ..controldata::read(paths).await.ok()? };
+    // A stream that ends with a page may end within a record.
+    let end = match received.0.is_multiple_of(control.wal_block_size) {
+        true => waldump::complete_until(paths, &control, received).await.filter(|end| *end > replayed)?,
+        false => received,
+    };
+    WalFiles::new(paths, &control, timeline).find_damage(replayed, end).await.ok()?
 }
 
 #[cfg(test)]

@@ -47,7 +47,7 @@ impl Node {
             has_blocking_readers: status.is_some_and(|status| status.activity.has_conflict),
             has_damaged_catalog: runs && instance.has_damaged_catalog(),
             failed_recoveries: self.postgres.stall.failed_recoveries,
-            repeats_wal: self.postgres.stall.repeats_wal,
+            has_invalid_wal: self.postgres.stall.has_invalid_wal,
             former_receiver_since: former.map(|(_, since)| since),
         }
     }

@@ -60,6 +60,17 @@ pub enum ScanReason {
     Operator,
 }
 
+/// Whether the local server runs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ServerState {
+    /// Its postmaster does.
+    Running,
+    /// It does not.
+    Down,
+    /// It is down in a pause, so a person may repair or replace its files.
+    LeftToOperator,
+}
+
 /// A scan in progress. It goes on after a restart.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Scan {
@@ -88,7 +99,7 @@ pub struct PageRecord {
     found: Option<String>,
     /// The files that lack what other members have.
     lost: Option<LostData>,
-    /// Names files that were repaired, until `matriarchctl verify` has said so.
+    /// Names the last of these files, even after their repair, until `matriarchctl verify` has said so.
     unreported: Option<String>,
     /// When pages or files were replaced.
     repairs: Vec<u64>,
@@ -136,7 +147,7 @@ impl PageRecord {
         let reason = self.scan.as_ref().map_or(reason, |scan| scan.reason.max(reason));
         self.scan = Some(Scan { reason, began: unix_time(), next: PageId::default(), done: 0, total: None });
         if self.damaged.is_empty() {
-            self.found = self.unreported.take_if(|_| reason == ScanReason::Operator);
+            self.found = None;
         }
     }
 
@@ -146,7 +157,8 @@ impl PageRecord {
 
     /// Notes the result of a comparison. Returns true if it is another one than before.
     fn note_lost_data(&mut self, lost: Option<LostData>) -> bool {
-        if lost.is_some() && self.lost.is_none() {
+        if let (Some(lost), None) = (&lost, &self.lost) {
+            self.unreported = Some(lost.sentence.clone());
             self.hold_statements();
         }
         std::mem::replace(&mut self.lost, lost) != self.lost
@@ -158,8 +170,20 @@ impl PageRecord {
     }
 
     /// True if no majority has confirmed that. Both versions must then be kept.
-    pub fn is_in_dispute(&self) -> bool {
+    fn is_in_dispute(&self) -> bool {
         self.lost.as_ref().is_some_and(|lost| !lost.is_proven)
+    }
+
+    /// Checks that a repair may replace the files.
+    ///
+    /// # Errors
+    /// If they are in dispute.
+    pub fn check_undisputed(&self) -> anyhow::Result<()> {
+        anyhow::ensure!(
+            !self.is_in_dispute(),
+            "its files differ from those of another member, and no majority says which are right"
+        );
+        Ok(())
     }
 
     /// Says why this member is left to a person.
@@ -258,8 +282,10 @@ impl PageVerifier {
     }
 
     /// Notes the state of the server. `situation` is `None` unless it accepts connections.
-    pub fn observe(&mut self, is_running: bool, situation: Option<Situation>, errors: MetErrors) {
-        let is_after_boot = !std::mem::replace(&mut self.has_begun, true) && !is_running;
+    pub fn observe(&mut self, server: ServerState, situation: Option<Situation>, errors: MetErrors) {
+        let is_first = !std::mem::replace(&mut self.has_begun, true);
+        let is_after_boot =
+            server == ServerState::LeftToOperator || (is_first && server == ServerState::Down);
         self.record.send_if_modified(|record| {
             record.comparison.is_after_boot |= is_after_boot;
             record.comparison.is_awaited |= is_after_boot;
@@ -330,10 +356,17 @@ impl PageVerifier {
     pub fn note_new_copy(&mut self, is_full: bool) {
         self.record.send_modify(|record| {
             let mut repairs = if is_full { Vec::new() } else { std::mem::take(&mut record.repairs) };
-            let unreported = record.lost.take().filter(|_| !is_full).map(|lost| lost.sentence);
-            repairs.extend(unreported.as_ref().map(|_| unix_time()));
-            *record =
-                PageRecord { repairs, unreported, explained_until: unix_time(), ..PageRecord::default() };
+            repairs.extend((record.has_lost_data() && !is_full).then(unix_time));
+            // `matriarchctl verify` may still wait for its result.
+            let (scan, unreported) = (record.scan.take(), record.unreported.take().filter(|_| !is_full));
+            let scan = scan.filter(|scan| scan.reason == ScanReason::Operator);
+            *record = PageRecord {
+                scan,
+                repairs,
+                unreported,
+                explained_until: unix_time(),
+                ..PageRecord::default()
+            };
             record.comparison.is_awaited = true;
         });
         self.request(ScanReason::NewCopy);

@@ -270,6 +270,9 @@ fn finish_scan(context: &JobContext) {
     context.pages.send_if_modified(|record| {
         let Some(scan) = record.scan.take() else { return false };
         record.verified = Some((unix_time(), scan.done));
+        if scan.reason == ScanReason::Operator {
+            record.found = record.found.take().or(record.unreported.take());
+        }
         if scan.reason == ScanReason::ChecksumFailure && record.found.is_none() {
             let took = unix_time().saturating_sub(scan.began) + 1;
             record.rescan_at = Moment::now() + Duration::from_secs(took * RESCAN_FACTOR);
