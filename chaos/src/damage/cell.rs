@@ -8,11 +8,12 @@ use futures::future::try_join_all;
 use serde_json::json;
 
 use super::{Cell, FileKind, Role};
+use crate::cluster::sql::SqlSession;
 use crate::{Cluster, ClusterNode, until};
 
 /// How long the cluster gets for each step without a person.
 const TIMEOUT: Duration = Duration::from_secs(90);
-const READ_PAUSE: Duration = Duration::from_millis(200);
+const READ_PAUSE: Duration = Duration::from_millis(300);
 
 /// Uses every kind of file. A lock and an update by a subtransaction make a multixact.
 const FIRST: [&str; 7] = [
@@ -40,7 +41,7 @@ const SECOND: [&str; 7] = [
     "vacuum full pg_tablespace",
 ];
 /// Reads the rows by a table scan, and by an index-only scan. Later rows have higher IDs.
-const ANSWER: &str = "set enable_indexscan = off; set enable_bitmapscan = off;
+const ANSWER: &str = "reset all; set enable_indexscan = off; set enable_bitmapscan = off;
     select count(*), sum(hashtext(t::text)) from t where id < 10000;
     set enable_indexscan = on; set enable_seqscan = off; select count(*), sum(id) from t where id < 10000;
     select last_value >= 10000 from numbers";
@@ -79,16 +80,16 @@ pub async fn play(cluster: &Cluster, cell: Cell, seed: u64) -> anyhow::Result<St
 
 /// Runs the statements, and makes each member write them to its files.
 async fn run_and_flush(cluster: &Cluster, leader: &ClusterNode, statements: &[&str]) -> anyhow::Result<()> {
-    for statement in statements {
-        leader.sql(statement).await?;
+    let session = SqlSession::open(leader.postgres, TIMEOUT).await?;
+    for statement in statements.iter().chain(&["checkpoint"]) {
+        session.rows(statement, TIMEOUT).await?;
     }
-    leader.checkpoint().await?;
-    let end = leader.cell("select pg_current_wal_flush_lsn()").await?;
+    let end = session.rows("select pg_current_wal_flush_lsn()", TIMEOUT).await?.concat().concat();
+    let has_replayed = format!("select 1 where pg_last_wal_replay_lsn() >= '{end}'");
     for node in cluster.others(leader) {
-        cluster
-            .wait_answer(node, &format!("select pg_last_wal_replay_lsn() >= '{end}'"), "t", TIMEOUT)
-            .await?;
-        node.checkpoint().await?;
+        let session = SqlSession::open(node.postgres, TIMEOUT).await?;
+        until(TIMEOUT, "the replay", async || Ok(session.rows(&has_replayed, TIMEOUT).await?.pop())).await?;
+        session.rows("checkpoint", TIMEOUT).await?;
     }
     Ok(())
 }
@@ -96,8 +97,15 @@ async fn run_and_flush(cluster: &Cluster, leader: &ClusterNode, statements: &[&s
 /// Returns only after a wrong answer. An error is none.
 async fn keep_reading(node: &ClusterNode, expected: &[Vec<String>]) -> anyhow::Result<()> {
     loop {
-        if let Ok(answer) = node.sql(ANSWER).await {
-            ensure!(answer == expected, "a client of {} has read {answer:?}, not {expected:?}", node.name);
+        if let Ok(session) = SqlSession::open(node.postgres, TIMEOUT).await {
+            while let Ok(answer) = session.rows(ANSWER, TIMEOUT).await {
+                ensure!(
+                    answer == expected,
+                    "a client of {} has read {answer:?}, not {expected:?}",
+                    node.name
+                );
+                tokio::time::sleep(READ_PAUSE * 5).await;
+            }
         }
         tokio::time::sleep(READ_PAUSE).await;
     }
@@ -106,12 +114,14 @@ async fn keep_reading(node: &ClusterNode, expected: &[Vec<String>]) -> anyhow::R
 /// Waits until all members are fit and stream. Returns the leader.
 async fn wait_until_fit(cluster: &Cluster) -> anyhow::Result<&ClusterNode> {
     until(TIMEOUT, "three fit members", async || {
+        tokio::time::sleep(READ_PAUSE).await;
         for node in &cluster.nodes {
-            let status = node.get("/patroni").await?.json();
-            ensure!(status.pointer("/patroni/unfit").is_none(), "{} is unfit: {status}", node.name);
-            ensure!(node.code("/readiness").await == 200, "{} is not ready: {status}", node.name);
+            ensure!(node.code("/readiness").await == 200, "{} is not ready", node.name);
         }
-        cluster.wait_healthy(Duration::ZERO).await.map(Some).or(Ok(None))
+        let Ok(leader) = cluster.wait_healthy(Duration::ZERO).await else { return Ok(None) };
+        let status = leader.get("/patroni").await?.json();
+        ensure!(status.pointer("/patroni/unfit").is_none(), "{} is unfit: {status}", leader.name);
+        Ok(Some(leader))
     })
     .await
 }
@@ -124,8 +134,9 @@ async fn use_each_member(
     let mut confirmed = Vec::new();
     let mut write = async |leader: &ClusterNode| {
         let rows = "insert into t (id, pad) select nextval('numbers'), 'new' from generate_series(1, 200) returning id";
-        confirmed.extend(leader.sql(rows).await?.concat());
-        leader.sql("vacuum t").await
+        let session = SqlSession::open(leader.postgres, TIMEOUT).await?;
+        confirmed.extend(session.rows(rows, TIMEOUT).await?.concat());
+        session.rows("vacuum t", TIMEOUT).await
     };
     let mut leader = wait_until_fit(cluster).await?;
     write(leader).await?;

@@ -98,7 +98,7 @@ mod tests {
     fn a_cluster_is_known_by_any_of_its_addresses() {
         let mark = |urls: &[&str]| OwnerMark {
             members: urls.iter().map(|url| ((*url).to_owned(), (*url).to_owned())).collect(),
-            ..Self::default()
+            ..OwnerMark::default()
         };
         let owner = mark(&["http://a:8008/patroni", "http://b:8008/patroni"]);
         assert!(owner.is_of_same_cluster(&mark(&["https://b:8008/patroni", "https://c:8008/patroni"])));
